@@ -961,6 +961,14 @@ spec:
                     x-kubernetes-validations:
                     - message: must have five cron fields or begin with @; a time zone belongs in timeZone
                       rule: self.matches('^[[:space:]]*(@|([^[:space:]]+[[:space:]]+){4}[^[:space:]]+[[:space:]]*$)')
+                  spreadSeconds:
+                    description: |-
+                      Delays `schedule` and `verify.schedule` by up to this many seconds. The delay is fixed for
+                      each store, so stores with the same schedule start at different times. Defaults to 0.
+                    format: int32
+                    maximum: 86400
+                    minimum: 0
+                    type: integer
                   storage:
                     description: 'Destination of backups: exactly one of `pvc`, `s3`, `gcs` and `azure`.'
                     properties:
@@ -2381,6 +2389,33 @@ spec:
               storage:
                 description: Data volume of each member.
                 properties:
+                  autoGrow:
+                    description: |-
+                      Expands the volumes when live data passes 70% of a quota in percent, or would not fit twice
+                      for a defragmentation. The StorageClass must allow that. Defaults to no automatic growth.
+                    properties:
+                      maxSize:
+                        description: Size beyond which no volume is expanded. At least `storage.size`.
+                        maxLength: 32
+                        x-kubernetes-int-or-string: true
+                        x-kubernetes-validations:
+                        - message: must be a positive size such as 8Gi, 0.5Gi or 500M, without a B or a space
+                          rule: isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('0')) > 0
+                      minIntervalSeconds:
+                        description: Minimum seconds between two expansions, which clouds limit. Defaults to 21600.
+                        format: int32
+                        maximum: 604800
+                        minimum: 0
+                        type: integer
+                      stepPercent:
+                        description: Growth of each expansion, in percent of the current size. Defaults to 50.
+                        format: int32
+                        maximum: 400
+                        minimum: 10
+                        type: integer
+                    required:
+                    - maxSize
+                    type: object
                   size:
                     description: |-
                       Size of each volume. A larger size expands the volumes, if the StorageClass allows that. A
@@ -2809,12 +2844,29 @@ spec:
                 description: The revision to which the operator last compacted the store, to end NOSPACE.
                 format: int64
                 type: integer
+              compaction:
+                description: Who compacts the store. Absent with members of release 0.2.0 and before.
+                properties:
+                  owner:
+                    description: |-
+                      ApiServer, Store (by `spec.compaction`), Client (any other), Both (the store and one of the
+                      others) or Nobody.
+                    type: string
+                  revision:
+                    description: The revision of the last compaction, or 0.
+                    format: int64
+                    type: integer
+                required:
+                - owner
+                - revision
+                type: object
               conditions:
                 default: []
                 description: |-
                   Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; ClientRestartNeeded,
                   CertificateWarning, Reconciling and Stalled while they are true; Archiving and
-                  BackupVerified if the spec asks for an archive or for proofs.
+                  BackupVerified if the spec asks for an archive or for proofs; Compacting once members that
+                  are newer than 0.2.0 have answered.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
@@ -2864,6 +2916,10 @@ spec:
               epoch:
                 description: Number of restores in place that the store has had.
                 format: int32
+                type: integer
+              grownVolumeBytes:
+                description: Size of the data volumes, once `storage.autoGrow` has taken it beyond `storage.size`.
+                format: int64
                 type: integer
               image:
                 description: Image the leader runs.
@@ -2916,6 +2972,10 @@ spec:
                 type: object
               lastDefragmentationAttemptTime:
                 description: Time at which a defragmentation last started or failed.
+                format: date-time
+                type: string
+              lastProofTime:
+                description: When a proof last passed. If both the archive and the backups are proved, the older time.
                 format: date-time
                 type: string
               lastScheduleTime:
@@ -3121,6 +3181,46 @@ spec:
                   restarted with these.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              usage:
+                description: |-
+                  What filled the store when it was last above 80% of its quota. Under NOSPACE, what filled it
+                  before the operator compacted.
+                properties:
+                  prefixes:
+                    description: The five largest, largest first.
+                    items:
+                      description: The keys of one Kubernetes resource, or other keys with the same first segment.
+                      properties:
+                        bytes:
+                          description: Size of all their revisions, before compression.
+                          format: int64
+                          type: integer
+                        keys:
+                          description: Keys that exist.
+                          format: int64
+                          type: integer
+                        liveBytes:
+                          description: The part of `bytes` in current versions. A compaction frees the rest.
+                          format: int64
+                          type: integer
+                        prefix:
+                          description: Such as `/registry/configmaps/`. Empty for the keys that have no prefix.
+                          type: string
+                      required:
+                      - bytes
+                      - keys
+                      - liveBytes
+                      - prefix
+                      type: object
+                    type: array
+                  time:
+                    description: Time of the measurement.
+                    format: date-time
+                    type: string
+                required:
+                - prefixes
+                - time
+                type: object
               version:
                 description: API version the store reports.
                 type: string

@@ -36,6 +36,12 @@ releaseOnUninstall: true
 # Longest interval between two reconciliations of a store, in seconds.
 resyncSeconds: 30
 
+# Most backups, proofs and defragmentations at a time, in all stores; 0 for no limit.
+maxConcurrentMaintenance: 3
+
+# How long a store's revisions may grow before its status says that nobody compacts.
+compactionPatienceSeconds: 1200
+
 # Log filter, in the syntax of RUST_LOG.
 logLevel: info
 

@@ -42,6 +42,8 @@ pub fn routes(ctx: Arc<Context>) -> Router {
 }
 
 async fn metrics(State(ctx): State<Arc<Context>>) -> String {
+    let counts = ctx.memory.turns.counts(clock::now().0.as_second());
+    ctx.metrics.observed_turns(counts);
     ctx.metrics.render()
 }
 

@@ -88,6 +88,13 @@ fn is_number_char(c: char) -> bool {
     c.is_ascii_digit() || c == '.'
 }
 
+/// Bytes as a quantity, in the largest binary unit that divides them.
+pub fn exact(bytes: i64) -> Quantity {
+    let mut units = [(30, "Gi"), (20, "Mi")].into_iter();
+    let (shift, unit) = (units.find(|(shift, _)| bytes % (1 << shift) == 0)).unwrap_or((0, ""));
+    Quantity(format!("{}{unit}", bytes >> shift))
+}
+
 /// Bytes with a binary unit and one decimal: `41.3 MiB`.
 pub fn human(bytes: i64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];

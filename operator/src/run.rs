@@ -104,6 +104,13 @@ pub struct RunArgs {
     /// Longest interval between two reconciliations of a store.
     #[arg(long, env = "RESYNC_SECONDS", default_value_t = 30)]
     pub resync_seconds: u64,
+    /// Most backups, proofs and defragmentations at a time, in all stores; 0 for no limit.
+    #[arg(long, env = "MAX_CONCURRENT_MAINTENANCE", default_value_t = 3)]
+    pub max_concurrent_maintenance: usize,
+    /// How long revisions may grow before the status says that nobody compacts.
+    #[arg(long, env = "COMPACTION_PATIENCE_SECONDS", default_value_t = 1200)]
+    #[arg(value_parser = clap::value_parser!(i64).range(5..))]
+    pub compaction_patience_seconds: i64,
 }
 
 /// Two processes with one identity would both believe that they hold the Lease.
@@ -169,11 +176,12 @@ fn context(client: Client, args: &RunArgs) -> Context {
             pull_secrets: pull_secrets.into_iter().map(str::to_owned).collect(),
             agent_image: args.operator_image.clone(),
             agent_pull_policy: args.operator_pull_policy.clone(),
+            compaction_patience_secs: args.compaction_patience_seconds,
         },
         events: Events::new(client.clone(), Some(args.identity.clone())),
         metrics: Arc::new(Metrics::new()),
         resync: Duration::from_secs(args.resync_seconds.max(1)),
-        memory: Memory::default(),
+        memory: Memory::new(args.max_concurrent_maintenance),
         client,
     }
 }

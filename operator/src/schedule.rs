@@ -51,6 +51,8 @@ pub enum Schedule {
     Every(i64),
     /// A cron expression.
     Cron(Box<Cron>),
+    /// Another schedule, this many seconds later.
+    Delayed(Box<Schedule>, i64),
 }
 
 /// A cron expression and its time zone.
@@ -93,9 +95,19 @@ impl Schedule {
         }
     }
 
+    /// The same schedule, `secs` later.
+    #[must_use]
+    pub fn delayed(self, secs: i64) -> Self {
+        match secs {
+            0 => self,
+            _ => Self::Delayed(Box::new(self), secs),
+        }
+    }
+
     /// The first scheduled time after `after`. Intervals are counted from `anchor`.
     pub fn next_after(&self, after: i64, anchor: i64) -> Option<i64> {
         match self {
+            Self::Delayed(inner, secs) => Some(inner.next_after(after - secs, anchor)? + secs),
             Self::Every(step) => {
                 let since = (after - anchor).max(0);
                 Some(anchor + (since / step + 1) * step)
@@ -114,6 +126,9 @@ impl Schedule {
 
     /// The last scheduled time in `(after, until]`, which is the one to run if several were missed.
     pub fn last_due(&self, after: i64, until: i64, anchor: i64) -> Option<i64> {
+        if let Self::Delayed(inner, secs) = self {
+            return Some(inner.last_due(after - secs, until - secs, anchor)? + secs);
+        }
         if let Self::Every(step) = self {
             let steps = (until - anchor).div_euclid(*step);
             let moment = anchor + steps * step;

@@ -42,6 +42,12 @@
   labels: {severity: warning}
   annotations:
     summary: Store {{ $labels.namespace }}/{{ $labels.name }} uses over 80% of its quota.
+- alert: BallastStoreNotCompacting
+  expr: max by (namespace, name) (ballast_operator_cluster_compacting) == 0
+  for: 30m
+  labels: {severity: warning}
+  annotations:
+    summary: Nobody compacts store {{ $labels.namespace }}/{{ $labels.name }}, or two parties do.
 - alert: BallastBackupTooOld
   expr: |-
     time() - max by (namespace, name) (ballast_operator_cluster_last_backup_timestamp_seconds)

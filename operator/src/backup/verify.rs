@@ -46,7 +46,7 @@ pub(super) fn plan(view: &View, status: &StoreBackupStatus) -> Option<BackupStep
 }
 
 /// Whether the backup's annotation asks for a proof that it has not got.
-fn is_requested(backup: &StoreBackup) -> bool {
+pub(crate) fn is_requested(backup: &StoreBackup) -> bool {
     let request = backup.annotations().get(VERIFY_REQUEST);
     request.is_some() && request != backup.proof().and_then(|proof| proof.request.as_ref())
 }

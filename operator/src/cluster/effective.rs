@@ -32,6 +32,7 @@ pub fn resolve(view: &View, running: Option<&Pod>) -> Desired {
     };
     storage(&mut desired, view);
     storage_class(&mut desired, view);
+    archived_size(&mut desired, view);
     quota(&mut desired, view, &running);
     keep_quota_above_data(&mut desired, &running);
     compaction(&mut desired, &running);
@@ -100,6 +101,14 @@ fn storage(desired: &mut Desired, view: &View) {
     )));
     desired.storage_bytes = current;
     desired.storage.size = Quantity(current.to_string());
+}
+
+/// A restore from the archive takes the size that it records, and must have room for the data.
+fn archived_size(desired: &mut Desired, view: &View) {
+    let archive = desired.backup.as_mut().and_then(|it| it.archive.as_mut());
+    if let Some((archive, bytes)) = archive.zip(view.last_status.grown_volume_bytes) {
+        archive.portable_spec["storage"]["size"] = quantity::exact(bytes).0.into();
+    }
 }
 
 /// A member may be removed before its successor has a volume, so a new class must exist.

@@ -1,4 +1,4 @@
-//! Keeps in-memory state between passes: backoffs, running defragmentations and stranded volumes.
+//! Keeps in-memory state between passes: backoffs, running defragmentations, turns and times.
 //!
 //! This state may delay a step but never chooses one, so losing it in a restart is harmless. There
 //! is at most one entry per object, dropped when the object is deleted.
@@ -11,9 +11,13 @@ use std::time::Duration;
 use kube::api::DynamicObject;
 use kube::runtime::reflector::ObjectRef;
 
-use super::plan::{Attempt, Step};
-use super::view::View;
+use super::plan::{Attempt, Step, is_short_of_room};
+use super::turns::{Ticket, Turns};
+use super::view::{Chore, View};
+use crate::clock;
 use crate::crd::LastDefragmentation;
+use crate::crd::conditions::{self, NO_SPACE, reason};
+use crate::store::AlarmType;
 
 /// The first backoff; it doubles with each failure.
 const BACKOFF_SECS: u64 = 5;
@@ -36,6 +40,7 @@ pub type DefragmentationResult = Arc<OnceLock<Result<LastDefragmentation, String
 pub struct Memory {
     stores: Mutex<HashMap<(String, String), StoreMemory>>,
     failed_passes: Mutex<HashMap<ObjectRef<DynamicObject>, u32>>,
+    pub turns: Turns,
 }
 
 /// The in-memory state of one StoreCluster.
@@ -48,6 +53,8 @@ pub struct StoreMemory {
     pub attempts: Vec<Attempt>,
     pub defragmentation: Option<DefragmentationResult>,
     pub stranded: StrandedVolumes,
+    no_space_since: Option<i64>,
+    pub short_since: Option<i64>,
 }
 
 /// When each claim was first seen without a node. Kubernetes keeps no time for a deleted Node, and
@@ -69,6 +76,14 @@ impl StrandedVolumes {
 }
 
 impl Memory {
+    /// With a limit on concurrent maintenance, or none if that is 0.
+    pub fn new(maintenance_max: usize) -> Self {
+        Self {
+            turns: Turns::new(maintenance_max),
+            ..Self::default()
+        }
+    }
+
     /// Records the start of a pass and returns the store's state. A spec change resets backoffs.
     pub fn begin_pass(&self, cluster: &impl kube::ResourceExt, now: i64) -> StoreMemory {
         let mut stores = lock(&self.stores);
@@ -98,6 +113,10 @@ impl Memory {
 
     pub fn forget_store(&self, namespace: &str, name: &str) {
         lock(&self.stores).remove(&(namespace.to_owned(), name.to_owned()));
+        for job in [Chore::Backup, Chore::Defragmentation] {
+            let now = clock::now().0.as_second();
+            self.turns.forget(&Ticket::new(job, namespace, name), now);
+        }
     }
 
     /// Whether stores exist but none had a pass for `STALLED_SECS`. Failing passes, as during an
@@ -122,6 +141,20 @@ impl Memory {
 }
 
 impl StoreMemory {
+    /// Tells the view since when the store has been out of space, or short of it.
+    pub fn backdate_space(&mut self, view: &mut View) {
+        let recorded = conditions::get(&view.last_status.conditions, NO_SPACE)
+            .filter(|condition| condition.reason == reason::ALARM_RAISED)
+            .map(|condition| condition.last_transition_time.0.as_second());
+        if view.group.is_some() {
+            let since = self.no_space_since.or(recorded).unwrap_or(view.now);
+            self.no_space_since = view.has_alarm(AlarmType::Nospace).then_some(since);
+        }
+        self.short_since = is_short_of_room(view).then(|| self.short_since.unwrap_or(view.now));
+        view.chores.no_space_since = self.no_space_since;
+        view.chores.short_since = self.short_since;
+    }
+
     /// Records an attempt at `step`. The backoff grows for as long as the step stays pending.
     pub fn record_attempt(&mut self, step: &Step, failed: bool, refusal: Option<String>, now: i64) {
         let before = self.attempts.iter().position(|a| a.step == *step);

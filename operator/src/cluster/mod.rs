@@ -15,6 +15,7 @@ pub(crate) mod ownership;
 pub mod plan;
 pub mod quorum;
 pub mod status;
+pub mod turns;
 pub mod validate;
 pub(crate) mod version;
 pub mod view;

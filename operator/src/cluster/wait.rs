@@ -7,6 +7,8 @@ pub enum Ends {
     Soon,
     /// By itself.
     Eventually,
+    /// By itself, maybe after hours. Only routine work waits, so no condition shows it.
+    Later,
     /// When the user changes the spec that asked for it.
     WithSpec,
     /// Only through manual intervention. The store is Degraded.
@@ -40,16 +42,17 @@ macro_rules! reasons {
 }
 
 reasons! {
-    Soon: LearnerCatchingUp, Soaking, LoadingCertificates, StoreClosed;
+    Soon: LearnerCatchingUp, Soaking, LoadingCertificates, StoreClosed, SavingHistory;
     Eventually: ObjectTerminating, RestoreSourceNotReady, Restoring, PodStarting, StoreUnreachable,
         VolumeResizing, CheckingUpdate, WaitingForBackup, WaitingForMembers,
         WaitingForDefragmentation, WaitingForCertificate, RotatingAuthority, RestoringInPlace;
+    Later: WaitingForTurn, WaitingToGrow;
     WithSpec: Paused, Hibernated, Fenced;
     ByIntervention: RestoreNeedsDecision,
         InvalidSpec, NameTaken, VolumeLost, VolumeTerminating, VolumeNotEmpty,
         PodFailing, UpdateCheckFailed, RollStopped, WrongCluster, Corrupt, QuorumLost, MemberDown,
         MemberLost, UnknownMember, CertificateInvalid, CertificateExpiring, AuthorityLost,
-        ReplicasNotSupported, LowDiskSpace;
+        ReplicasNotSupported, LowDiskSpace, VolumeAtMaxSize;
 }
 
 /// Why the store is not in its desired state, and what the user can do about it.

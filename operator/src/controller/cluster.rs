@@ -17,13 +17,13 @@ use crate::clock;
 use crate::cluster::apply::{Applier, ApplyError};
 use crate::cluster::desired::Desired;
 use crate::cluster::memory::{QUICK_RETRIES, StoreMemory};
-use crate::cluster::plan::{self, IDLE_SECS, Step};
+use crate::cluster::plan::{IDLE_SECS, Step};
 use crate::cluster::validate::validate;
 use crate::cluster::view::Defragmentation;
 use crate::cluster::{cleanup, observe, status};
 use crate::crd::conditions::{
-    self, ARCHIVING, BACKUP_VERIFIED, CERTIFICATE_WARNING, CLIENT_RESTART_NEEDED, DEGRADED,
-    NO_SPACE, READY,
+    self, ARCHIVING, BACKUP_VERIFIED, CERTIFICATE_WARNING, CLIENT_RESTART_NEEDED, COMPACTING,
+    DEGRADED, NO_SPACE, READY,
 };
 use crate::crd::labels::CLUSTER_FINALIZER;
 use crate::crd::{StoreCluster, StoreClusterStatus};
@@ -119,11 +119,12 @@ async fn pass(
     let observing = observe::observe(objects, store.as_ref(), cluster, desired, &memory, now);
     let (mut view, live) = Box::pin(observing).await.map_err(in_stage("observe"))?;
     memory.stranded.backdate(&mut view);
+    memory.backdate_space(&mut view);
+    let decision = ctx.memory.turns.plan(&mut view, &memory.attempts);
     let (view, live) = (&view, &live);
     let desired = &view.desired;
     let (namespace, name) = (&desired.namespace, &desired.name);
 
-    let decision = plan::plan(view, &memory.attempts);
     ctx.metrics.step(decision.step.name());
     memory
         .attempts
@@ -144,7 +145,7 @@ async fn pass(
         &new,
         view.largest().map(MemberReport::sizes),
     );
-    ctx.metrics.observed_archive(&new, view);
+    ctx.metrics.observed_chores(&new, view);
     objects
         .write_status::<StoreCluster>(&cluster.metadata, json!(cluster.status), json!(new))
         .await
@@ -278,14 +279,14 @@ async fn publish_condition_changes(
     }
 }
 
-/// Both conditions pass through Unknown whenever a pod starts, which is no news.
+/// These conditions pass through Unknown when a pod starts, which is no news.
 async fn publish_archive_changes(
     about: &ObjectReference,
     old: &StoreClusterStatus,
     new: &StoreClusterStatus,
     ctx: &Context,
 ) {
-    for type_ in [ARCHIVING, BACKUP_VERIFIED] {
+    for type_ in [ARCHIVING, BACKUP_VERIFIED, COMPACTING] {
         let before = conditions::get(&old.conditions, type_).map(|c| &c.reason);
         let changed = conditions::get(&new.conditions, type_).filter(|c| Some(&c.reason) != before);
         match changed.map(|c| (c.status.as_str(), &c.reason, &c.message)) {

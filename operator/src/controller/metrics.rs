@@ -10,7 +10,7 @@ use prometheus::{
 use crate::cluster::status::Proofs;
 use crate::cluster::view::View;
 use crate::cluster::wait::Reason;
-use crate::crd::conditions::{self, ARCHIVING, CLIENT_RESTART_NEEDED, DEGRADED, READY};
+use crate::crd::conditions::{self, ARCHIVING, CLIENT_RESTART_NEEDED, COMPACTING, DEGRADED, READY};
 use crate::crd::{StoreClusterStatus, StoreSizes, role};
 
 /// Every metric of the operator.
@@ -31,25 +31,22 @@ pub struct Metrics {
     degraded: IntGaugeVec,
     certificate_expiry: IntGaugeVec,
     client_restart_needed: IntGaugeVec,
-    /// One for each of `ARCHIVE_GAUGES`.
-    archive: [IntGaugeVec; ARCHIVE_GAUGES.len()],
+    maintenance: IntGaugeVec,
+    /// One for each of `CHORE_GAUGES`.
+    chores: [IntGaugeVec; CHORE_GAUGES.len()],
 }
 
-/// What the gauges of a store's archive and proofs are computed from.
-struct Protection<'a> {
+/// What the gauges of a store's archive, proofs, compaction and growth are computed from.
+struct Chores<'a> {
     status: &'a StoreClusterStatus,
     view: &'a View,
     proofs: Vec<Proofs>,
 }
 
 /// A gauge's name, its help, and its value. Without a value the store has no such series.
-type Gauge = (
-    &'static str,
-    &'static str,
-    fn(&Protection<'_>) -> Option<i64>,
-);
+type Gauge = (&'static str, &'static str, fn(&Chores<'_>) -> Option<i64>);
 
-const ARCHIVE_GAUGES: [Gauge; 8] = [
+const CHORE_GAUGES: [Gauge; 12] = [
     (
         "ballast_operator_cluster_archiving",
         "1 while the archive is current; absent while hibernated.",
@@ -96,9 +93,35 @@ const ARCHIVE_GAUGES: [Gauge; 8] = [
         "Duration of the restore in the newest proof.",
         |store| store.proofs.iter().filter_map(|p| p.restore_secs).max(),
     ),
+    (
+        "ballast_operator_cluster_compacting",
+        "0 while nobody compacts the store, or two do; absent while hibernated.",
+        |store| {
+            let condition = conditions::get(&store.status.conditions, COMPACTING)?;
+            (store.view.desired.replicas > 0).then(|| (condition.status != "False").into())
+        },
+    ),
+    (
+        "ballast_operator_cluster_history_seconds",
+        "Age of the oldest revision that is not compacted.",
+        |store| store.view.histories().map(|it| it.oldest_secs).max(),
+    ),
+    (
+        "ballast_operator_cluster_volume_bytes",
+        "Requested size of the smallest data volume.",
+        |store| {
+            let volumes = store.view.voters().filter_map(|it| it.volume.as_ref());
+            volumes.map(|volume| volume.requested).min()
+        },
+    ),
+    (
+        "ballast_operator_cluster_volume_max_bytes",
+        "The ceiling of storage.autoGrow.",
+        |store| Some(store.view.desired.auto_grow.as_ref()?.max_bytes),
+    ),
 ];
 
-impl Protection<'_> {
+impl Chores<'_> {
     fn should_archive(&self) -> bool {
         self.view.desired.archive().is_some() && self.view.desired.replicas > 0
     }
@@ -131,6 +154,10 @@ impl Metrics {
         let seconds = HistogramOpts::new(
             "ballast_operator_reconcile_duration_seconds",
             "Duration of a reconcile pass.",
+        );
+        let jobs = Opts::new(
+            "ballast_operator_maintenance_jobs",
+            "Backups, proofs and defragmentations that are running, or waiting for their turn.",
         );
         Self {
             reconciles: counter(
@@ -193,7 +220,8 @@ impl Metrics {
                 "ballast_operator_cluster_client_restart_needed",
                 "1 while clients must restart to load a new authority.",
             ),
-            archive: ARCHIVE_GAUGES.map(|(name, help, _)| gauge(name, help)),
+            maintenance: register(&registry, IntGaugeVec::new(jobs, &["state"])),
+            chores: CHORE_GAUGES.map(|(name, help, _)| gauge(name, help)),
             registry,
         }
     }
@@ -209,6 +237,13 @@ impl Metrics {
 
     pub fn step(&self, name: &str) {
         self.steps.with_label_values(&[name]).inc();
+    }
+
+    pub fn observed_turns(&self, (running, waiting): (usize, usize)) {
+        for (state, count) in [("running", running), ("waiting", waiting)] {
+            let gauge = self.maintenance.with_label_values(&[state]);
+            gauge.set(count as i64);
+        }
     }
 
     /// Updates the gauges of one store. `largest` has the exact sizes of its largest database.
@@ -258,15 +293,15 @@ impl Metrics {
         }
     }
 
-    /// Updates the gauges of one store's archive and proofs.
-    pub fn observed_archive(&self, status: &StoreClusterStatus, view: &View) {
+    /// Updates the gauges of one store's archive, proofs, compaction and growth.
+    pub fn observed_chores(&self, status: &StoreClusterStatus, view: &View) {
         let labels = [view.desired.namespace.as_str(), &view.desired.name];
-        let store = Protection {
+        let store = Chores {
             status,
             view,
             proofs: Proofs::all(status, view),
         };
-        for (gauge, (_, _, value)) in self.archive.iter().zip(ARCHIVE_GAUGES) {
+        for (gauge, (_, _, value)) in self.chores.iter().zip(CHORE_GAUGES) {
             match value(&store) {
                 Some(value) => gauge.with_label_values(&labels).set(value),
                 None => drop(gauge.remove_label_values(&labels)),
@@ -289,7 +324,7 @@ impl Metrics {
             &self.certificate_expiry,
             &self.client_restart_needed,
         ];
-        for gauge in gauges.into_iter().chain(&self.archive) {
+        for gauge in gauges.into_iter().chain(&self.chores) {
             // Fails only if the series does not exist.
             let _ = gauge.remove_label_values(&[namespace, name]);
         }

@@ -53,6 +53,12 @@ pub struct BackupSpec {
     #[schemars(length(min = 1, max = 64))]
     pub time_zone: Option<String>,
 
+    /// Delays `schedule` and `verify.schedule` by up to this many seconds. The delay is fixed for
+    /// each store, so stores with the same schedule start at different times. Defaults to 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 86400))]
+    pub spread_seconds: Option<i32>,
+
     /// While true, no scheduled backup starts.
     #[serde(default)]
     pub suspend: bool,

@@ -17,6 +17,8 @@ pub const ARCHIVING: &str = "Archiving";
 pub const BACKUP_VERIFIED: &str = "BackupVerified";
 /// The store has reached its quota and refuses writes, or is about to.
 pub const NO_SPACE: &str = "NoSpace";
+/// Exactly one party compacts the store. Absent with members of release 0.2.0 and before.
+pub const COMPACTING: &str = "Compacting";
 /// A problem needs manual intervention.
 pub const DEGRADED: &str = "Degraded";
 /// Every member requires TLS.
@@ -48,6 +50,7 @@ pub mod reason {
     pub const ALARM_RAISED: &str = "AlarmRaised";
     pub const QUOTA_REACHED: &str = "QuotaReached";
     pub const SPACE_AVAILABLE: &str = "SpaceAvailable";
+    pub const WAITING_FOR_COMPACTION: &str = "WaitingForCompaction";
     pub const NOT_CONFIGURED: &str = "NotConfigured";
     pub const SUSPENDED: &str = "Suspended";
     pub const LAST_BACKUP_SUCCEEDED: &str = "LastBackupSucceeded";

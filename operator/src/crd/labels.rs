@@ -66,6 +66,8 @@ pub const MEMBER_ID_ANNOTATION: &str = "ballast.dev/member-id";
 pub const LEARNER_ANNOTATION: &str = "ballast.dev/learner";
 /// On a claim: `storage.storageClassName` when the claim was first annotated.
 pub const STORAGE_CLASS_ANNOTATION: &str = "ballast.dev/storage-class";
+/// On a claim: `<time>/<bytes>` of its last expansion by `storage.autoGrow`.
+pub const GROWN_ANNOTATION: &str = "ballast.dev/grown";
 /// On a learner's claim: `<time>/<applied index>` of when it was last seen to advance.
 pub const PROGRESS_ANNOTATION: &str = "ballast.dev/progress";
 /// On the retained claim of a former member: since when it is retained.

@@ -10,6 +10,7 @@ pub mod conditions;
 pub mod labels;
 mod lifecycle_spec;
 mod restore_spec;
+mod space;
 mod store_backup;
 mod store_cluster;
 mod store_cluster_status;
@@ -24,6 +25,7 @@ pub use backup_spec::{
 pub use bucket_spec::{AzureTarget, BucketStorage, BucketTarget, GcsTarget, ProxySpec, S3Target};
 pub use lifecycle_spec::{RepairMode, RepairSpec, UpdateSpec, UpdateStrategy};
 pub use restore_spec::{ArchiveSource, BackupRef, BootstrapSpec, RestoreSpec};
+pub use space::{AutoGrowSpec, CompactionStatus, PrefixUsage, UsageStatus, owner};
 pub use store_backup::{
     BackupArtifact, BackupLocation, BackupProof, ClusterRef, ProofOutcome, StoreBackup,
     StoreBackupSpec, StoreBackupStatus,

@@ -18,8 +18,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BackupSpec, BootstrapSpec, ClientSpec, RepairSpec, StoreClusterStatus, TlsSpec, UpdateSpec,
-    quantities_schema, size_rule, size_schema,
+    AutoGrowSpec, BackupSpec, BootstrapSpec, ClientSpec, RepairSpec, StoreClusterStatus, TlsSpec,
+    UpdateSpec, quantities_schema, size_rule, size_schema,
 };
 
 /// The default of `spec.quota`.
@@ -278,6 +278,11 @@ pub struct StorageSpec {
     #[schemars(schema_with = "size_schema")]
     #[x_kube(validation = size_rule(">"))]
     pub size: Quantity,
+
+    /// Expands the volumes when live data passes 70% of a quota in percent, or would not fit twice
+    /// for a defragmentation. The StorageClass must allow that. Defaults to no automatic growth.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub auto_grow: Option<AutoGrowSpec>,
 
     /// StorageClass of the volumes. Defaults to the cluster's default class. Another class replaces
     /// the members one by one.

@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ArchiveStatus, RestoredPoint};
+use super::{ArchiveStatus, CompactionStatus, RestoredPoint, UsageStatus};
 
 /// Observed state of the store, and the history of its backups, defragmentations and restore.
 #[derive(JsonSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -19,7 +19,8 @@ pub struct StoreClusterStatus {
 
     /// Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; ClientRestartNeeded,
     /// CertificateWarning, Reconciling and Stalled while they are true; Archiving and
-    /// BackupVerified if the spec asks for an archive or for proofs.
+    /// BackupVerified if the spec asks for an archive or for proofs; Compacting once members that
+    /// are newer than 0.2.0 have answered.
     #[serde(default)]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
@@ -90,6 +91,19 @@ pub struct StoreClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sizes: Option<StoreSizes>,
 
+    /// Who compacts the store. Absent with members of release 0.2.0 and before.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compaction: Option<CompactionStatus>,
+
+    /// What filled the store when it was last above 80% of its quota. Under NOSPACE, what filled it
+    /// before the operator compacted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage: Option<UsageStatus>,
+
+    /// Size of the data volumes, once `storage.autoGrow` has taken it beyond `storage.size`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grown_volume_bytes: Option<i64>,
+
     /// The last successful defragmentation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_defragmentation: Option<LastDefragmentation>,
@@ -121,6 +135,10 @@ pub struct StoreClusterStatus {
     /// What `spec.backup.archive` can restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<ArchiveStatus>,
+
+    /// When a proof last passed. If both the archive and the backups are proved, the older time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_proof_time: Option<Time>,
 
     /// The backup from which the store was restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -7,6 +7,7 @@ mod archive;
 mod backup;
 mod backups;
 mod bucket;
+mod fleet;
 mod forward;
 mod live;
 mod members;
@@ -78,6 +79,8 @@ struct Options {
 enum Command {
     /// Show a store's health, its problems and what to do about them.
     Status(status::StatusArgs),
+    /// List stores with their space, compaction, archive and proofs, worst first.
+    Fleet(fleet::FleetArgs),
     /// List a store's members.
     Members(status::StatusArgs),
     /// Show which prefixes fill the store, and which clients write to it.
@@ -201,6 +204,7 @@ impl Cli {
         };
         let output = match &self.command {
             Command::Status(args) => status::status(session, args).await,
+            Command::Fleet(args) => fleet::fleet(session, args).await,
             Command::Members(args) => status::members(session, args).await,
             Command::Top(args) => top::top(session, args).await,
             Command::MoveLeader { store, member } => {

@@ -16,8 +16,9 @@ use crate::agent::revision_floor;
 use crate::clock;
 use crate::cluster::wait::Reason;
 use crate::crd::conditions::{
-    self, ARCHIVING, BACKUP_READY, BACKUP_VERIFIED, DEGRADED, NO_SPACE, READY, reason,
+    self, ARCHIVING, BACKUP_READY, BACKUP_VERIFIED, COMPACTING, DEGRADED, NO_SPACE, READY, reason,
 };
+use crate::crd::owner;
 use crate::objects::request;
 
 /// Selects the Deployment of the operator's chart.
@@ -49,6 +50,7 @@ pub(super) async fn find(session: &Session<'_>, store: &Store) -> Vec<Problem> {
         (BACKUP_READY, "False"),
         (ARCHIVING, "False"),
         (BACKUP_VERIFIED, "False"),
+        (COMPACTING, "False"),
     ] {
         if let Some(condition) = conditions::get(&store.status.conditions, type_)
             && condition.status == bad
@@ -92,12 +94,15 @@ fn has_advice(name: &str) -> bool {
         Reason::RollStopped,
         Reason::UnknownMember,
         Reason::UpdateCheckFailed,
+        Reason::VolumeAtMaxSize,
         Reason::VolumeLost,
         Reason::VolumeNotEmpty,
         Reason::VolumeTerminating,
         Reason::WrongCluster,
     ];
     let others = [
+        owner::BOTH,
+        owner::NOBODY,
         reason::ALARM_RAISED,
         reason::ARCHIVE_BEHIND,
         reason::ARCHIVE_IN_USE,

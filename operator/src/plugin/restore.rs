@@ -166,7 +166,7 @@ async fn model(
         None => None,
     };
     Ok(Value::from(match (original, &args.like) {
-        (Some(original), _) => copied(&original.data["spec"]),
+        (Some(original), _) => copied(&original.data),
         (None, Some(like)) => bail!("--like: StoreCluster {like} does not exist"),
         (None, None) if archived.is_some() => bail!(
             "with --at, --from names a store or its archive's URL, and there is no store {from}: \
@@ -267,7 +267,11 @@ async fn usable_backup(session: &Session<'_>, args: &RestoreArgs) -> Result<Stor
 
 /// A store's spec, without the parts that apply only to that store.
 fn copied(original: &Value) -> Fields {
-    let mut spec = fields(original);
+    let mut spec = fields(&original["spec"]);
+    let grown = original["status"]["grownVolumeBytes"].as_i64();
+    if let Some((storage, bytes)) = spec.get_mut("storage").zip(grown) {
+        storage["size"] = json!(crate::quantity::exact(bytes));
+    }
     spec.remove("fenced");
     spec.remove("paused");
     if let Some(Value::Object(tls)) = spec.get_mut("tls")

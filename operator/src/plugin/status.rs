@@ -14,7 +14,9 @@ use super::session::{Session, Store, list};
 use super::{backups, problems};
 use crate::cluster::build::backup_file::BackupFile;
 use crate::crd::conditions::{self, BACKUP_READY, ENCRYPTED, READY};
-use crate::crd::{LastBackup, MemberStatus, StoreBackup, StoreClusterStatus, StoreSizes};
+use crate::crd::{
+    LastBackup, MemberStatus, StoreBackup, StoreClusterStatus, StoreSizes, UsageStatus,
+};
 use crate::quantity::human;
 use crate::store::MemberReport;
 
@@ -179,8 +181,25 @@ fn store_rows(namespace: &str, store: &Store, live: &Live) -> Vec<Row> {
             condition(ENCRYPTED).map(|c| c.reason.clone()),
         ),
         ("Database:", database),
+        (
+            "Volumes:",
+            status
+                .grown_volume_bytes
+                .map(|bytes| format!("grown to {}", human(bytes))),
+        ),
+        (
+            "Compacted by:",
+            status.compaction.as_ref().map(|it| it.owner.clone()),
+        ),
+        ("Largest:", status.usage.as_ref().map(largest_prefixes)),
         ("Alarms:", Some(list(status.alarms.iter().cloned()))),
     ]
+}
+
+fn largest_prefixes(usage: &UsageStatus) -> String {
+    let all = usage.prefixes.iter();
+    let all = list(all.map(|it| format!("{} ({})", it.name(), human(it.bytes))));
+    format!("{all}, as of {}", relative(&usage.time))
 }
 
 fn backup_rows(status: &StoreClusterStatus, live: &Live, kept: &Result<Vec<Kept>>) -> Vec<Row> {

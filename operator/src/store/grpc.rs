@@ -18,7 +18,8 @@ use tonic::{Code, Status};
 
 use super::pool::Pool;
 use super::{
-    Alarm, Change, Group, Member, MemberReport, Progress, StoreClient, StoreError, Target, archiver,
+    Alarm, Change, Group, History, Member, MemberReport, Progress, StoreClient, StoreError, Target,
+    Usage, archiver, usage,
 };
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -84,6 +85,10 @@ impl StoreClient for GrpcStoreClient {
         self.call(member, DEFRAGMENT_TIMEOUT, run).await
     }
 
+    async fn usage(&self, voter: &Target) -> Result<Usage, StoreError> {
+        self.call(voter, QUORUM_TIMEOUT, usage::read).await
+    }
+
     async fn archiver_state(&self, address: SocketAddr) -> Result<State, StoreError> {
         let read = tokio::time::timeout(STATUS_TIMEOUT, archiver::read_state(address)).await;
         let read = read.unwrap_or_else(|elapsed| Err(elapsed.into()));
@@ -132,7 +137,7 @@ async fn status(channel: Channel) -> Result<MemberReport, Status> {
         .await?;
     let (extra, status, _) = response.into_parts();
     let extra = |key: &str| Some(extra.get(key)?.to_str().ok()?.to_owned());
-    let bytes = |key: &str| extra(key)?.parse().ok();
+    let number = |key: &str| extra(key)?.parse().ok();
     let header = status.header.unwrap_or_default();
     Ok(MemberReport {
         cluster_id: ClusterId(header.cluster_id),
@@ -149,9 +154,10 @@ async fn status(channel: Channel) -> Result<MemberReport, Status> {
         release: extra(metadata::RELEASE),
         defragmenting: extra(metadata::DEFRAGMENTING).map(|value| value == "true"),
         disk_full: extra(metadata::DISK_FULL).is_some_and(|value| value == "true"),
-        disk_free: bytes(metadata::DISK_FREE),
-        data_bytes: bytes(metadata::DATA_BYTES),
-        data_limit: bytes(metadata::DATA_LIMIT_BYTES),
+        disk_free: number(metadata::DISK_FREE),
+        data_bytes: number(metadata::DATA_BYTES),
+        data_limit: number(metadata::DATA_LIMIT_BYTES),
+        history: History::read(number),
         certificate: extra(metadata::CERT_SHA256),
         trust: extra(metadata::CA_SHA256),
     })

@@ -6,6 +6,7 @@ mod archiver;
 mod grpc;
 mod pool;
 mod progress;
+mod usage;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use ballast_archive::report::State;
 pub use grpc::{GrpcStoreClient, root_cause};
 pub use pool::endpoint;
 pub use progress::Progress;
+pub use usage::{History, Usage};
 
 use crate::crd::StoreSizes;
 use crate::tls::Credentials;
@@ -93,6 +95,8 @@ pub struct MemberReport {
     /// NOSPACE. Release 0.2.0 has no such limit.
     pub data_bytes: Option<i64>,
     pub data_limit: Option<i64>,
+    /// Release 0.2.0 reports none, and does not answer `usage` either.
+    pub history: Option<History>,
     /// Digest of the certificate that the member serves.
     pub certificate: Option<String>,
     /// Digest of the authorities that the member trusts.
@@ -186,6 +190,8 @@ pub trait StoreClient: Send + Sync {
     async fn change(&self, voter: &Target, change: Change) -> Result<(), StoreError>;
     /// Returns the database's free space to the file system, and waits for the end.
     async fn defragment(&self, member: &Target) -> Result<(), StoreError>;
+    /// Reads which resources fill the store.
+    async fn usage(&self, voter: &Target) -> Result<Usage, StoreError>;
     /// Reads what a store's archiver reports about itself and its archive.
     async fn archiver_state(&self, address: SocketAddr) -> Result<State, StoreError>;
 }

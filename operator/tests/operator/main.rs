@@ -8,6 +8,7 @@ mod backups;
 mod build_golden;
 mod cel;
 mod certificates;
+mod chores;
 mod edits;
 mod generated;
 mod in_place;

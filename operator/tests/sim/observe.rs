@@ -144,6 +144,7 @@ impl World {
             disk_free: Some(self.disk_free(pod)),
             data_bytes: None,
             data_limit: None,
+            history: None,
             certificate: tls.then(|| pod.files.serial.to_string()),
             trust: tls.then(|| pod.files.trust.to_string()),
         })

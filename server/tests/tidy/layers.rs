@@ -53,7 +53,7 @@ const CLUSTER: Layers = Layers {
     folder: "operator/src/cluster/",
     modules: "
         status apply observe cleanup
-        memory effective
+        memory turns effective
         plan ownership build quorum
         view validate
         desired version wait",

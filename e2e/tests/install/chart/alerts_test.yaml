@@ -70,6 +70,20 @@ tests:
     exp_samples:
     - {labels: '{alertname="BallastStoreQuotaNearlyFull", name="tight"}', value: 1}
     - {labels: '{alertname="BallastStoreNoSpace", name="full"}', value: 1}
+- name: compaction
+  interval: 1m
+  input_series:
+  - series: ballast_operator_cluster_compacting{name="well"}
+    values: 1x40
+  - series: ballast_operator_cluster_compacting{name="once-by-hand"}
+    values: 1x19 0x20
+  - series: ballast_operator_cluster_compacting{name="nobody"}
+    values: 0x40
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 40m
+    exp_samples:
+    - {labels: '{alertname="BallastStoreNotCompacting", name="nobody"}', value: 1}
 - name: backups and certificates
   interval: 1m
   input_series:

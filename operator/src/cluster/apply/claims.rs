@@ -17,9 +17,10 @@ use crate::cluster::build::volume::build_backup_volume;
 use crate::cluster::desired::names::Ordinal;
 use crate::crd::WhenDeleted;
 use crate::crd::labels::{
-    PROGRESS_ANNOTATION, RESTORED_FOR_ANNOTATION, RESTORED_POINT_ANNOTATION,
+    GROWN_ANNOTATION, PROGRESS_ANNOTATION, RESTORED_FOR_ANNOTATION, RESTORED_POINT_ANNOTATION,
     RESTORED_REVISION_ANNOTATION, RETIRED_ANNOTATION,
 };
+use crate::quantity;
 
 impl Applier<'_> {
     pub(super) fn claim(&self, ordinal: Ordinal) -> Result<&PersistentVolumeClaim, ApplyError> {
@@ -29,6 +30,16 @@ impl Applier<'_> {
     pub(super) async fn grow(&self, claim: &PersistentVolumeClaim, size: &Quantity) -> Applied {
         let change = json!({ "spec": { "resources": { "requests": { "storage": size } } } });
         self.patch(claim, change).await
+    }
+
+    /// One patch, so that no claim is marked whose expansion was refused.
+    pub(super) async fn auto_grow(&self, ordinal: Ordinal, bytes: i64) -> Applied {
+        let mark = format!("{}/{bytes}", self.view.now);
+        let change = json!({
+            "metadata": { "annotations": { GROWN_ANNOTATION: mark } },
+            "spec": { "resources": { "requests": { "storage": quantity::exact(bytes) } } },
+        });
+        self.patch(self.claim(ordinal)?, change).await
     }
 
     pub(super) async fn set_volume_owner(&self, name: &str) -> Applied {

@@ -94,6 +94,7 @@ impl Applier<'_> {
                     .await
             }
             Step::SetVolumeOwner(name) => self.set_volume_owner(name).await,
+            Step::GrowVolume(ordinal, bytes) => self.auto_grow(*ordinal, *bytes).await,
             Step::ProtectVolume(name) => self.protect_volume(name).await,
             Step::DeleteVolume(name) => self.delete(self.live.claims.get(name)).await,
             Step::RetainVolume(name) => self.retain_volume(name).await,

@@ -31,6 +31,8 @@ pub struct Settings {
     pub agent_image: String,
     /// Pull policy of the operator's own image in those pods.
     pub agent_pull_policy: String,
+    /// How long revisions may grow before the status says that nobody compacts.
+    pub compaction_patience_secs: i64,
 }
 
 /// The desired state of a store: its validated spec.
@@ -49,6 +51,7 @@ pub struct Desired {
     pub pull_policy: &'static str,
     pub storage: StorageSpec,
     pub storage_bytes: i64,
+    pub auto_grow: Option<DesiredGrowth>,
     pub quota_bytes: i64,
     /// The quota equals the schema's default, so a volume too small for it is not a user error.
     pub quota_is_default: bool,
@@ -70,6 +73,14 @@ pub struct Desired {
     pub settings: Settings,
     /// The parts of the spec that are not applied, and why.
     pub findings: Vec<Wait>,
+}
+
+/// `spec.storage.autoGrow` with its defaults.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DesiredGrowth {
+    pub max_bytes: i64,
+    pub step_percent: i64,
+    pub min_interval_secs: i64,
 }
 
 /// The validated `spec.backup`.

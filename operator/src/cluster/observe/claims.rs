@@ -16,8 +16,8 @@ use crate::cluster::desired::names::{Ordinal, parse_volume_name};
 use crate::cluster::ownership::{has_metadata, is_ours, presence};
 use crate::cluster::view::{PodState, Presence, Transport, View, Volume};
 use crate::crd::labels::{
-    CLUSTER_UID_LABEL, OLD_VOLUMES_ANNOTATION, PROGRESS_ANNOTATION, REPLACE_REQUEST,
-    REPLACED_ANNOTATION, RESTORED_FOR_ANNOTATION, RESTORED_POINT_ANNOTATION,
+    CLUSTER_UID_LABEL, GROWN_ANNOTATION, OLD_VOLUMES_ANNOTATION, PROGRESS_ANNOTATION,
+    REPLACE_REQUEST, REPLACED_ANNOTATION, RESTORED_FOR_ANNOTATION, RESTORED_POINT_ANNOTATION,
     RESTORED_REVISION_ANNOTATION, RETIRED_ANNOTATION, STAGED_AFTER_ANNOTATION,
     STAGED_FOR_ANNOTATION,
 };
@@ -110,10 +110,8 @@ fn summarise(desired: &Desired, claim: &PersistentVolumeClaim) -> Option<Volume>
             .get(RESTORED_POINT_ANNOTATION)
             .filter(|_| restored)
             .and_then(|json| serde_json::from_str(json).ok()),
-        progress: annotations.get(PROGRESS_ANNOTATION).and_then(|text| {
-            let (time, applied) = text.split_once('/')?;
-            time.parse().ok().zip(applied.parse().ok())
-        }),
+        progress: timed(annotations.get(PROGRESS_ANNOTATION)),
+        grown: timed(annotations.get(GROWN_ANNOTATION)),
         class: claim
             .spec
             .as_ref()
@@ -129,6 +127,12 @@ fn summarise(desired: &Desired, claim: &PersistentVolumeClaim) -> Option<Volume>
             .and_then(|c| Some(c.last_transition_time.as_ref()?.0.as_second())),
         ..volume
     })
+}
+
+/// Parses `<time>/<number>`.
+fn timed<T: std::str::FromStr>(text: Option<&String>) -> Option<(i64, T)> {
+    let (time, number) = text?.split_once('/')?;
+    time.parse().ok().zip(number.parse().ok())
 }
 
 /// Examines the volumes of members whose pods cannot be scheduled.

@@ -10,6 +10,7 @@ use super::{Live, complete};
 use crate::cluster::build::secret::credentials;
 use crate::cluster::desired::names::{CLIENT_PORT, Holder, METRICS_PORT};
 use crate::cluster::ownership::is_ours;
+use crate::cluster::plan::usage_source;
 use crate::cluster::view::{Response, View};
 use crate::objects::{Objects, RequestError};
 use crate::pod_state;
@@ -60,6 +61,9 @@ pub(super) async fn observe(
     }
     let group = group(store, view, live).await;
     view.set_group(group);
+    if let Some(target) = usage_source(view).and_then(|ordinal| live.targets.get(&ordinal)) {
+        view.chores.usage = store.usage(target).await.ok();
+    }
     for slot in view.slots.values_mut().filter(|slot| slot.is_catching_up()) {
         if let Some(target) = live.targets.get(&slot.ordinal) {
             let metrics = SocketAddr::new(target.address.ip(), METRICS_PORT);

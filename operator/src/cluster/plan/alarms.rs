@@ -1,14 +1,16 @@
 //! Plans the end of alarms.
 //!
 //! ```text
-//! NOSPACE   compact, if history fills the quota -> (defrag.rs) -> disarm
+//! NOSPACE   save the usage and the history -> compact, if history fills the quota
+//!               -> (defrag.rs) -> disarm
 //! CORRUPT   (repair.rs: remove the member that the alarm names) -> disarm
 //! ```
 //!
 //! NOSPACE is disarmed only with headroom, or the next write would raise it again. The operator has
 //! to compact because kube-apiserver begins each compaction with a write, which is refused.
 
-use super::{Step, defrag};
+use super::{Step, WAIT_SECS, auto_grow, defrag};
+use crate::cluster::desired::names::Ordinal;
 use crate::cluster::view::View;
 use crate::cluster::wait::Reason;
 use crate::quantity::human;
@@ -18,6 +20,13 @@ use crate::store::{AlarmType, MemberReport};
 const HEADROOM_PERCENT: i64 = 90;
 /// What a member leaves free on its disk when it defragments.
 const DISK_RESERVE_BYTES: i64 = 32 << 20;
+/// Share of the quota from which the status names what fills a store.
+const NEARLY_FULL_PERCENT: i64 = 80;
+/// Share of the quota from which a store gets a pass every `WATCH_SECS`.
+const WATCHED_PERCENT: i64 = 50;
+const WATCH_SECS: i64 = 10;
+/// How long after the alarm a compaction may wait for the status and the archiver.
+const SAVING_SECS: i64 = 10;
 
 pub(super) fn no_space(view: &View) -> Option<Step> {
     if !view.has_alarm(AlarmType::Nospace) || view.has_alarm(AlarmType::Corrupt) {
@@ -40,7 +49,54 @@ pub(super) fn no_space(view: &View) -> Option<Step> {
     let compact = view.desired.defragmentation.compact_on_no_space
         && view.last_status.compacted_revision < Some(revision)
         && !view.reports().all(would_fit);
-    compact.then_some(Step::Compact(revision))
+    compact.then(|| saving(view, revision).unwrap_or(Step::Compact(revision)))
+}
+
+/// A compaction erases what filled the store, and changes that the archive lacks.
+fn saving(view: &View, revision: i64) -> Option<Step> {
+    let since = view.chores.no_space_since;
+    since.filter(|since| (0..SAVING_SECS).contains(&(view.now - since)))?;
+    let has_log = (view.desired.archive()).is_some_and(|archive| archive.interval_secs > 0);
+    let archived = view.archiver.state().map(|state| state.revision);
+    let what = if has_log && archived < Some(revision) {
+        "waiting for the archiver"
+    } else if view.chores.usage.is_some() && !view.has_recorded_alarm() {
+        "recording what fills the store"
+    } else {
+        return None;
+    };
+    Some(Reason::SavingHistory.wait(format!("{what} before compacting to end NOSPACE")))
+}
+
+/// Whether a member's database, or its data before compression, has reached that share of its limit.
+fn has_reached(view: &View, percent: i64) -> bool {
+    let reaches = |(bytes, limit): (i64, i64)| limit > 0 && bytes >= limit / 100 * percent;
+    view.reports().any(|report| {
+        reaches((report.db_size, report.quota))
+            || (report.data_bytes.zip(report.data_limit)).is_some_and(reaches)
+    })
+}
+
+pub fn is_nearly_full(view: &View) -> bool {
+    has_reached(view, NEARLY_FULL_PERCENT)
+}
+
+/// The delay until the next pass over a store that may soon need one.
+pub(super) fn watch_secs(view: &View) -> Option<i64> {
+    if auto_grow::is_imminent(view) {
+        return Some(WAIT_SECS);
+    }
+    has_reached(view, WATCHED_PERCENT).then_some(WATCH_SECS)
+}
+
+/// The member to ask what fills the store, if that matters now.
+pub fn usage_source(view: &View) -> Option<Ordinal> {
+    let matters = is_nearly_full(view)
+        || view.has_alarm(AlarmType::Nospace)
+        || auto_grow::needs_room(view, None);
+    let able = (view.voters().filter(|_| matters))
+        .filter(|slot| slot.report().is_some_and(|report| report.history.is_some()));
+    Some(able.max_by_key(|slot| slot.healthy)?.ordinal)
 }
 
 /// Whether the data before compression leaves no headroom below its own limit. A defragmentation
@@ -49,17 +105,22 @@ pub fn has_too_much_data(report: &MemberReport) -> bool {
     (report.data_limit.zip(report.data_bytes)).is_some_and(|(limit, n)| !has_headroom(limit, n))
 }
 
-/// Reports a volume on which NOSPACE could not be ended: a defragmentation writes a copy of the
-/// data in use, beside a database that has reached its quota.
+/// Whether NOSPACE could not be ended with that much data in use: a defragmentation writes a copy
+/// of it, beside a database that has reached its quota.
+pub(super) fn lacks_disk(report: &MemberReport, in_use: i64) -> bool {
+    let needed = (in_use + in_use / 4).min(report.quota) + DISK_RESERVE_BYTES;
+    let growth = (report.quota - report.db_size).max(0);
+    report.disk_free.is_some_and(|free| free - growth < needed)
+}
+
+/// Reports a volume on which NOSPACE could not be ended.
 pub(super) fn low_disk_space(view: &View) -> Option<Step> {
     let (slot, report) = view.voters().find_map(|slot| {
         let report = slot.report()?;
-        let free_at_quota = report.disk_free? - (report.quota - report.db_size).max(0);
         let in_use = report.db_size_in_use;
-        let needed = (in_use + in_use / 4).min(report.quota) + DISK_RESERVE_BYTES;
         // Data that fills the quota needs a larger one, which the condition NoSpace says.
-        let is_low = free_at_quota < needed && has_headroom(report.quota, in_use);
-        (is_low && !report.disk_full).then_some((slot, report))
+        let is_low = lacks_disk(report, in_use) && has_headroom(report.quota, in_use);
+        (is_low && !report.disk_full && !auto_grow::is_imminent(view)).then_some((slot, report))
     })?;
     Some(Reason::LowDiskSpace.wait(format!(
         "the volume of {} has no room to defragment a database that reaches its quota of {}, so \

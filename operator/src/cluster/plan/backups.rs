@@ -8,11 +8,11 @@
 use jiff::Timestamp;
 use kube::ResourceExt;
 
-use super::{Step, diagnose, is_outdated};
+use super::{Step, diagnose, in_turn, is_outdated};
 use crate::clock::is_in_future;
 use crate::cluster::build::backup_file::BackupFile;
 use crate::cluster::build::hash;
-use crate::cluster::view::{MemberPod, Slot, View};
+use crate::cluster::view::{Chore, MemberPod, Slot, View};
 use crate::cluster::wait::{Reason, Wait};
 use crate::crd::labels::{CLUSTER_UID_LABEL, SCHEDULED_LABEL};
 use crate::crd::{ProofOutcome, StoreBackup};
@@ -192,10 +192,13 @@ pub(super) fn due(view: &View) -> Option<Step> {
     let name = format!("{}-{}", view.desired.name, name_suffix(scheduled));
     // If a pass created this backup and then crashed, repeat the step to record it in the status.
     let running = active_backup(view).filter(|b| b.name_any() != name);
-    running.is_none().then_some(Step::CreateBackup {
+    let step = Step::CreateBackup {
         name,
         due: scheduled,
-    })
+    };
+    running
+        .is_none()
+        .then(|| in_turn(view, Chore::Backup, step))
 }
 
 /// Whether a roll is between two members, where a new backup would hold it. A roll that is stuck

@@ -3,8 +3,8 @@
 //! A member serves while it defragments, so a stalled update or learner does not hold this back.
 
 use super::alarms::has_headroom;
-use super::{DefragCause, Step, backups, leader};
-use crate::cluster::view::{Slot, View};
+use super::{DefragCause, Step, backups, in_turn, leader};
+use crate::cluster::view::{Chore, Slot, View};
 use crate::store::{AlarmType, MemberReport};
 
 /// Longest backoff after failures.
@@ -31,11 +31,12 @@ pub(super) fn plan(view: &View) -> Option<Step> {
     {
         return None;
     }
-    Some(leader::hand_over_before(
-        view,
-        slot,
-        Step::Defragment(slot.ordinal, cause),
-    ))
+    let step = Step::Defragment(slot.ordinal, cause);
+    let step = match cause {
+        DefragCause::Rule => in_turn(view, Chore::Defragmentation, step),
+        DefragCause::NoSpace | DefragCause::Requested => step,
+    };
+    Some(leader::hand_over_before(view, slot, step))
 }
 
 /// Whether a member is defragmenting, or the result of its run has yet to be recorded.

@@ -6,6 +6,7 @@
 
 mod alarms;
 mod archive;
+mod auto_grow;
 mod backups;
 mod bootstrap;
 mod bucket;
@@ -29,7 +30,8 @@ mod takeover;
 mod transport;
 mod volumes;
 
-pub use alarms::{has_headroom, has_too_much_data};
+pub use alarms::{has_headroom, has_too_much_data, is_nearly_full, usage_source};
+pub use auto_grow::{grown_size, is_short_of_room};
 pub use backups::{active_backup, expired_backups, next_backup};
 pub use bucket::bucket_check;
 pub use certificates::{
@@ -43,7 +45,7 @@ pub use step::{DefragCause, Singleton, Step, StopCause};
 pub use takeover::TakeoverStep;
 
 use self::Procedure::{Disruptive, PerSlot, Several, Single};
-use super::view::{Presence, Slot, View};
+use super::view::{Chore, Presence, Slot, View};
 use super::wait::{Ends, Reason, Wait};
 use crate::store::Group;
 
@@ -82,6 +84,7 @@ const PROCEDURES: &[Procedure] = &[
     PerSlot(leftovers::pod),
     PerSlot(leftovers::volume),
     PerSlot(volumes::growth),
+    Single(auto_grow::plan),
     PerSlot(learner::progress),
     Single(archive::plan),
     Single(backups::final_backup),
@@ -133,7 +136,7 @@ pub fn plan(view: &View, attempts: &[Attempt]) -> Decision {
     let due_in = |step: &Step| match step.as_wait().map(|wait| wait.reason.ends()) {
         Some(Ends::Soon) => 1,
         Some(Ends::Eventually) => WAIT_SECS,
-        Some(Ends::WithSpec | Ends::ByIntervention) => IDLE_SECS,
+        Some(Ends::Later | Ends::WithSpec | Ends::ByIntervention) => IDLE_SECS,
         None => {
             let attempt = attempts.iter().find(|a| a.step == *step);
             attempt.map_or(0, |a| a.not_before - view.now)
@@ -148,6 +151,7 @@ pub fn plan(view: &View, attempts: &[Attempt]) -> Decision {
         .map(due_in)
         .chain(next_backup(view).map(|next| next - view.now))
         .chain(is_defragmenting(view).then_some(WAIT_SECS))
+        .chain(alarms::watch_secs(view))
         .fold(IDLE_SECS, i64::min)
         .max(1);
     Decision {
@@ -203,6 +207,17 @@ fn pending(view: &View, attempts: &[Attempt]) -> Vec<Step> {
 
 fn step_or_wait(next: Next) -> Option<Step> {
     next.unwrap_or_else(|wait| Some(Step::Wait(wait)))
+}
+
+/// The step of a routine job, unless other stores have all places for such work.
+fn in_turn(view: &View, job: Chore, step: Step) -> Step {
+    if !view.chores.deferred.contains(&job) {
+        return step;
+    }
+    Reason::WaitingForTurn.wait(format!(
+        "waiting for the maintenance of other stores before {}",
+        step.message(&view.desired)
+    ))
 }
 
 /// The wait for an object that must not be changed because it is terminating or has another owner.

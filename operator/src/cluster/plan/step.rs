@@ -9,7 +9,8 @@ use crate::cluster::build::pod::Start;
 use crate::cluster::desired::Desired;
 use crate::cluster::desired::names::{Holder, Ordinal};
 use crate::cluster::view::{PodMarks, Slot, View, VolumeMarks};
-use crate::cluster::wait::{Reason, Wait};
+use crate::cluster::wait::{Ends, Reason, Wait};
+use crate::quantity::human;
 use crate::store::Scheme;
 
 /// An object of which a store has one, and which the operator applies as a whole.
@@ -96,6 +97,8 @@ pub enum Step {
     RecordProgress(Ordinal),
     /// Requests a larger data volume.
     UpdateVolume(Ordinal),
+    /// Requests this many bytes for a data volume, under `storage.autoGrow`.
+    GrowVolume(Ordinal, i64),
     /// Sets the claim's labels, and its owner according to `whenDeleted`.
     SetVolumeOwner(String),
     /// Annotates a claim so that Argo CD does not prune it.
@@ -196,6 +199,7 @@ impl Step {
             Self::MarkVolume(..) => "MarkVolume",
             Self::RecordProgress(_) => "RecordProgress",
             Self::UpdateVolume(_) => "UpdateVolume",
+            Self::GrowVolume(..) => "GrowVolume",
             Self::SetVolumeOwner(_) => "SetVolumeOwner",
             Self::ProtectVolume(_) => "ProtectVolume",
             Self::DeleteVolume(_) => "DeleteVolume",
@@ -254,6 +258,7 @@ impl Step {
             Self::MarkVolume(n, _) => format!("annotating the volume of {}", name(n)),
             Self::RecordProgress(n) => format!("learner {} is advancing", name(n)),
             Self::UpdateVolume(n) => format!("requesting a larger volume for {}", name(n)),
+            Self::GrowVolume(n, to) => format!("growing {}'s volume to {}", name(n), human(*to)),
             Self::SetVolumeOwner(claim) => format!("updating the owner and labels of {claim}"),
             Self::ProtectVolume(claim) => format!("protecting volume {claim} from pruning"),
             Self::DeleteVolume(claim) => format!("deleting volume {claim}, which has no member"),
@@ -319,7 +324,7 @@ impl Step {
                 | Self::DeleteHelper(Helper::Bucket)
                 | Self::CreateBackup { .. }
                 | Self::DeleteBackup { .. }
-        )
+        ) || (self.as_wait()).is_some_and(|wait| wait.reason.ends() == Ends::Later)
     }
 
     /// Whether the step changes the member list or the leader.

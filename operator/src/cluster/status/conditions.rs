@@ -4,7 +4,7 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::backups::backup_ready;
-use super::{archive, certificates, proofs};
+use super::{archive, certificates, proofs, space};
 use crate::clock;
 use crate::cluster::desired::names::Holder;
 use crate::cluster::plan::{
@@ -53,10 +53,16 @@ pub(super) fn record(
     let ready = ready(status, view, decision);
     let degraded = degraded(status, view, decision, attempts);
     let progressing = progressing(view, decision, attempts);
-    let no_space = no_space(view);
+    let no_space = no_space(view, &space::largest(status, view));
+    let compacting = space::compacting(status, view);
     let (archiving, verified) = (archive::archiving(view), proofs::verified(status, view));
-    let (short, message) = summary(&ready, &progressing, &degraded, &no_space)
-        .unwrap_or_else(|| remark(archiving.as_ref(), verified.as_ref(), view));
+    let (short, message) =
+        summary(&ready, &progressing, &degraded, &no_space).unwrap_or_else(|| {
+            remark(
+                [&archiving, &verified, &compacting].map(Option::as_ref),
+                view,
+            )
+        });
     status.columns.get_or_insert_default().status = Some(short);
     status.message = Some(message);
 
@@ -82,6 +88,7 @@ pub(super) fn record(
         (conditions::ARCHIVING, archiving),
         (conditions::BACKUP_VERIFIED, verified),
         (conditions::NO_SPACE, Some(no_space)),
+        (conditions::COMPACTING, compacting),
         (conditions::DEGRADED, Some(degraded)),
         (conditions::ENCRYPTED, Some(encrypted(view))),
         (
@@ -201,7 +208,8 @@ fn encrypted(view: &View) -> ConditionState {
     }
 }
 
-fn no_space(view: &View) -> ConditionState {
+/// `largest` ends the message with what fills the store.
+fn no_space(view: &View, largest: &str) -> ConditionState {
     let Some(report) = view.largest() else {
         let message = "the store is not running or is unreachable";
         return ConditionState::new(Status::Unknown, reason::STORE_UNREACHABLE, message);
@@ -216,20 +224,21 @@ fn no_space(view: &View) -> ConditionState {
         };
         let store = &view.desired.name;
         let message = format!(
-            "the store refuses writes (NOSPACE): {usage}; if this lasts, raise spec.quota with \
-             `kubectl edit stc {store}`, or see what fills it with `kubectl ballast top {store}`"
+            "the store refuses writes (NOSPACE): {usage}{largest}; if this lasts, raise \
+             spec.quota with `kubectl edit stc {store}`, or see what fills it with \
+             `kubectl ballast top {store}`"
         );
         return ConditionState::new(Status::True, reason::ALARM_RAISED, message);
     }
     if report.quota > 0 && report.db_size >= report.quota {
-        let message = format!("the next write raises NOSPACE: {usage} used");
+        let message = format!("the next write raises NOSPACE: {usage} used{largest}");
         return ConditionState::new(Status::True, reason::QUOTA_REACHED, message);
     }
-    // No sizes in this message: each change of them would rewrite the status.
+    // No current sizes in this message: each change of them would rewrite the status.
     ConditionState::new(
         Status::False,
         reason::SPACE_AVAILABLE,
-        "the database is below its quota",
+        format!("the database is below its quota{largest}"),
     )
 }
 
@@ -293,8 +302,7 @@ fn summary(
 
 /// The summary of a store that is ready and has its spec.
 fn remark(
-    archiving: Option<&ConditionState>,
-    verified: Option<&ConditionState>,
+    [archiving, verified, compacting]: [Option<&ConditionState>; 3],
     view: &View,
 ) -> (String, String) {
     let is_false = |state: &&ConditionState| state.status == Status::False;
@@ -308,6 +316,9 @@ fn remark(
         with("ready, but not archiving", format!(": {}", state.message))
     } else if let Some(state) = verified.filter(is_false) {
         with("ready, but proofs fail", format!(": {}", state.message))
+    } else if let Some(state) = compacting.filter(is_false) {
+        let short = format!("ready, but compacted by {}", state.reason.to_lowercase());
+        (short, format!("ready, but {}", state.message))
     } else if let Some(backup) = active_backup(view) {
         with("ready, taking backup", format!(" {}", backup.name_any()))
     } else if is_defragmenting(view) {

@@ -13,6 +13,7 @@ mod conditions;
 mod members;
 mod proofs;
 mod restore;
+mod space;
 
 pub use conditions::unreadable;
 pub use proofs::Proofs;
@@ -53,6 +54,8 @@ pub fn compute(
     members::record(&mut status, view, done);
     backups::record(&mut status, view);
     archive::record(&mut status, view);
+    proofs::record(&mut status, view);
+    space::record(&mut status, view);
     restore::record(&mut status, view);
     record_certificates(&mut status, view);
     record_history(&mut status, view, done);

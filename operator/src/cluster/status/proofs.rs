@@ -128,6 +128,13 @@ impl Proofs {
     }
 }
 
+pub(super) fn record(status: &mut StoreClusterStatus, view: &View) {
+    let passed = Proofs::all(status, view)
+        .into_iter()
+        .filter_map(|it| it.passed);
+    status.last_proof_time = passed.min().map(clock::at);
+}
+
 /// The worst state of the proofs, with the messages of all that are in that state.
 pub(super) fn verified(status: &StoreClusterStatus, view: &View) -> Option<ConditionState> {
     const WORST_FIRST: [&str; 5] = [

@@ -3,6 +3,7 @@
 use ballast_archive::keys::check_recipient;
 use ballast_archive::point::parse_duration;
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 
 use super::{backup_claim, requirements};
 use crate::cluster::desired::{DesiredArchive, DesiredBackup, Destination};
@@ -17,6 +18,7 @@ const KEEP_ALL_SECS: u64 = 3650 * 86_400;
 pub(super) fn validate(
     store: &StoreClusterSpec,
     name: &str,
+    uid: &str,
     invalid: &mut Vec<String>,
 ) -> Option<DesiredBackup> {
     let spec = store.backup.as_ref()?;
@@ -34,7 +36,8 @@ pub(super) fn validate(
         Destination::Claim(..) => 0,
         Destination::Bucket(_) => 86_400,
     };
-    let parse = |text| Schedule::parse(text, spec.time_zone.as_deref());
+    let delay = delay_secs(uid, spec.spread_seconds.unwrap_or(0));
+    let parse = |text| Schedule::parse(text, spec.time_zone.as_deref()).map(|it| it.delayed(delay));
     let schedule = spec.schedule.as_deref().map(parse).transpose();
     let schedule_error = schedule
         .as_ref()
@@ -67,6 +70,13 @@ pub(super) fn validate(
         archive_bucket: spec.archive_bucket(),
         archive: (spec.archive.as_ref()).and_then(|own| archive(store, spec, own, invalid)),
     })
+}
+
+/// A number from 0 to `spread` that is the same for a store in every release.
+fn delay_secs(uid: &str, spread: i32) -> i64 {
+    let digest = Sha256::digest(uid);
+    let number = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
+    i64::from(number % (spread.unsigned_abs() + 1))
 }
 
 fn archive(
@@ -109,6 +119,9 @@ fn archive(
 fn portable(store: &StoreClusterSpec) -> Value {
     let mut all = json!(store);
     let mut kept = json!({ "storage": { "size": store.storage.size } });
+    if let Some(rule) = &store.storage.auto_grow {
+        kept["storage"]["autoGrow"] = json!(rule);
+    }
     for field in ["replicas", "quota", "compaction", "resources", "backup"] {
         if let Some(value) = all.get_mut(field) {
             kept[field] = value.take();

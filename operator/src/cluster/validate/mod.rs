@@ -14,7 +14,9 @@ use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::{Resource, ResourceExt};
 
-use super::desired::{Desired, DesiredDefragmentation, DesiredRepair, DesiredUpdate, Settings};
+use super::desired::{
+    Desired, DesiredDefragmentation, DesiredGrowth, DesiredRepair, DesiredUpdate, Settings,
+};
 use super::wait::Reason;
 use crate::crd::{
     DEFAULT_QUOTA, DefragmentationMode, DefragmentationSpec, PvcTarget, RepairMode, Resources,
@@ -44,11 +46,12 @@ pub fn validate(cluster: &StoreCluster, settings: &Settings) -> Result<Desired, 
         )
     });
     let mut invalid = Vec::new();
-    let backup = backup::validate(spec, &name, &mut invalid);
+    let uid = cluster.uid().ok_or(Incomplete("uid"))?;
+    let backup = backup::validate(spec, &name, &uid, &mut invalid);
     let quota_percent = spec.quota.0.strip_suffix('%').and_then(|n| n.parse().ok());
     Ok(Desired {
         namespace: cluster.namespace().ok_or(Incomplete("namespace"))?,
-        uid: cluster.uid().ok_or(Incomplete("uid"))?,
+        uid,
         generation: cluster.meta().generation,
         created: cluster
             .creation_timestamp()
@@ -64,6 +67,7 @@ pub fn validate(cluster: &StoreCluster, settings: &Settings) -> Result<Desired, 
         pull_policy: spec.image_pull_policy.as_str(),
         storage: spec.storage.clone(),
         storage_bytes: size("storage.size", &spec.storage.size, &mut invalid).unwrap_or(0),
+        auto_grow: auto_grow(spec, &mut invalid),
         quota_bytes: match quota_percent {
             Some(_) => 0,
             None => size("quota", &spec.quota, &mut invalid).unwrap_or(0),
@@ -93,6 +97,22 @@ fn size(field: &str, size: &Quantity, invalid: &mut Vec<String>) -> Option<i64> 
     quantity::bytes(size)
         .map_err(|error| invalid.push(format!("{field}: {error}")))
         .ok()
+}
+
+fn auto_grow(spec: &StoreClusterSpec, invalid: &mut Vec<String>) -> Option<DesiredGrowth> {
+    let rule = spec.storage.auto_grow.as_ref()?;
+    let max_bytes = size("storage.autoGrow.maxSize", &rule.max_size, invalid)?;
+    if max_bytes < quantity::bytes(&spec.storage.size).ok()? {
+        let (max, size) = (&rule.max_size.0, &spec.storage.size.0);
+        let why = format!("storage.autoGrow.maxSize {max} is below storage.size {size}");
+        invalid.push(why);
+        return None;
+    }
+    Some(DesiredGrowth {
+        max_bytes,
+        step_percent: rule.step_percent.map_or(50, i64::from),
+        min_interval_secs: rule.min_interval_seconds.map_or(6 * 3600, i64::from),
+    })
 }
 
 fn update(spec: &StoreClusterSpec) -> DesiredUpdate {

@@ -85,6 +85,8 @@ pub struct Volume {
     pub class: Option<String>,
     pub requested: i64,
     pub capacity: Option<i64>,
+    /// When `storage.autoGrow` last expanded the claim, and to which size.
+    pub grown: Option<(i64, i64)>,
     /// The claim is not bound yet.
     pub pending: bool,
     /// The claim's PersistentVolume no longer exists.

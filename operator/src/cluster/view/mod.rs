@@ -6,6 +6,7 @@
 //! View::new -> set_volumes, slot_mut -> set_group -> the planner
 //! ```
 
+mod chores;
 mod facts;
 mod slot;
 mod takeover;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 
 use ballast_api::ClusterId;
 use ballast_archive::report::State;
+pub use chores::{Chore, Chores};
 pub use facts::{
     Authority, Cause, Certificates, Check, CheckState, Clients, Expiry, Leaf, MemberPod, PodMarks,
     PodState, Presence, Requests, Supply, Volume, VolumeMarks,
@@ -70,6 +72,7 @@ pub struct View {
     pub backups: Backups,
     pub archiver: Archiver,
     pub takeover: Takeover,
+    pub chores: Chores,
     /// The status that the previous pass wrote.
     pub last_status: StoreClusterStatus,
     pub defragmentation: Option<Defragmentation>,
@@ -127,6 +130,7 @@ impl View {
             backups: Backups::default(),
             archiver: Archiver::default(),
             takeover: Takeover::default(),
+            chores: Chores::default(),
             last_status,
             defragmentation: None,
         }
@@ -370,7 +374,8 @@ impl View {
             _ => volume.requested.max(wanted),
         };
         let members = self.voters().filter_map(|slot| slot.volume.as_ref());
-        members.map(size).min().unwrap_or(wanted)
+        let grown = self.last_status.grown_volume_bytes;
+        members.map(size).min().or(grown).unwrap_or(wanted)
     }
 
     /// The name for a new claim of this ordinal.

@@ -23,7 +23,9 @@ use crate::clock;
 use crate::cluster::apply::create_helper;
 use crate::cluster::build::backup::run_pod_name;
 use crate::cluster::desired::Desired;
+use crate::cluster::turns::Ticket;
 use crate::cluster::validate::validate;
+use crate::cluster::view::Chore;
 use crate::crd::labels::{BACKUP_FINALIZER, CLUSTER_LABEL, RECORD_ANNOTATION};
 use crate::crd::{BackupProof, ProofOutcome, StoreBackup, StoreCluster, StoreClusterStatus};
 use crate::objects::{Objects, RequestError, has_label, is_terminating};
@@ -51,7 +53,12 @@ async fn dispatch(
     name: &str,
     ctx: &Context,
 ) -> Result<Action, RequestError> {
-    let Some(live) = objects.get_untyped::<StoreBackup>(name).await? else {
+    let live = objects.get_untyped::<StoreBackup>(name).await?;
+    if live.as_ref().is_none_or(is_terminating) {
+        let ticket = Ticket::new(Chore::Proof, objects.namespace, name);
+        ctx.memory.turns.forget(&ticket, clock::now().0.as_second());
+    }
+    let Some(live) = live else {
         return Ok(Action::await_change());
     };
     let parsed = serde_json::from_value::<StoreBackup>(json!(live))
@@ -157,7 +164,7 @@ async fn pass(
     ctx: &Context,
 ) -> Result<Action, RequestError> {
     let view = Box::pin(read(objects, backup, ctx)).await?;
-    let mut step = plan::plan(&view);
+    let mut step = in_turn(plan::plan(&view), &view, objects.namespace, ctx);
     let mut applied = match (&step, &view.pod) {
         (BackupStep::DeletePod | BackupStep::Retry { .. }, Some(pod)) => {
             objects.delete(pod).await?;
@@ -196,6 +203,24 @@ async fn pass(
         BackupStep::Wait { .. } | BackupStep::Pause => ctx.requeue(5),
         _ => ctx.requeue(1),
     })
+}
+
+/// The step, unless it begins a scheduled proof while other stores have all places for maintenance.
+fn in_turn(step: BackupStep, view: &View, namespace: &str, ctx: &Context) -> BackupStep {
+    let (turns, backup) = (&ctx.memory.turns, &view.backup);
+    let ticket = Ticket::new(Chore::Proof, namespace, &backup.name_any());
+    let started = backup
+        .status
+        .as_ref()
+        .and_then(|s| s.verify_start_time.as_ref());
+    turns.observe(&ticket, started.map(|time| time.0.as_second()), view.now);
+    if step != BackupStep::BeginProof || verify::is_requested(backup) {
+        turns.leave_line(&ticket, view.now);
+    } else if turns.take(&ticket, view.now).is_err() {
+        let message = "waiting for the maintenance of other stores before the proof".to_owned();
+        return BackupStep::Wait { message };
+    }
+    step
 }
 
 async fn read(

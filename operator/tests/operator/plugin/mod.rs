@@ -1,6 +1,7 @@
 //! Tests `kubectl ballast` against the in-memory API server, with and without the operator.
 
 mod archive;
+mod fleet;
 mod history;
 mod live;
 mod proxy;

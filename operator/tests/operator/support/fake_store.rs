@@ -13,8 +13,8 @@ use ballast_archive::report;
 use ballast_operator::clock;
 use ballast_operator::cluster::desired::names::PEER_PORT;
 use ballast_operator::store::{
-    Alarm, AlarmType, Change, Group, Member, MemberReport, Progress, Scheme, StoreClient,
-    StoreError, Target,
+    Alarm, AlarmType, Change, Group, History, Member, MemberReport, Progress, Scheme, StoreClient,
+    StoreError, Target, Usage,
 };
 use ballast_operator::tls::{self, Credentials};
 
@@ -47,6 +47,7 @@ impl StoreReport {
             disk_free: None,
             data_bytes: None,
             data_limit: None,
+            history: None,
             certificate: None,
             trust: None,
         }
@@ -78,6 +79,11 @@ pub(crate) struct State {
     pub(crate) loaded: BTreeMap<String, Credentials>,
     /// With None, the archiver does not answer.
     pub(crate) archiver: Option<report::State>,
+    /// With None, the members are of release 0.2.0, and must not be asked for `usage`.
+    pub(crate) history: Option<History>,
+    pub(crate) usage: Usage,
+    /// In place of 1 GiB.
+    pub(crate) quota: Option<i64>,
 }
 
 #[derive(Default)]
@@ -178,16 +184,25 @@ impl StoreClient for FakeStore {
             .iter()
             .find(|m| m.peer_url.contains(&target.host))
             .ok_or_else(refused)?;
+        let report = report.of_member(member.id, state.leader);
         Ok(MemberReport {
             learner: member.learner,
+            history: state.history.clone(),
+            quota: state.quota.unwrap_or(report.quota),
             certificate: loaded.map(|files| tls::digest(&files.certificate)),
             trust: loaded.map(|files| tls::digest(&files.trust)),
-            ..report.of_member(member.id, state.leader)
+            ..report
         })
     }
 
     async fn progress(&self, _: SocketAddr) -> Result<Progress, StoreError> {
         Err(StoreError::Unreachable("connection refused".to_owned()))
+    }
+
+    async fn usage(&self, _: &Target) -> Result<Usage, StoreError> {
+        let state = self.state();
+        assert!(state.history.is_some(), "release 0.2.0 was asked for usage");
+        Ok(state.usage.clone())
     }
 
     async fn archiver_state(&self, _: SocketAddr) -> Result<report::State, StoreError> {

@@ -33,6 +33,7 @@ pub(crate) fn settings() -> Settings {
         pull_secrets: Vec::new(),
         agent_image: "ballast-operator:0.1.0".to_owned(),
         agent_pull_policy: "IfNotPresent".to_owned(),
+        compaction_patience_secs: 1200,
     }
 }
 

@@ -39,7 +39,7 @@ impl World {
             events: Events::new(kube.client(), Some("test".to_owned())),
             metrics: Arc::new(Metrics::new()),
             resync: Duration::from_secs(30),
-            memory: Memory::default(),
+            memory: Memory::new(3),
         });
         Self { kube, store, ctx }
     }

@@ -285,6 +285,7 @@ fn desired(spec: &Value, generation: i64) -> Arc<Desired> {
         pull_secrets: Vec::new(),
         agent_image: "ballast-operator".into(),
         agent_pull_policy: "Never".into(),
+        compaction_patience_secs: 1200,
     };
     Arc::new(validate(&cluster, &settings).unwrap())
 }
