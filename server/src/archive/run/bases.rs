@@ -34,6 +34,22 @@ const PART_PATIENCE: Duration = Duration::from_secs(40);
 /// How long a base that is uploaded waits for its witness.
 const WITNESS_WAIT: Duration = Duration::from_mins(10);
 
+/// Shorter periods are not spread.
+const SPREAD_PERIOD_MIN: Duration = Duration::from_mins(10);
+
+/// The time from a base to the next: from half of `every` to all of it. Bases thus settle on a
+/// moment of the period that follows from the cluster ID, and stores that were created together do
+/// not take theirs together.
+fn pause_after(base_second: i64, every: Duration, cluster_id: &str) -> Duration {
+    if every < SPREAD_PERIOD_MIN {
+        return every;
+    }
+    let period = every.as_secs();
+    let own = u64::from_str_radix(cluster_id, 16).unwrap_or(0) % period;
+    let late = (base_second.unsigned_abs() % period + period - own) % period;
+    Duration::from_secs((period - late).max(period / 2))
+}
+
 impl<S: Source> Tenure<'_, S> {
     pub(super) async fn take_bases(&self, mut newest: Option<BaseDocument>) -> Infallible {
         let (status, source) = (&self.archiver.status, &self.archiver.source);
@@ -71,8 +87,9 @@ impl<S: Source> Tenure<'_, S> {
 
     fn is_due_after(&self, base: &BaseDocument) -> bool {
         let archiver = self.archiver;
-        let is_old =
-            clock::between(base.name.time, (archiver.now)()) >= archiver.settings.base_every;
+        let (every, cluster_id) = (archiver.settings.base_every, &base.lineage.cluster_id);
+        let pause = pause_after(base.name.time.as_second(), every, cluster_id);
+        let is_old = clock::between(base.name.time, (archiver.now)()) >= pause;
         let is_outgrown = self.bytes_since_base.get() > base.object_bytes.max(LOG_BYTES_MIN);
         let is_changed = base.keys != archiver.archive.keys.fingerprints()
             || base.note != archiver.settings.note;
@@ -195,6 +212,27 @@ impl<S: Source> Tenure<'_, S> {
             self.hurry.set(true);
             // This tenure holds the sender.
             let _ = uploaded.changed().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bases_settle_on_the_moment_of_their_cluster_and_are_never_further_apart_than_the_period() {
+        let every = Duration::from_hours(1);
+        for (cluster_id, moment) in [("0", 0), ("64", 100), ("e0f", 3599), ("e11", 1)] {
+            for mut second in (0..3600).step_by(97) {
+                for _ in 0..2 {
+                    let pause = pause_after(second, every, cluster_id);
+                    assert!((every / 2..=every).contains(&pause));
+                    second += pause.as_secs() as i64;
+                }
+                assert_eq!(second % 3600, moment);
+                assert_eq!(pause_after(second, every, cluster_id), every);
+            }
         }
     }
 }
