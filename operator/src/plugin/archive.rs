@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::process::Stdio;
 
+use anyhow::{Result, ensure};
 use ballast_archive::report::State;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
@@ -10,7 +11,7 @@ use super::forward::{self, CONNECT_TIMEOUT, LOOPBACK};
 use super::output::{Row, relative};
 use super::session::{Session, Store};
 use crate::cluster::desired::names::METRICS_PORT;
-use crate::cluster::status::archive::update;
+use crate::cluster::status::archive::{REFRESH_SECS, update};
 use crate::crd::conditions::{self, ARCHIVING, BACKUP_VERIFIED};
 use crate::crd::{ArchiveProof, ArchiveStatus, ProofOutcome};
 use crate::store::{GrpcStoreClient, StoreClient};
@@ -34,6 +35,26 @@ impl Archive {
         }
         let is_current = state.is_some_and(|state| state.restorable_to.is_some());
         Self { status, is_current }
+    }
+
+    /// Fails if `time` is in a gap, or after the end of an archive that no longer `advances`.
+    pub(super) fn ensure_has(&self, time: jiff::Timestamp, advances: bool) -> Result<()> {
+        let second = time.as_second();
+        for gap in self.status.iter().flat_map(|archive| &archive.gaps) {
+            let (from, to) = (gap.from.0, gap.to.0);
+            ensure!(
+                second <= from.as_second() || second >= to.as_second(),
+                "{time} is in a gap of the archive, which has nothing between {from} and {to}"
+            );
+        }
+        if let Some(Time(newest)) = self.status.as_ref().and_then(|a| a.restorable_to.as_ref()) {
+            let unrecorded = if self.is_current { 0 } else { REFRESH_SECS };
+            ensure!(
+                advances || second <= newest.as_second() + unrecorded,
+                "{time} is after the archive's newest point, {newest}; give --at latest"
+            );
+        }
+        Ok(())
     }
 
     pub(super) fn rows(&self, store: &Store) -> Vec<Row> {

@@ -53,6 +53,11 @@ pub(super) fn is_url(text: &str) -> bool {
 }
 
 impl BucketArgs {
+    /// The Secrets that the flags name.
+    pub(super) fn secrets(&self) -> impl Iterator<Item = &String> {
+        self.credentials_secret.iter().chain(&self.ca_secret)
+    }
+
     /// The place that `url` names. The flags override the settings in `backup`, which is the
     /// section of a store's spec, or null.
     pub(super) fn place(&self, url: &str, backup: &Value) -> Result<Place> {

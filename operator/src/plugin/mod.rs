@@ -7,19 +7,23 @@ mod archive;
 mod backup;
 mod backups;
 mod bucket;
+mod confirm;
 mod fleet;
 mod forward;
+mod in_place;
 mod live;
 mod members;
 pub mod objects;
 mod output;
 mod problems;
 mod proxy;
+mod recover;
 mod report;
 mod restore;
 mod session;
 mod shell;
 mod status;
+mod store_restore;
 mod tool;
 mod top;
 mod verify;
@@ -111,8 +115,10 @@ enum Command {
     Backups(Box<backups::BackupsArgs>),
     /// Prove a store's archive or a backup now, by restoring it.
     Verify(verify::VerifyArgs),
-    /// Create a new store from a backup, or from a point of an archive.
+    /// Restore a backup or a point of an archive, in place or as a new store.
     Restore(Box<restore::RestoreArgs>),
+    /// After a lost quorum, go on with the newest data that is left.
+    Recover(recover::RecoverArgs),
     /// List the versions of a Kubernetes object in a store, or print one of them.
     History(Box<history::HistoryArgs>),
     /// Show how a Kubernetes object in a store has changed.
@@ -222,7 +228,11 @@ impl Cli {
             }
             Command::Backups(args) => Box::pin(backups::backups(session, args)).await,
             Command::Verify(args) => Box::pin(verify::verify(session, args)).await,
+            Command::Restore(args) if args.in_place => {
+                Box::pin(in_place::restore(session, args)).await
+            }
             Command::Restore(args) => restore::restore(session, args).await,
+            Command::Recover(args) => Box::pin(recover::recover(session, args)).await,
             Command::History(args) => {
                 Box::pin(async { history::history(&args.source.open(session).await?, args).await })
                     .await

@@ -1,6 +1,7 @@
 //! The `restore` command: creates a StoreCluster that starts from a backup or an archive.
 //!
 //! The spec is copied as JSON, so that fields which this release does not know are kept.
+//! `--in-place` shares the flags and the sources, and is in `in_place.rs`.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use ballast_archive::point::Point;
@@ -12,6 +13,7 @@ use serde_json::{Map, Value, json};
 use super::bucket::{BucketArgs, KINDS, Place, is_url};
 use super::output::{Output, note};
 use super::session::{Progress, Session, Store};
+use super::store_restore::ControlArgs;
 use super::tool::Tool;
 use crate::agent::{ArchiveNote, newest_archive};
 use crate::clock;
@@ -25,21 +27,27 @@ type Fields = Map<String, Value>;
 
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
-    /// Name of the new StoreCluster.
-    new_name: String,
+    /// Name of the new StoreCluster or, with --in-place, of the existing one.
+    pub name: String,
+    /// Replace the store's data. It keeps its name, Secrets and endpoints.
+    #[arg(long, conflicts_with_all = ["like", "replicas", "size", "image", "with_backups"])]
+    pub in_place: bool,
     /// A StoreBackup, or the s3://, gs:// or az:// URL of a backup. With --at: a store, or the URL
     /// of its archive.
-    #[arg(long)]
-    from: String,
+    #[arg(long, required_unless_present = "in_place", conflicts_with = "abort")]
+    pub from: Option<String>,
+    /// With --in-place: a volume that an earlier restore has left, to undo that restore.
+    #[arg(long, value_name = "CLAIM", conflicts_with_all = ["from", "at", "abort"])]
+    pub from_volume: Option<String>,
     /// The point of an archive: latest, an age such as 10m-ago, a time, or revision:N.
-    #[arg(long, value_name = "POINT")]
-    at: Option<Point>,
+    #[arg(long, value_name = "POINT", value_parser = At::parse)]
+    pub at: Option<At>,
     /// The archive's timeline, if several have the point.
     #[arg(long, requires = "at")]
-    timeline: Option<String>,
+    pub timeline: Option<String>,
     /// The Secret whose `identity` decrypts. Defaults to that of the copied spec.
     #[arg(long, value_name = "SECRET")]
-    identity_secret: Option<String>,
+    pub identity_secret: Option<String>,
     /// The store whose spec is copied. Defaults to the one that the backup was taken of.
     #[arg(long, value_name = "STORE")]
     like: Option<String>,
@@ -55,21 +63,39 @@ pub(super) struct RestoreArgs {
     /// Also copy spec.backup if that shares the other store's bucket or claim. Not for a drill.
     #[arg(long)]
     with_backups: bool,
-    /// Print the StoreCluster instead of creating it.
-    #[arg(long)]
-    dry_run: bool,
     #[command(flatten)]
-    bucket: BucketArgs,
+    pub control: ControlArgs,
+    #[command(flatten)]
+    pub bucket: BucketArgs,
+}
+
+/// The value of `--at`.
+#[derive(Clone, Debug)]
+pub(super) struct At {
+    pub point: Point,
+    pub text: String,
+}
+
+impl At {
+    fn parse(text: &str) -> Result<Self, String> {
+        let (point, text) = (text.parse()?, text.to_owned());
+        Ok(Self { point, text })
+    }
 }
 
 pub(super) async fn restore(session: &Session<'_>, args: &RestoreArgs) -> Result<Output> {
-    let (name, objects) = (&args.new_name, &session.objects);
+    ensure!(
+        !args.control.is_for_in_place(),
+        "--yes, --stopped and --abort need --in-place"
+    );
+    let from = args.from.as_deref().context("give --from")?;
+    let (name, objects) = (&args.name, &session.objects);
     let resource = ApiResource::erase::<StoreCluster>(&());
-    let spec = Box::pin(new_spec(session, args)).await?;
+    let spec = Box::pin(new_spec(session, args, from)).await?;
     let object = DynamicObject::new(name, &resource)
         .within(objects.namespace)
         .data(json!({ "spec": spec }));
-    if args.dry_run {
+    if args.control.dry_run {
         return Ok(Output {
             text: None,
             data: json!(object),
@@ -80,7 +106,7 @@ pub(super) async fn restore(session: &Session<'_>, args: &RestoreArgs) -> Result
         .await
     {
         Err(error) if error.is_conflict() => {
-            bail!("StoreCluster {name} exists: a restore needs a new name")
+            bail!("StoreCluster {name} exists: a restore needs a new name, or --in-place")
         }
         created => created?,
     };
@@ -93,29 +119,24 @@ pub(super) async fn restore(session: &Session<'_>, args: &RestoreArgs) -> Result
     ))
 }
 
-async fn new_spec(session: &Session<'_>, args: &RestoreArgs) -> Result<Value> {
+async fn new_spec(session: &Session<'_>, args: &RestoreArgs, from: &str) -> Result<Value> {
     ensure!(
-        is_url(&args.from) || args.bucket == BucketArgs::default(),
+        is_url(from) || args.bucket == BucketArgs::default(),
         "the flags for a bucket need --from URL"
     );
-    let is_backup = !is_url(&args.from) && args.at.is_none();
+    let is_backup = !is_url(from) && args.at.is_none();
     let backup = if is_backup {
-        Some(usable_backup(session, args).await?)
+        Some(usable_backup(session, from).await?)
     } else {
         None
     };
-    let mut spec = model(session, args, backup.as_ref()).await?;
-    let source = match args.at {
-        Some(point) => json!({ "archive": archive_source(session, args, point, &spec).await? }),
-        None if is_backup => json!({ "backupRef": { "name": args.from } }),
-        None => {
-            let Place {
-                kind,
-                settings,
-                key,
-            } = args.bucket.place(&args.from, &spec["backup"])?;
-            json!({ kind: settings, "key": key })
+    let mut spec = model(session, args, from, backup.as_ref()).await?;
+    let source = match &args.at {
+        Some(at) => {
+            json!({ "archive": archive_source(session, args, from, at.point, &spec).await? })
         }
+        None if is_backup => json!({ "backupRef": { "name": from } }),
+        None => file_source(args, from, &spec)?,
     };
     spec["bootstrap"] = json!({ "restore": source });
     // A StoreBackup names its own key.
@@ -151,17 +172,12 @@ async fn new_spec(session: &Session<'_>, args: &RestoreArgs) -> Result<Value> {
 async fn model(
     session: &Session<'_>,
     args: &RestoreArgs,
+    from: &str,
     backup: Option<&StoreBackup>,
 ) -> Result<Value> {
-    let from = &args.from;
-    let names_folder = from.ends_with('/') || from.matches('/').count() < 3;
-    ensure!(
-        !(is_url(from) && names_folder) || args.at.is_some(),
-        "--from must name one object, as in s3://BUCKET/KEY; an archive needs --at"
-    );
     let archived = Some(from).filter(|_| args.at.is_some() && !is_url(from));
-    let of_backup = backup.map(|backup| &backup.spec.cluster_ref.name);
-    let original = match args.like.as_ref().or(of_backup).or(archived) {
+    let of_backup = backup.map(|backup| backup.spec.cluster_ref.name.as_str());
+    let original = match args.like.as_deref().or(of_backup).or(archived) {
         Some(name) => session.objects.get_untyped::<StoreCluster>(name).await?,
         None => None,
     };
@@ -173,7 +189,7 @@ async fn model(
              find the URL with `kubectl ballast backups --from s3://BUCKET`"
         ),
         (None, None) if args.size.is_some() => minimal(backup.cloned()),
-        (None, None) if args.at.is_some() => recorded(session, args).await?,
+        (None, None) if args.at.is_some() => recorded(session, args, from).await?,
         (None, None) => {
             bail!("there is no store to copy the spec from: give --size, or --like STORE")
         }
@@ -181,16 +197,15 @@ async fn model(
 }
 
 /// The spec that the operator has recorded in the archive.
-async fn recorded(session: &Session<'_>, args: &RestoreArgs) -> Result<Fields> {
-    let place = args.bucket.place(&args.from, &Value::Null)?;
+async fn recorded(session: &Session<'_>, args: &RestoreArgs, from: &str) -> Result<Fields> {
+    let place = args.bucket.place(from, &Value::Null)?;
     let tool = Tool::new(session, None, args.image.as_ref()).await?;
     let listing = Box::pin(tool.list(session, &place)).await?;
     let mut archives: Vec<_> = listing.archives.iter().collect();
     archives.retain(|archive| archive.restorable_to.is_some());
     ensure!(
         !archives.is_empty(),
-        "there is no archive with a point in {}",
-        args.from
+        "there is no archive with a point in {from}"
     );
     let archive = newest_archive(&archives).map_err(anyhow::Error::msg)?;
     let recorded = ArchiveNote::all_of(archive).last();
@@ -201,14 +216,28 @@ async fn recorded(session: &Session<'_>, args: &RestoreArgs) -> Result<Fields> {
     Ok(spec)
 }
 
+/// The bucket and the key of a backup's file.
+pub(super) fn file_source(args: &RestoreArgs, url: &str, spec: &Value) -> Result<Value> {
+    ensure!(
+        !url.ends_with('/') && url.matches('/').count() >= 3,
+        "--from must name one object, as in s3://BUCKET/KEY; an archive needs --at"
+    );
+    let Place {
+        kind,
+        settings,
+        key,
+    } = args.bucket.place(url, &spec["backup"])?;
+    Ok(json!({ kind: settings, "key": key }))
+}
+
 /// The section `archive`. An age has become a time, so that a repeated attempt restores the same.
-async fn archive_source(
+pub(super) async fn archive_source(
     session: &Session<'_>,
     args: &RestoreArgs,
+    from: &str,
     point: Point,
     spec: &Value,
 ) -> Result<Value> {
-    let from = &args.from;
     let mut source = if is_url(from) {
         let place = args.bucket.place(from, &spec["backup"])?;
         json!({ "storage": place.storage(), "folder": from })
@@ -245,8 +274,7 @@ async fn archive_source(
     Ok(source)
 }
 
-async fn usable_backup(session: &Session<'_>, args: &RestoreArgs) -> Result<StoreBackup> {
-    let name = &args.from;
+pub(super) async fn usable_backup(session: &Session<'_>, name: &str) -> Result<StoreBackup> {
     ensure!(
         !name.contains(['/', ':']),
         "--from takes the name of a StoreBackup or s3://BUCKET/KEY: upload a local file to a \

@@ -11,7 +11,7 @@ use super::archive::Archive;
 use super::live::Live;
 use super::output::{Output, Row, relative, summary, table};
 use super::session::{Session, Store, list};
-use super::{backups, problems};
+use super::{backups, problems, store_restore};
 use crate::cluster::build::backup_file::BackupFile;
 use crate::crd::conditions::{self, BACKUP_READY, ENCRYPTED, READY};
 use crate::crd::{
@@ -41,6 +41,7 @@ pub(super) async fn status(session: &Session<'_>, args: &StatusArgs) -> Result<O
     let live = Live::ask(session, &store, args.secret.as_ref()).await;
     let kept = kept_backups(session, name).await;
     let archive = Archive::of(session, &store).await;
+    let (restore, restoring) = store_restore::in_progress(session, name).await.unzip();
     let mut problems = problems::find(session, &store).await;
     problems.extend(problems::ahead_of_clock(&live));
     let rows = [
@@ -74,7 +75,7 @@ pub(super) async fn status(session: &Session<'_>, args: &StatusArgs) -> Result<O
                 .map(|p| format!("{}: {}", p.reason, p.message)),
         ),
         Some(summary(rows.concat())),
-        section("In progress", operations),
+        section("In progress", restoring.into_iter().chain(operations)),
         (!status.members.is_empty()).then(|| member_table(&store, &live)),
         certificate_table(status),
     ];
@@ -98,6 +99,7 @@ pub(super) async fn status(session: &Session<'_>, args: &StatusArgs) -> Result<O
         "members": member_data(&store, &live),
         "backups": backups,
         "archive": archive.status,
+        "storeRestore": restore,
     });
     Ok(Output::new(text, data))
 }

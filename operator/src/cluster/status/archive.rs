@@ -14,7 +14,7 @@ use crate::crd::{ArchiveGap, ArchiveProof, ArchiveStatus, ProofOutcome, StoreClu
 use crate::pod_state;
 
 /// The newest point advances every few seconds, and each change would write the status.
-const REFRESH_SECS: i64 = 300;
+pub(crate) const REFRESH_SECS: i64 = 300;
 const GAPS_MAX: usize = 10;
 
 pub(super) fn record(status: &mut StoreClusterStatus, view: &View) {

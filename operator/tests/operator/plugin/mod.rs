@@ -3,6 +3,7 @@
 mod archive;
 mod fleet;
 mod history;
+mod in_place;
 mod live;
 mod proxy;
 
@@ -115,6 +116,7 @@ async fn a_mistake_is_named_and_changes_nothing() {
         ("restore new --from bad", "backup bad failed"),
         ("restore new --from s3://b/k", "give --size"),
         ("restore new --from s3://b/ --size 1Gi", "one object"),
+        ("restore new --from bad --yes", "need --in-place"),
         (
             "restore new --from s3://b/k --size 1Gi",
             "--credentials-secret",
