@@ -15,5 +15,8 @@ mod sim {
     pub(crate) mod model;
     pub(crate) mod observe;
     pub(crate) mod operator;
+    mod takeover {
+        mod invariants;
+    }
 }
-use sim::{model, observe, operator};
+use sim::{invariants, model, observe, operator};
