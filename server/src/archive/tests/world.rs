@@ -245,6 +245,14 @@ impl Source for Rc<World> {
         let chunks = stream::try_unfold(
             session,
             async |(world, mut feed, mut pause, is_partial, counted)| {
+                if feed.is_drained() && !pause.is_zero() && world.rng.borrow_mut().random_bool(0.2)
+                {
+                    sleep(Duration::from_millis(100)).await;
+                    pause = pause.saturating_sub(Duration::from_millis(100));
+                    let chunk = feed.early_chunk(world.store.view().revision())?;
+                    let is_partial = chunk.partial;
+                    return Ok(Some((chunk, (world, feed, pause, is_partial, counted))));
+                }
                 if feed.is_drained() {
                     sleep(std::mem::replace(&mut pause, Duration::from_secs(1))).await;
                     feed.mark(&world.samples, || world.now().as_millisecond());

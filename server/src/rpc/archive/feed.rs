@@ -19,6 +19,8 @@ const CHUNK_BYTES: usize = 512 << 10;
 const MARKS_PER_CHECKSUM: u64 = 60;
 /// Marks further apart than this get the member's samples between them.
 const MARK_GAP_MAX_MS: i64 = 2500;
+/// With more revisions between two marks, an archiver's work on them is a burst of milliseconds.
+const BUSY_REVISIONS: i64 = 50;
 
 /// All methods may block.
 #[derive(Debug)]
@@ -30,6 +32,9 @@ pub(crate) struct Feed {
     last: Mark,
     last_index: u64,
     marks: u64,
+    /// Events up to this revision were taken ahead of their mark.
+    early_until: i64,
+    is_busy: bool,
 }
 
 impl Feed {
@@ -57,6 +62,8 @@ impl Feed {
             },
             last_index: 0,
             marks: 0,
+            early_until: 0,
+            is_busy: false,
         };
         Ok((feed, digest))
     }
@@ -71,8 +78,11 @@ impl Feed {
             tables: None,
         };
         if mark.time_ms - self.last.time_ms > MARK_GAP_MAX_MS {
-            self.queue.extend(samples.between(&self.last, &mark));
+            let samples = samples.between(&self.last, &mark).into_iter();
+            let unsent = samples.filter(|sample| sample.revision >= self.early_until);
+            self.queue.extend(unsent);
         }
+        self.is_busy = mark.revision - self.last.revision > BUSY_REVISIONS;
         self.last = mark.clone();
         mark.tables = Some(self.table_changes(&pin));
         self.queue.push_back(mark);
@@ -98,6 +108,22 @@ impl Feed {
     /// Whether all that is queued has been returned.
     pub(crate) fn is_drained(&self) -> bool {
         self.queue.is_empty()
+    }
+
+    /// Whether so much was written before the last mark that events should be taken early.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.is_busy
+    }
+
+    /// Takes events of a drained feed ahead of their mark, up to a revision that the store has
+    /// reached.
+    pub(crate) fn early_chunk(&mut self, until: i64) -> Result<Chunk, ReadError> {
+        self.early_until = until;
+        Ok(Chunk {
+            events: self.cursor.read(until, CHUNK_BYTES)?,
+            partial: self.cursor.is_within_revision(),
+            mark: None,
+        })
     }
 
     pub(crate) fn next_chunk(&mut self) -> Result<Chunk, ReadError> {

@@ -34,6 +34,9 @@ use crate::context::{Context, status};
 use feed::Feed;
 
 const MARK_INTERVAL: Duration = Duration::from_secs(1);
+/// A busy store's events are sent this often. An archiver on a member's host would otherwise take a
+/// core for a second's events at once, and requests would queue behind it.
+const EARLY_INTERVAL: Duration = Duration::from_millis(100);
 /// A snapshot ends with its SHA-256.
 const TRAILER_BYTES: u64 = 32;
 
@@ -214,18 +217,23 @@ struct Session {
 impl Session {
     async fn next(&mut self) -> Result<FollowResponse, Status> {
         let (context, feed) = (&self.context, &mut self.feed);
+        let mut is_early = false;
         if feed.is_drained() {
-            let current = async {
-                self.ticks.tick().await;
-                confirm_current(context).await
+            let is_busy = feed.is_busy();
+            let due = async {
+                tokio::select! {
+                    biased;
+                    _ = self.ticks.tick() => confirm_current(context).await.map(|()| false),
+                    () = tokio::time::sleep(EARLY_INTERVAL), if is_busy => Ok(true),
+                }
             };
             let stopping = &context.insight.stopping;
-            stopping
-                .run_until_cancelled(current)
-                .await
-                .ok_or(Error::Stopped)??;
+            is_early = (stopping.run_until_cancelled(due).await).ok_or(Error::Stopped)??;
         }
         let chunk = block_in_place(|| {
+            if is_early {
+                return feed.early_chunk(context.store.view().revision());
+            }
             if feed.is_drained() {
                 feed.mark(&context.samples, now_ms);
             }
