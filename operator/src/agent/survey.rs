@@ -1,8 +1,8 @@
 //! Checks a data directory without changing it, and reports whose it is and how far its log goes.
 
-use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
+use std::{fs, io};
 
 use clap::Args;
 use serde::{Deserialize, Serialize};
@@ -35,6 +35,20 @@ pub struct SurveyArgs {
 
 /// Succeeds whatever the directory holds, if it could be looked at.
 pub(super) fn run(args: &SurveyArgs) -> Result<(), AgentError> {
+    let is_empty = match fs::read_dir(&args.data_dir) {
+        Ok(mut entries) => entries.next().is_none(),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    };
+    let found = if is_empty {
+        Inspection::default()
+    } else {
+        check(args)?
+    };
+    let json = serde_json::to_vec(&found).expect("a report is plain data");
+    fs::write(&args.report, json).map_err(io_error("write", &args.report))
+}
+
+fn check(args: &SurveyArgs) -> Result<Inspection, AgentError> {
     let mut command = Command::new(&args.ballast);
     let output = command
         .args(["check", "--json"])
@@ -59,6 +73,5 @@ pub(super) fn run(args: &SurveyArgs) -> Result<(), AgentError> {
     if let Some(why) = found.problems.iter().find(|why| why.contains("in use")) {
         return Err(AgentError::Snapshot(why.clone()));
     }
-    let json = serde_json::to_vec(&found).expect("a report is plain data");
-    fs::write(&args.report, json).map_err(io_error("write", &args.report))
+    Ok(found)
 }

@@ -8,11 +8,9 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::build::backup_file::{BackupFile, COMPRESSED_SUFFIX, ENCRYPTED_SUFFIX};
+use crate::cluster::build::neighbours::VELERO_LABEL;
 use crate::crd::labels::{CLUSTER_UID_LABEL, RECORD_ANNOTATION, SCHEDULED_AT_ANNOTATION};
 use crate::crd::{StoreBackup, StoreBackupStatus, StoreClusterStatus};
-
-/// Velero sets this label on every object that it restores.
-const VELERO_LABEL: &str = "velero.io/restore-name";
 
 #[derive(Serialize, Deserialize)]
 struct Record {

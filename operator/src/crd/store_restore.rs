@@ -44,7 +44,7 @@ const IMMUTABLE_RULE: &str = "self.clusterRef == oldSelf.clusterRef && \
     derive = "PartialEq",
     cel,
     doc = "Replaces the data of a StoreCluster, which keeps its name, its Secrets and its endpoints. Deleting the object before the switch aborts the restore.",
-    validation = Rule::new(ABORT_RULE).message("spec.abort must be set before the store switches, and comes too late; to go back, restore from one of status.oldVolumes"),
+    validation = Rule::new(ABORT_RULE).message("spec.abort must be set before the store switches, and comes too late; to go back, restore from the first of status.oldVolumes"),
     printcolumn(name = "Cluster", type_ = "string", json_path = ".spec.clusterRef.name"),
     printcolumn(name = "Phase", type_ = "string", json_path = ".status.phase"),
     printcolumn(name = "Revision", type_ = "integer", json_path = ".status.restored.revision"),
@@ -154,8 +154,8 @@ impl DataSource {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SurvivorSource {
-    /// Uses only the members' volumes, although the archive may be newer. For a bucket that cannot
-    /// be reached. Defaults to `false`.
+    /// Uses only the members' volumes, although the archive or a backup may be newer. For a bucket
+    /// that cannot be reached. Defaults to `false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignore_archive: Option<bool>,
 }
@@ -243,7 +243,8 @@ pub struct StoreRestoreStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub served_until: Option<Time>,
 
-    /// The claims of the old members. They are kept for `spec.keepOldVolumesSeconds`.
+    /// The claims of the old voters, the one with the newest data first. They are kept for
+    /// `spec.keepOldVolumesSeconds`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub old_volumes: Vec<String>,
 }

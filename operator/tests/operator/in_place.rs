@@ -3,8 +3,8 @@
 use ballast_operator::crd::StoreRestore;
 use serde_json::{Value, json};
 
-use crate::support::merge;
-use crate::support::world::{CLAIMS, PODS, RESTORES, SECRETS, SERVICES, World};
+use crate::support::world::{BACKUPS, CLAIMS, PODS, RESTORES, SECRETS, SERVICES, World};
+use crate::support::{UID, backup, merge};
 
 const FILL: &str = "sample-fill";
 const STAGED: &str = "data2-sample-0";
@@ -152,8 +152,8 @@ async fn a_pod_that_was_evicted_fills_again() {
     assert_ne!(world.pod(FILL)["metadata"]["uid"], first);
 }
 
-#[tokio::test]
-async fn a_recovery_takes_the_highest_term_and_mounts_the_survivors_read_only() {
+/// A store of three whose recovery has begun, and its cluster ID.
+async fn recovering() -> (World, Value) {
     let world = World::replicated(json!({})).await;
     let id = world.cluster()["status"]["clusterID"].clone();
     world.store.set_report(None);
@@ -162,6 +162,12 @@ async fn a_recovery_takes_the_highest_term_and_mounts_the_survivors_read_only() 
         world.kube.change(PODS, &pod, json!({ "status": down }));
     }
     world.ask_for(json!({ "source": { "survivor": {} } })).await;
+    (world, id)
+}
+
+#[tokio::test]
+async fn a_recovery_takes_the_highest_term_and_mounts_the_survivors_read_only() {
+    let (world, id) = recovering().await;
     let found = [
         inspection(&id, 2, 900, 31),
         inspection(&id, 3, 40, 28),
@@ -184,6 +190,59 @@ async fn a_recovery_takes_the_highest_term_and_mounts_the_survivors_read_only() 
         world.pod(FILL)["spec"]["volumes"][3]["persistentVolumeClaim"],
         source
     );
+}
+
+#[tokio::test]
+async fn only_the_user_leaves_out_an_unreadable_volume_and_a_newer_backup_is_named() {
+    let (world, id) = recovering().await;
+    let unreadable = json!({ "problems": ["permission denied"] });
+    for (n, found) in [inspection(&id, 2, 40, 28), json!({}), unreadable]
+        .iter()
+        .enumerate()
+    {
+        world
+            .job_ends(&format!("sample-{n}-survey"), None, Some(found))
+            .await;
+    }
+    assert_eq!(
+        world.status_and_reason("Degraded"),
+        "True RestoreNeedsDecision"
+    );
+    assert_eq!(world.request()["unreachableMembers"], json!(["sample-2"]));
+    let declared = json!({ "spec": { "stoppedMembers": ["sample-2"] } });
+    world.kube.change(RESTORES, "back", declared);
+    world.settle().await;
+
+    let mut newer = json!(backup("nightly", UID, None));
+    newer["metadata"]["labels"] = json!({ "ballast.dev/cluster": "sample" });
+    let succeeded = json!({
+        "type": "Succeeded", "status": "True", "reason": "Completed", "message": "",
+        "lastTransitionTime": "2026-03-01T12:00:00Z",
+    });
+    newer["status"] = json!({ "clusterID": id, "revision": 77, "conditions": [succeeded] });
+    world.kube.put(BACKUPS, newer);
+    let point = json!({
+        "uri": "pvc://data-sample-0", "timeline": "", "clusterID": id, "revision": 31,
+        "time": "2026-03-01T11:00:00Z",
+    });
+    let found = inspection(&json!("e1"), 0, 0, START);
+    world
+        .job_ends(FILL, Some((0, &point.to_string())), Some(&found))
+        .await;
+    assert_eq!(world.request()["phase"], "Failed");
+    let message = world.request()["message"].to_string();
+    assert!(message.contains("--in-place --from nightly"), "{message}");
+}
+
+#[tokio::test]
+async fn a_restore_that_velero_hands_back_does_not_run() {
+    let world = World::replicated(json!({})).await;
+    let mut object = manifest(from_bucket());
+    object["metadata"]["labels"] = json!({ "velero.io/restore-name": "monday" });
+    world.kube.put(RESTORES, object);
+    world.settle().await;
+    assert!(world.request()["message"].to_string().contains("Velero"));
+    assert_eq!(world.request()["phase"], "Rejected");
 }
 
 #[tokio::test]

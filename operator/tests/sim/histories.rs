@@ -221,7 +221,7 @@ fn random_histories_keep_the_invariants_and_converge() {
 }
 
 #[test]
-fn random_restores_in_place_keep_the_invariants_and_converge() {
+fn random_histories_with_restores_in_place_keep_the_invariants_and_converge() {
     run_histories(takeover::play, takeover::KINDS);
 }
 

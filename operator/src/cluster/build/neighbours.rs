@@ -9,6 +9,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use crate::cluster::desired::Desired;
 use crate::crd::labels::EVICTABLE_ANNOTATION;
 
+/// Velero sets this label on every object that it restores.
+pub(crate) const VELERO_LABEL: &str = "velero.io/restore-name";
 const ARGO_SYNC_OPTIONS: &str = "argocd.argoproj.io/sync-options";
 const ARGO_COMPARE_OPTIONS: &str = "argocd.argoproj.io/compare-options";
 const KEEP_OPTIONS: &str = "Prune=false,Delete=false";

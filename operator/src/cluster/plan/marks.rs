@@ -13,8 +13,11 @@ pub(super) fn of_new_volume(view: &View) -> VolumeMarks {
     VolumeMarks {
         epoch: view.takeover.epoch,
         transport: Some(view.transport),
-        // A new member joins with proven settings, and is then updated like the others.
-        inputs: view.stable_inputs.clone(),
+        // A new member joins with proven settings, and is then updated like the others. A restore
+        // in place starts with the spec's, and may have been made by a newer release.
+        inputs: (view.stable_inputs.clone()).filter(|stable| {
+            view.takeover.epoch == 0 || view.pods().any(|pod| pod.inputs == *stable)
+        }),
         size: Some(view.desired.storage_bytes),
         class: Some(
             view.desired

@@ -8,7 +8,8 @@ use crate::cluster::build::helper::identity_for;
 use crate::cluster::build::takeover::{Fill, FillSource};
 use crate::cluster::plan::{blocker, marks, restore, volumes};
 use crate::cluster::view::{Filled, Job, JobState, View, Volume, VolumeMarks};
-use crate::crd::{ArchiveSource, RestoreSpec, StoreBackup};
+use crate::crd::{ArchiveSource, RestoreSpec, SecretRef, StoreBackup};
+use crate::objects::is_terminating;
 
 /// The claim that this restore has staged.
 pub(super) fn staged<'a>(restore: &Restore<'a>) -> Option<&'a Volume> {
@@ -40,20 +41,59 @@ pub(super) fn filled<'a>(restore: &Restore<'a>) -> Result<(&'a Volume, &'a Fille
     let filling = format!("filling volume {}", volume.name);
     match &job.state {
         JobState::Filled(filled) => {
-            let own = view.cluster_id().map(|id| id.to_string());
-            if restore.is_recovery() && filled.source_cluster != own {
-                return Err(Halt::Failed(format!(
-                    "the newest point of {} is one of an earlier store: to take it all the same, \
-                     run `kubectl ballast restore {} --in-place --at latest`",
-                    filled.data.source, view.desired.name
-                )));
+            if restore.is_recovery() {
+                is_the_newest(restore, filled)?;
             }
             Ok((volume, filled))
         }
-        JobState::Failed(why) => Err(Halt::Failed(why.clone())),
+        JobState::Failed(why) => Err(Halt::Failed(in_own_words(why))),
         JobState::Pending(Some(why)) => Err(Halt::wait(format!("{filling}: {why}"))),
         _ => Err(Halt::wait(filling)),
     }
+}
+
+/// A recovery does not go on from data that is known not to be the store's newest.
+fn is_the_newest(restore: &Restore<'_>, filled: &Filled) -> Result<(), Halt> {
+    let (view, data) = (restore.view, &filled.data);
+    let own = view.cluster_id().map(|id| id.to_string());
+    let command = format!("kubectl ballast restore {} --in-place", view.desired.name);
+    if filled.source_cluster != own {
+        return Err(Halt::Failed(format!(
+            "the newest point of {} is one of an earlier store: to take it all the same, run \
+             `{command} --at latest`",
+            data.source
+        )));
+    }
+    let usable = (view.backups.all.iter())
+        .filter(|it| it.outcome() == Some(true) && !it.is_disproved() && !is_terminating(*it));
+    let newest = usable.filter_map(|backup| {
+        let status = backup.status.as_ref().filter(|it| it.cluster_id == own)?;
+        Some((status.revision?, backup.name_any()))
+    });
+    match newest
+        .max()
+        .filter(|it| it.0 > data.revision && !ignores_archive(restore))
+    {
+        Some((revision, backup)) => Err(Halt::Failed(format!(
+            "backup {backup} has revision {revision}, and {} only {}: run `{command} --from \
+             {backup}`",
+            data.source, data.revision
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn ignores_archive(restore: &Restore<'_>) -> bool {
+    let wish = restore.object.spec.source.survivor.as_ref();
+    wish.is_some_and(|wish| wish.ignore_archive == Some(true))
+}
+
+/// The programs in the pod name their own flags, and the fields of a new store.
+fn in_own_words(why: &str) -> String {
+    let ignore = "recover with --ignore-archive (spec.source.survivor.ignoreArchive)";
+    why.replace("bootstrap.restore.", "spec.source.")
+        .replace("leave out --or-archive", ignore)
+        .replace("Leave out --or-archive", &format!("Either {ignore}"))
 }
 
 /// The pod of this name. Halts if the name is not free, and the pod is not ours to use.
@@ -88,10 +128,10 @@ fn source_volume<'a>(restore: &Restore<'a>) -> Option<&'a str> {
 
 fn old_volume<'a>(view: &'a View, claim: &str) -> Option<&'a Volume> {
     view.old_volumes()
-        .find(|volume| volume.name == claim && volume.presence.is_usable())
+        .find(|it| it.name == claim && it.presence.is_usable() && !it.marks.learner)
 }
 
-type Source = (FillSource, Option<crate::crd::SecretRef>);
+type Source = (FillSource, Option<SecretRef>);
 
 /// Where the data comes from, and the Secret that decrypts it.
 pub(super) fn source(restore: &Restore<'_>) -> Result<Source, Halt> {
@@ -108,7 +148,7 @@ pub(super) fn source(restore: &Restore<'_>) -> Result<Source, Halt> {
         },
         (None, Some(claim)) => {
             return Err(Halt::Failed(format!(
-                "{claim} is not a claim that a restore in place of {} has left",
+                "{claim} is not a voter's claim that a restore in place of {} has left",
                 view.desired.name
             )));
         }
@@ -137,9 +177,7 @@ fn from_backups(
 
 fn from_survivors(restore: &Restore<'_>) -> Result<FillSource, Halt> {
     let (view, desired) = (restore.view, &restore.view.desired);
-    let wish = restore.object.spec.source.survivor.as_ref();
-    let is_ignored = wish.is_some_and(|wish| wish.ignore_archive == Some(true));
-    let archive = desired.archive().filter(|_| !is_ignored);
+    let archive = desired.archive().filter(|_| !ignores_archive(restore));
     let survey = restore.status.survey.clone().unwrap_or_default();
     match (survey.best_volume, archive) {
         (Some(claim), _)

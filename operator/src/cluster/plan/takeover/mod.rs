@@ -26,14 +26,16 @@ use self::report::Restore;
 use super::{Attempt, Step, is_rolled_out};
 use crate::agent::revision_floor;
 use crate::clock;
+use crate::cluster::build::neighbours::VELERO_LABEL;
 use crate::cluster::desired::names::Ordinal;
 use crate::cluster::view::{Filled, Retention, Slot, View, Volume, VolumeMarks};
 use crate::cluster::wait::Reason;
 use crate::crd::RestorePhase::{
     Aborted, Done, Failed, Growing, Preparing, Rejected, Stopping, Switched,
 };
-use crate::crd::{KEEP_OLD_VOLUMES_SECS, conditions};
+use crate::crd::{KEEP_OLD_VOLUMES_SECS, RestoreSpec, conditions};
 use crate::objects::is_terminating;
+use crate::store::Group;
 
 /// kube-controller-manager and the scheduler exit after 10 seconds without the store. They must,
 /// because they remember objects that the restored store lacks.
@@ -145,6 +147,10 @@ fn objection(restore: &Restore<'_>, active: Option<&Restore<'_>>) -> Option<Stri
     if restore.is_closed() {
         return None;
     }
+    // Without its status, one that failed long ago would run now.
+    if restore.status.phase.is_none() && restore.object.labels().contains_key(VELERO_LABEL) {
+        return Some("Velero has handed this object back, and a restore never runs unasked".into());
+    }
     if view.desired.fenced.contains(&Ordinal::FIRST) {
         let name = view.desired.member_name(Ordinal::FIRST);
         return Some(format!(
@@ -177,7 +183,7 @@ fn prepare(restore: &Restore<'_>) -> Result<Step, Halt> {
         fill::source(restore)?;
     }
     fence::keeps_all_claims(restore)?;
-    let is_whole = |group: &crate::store::Group| group.voters() == view.voters().count();
+    let is_whole = |group: &Group| group.voters() == view.voters().count();
     if view.group.as_ref().is_some_and(is_whole) {
         status.old_voters = view.voters().map(|slot| view.name(slot)).collect();
     }
@@ -186,7 +192,17 @@ fn prepare(restore: &Restore<'_>) -> Result<Step, Halt> {
     status.served_until =
         Some(down_since.map_or_else(|| clock::at(view.now), |c| c.last_transition_time.clone()));
     status.known_revision = view.known_revision();
+    status.old_volumes = newest_first(view);
     Ok(restore.record(status, Stopping, "stopping the old members"))
+}
+
+/// The voters' claims. The leader's has every acknowledged write, and one that is down may lag.
+fn newest_first(view: &View) -> Vec<String> {
+    let mut slots: Vec<&Slot> = view.slots.values().collect();
+    slots.sort_by_key(|slot| (!view.is_leader(slot), !slot.healthy));
+    let claims = slots.into_iter().filter_map(Slot::usable_volume);
+    let of_voters = claims.filter(|it| it.marks.member_id.is_some() && !it.marks.learner);
+    of_voters.map(|volume| volume.name.clone()).collect()
 }
 
 /// Whether an old store at the `known` revision cannot reach the restored one's within `secs`. It
@@ -226,7 +242,7 @@ fn switch(restore: &Restore<'_>) -> Result<Step, Halt> {
     };
     if restore.is_recovery() {
         if status.survey.is_none() {
-            return survey::compare(restore, closed + CLOSED_SECS);
+            return survey::compare(restore, view.now - closed);
         }
         fence::archive_is_final(view)?;
     }
@@ -243,8 +259,8 @@ fn switch(restore: &Restore<'_>) -> Result<Step, Halt> {
     if status.phase != Some(Switched) || status.restored.as_ref() != Some(&filled.data) {
         status.known_revision = status.known_revision.max(Some(filled.data.revision));
         status.restored = Some(filled.data.clone());
-        let old = view.volumes().filter(|volume| volume.presence.is_usable());
-        status.old_volumes = old.map(|volume| volume.name.clone()).collect();
+        let best = status.survey.as_ref().and_then(|it| it.best_volume.clone());
+        (status.old_volumes).sort_by_key(|claim| Some(claim) != best.as_ref());
         return Ok(restore.record(status, Switched, "switching to the restored data"));
     }
     Ok(commit(restore, &volume.name, &volume.marks, filled))
@@ -260,7 +276,7 @@ fn commit(restore: &Restore<'_>, claim: &str, staged: &VolumeMarks, filled: &Fil
             epoch: view.takeover.epoch + 1,
             cluster_id: Some(filled.cluster_id),
             member_id: Some(filled.member_id),
-            restored_from: bootstrap.and_then(crate::crd::RestoreSpec::source_name),
+            restored_from: bootstrap.and_then(RestoreSpec::source_name),
             ..staged.clone()
         },
         retention: Retention {

@@ -9,37 +9,60 @@ use crate::cluster::view::{JobState, Presence, Slot, Survey};
 use crate::cluster::wait::Reason;
 use crate::crd::{RestorePhase, SurveyStatus};
 
-/// Ends with the step that records the result. A member that was declared stopped is read if that
-/// succeeds before `patient_until`. No other is left out, since its volume may be the newest.
-pub(super) fn compare(restore: &Restore<'_>, patient_until: i64) -> Result<Step, Halt> {
+/// The time that a pod gets to start if something is said to be in its way, or its member was
+/// declared stopped.
+const HINDERED_SECS: i64 = 20;
+/// The time that any other pod gets to attach its volume and pull its image.
+const START_SECS: i64 = 180;
+
+/// Ends with the step that records the result. Only the user can have a volume left out that may be
+/// the newest.
+pub(super) fn compare(restore: &Restore<'_>, closed_secs: i64) -> Result<Step, Halt> {
     let (view, mut status) = (restore.view, restore.status.clone());
-    let is_patient = view.now < patient_until;
     let (mut found, mut usable) = (SurveyStatus::default(), Vec::new());
     let (mut is_awaited, mut stuck) = (false, Vec::new());
     for slot in view.slots.values() {
         let Some(volume) = slot.usable_volume().filter(|v| !v.pending && !v.lost) else {
             continue;
         };
-        let finding = match read(restore, slot)? {
-            JobState::Surveyed(survey) => unfit(restore, &survey).unwrap_or_else(|| {
-                status.known_revision = status.known_revision.max(Some(survey.revision));
-                usable.push(((survey.term, survey.index), &volume.name));
-                format!("term {}, index {}", survey.term, survey.index)
-            }),
-            _ if restore.is_declared(slot) && !is_patient => {
-                "declared stopped, and not read".to_owned()
-            }
-            JobState::Failed(why) => {
-                stuck.push((view.name(slot), why));
-                continue;
-            }
-            JobState::Pending(why) if !is_patient => {
-                let why = why.unwrap_or_else(|| "its pod does not start".to_owned());
-                stuck.push((view.name(slot), why));
-                continue;
+        let is_declared = restore.is_declared(slot);
+        let outcome = match read(restore, slot)? {
+            JobState::Surveyed(Survey {
+                cluster_id: None,
+                problem: Some(why),
+                ..
+            })
+            | JobState::Failed(why) => Err(why),
+            JobState::Surveyed(survey) => Ok(survey),
+            JobState::Pending(Some(why)) if closed_secs >= HINDERED_SECS => Err(why),
+            JobState::Pending(None)
+                if closed_secs
+                    >= if is_declared {
+                        HINDERED_SECS
+                    } else {
+                        START_SECS
+                    } =>
+            {
+                Err("its pod does not start".to_owned())
             }
             _ => {
                 is_awaited = true;
+                continue;
+            }
+        };
+        let finding = match outcome {
+            Ok(survey) => {
+                if survey.cluster_id == view.cluster_id() {
+                    status.known_revision = status.known_revision.max(Some(survey.revision));
+                }
+                unfit(restore, &survey).unwrap_or_else(|| {
+                    usable.push(((survey.term, survey.index), &volume.name));
+                    format!("term {}, index {}", survey.term, survey.index)
+                })
+            }
+            Err(why) if is_declared => format!("left out, as declared: {why}"),
+            Err(why) => {
+                stuck.push((view.name(slot), why));
                 continue;
             }
         };
@@ -47,8 +70,8 @@ pub(super) fn compare(restore: &Restore<'_>, patient_until: i64) -> Result<Step,
     }
     if let Some((name, why)) = stuck.first() {
         let why = format!(
-            "the volume of {name} cannot be read ({why}), and may hold the newest data: bring its \
-             node back, or add the member to spec.stoppedMembers to do without it"
+            "the volume of {name} may hold the newest data, and cannot be read: {why}; mend that, \
+             or add the member to spec.stoppedMembers to do without its data"
         );
         let names = stuck.into_iter().map(|(name, _)| name).collect();
         return Err(Halt::Wait(Reason::RestoreNeedsDecision, why, names));
