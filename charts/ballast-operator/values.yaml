@@ -23,7 +23,7 @@ leaderElection: true
 watchNamespaces: []
 
 # The next three need cluster-scoped objects, so null means true only if watchNamespaces is empty.
-# Add StoreClusters and StoreBackups to the roles view, edit and admin.
+# Add Ballast's kinds to the roles view, edit and admin. Only admin may write StoreRestores.
 aggregateRoles: null
 # Before an install or upgrade, run a Job that brings the CRDs up to date.
 upgradeCRDs: null

@@ -805,8 +805,8 @@ spec:
                     properties:
                       ignoreArchive:
                         description: |-
-                          Uses only the members' volumes, although the archive may be newer. For a bucket that cannot
-                          be reached. Defaults to `false`.
+                          Uses only the members' volumes, although the archive or a backup may be newer. For a bucket
+                          that cannot be reached. Defaults to `false`.
                         type: boolean
                     type: object
                   volume:
@@ -902,7 +902,9 @@ spec:
                 format: int64
                 type: integer
               oldVolumes:
-                description: The claims of the old members. They are kept for `spec.keepOldVolumesSeconds`.
+                description: |-
+                  The claims of the old voters, the one with the newest data first. They are kept for
+                  `spec.keepOldVolumesSeconds`.
                 items:
                   type: string
                 type: array
@@ -986,7 +988,7 @@ spec:
         title: StoreRestore
         type: object
         x-kubernetes-validations:
-        - message: spec.abort must be set before the store switches, and comes too late; to go back, restore from one of status.oldVolumes
+        - message: spec.abort must be set before the store switches, and comes too late; to go back, restore from the first of status.oldVolumes
           rule: '!has(self.spec.abort) || !self.spec.abort || (has(oldSelf.spec.abort) && oldSelf.spec.abort) || !has(oldSelf.status) || !has(oldSelf.status.phase) || !(oldSelf.status.phase in [''Switched'', ''Growing'', ''Done''])'
     served: true
     storage: true

@@ -20,7 +20,7 @@ data:
       return { status = "Suspended", message = "the store is hibernated" }
     end
     return { status = active.Ready and "Healthy" or "Progressing", message = messages.Ready }
-  resource.customizations.health.ballast.dev_StoreBackup: |
+  resource.customizations.health.ballast.dev_StoreBackup: &succeeded |
     local health = { True = "Healthy", False = "Degraded", Unknown = "Progressing" }
     for _, condition in ipairs(obj.status and obj.status.conditions or {}) do
       if condition.type == "Succeeded" then
@@ -28,3 +28,4 @@ data:
       end
     end
     return { status = "Progressing", message = "waiting for the operator" }
+  resource.customizations.health.ballast.dev_StoreRestore: *succeeded

@@ -54,14 +54,16 @@ fn a_store_is_healthy_only_when_its_current_spec_is_in_force() -> Result<()> {
 }
 
 #[test]
-fn a_backup_is_healthy_once_it_has_succeeded() -> Result<()> {
+fn a_backup_or_a_restore_is_healthy_once_it_has_succeeded() -> Result<()> {
     assert_eq!(health("StoreBackup", "")?, "Progressing");
     for (condition, expected) in [
         ("Succeeded=Unknown", "Progressing"),
         ("Succeeded=True", "Healthy"),
         ("Succeeded=False", "Degraded"),
     ] {
-        assert_eq!(health("StoreBackup", &status(2, condition))?, expected);
+        for kind in ["StoreBackup", "StoreRestore"] {
+            assert_eq!(health(kind, &status(2, condition))?, expected);
+        }
     }
     Ok(())
 }
