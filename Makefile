@@ -206,6 +206,12 @@ MINUTES ?= 10
 nemesis: build ## MINUTES of faults on three members under load; writes nemesis.md in the cache
 	$(E2E) nemesis --minutes $(MINUTES) $(if $(OTHER),--other $(OTHER)) --report $(BALLAST_CACHE)/nemesis.md
 
+.PHONY: soak
+soak: $(if $(BALLAST_BIN),packages,build-mixed) ## a tenant's month on three members (no full run has passed yet); takes DAYS, EVENTS=a,b; writes soak.md in the cache
+	BALLAST_BIN=$(or $(BALLAST_BIN),$(CARGO_TARGET_DIR)/mixed/ballast) RUST_LIB_BACKTRACE=0 \
+		BALLAST_SOAK_DAYS=$(DAYS) BALLAST_SOAK_EVENTS=$(EVENTS) \
+		cargo test --workspace --locked --profile quick --test operator_suites soak:: -- --ignored --nocapture
+
 sim: packages ## simulate a cluster with SIM_SEEDS seeds, starting at a random one
 	BALLAST_SIM_SEEDS=$(SIM_SEEDS) cargo test --workspace --locked --test sim -- --nocapture \
 		--skip random_histories

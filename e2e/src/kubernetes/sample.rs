@@ -25,20 +25,19 @@ const TIMEOUT: Duration = Duration::from_mins(4);
 /// Returns when all members are ready, the tenant's API server answers, and a backup exists.
 pub async fn install(cluster: &Cluster, progress: &Progress) -> Result<()> {
     progress.stage("Sample StoreCluster");
-    addons::apply(&cluster.kubeconfig(0), &read("storecluster.yaml")?)?;
-    operator::import_tool(cluster, "kube-apiserver")?;
+    addons::apply(&cluster.kubeconfig(0), &read("storecluster.yaml", NAME)?)?;
     let client = cluster.client(0).await?;
     operator::wait_cluster_ready(&client, NAME, TIMEOUT).await?;
     progress.stage("A tenant's kube-apiserver on it");
-    start_tenant(cluster).await?;
+    start_tenant(cluster, NAME, &[]).await?;
     progress.stage("Its first backup");
     operator::wait_backup(&client, NAME, TIMEOUT)
         .await
         .map(drop)
 }
 
-/// A file of the samples, with the store called [`NAME`].
-fn read(file: &str) -> Result<String> {
+/// A file of the samples, with the store called `store`.
+fn read(file: &str, store: &str) -> Result<String> {
     let path = paths::repository()
         .join("docs/kubernetes/samples")
         .join(file);
@@ -46,14 +45,18 @@ fn read(file: &str) -> Result<String> {
     Ok(manifest
         .replace(
             "metadata:\n  name: store\n",
-            &format!("metadata:\n  name: {NAME}\n"),
+            &format!("metadata:\n  name: {store}\n"),
         )
-        .replace("store-client", &format!("{NAME}-client")))
+        .replace("store-client", &format!("{store}-client")))
 }
 
-/// The sample API server, from the image that [`install`] imports.
-fn tenant_manifest() -> Result<String> {
-    let manifest = read("apiserver.yaml")?;
+/// The sample API server, from the image that [`start_tenant`] imports.
+fn tenant_manifest(store: &str, flags: &[String]) -> Result<String> {
+    let mut arguments = "args:".to_owned();
+    for flag in flags {
+        arguments += &format!("\n            - {flag}");
+    }
+    let manifest = read("apiserver.yaml", store)?.replacen("args:", &arguments, 1);
     let image = manifest
         .lines()
         .find_map(|line| line.trim().strip_prefix("image: "));
@@ -63,7 +66,9 @@ fn tenant_manifest() -> Result<String> {
     ))
 }
 
-async fn start_tenant(cluster: &Cluster) -> Result<()> {
+/// Starts the sample API server, with further flags, on a store of the default namespace.
+pub async fn start_tenant(cluster: &Cluster, store: &str, flags: &[String]) -> Result<()> {
+    operator::import_tool(cluster, "kube-apiserver")?;
     let folder = cluster.state().join("tenant-pki");
     let pki = Pki::open(&folder);
     // This file is written last.
@@ -82,7 +87,7 @@ async fn start_tenant(cluster: &Cluster) -> Result<()> {
         secret["stringData"][file] = fs::read_to_string(pki.file(file))?.into();
     }
     addons::apply(&cluster.kubeconfig(0), &secret.to_string())?;
-    addons::apply(&cluster.kubeconfig(0), &tenant_manifest()?)?;
+    addons::apply(&cluster.kubeconfig(0), &tenant_manifest(store, flags)?)?;
     cluster.wait_available("default", TENANT, TIMEOUT).await?;
 
     let service = operator::service_address(&cluster.client(0).await?, TENANT).await?;

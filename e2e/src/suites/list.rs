@@ -204,8 +204,8 @@ mod tests {
 
     use super::*;
 
-    /// The modules of the test programs that hold no tests.
-    const SUPPORT: [&str; 1] = ["wire/puts"];
+    /// The modules of the test programs that hold no tests, and the one that `make soak` runs.
+    const SUPPORT: [&str; 2] = ["wire/puts", "operator/soak"];
 
     #[test]
     fn every_module_of_the_test_programs_is_run_by_a_suite() {

@@ -1,5 +1,5 @@
-//! Provides the programs that are never built here: kubeadm, promtool, a registry, age, and the
-//! servers of buckets.
+//! Provides the programs that are never built here: kubeadm, Prometheus, promtool, a registry, age,
+//! and the servers of buckets.
 
 use std::fs;
 use std::path::PathBuf;
@@ -58,6 +58,15 @@ pub fn azurite(progress: &Progress) -> Result<[PathBuf; 2]> {
 pub fn age() -> Result<PathBuf> {
     from_debian("age", "age")?;
     Ok(from_debian("age", "age-keygen")?.with_file_name(""))
+}
+
+/// Installs Prometheus from conda-forge. Debian's build cannot discover pods.
+pub fn prometheus(progress: &Progress) -> Result<PathBuf> {
+    let prometheus = Tool {
+        conda_packages: &["prometheus=2.34.0"],
+        ..tool("prometheus", "", &[])
+    };
+    Ok(conda::environment(&prometheus, progress)?.join("bin/prometheus"))
 }
 
 pub fn promtool() -> Result<PathBuf> {

@@ -8,7 +8,7 @@ use super::store::Store;
 use super::world::{list, text, until};
 
 /// The taint and the label that reserve a node for one scenario.
-const RESERVED: &str = "scenario";
+pub(crate) const RESERVED: &str = "scenario";
 
 pub(crate) fn delete_pod(store: &Store<'_>) -> Result<()> {
     let leader = store.leader()?;
@@ -76,7 +76,7 @@ pub(crate) fn create_with_own_node(store: &Store<'_>, number: u8) -> Result<()> 
     ))
 }
 
-fn add_own_node(store: &Store<'_>, number: u8) -> Result<()> {
+pub(crate) fn add_own_node(store: &Store<'_>, number: u8) -> Result<()> {
     let (world, scenario) = (store.world, store.namespace);
     let taint = |key| json!({ "key": key, "value": scenario, "effect": "NoSchedule" });
     let node = world
@@ -92,7 +92,7 @@ fn add_own_node(store: &Store<'_>, number: u8) -> Result<()> {
         .map(drop)
 }
 
-fn own_nodes(store: &Store<'_>) -> Result<Vec<String>> {
+pub(crate) fn own_nodes(store: &Store<'_>) -> Result<Vec<String>> {
     let nodes = store.world.get(&format!(
         "/api/v1/nodes?labelSelector={RESERVED}={}",
         store.namespace

@@ -8,16 +8,16 @@ mod archive;
 mod cert_manager;
 mod certificates;
 mod crashes;
-mod data;
+pub(crate) mod data;
 mod hundred;
-mod members;
+pub(crate) mod members;
 mod plugin;
 mod rights;
 mod situations;
-mod store;
-mod updates;
-mod world;
-mod writer;
+pub(crate) mod store;
+pub(crate) mod updates;
+pub(crate) mod world;
+pub(crate) mod writer;
 
 use std::sync::Mutex;
 

@@ -11,7 +11,7 @@ use super::world::{list, text, until};
 
 /// A gap between acknowledged writes must be shorter than this in the long run, which has the
 /// machine to itself.
-const GAP_SECONDS_MAX: f64 = 2.5;
+pub(crate) const GAP_SECONDS_MAX: f64 = 2.5;
 /// The bound of the other runs, which share two cores with a second suite.
 const LOADED_GAP_SECONDS_MAX: f64 = 15.0;
 
