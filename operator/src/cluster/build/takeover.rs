@@ -77,6 +77,10 @@ pub fn build_fill_pod(view: &View, fill: &Fill) -> Pod {
     let check = survey_container(desired, &settings);
     let restore = std::mem::replace(&mut spec.containers, vec![check]);
     spec.init_containers.get_or_insert_default().extend(restore);
+    let volumes = spec.volumes.get_or_insert_default();
+    if volumes.iter().all(|volume| volume.name != "scratch") {
+        volumes.push(empty_volume("scratch"));
+    }
     spec.restart_policy = Some("Never".to_owned());
     spec.topology_spread_constraints = None;
     match &fill.source {
@@ -113,6 +117,7 @@ pub fn build_survey_pod(desired: &Desired, restore: &str, volume: &Volume) -> Po
         containers: vec![survey_container(desired, &settings)],
         volumes: Some(vec![
             claim_volume("data", &volume.name, true),
+            empty_volume("scratch"),
             empty_volume("agent"),
         ]),
         ..settings.spec("OnFailure", GRACE_SECS)
@@ -137,6 +142,8 @@ fn survey_container(desired: &Desired, settings: &PodSettings) -> Container {
         ]),
         volume_mounts: Some(vec![
             mount("data", DATA_MOUNT, true),
+            // A database of sled is read from a copy.
+            mount("scratch", "/tmp", false),
             mount("agent", "/agent", true),
         ]),
         ..in_store_image(SURVEY_CONTAINER, desired, settings)
