@@ -155,10 +155,6 @@ impl Metrics {
             "ballast_operator_reconcile_duration_seconds",
             "Duration of a reconcile pass.",
         );
-        let jobs = Opts::new(
-            "ballast_operator_maintenance_jobs",
-            "Backups, proofs and defragmentations that are running, or waiting for their turn.",
-        );
         Self {
             reconciles: counter(
                 "ballast_operator_reconciles_total",
@@ -220,7 +216,7 @@ impl Metrics {
                 "ballast_operator_cluster_client_restart_needed",
                 "1 while clients must restart to load a new authority.",
             ),
-            maintenance: register(&registry, IntGaugeVec::new(jobs, &["state"])),
+            maintenance: maintenance_gauge(&registry),
             chores: CHORE_GAUGES.map(|(name, help, _)| gauge(name, help)),
             registry,
         }
@@ -342,6 +338,14 @@ impl Default for Metrics {
     fn default() -> Self {
         Self::new()
     }
+}
+
+fn maintenance_gauge(registry: &Registry) -> IntGaugeVec {
+    let jobs = Opts::new(
+        "ballast_operator_maintenance_jobs",
+        "Backups, proofs and defragmentations that are running, or waiting for their turn.",
+    );
+    register(registry, IntGaugeVec::new(jobs, &["state"]))
 }
 
 fn register<M>(registry: &Registry, metric: prometheus::Result<M>) -> M

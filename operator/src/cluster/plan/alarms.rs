@@ -68,7 +68,7 @@ fn saving(view: &View, revision: i64) -> Option<Step> {
     Some(Reason::SavingHistory.wait(format!("{what} before compacting to end NOSPACE")))
 }
 
-/// Whether a member's database, or its data before compression, has reached that share of its limit.
+/// Whether a member's database, or its uncompressed data, has reached that share of its limit.
 fn has_reached(view: &View, percent: i64) -> bool {
     let reaches = |(bytes, limit): (i64, i64)| limit > 0 && bytes >= limit / 100 * percent;
     view.reports().any(|report| {

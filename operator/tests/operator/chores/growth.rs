@@ -181,7 +181,7 @@ async fn a_member_that_is_replaced_after_a_growth_gets_the_grown_size_and_stays(
     world.assert_up_to_date();
     assert_eq!(world.member_ids(), [before[0], before[2], before[2] + 1]);
     for size in sizes(world) {
-        assert!(size == "6Gi" || size == (6144 * MIB).to_string(), "{size}");
+        assert!(size == "6Gi" || size == "6442450944", "{size}");
     }
     assert_eq!(follow_quota(world).await, quota);
 

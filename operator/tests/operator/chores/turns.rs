@@ -97,8 +97,7 @@ fn fifty_stores_on_one_schedule_never_exceed_the_limit_and_all_finish() {
         stores.iter().all(|store| is_done(store, *now))
     });
     assert_eq!(most, 3);
-    let seconds = end.expect("all finish before the next backups") - start;
-    println!("1,500 s of work in three places took {seconds} s");
+    assert!(end.is_some(), "not all finish before the next backups");
 }
 
 #[test]

@@ -52,6 +52,7 @@ async fn a_row_shows_space_compaction_archive_and_proof() {
 }
 
 #[tokio::test]
+#[expect(clippy::print_stdout, reason = "a speed is shown, not asserted")]
 async fn two_hundred_stores_take_one_request_and_the_worst_come_first() {
     let world = &well().await;
     let same = || json!({});
@@ -93,7 +94,9 @@ async fn two_hundred_stores_take_one_request_and_the_worst_come_first() {
 
     let table = String::from_utf8(out).unwrap();
     let rows = table.lines().skip(1);
-    let names: Vec<_> = rows.flat_map(|row| row.split_whitespace().nth(1)).collect();
+    let names: Vec<_> = rows
+        .filter_map(|row| row.split_whitespace().nth(1))
+        .collect();
     assert_eq!(names[..9], worst_first.map(|(name, ..)| name));
     assert_eq!(names[199..], ["a-asleep"]);
     let data = run(world, "fleet -A -o json").await.unwrap();
