@@ -73,6 +73,8 @@ tests:
 - name: compaction
   interval: 1m
   input_series:
+  - series: up{job="ballast-operator"}
+    values: 1x40
   - series: ballast_operator_cluster_compacting{name="well"}
     values: 1x40
   - series: ballast_operator_cluster_compacting{name="once-by-hand"}
