@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 /// Field manager of every write, and `managed-by` of every object.
 pub const MANAGER: &str = "ballast-operator";
 /// Slightly above the API server's longest timeout for an admission webhook.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(35);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(35);
 /// A budget refuses an eviction with the status 429, which kube's client would retry for minutes.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -14,6 +14,7 @@ use crate::wait::{TIMEOUT, wait_for};
 /// A kube-apiserver, killed when dropped.
 pub struct ApiServer {
     process: ServerProcess,
+    pub url: String,
     pub client: kube::Client,
 }
 
@@ -37,12 +38,13 @@ impl ApiServer {
             &file("tls-private-key-file", "server.key"),
             &file("client-ca-file", "ca.crt"),
         ]);
-        let config =
-            Kubeconfig::from_yaml(&pki.kubeconfig("admin", &format!("https://127.0.0.1:{port}"))?)?;
+        let url = format!("https://127.0.0.1:{port}");
+        let config = Kubeconfig::from_yaml(&pki.kubeconfig("admin", &url)?)?;
         let config =
             kube::Config::from_custom_kubeconfig(config, &KubeConfigOptions::default()).await?;
         let server = Self {
             process: ServerProcess::spawn(&mut command)?,
+            url,
             client: config.try_into()?,
         };
         server.wait_ready().await?;

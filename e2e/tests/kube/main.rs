@@ -9,3 +9,4 @@ mod migration;
 mod objects;
 mod pods;
 mod restores;
+mod undelete;

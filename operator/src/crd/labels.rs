@@ -94,6 +94,9 @@ pub const OLD_VOLUMES_ANNOTATION: &str = "ballast.dev/old-volumes";
 /// and until the store has a backup of that revision. Without the annotation it is kept for good.
 pub const REPLACED_ANNOTATION: &str = "ballast.dev/replaced";
 
+/// On an object that `kubectl ballast undelete` has brought back: the UID that it had before.
+pub const UNDELETED_ANNOTATION: &str = "ballast.dev/undeleted-from";
+
 // Annotations of Secrets. A holder is a member, a client, the operator or the backup pods.
 
 /// On the authority's Secret: the `authorityGeneration` of its key.

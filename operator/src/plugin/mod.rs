@@ -38,7 +38,7 @@ use clap::{ArgAction, Args, Parser, Subcommand};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 
-use self::objects::{diff, history};
+use self::objects::{diff, history, undelete};
 use self::output::Format;
 pub use self::proxy::readable_no_proxy;
 use self::session::Session;
@@ -123,6 +123,8 @@ enum Command {
     History(Box<history::HistoryArgs>),
     /// Show how a Kubernetes object in a store has changed.
     Diff(Box<diff::DiffArgs>),
+    /// Bring back a deleted Kubernetes object with what it owned, a namespace, or a CRD.
+    Undelete(Box<undelete::UndeleteArgs>),
     /// Open a local shell, or run a command, in which etcdctl reaches the store.
     Shell(shell::ShellArgs),
     /// Print a store's objects and events for a bug report, redacted.
@@ -137,31 +139,8 @@ enum Command {
 impl Cli {
     /// A client for the Kubernetes cluster that kubectl would use with the same flags.
     pub async fn connect(&self) -> Result<Client> {
-        let options = KubeConfigOptions {
-            context: self.options.context.clone(),
-            ..KubeConfigOptions::default()
-        };
-        let load = async {
-            anyhow::Ok(match (&self.options.kubeconfig, &options.context) {
-                (Some(path), _) => {
-                    Config::from_custom_kubeconfig(Kubeconfig::read_from(path)?, &options).await?
-                }
-                (None, Some(_)) => Config::from_kubeconfig(&options).await?,
-                (None, None) => Config::infer().await?,
-            })
-        };
-        // These errors already quote their causes.
-        let mut config = Box::pin(load).await.map_err(|error| anyhow!("{error}"))?;
-        let path = self.options.kubeconfig.as_ref();
-        // A pod has no kubeconfig.
-        let kubeconfig = path
-            .map_or_else(Kubeconfig::read, Kubeconfig::read_from)
-            .ok();
-        config.proxy_url = proxy::choose(
-            &config.cluster_url,
-            kubeconfig.as_ref(),
-            options.context.as_ref(),
-        )?;
+        let (path, context) = (&self.options.kubeconfig, &self.options.context);
+        let config = load_config(path.as_ref(), context.as_ref()).await?;
         Ok(Client::try_from(config)?)
     }
 
@@ -174,6 +153,9 @@ impl Cli {
             }
             Command::Diff(args) if let Some(source) = args.source.local(timeout) => {
                 diff::diff(&source, args).await?
+            }
+            Command::Undelete(args) if let Some(source) = args.source.local(timeout) => {
+                Box::pin(undelete::undelete(&source, args, timeout)).await?
             }
             _ => return Ok(false),
         };
@@ -240,6 +222,10 @@ impl Cli {
             Command::Diff(args) => {
                 Box::pin(async { diff::diff(&args.source.open(session).await?, args).await }).await
             }
+            Command::Undelete(args) => {
+                let source = Box::pin(args.source.open(session)).await?;
+                Box::pin(undelete::undelete(&source, args, options.timeout)).await
+            }
             Command::Report { store, logs } => report::report(session, store, *logs).await,
             Command::Shell(args) => return shell::shell(session, args).await,
         };
@@ -248,6 +234,31 @@ impl Cli {
             .print(options.output, out)?;
         Ok(ExitCode::SUCCESS)
     }
+}
+
+/// The settings that kubectl would use with this kubeconfig and this context.
+async fn load_config(path: Option<&PathBuf>, context: Option<&String>) -> Result<Config> {
+    let options = KubeConfigOptions {
+        context: context.cloned(),
+        ..KubeConfigOptions::default()
+    };
+    let load = async {
+        anyhow::Ok(match (path, context) {
+            (Some(path), _) => {
+                Config::from_custom_kubeconfig(Kubeconfig::read_from(path)?, &options).await?
+            }
+            (None, Some(_)) => Config::from_kubeconfig(&options).await?,
+            (None, None) => Config::infer().await?,
+        })
+    };
+    // These errors already quote their causes.
+    let mut config = Box::pin(load).await.map_err(|error| anyhow!("{error}"))?;
+    // A pod has no kubeconfig.
+    let kubeconfig = path
+        .map_or_else(Kubeconfig::read, Kubeconfig::read_from)
+        .ok();
+    config.proxy_url = proxy::choose(&config.cluster_url, kubeconfig.as_ref(), context)?;
+    Ok(config)
 }
 
 fn duration(text: &str) -> Result<Duration, &'static str> {

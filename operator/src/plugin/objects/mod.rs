@@ -11,4 +11,5 @@ mod show;
 pub mod source;
 pub mod stored;
 pub mod target;
+pub mod undelete;
 pub mod wire;

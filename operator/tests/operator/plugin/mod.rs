@@ -6,6 +6,7 @@ mod history;
 mod in_place;
 mod live;
 mod proxy;
+mod undelete;
 
 use std::path::Path;
 use std::time::Duration;
