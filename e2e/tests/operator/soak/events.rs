@@ -100,14 +100,16 @@ fn capacities(soak: &Soak<'_>) -> Result<Vec<String>> {
 /// The tenant fills a namespace until the volumes grow. It then deletes the namespace, which
 /// leaves the members something to defragment.
 fn growth(soak: &Soak<'_>, _: &Event) -> Result<String> {
-    const KIB_PER_SECOND: usize = 512;
     let (store, tenant, before) = (soak.store, &soak.tenant, capacities(soak)?);
-    let quota = store.status()?["sizes"]["quota"].as_i64();
+    let quota = store.status()?["sizes"]["quota"].as_u64();
+    let half_kib = quota.context("the status has no quota")? as usize / 2048;
     tenant.kubectl("create namespace growth")?;
-    let (mut written, mut refused) = (0, None);
+    let (mut written_kib, mut refused) = (0, None);
     let grown = each_second("the volumes grow", || {
-        match tenant.put("growth", &format!("data-{written}"), KIB_PER_SECOND) {
-            Ok(()) => written += 1,
+        // Near the quota the data must leave the operator time to restart three members.
+        let kib = if written_kib < half_kib { 900 } else { 128 };
+        match tenant.put("growth", &[format!("data-{written_kib}")], kib) {
+            Ok(()) => written_kib += kib,
             Err(error) => refused = Some(error),
         }
         let now = capacities(soak)?;
@@ -116,7 +118,7 @@ fn growth(soak: &Soak<'_>, _: &Event) -> Result<String> {
     })
     .and_then(|()| {
         store.wait_status("the quota grows", |it| {
-            it["sizes"]["quota"].as_i64() > quota
+            it["sizes"]["quota"].as_u64() > quota
         })?;
         store.settle()
     });
@@ -132,7 +134,7 @@ fn growth(soak: &Soak<'_>, _: &Event) -> Result<String> {
     refused.map_or(Ok(()), Err).context("a write failed")?;
     Ok(format!(
         "{} MiB grew the volumes from {} to {}; all members defragmented after its deletion",
-        written * KIB_PER_SECOND / 1024,
+        written_kib / 1024,
         before[0],
         capacities(soak)?[0]
     ))
@@ -141,11 +143,10 @@ fn growth(soak: &Soak<'_>, _: &Event) -> Result<String> {
 /// A client rewrites a few ConfigMaps faster than kube-apiserver compacts, whatever it is told.
 fn runaway(soak: &Soak<'_>, event: &Event) -> Result<String> {
     let (before, mut named) = (capacities(soak)?, None);
+    let names: Vec<String> = (0..6).map(|n| format!("runaway-{n}")).collect();
     each_second("its alerts fire", || {
-        for n in 0..8 {
-            // The store refuses it in the end.
-            let _ = soak.tenant.put("default", &format!("runaway-{n}"), 768);
-        }
+        // The store refuses them in the end.
+        let _ = soak.tenant.put("default", &names, 900);
         let status = soak.store.status()?;
         let conditions = list(&status["conditions"]).iter();
         let mut full = conditions.filter(|it| it["type"] == "NoSpace" && it["status"] == "True");

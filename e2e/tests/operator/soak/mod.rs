@@ -158,8 +158,11 @@ fn create(store: &Store<'_>) -> Result<()> {
 impl<'a> Soak<'a> {
     fn start(store: &'a Store<'a>, plan: Plan, launched: Instant) -> Result<Self> {
         let deployment = format!("-n {} deployment/ballast-operator", operator::NAMESPACE);
-        let resync = format!("set env {deployment} RESYNC_SECONDS={}", 30 / WAIT_FACTOR);
-        store.world.kubectl(&resync, "")?;
+        let [resync, patience] = [30, 1200].map(|seconds| seconds / WAIT_FACTOR);
+        let waits = format!("RESYNC_SECONDS={resync} COMPACTION_PATIENCE_SECONDS={patience}");
+        store
+            .world
+            .kubectl(&format!("set env {deployment} {waits}"), "")?;
         let rollout = format!("rollout status {deployment} --timeout=4m");
         store.world.kubectl(&rollout, "")?;
         create(store)?;

@@ -12,7 +12,6 @@ use ballast_e2e::host::process::{Process, Program};
 use ballast_e2e::host::tools;
 use ballast_e2e::kubernetes::{addons, sample};
 use ballast_e2e::wait::now;
-use k8s_openapi::ByteString;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::api::{Api, ListParams, Patch, PatchParams, PostParams, ResourceExt as _};
@@ -26,6 +25,7 @@ use crate::scenarios::world::{list, until};
 const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const REPLICAS: usize = 5;
+const ONLY_METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
 
 /// An object whose creation the API server has acknowledged.
 #[derive(Clone)]
@@ -107,26 +107,33 @@ impl<'a> Tenant<'a> {
         self.written.lock().expect("no holder panics").clone()
     }
 
-    /// Creates or overwrites a ConfigMap with data that does not compress.
-    pub(super) fn put(&self, namespace: &str, name: &str, kib: usize) -> Result<()> {
-        let mut noise = vec![0; kib << 10];
-        File::open("/dev/urandom")?.read_exact(&mut noise)?;
-        let mut map = ConfigMap::default();
-        map.metadata.name = Some(name.to_owned());
-        map.binary_data = Some([("noise".to_owned(), ByteString(noise))].into());
-        let (maps, params) = (
-            Api::<ConfigMap>::namespaced(self.client.clone(), namespace),
-            PostParams::default(),
-        );
-        self.block_on(async {
-            match maps.replace(name, &params, &map).await {
-                Err(kube::Error::Api(status)) if status.code == 404 => {
-                    maps.create(&params, &map).await
-                }
-                replaced => replaced,
+    /// Creates or overwrites ConfigMaps side by side, each with data that does not compress.
+    pub(super) fn put(&self, namespace: &str, names: &[String], kib: usize) -> Result<()> {
+        let all = format!("/api/v1/namespaces/{namespace}/configmaps");
+        let send = async |request: http::request::Builder, body: Vec<u8>| {
+            let request = request
+                .header("Content-Type", "application/vnd.kubernetes.protobuf")
+                .header("Accept", ONLY_METADATA)
+                .body(body);
+            let request = request.map_err(kube::Error::HttpError)?;
+            self.client.request_text(request).await
+        };
+        let put = async |name: &String, body: Vec<u8>| match send(
+            http::Request::put(format!("{all}/{name}")),
+            body.clone(),
+        )
+        .await
+        {
+            Err(kube::Error::Api(status)) if status.code == 404 => {
+                send(http::Request::post(&all), body).await
             }
-        })
-        .map(drop)
+            replaced => replaced,
+        };
+        let mut puts = Vec::new();
+        for name in names {
+            puts.push(put(name, noisy_map(name, kib)?));
+        }
+        self.block_on(futures::future::try_join_all(puts)).map(drop)
     }
 
     /// Changes a Deployment, and waits until the controllers have replaced its pods. The tenant
@@ -190,4 +197,24 @@ impl<'a> Tenant<'a> {
         let releases = self.releases.load(Ordering::Relaxed);
         Ok(format!("its controllers followed {releases} rollouts"))
     }
+}
+
+/// A ConfigMap in Kubernetes' protobuf. As JSON, an unoptimised build would write too slowly to
+/// fill a store.
+fn noisy_map(name: &str, kib: usize) -> Result<Vec<u8>> {
+    let field = |number, value: &[u8]| {
+        let mut encoded = Vec::new();
+        prost::encoding::bytes::encode(number, &value.to_vec(), &mut encoded);
+        encoded
+    };
+    let pair = |first: &[u8], second: &[u8]| [field(1, first), field(2, second)].concat();
+    let mut noise = vec![0; kib << 10];
+    File::open("/dev/urandom")?.read_exact(&mut noise)?;
+    let metadata = field(1, &field(1, name.as_bytes()));
+    let binary_data = field(3, &pair(b"noise", &noise));
+    let envelope = pair(
+        &pair(b"v1", b"ConfigMap"),
+        &[metadata, binary_data].concat(),
+    );
+    Ok([b"k8s\0", &envelope[..]].concat())
 }
