@@ -225,6 +225,10 @@ impl Metrics {
     pub fn reconciled(&self, kind: &str, seconds: f64) {
         self.reconciles.with_label_values(&[kind]).inc();
         self.duration.with_label_values(&[kind]).observe(seconds);
+        // `rate` misses the failure with which a series begins.
+        for stage in ["observe", "apply", "status", "finalizer", "cleanup"] {
+            self.failures.with_label_values(&[kind, stage]);
+        }
     }
 
     pub fn failed(&self, kind: &str, stage: &str) {
