@@ -226,7 +226,7 @@ impl Metrics {
         self.reconciles.with_label_values(&[kind]).inc();
         self.duration.with_label_values(&[kind]).observe(seconds);
         // `rate` misses the failure with which a series begins.
-        for stage in ["observe", "apply", "status", "finalizer", "cleanup"] {
+        for stage in ["observe", "apply", "status", "finalizer", "cleanup", "pass"] {
             self.failures.with_label_values(&[kind, stage]);
         }
     }

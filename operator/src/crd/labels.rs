@@ -126,5 +126,8 @@ pub const SOURCE_MEMBER_ANNOTATION: &str = "ballast.dev/source-member";
 pub const SCHEDULED_AT_ANNOTATION: &str = "ballast.dev/scheduled-at";
 /// On a StoreBackup: a copy of its status as JSON, which outlasts a restore by Velero.
 pub const RECORD_ANNOTATION: &str = "ballast.dev/record";
+/// On a StoreRestore: the flags with which `kubectl ballast` chose its source. An age means another
+/// time on each run, so the specs of two runs of one command differ.
+pub const REQUEST_ANNOTATION: &str = "ballast.dev/request";
 /// On a CRD: the release that generated it.
 pub const RELEASE_ANNOTATION: &str = "ballast.dev/release";

@@ -13,13 +13,10 @@ use serde_json::json;
 use super::confirm::confirm;
 use super::output::{Output, Row, note, relative, summary};
 use super::session::{Progress, Session, Store, list};
+use crate::crd::labels::REQUEST_ANNOTATION;
 use crate::crd::{ClusterRef, DataSource, RestorePhase, StoreRestore, StoreRestoreSpec};
 use crate::objects::{is_terminating, request};
 use crate::pod_state;
-
-/// The flags that chose the source. An age means another time on each run, so the specs of two
-/// runs of one command differ.
-const REQUEST_ANNOTATION: &str = "ballast.dev/request";
 
 const STOPPED_RISK: &str = "A member that still runs goes on answering its clients with the old \
     data, and if a majority does, two stores accept writes.";
