@@ -33,9 +33,27 @@ func printSamples() {
 			check(codec.Encode(object, &stored))
 			read, _, err := codec.Decode(stored.Bytes(), nil, nil)
 			check(err)
+			complete(reflect.ValueOf(read).Elem())
 			line := map[string]any{"stored": stored.Bytes(), "json": read}
 			check(json.NewEncoder(os.Stdout).Encode(line))
 		}
+	}
+}
+
+// complete adds what the API server adds as it reads: a claim's phase, and the type of a
+// StatefulSet's claims.
+func complete(object reflect.Value) {
+	if object.Type().Name() == "PersistentVolumeClaim" {
+		if phase := object.FieldByName("Status").FieldByName("Phase"); phase.IsZero() {
+			phase.SetString("Pending")
+		}
+	}
+	if object.Type().Name() != "StatefulSet" {
+		return
+	}
+	for _, claim := range object.FieldByName("Spec").FieldByName("VolumeClaimTemplates").Seq2() {
+		claim.FieldByName("APIVersion").SetString("v1")
+		claim.FieldByName("Kind").SetString("PersistentVolumeClaim")
 	}
 }
 

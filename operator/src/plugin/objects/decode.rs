@@ -33,7 +33,23 @@ pub(super) fn object(api_version: &str, kind: &str, raw: &[u8]) -> Result<Value>
     let mut object = message(name.map_or(UNKNOWN_KIND, |name| TABLE[name]), raw)?;
     object.insert("apiVersion".to_owned(), json!(api_version));
     object.insert("kind".to_owned(), json!(kind));
-    Ok(Value::Object(object))
+    let mut object = Value::Object(object);
+    complete(&mut object);
+    Ok(object)
+}
+
+/// Adds what even a new object gets only when the API server reads it.
+fn complete(object: &mut Value) {
+    let is_claim = object["kind"] == "PersistentVolumeClaim" && object["status"].is_object();
+    if is_claim && object["status"]["phase"].is_null() {
+        object["status"]["phase"] = json!("Pending");
+    }
+    if let Some(Value::Array(claims)) = object.pointer_mut("/spec/volumeClaimTemplates") {
+        for claim in claims {
+            claim["apiVersion"] = json!("v1");
+            claim["kind"] = json!("PersistentVolumeClaim");
+        }
+    }
 }
 
 /// Only the metadata, which is the first field of every kind.
