@@ -151,6 +151,7 @@ pub(super) const SUITES: &[Suite] = {
     suite(Second, "kube_undelete", Kube, 400, Tests("kube/undelete")),
     suite(Second, "kube_leader_kill", Kube, 400, Tests("kube/leader_kill")),
     suite(Second, "kube_pods", Kube, 400, Tests("kube/pods")),
+    suite(Second, "kube_history", Kube, 300, Tests("kube/history")),
     suite(Second, "kube_objects", Kube, 300, Tests("kube/objects")),
     suite(Second, "k8s-storage-138", Upstream, 1_500, Subcommand("peers k8s-storage-138")),
     suite(Second, "k8s-storage", Upstream, 1_500, Subcommand("peers k8s-storage")),

@@ -265,7 +265,7 @@ fn run_to_end(suite: &Suite, mut command: Command) -> Result<()> {
 
 /// Removes the cluster of a killed suite, which would otherwise slow down the following suites.
 fn remove_clusters() {
-    for name in "objects compaction members pods operator scenarios tutorial".split(' ') {
+    for name in "objects history compaction members pods operator scenarios tutorial".split(' ') {
         if let Err(error) = Cluster::down_by_name(name) {
             say(&format!("failed to remove cluster {name}: {error:#}"));
         }

@@ -2,6 +2,7 @@
 
 mod compaction;
 mod fields;
+mod history;
 mod kamaji_tenant;
 mod kubeadm;
 mod leader_kill;

@@ -1,9 +1,11 @@
-//! Steps about a store's archive in a real bucket: a restore to a time, and the worst day.
+//! Steps about a store's archive in a real bucket: history, a restore to a time, and the worst day.
+
+use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb::{self as pb, kv_client::KvClient};
-use ballast_e2e::kubernetes::s3;
-use serde_json::Value;
+use ballast_e2e::kubernetes::{operator, s3};
+use serde_json::{Value, json};
 
 use super::data::range;
 use super::store::Store;
@@ -40,8 +42,13 @@ pub(crate) fn create(store: &Store<'_>) -> Result<()> {
 
 /// Writes a value, and returns a time at which the archive has it.
 fn archived(store: &Store<'_>, value: &str) -> Result<String> {
+    Ok(archived_under(store, "greeting/text", value)?.1)
+}
+
+/// Returns the write's revision too.
+fn archived_under(store: &Store<'_>, key: &'static str, value: &str) -> Result<(i64, String)> {
     let request = pb::PutRequest {
-        key: "greeting/text".into(),
+        key: key.into(),
         value: value.to_owned().into(),
         ..Default::default()
     };
@@ -54,7 +61,7 @@ fn archived(store: &Store<'_>, value: &str) -> Result<String> {
         ensure!(state["revision"].as_i64() >= Some(revision), "{state}");
         // The time is rounded up, and the next write must come after it.
         ensure!(state["lagSeconds"].as_f64() > Some(0.0), "{state}");
-        Ok(text(&state["restorableTo"]).to_owned())
+        Ok((revision, text(&state["restorableTo"]).to_owned()))
     })
 }
 
@@ -63,6 +70,44 @@ fn expect_value(store: &Store<'_>, value: &str) -> Result<()> {
     let values: Vec<&[u8]> = found.kvs.iter().map(|kv| &kv.value[..]).collect();
     ensure!(values == [value.as_bytes()], "{} has {found:?}", store.name);
     Ok(())
+}
+
+/// The archive pod tells what the store has compacted, but not to the chart's roles.
+pub(crate) fn history(store: &Store<'_>) -> Result<()> {
+    let write = |size: &str| {
+        let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {}, "data": {"size": size}});
+        archived_under(store, "/registry/configmaps/shop/web", &object.to_string())
+    };
+    let ((_, time), (revision, _)) = (write("small")?, write("large")?);
+    let request = pb::CompactionRequest {
+        revision,
+        physical: true,
+    };
+    store.call(KvClient::new(store.connect()?).compact(request))?;
+    let listed = store.plugin("history store shop/cm/web")?;
+    store.say(listed.trim());
+    ensure!(listed.contains(r#"data.size: "small" -> "large""#), listed);
+    let old = store.plugin(&format!("history store shop/cm/web --at {time}"))?;
+    ensure!(old.contains("size: small"), old);
+
+    let chart = format!("{}-ballast-operator-edit", operator::NAMESPACE);
+    for role in ["view", &chart] {
+        store.kubectl(&format!("get clusterrole {role}"))?;
+        store.kubectl(&format!(
+            "create rolebinding {role} --clusterrole={role} --user=ada"
+        ))?;
+    }
+    let cluster = &store.world.cluster;
+    let mut config: Value = serde_yaml_ng::from_slice(&fs::read(cluster.kubeconfig(0))?)?;
+    config["users"][0]["user"]["as"] = "ada".into();
+    let path = cluster.state().join("kubeconfig-ada");
+    fs::write(&path, config.to_string())?;
+    let line = format!("history store shop/cm/web --kubeconfig {}", path.display());
+    until("the roles let ada find the pod, but not enter it", || {
+        let refusal = store.plugin(&line).err().context("ada has the history")?;
+        ensure!(refusal.to_string().contains("pods/exec"), refusal);
+        Ok(())
+    })
 }
 
 pub(crate) fn restore_to_a_time(store: &Store<'_>) -> Result<()> {
@@ -74,6 +119,9 @@ pub(crate) fn restore_to_a_time(store: &Store<'_>) -> Result<()> {
             .trim(),
     );
     expect_value(&Store::new(store.world, store.namespace, "drill"), "before")?;
+    // A drill has no archive, so a member is asked.
+    let live = store.plugin("history drill shop/cm/web --at latest")?;
+    ensure!(live.contains("size: large"), live);
     store.kubectl("delete stc drill --wait=false")?;
     store.say(store.plugin("verify store")?.trim());
     let listed = store.plugin("backups store")?;

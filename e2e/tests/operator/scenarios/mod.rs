@@ -130,7 +130,10 @@ const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "archive",
         create: archive::create,
-        steps: &[("restore-to-a-time", archive::restore_to_a_time)],
+        steps: &[
+            ("history", archive::history),
+            ("restore-to-a-time", archive::restore_to_a_time),
+        ],
         load: false,
         ..DEFAULT
     },
