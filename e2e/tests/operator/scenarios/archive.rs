@@ -75,7 +75,9 @@ fn expect_value(store: &Store<'_>, value: &str) -> Result<()> {
 /// The archive pod tells what the store has compacted, but not to the chart's roles.
 pub(crate) fn history(store: &Store<'_>) -> Result<()> {
     let write = |size: &str| {
-        let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {}, "data": {"size": size}});
+        let object = json!({
+            "apiVersion": "v1", "kind": "ConfigMap", "metadata": {}, "data": {"size": size}
+        });
         archived_under(store, "/registry/configmaps/shop/web", &object.to_string())
     };
     let ((_, time), (revision, _)) = (write("small")?, write("large")?);
