@@ -41,7 +41,7 @@ pub(crate) fn create(store: &Store<'_>) -> Result<()> {
 }
 
 /// Writes a value, and returns a time at which the archive has it.
-fn archived(store: &Store<'_>, value: &str) -> Result<String> {
+pub(crate) fn archived(store: &Store<'_>, value: &str) -> Result<String> {
     Ok(archived_under(store, "greeting/text", value)?.1)
 }
 
@@ -65,7 +65,7 @@ fn archived_under(store: &Store<'_>, key: &'static str, value: &str) -> Result<(
     })
 }
 
-fn expect_value(store: &Store<'_>, value: &str) -> Result<()> {
+pub(crate) fn expect_value(store: &Store<'_>, value: &str) -> Result<()> {
     let found = until("a read", || range(store, store.connect()?, "greeting", 0))?;
     let values: Vec<&[u8]> = found.kvs.iter().map(|kv| &kv.value[..]).collect();
     ensure!(values == [value.as_bytes()], "{} has {found:?}", store.name);

@@ -10,6 +10,8 @@ mod certificates;
 mod crashes;
 pub(crate) mod data;
 mod hundred;
+mod in_place;
+mod load;
 pub(crate) mod members;
 mod plugin;
 mod rights;
@@ -133,9 +135,35 @@ const SCENARIOS: &[Scenario] = &[
         steps: &[
             ("history", archive::history),
             ("restore-to-a-time", archive::restore_to_a_time),
+            ("restore-rights", in_place::rights),
+            ("in-place", in_place::roll_back_once),
         ],
         load: false,
         ..DEFAULT
+    },
+    Scenario {
+        name: "sources",
+        create: archive::create,
+        steps: &[("other-sources", in_place::other_sources)],
+        load: false,
+        long_only: true,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "recovery",
+        create: in_place::create,
+        steps: &[("lose-quorum", in_place::recover)],
+        load: false,
+        operator: Operator::Exclusive,
+        long_only: true,
+    },
+    Scenario {
+        name: "rollbacks",
+        create: |_| Ok(()),
+        steps: &[("three-rollbacks", in_place::roll_back_tenant)],
+        load: false,
+        operator: Operator::Exclusive,
+        long_only: true,
     },
     Scenario {
         name: "worst-day",

@@ -284,8 +284,12 @@ impl<'a> Store<'a> {
     /// What a reader of a failure needs to see.
     pub(crate) fn describe(&self) -> String {
         let events = format!("events --types=Warning --for=stc/{}", self.name);
-        ["get stc,pods,pvc", &events, "logs writer --tail=10"]
-            .map(|line| self.kubectl(line).unwrap_or_else(|error| error.to_string()))
-            .concat()
+        [
+            "get ballast,pods,pvc -o wide",
+            &events,
+            "logs writer --tail=10",
+        ]
+        .map(|line| self.kubectl(line).unwrap_or_else(|error| error.to_string()))
+        .concat()
     }
 }
