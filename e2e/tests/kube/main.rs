@@ -1,6 +1,7 @@
 //! Suites with a real Kubernetes whose control plane is stored in the server under test.
 
 mod compaction;
+mod events;
 mod fields;
 mod history;
 mod kamaji_tenant;

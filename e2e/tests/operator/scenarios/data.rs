@@ -247,7 +247,7 @@ pub(crate) fn range(
 }
 
 /// Writes incompressible values below `prefix/`.
-fn fill(store: &Store<'_>, channel: &Channel, prefix: &str, mib: usize) -> Result<()> {
+pub(crate) fn fill(store: &Store<'_>, channel: &Channel, prefix: &str, mib: usize) -> Result<()> {
     // An unoptimised random number generator would take minutes for a gigabyte.
     let noise = File::open("/dev/urandom")?;
     let numbers = futures::stream::iter(0..mib * VALUES_PER_MIB).map(Ok);

@@ -9,6 +9,7 @@ mod cert_manager;
 mod certificates;
 mod crashes;
 pub(crate) mod data;
+mod events;
 mod hundred;
 mod in_place;
 mod load;
@@ -16,6 +17,7 @@ pub(crate) mod members;
 mod plugin;
 mod rights;
 mod situations;
+mod space;
 pub(crate) mod store;
 pub(crate) mod updates;
 pub(crate) mod world;
@@ -206,6 +208,30 @@ const SCENARIOS: &[Scenario] = &[
         ],
         long_only: true,
         ..DEFAULT
+    },
+    Scenario {
+        name: "runaway",
+        create: archive::create,
+        steps: &[("named", space::runaway)],
+        load: false,
+        long_only: true,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "growth",
+        create: space::create_growing,
+        steps: &[("double", space::double), ("ceiling", space::ceiling)],
+        load: false,
+        long_only: true,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "events",
+        create: events::create,
+        steps: &[("apart", events::apart), ("owners", events::owners)],
+        load: false,
+        operator: Operator::Exclusive,
+        long_only: true,
     },
     Scenario {
         name: "single",
