@@ -328,7 +328,7 @@ impl World {
                 self.clock.reached(job.acts_at.max(self.clock.now + 1));
             }
             (JobState::Pending(_), _) => {
-                job.facts.state = JobState::Pending(Some("no node fits".into()))
+                job.facts.state = JobState::Pending(Some("no node fits".into()));
             }
             (JobState::Running, Some((to, from))) if job.fill.is_some() => {
                 job.facts.state = self.fill(job, to, from);
