@@ -157,6 +157,9 @@ impl Write for SharedBuffer {
 pub struct SegmentWriter {
     packer: Packer<SharedBuffer>,
     packed: SharedBuffer,
+    /// Of the first `hashed` bytes. Hashing megabytes at the end would hold a core in one burst.
+    hash: Sha256,
+    hashed: usize,
     from: Position,
     writer: Writer,
 }
@@ -170,6 +173,8 @@ impl SegmentWriter {
         let mut segment = Self {
             packer: Packer::new(packed.clone(), keys)?,
             packed,
+            hash: Sha256::new(),
+            hashed: 0,
             from: tip.position,
             writer,
         };
@@ -188,7 +193,11 @@ impl SegmentWriter {
     pub fn add(&mut self, message: &impl Message) -> io::Result<()> {
         let bytes = message.encode_to_vec();
         self.packer.write_all(&(bytes.len() as u32).to_be_bytes())?;
-        self.packer.write_all(&bytes)
+        self.packer.write_all(&bytes)?;
+        let packed = self.packed.0.borrow();
+        self.hash.update(&packed[self.hashed..]);
+        self.hashed = packed.len();
+        Ok(())
     }
 
     pub fn from(&self) -> Position {
@@ -204,7 +213,7 @@ impl SegmentWriter {
     pub fn finish(self, tip: &Tip) -> io::Result<(SegmentName, Bytes)> {
         debug_assert!(tip.is_between_revisions());
         let mut bytes = self.packer.finish()?.take();
-        let hash = Sha256::digest(&bytes);
+        let hash = self.hash.chain_update(&bytes[self.hashed..]).finalize();
         bytes.extend_from_slice(&hash);
         bytes.shrink_to_fit();
         let name = SegmentName {

@@ -21,7 +21,8 @@ use crate::servers::members::Members;
 use crate::servers::store_server::StoreServer;
 use crate::wait::{self, Retry};
 
-const OVERHEAD_ROUNDS: u64 = 5;
+/// The p99 of one round varies by more than the bound.
+const OVERHEAD_ROUNDS: u64 = 11;
 /// Two intervals of the archiver.
 const OVERHEAD_TIME: Duration = Duration::from_secs(10);
 const MEMORY_MIB: [u64; 2] = [100, 1_000];
