@@ -50,6 +50,8 @@ spec:
     - mountPath: /var/lib/ballast
       name: data
       readOnly: true
+    - mountPath: /tmp
+      name: scratch
     - mountPath: /agent
       name: agent
       readOnly: true
