@@ -96,7 +96,7 @@ pub(crate) fn history(store: &Store<'_>) -> Result<()> {
     for role in ["view", &chart] {
         store.kubectl(&format!("get clusterrole {role}"))?;
         store.kubectl(&format!(
-            "create rolebinding {role} --clusterrole={role} --user=ada"
+            "create rolebinding ada-{role} --clusterrole={role} --user=ada"
         ))?;
     }
     let cluster = &store.world.cluster;
