@@ -52,7 +52,7 @@ pub async fn quiet_list(program: &Program, divide: u64) -> Result<Results> {
     } else {
         StoreKind::Ballast(program.path.clone())
     };
-    let (_guard, cluster) = start(store).await?;
+    let (_guard, cluster) = start("bench", store).await?;
     let (reader, writer) = (cluster.client(0).await?, cluster.client(0).await?);
     let namespace = json!({"metadata": {"name": "bench"}});
     send(&writer, Method::POST, "/api/v1/namespaces", &namespace).await?;
@@ -109,21 +109,19 @@ async fn time_lists(client: &kube::Client, count: u64) -> Result<Vec<Duration>> 
 /// The keys and values that kube-apiserver stores for a cluster of many applications, in the order
 /// in which it wrote them.
 pub async fn stored_objects(divide: u64) -> Result<Vec<(Bytes, Bytes)>> {
-    let (_guard, cluster) = start(StoreKind::Etcd).await?;
+    let (_guard, cluster) = start("bench", StoreKind::Etcd).await?;
     let client = cluster.client(0).await?;
     stream::iter((0..APPLICATIONS.div_ceil(divide)).map(Ok))
         .try_for_each_concurrent(CONCURRENT_APPLICATIONS, |number| {
             application::create(&client, number)
         })
         .await?;
-    let store = control_plane::store_address(0);
-    let (_, forwarded) = forward::start(cluster.state(), "door-store", cluster.namespace(), store)?;
     let request = RangeRequest {
         key: "/".into(),
         range_end: prefix_end(b"/"),
         ..RangeRequest::default()
     };
-    let mut stored = Client::at(&forwarded.to_string())?
+    let mut stored = store_client(&cluster)?
         .kv
         .range(request)
         .await?
@@ -138,8 +136,16 @@ pub async fn stored_objects(divide: u64) -> Result<Vec<(Bytes, Bytes)>> {
     Ok(stored.into_iter().map(|kv| (kv.key, kv.value)).collect())
 }
 
-async fn start(store: StoreKind) -> Result<(Guard, Cluster)> {
-    let guard = Guard("bench".to_owned());
+/// Returns a client of the store behind the cluster's kube-apiserver.
+pub fn store_client(cluster: &Cluster) -> Result<Client> {
+    let store = control_plane::store_address(0);
+    let (_, forwarded) = forward::start(cluster.state(), "door-store", cluster.namespace(), store)?;
+    Client::at(&forwarded.to_string())
+}
+
+/// Starts a kube-apiserver on a store, in a cluster of this name that ends with the guard.
+pub async fn start(name: &str, store: StoreKind) -> Result<(Guard, Cluster)> {
+    let guard = Guard(name.to_owned());
     let options = Options {
         store,
         ..Options::api_only(&guard.0, 1)?

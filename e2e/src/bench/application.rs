@@ -145,7 +145,7 @@ fn running(pod: &Value) -> Value {
     })
 }
 
-fn reference(object: &Value) -> Value {
+pub fn reference(object: &Value) -> Value {
     let metadata = &object["metadata"];
     json!({
         "apiVersion": object["apiVersion"],

@@ -1,5 +1,7 @@
 //! Reads a server's resource use: CPU, memory and disk writes from /proc, and its database size.
 
+use std::collections::HashMap;
+use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
@@ -50,6 +52,45 @@ impl Cost {
             rss_peak: number_after(&status, "VmHWM:")? * 1024,
         })
     }
+
+    /// Adds up the readings of several processes.
+    pub fn sum(pids: &[u32]) -> Result<Self> {
+        let mut sum = Self::default();
+        for &pid in pids {
+            let cost = Self::of(pid)?;
+            sum.cpu += cost.cpu;
+            sum.written += cost.written;
+            sum.rss += cost.rss;
+            sum.anonymous += cost.anonymous;
+            sum.rss_peak += cost.rss_peak;
+        }
+        Ok(sum)
+    }
+}
+
+/// The context switches of some processes. Linux counts them for each thread, and /proc forgets a
+/// thread that has ended, so the caller reads them again and again.
+#[derive(Debug, Default)]
+pub struct Switches(HashMap<OsString, [u64; 2]>);
+
+impl Switches {
+    /// Returns the voluntary and the involuntary switches of all threads that were ever read.
+    pub fn read(&mut self, pids: &[u32]) -> Result<[u64; 2]> {
+        for pid in pids {
+            for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
+                let thread = thread?;
+                // The thread may have ended since the directory was read.
+                if let Ok(status) = std::fs::read_to_string(thread.path().join("status")) {
+                    let counts = [
+                        number_after(&status, "voluntary_ctxt_switches:")?,
+                        number_after(&status, "nonvoluntary_ctxt_switches:")?,
+                    ];
+                    self.0.insert(thread.file_name(), counts);
+                }
+            }
+        }
+        Ok([0, 1].map(|kind| self.0.values().map(|counts| counts[kind]).sum()))
+    }
 }
 
 /// Parses the number on the line of a /proc file that starts with `name`.
@@ -67,12 +108,21 @@ pub fn number_after(text: &str, name: &str) -> Result<u64> {
 
 /// Allocated bytes of the database: everything in the data directory but the log.
 pub fn database_bytes(data_dir: &Path) -> Result<u64> {
+    allocated_bytes(data_dir, Some("wal"))
+}
+
+/// Allocated bytes of the whole data directory.
+pub fn directory_bytes(data_dir: &Path) -> Result<u64> {
+    allocated_bytes(data_dir, None)
+}
+
+fn allocated_bytes(folder: &Path, except: Option<&str>) -> Result<u64> {
     let mut sum = 0;
-    for entry in std::fs::read_dir(data_dir)? {
+    for entry in std::fs::read_dir(folder)? {
         let path = entry?.path();
         if path.is_dir() {
-            if path.file_name().is_none_or(|name| name != "wal") {
-                sum += database_bytes(&path)?;
+            if except.is_none_or(|name| !path.ends_with(name)) {
+                sum += allocated_bytes(&path, except)?;
             }
         } else if let Ok(meta) = path.metadata() {
             // A file may be deleted while the directory is read.

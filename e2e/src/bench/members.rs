@@ -69,16 +69,8 @@ pub async fn measure(mut members: Members, name: &str, divide: u64) -> Result<Sa
 
 /// Sums the costs of all members.
 fn cost(members: &Members) -> Result<Cost> {
-    let mut sum = Cost::default();
-    for member in &members.all {
-        let cost = Cost::of(member.server.pid()?)?;
-        sum.cpu += cost.cpu;
-        sum.written += cost.written;
-        sum.rss += cost.rss;
-        sum.anonymous += cost.anonymous;
-        sum.rss_peak += cost.rss_peak;
-    }
-    Ok(sum)
+    let pids = members.all.iter().map(|member| member.server.pid());
+    Cost::sum(&pids.collect::<Result<Vec<_>>>()?)
 }
 
 /// Kills the leaders of etcd's cluster and of Ballast's in turn, while both clusters run.

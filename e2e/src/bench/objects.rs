@@ -9,17 +9,13 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
-use ballast_api::etcdserverpb::{
-    Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
-    WatchProgressRequest, WatchRequest, compare, request_op, watch_request,
-};
+use ballast_api::etcdserverpb::PutRequest;
 use tokio_stream::StreamExt as _;
 
 use super::cost::Cost;
 use super::load::{closed_loop, milliseconds, quantile};
-use super::requests::{key, value};
+use super::requests::{if_unchanged, key, put, value, watch_prefix, watch_progress};
 use super::table::{Metric, Results, Samples};
-use crate::diff::prefix_end;
 use crate::servers::store_server::{Client, Program, StoreServer};
 use crate::wait;
 
@@ -40,7 +36,7 @@ const WATCH_CONNECTIONS: usize = 10;
 const WATCH_PUT_INTERVAL: Duration = Duration::from_millis(5);
 const WATCH_PUTS: u64 = 1_000;
 /// kube-apiserver requests progress this often while it serves consistent lists from its cache.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+pub const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for events after the last put.
 const EVENTS_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -78,30 +74,8 @@ pub async fn run(program: &Program, flags: &[&str], divide: u64) -> Result<Resul
 /// Writes an object on the condition that its mod revision is unchanged.
 async fn write(client: Client, n: u64, revisions: Arc<Vec<AtomicI64>>) -> Result<()> {
     let seen = &revisions[n as usize];
-    let request = TxnRequest {
-        compare: vec![Compare {
-            result: compare::CompareResult::Equal as i32,
-            target: compare::CompareTarget::Mod as i32,
-            key: key(PREFIX, n),
-            target_union: Some(compare::TargetUnion::ModRevision(
-                seen.load(Ordering::Relaxed),
-            )),
-            ..Compare::default()
-        }],
-        success: vec![RequestOp {
-            request: Some(request_op::Request::RequestPut(PutRequest {
-                key: key(PREFIX, n),
-                value: value(),
-                ..PutRequest::default()
-            })),
-        }],
-        failure: vec![RequestOp {
-            request: Some(request_op::Request::RequestRange(RangeRequest {
-                key: key(PREFIX, n),
-                ..RangeRequest::default()
-            })),
-        }],
-    };
+    let change = put(key(PREFIX, n), value());
+    let request = if_unchanged(key(PREFIX, n), seen.load(Ordering::Relaxed), change);
     let response = client.kv.clone().txn(request).await?.into_inner();
     if !response.succeeded {
         bail!("object {n} has an unexpected mod revision");
@@ -184,17 +158,7 @@ async fn watch_one(
     created: Arc<tokio::sync::Barrier>,
 ) -> Result<Received> {
     let (requests, receiver) = tokio::sync::mpsc::channel(4);
-    requests
-        .send(request(watch_request::RequestUnion::CreateRequest(
-            WatchCreateRequest {
-                key: PREFIX.into(),
-                range_end: prefix_end(PREFIX.as_bytes()),
-                prev_kv: true,
-                progress_notify: true,
-                ..WatchCreateRequest::default()
-            },
-        )))
-        .await?;
+    requests.send(watch_prefix(PREFIX)).await?;
     let stream = tokio_stream::wrappers::ReceiverStream::new(receiver);
     let mut stream = client.watch.clone().watch(stream).await?.into_inner();
     let first = stream.next().await.context("the stream ended")??;
@@ -205,8 +169,7 @@ async fn watch_one(
     let progress_requests = tokio::spawn(async move {
         loop {
             tokio::time::sleep(PROGRESS_INTERVAL).await;
-            let call = watch_request::RequestUnion::ProgressRequest(WatchProgressRequest {});
-            if requests.send(request(call)).await.is_err() {
+            if requests.send(watch_progress()).await.is_err() {
                 return;
             }
         }
@@ -233,12 +196,6 @@ async fn watch_one(
     }
     progress_requests.abort();
     Ok(seen)
-}
-
-fn request(union: watch_request::RequestUnion) -> WatchRequest {
-    WatchRequest {
-        request_union: Some(union),
-    }
 }
 
 fn nanoseconds(epoch: Instant, at: Instant) -> u64 {

@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use ballast_api::etcdserverpb::{
-    CompactionRequest, DefragmentRequest, PutRequest, RangeRequest, RequestOp, SnapshotRequest,
-    TxnRequest, request_op,
+    CompactionRequest, Compare, DefragmentRequest, PutRequest, RangeRequest, RequestOp,
+    SnapshotRequest, TxnRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, compare,
+    request_op, watch_request,
 };
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
 use rand::RngCore as _;
 use tonic::Code;
 
+use crate::diff::prefix_end;
 use crate::servers::store_server::{Client, StoreServer};
 
 /// Turns off automatic defragmentation, so that only requested ones are measured.
@@ -23,7 +25,7 @@ const FILL_BATCH: u64 = 100;
 /// Connections that `fill` writes over concurrently.
 const FILLERS: u64 = 4;
 /// Transactions of `write_all` stay within the default limits of both stores.
-const TXN_PUTS_MAX: usize = 128;
+pub const TXN_PUTS_MAX: usize = 128;
 const TXN_BYTES: usize = 256 << 10;
 const TXNS_IN_FLIGHT: usize = 16;
 const TXN_ATTEMPTS_MAX: u32 = 20;
@@ -45,13 +47,64 @@ pub fn value() -> Bytes {
     random_bytes(VALUE_BYTES)
 }
 
-fn put(key: Bytes, value: Bytes) -> RequestOp {
+pub fn put(key: Bytes, value: Bytes) -> RequestOp {
+    put_with_lease(key, value, 0)
+}
+
+pub fn put_with_lease(key: Bytes, value: Bytes, lease: i64) -> RequestOp {
     RequestOp {
         request: Some(request_op::Request::RequestPut(PutRequest {
             key,
             value,
+            lease,
             ..PutRequest::default()
         })),
+    }
+}
+
+pub fn get(key: Bytes) -> RangeRequest {
+    RangeRequest {
+        key,
+        ..RangeRequest::default()
+    }
+}
+
+/// kube-apiserver's write: `change` if the key still has this mod revision, and otherwise a get.
+pub fn if_unchanged(key: Bytes, mod_revision: i64, change: RequestOp) -> TxnRequest {
+    TxnRequest {
+        compare: vec![Compare {
+            result: compare::CompareResult::Equal as i32,
+            target: compare::CompareTarget::Mod as i32,
+            key: key.clone(),
+            target_union: Some(compare::TargetUnion::ModRevision(mod_revision)),
+            ..Compare::default()
+        }],
+        success: vec![change],
+        failure: vec![RequestOp {
+            request: Some(request_op::Request::RequestRange(get(key))),
+        }],
+    }
+}
+
+/// kube-apiserver's watch of a prefix, from the next revision on.
+pub fn watch_prefix(prefix: &str) -> WatchRequest {
+    let create = WatchCreateRequest {
+        key: prefix.to_owned().into(),
+        range_end: prefix_end(prefix.as_bytes()),
+        prev_kv: true,
+        progress_notify: true,
+        ..WatchCreateRequest::default()
+    };
+    WatchRequest {
+        request_union: Some(watch_request::RequestUnion::CreateRequest(create)),
+    }
+}
+
+pub fn watch_progress() -> WatchRequest {
+    WatchRequest {
+        request_union: Some(watch_request::RequestUnion::ProgressRequest(
+            WatchProgressRequest {},
+        )),
     }
 }
 
@@ -100,14 +153,27 @@ pub async fn write_all(
         (!txn.success.is_empty()).then_some(Ok(txn))
     });
     stream::iter(txns)
-        .try_for_each_concurrent(TXNS_IN_FLIGHT, |txn| commit(client.clone(), txn))
+        .try_for_each_concurrent(TXNS_IN_FLIGHT, |txn| {
+            commit(client.clone(), txn).map_ok(drop)
+        })
         .await
 }
 
-/// Commits with retries: requests time out when the disk stalls under gigabytes of writes.
-async fn commit(mut client: Client, txn: TxnRequest) -> Result<()> {
+/// Commits and returns the revision. Retries, because requests time out when the disk stalls under
+/// gigabytes of writes.
+pub async fn commit(mut client: Client, txn: TxnRequest) -> Result<i64> {
     let mut attempts = 1;
-    while let Err(status) = client.kv.txn(txn.clone()).await {
+    loop {
+        let status = match client.kv.txn(txn.clone()).await {
+            Ok(response) => {
+                return Ok(response
+                    .into_inner()
+                    .header
+                    .context("no response header")?
+                    .revision);
+            }
+            Err(status) => status,
+        };
         let is_transient = matches!(status.code(), Code::Unavailable | Code::ResourceExhausted);
         if !is_transient || attempts == TXN_ATTEMPTS_MAX {
             bail!("transaction failed at attempt {attempts}: {status}");
@@ -115,16 +181,11 @@ async fn commit(mut client: Client, txn: TxnRequest) -> Result<()> {
         attempts += 1;
         tokio::time::sleep(TXN_RETRY_INTERVAL).await;
     }
-    Ok(())
 }
 
 /// Returns the store's current revision.
 pub async fn current_revision(client: &Client) -> Result<i64> {
-    let request = RangeRequest {
-        key: "/".into(),
-        ..RangeRequest::default()
-    };
-    let response = client.kv.clone().range(request).await?.into_inner();
+    let response = client.kv.clone().range(get("/".into())).await?.into_inner();
     Ok(response.header.context("no response header")?.revision)
 }
 

@@ -19,14 +19,24 @@ pub enum Metric {
     /// CPU time per 1,000 requests.
     Cpu,
     CpuTotal,
+    /// CPU time over the time that passed.
+    CpuShare,
+    /// Context switches for each write.
+    Switches,
+    /// Voluntary context switches each second.
+    WakeUps,
     Rss,
     IdleRss,
     PeakRss,
     Anonymous,
     Written,
+    WriteRate,
     Seconds,
     File,
     Defragmented,
+    DataDirectory,
+    /// The p99 of how long after its due time a request was sent.
+    Lateness,
     /// The p99 latency during an operation, divided by the p99 before it.
     Rise,
 }
@@ -41,12 +51,16 @@ impl Metric {
             Metric::P99 => "p99",
             Metric::P999 => "p99.9",
             Metric::Max => "max",
-            Metric::Cpu | Metric::CpuTotal => "CPU",
+            Metric::Cpu | Metric::CpuTotal | Metric::CpuShare => "CPU",
+            Metric::Switches => "context switches",
+            Metric::WakeUps => "wake-ups",
             Metric::Rss => "RSS",
             Metric::IdleRss => "idle RSS",
             Metric::PeakRss => "peak RSS",
             Metric::Anonymous => "anonymous memory",
-            Metric::Written => "written",
+            Metric::Written | Metric::WriteRate => "written",
+            Metric::DataDirectory => "data directory",
+            Metric::Lateness => "p99 of lateness",
             Metric::Seconds => "time",
             Metric::File => "file",
             Metric::Defragmented => "file, defragmented",
@@ -56,8 +70,16 @@ impl Metric {
 
     fn unit(self) -> &'static str {
         match self {
-            Metric::Throughput | Metric::Writes => "/s",
-            Metric::P50 | Metric::P90 | Metric::P99 | Metric::P999 | Metric::Max => "ms",
+            Metric::Throughput | Metric::Writes | Metric::WakeUps => "/s",
+            Metric::P50
+            | Metric::P90
+            | Metric::P99
+            | Metric::P999
+            | Metric::Max
+            | Metric::Lateness => "ms",
+            Metric::CpuShare => "% of a core",
+            Metric::Switches => "per write",
+            Metric::WriteRate => "MiB/s",
             Metric::Cpu => "s per 1,000 requests",
             Metric::CpuTotal => "s in total",
             Metric::Rss
@@ -65,7 +87,8 @@ impl Metric {
             | Metric::PeakRss
             | Metric::Anonymous
             | Metric::File
-            | Metric::Defragmented => "MiB",
+            | Metric::Defragmented
+            | Metric::DataDirectory => "MiB",
             Metric::Written => "KiB/op",
             Metric::Seconds => "s",
             Metric::Rise => "x",
