@@ -177,7 +177,7 @@ LATENCY_TABLE ?= --write docs/benchmarks/latency.md
 # The load generator shares the cores with the server, so it is optimised too.
 MEASURE = BALLAST_BIN=$(CARGO_TARGET_DIR)/dist/ballast $(CARGO_TARGET_DIR)/release/ballast-e2e
 
-.PHONY: bench bench-archive latency shares build-measure diff nemesis planted sim archive-rounds
+.PHONY: bench bench-archive bench-nodes latency shares build-measure diff nemesis planted sim archive-rounds
 build-measure: packages
 	$(BUILD_PRODUCTS) --profile dist --bin ballast
 	cargo build --release --locked -p ballast-e2e
@@ -192,6 +192,15 @@ bench-archive: $(if $(BALLAST_BIN),packages,build-measure) ## loss, cost and res
 	$(if $(BALLAST_BIN),$(BUILD_QUICK) --bin ballast-e2e)
 	$(if $(BALLAST_BIN),$(QUICK_E2E),$(MEASURE)) bench-archive \
 		$(if $(ROWS),--rows $(ROWS),--write docs/benchmarks/archive.md)
+
+# With BALLAST_BIN only the harness is built. It is optimised, or it could not keep up. Only a run
+# with the rows' own settings writes to the page.
+NODES_OPTIONS = $(if $(SHORT),--short) $(if $(NODES),--nodes $(NODES)) $(if $(DURATION),--seconds $(DURATION)) \
+	$(if $(DIVIDE),--divide $(DIVIDE)) $(if $(OTHER),--other $(OTHER))
+bench-nodes: $(if $(BALLAST_BIN),packages,build-measure) ## Kubernetes' traffic beside etcd, to docs/benchmarks/nodes.md; takes SHORT=1, ROWS=a,b, ROUNDS, NODES, DURATION, DIVIDE, OTHER
+	$(if $(BALLAST_BIN),cargo build --release --locked -p ballast-e2e)
+	$(if $(BALLAST_BIN),$(CARGO_TARGET_DIR)/release/ballast-e2e,$(MEASURE)) bench-nodes $(if $(ROWS),--rows $(ROWS)) \
+		$(if $(SHORT),,--rounds $(ROUNDS)) $(or $(strip $(NODES_OPTIONS)),--write docs/benchmarks/nodes.md)
 
 latency: build-measure ## latency during compaction and defrag of KEYS keys, to docs/benchmarks/latency.md
 	$(MEASURE) latency --keys $(KEYS) $(LATENCY_TABLE)

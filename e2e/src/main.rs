@@ -64,6 +64,8 @@ enum Command {
     Bench(bench::Args),
     /// Measure the archive: what a disaster loses, what archiving costs, how long a restore takes.
     BenchArchive(bench::archive::Args),
+    /// Measure the server against real etcd under the traffic that Kubernetes sends for N nodes.
+    BenchNodes(bench::nodes::Args),
     /// Measure request latency during compaction and defragmentation.
     Latency(bench::latency::Args),
     /// Measure a modest client beside a flood, with and without `--client-share`.
@@ -140,6 +142,7 @@ fn run(command: Command) -> Result<()> {
         Command::BenchArchive(arguments) => {
             tokio::runtime::Runtime::new()?.block_on(Box::pin(bench::archive::run(&arguments)))
         }
+        Command::BenchNodes(arguments) => bench::nodes::run(&arguments),
         Command::Latency(arguments) => {
             tokio::runtime::Runtime::new()?.block_on(bench::latency::run(&arguments))
         }

@@ -2,7 +2,7 @@
 //!
 //! A row is what `--rows` selects: one workload, or several that share their data. This file runs
 //! the rounds. The rows build on `load`, `requests` and `cost`; `table`, `machine` and `page`
-//! present the results. `archive`, `latency` and `shares` are other commands of the same parts.
+//! present the results. `archive`, `latency`, `nodes` and `shares` are other commands.
 //!
 //! Promises: the stores alternate (A B A B) unless `--together` is set, each time on new data. A
 //! round counts only if both completed it. Costs are the server processes', without the client's.
@@ -18,6 +18,7 @@ pub mod learner;
 pub mod load;
 pub mod machine;
 pub mod members;
+pub mod nodes;
 pub mod objects;
 pub mod open_loop;
 pub mod page;
