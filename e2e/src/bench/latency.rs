@@ -1,12 +1,14 @@
 //! Measures put and get latency during compaction and defragmentation of a large store.
 //!
 //! ```text
-//! each round: overwrite the keys 1.5 times | quiet | compaction | quiet | defragmentation
+//! each round: overwrite the keys 1.5 times | quiet | compaction | idle
+//!                                          | quiet | defragmentation | idle
 //! at the end: compact and defragment without load, also on etcd, and compare the file sizes
 //! ```
 //!
 //! Promises: latencies count from when a request was due. Each run under maintenance is compared
-//! with the quiet run just before it, on the same data.
+//! with the quiet run just before it, on the same data. `control.rs` decides which stalls are left
+//! out of that comparison.
 //!
 //! Not here: ratios to etcd under the same load (`kube.rs`).
 
@@ -16,15 +18,16 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::cost::{Cost, MIB, database_bytes};
-use super::load::{Load, Measured, load_during, milliseconds};
+use super::control::{self, Span};
+use super::cost::{Cost, MIB, database_bytes, settle};
+use super::load::{Load, Measured, load_during, milliseconds, quantile};
 use super::machine;
 use super::requests::{NO_AUTO_DEFRAG, compact, current_revision, defragment, fill};
 use super::table::figure;
 use crate::host::tools;
 use crate::markdown::{self, wrap};
 use crate::progress::{Progress, say};
-use crate::servers::store_server::{Client, Program, StoreServer};
+use crate::servers::store_server::{Program, StoreServer};
 
 const PREFIX: &str = "/registry/pods/ns/";
 const LOAD_INTERVAL: Duration = Duration::from_millis(1);
@@ -66,13 +69,33 @@ struct Pair {
     took: Duration,
     quiet: [Measured; 2],
     disturbed: [Measured; 2],
+    stalls: Stalls,
+}
+
+/// The control's stalls.
+struct Stalls {
+    /// All of these are left out of the quiet run, so that none makes the comparison easier.
+    quiet: Vec<Span>,
+    disturbed: Vec<Span>,
+    /// Beside the idle server, in as much time as the disturbed run took.
+    idle: Vec<Span>,
+    /// Those of the disturbed run that are left out.
+    excused: Vec<Span>,
 }
 
 impl Pair {
-    /// Yields each kind of request with its quiet and its disturbed results.
-    fn requests(&self) -> impl Iterator<Item = (&str, &Measured, &Measured)> {
-        let kinds = ["put", "get"].into_iter().enumerate();
-        kinds.map(|(index, kind)| (kind, &self.quiet[index], &self.disturbed[index]))
+    /// Yields each kind of request with its disturbed results, and its quiet and its disturbed
+    /// p99.9 without the machine's stalls.
+    fn requests(&self) -> impl Iterator<Item = (&str, &Measured, [f64; 2])> {
+        ["put", "get"].into_iter().enumerate().map(|(index, kind)| {
+            let quiet = p999(&self.quiet[index], &self.stalls.quiet);
+            let disturbed = &self.disturbed[index];
+            (
+                kind,
+                disturbed,
+                [quiet, p999(disturbed, &self.stalls.excused)],
+            )
+        })
     }
 }
 
@@ -86,14 +109,14 @@ pub async fn run(args: &Args) -> Result<()> {
     fill(&server, PREFIX, 0..args.keys).await?;
     let mut pairs = Vec::new();
     for round in 1..=args.pairs {
-        let clients = [server.client()?, server.client()?];
+        let client = server.client()?;
         fill(&server, PREFIX, 0..args.keys).await?;
         fill(&server, PREFIX, 0..args.keys / 2).await?;
-        let revision = current_revision(&clients[0]).await?;
-        let compaction = compact(clients[0].clone(), revision);
-        pairs.push(pair(round, "compaction", args, &clients, compaction).await?);
-        let defragmentation = defragment(clients[0].clone());
-        pairs.push(pair(round, "defragmentation", args, &clients, defragmentation).await?);
+        let revision = current_revision(&client).await?;
+        let compaction = compact(client.clone(), revision);
+        pairs.push(pair(round, "compaction", args, &server, compaction).await?);
+        let defragmentation = defragment(client);
+        pairs.push(pair(round, "defragmentation", args, &server, defragmentation).await?);
         let cost = Cost::of(server.pid()?)?;
         say(&format!(
             "memory {:.0} MiB, anonymous {:.0} MiB, peak {:.0} MiB",
@@ -142,7 +165,7 @@ async fn pair(
     round: usize,
     work: &'static str,
     args: &Args,
-    clients: &[Client],
+    server: &StoreServer,
     operation: impl Future<Output = Result<()>>,
 ) -> Result<Pair> {
     let load = Load {
@@ -150,18 +173,38 @@ async fn pair(
         keys: args.keys,
         period: LOAD_INTERVAL,
     };
-    let (quiet, _) = load_during(clients, load, async {
-        tokio::time::sleep(Duration::from_secs(args.quiet)).await;
+    let pause = async |time| {
+        tokio::time::sleep(time).await;
         Ok(())
-    })
-    .await?;
-    let (disturbed, took) = load_during(clients, load, operation).await?;
+    };
+    let (folder, clients) = (server.folder(), &[server.client()?, server.client()?]);
+    for client in clients {
+        // Connect before the measurement starts.
+        client.check_health().await?;
+    }
+    let quiet = Box::pin(load_during(
+        clients,
+        load,
+        pause(Duration::from_secs(args.quiet)),
+    ));
+    let ((quiet, _), quiet_stalls) = control::beside(folder, quiet).await?;
+    let disturbed = Box::pin(load_during(clients, load, operation));
+    let ((disturbed, took), stalls) = control::beside(folder, disturbed).await?;
+    settle(server).await?;
+    let ((), idle) = control::beside(folder, pause(disturbed[0].elapsed)).await?;
+    let requests = [&disturbed[0].requests[..], &disturbed[1].requests].concat();
     let pair = Pair {
         round,
         work,
         took,
         quiet,
         disturbed,
+        stalls: Stalls {
+            excused: control::excused(&stalls, &requests, idle.len()),
+            quiet: quiet_stalls,
+            disturbed: stalls,
+            idle,
+        },
     };
     say(table(std::slice::from_ref(&pair)).trim_end());
     Ok(pair)
@@ -175,15 +218,19 @@ async fn settled_file(server: &StoreServer) -> Result<u64> {
     database_bytes(&server.data_dir())
 }
 
-fn p999(measured: &Measured) -> f64 {
-    milliseconds(measured.quantile(0.999))
+/// The p99.9 in milliseconds, without the requests that met one of these stalls.
+fn p999(measured: &Measured, stalls: &[Span]) -> f64 {
+    milliseconds(quantile(
+        &control::latencies_outside(&measured.requests, stalls),
+        0.999,
+    ))
 }
 
 fn violations(pairs: &[Pair], rise_max: f64) -> Vec<String> {
     let mut violations = Vec::new();
     for pair in pairs {
-        for (request, quiet, disturbed) in pair.requests() {
-            let rise = p999(disturbed) - p999(quiet);
+        for (request, disturbed, [quiet, judged]) in pair.requests() {
+            let rise = judged - quiet;
             if rise > rise_max || disturbed.failed > 0 {
                 violations.push(format!(
                     "round {}, {}: p99.9 of {request}s rose by {rise:.1} ms and {} failed",
@@ -197,25 +244,45 @@ fn violations(pairs: &[Pair], rise_max: f64) -> Vec<String> {
 
 fn table(pairs: &[Pair]) -> String {
     let mut text = String::from(
-        "| round | operation | duration (s) | request | quiet p99.9 | quiet max | p99.9 | max \
-         | max at (s) | p99.9 rise |\n|---|---|---|---|---|---|---|---|---|---|\n",
+        "| round | operation | duration (s) | request | quiet p99.9 | p99.9 | p99.9 rise \
+         | p99.9 of all | max of all | max at (s) |\n|---|---|---|---|---|---|---|---|---|---|\n",
     );
     for pair in pairs {
-        for (request, quiet, disturbed) in pair.requests() {
+        for (request, disturbed, [quiet, judged]) in pair.requests() {
             let _ = writeln!(
                 text,
-                "| {} | {} | {:.1} | {request} | {:.1} | {:.1} | {:.1} | {:.1} | {:.1} | {:.1} |",
+                "| {} | {} | {:.1} | {request} | {quiet:.1} | {judged:.1} | {:.1} | {:.1} | {:.1} \
+                 | {:.1} |",
                 pair.round,
                 pair.work,
                 pair.took.as_secs_f64(),
-                p999(quiet),
-                milliseconds(quiet.max()),
-                p999(disturbed),
+                judged - quiet,
+                p999(disturbed, &[]),
                 milliseconds(disturbed.max()),
                 disturbed.slowest_at.as_secs_f64(),
-                p999(disturbed) - p999(quiet)
             );
         }
+    }
+    text += "\n| round | operation | the control's stalls: quiet | during the operation | idle \
+             | left out |\n|---|---|---|---|---|---|\n";
+    for Pair {
+        round,
+        work,
+        stalls,
+        ..
+    } in pairs
+    {
+        let cells = [
+            &stalls.quiet,
+            &stalls.disturbed,
+            &stalls.idle,
+            &stalls.excused,
+        ]
+        .map(|stalls| match stalls.iter().map(control::length).max() {
+            Some(longest) => format!("{}, up to {:.0} ms", stalls.len(), milliseconds(longest)),
+            None => "0".to_owned(),
+        });
+        let _ = writeln!(text, "| {round} | {work} | {} |", cells.join(" | "));
     }
     text
 }

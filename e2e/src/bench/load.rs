@@ -4,6 +4,7 @@
 //! responses, and counts its latency from then. A server that stalls is therefore charged for every
 //! request queued behind the stall. The generator uses little CPU, so the server is the bottleneck.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -51,6 +52,8 @@ pub struct Plan {
 pub struct Measured {
     /// Sorted.
     latencies: Vec<Duration>,
+    /// Each answered request, from its due time until its response.
+    pub requests: Vec<Range<Instant>>,
     /// When the slowest request was due, relative to the start.
     pub slowest_at: Duration,
     pub failed: usize,
@@ -87,6 +90,7 @@ pub async fn run(clients: &[Client], plan: &Plan, stop: Arc<AtomicBool>) -> Resu
         bail!("no connection to send over");
     }
     let (sender, mut receiver) = mpsc::unbounded_channel::<Option<(Duration, Duration)>>();
+    let started = wait::now();
     let collect = tokio::spawn(async move {
         let mut measured = Measured::default();
         let mut slowest = Duration::ZERO;
@@ -98,6 +102,7 @@ pub async fn run(clients: &[Client], plan: &Plan, stop: Arc<AtomicBool>) -> Resu
                         measured.slowest_at = at;
                     }
                     measured.latencies.push(latency);
+                    measured.requests.push(started + at..started + at + latency);
                 }
                 None => measured.failed += 1,
             }
@@ -105,7 +110,6 @@ pub async fn run(clients: &[Client], plan: &Plan, stop: Arc<AtomicBool>) -> Resu
         measured
     });
     let permits = Arc::new(tokio::sync::Semaphore::new(IN_FLIGHT_MAX));
-    let started = wait::now();
     let mut sent: u64 = 0;
     while !stop.load(Ordering::Acquire) {
         let due_count = (started.elapsed().as_nanos() / plan.period.as_nanos()) as u64;

@@ -10,6 +10,7 @@
 pub mod apiserver;
 pub mod application;
 pub mod archive;
+pub mod control;
 pub mod cost;
 pub mod disk;
 pub mod kube;
