@@ -55,7 +55,8 @@ pub fn length(span: &Span) -> Duration {
     span.end - span.start
 }
 
-/// Chooses at most `allowed` of the control's stalls: those that held up the most requests.
+/// Chooses at most `allowed` of the control's stalls: those that held up the most requests. Chooses
+/// none if too few requests would remain to show anything.
 pub fn excused(stalls: &[Span], requests: &[Span], allowed: usize) -> Vec<Span> {
     let slow: Vec<&Span> = requests
         .iter()
@@ -70,11 +71,12 @@ pub fn excused(stalls: &[Span], requests: &[Span], allowed: usize) -> Vec<Span> 
         stalls.iter().map(|stall| (held_up(stall), stall)).collect();
     shared.retain(|&(requests, _)| requests > 0);
     shared.sort_by_key(|&(requests, _)| Reverse(requests));
-    shared
-        .into_iter()
-        .take(allowed)
-        .map(|(_, stall)| stall.clone())
-        .collect()
+    let worst = shared.into_iter().take(allowed);
+    let worst: Vec<Span> = worst.map(|(_, stall)| stall.clone()).collect();
+    if 2 * latencies_outside(requests, &worst).len() < requests.len() {
+        return Vec::new();
+    }
+    worst
 }
 
 /// The sorted latencies of the requests that were under way during none of these stalls.
@@ -125,6 +127,11 @@ mod tests {
         let stalls = [(100, 130), (300, 380), (500, 550)];
         assert_eq!(judge(&stalls, &stalls, 0), (0, 81));
         assert_eq!(judge(&stalls, &stalls, 2), (2, 31));
+    }
+
+    #[test]
+    fn a_run_that_is_mostly_stalls_does_not_pass_on_its_rest() {
+        assert_eq!(judge(&[(100, 900)], &[(100, 900)], 1), (0, 801));
     }
 
     #[test]
