@@ -149,6 +149,7 @@ impl<'a> Climb<'a> {
                     verdict.misses(P99_MAX).join("; ")
                 )
             }
+            (None, None) if self.steps.is_empty() => "it has not run".to_owned(),
             (None, None) => "its last step".to_owned(),
         };
         format!(
