@@ -266,6 +266,24 @@ fn call(program: &Path, args: &[&str]) -> Result<String, AgentError> {
     })
 }
 
+/// Runs a command that prints its result as JSON, also when it exits with an error.
+fn ask<T: serde::de::DeserializeOwned>(mut command: Command, name: &str) -> Result<T, AgentError> {
+    let program = PathBuf::from(command.get_program());
+    let output = command.output().map_err(io_error("run", &program))?;
+    serde_json::from_slice(&output.stdout).map_err(|_| {
+        let stderr = tail(&String::from_utf8_lossy(&output.stderr));
+        // What a release says about a command or a flag that it does not have.
+        if stderr.contains("unrecognized subcommand") || stderr.contains("unexpected argument") {
+            return AgentError::OldRelease;
+        }
+        AgentError::Command {
+            command: format!("{} {name}", program.display()),
+            status: output.status.to_string(),
+            stderr,
+        }
+    })
+}
+
 /// The end of a command's stderr, where it reports why it failed.
 fn tail(stderr: &str) -> String {
     let stderr = stderr.trim();

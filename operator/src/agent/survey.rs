@@ -7,7 +7,7 @@ use std::{fs, io};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
-use super::{AgentError, TERMINATION_LOG, io_error, tail};
+use super::{AgentError, TERMINATION_LOG, ask, io_error, tail};
 
 /// What `ballast check --json` prints. It gives what it could read.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -19,6 +19,7 @@ pub struct Inspection {
     pub term: Option<u64>,
     pub index: Option<u64>,
     pub revision: Option<i64>,
+    pub in_use: bool,
     pub problems: Vec<String>,
 }
 
@@ -50,28 +51,13 @@ pub(super) fn run(args: &SurveyArgs) -> Result<(), AgentError> {
 
 fn check(args: &SurveyArgs) -> Result<Inspection, AgentError> {
     let mut command = Command::new(&args.ballast);
-    let output = command
-        .args(["check", "--json"])
-        .arg(&args.data_dir)
-        .output();
-    let output = output.map_err(io_error("run", &args.ballast))?;
-    let stderr = tail(&String::from_utf8_lossy(&output.stderr));
-    // The command prints its result also when it exits with an error.
-    let mut found: Inspection = serde_json::from_slice(&output.stdout).map_err(|_| {
-        if stderr.contains("unexpected argument") {
-            return AgentError::OldRelease;
-        }
-        AgentError::Command {
-            command: format!("{} check", args.ballast.display()),
-            status: output.status.to_string(),
-            stderr,
-        }
-    })?;
+    command.args(["check", "--json"]).arg(&args.data_dir);
+    let mut found: Inspection = ask(command, "check")?;
     // A termination message has room for one.
     found.problems = found.problems.iter().take(1).map(|it| tail(it)).collect();
     // A member whose pod was deleted by force may still run. That is no damage.
-    if let Some(why) = found.problems.iter().find(|why| why.contains("in use")) {
-        return Err(AgentError::Snapshot(why.clone()));
+    if found.in_use {
+        return Err(AgentError::Snapshot(found.problems.concat()));
     }
     Ok(found)
 }

@@ -11,7 +11,7 @@ use ballast_archive::report::{Outcome, Proof};
 use clap::Args;
 
 use super::snapshot::SnapshotArgs;
-use super::{AgentError, TERMINATION_LOG, io_error, tail};
+use super::{AgentError, TERMINATION_LOG, ask, io_error, tail};
 use crate::clock;
 use crate::crd::{BackupProof, ProofOutcome};
 
@@ -79,19 +79,6 @@ fn prove(args: &VerifyArgs, snapshot: &Path) -> Result<Proof, AgentError> {
     if let Some(folder) = &args.source.scratch_dir {
         command.arg("--scratch-dir").arg(folder);
     }
-    let output = command.arg("--json").output();
-    let output = output.map_err(io_error("run", &args.ballast))?;
-    // The command prints its result also when it exits with an error.
-    serde_json::from_slice(&output.stdout).map_err(|_| {
-        let stderr = tail(&String::from_utf8_lossy(&output.stderr));
-        if stderr.contains("unrecognized subcommand") {
-            let why = "the store's release cannot prove a backup: upgrade it beyond 0.2";
-            return AgentError::Snapshot(why.to_owned());
-        }
-        AgentError::Command {
-            command: format!("{} snapshot prove", args.ballast.display()),
-            status: output.status.to_string(),
-            stderr,
-        }
-    })
+    command.arg("--json");
+    ask(command, "snapshot prove")
 }

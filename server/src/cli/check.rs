@@ -9,6 +9,7 @@ use ballast_storage::check::Problems;
 use serde_json::{Value, json};
 
 use super::output::{EXIT_FAILURE, Reported, print};
+use crate::data_dir::DataDirError;
 use crate::offline::check::{Facts, inspect};
 
 #[derive(Debug, clap::Args)]
@@ -39,13 +40,14 @@ pub(super) fn run(args: &Args) -> Result<String> {
     let path = path.expect("clap requires one of the two");
     let dir = path.display();
     let mut problems = Problems::default();
-    let facts = inspect(path, args.wal_dir.as_deref(), &mut problems)
-        .map_err(|error| anyhow!("cannot check {dir}: {error}"));
+    let facts = inspect(path, args.wal_dir.as_deref(), &mut problems);
+    let is_in_use = matches!(facts, Err(DataDirError::InUse { .. }));
+    let facts = facts.map_err(|error| anyhow!("cannot check {dir}: {error}"));
     if args.json {
         let facts = facts.inspect_err(|error| problems.add(error.to_string()));
         print(&format!(
             "{:#}\n",
-            to_json(&facts.unwrap_or_default(), &problems)
+            to_json(&facts.unwrap_or_default(), &problems, is_in_use)
         ));
         ensure!(problems.is_empty(), Reported(EXIT_FAILURE));
         return Ok(String::new());
@@ -63,7 +65,7 @@ pub(super) fn run(args: &Args) -> Result<String> {
 }
 
 /// What cannot be read is null or 0.
-fn to_json(facts: &Facts, problems: &Problems) -> Value {
+fn to_json(facts: &Facts, problems: &Problems, is_in_use: bool) -> Value {
     let (identity, last) = (facts.identity(), facts.last());
     let more = (problems.more > 0).then(|| format!("and {} more problems", problems.more));
     json!({
@@ -72,6 +74,7 @@ fn to_json(facts: &Facts, problems: &Problems) -> Value {
         "term": last.term,
         "index": last.index,
         "revision": facts.database.as_ref().map_or(0, |database| database.revision),
+        "inUse": is_in_use,
         "problems": problems.messages.iter().chain(&more).collect::<Vec<_>>(),
     })
 }

@@ -43,7 +43,7 @@ fn a_proof_restores_the_decrypted_snapshot_and_reports_the_stores_verdict() {
         (
             "echo \"error: unrecognized subcommand 'prove'\" >&2; exit 2",
             CouldNotRun,
-            "upgrade it",
+            "raise spec.version",
         ),
     ] {
         sandbox.set_script(script);

@@ -84,6 +84,7 @@ async fn a_killed_survivor_is_only_read_and_gives_keys_and_leases_without_alarms
     let (code, in_use) = check(&bucket, &dir);
     assert_eq!((code, &in_use["clusterId"]), (Some(1), &Value::Null));
     assert!(in_use["problems"][0].as_str().unwrap().contains("in use"));
+    assert_eq!(in_use["inUse"], true);
 
     cluster.members[0].kill();
     let (before, header) = (contents(&dir), status.header.unwrap());
