@@ -23,6 +23,7 @@ use ballast_api::mvccpb::Event;
 use ballast_archive::clock;
 use ballast_archive::point::Point;
 use ballast_archive::segment::revision_of;
+use ballast_storage::space;
 use futures::{StreamExt as _, stream};
 use tonic::{Code, Streaming};
 
@@ -264,6 +265,7 @@ impl<'a> Live<'a> {
         let mut responses = self.member.call(call).await?;
         let start = self.next(&mut responses).await?.start.context(ENDED)?;
         ensure!(start.compact_revision <= revision, OVERTAKEN);
+        space::check(scratch, start.bytes)?;
         let path = scratch.join("live.db");
         let (mut file, mut received) = (create_private(&path)?, 0);
         while received < start.bytes {

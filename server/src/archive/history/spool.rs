@@ -1,12 +1,14 @@
 //! Keeps versions in a scratch database, which sorts them and bounds the memory that they take.
 
-use std::path::Path;
+use std::cell::Cell;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use ballast_api::mvccpb::Event;
 use ballast_api::mvccpb::event::EventType;
 use ballast_archive::clock;
 use ballast_archive::segment::revision_of;
+use ballast_storage::space;
 use jiff::Timestamp;
 use prost::Message as _;
 use rusqlite::{Connection, Row, params};
@@ -21,24 +23,50 @@ const SCHEMA: &str = "
     CREATE INDEX state_order ON state (revision);
     BEGIN;";
 const FAILED: &str = "cannot write a scratch file; free some space, or give --scratch-dir";
+/// The scratch directory may be on a member's volume, which must never fill.
+const SPARE_BYTES: u64 = 128 << 20;
+/// How much is written between two looks at the free space.
+const UNCHECKED_BYTES_MAX: usize = 8 << 20;
 
 /// The events that wait for their mark, and the newest version of each key.
 #[derive(Debug)]
-pub(super) struct Spool(Connection);
+pub(super) struct Spool {
+    database: Connection,
+    dir: PathBuf,
+    unchecked_bytes: Cell<usize>,
+}
 
 impl Spool {
     pub(super) fn create(dir: &Path) -> Result<Self> {
         let database = Connection::open(dir.join("versions.db")).context(FAILED)?;
         database.execute_batch(SCHEMA).context(FAILED)?;
-        Ok(Self(database))
+        Ok(Self {
+            database,
+            dir: dir.to_owned(),
+            unchecked_bytes: Cell::new(0),
+        })
     }
 
     fn write(&self, statement: &str, values: impl rusqlite::Params) -> Result<()> {
-        self.0.execute(statement, values).map(drop).context(FAILED)
+        self.database
+            .execute(statement, values)
+            .map(drop)
+            .context(FAILED)
+    }
+
+    /// Encodes an event that is about to be written, if the disk has room.
+    fn encode(&self, event: &Event) -> Result<Vec<u8>> {
+        let encoded = event.encode_to_vec();
+        self.unchecked_bytes.update(|bytes| bytes + encoded.len());
+        if self.unchecked_bytes.get() > UNCHECKED_BYTES_MAX {
+            self.unchecked_bytes.set(0);
+            space::check(&self.dir, SPARE_BYTES).context(FAILED)?;
+        }
+        Ok(encoded)
     }
 
     pub(super) fn push(&self, event: &Event) -> Result<()> {
-        let values = params![revision_of(event), event.encode_to_vec()];
+        let values = params![revision_of(event), self.encode(event)?];
         self.write("INSERT INTO waiting VALUES (?, ?)", values)
     }
 
@@ -49,7 +77,7 @@ impl Spool {
         mut each: impl FnMut(Event) -> Result<()>,
     ) -> Result<()> {
         let query = "SELECT event FROM waiting WHERE revision <= ? ORDER BY revision, rowid";
-        let mut query = self.0.prepare(query)?;
+        let mut query = self.database.prepare(query)?;
         let mut rows = query.query([revision])?;
         while let Some(row) = rows.next()? {
             each(event_in(row)?)?;
@@ -64,7 +92,7 @@ impl Spool {
             return self.write("DELETE FROM state WHERE key = ?", [key]);
         }
         let time = time.map(Timestamp::as_millisecond);
-        let values = params![key, revision_of(event), time, event.encode_to_vec()];
+        let values = params![key, revision_of(event), time, self.encode(event)?];
         self.write("REPLACE INTO state VALUES (?, ?, ?, ?)", values)
     }
 
@@ -73,7 +101,7 @@ impl Spool {
         by_revision: bool,
         mut each: impl FnMut(Event, Option<Timestamp>) -> Result<()>,
     ) -> Result<()> {
-        let mut query = self.0.prepare(if by_revision {
+        let mut query = self.database.prepare(if by_revision {
             "SELECT event, time FROM state ORDER BY revision, rowid"
         } else {
             "SELECT event, time FROM state ORDER BY key"

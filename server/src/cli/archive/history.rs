@@ -1,6 +1,7 @@
 //! `ballast history`: prints the versions of keys, or their state at a point, as JSON lines.
 
 use std::io::{self, BufWriter, Write as _};
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use ballast_api::mvccpb::Event;
@@ -19,6 +20,9 @@ use crate::cli::connect::ClientArgs;
 use crate::cli::output::print_error;
 use crate::client;
 use crate::logging::escape_controls;
+
+/// A time may come from another machine's clock, as that of `kubectl ballast` does.
+const CLOCK_SKEW: Duration = Duration::from_mins(1);
 
 /// Prints the versions of keys as JSON lines, from a running store and from its archive
 #[derive(Debug, clap::Args)]
@@ -76,6 +80,12 @@ pub(in crate::cli) fn run(args: &Args) -> Result<String> {
     if !args.prefix && args.keys.iter().any(String::is_empty) {
         let why = "KEY is empty; with --prefix that means all keys";
         bail!(BadArgs(why.to_owned()));
+    }
+    if let Some(Point::Time(time)) = args.at.or(args.since)
+        && clock::minus(time, CLOCK_SKEW) > clock::now()
+    {
+        let why = format!("{time} is in the future: check its time zone, or give --at=latest");
+        bail!(BadArgs(why));
     }
     let selection = Selection::new(args.keys.clone(), args.prefix, args.contains.clone());
     let question = args.at.map_or(Question::Since(args.since), Question::At);

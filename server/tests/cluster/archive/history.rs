@@ -278,6 +278,8 @@ fn damage_and_points_that_the_archive_lacks_are_named() {
             "--at=2020-01-01T00:00:00Z",
             "before the archive's oldest base",
         ),
+        ("--at=2099-01-01T00:00:00Z", "is in the future"),
+        ("--since=2099-01-01T00:00:00Z", "is in the future"),
         ("--at=10m", "10m-ago"),
         ("--since=latest", "--at=latest"),
         ("--since=1h --at=latest", "cannot be used with"),
