@@ -126,6 +126,16 @@ fn the_point_is_the_revision_before_a_deletion_begins() {
 }
 
 #[test]
+fn a_deletion_after_a_rollback_is_the_last_deletion() {
+    let (alive, dying) = (Some(parse(&shop())), Some(parse(&terminating(shop()))));
+    let mut deletions = Deletions::default();
+    for (revision, version) in (1..).zip([&alive, &None, &dying, &None, &None]) {
+        deletions.push(revision * 10, version.clone());
+    }
+    assert_eq!(deletions.points, [19, 29, 49]);
+}
+
+#[test]
 fn phases_go_in_order_and_only_claims_and_secrets_precede_their_owners() {
     let deleted = [
         shop(),

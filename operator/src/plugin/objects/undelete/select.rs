@@ -17,17 +17,20 @@ pub struct Deletions {
     pub last: Option<Object>,
     /// Whether that version is there, and not being deleted.
     pub is_alive: bool,
+    /// Whether the key's end came after it.
+    is_gone: bool,
 }
 
 impl Deletions {
     /// Takes the next version, and says whether a deletion begins with it. `None` is the key's end.
     pub fn push(&mut self, revision: i64, object: Option<Object>) -> bool {
         let is_alive = object.as_ref().is_some_and(|it| !it.is_terminating);
-        let begins = self.is_alive && !is_alive;
+        // A restore in place brings a key back without a new version.
+        let begins = (self.is_alive || self.is_gone) && !is_alive;
         if begins {
             self.points.push(revision - 1);
         }
-        self.is_alive = is_alive;
+        (self.is_alive, self.is_gone) = (is_alive, object.is_none());
         self.last = object.or(self.last.take());
         begins
     }
