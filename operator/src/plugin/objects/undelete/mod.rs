@@ -112,12 +112,19 @@ pub(in crate::plugin) async fn undelete(
         "{unreadable} of the deleted objects cannot be read; a restored copy of the store still \
          has them. Add --skip-encrypted to go on without them. Nothing was changed"
     );
+    // An age would mean a later time by then, perhaps one after the deletion.
+    let again = match args.at {
+        Some(Point::Time(_)) => format!("run this again with --at {at}"),
+        _ => "run this again".to_owned(),
+    };
     if !plan.waves.is_empty() {
         confirm(&report.question(), args.yes)?;
+        note(&format!("creating the objects; if that stops, {again}"));
     }
     let outcome = tokio::time::timeout(timeout, Box::pin(apply::apply(&cluster, plan))).await;
     let outcome = outcome.unwrap_or_else(|_| Err(anyhow!("--timeout has passed")));
-    report.finish(outcome.context("interrupted; run this again to go on")?)
+    let outcome = outcome.with_context(|| format!("interrupted; to go on, {again}"))?;
+    report.finish(outcome, &again)
 }
 
 /// The cluster of `--into`, and the UID of its namespace `kube-system`.

@@ -106,7 +106,7 @@ impl Report {
     }
 
     /// The result, or an error that names what another run must do.
-    pub(super) fn finish(mut self, outcome: Outcome) -> Result<Output> {
+    pub(super) fn finish(mut self, outcome: Outcome, again: &str) -> Result<Output> {
         let taken = outcome.taken.iter();
         let taken: Reasons = taken.map(|id| (id.to_string(), TAKEN.to_owned())).collect();
         let mut lines = outcome.remarks.clone();
@@ -118,7 +118,7 @@ impl Report {
             for line in lines.iter().chain([&failed]) {
                 note(line);
             }
-            bail!("created {created}, but not all; remove the causes above and run this again");
+            bail!("created {created}, but not all; remove the causes above and {again}");
         }
         self.lost.extend(taken);
         self.remarks.extend(outcome.remarks);
