@@ -52,6 +52,9 @@ pub struct SourceArgs {
     /// Whose segments to follow, if a timeline of the archive forks.
     #[arg(long)]
     writer: Option<String>,
+    /// Read only the store's own history, as when the archive's bucket cannot be reached.
+    #[arg(long, conflicts_with_all = ["local", "timeline", "writer"])]
+    ignore_archive: bool,
     /// The client URLs of members, separated by commas.
     #[arg(long, value_name = "URLS", help_heading = LOCAL)]
     endpoints: Option<OsString>,
@@ -177,7 +180,12 @@ impl SourceArgs {
         }
         let store = session.store(self.store.as_deref().unwrap_or_default());
         let store = store.await?;
-        let (pod, container, flags) = match in_archiver(session, &store).await? {
+        let archiver = if self.ignore_archive {
+            None
+        } else {
+            in_archiver(session, &store).await?
+        };
+        let (pod, container, flags) = match archiver {
             Some(found) => found,
             None => in_member(&store)?,
         };
@@ -319,7 +327,12 @@ impl Source {
         }
         let why = stderr.replace("command terminated with exit code", "exit status");
         let why = why.trim_start_matches("error: ");
-        anyhow!("`ballast history` failed ({place}): {why}")
+        let advice = if self.has_archive && self.pod.is_some() {
+            "\nIf the bucket is at fault, --ignore-archive reads the store's own last minutes."
+        } else {
+            ""
+        };
+        anyhow!("`ballast history` failed ({place}): {why}{advice}")
     }
 }
 

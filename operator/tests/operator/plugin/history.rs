@@ -332,6 +332,8 @@ async fn the_archive_is_read_in_its_pod_and_otherwise_a_follower_is_asked() {
     ] {
         assert_has(&store.arguments(), part);
     }
+    let _ = store.run("history sample ns/shop --ignore-archive").await;
+    assert_has(&store.arguments(), "-c store");
 }
 
 #[tokio::test]
