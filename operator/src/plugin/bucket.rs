@@ -82,12 +82,45 @@ impl BucketArgs {
         let inherited = sections.min_by_key(|section| section.get(field) != Some(&json!(bucket)));
         let mut settings = inherited.cloned().unwrap_or_default();
         settings.remove("prefix");
+        settings.insert(field.to_owned(), json!(bucket));
+        self.override_in(&mut settings);
+        let has = |field| settings.contains_key(field);
+        ensure!(
+            has("credentialsSecretRef") || has("serviceAccountName"),
+            "give --credentials-secret or --service-account to read the bucket"
+        );
+        ensure!(kind != "azure" || has("account"), "az:// needs --account");
+        let key = key.to_owned();
+        Ok(Place {
+            kind,
+            settings,
+            key,
+        })
+    }
+
+    /// Makes the section `backup` of a store's spec reach the bucket of `place` as the flags say.
+    pub(super) fn adapt(&self, backup: &mut Value, place: &Place) {
+        let kind = place.kind;
+        for pointer in [
+            format!("/storage/{kind}"),
+            format!("/archive/storage/{kind}"),
+        ] {
+            let section = backup.pointer_mut(&pointer).and_then(Value::as_object_mut);
+            let is_same = |it: &&mut Map<_, _>| {
+                (KINDS.iter()).all(|(.., field)| it.get(*field) == place.settings.get(*field))
+            };
+            if let Some(section) = section.filter(is_same) {
+                self.override_in(section);
+            }
+        }
+    }
+
+    fn override_in(&self, settings: &mut Map<String, Value>) {
         if self.service_account.is_some() {
             settings.remove("credentialsSecretRef");
         }
         let secret = |name: &String| json!({ "name": name });
         for (field, value) in [
-            (field, json!(bucket)),
             ("endpoint", json!(self.endpoint)),
             ("region", json!(self.region)),
             ("account", json!(self.account)),
@@ -106,18 +139,6 @@ impl BucketArgs {
                 settings.insert(field.to_owned(), value);
             }
         }
-        let has = |field| settings.contains_key(field);
-        ensure!(
-            has("credentialsSecretRef") || has("serviceAccountName"),
-            "give --credentials-secret or --service-account to read the bucket"
-        );
-        ensure!(kind != "azure" || has("account"), "az:// needs --account");
-        let key = key.to_owned();
-        Ok(Place {
-            kind,
-            settings,
-            key,
-        })
     }
 }
 

@@ -213,6 +213,14 @@ async fn recorded(session: &Session<'_>, args: &RestoreArgs, from: &str) -> Resu
     let recorded = recorded.context("the archive records no spec: give --size, or --like STORE")?;
     let mut spec = minimal(None);
     spec.extend(fields(&recorded.spec));
+    // The Secrets have been made anew, and may have other names than the recorded ones.
+    if let Some(backup) = spec.get_mut("backup") {
+        args.bucket.adapt(backup, &place);
+        let identity = backup.pointer_mut("/encryption/identitySecretRef/name");
+        if let Some((identity, given)) = identity.zip(args.identity_secret.as_ref()) {
+            *identity = json!(given);
+        }
+    }
     Ok(spec)
 }
 

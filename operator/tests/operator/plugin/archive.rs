@@ -193,6 +193,26 @@ async fn with_only_the_bucket_left_the_spec_comes_from_the_archive() {
     assert_has(&output.unwrap_err(), "give --size");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_recorded_spec_backs_up_with_the_secrets_that_the_flags_name() {
+    let s3 = |name| json!({ "s3": { "bucket": name, "credentialsSecretRef": { "name": "old" } } });
+    let backup = json!({
+        "storage": s3("elsewhere"),
+        "archive": { "storage": s3("backups") },
+        "encryption": { "identitySecretRef": { "name": "old" } },
+    });
+    let note = json!({ "spec": { "storage": { "size": "9Gi" }, "backup": backup } });
+    let flags = "--with-backups --identity-secret new";
+    let line = format!("restore new --dry-run --from {URI} --at latest {ACCESS} {flags}");
+    let (output, _) = with_pod(&World::new(), &line, &listing(&note), 0).await;
+    let spec = serde_yaml_ng::from_str::<Value>(&output.unwrap()).unwrap()["spec"].take();
+    let (backup, source) = (&spec["backup"], &spec["bootstrap"]["restore"]["archive"]);
+    assert_eq!(backup["archive"]["storage"], source["storage"]);
+    assert_ne!(backup["archive"]["storage"], s3("backups"));
+    assert_eq!(backup["storage"], s3("elsewhere"));
+    assert_eq!(backup["encryption"]["identitySecretRef"]["name"], "new");
+}
+
 #[tokio::test]
 async fn a_mistake_about_an_archive_is_named_and_changes_nothing() {
     let world = &archiving(json!({})).await;
