@@ -27,13 +27,16 @@ pub(super) async fn restore(session: &Session<'_>, args: &RestoreArgs) -> Result
     if let Some(restore) = unfinished.filter(is_repeated) {
         return restores.resume(session, restore, &args.control).await;
     }
-    let plan = Box::pin(plan(session, &restores.store, args, request)).await;
+    let plan = Box::pin(plan(session, &restores.store, args, request.clone())).await;
     if let Some(restore) = unfinished
         && plan.as_ref().is_ok_and(|p| p.source == restore.spec.source)
     {
         return restores.resume(session, restore, &args.control).await;
     }
     restores.ensure_free()?;
+    if !args.again {
+        restores.ensure_not_repeated(&request, &args.control)?;
+    }
     restores.start(session, &plan?, &args.control).await
 }
 
@@ -75,8 +78,11 @@ async fn plan(
             let folder = archive["folder"].as_str().unwrap_or_default();
             let what = format!("that of the archive {folder} at {}", at.point);
             let mut source = json!({ "archive": archive });
-            if from == name || is_url(from) {
+            if from == name {
                 (source, what, lost)
+            } else if is_url(from) {
+                let own = store.status.archive.as_ref().map(|archive| &archive.uri);
+                (source, what, lost_unless_foreign(store, own, from, &lost))
             } else {
                 let backup = json!(session.store(from).await?.object.spec.backup);
                 source["identitySecretRef"] = backup["encryption"]["identitySecretRef"].clone();
@@ -85,7 +91,7 @@ async fn plan(
             }
         }
         (None, None, Some(url)) if is_url(url) => {
-            let lost = "since that backup was taken".to_owned();
+            let lost = lost_unless_foreign(store, None, url, "since that backup was taken");
             let source = file_source(args, url, &spec)?;
             (source, format!("that of the backup {url}"), lost)
         }
@@ -161,6 +167,15 @@ fn of_another_store(store: &Store, origin: &str, what: &str) -> (String, String)
         format!("{what}, which is of ANOTHER STORE, {origin}"),
         format!("that {} has ever accepted", store.name),
     )
+}
+
+/// Only the bucket knows whose data is at a URL other than that of the store's `own` archive.
+fn lost_unless_foreign(store: &Store, own: Option<&String>, url: &str, lost: &str) -> String {
+    if own.is_some_and(|own| own.trim_end_matches('/') == url.trim_end_matches('/')) {
+        return lost.to_owned();
+    }
+    let name = &store.name;
+    format!("{lost}; or, if that URL is of ANOTHER STORE, all that {name} has ever accepted")
 }
 
 /// Since when writes are lost. Fails if the archive of the store `from` is known to lack the point.

@@ -6,8 +6,12 @@ use clap::Args;
 use super::output::Output;
 use super::session::{Session, Store};
 use super::store_restore::{ControlArgs, Plan, Restores};
+use crate::cluster::wait::Reason;
 use crate::crd::conditions::{self, READY};
-use crate::crd::{DataSource, SurvivorSource};
+use crate::crd::{DataSource, RestorePhase, StoreRestore, SurvivorSource};
+
+/// The reasons of a store that waits for this command.
+const LOST: [Reason; 2] = [Reason::QuorumLost, Reason::VolumeLost];
 
 #[derive(Debug, Args)]
 pub(super) struct RecoverArgs {
@@ -25,7 +29,11 @@ pub(super) async fn recover(session: &Session<'_>, args: &RecoverArgs) -> Result
     if control.abort {
         return restores.abort(session).await;
     }
-    if let Some(restore) = restores.unfinished()
+    let ready = conditions::get(&restores.store.status.conditions, READY);
+    let is_lost = ready.is_some_and(|it| LOST.iter().any(|reason| reason.name() == it.reason));
+    // A recovered store can lose its quorum again before it has grown.
+    let goes_on = |it: &&StoreRestore| !is_lost || it.phase() != Some(RestorePhase::Growing);
+    if let Some(restore) = restores.unfinished().filter(goes_on)
         && let Some(source) = &restore.spec.source.survivor
         && (!args.ignore_archive || source.ignore_archive == Some(true))
     {

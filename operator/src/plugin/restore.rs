@@ -39,6 +39,9 @@ pub(super) struct RestoreArgs {
     /// With --in-place: a volume that an earlier restore has left, to undo that restore.
     #[arg(long, value_name = "CLAIM", conflicts_with_all = ["from", "at", "abort"])]
     pub from_volume: Option<String>,
+    /// With --in-place and --yes: repeat the restore that gave the store its data within a day.
+    #[arg(long, requires = "in_place")]
+    pub again: bool,
     /// The point of an archive: latest, an age such as 10m-ago, a time, or revision:N.
     #[arg(long, value_name = "POINT", value_parser = At::parse)]
     pub at: Option<At>,
@@ -54,7 +57,7 @@ pub(super) struct RestoreArgs {
     /// Number of members.
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
     replicas: Option<u8>,
-    /// Size of each member's volume. Required if there is no spec to copy.
+    /// Size of each member's volume. Required if neither a store nor an archive has a spec to copy.
     #[arg(long)]
     size: Option<String>,
     /// Image of the new store.

@@ -13,10 +13,14 @@ use serde_json::json;
 use super::confirm::confirm;
 use super::output::{Output, Row, note, relative, summary};
 use super::session::{Progress, Session, Store, list};
+use crate::clock;
 use crate::crd::labels::REQUEST_ANNOTATION;
 use crate::crd::{ClusterRef, DataSource, RestorePhase, StoreRestore, StoreRestoreSpec};
 use crate::objects::{is_terminating, request};
 use crate::pod_state;
+
+/// How long after a restore the same command is taken for its repetition.
+const REPEAT_SECS: i64 = 24 * 3600;
 
 const STOPPED_RISK: &str = "A member that still runs goes on answering its clients with the old \
     data, and if a majority does, two stores accept writes.";
@@ -76,6 +80,34 @@ impl Restores {
 
     pub(super) fn unfinished(&self) -> Option<&StoreRestore> {
         unfinished(&self.all)
+    }
+
+    /// The StoreRestore that gave the store its present data.
+    fn origin(&self) -> Option<&StoreRestore> {
+        let id = self.store.status.cluster_id.as_ref()?;
+        self.all.iter().find(|restore| {
+            let restored = restore.status.as_ref().and_then(|s| s.restored.as_ref());
+            restored.is_some_and(|data| data.cluster_id == *id)
+        })
+    }
+
+    /// Fails if this may be the repetition of a command that was interrupted, and whose restore
+    /// went on. A second restore would lose all writes since, and nobody is asked under `--yes`.
+    pub(super) fn ensure_not_repeated(&self, request: &str, args: &ControlArgs) -> Result<()> {
+        let repeated = self.origin().filter(|it| request_of(it) == Some(request));
+        let started = repeated.and_then(|it| Some((it, it.creation_timestamp()?)));
+        if let Some((origin, time)) = started.filter(|_| args.yes && !args.dry_run)
+            && clock::now().0.as_second() - time.0.as_second() < REPEAT_SECS
+        {
+            bail!(
+                "StoreRestore {} of {} has done this already: {}\nTo restore once more, and lose \
+                 all that was written since, add --again",
+                origin.name_any(),
+                relative(&time),
+                state(origin)
+            );
+        }
+        Ok(())
     }
 
     /// Follows a StoreRestore that an earlier command has created.
@@ -241,12 +273,7 @@ impl Restores {
 
     async fn describe(&self, session: &Session<'_>, plan: &Plan, new: &StoreRestore) -> String {
         let mut lines = plan.lines.clone();
-        // The command may be the repetition of one that was interrupted, and whose restore went on.
-        let is_origin = |r: &&StoreRestore| {
-            let restored = r.status.as_ref().and_then(|s| s.restored.as_ref());
-            restored.is_some_and(|data| data.cluster_id == new.spec.replaces_cluster_id)
-        };
-        if let Some(origin) = self.all.iter().find(is_origin) {
+        if let Some(origin) = self.origin() {
             let age = origin.creation_timestamp().map(|time| relative(&time));
             lines.push(format!(
                 "The store has already been restored, by StoreRestore {} of {}.",

@@ -212,7 +212,15 @@ async fn a_repeated_command_follows_its_restore_and_reports_the_loss() {
         assert_has(&output, fragment);
     }
     assert_eq!(world.kube.names(RESTORES), [FIRST]);
-    request(world, ROLL_BACK).await;
+
+    let restored = json!({ "status": { "clusterID": "abc" } });
+    world.kube.change(CLUSTERS, "sample", restored);
+    let recent = json!({ "metadata": { "creationTimestamp": ago(300) } });
+    world.kube.change(RESTORES, FIRST, recent);
+    let error = run(world, &format!("{ROLL_BACK} --yes")).await.unwrap_err();
+    assert_has(&error, "has done this already");
+    assert_eq!(world.kube.names(RESTORES), [FIRST]);
+    request(world, &format!("{ROLL_BACK} --again")).await;
     assert_eq!(world.kube.names(RESTORES), [FIRST, "sample-restore-2"]);
 }
 
@@ -269,4 +277,31 @@ async fn recover_names_unreachable_members_and_takes_them_as_stopped_later() {
     let stopped = json!(["sample-1", "sample-2"]);
     assert_eq!(spec(world)["stoppedMembers"], stopped);
     assert_eq!(world.kube.names(RESTORES), [FIRST]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovered_store_that_loses_its_quorum_while_it_grows_is_recovered_anew() {
+    let world = &without_quorum().await;
+    request(world, "recover sample").await;
+    set_status(world, &json!({ "phase": "Growing" }));
+    request(world, "recover sample").await;
+    assert_eq!(world.kube.names(RESTORES), [FIRST]);
+
+    let mut status = world.cluster()["status"].take();
+    for condition in status["conditions"].as_array_mut().unwrap() {
+        condition["reason"] = json!("QuorumLost");
+    }
+    let lost = json!({ "status": status });
+    world.kube.change(CLUSTERS, "sample", lost);
+    request(world, "recover sample").await;
+    assert_eq!(world.kube.names(RESTORES), [FIRST, "sample-restore-2"]);
+}
+
+#[tokio::test]
+async fn the_plan_warns_that_a_url_may_be_of_another_store() {
+    let world = &archiving(json!({})).await;
+    for (url, warns) in [(URI, false), ("s3://backups/all/default/staging", true)] {
+        let plan = run(world, &format!("{ROLL_BACK} --from {url} --dry-run")).await;
+        assert_eq!(plan.unwrap().contains("ANOTHER STORE"), warns, "{url}");
+    }
 }
