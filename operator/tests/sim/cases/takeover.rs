@@ -1,5 +1,6 @@
 //! Restores in place, and recoveries from a lost quorum.
 
+use ballast_operator::cluster::desired::names::Ordinal;
 use ballast_operator::crd::{RestorePhase, StoreRestoreStatus, conditions};
 use serde_json::json;
 
@@ -147,6 +148,20 @@ fn stores_that_are_full_corrupt_or_asleep_are_restored_too() {
         world.converge();
         world.assert(world.condition(conditions::READY).0 == "True");
     }
+}
+
+#[test]
+fn a_restore_names_the_fenced_member_that_it_waits_for() {
+    let mut world = busy(store(3));
+    let fenced = world.desired.member_name(Ordinal::below(3).last().unwrap());
+    world.edit(json!({ "fenced": [fenced] }));
+    world.run_for(60);
+    world.restore_in_place(&backup("first.db"));
+    world.run_for(600);
+    world.assert_phase(RestorePhase::Growing, &format!("{fenced} is fenced"));
+    world.edit(json!({ "fenced": [] }));
+    world.converge();
+    world.assert_phase(RestorePhase::Done, "restored revision");
 }
 
 #[test]

@@ -298,7 +298,7 @@ fn grow(restore: &Restore<'_>) -> Option<Step> {
     if is_replaced || replicas == 0 || is_rolled_out(view) {
         return Some(restore.enter(Done, restore.outcome()));
     }
-    let message = match view
+    let mut message = match view
         .slots
         .values()
         .filter(|slot| Slot::is_serving(slot))
@@ -310,6 +310,10 @@ fn grow(restore: &Restore<'_>) -> Option<Step> {
         ),
         n => format!("the restored store serves with {n} of {replicas} voters"),
     };
+    if let Some(fenced) = view.desired.fenced.iter().find(|it| it.is_below(replicas)) {
+        let name = view.desired.member_name(*fenced);
+        message += &format!("; {name} is fenced: remove it from spec.fenced to finish");
+    }
     restore.update(Growing, message, Vec::new())
 }
 
