@@ -162,3 +162,30 @@ pub(crate) fn worst_day(store: &Store<'_>) -> Result<()> {
     ensure!(new["archive"]["uri"] != old["archive"]["uri"]);
     Ok(())
 }
+
+/// The store and its Secrets are gone. The commands are those of the page "The worst day".
+pub(crate) fn only_the_bucket(store: &Store<'_>) -> Result<()> {
+    archived(store, "very last")?;
+    store.kubectl("delete stc store --cascade=foreground --timeout=4m")?;
+    store.kubectl("delete secrets --all")?;
+    let mut documents = super::PAGE.split("---\n");
+    let secret = documents.find_map(|it| it.split_once("\nEND\n"));
+    let secret = secret.context("the page has no Secret")?.0;
+    store.apply(
+        &secret
+            .replace("hosting", store.namespace)
+            .replace("YOUR-KEY-ID", s3::ACCESS_KEY)
+            .replace("YOUR-SECRET-KEY", s3::SECRET_KEY)
+            .replace("AGE-SECRET-KEY-YOURS", IDENTITY),
+    )?;
+    let (bucket, endpoint, namespace) = (s3::BUCKET, s3::ENDPOINT, store.namespace);
+    let restored = store.plugin(&format!(
+        "restore store --from s3://{bucket}/{}/{namespace}/store --at latest --with-backups \
+         --endpoint {endpoint} --credentials-secret backup-access --identity-secret backup-access",
+        prefix(store)?
+    ))?;
+    store.say(restored.trim());
+    expect_value(store, "very last")?;
+    store.wait_status("it archives again", |status| is(status, "Archiving"))?;
+    Ok(())
+}

@@ -291,6 +291,30 @@ fn roll_back_thrice(store: &Store<'_>) -> Result<()> {
         report(store, "stale caches", equal_at? - back, STALE_CACHE_MAX)?;
     }
     informing.abort();
+    undelete_after_rollback(store, &maps)
+}
+
+/// The archive has three deletions of this object, each undone by a rollback. The fourth counts.
+fn undelete_after_rollback(store: &Store<'_>, maps: &Api<ConfigMap>) -> Result<()> {
+    let (cluster, runtime) = (&store.world.cluster, &store.world.runtime);
+    runtime.block_on(maps.delete("deleted", &DeleteParams::default()))?;
+    let third = store.get_custom("storerestores/store-restore-3")?;
+    let floor = third["status"]["restored"]["startRevision"].as_i64();
+    let into = cluster.kubeconfig(sample::API_SERVER);
+    let line = format!(
+        "undelete store default/cm/deleted --into {}",
+        into.display()
+    );
+    let result: Value = serde_json::from_str(&store.plugin(&format!("{line} --yes -o json"))?)?;
+    let at: i64 = text(&result["at"])
+        .trim_start_matches("revision:")
+        .parse()?;
+    ensure!(
+        at >= floor.context("no start")?,
+        "it took an earlier deletion: {result}"
+    );
+    let back = runtime.block_on(maps.get("deleted"))?;
+    ensure!(back.data.is_some_and(|data| data["value"] == "third"));
     Ok(())
 }
 

@@ -37,6 +37,9 @@ use writer::Writer;
 /// How many scenarios run at a time.
 const PARALLEL: usize = 3;
 
+/// The steps take from this page what a user would paste.
+const PAGE: &str = include_str!("../../../../docs/kubernetes/worst-day.md");
+
 type Action = fn(&Store<'_>) -> Result<()>;
 
 #[derive(Clone, Copy)]
@@ -170,7 +173,10 @@ const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "worst-day",
         create: archive::create,
-        steps: &[("apply-again", archive::worst_day)],
+        steps: &[
+            ("apply-again", archive::worst_day),
+            ("only-the-bucket", archive::only_the_bucket),
+        ],
         load: false,
         long_only: true,
         ..DEFAULT
@@ -212,7 +218,7 @@ const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "runaway",
         create: archive::create,
-        steps: &[("named", space::runaway)],
+        steps: &[("named", space::runaway), ("make-room", space::make_room)],
         load: false,
         long_only: true,
         ..DEFAULT

@@ -58,6 +58,22 @@ pub(crate) fn runaway(store: &Store<'_>) -> Result<()> {
     store.settle()
 }
 
+/// Live data fills the quota. The commands are those of the page "The worst day".
+pub(crate) fn make_room(store: &Store<'_>) -> Result<()> {
+    exhaust_quota(store, |round| format!("{OBJECTS}-{round}"))?;
+    store.wait_status("NOSPACE", |status| is(status, "NoSpace"))?;
+    let top = store.plugin("top store --depth 3")?;
+    let first = top.lines().nth(1).unwrap_or_default();
+    ensure!(first.ends_with("/configmaps/hidden-namespace/"), top);
+    let patch = super::PAGE.split('\'').find(|it| it.contains(r#""quota""#));
+    let patch = patch.context("the page has no patch")?;
+    store.kubectl(&format!("patch stc store --type=merge -p {patch}"))?;
+    until("writes work again", || {
+        fill(store, &store.connect()?, "after", 1)
+    })?;
+    store.settle()
+}
+
 /// A small share keeps the data small beside volumes that have room for the log.
 pub(crate) fn create_growing(store: &Store<'_>) -> Result<()> {
     store.create(
