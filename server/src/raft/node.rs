@@ -39,8 +39,9 @@ use crate::raft::open::open_parts;
 use crate::raft::options::{APPLY_GAP_MAX, Timeouts};
 use crate::raft::peer::forward::{ForwardedProposals, Forwarder, Outcome, request_id};
 use crate::raft::peer::transport::Transport;
+use crate::raft::read::acks::HeartbeatAcks;
 use crate::raft::read::barrier::Barrier;
-use crate::raft::read::lease::{HeartbeatAcks, LeaseReads, VoteDelay, lease_duration};
+use crate::raft::read::lease::{LeaseReads, VoteDelay, lease_duration};
 use crate::raft::snapshot::OutgoingSnapshots;
 use crate::raft::state_machine::StateMachine;
 use crate::raft::{End, ProposeError, RaftOptions, RaftStatus, StartError};
@@ -65,6 +66,7 @@ pub struct RaftNode {
     pub(super) forwarded: Arc<ForwardedProposals>,
 
     pub(super) barrier: Barrier,
+    pub(super) heartbeat_acks: HeartbeatAcks,
     pub(super) lease_reads: LeaseReads,
     pub(super) vote_delay: VoteDelay,
 
@@ -164,7 +166,8 @@ impl RaftNode {
             peers: options.peers,
             forwarded: parts.forwarded,
             barrier: Barrier::default(),
-            lease_reads: LeaseReads::new(lease, heartbeat_acks),
+            heartbeat_acks,
+            lease_reads: LeaseReads::new(lease),
             vote_delay: VoteDelay::new(had_leader, shortest_election),
             leadership: Leadership::default(),
             member_changes: Changes::default(),

@@ -79,8 +79,8 @@ impl ManualDisk {
     }
 }
 
-struct Member {
-    node: Arc<RaftNode>,
+pub(super) struct Member {
+    pub(super) node: Arc<RaftNode>,
     store: Arc<Store>,
 }
 
@@ -101,7 +101,7 @@ fn store_options(dir: &Path) -> StoreOptions {
     }
 }
 
-fn options(dir: &Path) -> RaftOptions {
+pub(super) fn options(dir: &Path) -> RaftOptions {
     RaftOptions {
         snapshot_count: 50,
         catchup_entries: 10,
@@ -131,7 +131,7 @@ async fn start(dir: &Path) -> Member {
     start_with(dir, options(dir)).await
 }
 
-async fn start_with(dir: &Path, options: RaftOptions) -> Member {
+pub(super) async fn start_with(dir: &Path, options: RaftOptions) -> Member {
     let store = store(dir);
     let apply = Arc::new(PutApplier(Arc::clone(&store)));
     let node = RaftNode::start(options, Arc::clone(&store), apply)
@@ -141,7 +141,7 @@ async fn start_with(dir: &Path, options: RaftOptions) -> Member {
 }
 
 impl Member {
-    async fn put(&self, key: &str, value: &str) -> Result<i64, ProposeError> {
+    pub(super) async fn put(&self, key: &str, value: &str) -> Result<i64, ProposeError> {
         let put = PutRequest {
             key: Bytes::copy_from_slice(key.as_bytes()),
             value: Bytes::copy_from_slice(value.as_bytes()),
@@ -154,7 +154,7 @@ impl Member {
         Ok(self.node.propose(request).await?.revision)
     }
 
-    async fn get(&self, key: &str) -> Option<Bytes> {
+    pub(super) async fn get(&self, key: &str) -> Option<Bytes> {
         self.node.read_barrier().await.unwrap();
         let view = self.store.view();
         let found = view

@@ -1,6 +1,7 @@
 //! Exchanges Raft's messages and forwarded proposals with the other members.
 //!
 //! - `transport.rs` sends openraft's messages, thinned out by `coalesce_commits.rs`.
+//!   Heartbeats take the stream of `heartbeat.rs`.
 //! - `forward.rs` sends a follower's proposals to the leader.
 //! - `receive.rs` handles both at the other end, and `wire.rs` converts them.
 //!
@@ -8,6 +9,7 @@
 
 mod coalesce_commits;
 pub(super) mod forward;
+mod heartbeat;
 mod receive;
 pub(super) mod transport;
 pub(super) mod wire;

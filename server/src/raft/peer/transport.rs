@@ -23,7 +23,7 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use prost::Message;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
@@ -36,8 +36,9 @@ use crate::raft::failure::StopSignal;
 use crate::raft::log::LogStore;
 use crate::raft::log::cutoff::{FollowerLag, LogCutoff};
 use crate::raft::peer::coalesce_commits::coalesce_commits;
+use crate::raft::peer::heartbeat::{HeartbeatStream, Lingering};
 use crate::raft::peer::wire::{self, WireError};
-use crate::raft::read::lease::HeartbeatAcks;
+use crate::raft::read::acks::HeartbeatAcks;
 use crate::raft::snapshot::{self, OutgoingSnapshots};
 use crate::raft::state_machine::SnapshotData;
 use crate::spool;
@@ -80,42 +81,6 @@ pub(crate) struct Peer {
     heartbeats: Option<HeartbeatStream>,
     /// The delay after the next failed snapshot.
     snapshot_backoff: Duration,
-}
-
-/// A long-lived stream for heartbeats. Each ReadIndex round sends a heartbeat, and a separate RPC
-/// for each would cost an eighth of the CPU time of linearizable reads.
-#[derive(Debug)]
-struct HeartbeatStream {
-    requests: mpsc::Sender<pb::AppendRequest>,
-    answers: Streaming<pb::AppendReply>,
-}
-
-impl HeartbeatStream {
-    /// Opens the stream and sends the first request in the same round trip. openraft waits only one
-    /// heartbeat interval for the reply, and a second round trip may not fit into that.
-    async fn open(mut client: Client, first: pb::AppendRequest) -> Result<Self, Status> {
-        // Only one heartbeat is in flight at a time.
-        let (requests, out) = mpsc::channel(1);
-        requests.try_send(first).map_err(|_| Self::ended())?;
-        let answers = client.heartbeat(ReceiverStream::new(out)).await?;
-        Ok(Self {
-            requests,
-            answers: answers.into_inner(),
-        })
-    }
-
-    async fn send(&self, request: pb::AppendRequest) -> Result<(), Status> {
-        let sent = self.requests.send(request).await;
-        sent.map_err(|_| Self::ended())
-    }
-
-    async fn answer(&mut self) -> Result<pb::AppendReply, Status> {
-        self.answers.message().await?.ok_or_else(Self::ended)
-    }
-
-    fn ended() -> Status {
-        Status::unavailable("the peer closed the heartbeat stream")
-    }
 }
 
 impl Transport {
@@ -344,31 +309,27 @@ impl Peer {
         let (term, sent) = (request.vote.leader_id.term, clock::now());
         let request = wire::append_to_pb(&request);
         self.peers.sent(self.target, request.encoded_len());
-        // Take the stream, so that cancelling this call drops it. Otherwise a late reply would be
-        // mistaken for the reply to the next heartbeat.
-        let open = self.heartbeats.take();
-        let exchange = async {
-            let mut heartbeats = match open.filter(|heartbeats| !heartbeats.requests.is_closed()) {
-                Some(heartbeats) => {
-                    heartbeats.send(request).await?;
-                    heartbeats
-                }
-                None => HeartbeatStream::open(client, request).await?,
-            };
-            let reply = heartbeats.answer().await?;
-            Ok((heartbeats, reply))
-        };
-        let (heartbeats, reply) = exchange.await.map_err(|status| self.unreachable(&status))?;
+        let (open, acks, target) = (
+            self.heartbeats.take(),
+            self.heartbeat_acks.clone(),
+            self.target,
+        );
+        let exchange = Lingering::new(async move {
+            let (heartbeats, reply) = HeartbeatStream::exchange(open, client, request).await?;
+            let answer = wire::append_reply_from_pb(reply);
+            if matches!(answer, Ok(Ok(_))) {
+                acks.record(target, term, sent);
+            }
+            Ok((heartbeats, answer))
+        });
+        let (heartbeats, answer) = exchange.await.map_err(|status| self.unreachable(&status))?;
         self.heartbeats = Some(heartbeats);
         self.record_reply();
-        let answer = wire::append_reply_from_pb(reply).map_err(|error| unreadable(&error))?;
-        if answer.is_ok() {
-            self.heartbeat_acks.record(self.target, term, sent);
-        }
-        Ok(answer)
+        answer.map_err(|error| unreadable(&error))
     }
 
-    /// Pipelines append requests, as far as flow control allows. Replies arrive in request order.
+    /// Pipelines append requests, as far as flow control allows. Replies arrive in request order,
+    /// but not for each request.
     async fn stream<S>(&self, input: S) -> Result<AppendResults<'_>, RPCError<TypeConfig>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,

@@ -19,8 +19,10 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
+use crate::clock;
 use crate::peer::Purpose;
 use crate::raft::ProposeError;
+use crate::raft::entry::position;
 use crate::raft::node::RaftNode;
 
 /// A round is retried if the leader does not reply within this time (etcd: readIndexRetryTime).
@@ -136,12 +138,12 @@ impl RaftNode {
 
     /// Like [`Self::read_index`], but always asks a quorum.
     pub async fn confirmed_index(&self) -> Option<u64> {
-        let linearizer = self
-            .raft()
-            .get_read_linearizer(ReadPolicy::ReadIndex)
-            .await
-            .ok()?;
-        // openraft's indexes start at 0.
-        Some(linearizer.read_log_id().index() + 1)
+        let began = clock::now();
+        // This sends a round of heartbeats, but may be satisfied by less (`acks.rs`).
+        let linearizer = self.raft().get_read_linearizer(ReadPolicy::ReadIndex).await;
+        let at = position(linearizer.ok()?.read_log_id().log_id());
+        let confirmed = self.wait_until_led_since(at.term, began);
+        timeout(READ_INDEX_TIMEOUT, confirmed).await.ok()?;
+        Some(at.index)
     }
 }

@@ -27,16 +27,13 @@
 //! etcd: ReadOnlyLeaseBased in its raft library, which the server does not offer and which does not
 //! cover the restarted follower.
 
-use std::collections::{BTreeSet, HashMap};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ballast_api::MemberId;
-use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::linearizable_read::LinearizerOption;
 use parking_lot::Mutex;
 
 use crate::clock;
+use crate::raft::entry::position;
 use crate::raft::node::RaftNode;
 
 /// How long the lease lasts, from the send time of a heartbeat that a quorum acknowledged.
@@ -44,49 +41,11 @@ pub(crate) fn lease_duration(shortest_election: Duration) -> Duration {
     shortest_election * 3 / 4
 }
 
-/// For each member, the send time of the last heartbeat that it acknowledged.
-///
-/// openraft's `last_quorum_acked` is not safe for a lease: it credits a late reply to an append to
-/// any later request without entries.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct HeartbeatAcks(Arc<Mutex<HashMap<MemberId, Ack>>>);
-
-#[derive(Clone, Copy, Debug)]
-struct Ack {
-    term: u64,
-    sent: Instant,
-}
-
-impl HeartbeatAcks {
-    pub(crate) fn record(&self, member: MemberId, term: u64, sent: Instant) {
-        self.0.lock().insert(member, Ack { term, sent });
-    }
-
-    /// Whether a majority of each voter set acknowledged a heartbeat of this term that was sent
-    /// after `since`. The leader counts itself.
-    fn has_quorum(
-        &self,
-        sets: &[BTreeSet<u64>],
-        leader: MemberId,
-        term: u64,
-        since: Instant,
-    ) -> bool {
-        let all = self.0.lock();
-        let has_acked = |id: &&u64| {
-            let ack = all.get(&MemberId(**id));
-            **id == leader.0 || ack.is_some_and(|ack| ack.term == term && ack.sent > since)
-        };
-        sets.iter()
-            .all(|voters| 2 * voters.iter().filter(has_acked).count() > voters.len())
-    }
-}
-
 /// The state that decides whether the leader lease is valid.
 #[derive(Debug)]
 pub(crate) struct LeaseReads {
     /// None when lease reads are off.
     lease: Option<Duration>,
-    heartbeat_acks: HeartbeatAcks,
     awake: Mutex<SuspendTracker>,
 }
 
@@ -98,14 +57,13 @@ struct SuspendTracker {
 }
 
 impl LeaseReads {
-    pub(crate) fn new(lease: Option<Duration>, heartbeat_acks: HeartbeatAcks) -> Self {
+    pub(crate) fn new(lease: Option<Duration>) -> Self {
         let awake = SuspendTracker {
             slept: clock::slept().unwrap_or_default(),
             since: clock::now(),
         };
         Self {
             lease,
-            heartbeat_acks,
             awake: Mutex::new(awake),
         }
     }
@@ -137,14 +95,8 @@ impl RaftNode {
         let linearizer = self.raft().get_read_linearizer(option).await.ok()?;
         // If the lease is valid now, no other leader existed when the index was read.
         let since = reads.awake_since()?.max(clock::now().checked_sub(lease)?);
-        let metrics = self.raft().server_metrics();
-        let server = metrics.borrow_watched();
-        let voters = server.membership_config.membership().get_joint_config();
-        let term = server.vote.leader_id.term;
-        let heartbeat_acks = &reads.heartbeat_acks;
-        // openraft's indexes start at 0.
-        (heartbeat_acks.has_quorum(voters, self.member_id(), term, since))
-            .then(|| linearizer.read_log_id().index() + 1)
+        let at = position(linearizer.read_log_id().log_id());
+        self.has_led_since(at.term, since).then_some(at.index)
     }
 }
 
@@ -169,24 +121,6 @@ impl VoteDelay {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_lease_needs_recent_acks_from_a_majority_of_each_voter_set() {
-        let heartbeat_acks = HeartbeatAcks::default();
-        let now = clock::now();
-        let at = |millis| now + Duration::from_millis(millis);
-        let sets = [BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 4])];
-        let holds =
-            |sets, term, since| heartbeat_acks.has_quorum(sets, MemberId(1), term, at(since));
-        assert!(!holds(&sets[..1], 7, 0));
-        heartbeat_acks.record(MemberId(2), 7, at(10));
-        assert!(holds(&sets[..1], 7, 9));
-        assert!(!holds(&sets[..1], 7, 10), "it was sent too early");
-        assert!(!holds(&sets[..1], 8, 9), "it belongs to an earlier term");
-        assert!(!holds(&sets, 7, 9), "half of the second set");
-        heartbeat_acks.record(MemberId(4), 7, at(11));
-        assert!(holds(&sets, 7, 9));
-    }
 
     #[test]
     fn a_suspend_is_detected_once_and_clock_jitter_is_ignored() {

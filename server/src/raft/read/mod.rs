@@ -2,8 +2,11 @@
 //!
 //! Promises: a read after `read_barrier` sees every write that was acknowledged before the call.
 
+pub(super) mod acks;
 pub(super) mod barrier;
 pub(super) mod lease;
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 

@@ -1,0 +1,183 @@
+//! Tests ReadIndex rounds against a follower whose replies the test can hold back.
+
+use std::convert::Infallible;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use ballast_api::{MemberId, ballastpeerpb as pb};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use openraft::ReadPolicy;
+use tokio::net::TcpListener;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::server::Grpc;
+use tonic::{Request, Response, Status, Streaming};
+use tonic_prost::ProstCodec;
+use tower::service_fn;
+
+use crate::raft::peer::wire;
+use crate::raft::tests::{Member, options, start_with};
+use crate::raft::{PeerNode, RaftOptions};
+
+type Replies = UnboundedSender<Result<pb::AppendReply, Status>>;
+
+/// A reply to an append that is still in the network.
+struct Held {
+    has_entries: bool,
+    reply: pb::AppendReply,
+    to: Replies,
+}
+
+impl Held {
+    async fn next(all: &mut UnboundedReceiver<Self>, has_entries: bool) -> Self {
+        loop {
+            let held = all.recv().await.unwrap();
+            if held.has_entries == has_entries {
+                return held;
+            }
+        }
+    }
+
+    fn deliver(self) {
+        self.to.send(Ok(self.reply)).unwrap();
+    }
+}
+
+/// Grants every vote and accepts every entry. Once it is cut off, it answers no heartbeat.
+#[derive(Clone)]
+struct Follower {
+    is_cut_off: Arc<AtomicBool>,
+    heartbeat_delay: Duration,
+    held: UnboundedSender<Held>,
+}
+
+impl Follower {
+    async fn answer(self, mut requests: Streaming<pb::AppendRequest>, to: Replies, is_log: bool) {
+        while let Ok(Some(request)) = requests.message().await {
+            let request = wire::append_from_pb(request).unwrap();
+            let last = request.entries.last().map(|entry| entry.log_id);
+            let held = Held {
+                has_entries: last.is_some(),
+                reply: wire::append_reply_to_pb(&Ok(last.or(request.prev_log_id))),
+                to: to.clone(),
+            };
+            if !is_log {
+                tokio::time::sleep(self.heartbeat_delay).await;
+            }
+            if !self.is_cut_off.load(Ordering::SeqCst) {
+                drop(to.send(Ok(held.reply)));
+            } else if is_log {
+                drop(self.held.send(held));
+            }
+        }
+    }
+
+    async fn call(
+        self,
+        request: http::Request<hyper::body::Incoming>,
+    ) -> Result<http::Response<tonic::body::Body>, Infallible> {
+        let is_log = request.uri().path().ends_with("/Append");
+        if request.uri().path().ends_with("Vote") {
+            let grant = service_fn(|request: Request<pb::VoteRequest>| {
+                let (pb::VoteRequest { vote, last, .. }, granted) = (request.into_inner(), true);
+                let reply = pb::VoteReply {
+                    vote,
+                    last,
+                    granted,
+                };
+                std::future::ready(Ok::<_, Status>(Response::new(reply)))
+            });
+            return Ok(Grpc::new(ProstCodec::default()).unary(grant, request).await);
+        }
+        let append = service_fn(move |request: Request<Streaming<pb::AppendRequest>>| {
+            let (to, replies) = unbounded_channel();
+            tokio::spawn(self.clone().answer(request.into_inner(), to, is_log));
+            let replies = UnboundedReceiverStream::new(replies);
+            std::future::ready(Ok::<_, Status>(Response::new(replies)))
+        });
+        let mut grpc = Grpc::new(ProstCodec::default());
+        Ok(grpc.streaming(append, request).await)
+    }
+
+    async fn serve(self, listener: TcpListener) {
+        loop {
+            let (socket, follower) = (listener.accept().await.unwrap().0, self.clone());
+            let calls = hyper::service::service_fn(move |request| follower.clone().call(request));
+            let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+            tokio::spawn(server.serve_connection(TokioIo::new(socket), calls));
+        }
+    }
+}
+
+/// Starts a follower, and the member that becomes its leader.
+async fn start(
+    dir: &Path,
+    heartbeat_delay: Duration,
+) -> (Arc<Member>, Follower, UnboundedReceiver<Held>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let node = PeerNode::at(vec![format!("http://{}", listener.local_addr().unwrap())]);
+    let (held, in_network) = unbounded_channel();
+    let follower = Follower {
+        is_cut_off: Arc::default(),
+        heartbeat_delay,
+        held,
+    };
+    tokio::spawn(follower.clone().serve(listener));
+    let options = options(dir);
+    options.peers.set(MemberId(8), &node.urls);
+    let options = RaftOptions {
+        founders: Some([(MemberId(7), PeerNode::default()), (MemberId(8), node)].into()),
+        election: Duration::from_secs(30),
+        ..options
+    };
+    (
+        Arc::new(start_with(dir, options).await),
+        follower,
+        in_network,
+    )
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_that_syncs_for_longer_than_a_heartbeat_interval_confirms_reads() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, ..) = start(dir.path(), Duration::from_millis(150)).await;
+    member.put("read", "1").await.unwrap();
+    let writes = async { while member.put("written", "1").await.is_ok() {} };
+    tokio::select! {
+        value = member.get("read") => assert_eq!(value.unwrap(), "1"),
+        () = writes => panic!("a write failed"),
+    }
+    member.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replies_that_were_sent_before_a_read_do_not_confirm_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, follower, mut in_network) = start(dir.path(), Duration::ZERO).await;
+    member.put("a", "0").await.unwrap();
+    assert_eq!(member.get("a").await.unwrap(), "0");
+
+    follower.is_cut_off.store(true, Ordering::SeqCst);
+    let mut old = Vec::new();
+    for value in ["1", "2"] {
+        let member = Arc::clone(&member);
+        tokio::spawn(async move { member.put("a", value).await });
+        old.push(Held::next(&mut in_network, true).await);
+    }
+    // The follower may have elected another leader by now.
+    let raft = member.node.raft();
+    let mut ours = Box::pin(member.node.confirmed_index());
+    let mut openrafts = Box::pin(raft.get_read_linearizer(ReadPolicy::ReadIndex));
+    assert!(futures::poll!(&mut ours).is_pending() && futures::poll!(&mut openrafts).is_pending());
+    raft.with_raft_state(|_| ()).await.unwrap();
+    // The first reply commits an entry, which a request without entries tells the follower.
+    old.remove(0).deliver();
+    Held::next(&mut in_network, false).await;
+    old.remove(0).deliver();
+
+    assert!(openrafts.await.is_ok(), "openraft needs this guard no more");
+    assert_eq!(ours.await, None);
+    member.node.shutdown().await;
+}
