@@ -56,6 +56,13 @@ pub(crate) async fn follow_leadership(
     }
 }
 
+/// Waits for the next look at the leases, which a follower never takes.
+async fn next_round(raft: &RaftNode) {
+    // `raft` holds the sender.
+    let _ = raft.changes().wait_for(|_| raft.is_leader()).await;
+    tokio::time::sleep(LOOP_INTERVAL).await;
+}
+
 /// Proposes revocations while this node leads, until `stop`.
 pub(crate) async fn revoke_expired(
     lessor: Arc<Lessor>,
@@ -67,7 +74,7 @@ pub(crate) async fn revoke_expired(
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(LOOP_INTERVAL) => {}
+            () = next_round(&raft) => {}
         }
         if !raft.is_leader() {
             continue;
@@ -115,7 +122,7 @@ pub(crate) async fn checkpoint_remaining(
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(LOOP_INTERVAL) => {}
+            () = next_round(&raft) => {}
         }
         while raft.is_leader() && !stop.is_cancelled() {
             let term = raft.status().term;

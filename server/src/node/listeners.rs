@@ -9,13 +9,13 @@ use crate::http::{Endpoints, Http};
 use crate::net::connection_limit::ConnectionLimit;
 use crate::net::stream::Security;
 use crate::net::url::{Endpoint, Url};
-use crate::peer::Purpose;
+use crate::peer::{Purpose, channel};
 use crate::rpc::peer::PeerMux;
 use crate::serve::{ConnectionSettings, Listener, Routes, Served};
 use crate::tls::{Tls, TlsError};
 
-/// The interval between pings on connections from peers.
-const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval between pings on connections from peers, who ping too.
+const PEER_PING_INTERVAL: Duration = channel::PING_INTERVAL.saturating_mul(2);
 
 impl Node {
     pub(super) fn serve_peers(

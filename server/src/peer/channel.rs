@@ -24,7 +24,9 @@ use crate::net::stream::{Socket, Stream};
 use crate::net::url::{Scheme, Url};
 use crate::tls;
 
-const PING_INTERVAL: Duration = Duration::from_millis(500);
+/// A connection is pinged after this long without a message. That is longer than between two
+/// probes, so the connection that carries those needs no pings.
+pub(crate) const PING_INTERVAL: Duration = Duration::from_millis(1250);
 /// The timeout of one attempt at one URL.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The name that a peer on a Unix socket must have in its certificate.

@@ -114,9 +114,13 @@ impl LeaderContact {
         before == 0 || now - before.min(now) > window.as_millis() as u64
     }
 
-    fn within(&self, window: Duration) -> bool {
+    /// How much longer the last contact lies within `window`. None if it does not.
+    fn lasts(&self, window: Duration) -> Option<Duration> {
         let at = self.at.load(Ordering::Acquire);
-        at != 0 && self.now().saturating_sub(at) <= window.as_millis() as u64
+        let age = Duration::from_millis(self.now().saturating_sub(at));
+        window
+            .checked_sub(age)
+            .filter(|left| at != 0 && !left.is_zero())
     }
 }
 
@@ -134,7 +138,7 @@ struct LeadershipView {
     elected: bool,
 }
 
-fn is_only_voter(me: u64, group: &Stored) -> bool {
+pub(super) fn is_only_voter(me: u64, group: &Stored) -> bool {
     let mut voters = group.membership().voter_ids();
     voters.next() == Some(me) && voters.next().is_none()
 }
@@ -157,6 +161,11 @@ impl RaftNode {
         }
     }
 
+    /// How much longer the last message from the leader lies within `window`.
+    pub(super) fn leader_contact_lasts(&self, window: Duration) -> Option<Duration> {
+        self.leadership.contact.lasts(window)
+    }
+
     /// Keeps the published status, `leads` and `leads_alone` in step with openraft.
     pub(super) async fn follow_leadership(self: Arc<Self>) {
         let mut metrics = self.raft().server_metrics();
@@ -169,11 +178,12 @@ impl RaftNode {
             // A single voter cannot lose its quorum, so it needs no timer.
             let quiet = view.alone && view.leads;
             let waits_for_apply = view.elected && !view.leads;
+            let pause = self.view_lasts(view, &server).max(self.timeouts.heartbeat);
             tokio::select! {
                 changed = metrics.changed() => if changed.is_err() { return; },
                 changed = applied.changed(), if waits_for_apply => if changed.is_err() { return; },
                 () = self.leadership.wake.notified() => {}
-                () = tokio::time::sleep(self.timeouts.heartbeat), if !quiet => {}
+                () = tokio::time::sleep(pause), if !quiet => {}
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
         }
@@ -195,13 +205,13 @@ impl RaftNode {
         // some.
         let leads = elected
             && self.wal.term_of(applied) == Some(term)
-            && (only_voter || self.has_quorum_contact());
+            && (only_voter || self.quorum_contact_lasts().is_some());
         let leader = if leads {
             Some(self.member_id)
         } else {
             let other = server.current_leader.filter(|leader| *leader != me);
             other
-                .filter(|_| self.leadership.contact.within(self.timeouts.election))
+                .filter(|_| self.leader_contact_lasts(self.timeouts.election).is_some())
                 .map(MemberId)
         };
         let membership = committed.membership();
@@ -248,10 +258,23 @@ impl RaftNode {
         }
     }
 
-    fn has_quorum_contact(&self) -> bool {
+    /// How much longer the last reply of a quorum lies within an election timeout.
+    fn quorum_contact_lasts(&self) -> Option<Duration> {
         let data = self.raft().data_metrics();
-        let acked = data.borrow_watched().last_quorum_acked;
-        acked.is_some_and(|at| at.elapsed() <= self.timeouts.election)
+        let acked = data.borrow_watched().last_quorum_acked?;
+        self.timeouts.election.checked_sub(acked.elapsed())
+    }
+
+    /// How long time alone cannot change the view.
+    fn view_lasts(&self, view: LeadershipView, server: &RaftServerMetrics<TypeConfig>) -> Duration {
+        // The only voter waits for a change of the members to be applied.
+        let is_settling = is_only_voter(self.member_id.0, &server.membership_config);
+        let lasts = match view.leader {
+            Some(_) if view.leads => self.quorum_contact_lasts().filter(|_| !is_settling),
+            Some(_) => self.leader_contact_lasts(self.timeouts.election),
+            None => None,
+        };
+        lasts.unwrap_or_default()
     }
 
     fn publish(&self, view: LeadershipView) {

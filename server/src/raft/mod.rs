@@ -4,7 +4,8 @@
 //! openraft's node id is the number in a `MemberId`.
 //!
 //! - `node.rs` starts Raft and proposes, `read/` makes reads linearizable, `members.rs` changes the
-//!   membership, and `leadership.rs` and `transfer.rs` follow and move the leader.
+//!   membership, `leadership.rs` and `transfer.rs` follow and move the leader, and `pace.rs` keeps
+//!   the time.
 //! - `log/` and `state_machine.rs` are openraft's storage, `peer/` and `snapshot/` its network.
 //! - `guards/` handles faults that openraft does not.
 //!
@@ -20,6 +21,7 @@ pub(crate) mod node;
 pub(crate) mod observe;
 pub mod open;
 mod options;
+mod pace;
 mod peer;
 mod read;
 pub(crate) mod snapshot;

@@ -120,7 +120,7 @@ impl RaftNode {
         let snapshots = OutgoingSnapshots::default();
         let log_cutoff = LogCutoff::default();
         let heartbeat_acks = HeartbeatAcks::default();
-        let shortest_election = Duration::from_millis(options.shortest_election_millis());
+        let shortest_election = timeouts.shortest_election;
         let lease = options
             .lease_reads
             .then(|| lease_duration(shortest_election));
@@ -188,6 +188,7 @@ impl RaftNode {
     /// Starts the background tasks, which end at [`Self::shutdown`].
     fn spawn_tasks(self: &Arc<Self>, store: Arc<Store>, snapshot_count: u64, catchup_entries: u64) {
         tokio::spawn(Arc::clone(self).follow_leadership());
+        tokio::spawn(Arc::clone(self).keep_pace());
         tokio::spawn(Arc::clone(self).run_barriers());
         tokio::spawn(Arc::clone(self).watch_disks(store));
         tokio::spawn(Arc::clone(self).watch_inbound());

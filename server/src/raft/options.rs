@@ -59,6 +59,8 @@ pub(super) struct Timeouts {
     pub(super) request: Duration,
     pub(super) heartbeat: Duration,
     pub(super) election: Duration,
+    /// From a member's start, or its last leader contact, until it may campaign.
+    pub(super) shortest_election: Duration,
 }
 
 impl RaftOptions {
@@ -115,11 +117,11 @@ impl RaftOptions {
             request: Duration::from_secs(5) + 2 * self.election,
             heartbeat: self.heartbeat,
             election: self.election,
+            shortest_election: Duration::from_millis(self.shortest_election_millis()),
         }
     }
 
-    /// The shortest time from a member's start, or its last leader contact, until it campaigns.
-    pub(super) fn shortest_election_millis(&self) -> u64 {
+    fn shortest_election_millis(&self) -> u64 {
         let heartbeat = self.heartbeat.as_millis() as u64;
         let election = self.election.as_millis() as u64;
         (election * 2 / 5).max(heartbeat + 1)

@@ -80,8 +80,20 @@ impl RaftNode {
         let (mut log, mut database) = (Stall::default(), Stall::default());
         let mut logged = None;
         loop {
+            // Only a write can give an idle member a fault.
+            let is_idle = logged.is_none()
+                && self.wal.has_room()
+                && self.log.pending_progress().is_none()
+                && *self.applied.borrow() >= self.wal.last().index
+                && store.has_room();
+            let next = async {
+                if is_idle {
+                    self.log.write_begun().await;
+                }
+                tokio::time::sleep(self.timeouts.heartbeat).await;
+            };
             tokio::select! {
-                () = tokio::time::sleep(self.timeouts.heartbeat) => {}
+                () = next => {}
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
             let log = log.check(self.log.pending_progress(), self.timeouts.heartbeat);

@@ -24,7 +24,7 @@ use ballast_storage::{LogPosition, StorageError};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use crate::apply::txn;
 use crate::raft::entry::{
@@ -117,6 +117,8 @@ fn operations_bytes(entry: &Entry) -> usize {
 struct Writes {
     submitted: AtomicU64,
     completed: AtomicU64,
+    /// Signalled by each write that is submitted.
+    begun: Notify,
 }
 
 /// A handle to the log. Clones share it.
@@ -185,10 +187,16 @@ impl LogStore {
         (self.writes.submitted.load(Ordering::Relaxed) > completed).then_some(completed)
     }
 
+    /// Returns once a write has been submitted since the last call. For one caller only.
+    pub(super) async fn write_begun(&self) {
+        self.writes.begun.notified().await;
+    }
+
     /// The callback of one write: counts it, and stops the member when it fails.
     fn done(&self, then: impl FnOnce(Result<(), Arc<StorageError>>) + Send + 'static) -> Done {
         let (writes, stop) = (Arc::clone(&self.writes), self.stop.clone());
         writes.submitted.fetch_add(1, Ordering::Relaxed);
+        writes.begun.notify_one();
         Box::new(move |result| {
             writes.completed.fetch_add(1, Ordering::Relaxed);
             if let Err(error) = &result {
