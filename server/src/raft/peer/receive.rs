@@ -35,7 +35,9 @@ fn stopped(error: impl std::fmt::Display) -> Status {
 }
 
 impl RaftNode {
-    /// Appends the leader's entries, and replies in request order.
+    /// Appends the leader's entries, and replies in request order. A reply that would repeat the
+    /// one before it is left out, as that to a request with only a commit index: the leader takes
+    /// each reply for all requests up to its position.
     pub fn append_stream<S>(
         self: Arc<Self>,
         requests: S,
@@ -51,6 +53,7 @@ impl RaftNode {
         tokio::spawn(async move {
             let answers = self.raft().stream_append(readable);
             futures::pin_mut!(answers);
+            let mut reported = None;
             loop {
                 let answer = tokio::select! {
                     answer = answers.next() => answer,
@@ -63,6 +66,11 @@ impl RaftNode {
                     .is_ok_and(|reply| reply.higher_vote.is_none())
                 {
                     self.record_leader_contact();
+                }
+                if let Ok(Ok(matching)) = answer
+                    && reported.replace(matching) == Some(matching)
+                {
+                    continue;
                 }
                 // The leader may have disconnected.
                 let _ = sender.send(reply.map_err(stopped)).await;
