@@ -120,11 +120,6 @@ impl KeyIndex {
         self.lease
     }
 
-    /// The record before the newest one.
-    pub fn second(&self) -> Option<&Record> {
-        self.older.as_ref().and_then(|chunk| chunk.records.last())
-    }
-
     /// Returns a copy with `head` added as the newest record.
     #[must_use]
     pub fn with(&self, head: Record, lease: i64) -> Self {

@@ -189,6 +189,11 @@ impl View {
         Ok(self.shared.fetch(&[], &[revision], false)?.pop().flatten())
     }
 
+    /// The size of the record, if [`Self::record`] would now find it in memory.
+    pub fn cached_bytes(&self, revision: Revision) -> Option<usize> {
+        self.shared.values.weight_of(revision)
+    }
+
     /// Returns the events from `start` up to this view's revision, and the revision to continue
     /// from. Stops at a revision boundary after about `bytes_max`. Fails with `Compacted` if
     /// `start` is below the compact revision; equal is allowed (etcd#18089).

@@ -1,7 +1,8 @@
 //! Caches current values, recent events, and recent key creations and deletions.
 //!
 //! Records never change, so a cache keyed by revision needs no invalidation. It holds each key's
-//! current and previous record (for prev_kv); the writer evicts the one before those.
+//! current record. The one before it stays for prev_kv only while its successor is a recent event,
+//! so history that nobody reads takes no memory.
 //!
 //! etcd reads the engine's mapped pages for every value.
 
@@ -108,8 +109,9 @@ impl Values {
         self.cache.weight()
     }
 
-    pub(super) fn remove(&self, revision: Revision) {
-        self.cache.remove(&revision);
+    /// The size of a cached record. Unlike [`Self::get`], this does not count as a use.
+    pub(super) fn weight_of(&self, revision: Revision) -> Option<usize> {
+        self.cache.peek(&revision).map(|kv| weight(&kv))
     }
 
     /// Records a transaction's events. Must be called in revision order.
@@ -127,6 +129,9 @@ impl Values {
             recent.events -= events.len();
             recent.bytes -= events.iter().map(|event| weight(&event.kv)).sum::<usize>();
             recent.complete_from = revision + 1;
+            for replaced in events.iter().filter_map(|event| event.prev) {
+                self.cache.remove(&replaced);
+            }
         }
     }
 
@@ -215,6 +220,25 @@ mod tests {
             },
             prev: prev.map(|main| Revision::new(main, 0)),
         }
+    }
+
+    #[test]
+    fn replaced_and_deleted_records_leave_the_cache_with_their_events() {
+        let values = Values::new(1 << 30, 1);
+        let last = 1 + 4 * RECENT_EVENTS_MAX as i64;
+        for main in 2..=last {
+            let (key, is_put) = (format!("{}", main / 2), main % 2 == 0);
+            let event = if is_put {
+                let put = event(EventKind::Put, &key, None);
+                values.insert(Revision::new(main, 0), Arc::new(put.kv.clone()));
+                put
+            } else {
+                event(EventKind::Delete, &key, Some(main - 1))
+            };
+            values.remember(main, &vec![event].into());
+        }
+        assert_eq!(values.cache.len(), RECENT_EVENTS_MAX / 2);
+        assert!(values.weight_of(Revision::new(last - 1, 0)).is_some());
     }
 
     #[test]

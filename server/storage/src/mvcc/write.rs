@@ -41,8 +41,6 @@ pub struct WriteTxn<'a> {
     keyspace: Keyspace,
     records: Vec<PendingRecord>,
     events: Vec<Event>,
-    /// Records to evict from the cache on commit.
-    stale: Vec<Revision>,
     ops: Vec<(Bytes, Option<Bytes>)>,
     compact: Option<CompactJob>,
     live_bytes: i64,
@@ -83,7 +81,6 @@ impl<'a> WriteTxn<'a> {
             keyspace,
             records: Vec::new(),
             events: Vec::new(),
-            stale: Vec::new(),
             ops: Vec::new(),
             compact: None,
             live_bytes: 0,
@@ -127,7 +124,6 @@ impl<'a> WriteTxn<'a> {
         let mut prev = None;
         let mut old_lease = 0;
         let mut written = None;
-        let stale = &mut self.stale;
         let live_bytes = &mut self.live_bytes;
         self.keyspace.tree.upsert(&key, |old| {
             let live = old.filter(|index| !index.head().is_tombstone());
@@ -156,7 +152,7 @@ impl<'a> WriteTxn<'a> {
                 create,
                 version,
             };
-            successor(old, head, lease, stale)
+            successor(old, head, lease)
         });
         let kv = written.expect("upsert calls its change");
         self.push_record(EventKind::Put, revision, kv.clone(), kv, prev);
@@ -189,7 +185,6 @@ impl<'a> WriteTxn<'a> {
         let bytes = stored.encoded_len();
         let mut prev = None;
         let mut old_lease = 0;
-        let stale = &mut self.stale;
         self.keyspace.tree.upsert(&key, |old| {
             if let Some(old) = old {
                 // Nested transactions may put a key and then delete it. `prev` is then the value
@@ -209,7 +204,7 @@ impl<'a> WriteTxn<'a> {
                 create: 0,
                 version: 0,
             };
-            successor(old, head, 0, stale)
+            successor(old, head, 0)
         });
         self.live_bytes += (1 + REVISION_BYTES + 1 + bytes) as i64;
         let event_kv = KeyValue {
@@ -325,9 +320,6 @@ impl<'a> WriteTxn<'a> {
         for (revision, kv) in puts {
             shared.values.insert(revision, kv);
         }
-        for revision in self.stale {
-            shared.values.remove(revision);
-        }
         let events: Arc<[Event]> = self.events.into();
         if !events.is_empty() {
             shared.values.remember(revision, &events);
@@ -346,18 +338,10 @@ impl<'a> WriteTxn<'a> {
     }
 }
 
-/// Returns the key's index with `head` added, and marks its third-newest record for eviction.
-fn successor(
-    old: Option<&KeyIndex>,
-    head: Record,
-    lease: i64,
-    stale: &mut Vec<Revision>,
-) -> KeyIndex {
+/// Returns the key's index with `head` added.
+fn successor(old: Option<&KeyIndex>, head: Record, lease: i64) -> KeyIndex {
     match old {
-        Some(old) => {
-            stale.extend(old.second().map(Record::revision));
-            old.with(head, lease)
-        }
+        Some(old) => old.with(head, lease),
         None => KeyIndex::new(head, lease),
     }
 }
