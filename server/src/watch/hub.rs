@@ -7,12 +7,12 @@
 //! Apply only pushes a commit into the ring and wakes the dispatcher thread. The dispatcher takes
 //! the accumulated commits, matches them to watchers under `core`, loads `prev_kv` without a lock,
 //! then fills the mailboxes. Under load one step handles many commits, and a watcher's events share
-//! one response.
+//! one response. A step that is shorter than the thread's wake-up is taken by apply itself.
 //!
 //!     dispatched   <=   matched    <=   ring head   <=   store's view
 //!     in mailboxes      looked up       notified         published
 //!
-//! Lock order: core, ring, mailbox. A stream's task holds none of them when it calls the hub.
+//! Lock order: turn, core, ring, mailbox. A stream's task holds none of them when it calls the hub.
 //!
 //! Promises: every event from the start revision on is delivered once, in order (invariant 4);
 //! `notify` never waits for a watcher.
@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering}
 use ballast_storage::mvcc::{Committed, EventKind, Store};
 use ballast_storage::{MvccError, ReadError};
 use bytes::Bytes;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::commit::Commit;
 use super::mailbox::{Events, Mailbox};
@@ -42,6 +42,11 @@ const DISPATCH_COMMITS_MAX: usize = 128;
 const DISPATCH_BYTES_MAX: usize = 1 << 20;
 /// Matches after which the dispatcher releases `core` (about a millisecond).
 const DISPATCH_MATCHES_MAX: usize = 32 << 10;
+/// The most that apply dispatches itself: commits, their bytes with the previous values, and events
+/// times watchers.
+const INLINE_COMMITS_MAX: usize = 4;
+const INLINE_BYTES_MAX: usize = 64 << 10;
+const INLINE_MATCHES_MAX: usize = 1024;
 
 /// A validated request to create a watcher.
 #[derive(Clone, Debug)]
@@ -60,6 +65,8 @@ pub struct Hub {
     pub(super) store: Arc<Store>,
     pub(super) ring: Mutex<RingState>,
     ring_changed: Condvar,
+    /// Held for a whole step, so that mailboxes are filled in revision order.
+    turn: Mutex<()>,
     pub(super) core: Mutex<Core>,
     /// The size of `core.set`. While it is zero, commits do not wake the dispatcher.
     synced: AtomicUsize,
@@ -182,6 +189,7 @@ impl Hub {
                 dispatcher_sleeps: false,
             }),
             ring_changed: Condvar::new(),
+            turn: Mutex::new(()),
             core: Mutex::new(Core {
                 set: WatcherSet::default(),
                 matched: revision,
@@ -225,10 +233,10 @@ impl Hub {
         self.ring.lock().ring.push(commit);
     }
 
-    /// Wakes the dispatcher. Apply calls this once per batch of entries, so that a watcher receives
-    /// their events together.
+    /// Has the queued commits dispatched. Apply calls this once per batch of entries, so that a
+    /// watcher receives their events together.
     pub fn wake(&self) {
-        if self.synced.load(Ordering::SeqCst) > 0 {
+        if self.synced.load(Ordering::SeqCst) > 0 && self.dispatch_inline().is_none() {
             self.wake_dispatcher(self.ring.lock());
         }
     }
@@ -262,7 +270,7 @@ impl Hub {
         self.read_progress.key_was_read(key, revision);
     }
 
-    fn wake_dispatcher(&self, mut state: parking_lot::MutexGuard<'_, RingState>) {
+    fn wake_dispatcher(&self, mut state: MutexGuard<'_, RingState>) {
         if state.dispatcher_sleeps && self.synced.load(Ordering::SeqCst) > 0 {
             state.dispatcher_sleeps = false;
             drop(state);
@@ -315,7 +323,27 @@ impl Hub {
         }
     }
 
+    /// Dispatches all queued commits, if that needs no wait, no disk and little work.
+    fn dispatch_inline(&self) -> Option<()> {
+        let _turn = self.turn.try_lock()?;
+        let core = self.core.try_lock()?;
+        let (from, most) = (core.matched + 1, INLINE_COMMITS_MAX + 1);
+        let commits = self.ring.lock().ring.commits_from(from, most, usize::MAX)?;
+        let events = commits.iter().flat_map(|commit| commit.events.iter());
+        let count: usize = commits.iter().map(|commit| commit.events.len()).sum();
+        if commits.len() > INLINE_COMMITS_MAX || count * core.set.len() > INLINE_MATCHES_MAX {
+            return None;
+        }
+        let (view, prevs) = (self.store.view(), events.filter_map(|event| event.prev));
+        let prev_bytes = prevs
+            .map(|prev| view.cached_bytes(prev))
+            .sum::<Option<usize>>()?;
+        let bytes: usize = commits.iter().map(|commit| commit.bytes).sum();
+        (bytes + prev_bytes <= INLINE_BYTES_MAX).then(|| self.dispatch(core, &commits))
+    }
+
     fn dispatch_once(&self) {
+        let _turn = self.turn.lock();
         let from = self.core.lock().matched + 1;
         let recent =
             self.ring
@@ -329,7 +357,11 @@ impl Hub {
                 Err(error) => return self.demote_all(from, &error),
             },
         };
-        let matched = self.match_commits(&commits);
+        self.dispatch(self.core.lock(), &commits);
+    }
+
+    fn dispatch(&self, core: MutexGuard<'_, Core>, commits: &[Arc<Commit>]) {
+        let matched = self.match_commits(core, commits);
         if matched.demoted {
             self.catch_up.raise();
         }
@@ -350,8 +382,7 @@ impl Hub {
     }
 
     /// Matches commits to synced watchers, until [`DISPATCH_MATCHES_MAX`] is exceeded.
-    fn match_commits(&self, commits: &[Arc<Commit>]) -> Matched {
-        let mut core = self.core.lock();
+    fn match_commits(&self, mut core: MutexGuard<'_, Core>, commits: &[Arc<Commit>]) -> Matched {
         let Core {
             set,
             matched,
