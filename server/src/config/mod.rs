@@ -93,8 +93,8 @@ pub struct Config {
     pub lease_reads: bool,
     pub snapshot_count: u64,
     pub snapshot_catchup_entries: u64,
-    /// 0 keeps every segment.
-    pub wals_max: u64,
+    /// 0 keeps every segment. None if the flag is not given.
+    pub wals_max: Option<u64>,
     pub unsafe_no_fsync: bool,
     /// Lock the process's memory against swapping.
     pub memory_mlock: bool,

@@ -77,7 +77,7 @@ fn read_fields(values: &Values, warnings: &mut Vec<String>) -> Result<Config, St
         lease_reads: values.bool(flags::LEADER_LEASE_READS),
         snapshot_count: values.positive_u64(flags::SNAPSHOT_COUNT),
         snapshot_catchup_entries: values.positive_u64(flags::SNAPSHOT_CATCHUP_ENTRIES),
-        wals_max: values.u64(flags::MAX_WALS),
+        wals_max: (values.is_given(flags::MAX_WALS)).then(|| values.u64(flags::MAX_WALS)),
         unsafe_no_fsync: values.bool(flags::UNSAFE_NO_FSYNC),
         auth: super::auth::from_values(values, warnings)?,
         memory_mlock: values.bool(flags::MEMORY_MLOCK),

@@ -52,7 +52,7 @@ pub(super) async fn start_raft(
     let options = RaftOptions {
         founders,
         peers,
-        max_wals: config.wals_max as usize,
+        max_wals: config.wals_max.map(|count| count as usize),
         unsafe_no_fsync: config.unsafe_no_fsync,
         heartbeat: config.heartbeat,
         election: config.election,

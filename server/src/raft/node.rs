@@ -34,6 +34,7 @@ use crate::raft::guards::initial_state;
 use crate::raft::leadership::Leadership;
 use crate::raft::log::LogStore;
 use crate::raft::log::cutoff::LogCutoff;
+use crate::raft::log::purge::Retention;
 use crate::raft::members::Changes;
 use crate::raft::open::open_parts;
 use crate::raft::options::{APPLY_GAP_MAX, Timeouts};
@@ -125,6 +126,7 @@ impl RaftNode {
             .lease_reads
             .then(|| lease_duration(shortest_election));
         let had_leader = parts.wal.vote().is_some_and(|vote| vote.committed);
+        let retention = Retention::of(&options);
         let config = options.config().validate().map_err(raft_error)?;
         let transport = Transport {
             peers: Arc::clone(&options.peers),
@@ -180,21 +182,21 @@ impl RaftNode {
             stop: parts.stop,
             timeouts,
         });
-        node.spawn_tasks(store, options.snapshot_count, options.catchup_entries);
+        node.spawn_tasks(store, retention);
         node.campaign_if_only_voter().await?;
         Ok(node)
     }
 
     /// Starts the background tasks, which end at [`Self::shutdown`].
-    fn spawn_tasks(self: &Arc<Self>, store: Arc<Store>, snapshot_count: u64, catchup_entries: u64) {
+    fn spawn_tasks(self: &Arc<Self>, store: Arc<Store>, retention: Retention) {
         tokio::spawn(Arc::clone(self).follow_leadership());
         tokio::spawn(Arc::clone(self).keep_pace());
         tokio::spawn(Arc::clone(self).run_barriers());
-        tokio::spawn(Arc::clone(self).watch_disks(store));
+        tokio::spawn(Arc::clone(self).watch_disks(Arc::clone(&store)));
         tokio::spawn(Arc::clone(self).watch_inbound());
         tokio::spawn(Arc::clone(self).prepare_for_learners());
         tokio::spawn(Arc::clone(self).promote_pending_voters());
-        tokio::spawn(Arc::clone(self).purge_regularly(snapshot_count, catchup_entries));
+        tokio::spawn(Arc::clone(self).purge_regularly(store, retention));
     }
 
     /// Replicates a command through the current leader and waits until it is applied here.

@@ -19,6 +19,9 @@ use crate::raft::observe::ApplyObserver;
 /// maxGapBetweenApplyAndCommitIndex).
 pub(super) const APPLY_GAP_MAX: u64 = 5000;
 
+/// The default of `--max-wals`.
+pub(super) const WALS_DEFAULT: usize = 5;
+
 /// The settings that a [`super::RaftNode`] starts with.
 #[derive(Clone, Debug)]
 pub struct RaftOptions {
@@ -35,7 +38,8 @@ pub struct RaftOptions {
     /// The temporary file for a snapshot that is being received.
     pub snapshot_path: PathBuf,
     pub wal_segment_bytes: u64,
-    pub max_wals: usize,
+    /// `--max-wals`, if it is given. Otherwise a small store keeps fewer segments than its default.
+    pub max_wals: Option<usize>,
     pub unsafe_no_fsync: bool,
     /// Runs the WAL writer: on a thread, or step by step in the simulation.
     pub runner: Arc<dyn Runner>,
@@ -82,7 +86,7 @@ impl RaftOptions {
             force_alone: false,
             wal_dir,
             wal_segment_bytes: SEGMENT_BYTES,
-            max_wals: 5,
+            max_wals: None,
             unsafe_no_fsync: false,
             runner: Arc::new(Threads),
             wal_observer: Arc::new(Unobserved),
@@ -102,7 +106,7 @@ impl RaftOptions {
         };
         WalOptions {
             segment_bytes: self.wal_segment_bytes,
-            max_wals: self.max_wals,
+            max_wals: self.max_wals.unwrap_or(WALS_DEFAULT),
             unsafe_no_fsync: self.unsafe_no_fsync,
             observer: Arc::clone(&self.wal_observer),
             // The log store caches recent entries, so the WAL holds only unwritten ones.

@@ -136,6 +136,27 @@ async fn a_member_that_is_far_behind_gets_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_few_large_values_do_not_fill_the_disk_with_log() {
+    let cluster = Cluster::start(1, &[]).await;
+    let (member, value) = (&cluster.members[0], "x".repeat(1 << 20));
+    let mut revision = 0;
+    for _ in 0..200 {
+        revision = member.put("same", &value).await.unwrap();
+    }
+    let physical = true;
+    let compaction = pb::CompactionRequest { revision, physical };
+    member.kv().compact(compaction).await.unwrap();
+    // 200 MiB are four segments, and far fewer entries than --snapshot-count.
+    eventually("two segments are left", || async {
+        let files = std::fs::read_dir(member.data_dir().join("member/wal")).unwrap();
+        let names = files.map(|file| file.unwrap().path());
+        let segments = names.filter(|it| it.extension().is_some_and(|it| it == "wal"));
+        (segments.count() == 2).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn without_a_majority_only_serializable_reads_are_answered() {
     let mut cluster = Cluster::start(3, &[]).await;
     cluster.members[0].put("k", "v").await.unwrap();

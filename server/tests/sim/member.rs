@@ -214,7 +214,7 @@ impl Machine {
                 .then(|| members.iter().map(founder).collect()),
             peers,
             wal_segment_bytes: WAL_SEGMENT_BYTES,
-            max_wals: 2,
+            max_wals: Some(2),
             runner: disk,
             heartbeat: HEARTBEAT,
             election: ELECTION,

@@ -8,7 +8,7 @@
 //! Not here: when the log is purged (`purge.rs`), how long a follower delays that (`cutoff.rs`).
 
 pub(super) mod cutoff;
-mod purge;
+pub(super) mod purge;
 
 use std::collections::VecDeque;
 use std::fmt::Debug;

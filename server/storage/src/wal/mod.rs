@@ -26,7 +26,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -205,6 +205,8 @@ struct Shared {
     synced_index: AtomicU64,
     /// See [`Wal::has_room`].
     room: AtomicBool,
+    /// Starts as `options.max_wals`.
+    max_wals: AtomicUsize,
 }
 
 /// An open log, usable from any thread. Writes are queued; only the writer waits for syncs.
@@ -239,6 +241,7 @@ impl Wal {
         let shared = Arc::new(Shared {
             synced_index: AtomicU64::new(state.last().index),
             room: AtomicBool::new(true),
+            max_wals: AtomicUsize::new(options.max_wals),
             state: Mutex::new(state),
             work: Condvar::new(),
             options,
@@ -430,6 +433,19 @@ impl Wal {
 
     pub fn purged(&self) -> LogPosition {
         self.shared.state.lock().purged
+    }
+
+    /// The last index before the newest `count` segments; 0 if there are no more than that.
+    pub fn index_before_segments(&self, count: usize) -> u64 {
+        let state = self.shared.state.lock();
+        let first = state.segments.len().saturating_sub(count);
+        let segment = state.segments.get(first).filter(|_| first > 0);
+        segment.map_or(0, |segment| segment.metadata.previous.index)
+    }
+
+    /// Changes [`WalOptions::max_wals`], from the next purge on.
+    pub fn set_max_wals(&self, count: usize) {
+        self.shared.max_wals.store(count, Ordering::Relaxed);
     }
 
     pub fn vote(&self) -> Option<WalVote> {

@@ -353,7 +353,7 @@ impl Writer {
 
     /// Deletes the oldest fully purged segments while there are more than `max_wals`.
     fn delete_segments(&mut self) {
-        let keep = self.shared.options.max_wals;
+        let keep = self.shared.max_wals.load(Ordering::Relaxed);
         let mut gone = Vec::new();
         {
             let mut state = self.shared.state.lock();
