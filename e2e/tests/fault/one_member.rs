@@ -17,9 +17,12 @@ const TIMEOUT: Duration = Duration::from_mins(2);
 const HANDOVER_MAX: Duration = Duration::from_secs(3);
 
 async fn put(client: &Client, key: usize, bytes: usize) -> Result<()> {
+    // Other values would shrink to nothing in a snapshot.
+    let mut value = vec![0; bytes];
+    rand::fill(value.as_mut_slice());
     let request = PutRequest {
         key: key.to_string().into(),
-        value: vec![7; bytes].into(),
+        value: value.into(),
         ..PutRequest::default()
     };
     client.kv.clone().put(request).await?;

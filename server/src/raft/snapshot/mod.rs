@@ -14,6 +14,8 @@
 //! etcd: server/etcdserver/api/rafthttp/snapshot_sender.go, snapshotHandler in http.go, and the
 //! inflightSnapshots of the server.
 
+mod chunk;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -44,9 +46,11 @@ use crate::tasks::{BackgroundThread, blocking};
 
 /// Format 0: the file from start to end, followed by its SHA-256.
 const FORMAT_SEQUENTIAL: u32 = 0;
-/// The newest format that this release sends and accepts; it supports all earlier ones. Format 1
-/// sends pages in checksummed chunks, with the two meta pages last.
-pub(crate) const FORMAT: u32 = 1;
+/// Format 1 sends pages in checksummed chunks, with the two meta pages last. Format 2 compresses
+/// each chunk.
+const FORMAT_COMPRESSED: u32 = 2;
+/// The newest format that this release sends and accepts; it supports all earlier ones.
+pub(crate) const FORMAT: u32 = FORMAT_COMPRESSED;
 const CHUNK_BYTES: usize = 256 << 10;
 /// Chunks read ahead: from the disk on the sender, from the connection on the receiver.
 const CHUNKS_AHEAD_MAX: usize = 8;
@@ -156,7 +160,7 @@ pub(crate) fn parts(
         let read = if format_max == FORMAT_SEQUENTIAL {
             read_file(store, vote, &sender).await
         } else {
-            read_pages(store, vote, &sender).await
+            read_pages(store, vote, format_max.min(FORMAT), &sender).await
         };
         if let Err(error) = read {
             tracing::error!(%error, "failed to read the database for a peer snapshot; check the disk");
@@ -206,8 +210,13 @@ fn head(
     }
 }
 
-/// Sends the store in format 1. Stops early if the receiver is dropped.
-async fn read_pages(store: Arc<Store>, vote: pb::Vote, sender: &Parts) -> Result<(), StorageError> {
+/// Sends the store in format 1 or 2. Stops early if the receiver is dropped.
+async fn read_pages(
+    store: Arc<Store>,
+    vote: pb::Vote,
+    format: u32,
+    sender: &Parts,
+) -> Result<(), StorageError> {
     // Runs at normal priority, because it briefly blocks writers.
     let Ok(pages) = blocking(move || store.pages()).await else {
         return Ok(()); // the runtime is shutting down
@@ -220,7 +229,7 @@ async fn read_pages(store: Arc<Store>, vote: pb::Vote, sender: &Parts) -> Result
             return Ok(());
         }
     };
-    let first = head(vote, pages.applied(), pages.membership(), 0, FORMAT);
+    let first = head(vote, pages.applied(), pages.membership(), 0, format);
     if sender.send(first).await.is_err() {
         return Ok(());
     }
@@ -236,7 +245,7 @@ async fn read_pages(store: Arc<Store>, vote: pb::Vote, sender: &Parts) -> Result
         };
         let Ok(permit) = permit else { break };
         let read = background.run(move |throttle| {
-            let read = fill(permit, &mut pages, throttle);
+            let read = fill(permit, &mut pages, format, throttle);
             (pages, read)
         });
         let Ok((back, read)) = read.await else { break };
@@ -252,6 +261,7 @@ async fn read_pages(store: Arc<Store>, vote: pb::Vote, sender: &Parts) -> Result
 fn fill(
     mut permit: mpsc::OwnedPermit<pb::SnapshotPart>,
     pages: &mut PageStream,
+    format: u32,
     throttle: &mut Throttle,
 ) -> Result<bool, StorageError> {
     loop {
@@ -261,6 +271,10 @@ fn fill(
             Some(Pages::Records(chunk)) => (chunk, Holds::Records),
             Some(Pages::Metas(chunk)) => (chunk, Holds::Metas),
             None => return Ok(false),
+        };
+        let chunk = match format {
+            FORMAT_COMPRESSED => chunk::compress(&chunk),
+            _ => chunk,
         };
         let sender = permit.send(pb::SnapshotPart {
             head: None,
@@ -421,7 +435,7 @@ enum Verifier {
         trailer: Vec<u8>,
     },
     /// The chunk with the meta pages is the last.
-    Pages { ended: bool },
+    Pages { ended: bool, is_compressed: bool },
 }
 
 impl Incoming {
@@ -435,7 +449,10 @@ impl Incoming {
             };
             (store.receive(file)?, verifier)
         } else {
-            let verifier = Verifier::Pages { ended: false };
+            let verifier = Verifier::Pages {
+                ended: false,
+                is_compressed: head.format == FORMAT_COMPRESSED,
+            };
             (store.receive_pages(file)?, verifier)
         };
         Ok(Self {
@@ -475,12 +492,18 @@ impl Incoming {
                 }
                 self.receiving.take(&body).map_err(receive_error)
             }
-            Verifier::Pages { ended } => {
+            Verifier::Pages {
+                ended,
+                is_compressed,
+            } => {
                 if *ended {
                     return Err(receive_error("data follows the last chunk"));
                 }
                 if crc32c::crc32c(&chunk) != part.crc {
                     return Err(receive_error("chunk checksum mismatch"));
+                }
+                if *is_compressed {
+                    chunk = chunk::decompress(&chunk).map_err(receive_error)?;
                 }
                 let pages = match part.holds() {
                     Holds::Other => Pages::Other(chunk),
@@ -505,10 +528,10 @@ impl Incoming {
                     return Err(receive_error("SHA-256 mismatch"));
                 }
             }
-            Verifier::Pages { ended: false } => {
+            Verifier::Pages { ended: false, .. } => {
                 return Err(receive_error("the last chunk is missing"));
             }
-            Verifier::Pages { ended: true } => {}
+            Verifier::Pages { ended: true, .. } => {}
         }
         Ok(self.receiving)
     }
