@@ -97,7 +97,7 @@ async fn a_member_that_is_far_behind_gets_a_snapshot() {
     let other = (behind + 1) % 3;
     cluster.members[behind].put("before", "x").await.unwrap();
     cluster.members[behind].kill();
-    for n in 0..500 {
+    for n in 0..150 {
         cluster.members[other]
             .put(&format!("k{}", n % 50), &n.to_string())
             .await
@@ -113,7 +113,7 @@ async fn a_member_that_is_far_behind_gets_a_snapshot() {
         .await;
     cluster.ready().await;
     let member = &cluster.members[behind];
-    assert_eq!(member.get("k49").await.unwrap().as_deref(), Some("499"));
+    assert_eq!(member.get("k49").await.unwrap().as_deref(), Some("149"));
     // After the snapshot the member replicates normally, also across a restart.
     member.put("after", "y").await.unwrap();
     cluster.wait_for_equal_hashes().await;

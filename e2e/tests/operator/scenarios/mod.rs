@@ -108,11 +108,13 @@ const SCENARIOS: &[Scenario] = &[
         ],
         ..DEFAULT
     },
+    // The suite `operator_basics` runs this one by its name.
     Scenario {
         name: "samples",
         create: data::create_from_five_lines,
         steps: &[("rights", rights::check), ("tenant", data::tenant)],
         load: false,
+        long_only: true,
         ..DEFAULT
     },
     Scenario {
