@@ -216,7 +216,7 @@ nemesis: build ## MINUTES of faults on three members under load; writes nemesis.
 	$(E2E) nemesis --minutes $(MINUTES) $(if $(OTHER),--other $(OTHER)) --report $(BALLAST_CACHE)/nemesis.md
 
 .PHONY: soak
-soak: $(if $(BALLAST_BIN),packages,build-mixed) ## a tenant's month on three members (no full run has passed yet); takes DAYS, EVENTS=a,b; writes soak.md in the cache
+soak: $(if $(BALLAST_BIN),packages,build-mixed) ## a tenant's month on three members; takes DAYS, EVENTS=a,b; writes soak.md in the cache
 	BALLAST_BIN=$(or $(BALLAST_BIN),$(CARGO_TARGET_DIR)/mixed/ballast) RUST_LIB_BACKTRACE=0 \
 		BALLAST_SOAK_DAYS=$(DAYS) BALLAST_SOAK_EVENTS=$(EVENTS) \
 		cargo test --workspace --locked --profile quick --test operator_suites soak:: -- --ignored --nocapture

@@ -33,7 +33,8 @@ const MONTH_DAYS: u64 = 30;
 /// Certificates are renewed after two thirds of this, a day before their alert would be due.
 const CERTIFICATE_DAYS: u64 = 24;
 /// What waits are divided by, such as an alert's `for`. They cannot shrink as much as the
-/// calendar, because a pod starts no faster here than elsewhere.
+/// calendar, because a pod starts no faster here than elsewhere. `update.soakSeconds` stays as it
+/// is, because it waits for clients, whose timeouts do not shrink.
 const WAIT_FACTOR: u64 = 10;
 
 /// What the events act on and the verdict reads.
@@ -136,7 +137,6 @@ fn create(store: &Store<'_>) -> Result<()> {
         },
         "defragmentation": { "minSize": "16Mi", "minIntervalSeconds": 600 / WAIT_FACTOR },
         "repair": { "replacementDelaySeconds": 300 / WAIT_FACTOR },
-        "update": { "soakSeconds": 10 / WAIT_FACTOR },
         "tls": { "validitySeconds": CERTIFICATE_DAYS * DAY_SECS },
         "backup": {
             "schedule": daily,
