@@ -199,3 +199,17 @@ fn old_volumes_stay_until_the_restored_store_has_a_backup() {
     world.run_for(7200);
     world.assert(world.old_claims() == 0);
 }
+
+#[test]
+fn a_mistyped_schedule_does_not_release_the_old_volumes() {
+    let claim = json!({ "pvc": { "claimName": "backups" } });
+    let spec = json!({ "replicas": 3, "backup": { "schedule": "@hourly", "storage": claim } });
+    let mut world = busy(running(spec));
+    world.edit(json!({ "backup": { "schedule": "0 25 * * *" } }));
+    world.restore_in_place(&backup("first.db"));
+    world.run_for(7200);
+    world.assert(world.old_claims() == 3);
+    world.edit(json!({ "backup": { "schedule": "@hourly" } }));
+    world.run_for(7200);
+    world.assert(world.old_claims() == 0);
+}
