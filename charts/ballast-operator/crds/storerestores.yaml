@@ -79,7 +79,7 @@ spec:
                 description: Where the data comes from.
                 properties:
                   archive:
-                    description: A point of an archive. Defaults to the newest point under the store's name.
+                    description: A point of an archive. Defaults to the newest point of the store's own archive.
                     properties:
                       folder:
                         description: |-

@@ -1,4 +1,4 @@
-//! Rejects a StoreRestore whose store does not exist.
+//! Rejects a StoreRestore whose store does not exist, or is paused.
 //!
 //! Not here: everything else about a StoreRestore, which the passes over its store decide.
 
@@ -24,15 +24,22 @@ impl Reconcile for StoreRestore {
         };
         let store = &restore.spec.cluster_ref.name;
         let found = objects.get_untyped::<StoreCluster>(store).await;
-        if found.map_err(in_stage("observe"))?.is_some() {
-            return Ok(ctx.requeue(IDLE_SECS));
-        }
+        let found = found.map_err(in_stage("observe"))?;
         let mut status = restore.status.clone().unwrap_or_default();
+        let why = match found {
+            None => format!("there is no StoreCluster {store} in this namespace"),
+            // It would otherwise run when the store is resumed, perhaps days later.
+            Some(found) if found.data["spec"]["paused"] == true && status.phase.is_none() => {
+                format!(
+                    "{store} is paused: set spec.paused to false, and create a new StoreRestore"
+                )
+            }
+            Some(_) => return Ok(ctx.requeue(IDLE_SECS)),
+        };
         let phase = match status.phase {
             None => RestorePhase::Rejected,
             Some(_) => RestorePhase::Failed,
         };
-        let why = format!("there is no StoreCluster {store} in this namespace");
         status.enter(phase, why, &restore, &clock::now());
         let (old, new) = (json!(restore.status), json!(status));
         let writing = objects.write_status::<Self>(&restore.metadata, old, new);

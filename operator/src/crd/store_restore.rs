@@ -95,7 +95,7 @@ pub struct StoreRestoreSpec {
     validation = Rule::new("!has(self.archive) || !has(self.archive.ifExists)").message("must not set archive.ifExists, which is for a new store")
 )]
 pub struct DataSource {
-    /// A point of an archive. Defaults to the newest point under the store's name.
+    /// A point of an archive. Defaults to the newest point of the store's own archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<ArchiveSource>,
 

@@ -3,6 +3,7 @@
 use ballast_operator::crd::StoreRestore;
 use serde_json::{Value, json};
 
+use crate::archive::archiving;
 use crate::support::world::{BACKUPS, CLAIMS, PODS, RESTORES, SECRETS, SERVICES, World};
 use crate::support::{UID, backup, merge};
 
@@ -255,6 +256,44 @@ async fn a_restore_of_a_store_that_does_not_exist_is_rejected() {
         .unwrap();
     assert_eq!(world.request()["phase"], "Rejected");
     assert_eq!(world.request()["conditions"][0]["status"], "False");
+}
+
+#[tokio::test]
+async fn a_restore_does_not_wait_for_a_paused_store_to_be_resumed() {
+    let world = World::replicated(json!({})).await;
+    world.edit(json!({ "paused": true }));
+    world.ask_for(from_bucket()).await;
+    let pass = world.reconcile::<StoreRestore>(RESTORES, "back").await;
+    pass.unwrap();
+    world.edit(json!({ "paused": false }));
+    world.settle().await;
+    assert_eq!(world.request()["phase"], "Rejected");
+    assert!(world.kube.get(PODS, FILL).is_none());
+}
+
+#[tokio::test]
+async fn only_a_source_that_names_a_store_reads_the_archives_of_its_predecessors() {
+    for (archive, is_own) in [(json!({}), true), (json!({ "storeName": "sample" }), false)] {
+        let world = archiving(json!({})).await;
+        let uid = world.cluster()["metadata"]["uid"].take();
+        let source = json!({ "source": { "archive": archive } });
+        world.ask_for(source).await;
+        let folder = format!("default/sample/{}/archive", uid.as_str().unwrap());
+        let pod = world.pod(FILL)["spec"].to_string();
+        assert_eq!(pod.contains(&folder), is_own, "{pod}");
+    }
+}
+
+#[tokio::test]
+async fn a_pod_that_cannot_copy_the_agent_ends_the_restore() {
+    let world = World::replicated(json!({})).await;
+    world.ask_for(from_bucket()).await;
+    let state = json!({ "terminated": { "exitCode": 1, "message": "no space left" } });
+    let containers = json!([{ "name": "agent", "state": state }]);
+    let status = json!({ "phase": "Failed", "initContainerStatuses": containers });
+    world.kube.change(PODS, FILL, json!({ "status": status }));
+    world.settle().await;
+    assert_eq!(world.request()["phase"], "Failed");
 }
 
 #[test]

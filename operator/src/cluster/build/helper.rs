@@ -29,6 +29,8 @@ use crate::crd::labels::RESTORED_REVISION_ANNOTATION;
 use crate::crd::{BucketTarget, SecretRef, StoreBackup};
 use crate::pod_state;
 
+/// The init container that copies the agent into a helper pod.
+pub(crate) const AGENT_CONTAINER: &str = "agent";
 /// Path of the binary in the operator's image.
 const OPERATOR_BINARY: &str = "/usr/local/bin/ballast-operator";
 /// Path of the agent's copy in a helper pod.
@@ -348,7 +350,7 @@ fn container(name: &str, image: &str, pull_policy: &str, pod: &PodSettings) -> C
 /// The init container that copies the agent to the shared volume.
 pub fn agent_container(settings: &Settings, pod: &PodSettings) -> Container {
     Container {
-        name: "agent".to_owned(),
+        name: AGENT_CONTAINER.to_owned(),
         volume_mounts: Some(vec![mount("agent", "/agent", false)]),
         ..in_operator_image(
             "install",

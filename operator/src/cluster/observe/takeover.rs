@@ -7,7 +7,7 @@ use kube::core::DeserializeGuard;
 
 use super::{Live, complete};
 use crate::agent::Inspection;
-use crate::cluster::build::helper::{Helper, restored_revision};
+use crate::cluster::build::helper::{AGENT_CONTAINER, Helper, restored_revision};
 use crate::cluster::build::takeover::{SURVEY_CONTAINER, job_hash};
 use crate::cluster::desired::Desired;
 use crate::cluster::ownership::presence;
@@ -94,7 +94,7 @@ fn state(desired: &Desired, pod: &Pod) -> JobState {
         };
     }
     // A pod that was evicted or preempted says nothing about the source, and runs again.
-    let failed = [Helper::Restore.name(), SURVEY_CONTAINER]
+    let failed = [AGENT_CONTAINER, Helper::Restore.name(), SURVEY_CONTAINER]
         .into_iter()
         .find_map(|name| pod_state::exit(pod, name).filter(|exit| exit.exit_code != 0))
         .filter(|_| is_fill && !pod_state::is_disrupted(pod));

@@ -38,7 +38,7 @@ pub(super) fn filled<'a>(restore: &Restore<'a>) -> Result<(&'a Volume, &'a Fille
         }))
         .into());
     };
-    let filling = format!("filling volume {}", volume.name);
+    let filling = format!("filling volume {} in pod {}", volume.name, job.name);
     match &job.state {
         JobState::Filled(filled) => {
             if restore.is_recovery() {
@@ -164,7 +164,7 @@ fn from_backups(
     backup: Option<&StoreBackup>,
 ) -> Result<FillSource, Halt> {
     if let Some(source) = &spec.archive {
-        let located = restore::locate(view, source);
+        let located = restore::locate(view, &own_unless_named(view, source));
         let located = located.map_err(|why| Halt::Failed(format!("source.archive: {why}")));
         return located.map(Box::new).map(FillSource::Archive);
     }
@@ -173,6 +173,17 @@ fn from_backups(
         Err(why) if backup.is_some_and(|it| !it.is_finished()) => Err(Halt::wait(why)),
         Err(why) => Err(Halt::Failed(why)),
     }
+}
+
+/// The store's name alone would also find the archives of earlier stores of that name.
+fn own_unless_named(view: &View, source: &ArchiveSource) -> ArchiveSource {
+    let mut source = source.clone();
+    let names = [&source.folder, &source.store_name, &source.store_namespace];
+    if source.storage.is_none() && names.iter().all(|name| name.is_none()) {
+        let own = view.desired.archive();
+        source.folder = own.map(|archive| view.desired.archive_folder(archive));
+    }
+    source
 }
 
 fn from_survivors(restore: &Restore<'_>) -> Result<FillSource, Halt> {
