@@ -54,6 +54,10 @@ enum Command {
     Test(suites::Args),
     /// Run another project's suite against the server under test.
     Peers(upstream::Args),
+    /// Run Kubernetes' integration tests on real etcd and on the server under test.
+    K8sIntegration(upstream::kubernetes::Args),
+    /// Run Kubernetes' conformance tests of the API machinery on both.
+    K8sConformance(upstream::kubernetes::Args),
     /// Run the same random scripts on real etcd and on the server under test.
     Diff(diff::Args),
     /// Plant the bugs of `e2e/planted`, one at a time, and report which tests catch them.
@@ -133,6 +137,8 @@ fn run(command: Command) -> Result<()> {
         Command::Status { name } => up::status(&name),
         Command::Test(arguments) => suites::run(&arguments),
         Command::Peers(arguments) => upstream::run(&arguments),
+        Command::K8sIntegration(arguments) => upstream::kubernetes::integration::run(&arguments),
+        Command::K8sConformance(arguments) => upstream::kubernetes::conformance::run(&arguments),
         Command::Diff(arguments) => tokio::runtime::Runtime::new()?.block_on(diff::run(&arguments)),
         Command::Planted(arguments) => planted::run(&arguments),
         Command::Nemesis(arguments) => nemesis::run(&arguments),

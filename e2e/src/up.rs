@@ -28,6 +28,22 @@ pub fn prepare(progress: &Progress) -> Result<()> {
     })
 }
 
+/// The shape of the cluster that [`up`] starts.
+pub fn cluster_options(name: String, store: StoreKind) -> Options {
+    Options {
+        name,
+        store,
+        store_members: 1,
+        nodes: 2,
+        api_servers: 1,
+        // Injects sidecars without a webhook. Kubernetes 1.34 has it off by default.
+        api_flags: vec![
+            "--feature-gates=MutatingAdmissionPolicy=true".to_owned(),
+            "--runtime-config=admissionregistration.k8s.io/v1beta1=true".to_owned(),
+        ],
+    }
+}
+
 /// Starts the cluster, unless it is running, and prints how to use it.
 pub async fn up(options: UpOptions) -> Result<()> {
     let progress = Progress::new();
@@ -35,19 +51,7 @@ pub async fn up(options: UpOptions) -> Result<()> {
         progress.detail("the cluster is up already");
         cluster
     } else {
-        let cluster = Options {
-            name: options.name,
-            store: options.store,
-            store_members: 1,
-            nodes: 2,
-            api_servers: 1,
-            // Injects sidecars without a webhook. Kubernetes 1.34 has it off by default.
-            api_flags: vec![
-                "--feature-gates=MutatingAdmissionPolicy=true".to_owned(),
-                "--runtime-config=admissionregistration.k8s.io/v1beta1=true".to_owned(),
-            ],
-        };
-        Cluster::up(cluster, &progress).await?
+        Cluster::up(cluster_options(options.name, options.store), &progress).await?
     };
     if options.operator {
         operator::install(&cluster, &progress).await?;

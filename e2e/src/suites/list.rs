@@ -195,6 +195,8 @@ pub(super) const SUITES: &[Suite] = {
     suite(Long, "kube_restores", Kube, 400, Tests("kube/restores")),
     long("operator_scenarios_long", Kube, 4_500, "operator/scenarios"),
     suite(Long, "soak", Kube, 4_500, Make("soak")),
+    suite(Long, "k8s-conformance", Kube, 5_400, Subcommand("k8s-conformance --again --jobs 4")),
+    suite(Long, "k8s-integration", Upstream, 14_400, Subcommand("k8s-integration --again")),
     suite(Long, "k8s-storage-138", Upstream, 1_500, Subcommand("peers k8s-storage-138")),
     suite(Long, "etcd-common-long", Upstream, 3_000, Subcommand("peers etcd-common --long")),
     suite(Long, "etcd-e2e-long", Upstream, 3_000, Subcommand("peers etcd-e2e --long")),

@@ -265,7 +265,8 @@ fn run_to_end(suite: &Suite, mut command: Command) -> Result<()> {
 
 /// Removes the cluster of a killed suite, which would otherwise slow down the following suites.
 fn remove_clusters() {
-    for name in "objects history compaction members pods operator scenarios tutorial".split(' ') {
+    let names = "objects history compaction members pods operator scenarios tutorial conformance";
+    for name in names.split(' ') {
         if let Err(error) = Cluster::down_by_name(name) {
             say(&format!("failed to remove cluster {name}: {error:#}"));
         }

@@ -12,8 +12,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
+use std::path::Path;
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 
 /// How a test ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +54,12 @@ pub enum Extent {
 }
 
 impl Expected {
+    pub fn read(path: &Path) -> Result<Self> {
+        let text =
+            std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
+        Self::parse(&text).with_context(|| path.display().to_string())
+    }
+
     pub fn parse(text: &str) -> Result<Self> {
         let mut list = Self::default();
         for (number, whole) in text.lines().enumerate() {
@@ -98,6 +105,23 @@ impl Expected {
             }
         }
         Ok(list)
+    }
+
+    /// What the lines name, for a list whose `leave` lines are names and not patterns.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        let names = self.skip_patterns.iter().chain(self.tests.keys());
+        names.map(String::as_str)
+    }
+
+    /// Whether a `leave` line has exactly this name.
+    pub fn leaves_out(&self, name: &str) -> bool {
+        self.skip_patterns.iter().any(|left| left == name)
+    }
+
+    /// Whether a `fail` line has this name and a reason.
+    pub fn explains_failure(&self, name: &str) -> bool {
+        let listed = self.tests.get(name);
+        listed.is_some_and(|listed| listed.outcome == Outcome::Fail && !listed.comment.is_empty())
     }
 
     /// Returns the pattern for `go test -skip`, which is empty if no test is skipped.
@@ -196,18 +220,20 @@ impl Expected {
 
 /// Returns a pattern that matches only this test, with one expression per level of its name.
 fn pattern_of(name: &str) -> String {
-    let levels = name.split('/').map(|level| {
-        let mut pattern = String::from("^");
-        for character in level.chars() {
-            if character.is_ascii_punctuation() && character != '_' {
-                pattern.push('\\');
-            }
-            pattern.push(character);
-        }
-        pattern.push('$');
-        pattern
-    });
+    let levels = name.split('/').map(|level| format!("^{}$", literal(level)));
     levels.collect::<Vec<_>>().join("/")
+}
+
+/// Returns the regular expression of Go that matches this text.
+pub fn literal(text: &str) -> String {
+    let mut pattern = String::new();
+    for character in text.chars() {
+        if character.is_ascii_punctuation() && character != '_' {
+            pattern.push('\\');
+        }
+        pattern.push(character);
+    }
+    pattern
 }
 
 #[cfg(test)]

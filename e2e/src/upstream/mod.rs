@@ -7,9 +7,11 @@
 //! Promises: outcomes are compared with a list in `e2e/expected`. An unlisted failure or pass fails
 //! the run, as does a listed test that did not run. A run ends by printing `N passed, N failed`.
 //!
-//! Not here: building etcd's tools, which the suites use (`tools/`).
+//! Not here: building etcd's tools, which the suites use (`tools/`); Kubernetes' tests of whole
+//! API servers, which are judged by a run on etcd (`kubernetes/`).
 
 pub mod expected;
+pub mod kubernetes;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
@@ -156,9 +158,7 @@ pub fn run(args: &Args) -> Result<()> {
     let list = paths::repository()
         .join("e2e/expected")
         .join(definition.expected);
-    let text =
-        std::fs::read_to_string(&list).with_context(|| format!("read {}", list.display()))?;
-    let expected = Expected::parse(&text).with_context(|| list.display().to_string())?;
+    let expected = Expected::read(&list)?;
     let extent = match (&args.run, args.long) {
         (Some(_), _) => Extent::Filtered,
         (None, true) => Extent::Long,
@@ -225,7 +225,7 @@ fn run_suite(args: &Args, program: &Program, extent: Extent, skips: &str) -> Res
     let mut command = if args.suite.is_etcd_suite() {
         go_in_own_network()?
     } else {
-        go_command(&definition)
+        go_command(definition.toolchain)
     };
     command
         .args(["tool", "test2json", "-t", "-p", definition.package])
@@ -267,7 +267,7 @@ fn build(suite: Suite, definition: &Definition) -> Result<Built> {
         .join("e2e/go")
         .join(definition.module_folder);
     let cache = paths::cache()?.join("peers");
-    let go = |folder: &Path, arguments: &[&str]| run_go(definition, folder, arguments);
+    let go = |folder: &Path, arguments: &[&str]| run_go(definition.toolchain, folder, arguments);
     // What starts a server is the same for each release of Kubernetes.
     let shared = source.with_file_name("testserver");
     let hash = hash(&[&source, &shared], &go(&source, &["env", "GOVERSION"])?)?;
@@ -323,7 +323,7 @@ fn build(suite: Suite, definition: &Definition) -> Result<Built> {
 /// Puts etcd's sample configuration above the tests' module, where its repository has it.
 fn copy_sample_configuration(definition: &Definition, work: &Path) -> Result<()> {
     const SAMPLE: &str = "etcd.conf.yml.sample";
-    let go = |arguments: &[&str]| run_go(definition, work, arguments);
+    let go = |arguments: &[&str]| run_go(definition.toolchain, work, arguments);
     let version = go(&["list", "-m", "-f", "{{.Version}}", definition.module])?;
     let root = format!("go.etcd.io/etcd/v3@{}", version.trim());
     go(&["mod", "download", &root])?;
@@ -387,9 +387,9 @@ fn copy_tree(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-fn go_command(definition: &Definition) -> Command {
+fn go_command(toolchain: Option<&str>) -> Command {
     let mut command = Command::new("go");
-    command.envs(definition.toolchain.map(|name| ("GOTOOLCHAIN", name)));
+    command.envs(toolchain.map(|name| ("GOTOOLCHAIN", name)));
     command
 }
 
@@ -402,8 +402,8 @@ fn go_in_own_network() -> Result<Command> {
     Ok(command)
 }
 
-fn run_go(definition: &Definition, folder: &Path, arguments: &[&str]) -> Result<String> {
-    let output = go_command(definition)
+fn run_go(toolchain: Option<&str>, folder: &Path, arguments: &[&str]) -> Result<String> {
+    let output = go_command(toolchain)
         .args(arguments)
         .current_dir(folder)
         .env("CGO_ENABLED", "0")
@@ -429,7 +429,7 @@ struct Run {
 }
 
 /// One line of `go tool test2json`.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Event {
     action: String,
@@ -441,9 +441,61 @@ struct Event {
     elapsed: f64,
 }
 
-/// Runs the command and collects its outcomes. Prints failures, and kills the process group at the
-/// deadline.
-fn collect_outcomes(mut command: Command, budget: Duration, verbose: bool) -> Result<Run> {
+impl Event {
+    /// How the test ended, or the whole program if no test is named.
+    fn outcome(&self) -> Option<Outcome> {
+        match self.action.as_str() {
+            "pass" => Some(Outcome::Pass),
+            "fail" => Some(Outcome::Fail),
+            "skip" => Some(Outcome::Skip),
+            _ => None,
+        }
+    }
+}
+
+/// Runs the command and collects its outcomes. Prints failures.
+fn collect_outcomes(command: Command, budget: Duration, verbose: bool) -> Result<Run> {
+    let mut outcomes = BTreeMap::new();
+    let mut outputs: BTreeMap<String, String> = BTreeMap::new();
+    let timed_out = follow(command, budget, |event| {
+        if event.action == "output" {
+            if verbose || event.test.is_empty() {
+                say(event.output.trim_end());
+            } else {
+                outputs
+                    .entry(event.test)
+                    .or_default()
+                    .push_str(&event.output);
+            }
+        } else if let Some(outcome) = event.outcome()
+            && !event.test.is_empty()
+        {
+            let output = outputs.remove(&event.test).unwrap_or_default();
+            if outcome == Outcome::Fail {
+                say(&format!(
+                    "FAIL {} ({:.1} s)\n{}",
+                    event.test,
+                    event.elapsed,
+                    last_lines(&output, 40)
+                ));
+            }
+            outcomes.insert(event.test, outcome);
+        }
+        Ok(false)
+    })?;
+    Ok(Run {
+        outcomes,
+        timed_out,
+    })
+}
+
+/// Runs the command and passes on its events; any other line counts as output. Kills the process
+/// group once `is_last` holds, or at the deadline. Returns whether the deadline came.
+fn follow(
+    mut command: Command,
+    budget: Duration,
+    mut is_last: impl FnMut(Event) -> Result<bool>,
+) -> Result<bool> {
     let mut child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -469,53 +521,24 @@ fn collect_outcomes(mut command: Command, budget: Duration, verbose: bool) -> Re
             }
         })
     };
-    let mut outcomes = BTreeMap::new();
-    let mut outputs: BTreeMap<String, String> = BTreeMap::new();
     let stdout = child.stdout.take().expect("it is piped");
-    for line in BufReader::new(stdout).lines() {
+    let mut results = BufReader::new(stdout).split(b'\n').map(|line| {
         let line = line?;
-        let Ok(event) = serde_json::from_str::<Event>(&line) else {
-            say(&line);
-            continue;
-        };
-        if event.action == "output" {
-            if verbose || event.test.is_empty() {
-                say(event.output.trim_end());
-            } else {
-                outputs
-                    .entry(event.test)
-                    .or_default()
-                    .push_str(&event.output);
-            }
-            continue;
-        }
-        let outcome = match event.action.as_str() {
-            "pass" => Outcome::Pass,
-            "fail" => Outcome::Fail,
-            "skip" => Outcome::Skip,
-            _ => continue,
-        };
-        if event.test.is_empty() {
-            continue;
-        }
-        let output = outputs.remove(&event.test).unwrap_or_default();
-        if outcome == Outcome::Fail {
-            say(&format!(
-                "FAIL {} ({:.1} s)\n{}",
-                event.test,
-                event.elapsed,
-                last_lines(&output, 40)
-            ));
-        }
-        outcomes.insert(event.test, outcome);
+        is_last(serde_json::from_slice(&line).unwrap_or_else(|_| Event {
+            action: "output".to_owned(),
+            output: format!("{}\n", String::from_utf8_lossy(&line)),
+            ..Event::default()
+        }))
+    });
+    let early_end = results.find(|result| !matches!(result, Ok(false)));
+    if early_end.is_some() {
+        let _ = rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
     }
     child.wait()?;
     ended.store(true, Ordering::Release);
     watchdog.join().expect("the watchdog does not panic");
-    Ok(Run {
-        outcomes,
-        timed_out: timed_out.load(Ordering::Acquire),
-    })
+    early_end.transpose()?;
+    Ok(timed_out.load(Ordering::Acquire))
 }
 
 fn last_lines(text: &str, count: usize) -> String {
