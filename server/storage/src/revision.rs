@@ -19,6 +19,11 @@ impl Revision {
         Self { main, sub }
     }
 
+    /// The least revision after this one.
+    pub(crate) const fn next(self) -> Self {
+        Self::new(self.main, self.sub + 1)
+    }
+
     pub fn to_bytes(self) -> [u8; REVISION_BYTES] {
         let mut out = [b'_'; REVISION_BYTES];
         out[..8].copy_from_slice(&self.main.to_be_bytes());

@@ -10,6 +10,7 @@
 
 use crc32c::crc32c_append;
 
+use crate::record::Entry;
 use crate::revision::Revision;
 
 /// An extent ends once it reaches this size. It takes 24 bytes of memory, and is read in full to
@@ -25,12 +26,6 @@ pub(crate) struct Sum {
 }
 
 impl Sum {
-    pub(crate) fn of(key: &[u8], value: &[u8]) -> Self {
-        let mut sum = Self::default();
-        sum.add(key, value);
-        sum
-    }
-
     pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) {
         self.crc = crc32c_append(crc32c_append(self.crc, key), value);
         self.bytes += (key.len() + value.len()) as u32;
@@ -97,15 +92,18 @@ pub(crate) struct Extent {
 pub(crate) struct Sums(pub(crate) Vec<Extent>);
 
 impl Sums {
-    /// Adds the next record. Skips a key that is not a revision; the caller reports that.
-    pub(crate) fn add(&mut self, engine_key: &[u8], value: &[u8]) {
-        if let Some((revision, _)) = Revision::from_bytes(&engine_key[1..]) {
-            self.extend_to(revision).add(&engine_key[1..], value);
-        }
+    /// Adds the next record.
+    pub(crate) fn add(&mut self, entry: &Entry) {
+        let sum = self.extend_to(entry.head.revision());
+        entry.stored(|engine_key, _| sum.add(&engine_key[1..], &[]));
+        sum.append(Sum {
+            crc: entry.crc,
+            bytes: entry.head.bytes,
+        });
     }
 
     /// Extends the last extent to `revision`, or starts a new one, and returns its sum.
-    pub(crate) fn extend_to(&mut self, revision: Revision) -> &mut Sum {
+    fn extend_to(&mut self, revision: Revision) -> &mut Sum {
         let open = self.0.pop_if(|last| last.sum.bytes < EXTENT_BYTES);
         let sum = open.map(|open| open.sum).unwrap_or_default();
         &mut self
@@ -138,9 +136,14 @@ mod tests {
 
     #[test]
     fn sums_combine_as_their_bytes_do() {
-        let mut both = Sum::of(b"a", b"b");
-        both.append(Sum::of(b"c", b"d"));
-        assert_eq!(both, Sum::of(b"ab", b"cd"));
+        let of = |key: &[u8], value: &[u8]| {
+            let mut sum = Sum::default();
+            sum.add(key, value);
+            sum
+        };
+        let mut both = of(b"a", b"b");
+        both.append(of(b"c", b"d"));
+        assert_eq!(both, of(b"ab", b"cd"));
         for bytes in [1, 255, 256, 257, 70_000, 20_000_000, u32::MAX] {
             let expected = crc32c::crc32c_combine(0xdead_beef, 7, bytes as usize);
             assert_eq!(Sum { crc: 7, bytes }.extend_crc(0xdead_beef), expected);

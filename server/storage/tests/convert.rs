@@ -125,7 +125,10 @@ fn a_database_goes_from_redb_to_sled_and_back_with_writes_going_on() {
         assert_eq!(state(&store), before);
         store.close().unwrap();
     }
-    assert_eq!(names(dir.path()), ["000003.redb", "CURRENT"]);
+    assert_eq!(
+        names(dir.path()),
+        ["000003.index", "000003.redb", "CURRENT"]
+    );
 }
 
 /// A close aborts the conversion at any step, and the next open finds one complete database.
@@ -152,7 +155,7 @@ fn a_conversion_that_is_cut_short_leaves_one_engine_or_the_other() {
         });
         drop(store);
         let left = names(dir.path());
-        assert_eq!(left.len(), 2, "{left:?}");
+        assert_eq!(left.len(), 3, "{left:?}");
         let store = open(dir.path(), to);
         match report {
             Ok(_) => assert_eq!(store.engine(), to),

@@ -372,8 +372,7 @@ fn index_contents(store: &Store) -> (u64, Vec<Vec<IndexedKey>>) {
     (store.sizes().in_use, seen.collect())
 }
 
-/// The first open loads the index file. A torn or stale index file is ignored in favour of the
-/// records.
+/// An open loads the index file. What a torn or stale one lacks is read from the records.
 fn a_restored_database_opens_the_same_with_and_without_its_index_file(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, &dir.path().join("a"));
@@ -388,7 +387,6 @@ fn a_restored_database_opens_the_same_with_and_without_its_index_file(kind: Engi
     let whole = fs::read(&index).unwrap();
     let by_file = index_contents(&open(kind, &to));
     assert_eq!(by_file.1, expected.1);
-    assert!(!index.exists());
     fs::write(&index, &whole[..whole.len() / 2]).unwrap();
     let torn = open(kind, &to);
     assert_eq!(index_contents(&torn), by_file);
@@ -400,7 +398,6 @@ fn a_restored_database_opens_the_same_with_and_without_its_index_file(kind: Engi
         .view()
         .range(b"one more", b"", &RangeOptions::default());
     assert_eq!(one_more.unwrap().count, 1);
-    assert!(!index.exists());
 }
 
 fn a_bump_beyond_the_last_revision_is_refused(kind: EngineKind) {

@@ -427,7 +427,8 @@ fn defragmentation_gives_space_back_and_keeps_everything(kind: EngineKind) {
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .collect();
-    assert_eq!(files.len(), 2, "{files:?}");
+    // CURRENT, the database and its index file.
+    assert_eq!(files.len(), 3, "{files:?}");
     let store = open(kind, dir.path());
     assert_eq!(dump(&store.view(), 0).len(), before.len() + 1);
 }
@@ -596,7 +597,7 @@ fn a_close_ends_a_defragmentation_and_leaves_no_orphan(kind: EngineKind) {
         });
         begun.recv().unwrap();
         let deadline = Duration::from_secs(10);
-        let copying = || std::fs::read_dir(dir.path()).unwrap().count() > 2;
+        let copying = || std::fs::read_dir(dir.path()).unwrap().count() > 3;
         // The last round closes at once; the others close during the copy.
         if round < 2 && !running.is_finished() {
             wait_until(deadline, || copying() || running.is_finished());
@@ -611,8 +612,8 @@ fn a_close_ends_a_defragmentation_and_leaves_no_orphan(kind: EngineKind) {
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())
             .collect();
         names.sort();
-        assert_eq!(names.len(), 2, "{names:?}");
-        assert_eq!(names[1], "CURRENT");
+        assert_eq!(names.len(), 3, "{names:?}");
+        assert_eq!(names[2], "CURRENT");
     }
     let store = open(kind, dir.path());
     assert_eq!(store.view().revision(), 61);

@@ -32,7 +32,8 @@ const STORAGE: Layers = Layers {
         mvcc
         bolt check history
         committer wal
-        sums unsynced backend
+        index_file sums record
+        unsynced backend
         schema revision
         background runner observer
         space dirs files error clock",

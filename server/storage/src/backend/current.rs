@@ -3,7 +3,7 @@
 //!     db/CURRENT            names the live database; from format 3 on, after a line "format 3"
 //!     db/000001.redb        the live database, a file or directory; the extension is the engine
 //!     db/000002.sled.new    a database being built by the first open or a defragmentation
-//!     db/000001.index       optional; speeds up the first open (mvcc/index_file.rs)
+//!     db/000001.index       optional; speeds up an open (index_file/)
 //!     db/UNSYNCED           marks a failed write (unsynced.rs)
 //!
 //! To publish a database, complete and sync it, then replace CURRENT (write a temporary file, sync,
@@ -37,7 +37,7 @@ const CURRENT_TMP: &str = "CURRENT.new";
 /// The suffix of a database that is not published yet.
 pub const UNPUBLISHED: &str = ".new";
 
-/// The extension of a new database's index file.
+/// The extension of a database's index file.
 const INDEX: &str = "index";
 
 /// A database's engine and number. Numbers keep increasing when the engine changes.

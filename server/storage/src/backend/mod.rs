@@ -27,7 +27,7 @@ mod sled;
 mod tally;
 
 pub use tally::Tally;
-pub(crate) use tally::mix64;
+pub(crate) use tally::{Digest, mix64};
 
 /// Keys that start with this byte are reserved for the engine's own bookkeeping.
 pub const RESERVED_PREFIX: u8 = u8::MAX;

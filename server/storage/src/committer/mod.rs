@@ -32,7 +32,9 @@ use crate::LogPosition;
 use crate::backend::{Batch, Engine, EngineSize};
 use crate::clock;
 use crate::error::StorageError;
+use crate::index_file::IndexFile;
 use crate::observer::{StoreObserver, Unobserved};
+use crate::record::Entry;
 use crate::revision::Revision;
 use crate::runner::Wait;
 use crate::schema::Table;
@@ -127,6 +129,8 @@ pub struct Committer {
     writing: Mutex<Option<ChangeTracker>>,
     /// Checksums of the records written since a compaction last collected them.
     sums: Mutex<Sums>,
+    /// Follows the engine's records. It is locked after `writing`.
+    index_file: Mutex<IndexFile>,
     observer: OnceLock<Arc<dyn StoreObserver>>,
     /// The directory in which to mark a failed write for the next open.
     dir: Option<PathBuf>,
@@ -179,6 +183,7 @@ impl Committer {
             size: ArcSwap::from_pointee(size),
             writing: Mutex::new(None),
             sums: Mutex::default(),
+            index_file: Mutex::default(),
             observer: OnceLock::new(),
             dir: None,
         }
@@ -191,6 +196,10 @@ impl Committer {
             dir: Some(dir.to_owned()),
             ..self
         }
+    }
+
+    pub(crate) fn index_file(&self) -> &Mutex<IndexFile> {
+        &self.index_file
     }
 
     pub fn engine(&self) -> Arc<dyn Engine> {
@@ -470,6 +479,10 @@ impl Committer {
                 return Err(state.stopped_error());
             }
         }
+        let is_removal = |op: &&(Bytes, Option<Bytes>)| op.1.is_none() && Table::Key.has(&op.0);
+        let removals = batch.ops.iter().filter(is_removal);
+        let removals: Vec<_> = removals.map(|(key, _)| &key[..]).collect();
+        self.index_file.lock().remove(&removals);
         let engine = self.engine();
         let started = clock::now();
         let written = if lazily {
@@ -502,26 +515,31 @@ impl Committer {
             return true;
         }
         let batch = encode::batch_of(&entries);
-        let written = self.write(&mut self.writing.lock(), &batch, false);
+        let mut writing = self.writing.lock();
+        let written = self.write(&mut writing, &batch, false);
+        let written = written.map(|()| self.list_records(&batch));
+        drop(writing);
         match written {
-            Ok(()) => {
-                self.update_sums(&batch);
-                self.finish(&entries);
-            }
+            Ok(()) => self.finish(&entries),
             Err(error) => self.fail(error),
         }
         true
     }
 
-    fn update_sums(&self, batch: &Batch) {
-        let mut sums = self.sums.lock();
+    /// Adds the records of a synced batch to the sums and the index file.
+    fn list_records(&self, batch: &Batch) {
+        let (mut index_file, mut sums) = (self.index_file.lock(), self.sums.lock());
         for (key, value) in &batch.ops {
+            // An invalid record stays out, so the next open reads it and names it.
             if let Some(value) = value
                 && Table::Key.has(key)
+                && let Ok(entry) = Entry::of(&key[1..], value, Path::new(""))
             {
-                sums.add(key, value);
+                sums.add(&entry);
+                index_file.add(&entry);
             }
         }
+        index_file.limit_to_half_of(self.size().allocated);
     }
 
     /// Returns the checksums of the records written since the last call.

@@ -237,6 +237,7 @@ impl Shared {
             last.put(key.clone(), format.clone());
             fresh.write(&last)?;
             self.publish(name)?;
+            self.committer.index_file().lock().move_to(&name.path(dir));
             self.small.lock().insert(&key, format);
             swap(Arc::clone(&fresh));
             Ok::<_, StorageError>(())
@@ -271,7 +272,7 @@ impl Shared {
     }
 
     /// False for offline commands, which have no requests to yield to.
-    const fn pauses(&self) -> bool {
+    pub(super) const fn pauses(&self) -> bool {
         !self.options.compaction_sleep.is_zero()
     }
 
@@ -654,7 +655,7 @@ mod tests {
             running.join().unwrap().unwrap();
         });
         store.close().unwrap();
-        // An open compares all records with the tally.
+        // An open compares the records with the tally.
         assert_eq!(open(dir.path()).applied(), store.applied());
     }
 

@@ -29,7 +29,7 @@ use crate::bolt::etcd::{self, meta_key};
 use crate::bolt::{BoltFile, PageReceiver, Value};
 use crate::committer::encode_position;
 use crate::error::StorageError;
-use crate::mvcc::index_file;
+use crate::index_file;
 use crate::mvcc::pages::Pages;
 use crate::mvcc::restore::{self, BulkLoader, SMALL_BATCH_BYTES};
 use crate::mvcc::store::{Shared, Store};

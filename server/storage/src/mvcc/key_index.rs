@@ -19,36 +19,11 @@
 use std::sync::Arc;
 
 use crate::mvcc::tree::{Live, Size};
+pub use crate::record::Record;
 use crate::revision::Revision;
 
 /// The newest chunk is closed when it has this many records.
 const CHUNK_MIN: usize = 16;
-
-/// One record of a key: a put, or a tombstone when `version` is 0.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Record {
-    pub main: i64,
-    pub sub: u32,
-    /// Encoded length of the value in the engine.
-    pub bytes: u32,
-    /// Main revision of the generation's first put; 0 in a tombstone.
-    pub create: i64,
-    pub version: i64,
-}
-
-impl Record {
-    pub fn revision(&self) -> Revision {
-        Revision::new(self.main, i64::from(self.sub))
-    }
-
-    pub fn is_tombstone(&self) -> bool {
-        self.version == 0
-    }
-
-    fn live(self) -> Option<Self> {
-        (!self.is_tombstone()).then_some(self)
-    }
-}
 
 /// All records of a key that are not compacted away; at least one.
 #[derive(Clone, Debug)]

@@ -12,14 +12,15 @@ mod defrag;
 mod fetch;
 mod hash;
 mod hold;
-mod index_file;
 mod install;
 pub mod key_index;
 mod pages;
 mod read;
 mod read_ahead;
+mod rebuild;
 mod recover;
 pub mod restore;
+mod scrub;
 mod small;
 pub mod snapshot;
 mod sorted;
@@ -42,3 +43,4 @@ pub use store::{
     IncomingSnapshot, InstallOptions, Pace, RangeOptions, RangeResult, Sizes, Span, Store,
     StoreOptions, Touched, View, WriteTxn,
 };
+pub use write::VALUE_COPIED_MAX;

@@ -1,7 +1,7 @@
 //! Reads a new database into the page cache, in the background.
 //!
-//! A restore, a snapshot and a defragmentation write past the page cache. Without this, the first
-//! list afterwards would wait for the disk on every key.
+//! A defragmentation writes past the page cache. Without this, the first list afterwards would wait
+//! for the disk on every key.
 
 use std::fs::File;
 use std::io;

@@ -1,9 +1,10 @@
 //! Opens a store: finds the live database, rebuilds the index and starts the threads.
 //!
-//! Promises: an unreadable record fails the open with an error that names it. Data from a newer
-//! release is refused and left unchanged.
+//! Promises: a record that the open reads, and cannot, fails it with an error that names the
+//! record. Data from a newer release is refused and left unchanged.
 //!
-//! Not here: which database is live (backend/current.rs).
+//! Not here: which database is live (backend/current.rs), building the index (rebuild.rs), checking
+//! the values that the open skips (scrub.rs).
 //!
 //! etcd: `restore` in server/storage/mvcc/kvstore.go.
 
@@ -18,20 +19,20 @@ use parking_lot::Mutex;
 
 use crate::LogPosition;
 use crate::backend::current::{self, Name};
-use crate::backend::{Batch, Engine, Pairs, Tally, contents};
+use crate::backend::{Batch, Engine, Tally, contents};
 use crate::background::{self, Priority, Throttle};
 use crate::check::diagnose;
 use crate::committer::{Committer, Limits, decode_position};
 use crate::error::StorageError;
+use crate::index_file::IndexFile;
 use crate::mvcc::compact::{CompactJob, CompactQueue};
 use crate::mvcc::cursor::Cursors;
 use crate::mvcc::hash::StoredHashes;
-use crate::mvcc::index_file::{self, Entry};
-use crate::mvcc::key_index::KeyIndex;
+use crate::mvcc::rebuild::{Rebuilt, SCAN_CHUNK_BYTES, rebuild};
+use crate::mvcc::scrub::{CHECKED_AT_OPEN_BYTES_MAX, Scrub};
 use crate::mvcc::small::SmallTables;
 use crate::mvcc::sorted::Sorter;
 use crate::mvcc::store::{Keyspace, Shared, Store, StoreOptions};
-use crate::mvcc::tree::Tree;
 use crate::mvcc::values::Values;
 use crate::runner::{Runner, Threads, Wait, Worker};
 use crate::schema::{FIRST_FORMAT, Table, meta};
@@ -40,8 +41,6 @@ use crate::unsynced;
 
 /// etcd's revision before the first write.
 const FIRST_REVISION: i64 = 1;
-/// Bytes per engine read.
-const SCAN_CHUNK_BYTES: usize = 1 << 20;
 
 impl Store {
     /// Opens or creates the database, rebuilds the index and resumes any unfinished compaction.
@@ -57,27 +56,20 @@ impl Store {
         let path = database.path(&options.dir);
         let Loaded {
             found,
-            mut index,
-            used_index_file,
+            index: Rebuilt { tree, records },
+            scrub,
             ..
         } = match peeked {
             Some(loaded) if loaded.written == engine.tally()? => loaded,
-            _ => Loaded::read(&engine, &path)?,
+            _ => Loaded::read(&*engine, &path)?,
         };
-        // The first write makes the index file stale. A leftover is harmless: its tally will not
-        // match.
-        if let Err(error) = current::remove(&current::index_path(&path)) {
-            tracing::warn!(%error, "failed to remove the index file; the next start removes it");
-        }
-        index.live_bytes += found
-            .small
-            .under(b"")
-            .map(|(k, v)| (k.len() + v.len()) as i64)
-            .sum::<i64>();
+        let small = found.small.under(b"");
+        let live_bytes = records.tally.bytes.cast_signed()
+            + small.map(|(k, v)| (k.len() + v.len()) as i64).sum::<i64>();
         // A compaction may have deleted the newest records (etcd#17780).
         let revision = [
             found.revision,
-            index.revision,
+            records.revision,
             found.scheduled,
             found.finished,
             FIRST_REVISION,
@@ -94,7 +86,7 @@ impl Store {
             revision,
             compact_revision,
             applied = found.applied.index,
-            keys = index.tree.live_len(),
+            keys = tree.live_len(),
             database = %database,
             took = ?started.elapsed(),
             "opened the database"
@@ -102,7 +94,7 @@ impl Store {
         let shared = Arc::new(Shared {
             committer: Committer::new(engine, found.applied, limits).with_marker_dir(&options.dir),
             newest: ArcSwap::from_pointee(Keyspace {
-                tree: index.tree,
+                tree,
                 revision,
                 compact_revision,
             }),
@@ -110,7 +102,7 @@ impl Store {
             writer: Mutex::new(()),
             applied: Mutex::new(found.applied),
             small: Mutex::new(found.small),
-            live_bytes: AtomicI64::new(index.live_bytes),
+            live_bytes: AtomicI64::new(live_bytes),
             holds: Arc::default(),
             cursors: Cursors::new(compact_revision),
             compact_queue: CompactQueue::default(),
@@ -123,33 +115,31 @@ impl Store {
             database: Mutex::new(database),
             options,
         });
+        *shared.committer.index_file().lock() =
+            IndexFile::resume(&path, records.usable, records.unlisted);
         if found.scheduled > found.finished {
             shared.resume_compaction(found.scheduled);
         }
-        Self::start_threads(shared, runner, index.sums, used_index_file)
+        // An offline command checks what it reads, and ends soon.
+        let scrub = scrub.filter(|_| shared.pauses());
+        Self::start_threads(shared, runner, records.sums, scrub)
     }
 
     fn start_threads(
         shared: Arc<Shared>,
         runner: &dyn Runner,
         sums: Sums,
-        used_index_file: bool,
+        scrub: Option<Scrub>,
     ) -> Result<Arc<Self>, StorageError> {
         let committer = runner
             .start("committer", Box::new(CommitterWorker(Arc::clone(&shared))))
             .map_err(|e| StorageError::io("start a thread for", &shared.options.dir, e))?;
         let mut threads = vec![spawn("compaction", &shared, |shared| {
-            shared.run_compactions(sums);
+            shared.run_compactions(sums, scrub);
         })?];
         threads.extend(committer);
-        let store = Self {
-            shared,
-            threads: Mutex::new(threads),
-        };
-        if used_index_file {
-            store.start_read_ahead();
-        }
-        Ok(Arc::new(store))
+        let threads = Mutex::new(threads);
+        Ok(Arc::new(Self { shared, threads }))
     }
 }
 
@@ -217,8 +207,8 @@ fn open_engine(options: &StoreOptions) -> Result<(Name, Arc<dyn Engine>), Storag
 struct Loaded {
     found: Recovered,
     index: Rebuilt,
-    /// The database was loaded from a snapshot and has not been opened since.
-    used_index_file: bool,
+    /// The records whose values have not been read.
+    scrub: Option<Scrub>,
     written: Option<Tally>,
 }
 
@@ -230,52 +220,46 @@ impl Loaded {
             return Ok(None);
         };
         kind.peek(&path)?
-            .map(|engine| Self::read(&engine, &path))
+            .map(|engine| Self::read(&*engine, &path))
             .transpose()
     }
 
-    fn read(engine: &Arc<dyn Engine>, path: &Path) -> Result<Self, StorageError> {
-        contents::refuse_unknown(&**engine, path)?;
-        let found = Recovered::read(&**engine, path)?;
-        let by_file = load_index_file(&**engine, &current::index_path(path), found.tally)?;
-        let used_index_file = by_file.is_some();
-        let index = if let Some(index) = by_file {
-            index
+    fn read(engine: &dyn Engine, path: &Path) -> Result<Self, StorageError> {
+        contents::refuse_unknown(engine, path)?;
+        let found = Recovered::read(engine, path)?;
+        let index = if found.is_just_installed {
+            // Run at low priority: other members on this machine may be serving requests.
+            background::run("index", Priority::Low, || {
+                rebuild(
+                    engine,
+                    path,
+                    found.tally,
+                    &mut Throttle::for_current_thread(),
+                )
+            })
         } else {
-            let index = rebuild(engine, path)?;
-            check_tally(&**engine, path, found.tally, index.tally)?;
-            index
-        };
+            rebuild(engine, path, found.tally, &mut Throttle::default())
+        }?;
+        let records = &index.records;
+        let mut scrub = records.listed.map(Scrub::upto);
+        if let Some(mut scrub) = scrub.take_if(|_| records.tally.bytes <= CHECKED_AT_OPEN_BYTES_MAX)
+        {
+            while scrub.step(engine, &records.sums, path)? {}
+        }
         Ok(Self {
             found,
             index,
-            used_index_file,
+            scrub,
             written: engine.tally()?,
         })
-    }
-}
-
-/// Compares the pairs read with the engine's tally.
-fn check_tally(
-    engine: &dyn Engine,
-    path: &Path,
-    small: Tally,
-    records: Tally,
-) -> Result<(), StorageError> {
-    let read = small.with(records);
-    match engine.tally()? {
-        Some(written) if written != read => Err(StorageError::DamagedRecord {
-            path: path.to_owned(),
-            record: "unknown".to_owned(),
-            what: written.describe_mismatch(read),
-        }),
-        _ => Ok(()),
     }
 }
 
 /// The small tables, and the metadata parsed from them.
 struct Recovered {
     applied: LogPosition,
+    /// The database is another member's snapshot, and nothing has been applied to it yet.
+    is_just_installed: bool,
     revision: i64,
     scheduled: i64,
     finished: i64,
@@ -333,139 +317,13 @@ impl Recovered {
         }
         Ok(Self {
             applied,
+            is_just_installed: get(meta::INSTALLED).and_then(|bytes| decode_position(bytes))
+                == Some(applied),
             revision: number(meta::CURRENT_REVISION, revision.as_ref(), 0)?,
             scheduled: number(meta::SCHEDULED_COMPACT, get(meta::SCHEDULED_COMPACT), -1)?,
             finished: number(meta::FINISHED_COMPACT, get(meta::FINISHED_COMPACT), -1)?,
             small,
             tally,
         })
-    }
-}
-
-/// The rebuilt index, and the totals computed while building it.
-#[derive(Default)]
-struct Rebuilt {
-    tree: Tree<KeyIndex>,
-    revision: i64,
-    live_bytes: i64,
-    tally: Tally,
-    sums: Sums,
-    /// Entries not yet inserted into the tree.
-    waiting: Vec<Entry>,
-    throttle: Throttle,
-}
-
-/// Entries are inserted in sorted batches of this size, for CPU cache locality.
-const INSERT_BATCH_ENTRIES: usize = 1 << 13;
-
-/// Loads the index from a valid index file. Skipping the records is safe: the bulk load has just
-/// validated them, and the next open reads them all.
-fn load_index_file(
-    engine: &dyn Engine,
-    path: &Path,
-    small: Tally,
-) -> Result<Option<Rebuilt>, StorageError> {
-    let Some(written) = engine.tally()? else {
-        return Ok(None);
-    };
-    let mut out = Rebuilt::default();
-    let mut read = small;
-    // Run at low priority: other members on this machine may be serving requests.
-    let is_whole = background::run("index", Priority::Low, || {
-        out.throttle = Throttle::for_current_thread();
-        index_file::read(path, written, &mut |entry, sum| {
-            out.sums.extend_to(entry.head.revision()).append(sum);
-            read.pairs += 1;
-            read.bytes += entry.live_bytes().cast_unsigned();
-            out.add(entry);
-        })
-    });
-    out.insert_waiting();
-    let is_all = (read.pairs, read.bytes) == (written.pairs, written.bytes);
-    Ok((is_whole && is_all).then_some(out))
-}
-
-/// Chunks of records read ahead of building the index.
-const READ_AHEAD_CHUNKS_MAX: usize = 4;
-
-fn rebuild(engine: &Arc<dyn Engine>, path: &Path) -> Result<Rebuilt, StorageError> {
-    let mut sums = Sums::default();
-    let out = std::thread::scope(|scope| {
-        let sums = &mut sums;
-        let (send, chunks) = std::sync::mpsc::sync_channel(READ_AHEAD_CHUNKS_MAX);
-        scope.spawn(move || read_records(&**engine, sums, &send));
-        let mut out = Rebuilt::default();
-        for chunk in chunks {
-            let (pairs, tally) = chunk?;
-            out.tally = out.tally.with(tally);
-            for (key, value) in pairs {
-                let mut entry = Entry::of(&key[1..], &value, path)?;
-                // Copy the key, so that a waiting entry does not keep its whole chunk alive.
-                entry.key = Bytes::copy_from_slice(&entry.key);
-                out.add(entry);
-            }
-        }
-        out.insert_waiting();
-        Ok::<_, StorageError>(out)
-    })?;
-    Ok(Rebuilt { sums, ..out })
-}
-
-/// Sends all records in order, stopping early if the receiver is dropped.
-fn read_records(
-    engine: &dyn Engine,
-    sums: &mut Sums,
-    send: &std::sync::mpsc::SyncSender<Result<(Pairs, Tally), StorageError>>,
-) {
-    let mut next = vec![Table::Key.prefix()];
-    loop {
-        let chunk = engine.scan_contiguous(&next, &[Table::Key.prefix() + 1], SCAN_CHUNK_BYTES);
-        let failed = chunk.is_err();
-        if let Ok(pairs) = &chunk {
-            let Some((last, _)) = pairs.last() else {
-                return;
-            };
-            next.clear();
-            next.extend_from_slice(last);
-            next.push(0);
-        }
-        // Compute checksums on this thread, in parallel with building the index.
-        let chunk = chunk.map(|pairs| {
-            let mut tally = Tally::default();
-            tally.add_all(&pairs);
-            for (key, value) in &pairs {
-                sums.add(key, value);
-            }
-            (pairs, tally)
-        });
-        // The receiver is dropped only after it has found an error of its own.
-        if send.send(chunk).is_err() || failed {
-            return;
-        }
-    }
-}
-
-impl Rebuilt {
-    /// Adds an entry. Entries must come in revision order.
-    fn add(&mut self, entry: Entry) {
-        self.live_bytes += entry.live_bytes();
-        self.revision = entry.head.main;
-        self.waiting.push(entry);
-        if self.waiting.len() == INSERT_BATCH_ENTRIES {
-            self.insert_waiting();
-            self.throttle.pause();
-        }
-    }
-
-    /// Inserts the waiting entries into the tree.
-    fn insert_waiting(&mut self) {
-        // The sort must be stable, to keep each key's revisions in order.
-        self.waiting.sort_by(|a, b| a.key.cmp(&b.key));
-        for entry in self.waiting.drain(..) {
-            self.tree.upsert(&entry.key, |old| match old {
-                Some(old) => old.with(entry.head, entry.lease),
-                None => KeyIndex::new(entry.head, entry.lease),
-            });
-        }
     }
 }

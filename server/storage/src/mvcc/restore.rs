@@ -29,10 +29,10 @@ use crate::bolt::check::Share;
 use crate::bolt::etcd::{self, MetaEntry};
 use crate::bolt::{BoltFile, Bucket, StreamedLeaves, Value, check};
 use crate::error::StorageError;
-use crate::mvcc::index_file::{self, Entry, IndexWriter};
+use crate::index_file::{self, IndexFile};
+use crate::record::Entry;
 use crate::revision::Revision;
 use crate::schema::{Table, declared_format, meta};
-use crate::sums::Sum;
 
 /// Batches are large, because sled syncs each one.
 const BATCH_BYTES: usize = 8 << 20;
@@ -116,8 +116,7 @@ pub(super) struct BulkLoader {
     batch: Batch,
     batch_bytes: usize,
     batch_bytes_max: usize,
-    /// None after a write error; the first open then reads all records.
-    index: Option<IndexWriter>,
+    index: IndexFile,
     /// The revision of the last record.
     last: Revision,
     records: u64,
@@ -136,7 +135,7 @@ impl BulkLoader {
             batch: Batch::default(),
             batch_bytes: 0,
             batch_bytes_max,
-            index: IndexWriter::new(current::index_path(path)),
+            index: IndexFile::create(path),
             last: Revision::default(),
             records: 0,
         })
@@ -171,22 +170,16 @@ impl BulkLoader {
         if self.records > 0 && revision <= self.last {
             return Err(damaged("it is out of order".to_owned()));
         }
-        let entry = Entry::of(key, &value, path)?;
-        self.index = self
-            .index
-            .take()
-            .and_then(|index| index.add(&entry, Sum::of(key, &value)));
+        self.index.add(&Entry::of(key, &value, path)?);
         self.last = revision;
         self.records += 1;
         self.put(Table::Key, key, value)
     }
 
     /// Syncs the database, after which it may be published.
-    fn finish(self) -> Result<(), StorageError> {
+    fn finish(mut self) -> Result<(), StorageError> {
         self.engine.write(&self.batch)?;
-        if let (Some(tally), Some(index)) = (self.engine.tally()?, self.index) {
-            index.finish(tally);
-        }
+        self.index.flush();
         Ok(())
     }
 }

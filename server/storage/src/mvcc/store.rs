@@ -30,6 +30,7 @@ use crate::backend::current::Name;
 use crate::backend::{Closed, EngineKind, EngineSize};
 use crate::committer::{Committer, FlushCall};
 use crate::error::StorageError;
+use crate::index_file::IndexFile;
 use crate::mvcc::compact::CompactQueue;
 use crate::mvcc::cursor::Cursors;
 use crate::mvcc::hash::StoredHashes;
@@ -309,7 +310,7 @@ impl Store {
         self.shared.compact_queue.stop();
         self.shared.holds.stop();
         self.shared.committer.close();
-        self.join();
+        self.join().flush();
         match self.failure() {
             Some(failure) => Err(StorageError::Stopped {
                 first: failure.to_string(),
@@ -326,7 +327,8 @@ impl Store {
         self.join();
     }
 
-    fn join(&self) {
+    /// Waits for the threads and releases the database. Returns its index file.
+    fn join(&self) -> IndexFile {
         for thread in self.threads.lock().drain(..) {
             if thread.join().is_err() {
                 tracing::error!("storage thread panicked; please report this bug");
@@ -339,6 +341,7 @@ impl Store {
         self.shared
             .committer
             .between_batches(|_, swap| swap(closed));
+        std::mem::take(&mut self.shared.committer.index_file().lock())
     }
 }
 

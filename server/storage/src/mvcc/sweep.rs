@@ -16,6 +16,7 @@ use bytes::Bytes;
 use crate::error::StorageError;
 use crate::mvcc::fetch::record_key;
 use crate::mvcc::hash::{Hasher, StoredHash};
+use crate::mvcc::scrub::changed_record;
 use crate::mvcc::store::Shared;
 use crate::revision::Revision;
 use crate::sums::{Extent, Sum, Sums};
@@ -129,7 +130,7 @@ impl<'a> Sweep<'a> {
             && let Some(extent) = self.extents.next()
         {
             let last = extent.last;
-            let end = Revision::new(last.main, last.sub + 1);
+            let end = last.next();
             let has_garbage = self.garbage.peek().is_some_and(|it| it.revision() < end);
             let ends_here = |hash: &Hashing| (self.from.main..last.main).contains(&hash.revision);
             if has_garbage || self.hashes.iter().any(ends_here) {
@@ -176,11 +177,7 @@ impl<'a> Sweep<'a> {
             &mut each,
         )?;
         if all != written {
-            let what = format!(
-                "a record from here to revision {} is missing or changed",
-                end.main
-            );
-            return Err(shared.damaged(self.from, &what));
+            return Err(changed_record(&shared.options.dir, self.from, end));
         }
         Ok(kept)
     }

@@ -27,7 +27,7 @@ use crate::schema::{FORMAT_VERSION, Table, auth, declared_format, meta};
 
 /// Values up to this size are copied out of their network frame, so that a small value cannot keep
 /// a large frame alive.
-const VALUE_COPIED_MAX: usize = 256 << 10;
+pub const VALUE_COPIED_MAX: usize = 256 << 10;
 
 /// The writes of one log entry. Nothing changes without [`Self::commit`]. A failed request must
 /// still commit an empty transaction, to advance the applied position.

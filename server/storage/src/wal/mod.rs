@@ -443,6 +443,14 @@ impl Wal {
         segment.map_or(0, |segment| segment.metadata.previous.index)
     }
 
+    /// The size of the log's files, including a preallocated segment. Blocking.
+    pub fn disk_bytes(&self) -> std::io::Result<u64> {
+        let files = std::fs::read_dir(&self.shared.options.dir)?;
+        // A segment may be purged meanwhile.
+        let sizes = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len()));
+        Ok(sizes.sum())
+    }
+
     /// Changes [`WalOptions::max_wals`], from the next purge on.
     pub fn set_max_wals(&self, count: usize) {
         self.shared.max_wals.store(count, Ordering::Relaxed);

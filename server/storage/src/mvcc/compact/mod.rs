@@ -27,8 +27,10 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use crate::backend::Batch;
 use crate::background::{self, Priority};
 use crate::error::StorageError;
+use crate::index_file;
 use crate::mvcc::cursor;
 use crate::mvcc::hash::STORED_MAX;
+use crate::mvcc::scrub::Scrub;
 use crate::mvcc::store::{Keyspace, Shared};
 use crate::mvcc::sweep::{Garbage, Sweep};
 use crate::revision::Revision;
@@ -44,9 +46,12 @@ const KEYS_SCANNED_PER_STEP: usize = 1024;
 const STEPS_PER_PAUSE: usize = 16;
 /// Record bytes read per step: a few milliseconds of hashing and disk time.
 const STEP_BYTES_MAX: usize = 512 << 10;
-/// Only one in this many steps syncs. Deletes that a power cut undoes are repeated after the next
-/// open.
-const STEPS_PER_SYNC: usize = 8;
+/// At most one in this many steps syncs. Deletes that a power cut undoes are repeated after the
+/// next open.
+const STEPS_PER_SYNC_MIN: u64 = 8;
+/// A sync has an overhead that grows with the database, so the steps between two read at least this
+/// many times as much.
+const READ_BYTES_PER_OVERHEAD_BYTE: u64 = 8;
 /// The limit on queued jobs. An older job's hash would be evicted at once, so it is merged into its
 /// successor.
 const JOBS_MAX: usize = STORED_MAX + 1;
@@ -252,9 +257,14 @@ impl CompactQueue {
 }
 
 impl Shared {
-    /// The compaction thread's loop. `sums` covers the records found at open.
-    pub(super) fn run_compactions(&self, mut sums: Sums) {
-        while let Some(jobs) = self.compact_queue.next() {
+    /// The compaction thread's loop. `sums` covers the records found at open, of which `scrub`
+    /// names the unread ones.
+    pub(super) fn run_compactions(&self, mut sums: Sums, mut scrub: Option<Scrub>) {
+        loop {
+            scrub = scrub.and_then(|scrub| self.scrub(scrub, &sums));
+            let Some(jobs) = self.compact_queue.next() else {
+                return;
+            };
             let result = self.compact(&jobs, &mut sums).map_err(|error| match error {
                 // The committer has the failure already, or the store is closing.
                 StorageError::Stopped { first } => first,
@@ -266,6 +276,8 @@ impl Shared {
             });
             if result.is_err() {
                 self.compact_queue.stop();
+                // The sums leave out records that were not deleted after all.
+                scrub = None;
             }
             self.compact_queue.state.lock().running = None;
             for job in jobs {
@@ -298,6 +310,10 @@ impl Shared {
             self.compact_records(newest.revision, &mut sweep)?;
             let hashes = sweep.hashes().collect();
             sums.merge_small();
+            index_file::rewrite_if_stale(self.committer.index_file(), &|worked| {
+                !self.pauses() || self.compact_queue.pause(worked)
+            });
+            self.committer.index_file().lock().sync();
             Ok::<_, StorageError>(hashes)
         })?;
         for hash in &hashes {
@@ -385,6 +401,8 @@ impl Shared {
         let limit = self.options.compaction_batch_limit.max(1);
         let finished_key = Bytes::from(Table::Meta.key(meta::FINISHED_COMPACT));
         let finished = Bytes::copy_from_slice(&revision.to_be_bytes());
+        let per_sync = READ_BYTES_PER_OVERHEAD_BYTE * self.committer.size().write_overhead;
+        let steps_per_sync = STEPS_PER_SYNC_MIN.max(per_sync / STEP_BYTES_MAX as u64);
         for steps in 1.. {
             let step = self.holds.step().ok_or_else(|| stopped(INTERRUPTED))?;
             let step_started = crate::clock::now();
@@ -403,7 +421,7 @@ impl Shared {
                 self.small.lock().insert(&finished_key, finished.clone());
             } else if !batch.ops.is_empty() {
                 self.committer
-                    .write_now(&batch, steps % STEPS_PER_SYNC != 0)?;
+                    .write_now(&batch, steps % steps_per_sync != 0)?;
             }
             drop(step);
             self.committer
