@@ -30,7 +30,7 @@ pub(crate) struct Commit {
     pub(crate) events: Arc<[Event]>,
     /// Allocated on first use: most revisions of a busy store have no watcher.
     encoded: OnceLock<Box<[Encoded]>>,
-    /// Estimated memory that this commit keeps alive.
+    /// Estimated memory that this commit keeps alive, without previous values.
     pub(crate) bytes: usize,
     /// The size of the previous values loaded so far.
     prev_bytes: AtomicU64,
@@ -73,6 +73,11 @@ impl Commit {
             )));
         }
         commits
+    }
+
+    /// The size of the previous values that its encoded events hold by now.
+    pub(crate) fn prev_bytes(&self) -> usize {
+        self.prev_bytes.load(Ordering::Relaxed) as usize
     }
 
     fn slot(&self, event: usize) -> &Encoded {
@@ -129,7 +134,7 @@ impl Commit {
         }
     }
 
-    fn count_prev(&self, bytes: u64, bytes_max: u64) {
+    pub(super) fn count_prev(&self, bytes: u64, bytes_max: u64) {
         let total = self.prev_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         if total >= bytes_max && self.events.len() > 1 {
             tracing::warn!(

@@ -369,6 +369,7 @@ impl Hub {
             let view = self.store.view();
             for (commit, event) in matched.prevs {
                 commits[commit].prepare_prev(event, &view, self.prev_bytes_max());
+                self.ring.lock().ring.recount(&commits[commit]);
             }
         }
         for (mailbox, events) in matched.deliveries {

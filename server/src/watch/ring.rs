@@ -15,6 +15,8 @@ const RING_BYTES_MAX: usize = 16 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct Ring {
     commits: VecDeque<Arc<Commit>>,
+    /// For each commit, its share of `bytes`.
+    shares: VecDeque<usize>,
     bytes: usize,
     /// The newest revision pushed, even if its commit has been evicted.
     head: i64,
@@ -32,17 +34,35 @@ impl Ring {
         if commit.revision != self.head + 1 {
             // Lookups rely on consecutive revisions. Skipped ones are read from the store.
             self.commits.clear();
+            self.shares.clear();
             self.bytes = 0;
         }
         self.head = commit.revision;
         self.bytes += commit.bytes;
+        self.shares.push_back(commit.bytes);
         self.commits.push_back(commit);
-        while self.commits.len() > RING_COMMITS_MAX || self.bytes > RING_BYTES_MAX {
-            // A commit larger than the whole ring is evicted too, and read from the store.
-            let Some(old) = self.commits.pop_front() else {
-                break;
-            };
-            self.bytes -= old.bytes;
+        self.evict();
+    }
+
+    /// Counts the previous values that were loaded for a commit after it was pushed.
+    pub(crate) fn recount(&mut self, commit: &Commit) {
+        let first = self.commits.front().map_or(i64::MAX, |it| it.revision);
+        let slot = usize::try_from(commit.revision - first).ok();
+        if let Some(share) = slot.and_then(|slot| self.shares.get_mut(slot)) {
+            self.bytes -= *share;
+            *share = commit.bytes + commit.prev_bytes();
+            self.bytes += *share;
+            self.evict();
+        }
+    }
+
+    fn evict(&mut self) {
+        // A commit larger than the whole ring is evicted too, and read from the store.
+        while (self.commits.len() > RING_COMMITS_MAX || self.bytes > RING_BYTES_MAX)
+            && let Some(share) = self.shares.pop_front()
+        {
+            self.commits.pop_front();
+            self.bytes -= share;
         }
     }
 
@@ -120,6 +140,19 @@ mod tests {
                 .unwrap()
                 .is_empty()
         );
+    }
+
+    #[test]
+    fn previous_values_count_towards_the_bound() {
+        let mut ring = Ring::new(1);
+        for revision in 2..=101 {
+            let deletion = commit(revision);
+            ring.push(Arc::clone(&deletion));
+            deletion.count_prev(RING_BYTES_MAX as u64 / 10, u64::MAX);
+            ring.recount(&deletion);
+            ring.recount(&deletion);
+        }
+        assert!(ring.covers(92) && !ring.covers(91));
     }
 
     #[test]

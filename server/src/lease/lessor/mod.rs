@@ -239,7 +239,7 @@ impl Lessor {
     }
 
     /// Detaches `key` from one lease and attaches it to another.
-    pub fn move_key(&self, key: &Bytes, from: Option<LeaseId>, to: Option<LeaseId>) {
+    pub fn move_key(&self, key: &[u8], from: Option<LeaseId>, to: Option<LeaseId>) {
         if from == to {
             return;
         }
@@ -248,7 +248,8 @@ impl Lessor {
             lease.keys.remove(key);
         }
         if let Some(lease) = to.and_then(|id| leases.by_id.get_mut(&id)) {
-            lease.keys.insert(key.clone());
+            // Copy the key: it shares its allocation with the value, which the lease would keep.
+            lease.keys.insert(Bytes::copy_from_slice(key));
         }
     }
 

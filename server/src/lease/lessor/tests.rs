@@ -7,6 +7,15 @@ fn lessor() -> Lessor {
 }
 
 #[test]
+fn a_leased_key_does_not_keep_its_value_in_memory() {
+    let lessor = lessor();
+    lessor.grant(LeaseId(1), 10).unwrap();
+    let key_and_value = Bytes::from(b"keyvalue".to_vec());
+    lessor.move_key(&key_and_value.slice(..3), None, Some(LeaseId(1)));
+    assert!(key_and_value.is_unique());
+}
+
+#[test]
 fn a_key_belongs_to_the_lease_that_was_put_last() {
     let lessor = lessor();
     lessor.grant(LeaseId(1), 10).unwrap();
