@@ -218,8 +218,8 @@ impl Peer for PeerService {
         &self,
         request: Request<peerpb::ReadIndexRequest>,
     ) -> Result<Response<peerpb::ReadIndexReply>, Status> {
-        self.admit(request)?;
-        match self.context.raft.read_index().await {
+        let (from, term) = (self.check_sender(&request)?, request.get_ref().term);
+        match self.context.raft.read_index_for(from, term).await {
             Some(index) => Ok(Response::new(peerpb::ReadIndexReply { index })),
             None => Err(Error::NotLeader.into()),
         }

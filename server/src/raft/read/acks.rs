@@ -42,13 +42,18 @@ impl HeartbeatAcks {
         since: Instant,
     ) -> bool {
         let all = self.0.borrow();
-        let has_acked = |id: &&u64| {
-            let ack = all.get(&MemberId(**id));
-            **id == leader.0 || ack.is_some_and(|ack| ack.term == term && ack.sent >= since)
-        };
-        sets.iter()
-            .all(|voters| 2 * voters.iter().filter(has_acked).count() > voters.len())
+        is_quorum(sets, |id| {
+            let ack = all.get(&id);
+            id == leader || ack.is_some_and(|ack| ack.term == term && ack.sent >= since)
+        })
     }
+}
+
+/// Whether `counts` holds for a majority of each voter set.
+fn is_quorum(sets: &[BTreeSet<u64>], counts: impl Fn(MemberId) -> bool) -> bool {
+    let counted =
+        |voters: &BTreeSet<u64>| voters.iter().filter(|id| counts(MemberId(**id))).count();
+    sets.iter().all(|voters| 2 * counted(voters) > voters.len())
 }
 
 impl RaftNode {
@@ -58,6 +63,14 @@ impl RaftNode {
         let server = metrics.borrow_watched();
         let voters = server.membership_config.membership().get_joint_config();
         (self.heartbeat_acks).has_quorum(voters, self.member_id(), term, since)
+    }
+
+    /// Whether this member and `other` are a quorum by themselves.
+    pub(super) fn is_quorum_with(&self, other: MemberId) -> bool {
+        let metrics = self.raft().server_metrics();
+        let server = metrics.borrow_watched();
+        let voters = server.membership_config.membership().get_joint_config();
+        is_quorum(voters, |id| id == other || id == self.member_id())
     }
 
     /// Waits until [`Self::has_led_since`] holds.

@@ -118,7 +118,9 @@ impl RaftNode {
             return self.read_index().await;
         }
         let mut client = self.peers().client(leader, Purpose::Forward)?;
-        match client.read_index(pb::ReadIndexRequest {}).await {
+        // A vote is stored before it is granted, so this member has voted in no later term.
+        let term = self.wal.vote().map_or(0, |vote| vote.term);
+        match client.read_index(pb::ReadIndexRequest { term }).await {
             Ok(reply) => Some(reply.into_inner().index),
             Err(status) => {
                 tracing::debug!(error = %status, "failed to get the read index from the leader");
@@ -129,10 +131,24 @@ impl RaftNode {
 
     /// Returns an index that covers every write acknowledged before the call. Uses the leader lease
     /// if it can, and asks a quorum otherwise. None if this member is not the leader.
-    pub async fn read_index(&self) -> Option<u64> {
+    async fn read_index(&self) -> Option<u64> {
         match self.index_by_lease().await {
             Some(index) => Some(index),
             None => self.confirmed_index().await,
+        }
+    }
+
+    /// Like [`Self::read_index`], for the reads of a member that was in `term` after they began.
+    ///
+    /// That says what its reply to a heartbeat would. So if it and the leader are a quorum, as two
+    /// of three are, nobody else is asked.
+    pub async fn read_index_for(&self, member: MemberId, term: u64) -> Option<u64> {
+        let linearizer = self.raft().get_read_linearizer(ReadPolicy::LeaseRead).await;
+        // Only the index is taken from openraft here; its lease proves nothing.
+        let at = linearizer.map(|it| position(it.read_log_id().log_id()));
+        match at {
+            Ok(at) if at.term == term && self.is_quorum_with(member) => Some(at.index),
+            _ => self.read_index().await,
         }
     }
 
