@@ -49,9 +49,22 @@ struct Inner<S> {
     read_while_blocked: Option<usize>,
 }
 
+/// Counts a connection's open calls: each of them holds a clone.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct OpenCalls(Arc<()>);
+
+impl OpenCalls {
+    /// More than a watch and one request, which is all that kube-apiserver usually has open on a
+    /// connection.
+    fn are_many(&self) -> bool {
+        Arc::strong_count(&self.0) - 1 > 2
+    }
+}
+
 /// Runs a connection over `stream`, and sends the buffer after each poll.
 pub(crate) async fn drive<S, T, E>(
     stream: CoalescingWriter<S>,
+    calls: &OpenCalls,
     connection: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E>
 where
@@ -63,8 +76,8 @@ where
     poll_fn(|cx| {
         // tokio runs the most recently woken task first, so the connection would run after each
         // finished call, with one system call each. Yield once, so that the other ready calls write
-        // first.
-        should_yield = !should_yield;
+        // first. That also wakes an idle worker, which a few calls are not worth.
+        should_yield = !should_yield && calls.are_many();
         if should_yield {
             cx.waker().wake_by_ref();
             return Poll::Pending;
@@ -215,7 +228,7 @@ mod tests {
     async fn writes_are_sent_only_after_the_poll() {
         let (ours, mut theirs) = duplex(1024);
         let mut writer = CoalescingWriter::new(ours);
-        let handle = writer.clone();
+        let (handle, calls) = (writer.clone(), OpenCalls::default());
         let connection = async {
             writer.write_all(b"one ").await?;
             writer.flush().await?;
@@ -226,7 +239,7 @@ mod tests {
             writer.write_all(b"!").await?;
             writer.shutdown().await
         };
-        drive(handle, connection).await.unwrap();
+        drive(handle, &calls, connection).await.unwrap();
         assert_eq!(read(&mut theirs, 8).await, b"one two!");
         assert_eq!(theirs.read(&mut [0]).await.unwrap(), 0);
     }
@@ -236,14 +249,14 @@ mod tests {
     async fn a_buffering_stream_is_flushed_after_the_poll() {
         let (ours, mut theirs) = duplex(1024);
         let mut writer = CoalescingWriter::new(tokio::io::BufWriter::new(ours));
-        let handle = writer.clone();
+        let (handle, calls) = (writer.clone(), OpenCalls::default());
         let connection = async {
             writer.write_all(b"one").await?;
             std::future::pending::<io::Result<()>>().await
         };
         let reading = async { read(&mut theirs, 3).await };
         tokio::select! {
-            _ = drive(handle, connection) => panic!("the connection ended"),
+            _ = drive(handle, &calls, connection) => panic!("the connection ended"),
             read = reading => assert_eq!(read, b"one"),
         }
     }
@@ -255,12 +268,13 @@ mod tests {
         let handle = writer.clone();
         let sent = vec![7; 3 * BUFFER_BYTES_MAX];
         let all = sent.len();
-        let writing = tokio::spawn(drive(handle, async move {
+        let writing = async move {
             for piece in sent.chunks(1_000) {
                 writer.write_all(piece).await?;
             }
             writer.shutdown().await
-        }));
+        };
+        let writing = tokio::spawn(async { drive(handle, &OpenCalls::default(), writing).await });
         tokio::task::yield_now().await;
         assert!(!writing.is_finished());
         assert!(read(&mut theirs, all).await.iter().all(|byte| *byte == 7));
@@ -272,12 +286,12 @@ mod tests {
         let (ours, theirs) = duplex(1024);
         drop(theirs);
         let mut writer = CoalescingWriter::new(ours);
-        let handle = writer.clone();
+        let (handle, calls) = (writer.clone(), OpenCalls::default());
         let connection = async {
             writer.write_all(b"lost").await?;
             std::future::pending::<io::Result<()>>().await
         };
-        let error = drive(handle, connection).await.unwrap_err();
+        let error = drive(handle, &calls, connection).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::BrokenPipe);
     }
 }

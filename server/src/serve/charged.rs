@@ -10,6 +10,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::net::account::{Account, Charge};
+use crate::net::coalesce::OpenCalls;
 
 /// An estimate of a call's task, handler and HTTP/2 stream.
 const CALL_BYTES: usize = 8 * 1024;
@@ -26,10 +27,12 @@ pub(super) fn call<B>(request: &Request<B>, account: &Account) -> Charge {
     account.charge(CALL_BYTES + metadata)
 }
 
-/// A response body that keeps its call charged.
+/// A response body that keeps its call charged, and counted as open.
 pub(super) struct ChargedBody {
     pub(super) body: Body,
     pub(super) call: Charge,
+    #[expect(dead_code, reason = "it counts for as long as it exists")]
+    pub(super) open: OpenCalls,
 }
 
 /// hyper drops a chunk once it has written it.

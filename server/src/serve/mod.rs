@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
-use crate::net::coalesce::{self, CoalescingWriter};
+use crate::net::coalesce::{self, CoalescingWriter, OpenCalls};
 use crate::net::connection_limit::ConnectionLimit;
 use crate::net::ping_limit::PingLimiter;
 use crate::net::stream::{Security, Socket, Stream};
@@ -150,6 +150,8 @@ fn http_builder(settings: ConnectionSettings, is_peer: bool) -> auto::Builder<To
     builder
         .http2()
         .timer(TokioTimer::new())
+        // gRPC has no use for a date.
+        .auto_date_header(false)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_send_buf_size(SEND_BUFFER_BYTES)
@@ -193,19 +195,21 @@ async fn connection(
     let ping_min_time = settings
         .keepalive_min_time
         .filter(|_| served.limits_pings(&client));
+    let calls = OpenCalls::default();
     let service = service_fn(|request| {
         if over_limit {
             stop.cancel();
         }
         let call = charged::call(&request, &account);
         let answer = served.answer(request, &client);
-        answer.map_ok(|response| response.map(|body| ChargedBody { body, call }))
+        let open = calls.clone();
+        answer.map_ok(|response| response.map(|body| ChargedBody { body, call, open }))
     });
     let mut stream = CoalescingWriter::new(stream);
     let ping_limited = PingLimiter::new(stream.clone(), ping_min_time);
     let io = TokioIo::new(AnyAuthority::new(ping_limited, !is_peer, &account));
     let connection = builder.serve_connection_with_upgrades(io, service);
-    let serving = coalesce::drive(stream.clone(), async {
+    let serving = coalesce::drive(stream.clone(), &calls, async {
         tokio::pin!(connection);
         let outcome = tokio::select! {
             outcome = connection.as_mut() => outcome,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use ballast_api::ballastpeerpb as pb;
 use futures::future::ready;
+use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use openraft::errors::ClientWriteError;
 use openraft::raft::AppendEntriesRequest;
@@ -20,8 +21,6 @@ use crate::raft::entry::{TypeConfig, decode_command};
 use crate::raft::node::RaftNode;
 use crate::raft::peer::wire::{self, WireError};
 
-/// Append replies queued for sending. openraft's own pipeline has the same depth.
-const REPLIES_MAX: usize = 64;
 /// Refusals queued for sending.
 const REFUSALS_MAX: usize = 1024;
 
@@ -49,34 +48,18 @@ impl RaftNode {
         let readable = requests.scan(Arc::clone(&self), |node, request| {
             ready(request.and_then(|request| node.decode_append(request)).ok())
         });
-        let (sender, out) = mpsc::channel(REPLIES_MAX);
-        tokio::spawn(async move {
-            let answers = self.raft().stream_append(readable);
-            futures::pin_mut!(answers);
-            let mut reported = None;
-            loop {
-                let answer = tokio::select! {
-                    answer = answers.next() => answer,
-                    () = sender.closed() => return,
-                };
-                let Some(answer) = answer else { return };
-                let reply = answer.as_ref().map(wire::append_reply_to_pb);
-                if reply
-                    .as_ref()
-                    .is_ok_and(|reply| reply.higher_vote.is_none())
-                {
-                    self.record_leader_contact();
-                }
-                if let Ok(Ok(matching)) = answer
-                    && reported.replace(matching) == Some(matching)
-                {
-                    continue;
-                }
-                // The leader may have disconnected.
-                let _ = sender.send(reply.map_err(stopped)).await;
+        let mut reported = None;
+        // Boxed, because its own type would keep `self` borrowed.
+        let answers: BoxStream<'static, _> = self.raft().stream_append(readable).boxed();
+        answers.filter_map(move |answer| {
+            let reply = answer.as_ref().map(wire::append_reply_to_pb);
+            if matches!(&reply, Ok(reply) if reply.higher_vote.is_none()) {
+                self.record_leader_contact();
             }
-        });
-        tokio_stream::wrappers::ReceiverStream::new(out)
+            let is_repeated =
+                matches!(answer, Ok(Ok(matching)) if reported.replace(matching) == Some(matching));
+            ready((!is_repeated).then(|| reply.map_err(stopped)))
+        })
     }
 
     fn decode_append(

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use ballast_api::codec::Codec;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
+use ballast_storage::mvcc::VALUE_COPIED_MAX;
 use bytes::{BufMut, BytesMut};
 use http::Request;
 use tokio::sync::{mpsc, oneshot};
@@ -205,9 +206,13 @@ impl KvService {
     }
 }
 
-/// Copies the key and value into a buffer of their own. As slices they would keep the whole network
-/// frame alive for as long as the value is in memory.
+/// Copies a large value and its key into a buffer of their own. As slices they would keep the whole
+/// request alive for as long as the value is in memory.
 fn detach(put: &mut pb::PutRequest) {
+    // The store copies the others itself.
+    if put.value.len() <= VALUE_COPIED_MAX {
+        return;
+    }
     let mut buffer = BytesMut::with_capacity(put.key.len() + put.value.len());
     buffer.put_slice(&put.key);
     buffer.put_slice(&put.value);
