@@ -155,6 +155,7 @@ async fn status(channel: Channel) -> Result<MemberReport, Status> {
         defragmenting: extra(metadata::DEFRAGMENTING).map(|value| value == "true"),
         disk_full: extra(metadata::DISK_FULL).is_some_and(|value| value == "true"),
         disk_free: number(metadata::DISK_FREE),
+        log_growth: number(metadata::LOG_GROWTH_BYTES),
         data_bytes: number(metadata::DATA_BYTES),
         data_limit: number(metadata::DATA_LIMIT_BYTES),
         history: History::read(number),

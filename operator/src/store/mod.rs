@@ -91,6 +91,8 @@ pub struct MemberReport {
     pub disk_full: bool,
     /// Bytes available on the database's file system. Release 0.2.0 does not report them.
     pub disk_free: Option<i64>,
+    /// Bytes of those that the write-ahead log will take at the store's present size.
+    pub log_growth: Option<i64>,
     /// The size of all keys and values before compression, and the size at which that raises
     /// NOSPACE. Release 0.2.0 has no such limit.
     pub data_bytes: Option<i64>,

@@ -142,6 +142,8 @@ impl World {
             defragmenting: Some(process.defragments_until.is_some()),
             disk_full: process.is_full(),
             disk_free: Some(self.disk_free(pod)),
+            // The model's log has its full size from the start.
+            log_growth: Some(0),
             data_bytes: None,
             data_limit: None,
             history: None,

@@ -25,6 +25,9 @@ pub mod status {
     /// Bytes available on the file system of the database, in decimal. Absent in release 0.2.0 and
     /// before, and if the file system does not answer.
     pub const DISK_FREE: &str = "ballast-disk-free";
+    /// Bytes by which the write-ahead log may still grow while the store keeps its size, in
+    /// decimal. Absent in release 0.2.0 and before.
+    pub const LOG_GROWTH_BYTES: &str = "ballast-log-growth-bytes";
     /// Bytes of all records before compression, in decimal. Absent in release 0.2.0 and before.
     pub const DATA_BYTES: &str = "ballast-data-bytes";
     /// The value of [`DATA_BYTES`] at which the member raises NOSPACE. Absent without a quota.

@@ -81,6 +81,7 @@ pub struct RaftNode {
     pub(super) snapshot_path: PathBuf,
     pub(super) snapshots: OutgoingSnapshots,
     pub(super) log_cutoff: LogCutoff,
+    pub(super) retention: Retention,
 
     /// Asks the owner of this node to stop it.
     pub(super) stop: StopSignal,
@@ -178,17 +179,18 @@ impl RaftNode {
             snapshot_path: options.snapshot_path,
             snapshots,
             log_cutoff,
+            retention,
             stopping: watch::channel(false).0,
             stop: parts.stop,
             timeouts,
         });
-        node.spawn_tasks(store, retention);
+        node.spawn_tasks(store);
         node.campaign_if_only_voter().await?;
         Ok(node)
     }
 
     /// Starts the background tasks, which end at [`Self::shutdown`].
-    fn spawn_tasks(self: &Arc<Self>, store: Arc<Store>, retention: Retention) {
+    fn spawn_tasks(self: &Arc<Self>, store: Arc<Store>) {
         tokio::spawn(Arc::clone(self).follow_leadership());
         tokio::spawn(Arc::clone(self).keep_pace());
         tokio::spawn(Arc::clone(self).run_barriers());
@@ -196,7 +198,7 @@ impl RaftNode {
         tokio::spawn(Arc::clone(self).watch_inbound());
         tokio::spawn(Arc::clone(self).prepare_for_learners());
         tokio::spawn(Arc::clone(self).promote_pending_voters());
-        tokio::spawn(Arc::clone(self).purge_regularly(store, retention));
+        tokio::spawn(Arc::clone(self).purge_regularly(store));
     }
 
     /// Replicates a command through the current leader and waits until it is applied here.

@@ -178,7 +178,7 @@ async fn status_reports_the_release_and_a_running_defragmentation() {
 }
 
 #[tokio::test]
-async fn status_reports_the_free_space_of_the_disk() {
+async fn status_reports_the_free_space_of_the_disk_and_what_the_log_will_take() {
     let cluster = Cluster::start(1, &[]).await;
     let member = &cluster.members[0];
     // Other programs write to the same disk.
@@ -189,6 +189,9 @@ async fn status_reports_the_free_space_of_the_disk() {
         (difference < 1 << 20).then_some(())
     })
     .await;
+    // One of the three segments that a small store keeps exists.
+    let growth = metadata(member, status::LOG_GROWTH_BYTES).await.unwrap();
+    assert_eq!(growth.parse::<u64>().unwrap().div_ceil(1 << 20), 128);
 }
 
 #[tokio::test]

@@ -156,7 +156,7 @@ fn lose_volumes(store: &Store<'_>, members: &[Value]) -> Result<()> {
 /// Three members, and an archive with the default settings.
 fn fields() -> String {
     let backup = s3_backups(s3::BUCKET).replacen('{', "{archive: {}, ", 1);
-    format!("replicas: 3, {backup}")
+    format!("replicas: 3, quota: 45%, {backup}")
 }
 
 pub(crate) fn create(store: &Store<'_>) -> Result<()> {

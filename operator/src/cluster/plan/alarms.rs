@@ -106,10 +106,10 @@ pub fn has_too_much_data(report: &MemberReport) -> bool {
 }
 
 /// Whether NOSPACE could not be ended with that much data in use: a defragmentation writes a copy
-/// of it, beside a database that has reached its quota.
+/// of it, beside a database that has reached its quota and a log that has reached its usual size.
 pub(super) fn lacks_disk(report: &MemberReport, in_use: i64) -> bool {
     let needed = (in_use + in_use / 4).min(report.quota) + DISK_RESERVE_BYTES;
-    let growth = (report.quota - report.db_size).max(0);
+    let growth = (report.quota - report.db_size).max(0) + report.log_growth.unwrap_or(0);
     report.disk_free.is_some_and(|free| free - growth < needed)
 }
 
@@ -124,8 +124,8 @@ pub(super) fn low_disk_space(view: &View) -> Option<Step> {
     })?;
     Some(Reason::LowDiskSpace.wait(format!(
         "the volume of {} has no room to defragment a database that reaches its quota of {}, so \
-         NOSPACE would not end: raise spec.storage.size with `kubectl edit stc {}` until the \
-         quota is at most 45% of it",
+         NOSPACE would not end: raise spec.storage.size with `kubectl edit stc {}` until it \
+         holds twice the quota, and 400 MiB for the log",
         view.name(slot),
         human(report.quota),
         view.desired.name

@@ -45,6 +45,7 @@ impl StoreReport {
             defragmenting: None,
             disk_full: false,
             disk_free: None,
+            log_growth: None,
             data_bytes: None,
             data_limit: None,
             history: None,

@@ -11,6 +11,7 @@ use std::time::Duration;
 use ballast_storage::mvcc::Store;
 use ballast_storage::wal::SEGMENT_BYTES;
 use openraft::RaftMetrics;
+use tokio::time::{sleep, timeout};
 
 use crate::raft::entry::{TypeConfig, position};
 use crate::raft::node::RaftNode;
@@ -22,8 +23,10 @@ const CUTOFF_AFTER_PURGES: u64 = 3;
 /// Extra entries kept while a follower receives a snapshot. If more are written meanwhile, the
 /// follower needs another snapshot.
 const KEPT_FOR_SNAPSHOT_MAX: u64 = 1_000_000;
-/// A compaction shrinks the store some time after its entry was applied.
+/// How often the log's length is looked at: without writes, and at most. A look after each write
+/// would wake another worker each time.
 const SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How much of the log is kept.
 #[derive(Clone, Copy, Debug)]
@@ -31,8 +34,8 @@ pub(in crate::raft) struct Retention {
     snapshot_count: u64,
     catchup_entries: u64,
     segment_bytes: u64,
-    /// The user has not said how many purged segments stay.
-    chooses_max_wals: bool,
+    /// How many segments stay even if they are purged, if the user has said so.
+    max_wals: Option<usize>,
 }
 
 impl Retention {
@@ -41,7 +44,7 @@ impl Retention {
             snapshot_count: options.snapshot_count,
             catchup_entries: options.catchup_entries,
             segment_bytes: options.wal_segment_bytes,
-            chooses_max_wals: options.max_wals.is_none(),
+            max_wals: options.max_wals,
         }
     }
 
@@ -50,16 +53,25 @@ impl Retention {
         let bytes = store.data_bytes().max(SEGMENT_BYTES);
         bytes.div_ceil(self.segment_bytes) as usize + 1
     }
+
+    fn max_wals(self, store: &Store) -> usize {
+        self.max_wals
+            .unwrap_or_else(|| self.segments(store).min(WALS_DEFAULT))
+    }
 }
 
 impl RaftNode {
+    /// How much more room the segments that are always kept will take, with a preallocated one.
+    pub fn log_growth_bytes(&self, store: &Store) -> std::io::Result<u64> {
+        let segments = self.retention.max_wals(store) as u64 + 1;
+        let usual = segments.saturating_mul(self.retention.segment_bytes);
+        Ok(usual.saturating_sub(self.wal.disk_bytes()?))
+    }
+
     /// Every `snapshot_count` entries, flushes the database and purges the log up to that index,
     /// except for the last `catchup_entries`. Does the same for segments beyond the store's size.
-    pub(in crate::raft) async fn purge_regularly(
-        self: Arc<Self>,
-        store: Arc<Store>,
-        retention: Retention,
-    ) {
+    pub(in crate::raft) async fn purge_regularly(self: Arc<Self>, store: Arc<Store>) {
+        let retention = self.retention;
         let Retention {
             snapshot_count,
             catchup_entries,
@@ -71,20 +83,21 @@ impl RaftNode {
         // The end of the surplus segments that were last purged.
         let mut cut = self.purged_index();
         loop {
-            let mut surplus = 0;
-            let is_due = |applied: &u64| {
-                let end = self.wal.index_before_segments(retention.segments(&store));
-                surplus = if end <= *applied { end } else { 0 };
-                surplus > cut || *applied >= last + snapshot_count
-            };
-            last = tokio::select! {
-                reached = applied.wait_for(is_due) => match reached {
-                    Ok(index) => *index,
-                    Err(_) => return,
-                },
-                () = tokio::time::sleep(SIZE_CHECK_INTERVAL) => continue,
-                _ = stopping.wait_for(|stopping| *stopping) => return,
-            };
+            let index = *applied.borrow_and_update();
+            let end = self.wal.index_before_segments(retention.segments(&store));
+            let surplus = if end <= index { end } else { 0 };
+            if surplus <= cut && index < last + snapshot_count {
+                let has_changed = async {
+                    // A compaction shrinks the store some time after its entry was applied.
+                    let _ = timeout(SIZE_CHECK_INTERVAL, applied.changed()).await;
+                    sleep(BUSY_CHECK_INTERVAL).await;
+                };
+                tokio::select! {
+                    () = has_changed => continue,
+                    _ = stopping.wait_for(|stopping| *stopping) => return,
+                }
+            }
+            last = index;
             // A follower that receives a snapshot needs the entries after it.
             if self.snapshots.holds_log() {
                 tokio::select! {
@@ -101,10 +114,7 @@ impl RaftNode {
             } else if surplus > cut && self.purged_index() < cut {
                 self.log_cutoff.set(cut);
             }
-            if retention.chooses_max_wals {
-                let segments = retention.segments(&store);
-                self.wal.set_max_wals(segments.min(WALS_DEFAULT));
-            }
+            self.wal.set_max_wals(retention.max_wals(&store));
             cut = cut.max(surplus);
             tokio::select! {
                 purged = self.purge(last, cut) => if purged.is_none() { return },
@@ -138,7 +148,7 @@ impl RaftNode {
     async fn log_is_too_long(&self, usual: u64) {
         let last_max = self.purged_index() + usual + KEPT_FOR_SNAPSHOT_MAX;
         while self.wal.has_room() && self.wal.last().index < last_max {
-            tokio::time::sleep(self.timeouts.election).await;
+            sleep(self.timeouts.election).await;
         }
     }
 }

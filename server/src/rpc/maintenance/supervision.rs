@@ -21,6 +21,9 @@ pub(super) async fn status_metadata(context: &Context) -> MetadataMap {
     if let Ok(bytes) = context.store.disk_free_bytes() {
         set(status::DISK_FREE, &bytes.to_string());
     }
+    if let Ok(bytes) = context.raft.log_growth_bytes(&context.store) {
+        set(status::LOG_GROWTH_BYTES, &bytes.to_string());
+    }
     set(status::DATA_BYTES, &context.store.data_bytes().to_string());
     if let Some(bytes) = context.data_limit.bytes() {
         set(status::DATA_LIMIT_BYTES, &bytes.to_string());
