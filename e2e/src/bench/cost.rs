@@ -23,7 +23,7 @@ const TICKS_PER_SECOND: f64 = 100.0;
 pub struct Cost {
     /// User and system time since its start.
     pub cpu: Duration,
-    /// Bytes it caused to be written to the disk.
+    /// Bytes of the page cache that it made dirty.
     pub written: u64,
     pub rss: u64,
     /// Resident bytes that are not file pages.
@@ -104,6 +104,25 @@ pub fn number_after(text: &str, name: &str) -> Result<u64> {
         .with_context(|| format!("{name} without a number"))?
         .parse()
         .with_context(|| format!("{name} is not a number"))
+}
+
+/// Bytes written so far, by any process, to the block device that holds `dir`, after a sync of its
+/// file system. None if there is no such device, as under btrfs or an overlay.
+pub fn device_writes(dir: &Path) -> Result<Option<u64>> {
+    /// The kernel's unit, whatever the device's own.
+    const SECTOR_BYTES: u64 = 512;
+    let dir = std::fs::File::open(dir)?;
+    rustix::fs::syncfs(&dir)?;
+    let device = dir.metadata()?.dev();
+    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let Ok(stat) = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")) else {
+        return Ok(None);
+    };
+    let sectors = stat
+        .split_whitespace()
+        .nth(6)
+        .context("no written sectors")?;
+    Ok(Some(sectors.parse::<u64>()? * SECTOR_BYTES))
 }
 
 /// Allocated bytes of the database: everything in the data directory but the log.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest};
 
-use super::cost::{Cost, MIB, database_mib, settle};
+use super::cost::{Cost, MIB, database_mib, device_writes, settle};
 use super::load::closed_loop;
 use super::requests::{compact, current_revision, key, random_bytes, snapshot, write_all};
 use super::table::{Metric, Results, Samples};
@@ -26,8 +26,9 @@ pub const METHOD: &str = "\
 - `size-snapshot`: a client downloads a snapshot.
 - `size-restart`: from SIGKILL to the first linearizable read.
 
-`written` counts the page cache that a process has dirtied. For a compaction's scattered writes that
-can be several times what reaches the disk.";
+`written` counts the page cache that a process has made dirty. Linux counts a whole folio, of up to
+2 MiB, for a write of a few KiB into it, and writes back only the changed blocks. So for a
+compaction's scattered writes, read `sent to the disk`: the block device's own counter.";
 
 const PREFIX: &str = "/registry/large/ns/";
 /// More than both stores keep in their logs by default: 10,000 entries between snapshots and 5,000
@@ -167,6 +168,7 @@ impl LargeStore {
         }
         settle(&self.server).await?;
         let last = revisions.pop().context("no compaction")?;
+        let sent_before = device_writes(&self.server.data_dir())?;
         let (before, started) = (Cost::of(self.server.pid()?)?, wait::now());
         for revision in revisions {
             let request = CompactionRequest {
@@ -183,6 +185,10 @@ impl LargeStore {
             times * records,
             false,
         );
+        if let Some((before, after)) = sent_before.zip(device_writes(&self.server.data_dir())?) {
+            let kib = (after - before) as f64 / 1_024.0;
+            samples.set(Metric::DiskWrites, kib / (times * records) as f64);
+        }
         Ok(samples)
     }
 

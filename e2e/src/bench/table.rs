@@ -30,6 +30,8 @@ pub enum Metric {
     PeakRss,
     Anonymous,
     Written,
+    /// What the whole disk received, for each request.
+    DiskWrites,
     WriteRate,
     Seconds,
     File,
@@ -59,6 +61,7 @@ impl Metric {
             Metric::PeakRss => "peak RSS",
             Metric::Anonymous => "anonymous memory",
             Metric::Written | Metric::WriteRate => "written",
+            Metric::DiskWrites => "sent to the disk",
             Metric::DataDirectory => "data directory",
             Metric::Lateness => "p99 of lateness",
             Metric::Seconds => "time",
@@ -89,7 +92,7 @@ impl Metric {
             | Metric::File
             | Metric::Defragmented
             | Metric::DataDirectory => "MiB",
-            Metric::Written => "KiB/op",
+            Metric::Written | Metric::DiskWrites => "KiB/op",
             Metric::Seconds => "s",
             Metric::Rise => "x",
         }
