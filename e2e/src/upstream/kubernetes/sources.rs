@@ -86,9 +86,9 @@ impl Sources {
         Ok(())
     }
 
+    /// The file has the name that `go test` gives it, because clients send that as their own.
     fn tests_path(&self, package: &str) -> PathBuf {
-        let name = format!("{}.test", package.replace('/', "-"));
-        self.folder.join(name)
+        self.folder.join(format!("programs/{package}.test"))
     }
 
     /// Returns the program of a main package.
@@ -107,6 +107,7 @@ impl Sources {
             return Ok(());
         }
         say(&format!("compiling {package}"));
+        fs::create_dir_all(output.parent().context("the path has no parent")?)?;
         // Renamed last, so that an interrupted build is not mistaken for a finished one.
         let partial = output.with_extension("tmp");
         let target = ["-o", partial.to_str().context("not UTF-8")?, package];
