@@ -181,3 +181,20 @@ async fn replies_that_were_sent_before_a_read_do_not_confirm_it() {
     assert_eq!(ours.await, None);
     member.node.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_voter_of_the_leaders_term_confirms_its_own_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, follower, _in_network) = start(dir.path(), Duration::ZERO).await;
+    member.put("a", "0").await.unwrap();
+    follower.is_cut_off.store(true, Ordering::SeqCst);
+    let (node, status) = (&member.node, member.node.status());
+    let answers = tokio::join!(
+        node.read_index_for(MemberId(8), status.term),
+        node.read_index_for(MemberId(8), status.term + 1),
+        node.read_index_for(MemberId(8), 0),
+        node.read_index_for(MemberId(9), status.term),
+    );
+    assert_eq!(answers, (Some(status.applied_index), None, None, None));
+    member.node.shutdown().await;
+}
