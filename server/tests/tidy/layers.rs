@@ -63,8 +63,8 @@ const CLUSTER: Layers = Layers {
 const HARNESS: Layers = Layers {
     folder: "e2e/src/",
     modules: "
-        planted suites up
-        bench kubernetes images nemesis diff upstream
+        planted suites upstream up
+        bench kubernetes images nemesis diff
         checks servers faults
         host markdown progress",
 };

@@ -81,7 +81,7 @@ fn a_volume_grows_when_its_live_data_could_not_be_defragmented() {
 
 #[test]
 fn the_room_that_the_log_will_take_is_not_free() {
-    for (log_mib, wanted) in [(0, ""), (320, "LowDiskSpace")] {
+    for (log_mib, wanted) in [(0, ""), (320, "6144")] {
         let mut view = holding(json!({ "quota": "1Gi" }), 200, 100);
         let report = first_report(&mut view);
         (report.disk_free, report.log_growth) = (Some(1200 * MIB), Some(log_mib * MIB));
