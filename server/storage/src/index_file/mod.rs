@@ -83,7 +83,7 @@ impl IndexFile {
             if let Some(Self(later)) = unnamed {
                 let mut later = later.ok_or_else(|| io::Error::other("entries are missing"))?;
                 later.write_chunk()?;
-                appender.copy(&later, Usable::default())?;
+                appender.copy(&later.file, Usable::default(), later.written)?;
             }
             Ok(appender)
         });
@@ -188,17 +188,21 @@ impl Appender {
         self.count_written(chunk.len() as u64)
     }
 
-    /// Appends the chunks that `source` has written since it was at `since`.
-    fn copy(&mut self, source: &Self, since: Usable) -> io::Result<()> {
-        let bytes = source.written.bytes - since.bytes;
-        let mut from = &source.file;
+    /// Appends the chunks between two positions of another file.
+    fn copy(&mut self, mut from: &File, since: Usable, until: Usable) -> io::Result<()> {
         from.seek(SeekFrom::Start(since.bytes))?;
-        if io::copy(&mut from.take(bytes), &mut self.file)? < bytes {
-            return Err(ErrorKind::UnexpectedEof.into());
+        let mut left = until.bytes - since.bytes;
+        while left > 0 {
+            let piece = left.min(UNSYNCED_BYTES_MAX);
+            if io::copy(&mut from.take(piece), &mut self.file)? < piece {
+                return Err(ErrorKind::UnexpectedEof.into());
+            }
+            self.count_written(piece)?;
+            left -= piece;
         }
-        self.written.records += source.written.records - since.records;
-        self.written.removals += source.written.removals - since.removals;
-        self.count_written(bytes)
+        self.written.records += until.records - since.records;
+        self.written.removals += until.removals - since.removals;
+        Ok(())
     }
 
     fn count_written(&mut self, bytes: u64) -> io::Result<()> {

@@ -1,7 +1,7 @@
 //! Replaces an index file by one without its removed records, while the committer appends to it.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -19,23 +19,43 @@ pub(crate) fn rewrite_if_stale(index: &Mutex<IndexFile>, pause: &dyn Fn(Duration
     let Some((old, upto, path)) = open_if_stale(&index.lock()) else {
         return;
     };
-    let copied = old.and_then(|old| copy_remaining(old, upto, &path, pause));
-    let mut replaced = None;
-    if let Some(copied) = copied.transpose() {
-        index.lock().attempt(|current| {
-            let mut next = copied?;
-            current.write_chunk()?;
-            next.copy(current, upto)?;
-            if let Some(name) = current.path.clone() {
-                next.rename(name)?;
-            }
-            replaced = Some(std::mem::replace(current, next));
-            Ok(())
-        });
+    match old.and_then(|old| replace(index, &old, upto, &path, pause)) {
+        // Closing the old file frees its blocks, which the committer should not wait for.
+        Ok(replaced) => drop(replaced),
+        Err(error) if error.kind() == ErrorKind::InvalidData => {
+            index.lock().attempt(|_| Err(error));
+        }
+        Err(error) => {
+            tracing::warn!(%error, "failed to shrink the index file; the next compaction tries again");
+        }
     }
-    // Closing the old file frees its blocks, which the committer should not wait for.
-    drop(replaced);
     remove(Some(&path));
+}
+
+/// Returns the file that was replaced. After an error, the index still has that one.
+fn replace(
+    index: &Mutex<IndexFile>,
+    old: &File,
+    upto: Usable,
+    path: &Path,
+    pause: &dyn Fn(Duration) -> bool,
+) -> io::Result<Option<Appender>> {
+    let Some(mut next) = copy_remaining(old.try_clone()?, upto, path, pause)? else {
+        return Ok(None);
+    };
+    // Much may have been appended meanwhile. The committer waits only for what follows that.
+    let later = index.lock().0.as_ref().map_or(upto, |it| it.written);
+    next.copy(old, upto, later)?;
+    let mut index = index.lock();
+    index.flush();
+    let Some(current) = &mut index.0 else {
+        return Ok(None);
+    };
+    next.copy(old, later, current.written)?;
+    if let Some(name) = current.path.clone() {
+        next.rename(name)?;
+    }
+    Ok(Some(std::mem::replace(current, next)))
 }
 
 /// Returns the file, its length so far, and a name for its replacement.
@@ -63,7 +83,10 @@ fn copy_remaining(
         started = crate::clock::now();
     }
     if listing.end().0.bytes < upto.bytes {
-        return Err(io::Error::other("a chunk of it is damaged"));
+        return Err(io::Error::new(
+            ErrorKind::InvalidData,
+            "a chunk of it is damaged",
+        ));
     }
     next.write_chunk()?;
     Ok(Some(next))

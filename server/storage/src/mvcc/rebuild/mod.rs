@@ -165,9 +165,7 @@ impl Reader {
             next = [last, &[0][..]].concat();
             let unlisted = unlisted.get_or_insert_with(|| IndexFile::unnamed(path));
             for (key, value) in pairs {
-                let mut entry = Entry::of(&key[1..], &value, path)?;
-                // Copy the key, so that a waiting entry does not keep the values alive.
-                entry.key = Bytes::copy_from_slice(&entry.key);
+                let entry = Entry::of(&key[1..], &value, path)?;
                 unlisted.add(&entry);
                 self.add(entry);
             }
@@ -177,7 +175,9 @@ impl Reader {
     }
 
     /// Adds an entry. Entries must come in revision order.
-    fn add(&mut self, entry: Entry) {
+    fn add(&mut self, mut entry: Entry) {
+        // A waiting entry must not keep the values alive, or a chunk of mostly removed entries.
+        entry.key = Bytes::copy_from_slice(&entry.key);
         entry.stored(|key, value| self.records.tally.add(key, value));
         self.records.sums.add(&entry);
         self.records.revision = entry.head.main;

@@ -133,6 +133,49 @@ fn removals_that_a_crash_undid_are_cut_off() {
 }
 
 #[test]
+fn a_failed_rewrite_keeps_the_file_and_the_next_takes_what_is_appended_meanwhile() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let mut batch = Batch::default();
+    for main in 2..5000 {
+        put(&store, "key", "value");
+        if main < 4900 {
+            batch.delete(record_key(Revision::new(main, 0)));
+        }
+    }
+    store.flush().unwrap();
+    let committer = &store.shared.committer;
+    committer.write_now(&batch, false).unwrap();
+    let (index, path) = (committer.index_file(), index_path(dir.path()));
+    let before = fs::read(&path).unwrap();
+    crate::index_file::rewrite_if_stale(index, &|_| {
+        for file in fs::read_dir(path.parent().unwrap()).unwrap() {
+            let file = file.unwrap().path();
+            if file.to_string_lossy().ends_with(current::UNPUBLISHED) {
+                fs::remove_file(file).unwrap();
+            }
+        }
+        true
+    });
+    assert_eq!(fs::read(&path).unwrap(), before);
+    crate::index_file::rewrite_if_stale(index, &|_| {
+        for is_whole_chunk in [true, false] {
+            put(&store, "later", "value");
+            store.flush().unwrap();
+            if is_whole_chunk {
+                index.lock().flush();
+            }
+        }
+        true
+    });
+    assert!(fs::read(&path).unwrap().len() < before.len() / 2);
+    let revision = store.view().revision();
+    assert!(revision > 5000);
+    store.abandon();
+    assert_eq!(listed(dir.path()), Some(Revision::new(revision, 0)));
+}
+
+#[test]
 fn a_missing_cut_flipped_or_foreign_file_gives_the_same_index_and_is_written_again() {
     let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     for (seed, dir) in [(1, &dir), (2, &other)] {
