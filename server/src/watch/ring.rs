@@ -14,9 +14,8 @@ const RING_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct Ring {
-    commits: VecDeque<Arc<Commit>>,
-    /// For each commit, its share of `bytes`.
-    shares: VecDeque<usize>,
+    /// Each commit with its share of `bytes`.
+    commits: VecDeque<(Arc<Commit>, usize)>,
     bytes: usize,
     /// The newest revision pushed, even if its commit has been evicted.
     head: i64,
@@ -34,21 +33,19 @@ impl Ring {
         if commit.revision != self.head + 1 {
             // Lookups rely on consecutive revisions. Skipped ones are read from the store.
             self.commits.clear();
-            self.shares.clear();
             self.bytes = 0;
         }
         self.head = commit.revision;
-        self.bytes += commit.bytes;
-        self.shares.push_back(commit.bytes);
-        self.commits.push_back(commit);
+        let share = commit.bytes;
+        self.bytes += share;
+        self.commits.push_back((commit, share));
         self.evict();
     }
 
     /// Counts the previous values that were loaded for a commit after it was pushed.
     pub(crate) fn recount(&mut self, commit: &Commit) {
-        let first = self.commits.front().map_or(i64::MAX, |it| it.revision);
-        let slot = usize::try_from(commit.revision - first).ok();
-        if let Some(share) = slot.and_then(|slot| self.shares.get_mut(slot)) {
+        let slot = usize::try_from(commit.revision - self.first()).ok();
+        if let Some((_, share)) = slot.and_then(|slot| self.commits.get_mut(slot)) {
             self.bytes -= *share;
             *share = commit.bytes + commit.prev_bytes();
             self.bytes += *share;
@@ -59,9 +56,8 @@ impl Ring {
     fn evict(&mut self) {
         // A commit larger than the whole ring is evicted too, and read from the store.
         while (self.commits.len() > RING_COMMITS_MAX || self.bytes > RING_BYTES_MAX)
-            && let Some(share) = self.shares.pop_front()
+            && let Some((_, share)) = self.commits.pop_front()
         {
-            self.commits.pop_front();
             self.bytes -= share;
         }
     }
@@ -70,9 +66,9 @@ impl Ring {
         self.head
     }
 
-    /// Whether every commit from `start` to the head is here.
-    pub(crate) fn covers(&self, start: i64) -> bool {
-        start > self.head || self.commits.front().is_some_and(|c| c.revision <= start)
+    /// The oldest revision that is here, or else the one after the head.
+    fn first(&self) -> i64 {
+        self.head + 1 - self.commits.len() as i64
     }
 
     /// Returns the commits from `start` on, up to the limits, or `None` if `start` has been
@@ -83,19 +79,14 @@ impl Ring {
         commits_max: usize,
         bytes_max: usize,
     ) -> Option<Vec<Arc<Commit>>> {
-        if !self.covers(start) {
-            return None;
-        }
-        let Some(first) = self.commits.front() else {
-            return Some(Vec::new());
-        };
-        let skip = usize::try_from(start - first.revision).ok()?;
+        let skip = usize::try_from(start.checked_sub(self.first())?).ok()?;
         let mut bytes = 0;
         let taken = self
             .commits
             .iter()
             .skip(skip)
             .take(commits_max)
+            .map(|(commit, _)| commit)
             .take_while(|c| {
                 let before = bytes;
                 bytes += c.bytes;
@@ -152,7 +143,7 @@ mod tests {
             ring.recount(&deletion);
             ring.recount(&deletion);
         }
-        assert!(ring.covers(92) && !ring.covers(91));
+        assert_eq!(ring.first(), 92);
     }
 
     #[test]
@@ -160,8 +151,7 @@ mod tests {
         let mut ring = Ring::new(1);
         ring.push(commit(2));
         ring.push(commit(9));
-        assert!(!ring.covers(2));
-        assert!(!ring.covers(8));
+        assert_eq!(ring.first(), 9);
         assert_eq!(
             revisions(&ring.commits_from(9, 3, usize::MAX).unwrap()),
             [9]

@@ -89,11 +89,12 @@ impl RaftNode {
             if surplus <= cut && index < last + snapshot_count {
                 let has_changed = async {
                     // A compaction shrinks the store some time after its entry was applied.
-                    let _ = timeout(SIZE_CHECK_INTERVAL, applied.changed()).await;
+                    let changed = timeout(SIZE_CHECK_INTERVAL, applied.changed()).await;
                     sleep(BUSY_CHECK_INTERVAL).await;
+                    changed.unwrap_or(Ok(()))
                 };
                 tokio::select! {
-                    () = has_changed => continue,
+                    changed = has_changed => if changed.is_ok() { continue } else { return },
                     _ = stopping.wait_for(|stopping| *stopping) => return,
                 }
             }

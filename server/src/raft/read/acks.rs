@@ -59,18 +59,20 @@ fn is_quorum(sets: &[BTreeSet<u64>], counts: impl Fn(MemberId) -> bool) -> bool 
 impl RaftNode {
     /// Whether a quorum has shown that this member led `term` at or after `since`.
     pub(super) fn has_led_since(&self, term: u64, since: Instant) -> bool {
-        let metrics = self.raft().server_metrics();
-        let server = metrics.borrow_watched();
-        let voters = server.membership_config.membership().get_joint_config();
-        (self.heartbeat_acks).has_quorum(voters, self.member_id(), term, since)
+        self.with_voters(|sets| {
+            (self.heartbeat_acks).has_quorum(sets, self.member_id(), term, since)
+        })
     }
 
     /// Whether this member and `other` are a quorum by themselves.
     pub(super) fn is_quorum_with(&self, other: MemberId) -> bool {
+        self.with_voters(|sets| is_quorum(sets, |id| id == other || id == self.member_id()))
+    }
+
+    fn with_voters(&self, holds: impl FnOnce(&[BTreeSet<u64>]) -> bool) -> bool {
         let metrics = self.raft().server_metrics();
         let server = metrics.borrow_watched();
-        let voters = server.membership_config.membership().get_joint_config();
-        is_quorum(voters, |id| id == other || id == self.member_id())
+        holds(server.membership_config.membership().get_joint_config())
     }
 
     /// Waits until [`Self::has_led_since`] holds.

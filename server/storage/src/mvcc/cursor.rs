@@ -313,7 +313,7 @@ impl Batch {
                 .as_ref()
                 .map_or(0, |kv| kv.key.len() + kv.value.len());
             self.bytes += content + EVENT_OVERHEAD_BYTES;
-            self.expected = Revision::new(revision.main, revision.sub + 1);
+            self.expected = revision.next();
             self.events.push(event);
         }
         Ok(Ok(end))

@@ -316,7 +316,7 @@ impl Gaps {
         let next = if revision.main > last.main {
             Revision::new(last.main + 1, 0)
         } else {
-            Revision::new(last.main, last.sub + 1)
+            last.next()
         };
         (revision != next).then_some(next)
     }
