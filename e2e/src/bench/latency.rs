@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Promises: latencies count from when a request was due. Each run under maintenance is compared
-//! with the quiet run just before it, on the same data. `control.rs` decides which stalls are left
-//! out of that comparison.
+//! with the quiet run just before it, or with the median of all quiet runs if that is lower.
+//! `control.rs` decides which stalls are left out of that comparison.
 //!
 //! Not here: ratios to etcd under the same load (`kube.rs`).
 
@@ -84,19 +84,30 @@ struct Stalls {
 }
 
 impl Pair {
-    /// Yields each kind of request with its disturbed results, and its quiet and its disturbed
+    /// Yields each kind of request with its disturbed results, and its baseline and its disturbed
     /// p99.9 without the machine's stalls.
-    fn requests(&self) -> impl Iterator<Item = (&str, &Measured, [f64; 2])> {
-        ["put", "get"].into_iter().enumerate().map(|(index, kind)| {
-            let quiet = p999(&self.quiet[index], &self.stalls.quiet);
-            let disturbed = &self.disturbed[index];
-            (
-                kind,
-                disturbed,
-                [quiet, p999(disturbed, &self.stalls.excused)],
-            )
-        })
+    fn requests(&self, all: &[Self]) -> impl Iterator<Item = (&str, &Measured, [f64; 2])> {
+        ["put", "get"]
+            .into_iter()
+            .enumerate()
+            .map(move |(index, kind)| {
+                let quiet = |pair: &Self| p999(&pair.quiet[index], &pair.stalls.quiet);
+                let baseline = baseline(quiet(self), all.iter().map(quiet).collect());
+                let disturbed = &self.disturbed[index];
+                (
+                    kind,
+                    disturbed,
+                    [baseline, p999(disturbed, &self.stalls.excused)],
+                )
+            })
     }
+}
+
+/// A quiet run's p99.9, but at most the median of all. The backlog after a long stall is not left
+/// out, and such a quiet run would let any rise pass.
+fn baseline(own: f64, mut all: Vec<f64>) -> f64 {
+    all.sort_by(f64::total_cmp);
+    own.min(all[(all.len() - 1) / 2])
 }
 
 /// Runs the rounds. Fails on a failed request, or if p99.9 or the file size exceeds its limit.
@@ -182,6 +193,8 @@ async fn pair(
         // Connect before the measurement starts.
         client.check_health().await?;
     }
+    settle(server).await?;
+    rustix::fs::syncfs(std::fs::File::open(folder)?)?;
     let quiet = Box::pin(load_during(
         clients,
         load,
@@ -229,7 +242,7 @@ fn p999(measured: &Measured, stalls: &[Span]) -> f64 {
 fn violations(pairs: &[Pair], rise_max: f64) -> Vec<String> {
     let mut violations = Vec::new();
     for pair in pairs {
-        for (request, disturbed, [quiet, judged]) in pair.requests() {
+        for (request, disturbed, [quiet, judged]) in pair.requests(pairs) {
             let rise = judged - quiet;
             if rise > rise_max || disturbed.failed > 0 {
                 violations.push(format!(
@@ -248,7 +261,7 @@ fn table(pairs: &[Pair]) -> String {
          | p99.9 of all | max of all | max at (s) |\n|---|---|---|---|---|---|---|---|---|---|\n",
     );
     for pair in pairs {
-        for (request, disturbed, [quiet, judged]) in pair.requests() {
+        for (request, disturbed, [quiet, judged]) in pair.requests(pairs) {
             let _ = writeln!(
                 text,
                 "| {} | {} | {:.1} | {request} | {quiet:.1} | {judged:.1} | {:.1} | {:.1} | {:.1} \
@@ -285,4 +298,16 @@ fn table(pairs: &[Pair]) -> String {
         let _ = writeln!(text, "| {round} | {work} | {} |", cells.join(" | "));
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disturbed_quiet_run_does_not_raise_the_baseline() {
+        let baselines = [116.0, 8.5].map(|own| baseline(own, vec![116.0, 8.5]));
+        assert!(baselines.iter().all(|&it| it < 9.0), "{baselines:?}");
+        assert!(baseline(5.0, vec![116.0, 8.5, 5.0]) < 6.0);
+    }
 }
