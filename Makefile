@@ -196,8 +196,8 @@ bench-archive: $(if $(BALLAST_BIN),packages,build-measure) ## loss, cost and res
 # With BALLAST_BIN only the harness is built. It is optimised, or it could not keep up. Only a run
 # with the rows' own settings writes to the page.
 NODES_OPTIONS = $(if $(SHORT),--short) $(if $(NODES),--nodes $(NODES)) $(if $(DURATION),--seconds $(DURATION)) \
-	$(if $(DIVIDE),--divide $(DIVIDE)) $(if $(OTHER),--other $(OTHER))
-bench-nodes: $(if $(BALLAST_BIN),packages,build-measure) ## Kubernetes' traffic beside etcd, to docs/benchmarks/nodes.md; takes SHORT=1, ROWS=a,b, ROUNDS, NODES, DURATION, DIVIDE, OTHER
+	$(if $(DIVIDE),--divide $(DIVIDE)) $(if $(STRETCH),--stretch $(STRETCH)) $(if $(OTHER),--other $(OTHER))
+bench-nodes: $(if $(BALLAST_BIN),packages,build-measure) ## Kubernetes' traffic beside etcd, to docs/benchmarks/nodes.md; takes SHORT=1, ROWS=a,b, ROUNDS, NODES, DURATION, DIVIDE, STRETCH, OTHER
 	$(if $(BALLAST_BIN),cargo build --release --locked -p ballast-e2e)
 	$(if $(BALLAST_BIN),$(CARGO_TARGET_DIR)/release/ballast-e2e,$(MEASURE)) bench-nodes $(if $(ROWS),--rows $(ROWS)) \
 		$(if $(SHORT),,--rounds $(ROUNDS)) $(or $(strip $(NODES_OPTIONS)),--write docs/benchmarks/nodes.md)

@@ -21,6 +21,14 @@ pub fn update(path: &Path, edit: impl FnOnce(&str) -> String) -> Result<()> {
     std::fs::write(path, edit(&page)).with_context(|| format!("write {}", path.display()))
 }
 
+/// Returns the body of the section `## title`, which is empty if the page lacks it.
+pub fn section<'a>(page: &'a str, title: &str) -> &'a str {
+    let (_, rest) = page
+        .split_once(&format!("\n## {title}\n"))
+        .unwrap_or_default();
+    &rest[..rest.len() - sections(rest).len()]
+}
+
 /// Sets the body of the section `## title`, and appends the section if the page lacks it.
 pub fn with_section(page: &str, title: &str, body: &str) -> String {
     let heading = format!("\n## {title}\n");

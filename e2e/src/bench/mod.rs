@@ -128,8 +128,9 @@ pub async fn run(args: &Args) -> Result<()> {
     let Some(path) = &args.write else {
         return Ok(());
     };
+    let conditions = page::conditions(Some(path), &setup);
     for row in &rows {
-        let section = page::section(&describe_method(row)?, &setup, &row.table);
+        let section = page::section(&describe_method(row)?, &conditions, &row.table);
         markdown::update(path, |old| {
             page::with_row(old, args.members, row.name, &section)
         })?;

@@ -1,16 +1,32 @@
 //! Renders the pages of docs/benchmarks, with one section per benchmark.
 //!
-//! Each section states its own conditions, so one row can be measured again without the others.
+//! A section states its conditions if they are not the page's, so one row can be measured again
+//! without the others.
+
+use std::path::Path;
 
 use super::table::Table;
 use crate::markdown::{self, wrap};
 
-/// Renders the body of a row's section. `setup` describes the programs and the machine.
-pub fn section(method: &str, setup: &str, table: &Table) -> String {
-    let rounds = table.rounds.len();
-    let plural = if rounds == 1 { "" } else { "s" };
-    let conditions = wrap(&format!("Measured in {rounds} round{plural} with {setup}."));
-    format!("{method}\n\n{conditions}\n\n{}", table.markdown("etcd"))
+/// Returns a space and a sentence that states `setup`, the programs and the machine. Returns
+/// nothing if the section "Conditions" of the page states the same.
+pub fn conditions(page: Option<&Path>, setup: &str) -> String {
+    // A page that cannot be read is reported when it is written.
+    let page = page.and_then(|path| std::fs::read_to_string(path).ok());
+    let stated = markdown::section(page.as_deref().unwrap_or_default(), "Conditions");
+    let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let sentence = format!("Measured with {setup}.");
+    if words(stated).contains(&words(&sentence)) {
+        String::new()
+    } else {
+        format!(" {sentence}")
+    }
+}
+
+/// Renders the body of a row's section.
+pub fn section(method: &str, conditions: &str, table: &Table) -> String {
+    let rounds = wrap(&format!("Rounds: {}.{conditions}", table.rounds.len()));
+    format!("{method}\n\n{rounds}\n\n{}", table.markdown("etcd"))
 }
 
 /// Returns `page` with a row's section replaced. The rest is kept, provided that the page
@@ -41,6 +57,18 @@ mod tests {
             with_row(&page, 1, "put", "SECOND\n"),
             page.replace("FIRST", "SECOND")
         );
+    }
+
+    #[test]
+    fn a_section_states_only_conditions_that_are_not_the_pages() {
+        let page = tempfile::NamedTempFile::new().unwrap();
+        let text =
+            "# A\n\n## Conditions\n\nMeasured with one\nbuild.\n\n## put\n\nMeasured with two.\n";
+        std::fs::write(&page, text).unwrap();
+        assert_eq!(conditions(Some(page.path()), "one build"), "");
+        assert_eq!(conditions(Some(page.path()), "one"), " Measured with one.");
+        assert_eq!(conditions(Some(page.path()), "two"), " Measured with two.");
+        assert_eq!(conditions(None, "one build"), " Measured with one build.");
     }
 
     #[test]

@@ -15,7 +15,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::measure::Plan;
 use super::verdict::{P99_MAX, Verdict};
-use super::{Bench, Report, Row, chart, count};
+use super::{Bench, Report, Row, chart, count, describe_lives};
 use crate::bench::table::figure;
 use crate::host::paths;
 use crate::markdown::wrap;
@@ -76,7 +76,7 @@ impl<'a> Climb<'a> {
             &bench.args.flag
         };
         let checksum = crc32c::crc32c(&std::fs::read(&program.path)?);
-        let settings = (checksum, flags, plan.seconds, plan.divide, plan.seed);
+        let settings = (checksum, flags, plan.seconds, plan.lives, plan.seed);
         let hash = hex::encode(&Sha256::digest(format!("{settings:?}"))[..8]);
         let file = folder.join(format!("{}-{}-{hash}.json", row.name(), program.name));
         let saved = if file.exists() {
@@ -184,8 +184,10 @@ pub(super) fn run(bench: &Bench<'_>, row: Row) -> Result<Report> {
     }
     let image = format!("nodes-{}.svg", row.name());
     let mut text = wrap(&format!(
-        "One pinned member for {} s at each size. Measured with {}.\n\n",
-        plan.seconds, bench.setup
+        "One pinned member for {} s at each size{}.{}\n\n",
+        plan.seconds,
+        describe_lives(plan.lives),
+        bench.conditions
     ));
     text += &format!(
         "![The highest p99 against the number of nodes]({image})\n\n\

@@ -6,6 +6,7 @@
 //!
 //! Promises: CPU and memory are summed over the members; sizes on disk are the largest member's.
 
+use std::process::Command;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -17,7 +18,7 @@ use tokio::task::{JoinHandle, LocalSet, spawn_local};
 
 use super::fill::fill;
 use super::ledger::Latencies;
-use super::model::{Action, Model, Profile, SECOND, START};
+use super::model::{Action, Lives, Model, Profile, SECOND, START};
 use super::objects::Objects;
 use super::samples::Samples;
 use super::store::Store;
@@ -27,6 +28,7 @@ use crate::bench::cost::{Cost, MIB, Switches, database_bytes, directory_bytes};
 use crate::bench::load::{milliseconds, quantile};
 use crate::bench::requests::compact;
 use crate::bench::table::{self, Metric, Results};
+use crate::host::command;
 use crate::progress::say;
 use crate::servers::store_server::{Client, Program, StoreServer};
 use crate::wait;
@@ -34,8 +36,6 @@ use crate::wait;
 /// The warm-up is a tenth of the measured time, and at least this long.
 const WARM_UP_MIN: u64 = 3 * SECOND;
 const SWITCHES_INTERVAL: Duration = Duration::from_secs(2);
-/// The generator's nice value. Where it shares cores with members, it must still send on time.
-const GENERATOR_PRIORITY: i32 = -15;
 
 /// What to run.
 #[derive(Clone, Copy, Debug)]
@@ -46,7 +46,7 @@ pub(super) struct Plan {
     pub(super) members: usize,
     /// The measured time, which is also the period of compactions.
     pub(super) seconds: u64,
-    pub(super) divide: u64,
+    pub(super) lives: Lives,
     pub(super) seed: u64,
 }
 
@@ -71,16 +71,21 @@ pub(super) fn measure(
         let store = runtime.block_on(Store::start(program, flags, plan.members, &store_cores))?;
         sched_setaffinity(None, &own_cores)?;
         // This needs root. Without it, a late generator makes the run void.
-        let _ = rustix::process::setpriority_process(
-            Some(rustix::thread::gettid()),
-            GENERATOR_PRIORITY,
-        );
+        let _ = run_in_real_time();
         LocalSet::new().block_on(&runtime, Box::pin(drive(plan, &store, samples)))
     };
     let joined = std::thread::scope(|scope| scope.spawn(generator).join());
     joined
         .map_err(|_| anyhow!("the generator panicked"))?
         .with_context(|| program.name.clone())
+}
+
+/// Lets this thread, but none that it starts, take a core as soon as it wakes. With a low nice
+/// value it would still wait for the end of a member's time slice, and send late.
+fn run_in_real_time() -> Result<()> {
+    let thread = rustix::thread::gettid().as_raw_nonzero().to_string();
+    let arguments = ["--fifo", "--reset-on-fork", "--pid", "1", &thread];
+    command::stdout(Command::new("chrt").args(arguments)).map(drop)
 }
 
 /// Returns the cores of the members and those of the generator.
@@ -104,7 +109,7 @@ fn share_cores(members: usize) -> Result<[CpuSet; 2]> {
 }
 
 async fn drive(plan: Plan, store: &Store, samples: &Samples) -> Result<Outcome> {
-    let model = Model::new(plan.profile, plan.size, plan.divide, plan.seed);
+    let model = Model::new(plan.profile, plan.size, plan.lives, plan.seed);
     let period = plan.seconds * SECOND;
     let warm_up = (period / 10).max(WARM_UP_MIN);
     let is_pod = |action| matches!(action, Action::Pod(_) | Action::UpdatePod);

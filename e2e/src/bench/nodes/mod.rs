@@ -27,11 +27,11 @@ use clap::{ValueEnum, value_parser};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use self::measure::{Outcome, Plan};
-use self::model::{Profile, READY};
+use self::model::{Lives, Profile, READY};
 use self::samples::Samples;
 use self::verdict::P99_MAX;
-use super::machine;
 use super::table::{Results, Table, figure};
+use super::{machine, page};
 use crate::host::tools;
 use crate::markdown::{self, wrap};
 use crate::progress::{Progress, say};
@@ -63,6 +63,9 @@ pub struct Args {
     /// Divides the lives of pods and Events: the same rates on less data, for a shorter fill.
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u64).range(1..=100))]
     divide: u64,
+    /// Multiplies the lives of pods: the same rates on more data.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u64).range(1..=10))]
+    stretch: u64,
     /// Decides when each request is due, and the objects' contents.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -143,7 +146,10 @@ impl Row {
             size: args.nodes.unwrap_or(size),
             members,
             seconds: args.seconds.unwrap_or(seconds),
-            divide: args.divide,
+            lives: Lives {
+                divide: args.divide,
+                stretch: args.stretch,
+            },
             seed: args.seed,
         }
     }
@@ -155,8 +161,8 @@ struct Bench<'a> {
     /// etcd or the other build, and the server under test.
     programs: [Program; 2],
     samples: Samples,
-    /// Describes the programs and the machine.
-    setup: String,
+    /// Describes the programs and the machine, unless the page does.
+    conditions: String,
 }
 
 /// A row's section of the page, and what makes the command fail.
@@ -246,7 +252,7 @@ impl<'a> Bench<'a> {
             args,
             programs: [baseline, ballast],
             samples,
-            setup,
+            conditions: page::conditions(args.write.as_deref(), &setup),
         })
     }
 
@@ -307,11 +313,11 @@ impl<'a> Bench<'a> {
                 .push(results);
         }
         let mut text = wrap(&format!(
-            "{} for {} s. Rounds that count: {}. Measured with {}.",
+            "{} for {} s. Rounds that count: {}.{}",
             describe(plan),
             plan.seconds,
             valid.rounds.len(),
-            self.setup
+            self.conditions
         ));
         if valid.rounds.is_empty() {
             problems.push("no round counts".to_owned());
@@ -349,10 +355,16 @@ fn describe(plan: Plan) -> String {
         Profile::Tenants => format!("{size} idle control planes"),
         Profile::Updates => format!("updates of {size} pods"),
     };
-    match plan.divide {
-        1 => format!("{store} with {traffic}"),
-        divide => format!("{store} with {traffic} and `--divide {divide}`"),
-    }
+    format!("{store} with {traffic}{}", describe_lives(plan.lives))
+}
+
+/// Names the flags that change the lives, if any do.
+fn describe_lives(Lives { divide, stretch }: Lives) -> String {
+    let flags = [("divide", divide), ("stretch", stretch)];
+    let set = flags.into_iter().filter(|&(_, factor)| factor > 1);
+    set.map(|(flag, factor)| format!(" (`--{flag} {factor}`)"))
+        .collect::<Vec<_>>()
+        .concat()
 }
 
 /// Formats a whole number, with thousands separators.

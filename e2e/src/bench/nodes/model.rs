@@ -45,6 +45,15 @@ pub(super) enum Profile {
     Updates,
 }
 
+/// Changes the live data and keeps the rates, by changing how long things live.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Lives {
+    /// Divides the lives of pods and Events.
+    pub(super) divide: u64,
+    /// Multiplies the lives of pods.
+    pub(super) stretch: u64,
+}
+
 /// One request of the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
@@ -73,9 +82,11 @@ impl Action {
     }
 }
 
-/// A pod's life, in milliseconds after its creation or, if negative, before its successor's.
-const POD_STEPS: [(i64, Action); 20] = [
+/// A pod's life, in milliseconds after its creation or, if negative, before its successor's. The
+/// requests are as many as a real pod with a readiness probe causes.
+const POD_STEPS: [(i64, Action); 25] = [
     (0, Action::Pod(0)),
+    (900, Action::ReadPod),
     (1_000, Action::Pod(1)),
     (1_100, Action::Event(0)),
     (1_900, Action::ReadPod),
@@ -90,10 +101,14 @@ const POD_STEPS: [(i64, Action); 20] = [
     (-6_100, Action::ReadPod),
     (-6_000, Action::Pod(5)),
     (-5_900, Action::Event(4)),
+    (-4_100, Action::ReadPod),
+    (-4_000, Action::Pod(6)),
     (-3_100, Action::ReadPod),
-    (-3_000, Action::Pod(6)),
+    (-3_000, Action::Pod(7)),
+    (-2_700, Action::ReadPod),
+    (-2_400, Action::ReadPod),
     (-2_100, Action::ReadPod),
-    (-2_000, Action::Pod(7)),
+    (-2_000, Action::Pod(8)),
     (-1_000, Action::DeletePod),
 ];
 
@@ -174,14 +189,17 @@ pub(super) struct Model {
 }
 
 impl Model {
-    /// `divide` shortens the lives of pods and Events: the rates stay, and the live data shrinks.
-    pub(super) fn new(profile: Profile, size: u64, divide: u64, seed: u64) -> Self {
+    pub(super) fn new(profile: Profile, size: u64, lives: Lives, seed: u64) -> Self {
+        let Lives { divide, stretch } = lives;
         let (nodes, pods, planes, api_servers) = match profile {
             Profile::Rest => (0, 0, 0, 0),
             Profile::Heartbeat => (size, 0, 1, 3),
-            Profile::Busy | Profile::Large | Profile::Random => {
-                (size, (size * PODS_PER_NODE).div_ceil(divide), 1, 3)
-            }
+            Profile::Busy | Profile::Large | Profile::Random => (
+                size,
+                (size * PODS_PER_NODE * stretch).div_ceil(divide),
+                1,
+                3,
+            ),
             Profile::Tenants => (0, 0, size, 1),
             Profile::Updates => (0, size, 1, 3),
         };
@@ -206,7 +224,7 @@ impl Model {
         if profile == Profile::Updates {
             model.add(pods, UPDATE_PERIOD, &[(0, Action::UpdatePod)]);
         } else {
-            model.add(pods, POD_LIFE / divide, &POD_STEPS);
+            model.add(pods, POD_LIFE * stretch / divide, &POD_STEPS);
         }
         if nodes > 0 {
             model.add(10 * LISTS_PER_SECOND, 10 * SECOND, &[(0, Action::List)]);
@@ -291,6 +309,10 @@ mod tests {
 
     use super::*;
 
+    const fn lives(divide: u64, stretch: u64) -> Lives {
+        Lives { divide, stretch }
+    }
+
     /// The wanted requests per second, over five minutes.
     fn rate(model: &Model, wanted: fn(Action) -> bool) -> f64 {
         model.schedule(START, START + 300 * SECOND, wanted).count() as f64 / 300.0
@@ -308,37 +330,41 @@ mod tests {
     fn each_profile_writes_at_its_documented_rate() {
         for (profile, size, writes) in [
             (Profile::Heartbeat, 1_000, 103.0),
-            (Profile::Busy, 1_000, 220.0),
+            (Profile::Busy, 1_000, 230.0),
             (Profile::Tenants, 100, 110.0),
             (Profile::Updates, 10_000, 600.0),
         ] {
             assert_near(
-                rate(&Model::new(profile, size, 1, 1), Action::is_write),
+                rate(&Model::new(profile, size, lives(1, 1), 1), Action::is_write),
                 writes,
             );
         }
-        assert_eq!(Model::new(Profile::Rest, 1, 1, 1).slots(), 0);
+        assert_eq!(Model::new(Profile::Rest, 1, lives(1, 1), 1).slots(), 0);
     }
 
     #[test]
-    fn dividing_shrinks_the_live_data_and_keeps_the_rates() {
-        for divide in [1, 10] {
-            let model = Model::new(Profile::Busy, 1_000, divide, 1);
-            assert_near(rate(&model, Action::is_write), 220.0);
-            assert_near(rate(&model, |action| action == Action::ReadPod), 50.0);
+    fn the_lives_change_the_live_data_and_keep_the_rates() {
+        for (lives, live_pods) in [
+            (lives(1, 1), 30_000.0),
+            (lives(10, 1), 3_000.0),
+            (lives(1, 10), 300_000.0),
+        ] {
+            let model = Model::new(Profile::Busy, 1_000, lives, 1);
+            assert_near(rate(&model, Action::is_write), 230.0);
+            assert_near(rate(&model, |action| action == Action::ReadPod), 83.0);
             assert_near(rate(&model, |action| action == Action::List), 10.0);
             assert_near(rate(&model, |_| true), model.requests_per_second());
             let pods = model
                 .objects_at(START)
                 .filter(|due| matches!(due.action, Action::Pod(_)));
-            assert_near(pods.count() as f64, 30_000.0 / divide as f64);
+            assert_near(pods.count() as f64, live_pods);
         }
     }
 
     #[test]
     fn the_seed_decides_the_schedule_and_it_can_be_cut_anywhere() {
         let requests = |seed, from, to| -> Vec<Due> {
-            let model = Model::new(Profile::Busy, 50, 1, seed);
+            let model = Model::new(Profile::Busy, 50, lives(1, 1), seed);
             model.schedule(from, to, |_| true).collect()
         };
         let end = START + 60 * SECOND;
@@ -354,7 +380,7 @@ mod tests {
 
     #[test]
     fn the_schedule_leads_from_one_state_to_a_later_one() {
-        let model = Model::new(Profile::Busy, 100, 100, 1);
+        let model = Model::new(Profile::Busy, 100, lives(100, 1), 1);
         let state = |time| -> BTreeMap<usize, Due> {
             model.objects_at(time).map(|due| (due.slot, due)).collect()
         };

@@ -36,7 +36,7 @@ pub(super) struct Sample {
     pub(super) value: Template,
 }
 
-/// The eight versions of a pod, and its five Events.
+/// The nine versions of a pod, and its five Events.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Life {
     pub(super) versions: Vec<Sample>,
@@ -302,8 +302,8 @@ impl Maker {
         Ok(pod)
     }
 
-    /// Takes a pod through its life: created, bound, three statuses, deleted gracefully, its last
-    /// status, and the update with which kube-apiserver removes it.
+    /// Takes a pod through its life: created, bound, three statuses, deleted gracefully, two more
+    /// statuses, and the update with which kube-apiserver removes it.
     async fn life(&self, node: &Value, annotation_bytes: usize) -> Result<Life> {
         let pod = self.pod(annotation_bytes).await?;
         let mut versions = vec![self.sample("pods", &pod).await?];
@@ -337,7 +337,9 @@ impl Maker {
         }
         tokio::time::sleep(NEXT_SECOND).await;
         versions.push(delete(30).await?);
-        versions.push(report(State::Ended).await?);
+        for state in [State::Running, State::Ended] {
+            versions.push(report(state).await?);
+        }
         versions.push(delete(0).await?);
         let events = self.events(&pod, text(&node["metadata"]["name"])?).await?;
         Ok(Life { versions, events })
