@@ -123,6 +123,19 @@ async fn drive(plan: Plan, store: &Store, samples: &Samples) -> Result<Outcome> 
     let filled = fill(&client, &objects, &revisions, period, START - warm_up).await;
     let compact_to = filled.context("the fill")?;
     say(&format!("    filled in {} s", filling.elapsed().as_secs()));
+    // `Large` is about a store that does not fit into memory.
+    let _cached = if plan.profile == Profile::Large {
+        None
+    } else {
+        let locked = store.lock_in_cache().await;
+        locked
+            .inspect_err(|error| {
+                say(&format!(
+                    "    the machine may evict the databases: {error:#}"
+                ))
+            })
+            .ok()
+    };
     let traffic = Traffic::connect(store, objects, revisions).await?;
 
     let (warming, cpu_before) = (wait::now(), thread_cpu());
