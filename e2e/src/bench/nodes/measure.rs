@@ -11,6 +11,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use ballast_testkit::process::ServerProcess;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::Mutex;
@@ -123,19 +124,7 @@ async fn drive(plan: Plan, store: &Store, samples: &Samples) -> Result<Outcome> 
     let filled = fill(&client, &objects, &revisions, period, START - warm_up).await;
     let compact_to = filled.context("the fill")?;
     say(&format!("    filled in {} s", filling.elapsed().as_secs()));
-    // `Large` is about a store that does not fit into memory.
-    let _cached = if plan.profile == Profile::Large {
-        None
-    } else {
-        let locked = store.lock_in_cache().await;
-        locked
-            .inspect_err(|error| {
-                say(&format!(
-                    "    the machine may evict the databases: {error:#}"
-                ))
-            })
-            .ok()
-    };
+    let _cached = keep_cached(store, plan.profile).await;
     let traffic = Traffic::connect(store, objects, revisions).await?;
 
     let (warming, cpu_before) = (wait::now(), thread_cpu());
@@ -192,6 +181,16 @@ async fn drive(plan: Plan, store: &Store, samples: &Samples) -> Result<Outcome> 
         results.push(("generator", generator));
     }
     Ok(Outcome { results, verdict })
+}
+
+/// Locks the databases into the page cache, or says why not.
+async fn keep_cached(store: &Store, profile: Profile) -> Option<ServerProcess> {
+    // This profile is about a store that need not fit into memory.
+    if profile == Profile::Large {
+        return None;
+    }
+    let warn = |error: anyhow::Error| say(&format!("    the databases may be evicted: {error:#}"));
+    store.lock_in_cache().await.map_err(warn).ok()
 }
 
 /// Returns when the compaction ended.

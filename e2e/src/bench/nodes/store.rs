@@ -82,7 +82,7 @@ impl Store {
         self.members.all.iter().map(|member| &member.server)
     }
 
-    /// Keeps the databases, as large as they are now, in the page cache until the result is dropped.
+    /// Keeps the databases, at their present size, in the page cache until the result is dropped.
     /// Some virtual machines evict what was not read for a minute. etcd's compaction then reads
     /// its whole file from the disk, and holds up all requests for seconds. Needs root.
     pub(super) async fn lock_in_cache(&self) -> Result<ServerProcess> {
