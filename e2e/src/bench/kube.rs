@@ -11,6 +11,7 @@ use rand::Rng as _;
 
 use super::cost::{Cost, MIB, database_mib};
 use super::load::{Load, Measured, closed_loop, load_during, milliseconds, quantile};
+use super::page_cache;
 use super::requests::{compact, current_revision, defragment, fill, key, snapshot, value};
 use super::table::{Metric, Results, Samples};
 use crate::diff::prefix_end;
@@ -21,7 +22,7 @@ use crate::wait;
 pub const METHOD: &str = "\
 A store of 200,000 keys with random values of 1 KiB.
 
-- `kube-fill`: every key is written three times.
+- `kube-fill`: every key is written three times. The database is then locked into the page cache.
 - `kube-page-N`: 40 pages of N keys, each from a random key.
 - `kube-list-pinned`: all keys in pages of 500 at one revision, while other clients write.
 - `kube-quiet`, `kube-compaction`, `kube-defragment`: a put and a get are due every 2 ms. Latency
@@ -61,6 +62,7 @@ pub async fn run(program: &Program, flags: &[&str], divide: u64) -> Result<Resul
     filled.set(Metric::Rss, cost.rss as f64 / MIB);
     filled.set(Metric::File, database_mib(&server)?);
     results.push(("kube-fill", filled));
+    let _cached = page_cache::lock(&[server.data_dir()]).await;
     results.push(("kube-page-500", pages(&client, keys, 500).await?));
     results.push(("kube-page-10000", pages(&client, keys, 10_000).await?));
     results.push(("kube-list-pinned", pinned_list(&server, keys).await?));

@@ -23,6 +23,7 @@ pub mod nodes;
 pub mod objects;
 pub mod open_loop;
 pub mod page;
+pub mod page_cache;
 pub mod requests;
 pub mod shares;
 pub mod size;

@@ -11,6 +11,7 @@ use ballast_api::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest};
 
 use super::cost::{Cost, MIB, database_mib, device_writes, settle};
 use super::load::closed_loop;
+use super::page_cache;
 use super::requests::{compact, current_revision, key, random_bytes, snapshot, write_all};
 use super::table::{Metric, Results, Samples};
 use crate::diff::prefix_end;
@@ -20,7 +21,7 @@ use crate::wait;
 
 /// Describes the row `size` on the results page.
 pub const METHOD: &str = "\
-- `size-fill`: every key is written once.
+- `size-fill`: every key is written once. The database is then locked into the page cache.
 - `size-put-20/s`: a minute of 20 small puts a second. `size-memory` is read after it.
 - `size-compact-N`: a compaction removes N scattered records; `5x` is five in a row.
 - `size-snapshot`: a client downloads a snapshot.
@@ -74,6 +75,7 @@ pub async fn run(program: &Program, flags: &[&str], size: Size, divide: u64) -> 
     };
     let mut results = Results::new();
     step(&mut results, "size-fill", store.fill()).await?;
+    let _cached = page_cache::lock(&[store.server.data_dir()]).await;
     step(&mut results, "size-put-20/s", store.trickle()).await?;
     step(&mut results, "size-memory", async { store.memory() }).await?;
     for (name, times, records) in COMPACTIONS {

@@ -27,6 +27,7 @@ use super::traffic::{BACKLOG_MAX, Traffic};
 use super::verdict::Verdict;
 use crate::bench::cost::{Cost, MIB, Switches, database_bytes, directory_bytes};
 use crate::bench::load::{milliseconds, quantile};
+use crate::bench::page_cache;
 use crate::bench::requests::compact;
 use crate::bench::table::{self, Metric, Results};
 use crate::host::command;
@@ -71,8 +72,9 @@ pub(super) fn measure(
         let [store_cores, own_cores] = share_cores(plan.members)?;
         let store = runtime.block_on(Store::start(program, flags, plan.members, &store_cores))?;
         sched_setaffinity(None, &own_cores)?;
-        // This needs root. Without it, a late generator makes the run void.
-        let _ = run_in_real_time();
+        if let Err(error) = run_in_real_time() {
+            say(&format!("    the generator may be late: {error:#}"));
+        }
         LocalSet::new().block_on(&runtime, Box::pin(drive(plan, &store, samples)))
     };
     let joined = std::thread::scope(|scope| scope.spawn(generator).join());
@@ -189,8 +191,8 @@ async fn keep_cached(store: &Store, profile: Profile) -> Option<ServerProcess> {
     if profile == Profile::Large {
         return None;
     }
-    let warn = |error: anyhow::Error| say(&format!("    the databases may be evicted: {error:#}"));
-    store.lock_in_cache().await.map_err(warn).ok()
+    let data_dirs: Vec<_> = store.servers().map(StoreServer::data_dir).collect();
+    page_cache::lock(&data_dirs).await
 }
 
 /// Returns when the compaction ended.

@@ -1,16 +1,14 @@
 //! Runs the members of one store under mutual TLS, and connects to them.
 
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use ballast_api::etcdserverpb as pb;
-use ballast_testkit::process::{ServerProcess, listen_flags};
+use ballast_testkit::process::listen_flags;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tempfile::TempDir;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
-use crate::host::packages;
 use crate::kubernetes::pki::Pki;
 use crate::servers::members::{Members, Setup};
 use crate::servers::store_server::{Client, Program, StoreServer};
@@ -80,19 +78,6 @@ impl Store {
 
     pub(super) fn servers(&self) -> impl Iterator<Item = &StoreServer> {
         self.members.all.iter().map(|member| &member.server)
-    }
-
-    /// Keeps the databases, at their present size, in the page cache until the result is dropped.
-    /// Some virtual machines evict what was not read for a minute. etcd's compaction then reads
-    /// its whole file from the disk, and holds up all requests for seconds. Needs root.
-    pub(super) async fn lock_in_cache(&self) -> Result<ServerProcess> {
-        packages::ensure_named(&["vmtouch"])?;
-        let mut vmtouch = Command::new("stdbuf");
-        vmtouch.args(["-oL", "vmtouch", "-l", "-m", "1000G", "-i", "wal"]);
-        vmtouch.args(self.servers().map(StoreServer::data_dir));
-        let mut holder = ServerProcess::spawn(&mut vmtouch)?;
-        holder.wait_for_log("LOCKED").await?;
-        Ok(holder)
     }
 
     /// Opens a connection for this API server. The API servers take the members in turn.
