@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use ballast_api::etcdserverpb::{PutRequest, RangeRequest};
+use ballast_testkit::process::ServerProcess;
 use rand::Rng as _;
 
 use super::cost::{Cost, MIB, database_mib};
@@ -22,7 +23,8 @@ use crate::wait;
 pub const METHOD: &str = "\
 A store of 200,000 keys with random values of 1 KiB.
 
-- `kube-fill`: every key is written three times. The database is then locked into the page cache.
+- `kube-fill`: every key is written three times. The database is then locked into the page cache
+  until the defragmentation.
 - `kube-page-N`: 40 pages of N keys, each from a random key.
 - `kube-list-pinned`: all keys in pages of 500 at one revision, while other clients write.
 - `kube-quiet`, `kube-compaction`, `kube-defragment`: a put and a get are due every 2 ms. Latency
@@ -62,11 +64,11 @@ pub async fn run(program: &Program, flags: &[&str], divide: u64) -> Result<Resul
     filled.set(Metric::Rss, cost.rss as f64 / MIB);
     filled.set(Metric::File, database_mib(&server)?);
     results.push(("kube-fill", filled));
-    let _cached = page_cache::lock(&[server.data_dir()]).await;
+    let cached = page_cache::lock(&[server.data_dir()]).await;
     results.push(("kube-page-500", pages(&client, keys, 500).await?));
     results.push(("kube-page-10000", pages(&client, keys, 10_000).await?));
     results.push(("kube-list-pinned", pinned_list(&server, keys).await?));
-    results.extend(maintenance(&server, &client, keys).await?);
+    results.extend(maintenance(&server, &client, keys, cached).await?);
     results.push(("kube-restart", restart(&mut server, keys).await?));
     drop(server);
     if !program.is_etcd() {
@@ -77,7 +79,12 @@ pub async fn run(program: &Program, flags: &[&str], divide: u64) -> Result<Resul
 }
 
 /// Measures latency when quiet, compacting and defragmenting, then times a snapshot.
-async fn maintenance(server: &StoreServer, client: &Client, keys: u64) -> Result<Results> {
+async fn maintenance(
+    server: &StoreServer,
+    client: &Client,
+    keys: u64,
+    cached: Option<ServerProcess>,
+) -> Result<Results> {
     let mut results = Results::new();
     let clients = [server.client()?, server.client()?];
     let quiet = load_during(&clients, load(keys), async {
@@ -98,6 +105,8 @@ async fn maintenance(server: &StoreServer, client: &Client, keys: u64) -> Result
     samples.set(Metric::Seconds, compacting.1.as_secs_f64());
     results.push(("kube-compaction", samples));
 
+    // A defragmentation replaces the file, and the lock would hold on to the old one.
+    drop(cached);
     let defragmenting = load_during(&clients, load(keys), defragment(client.clone())).await?;
     let mut samples = latencies(&defragmenting.0);
     samples.set(Metric::Seconds, defragmenting.1.as_secs_f64());

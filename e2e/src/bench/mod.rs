@@ -46,7 +46,7 @@ use crate::{markdown, wait};
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Number of rounds. Each runs every row on etcd and then on the server under test.
-    #[arg(long, default_value_t = 3)]
+    #[arg(long, default_value_t = page::USUAL_ROUNDS)]
     pub rounds: usize,
     /// Members per cluster. With more than one, the rows are those of etcd's `benchmark` tool,
     /// `range-linearizable-followers`, `failover` and `learner-catch-up`.

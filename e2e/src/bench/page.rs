@@ -8,6 +8,9 @@ use std::path::Path;
 use super::table::Table;
 use crate::markdown::{self, wrap};
 
+/// The number of rounds that the pages state for all their sections.
+pub const USUAL_ROUNDS: usize = 3;
+
 /// Returns a space and a sentence that states `setup`, the programs and the machine. Returns
 /// nothing if the section "Conditions" of the page states the same.
 pub fn conditions(page: Option<&Path>, setup: &str) -> String {
@@ -25,8 +28,16 @@ pub fn conditions(page: Option<&Path>, setup: &str) -> String {
 
 /// Renders the body of a row's section.
 pub fn section(method: &str, conditions: &str, table: &Table) -> String {
-    let rounds = wrap(&format!("Rounds: {}.{conditions}", table.rounds.len()));
-    format!("{method}\n\n{rounds}\n\n{}", table.markdown("etcd"))
+    let unusual = unusual(table.rounds.len(), conditions);
+    format!("{method}\n\n{unusual}{}", table.markdown("etcd"))
+}
+
+/// Returns a paragraph on how a section's run differs from the page's, or nothing.
+fn unusual(rounds: usize, conditions: &str) -> String {
+    if rounds == USUAL_ROUNDS && conditions.is_empty() {
+        return String::new();
+    }
+    wrap(&format!("Rounds: {rounds}.{conditions}")) + "\n\n"
 }
 
 /// Returns `page` with a row's section replaced. The rest is kept, provided that the page
@@ -69,6 +80,13 @@ mod tests {
         assert_eq!(conditions(Some(page.path()), "one"), " Measured with one.");
         assert_eq!(conditions(Some(page.path()), "two"), " Measured with two.");
         assert_eq!(conditions(None, "one build"), " Measured with one build.");
+    }
+
+    #[test]
+    fn a_section_states_its_rounds_only_if_its_run_was_unusual() {
+        assert_eq!(unusual(USUAL_ROUNDS, ""), "");
+        assert_eq!(unusual(1, ""), "Rounds: 1.\n\n");
+        assert_eq!(unusual(3, " With sled."), "Rounds: 3. With sled.\n\n");
     }
 
     #[test]
