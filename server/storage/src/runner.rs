@@ -3,8 +3,8 @@
 //! A server gives each worker a thread. A simulation steps the workers itself at times derived from
 //! its seed, because real threads would make a run impossible to repeat.
 //!
-//! Not here: what a step does (`wal/writer.rs`, `committer/`). The compaction, bulk load and
-//! read-ahead threads are always real: a simulation never compacts, and cannot observe the others.
+//! Not here: what a step does (`wal/writer.rs`, `committer/`). The compaction and bulk load
+//! threads are always real: a simulation never compacts, and cannot observe a bulk load.
 
 use std::fmt::Debug;
 use std::io;

@@ -173,9 +173,6 @@ impl Store {
             }
         };
         *shared.database.lock() = next;
-        if shared.pauses() {
-            self.start_read_ahead();
-        }
         let removed = if is_released {
             current::remove_slowly(dir, old, |time| {
                 shared.pauses() && shared.compact_queue.pause(time)

@@ -16,7 +16,6 @@ mod install;
 pub mod key_index;
 mod pages;
 mod read;
-mod read_ahead;
 mod rebuild;
 mod recover;
 pub mod restore;

@@ -162,7 +162,7 @@ impl Worker for CommitterWorker {
     }
 }
 
-pub(super) fn spawn(
+fn spawn(
     name: &str,
     shared: &Arc<Shared>,
     run: impl FnOnce(&Shared) + Send + 'static,
