@@ -161,7 +161,7 @@ fn run(command: Command) -> Result<()> {
             let named: Vec<&str> = names.iter().map(String::as_str).collect();
             tools::ensure(if named.is_empty() { &all } else { &named }, &progress)
         }
-        Command::Packages => packages::ensure(&Progress::new()),
+        Command::Packages => packages::ensure_node(),
         Command::Prepare => up::prepare(&Progress::new()),
         Command::Images { directory } => {
             for archive in images::export(&directory)? {

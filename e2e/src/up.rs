@@ -19,7 +19,7 @@ pub struct UpOptions {
 /// Installs the Debian packages and the tools that [`up`] needs, both at the same time.
 pub fn prepare(progress: &Progress) -> Result<()> {
     std::thread::scope(|scope| {
-        let packages = scope.spawn(|| packages::ensure(progress));
+        let packages = scope.spawn(packages::ensure_node);
         tools::ensure(
             &["pods", "etcdctl", "coredns", "kubernetes", "helm", "s3"],
             progress,

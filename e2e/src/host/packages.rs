@@ -1,71 +1,50 @@
-//! Installs the missing Debian packages that a node or a suite needs.
+//! Finds the programs and libraries of this machine that a node or a suite needs.
+//!
+//! `.ci/packages` checks for them, and as root on Debian installs those that are missing.
 
-use std::collections::BTreeSet;
-use std::process::Command;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 
-use crate::host::command;
-use crate::progress::Progress;
+use crate::host::paths;
 
-/// What a node needs beyond a bare Debian 12.
-const PACKAGES: [&str; 9] = [
-    "containerd",
-    "runc",
-    "containernetworking-plugins",
-    "nftables",
-    "iptables",
-    "conntrack",
-    "iproute2",
-    "util-linux",
-    "xfsprogs",
-];
-
-/// Installs a node's missing packages, which needs root. The harness does not use their services.
-pub fn ensure(progress: &Progress) -> Result<()> {
-    install(&PACKAGES, progress)
+/// Checks for root and for the programs of a Kubernetes node. Their services are not used.
+pub fn ensure_node() -> Result<()> {
+    ensure_named(&["root", "node"])
 }
 
-/// Installs those of `packages` that are missing.
+/// Checks for the content of these Debian packages.
 pub fn ensure_named(packages: &[&str]) -> Result<()> {
-    install(packages, &Progress::new())
+    let script = paths::repository().join(".ci/packages");
+    let mut check = Command::new(&script);
+    let status = check.args(packages).stdin(Stdio::null()).status();
+    let status = status.with_context(|| format!("failed to start {}", script.display()))?;
+    ensure!(status.success(), "this machine lacks what is named above");
+    Ok(())
 }
 
-fn install(packages: &[&str], progress: &Progress) -> Result<()> {
-    let installed = installed(packages)?;
-    let missing: Vec<&str> = packages
-        .iter()
-        .copied()
-        .filter(|package| !installed.contains(*package))
-        .collect();
-    if missing.is_empty() {
-        progress.detail("all packages are installed");
-        return Ok(());
-    }
-    progress.detail(&format!("apt-get install {}", missing.join(" ")));
-    apt(&["update", "-qq"])?;
-    let mut arguments = vec!["install", "-y", "-qq", "--no-install-recommends"];
-    arguments.extend(&missing);
-    apt(&arguments)
+/// The first program of this name on the PATH.
+pub fn program(name: &str) -> Result<PathBuf> {
+    let folders = std::env::var_os("PATH").unwrap_or_default();
+    let mut candidates = std::env::split_paths(&folders).map(|folder| folder.join(name));
+    let found = candidates.find(|path| path.is_file());
+    found.with_context(|| format!("{name} is not on the PATH"))
 }
 
-/// The subset of `packages` that is installed.
-fn installed(packages: &[&str]) -> Result<BTreeSet<String>> {
-    let output = Command::new("dpkg-query")
-        .args(["-W", "-f=${db:Status-Status} ${Package}\\n"])
-        .args(packages)
-        .output()
-        .context("dpkg-query: this harness runs on Debian 12")?;
-    // dpkg-query fails if one package is unknown, but still lists the others.
-    let text = String::from_utf8_lossy(&output.stdout);
-    let names = text
-        .lines()
-        .filter_map(|line| line.strip_prefix("installed "));
-    Ok(names.map(str::to_owned).collect())
+/// The folder of the CNI plugins: Debian's, Fedora's, or that of their own releases.
+pub fn cni_plugins() -> Result<&'static str> {
+    let folders = ["/usr/lib/cni", "/usr/libexec/cni", "/opt/cni/bin"];
+    let found = (folders.into_iter()).find(|folder| Path::new(folder).join("bridge").exists());
+    found.with_context(|| format!("none of {folders:?} holds the CNI plugins"))
 }
 
-fn apt(arguments: &[&str]) -> Result<()> {
-    let mut apt = Command::new("apt-get");
-    apt.args(arguments).env("DEBIAN_FRONTEND", "noninteractive");
-    command::stdout(&mut apt).map(drop)
+/// The library that shifts the clock of a program that preloads it.
+pub fn libfaketime() -> Result<PathBuf> {
+    ensure_named(&["libfaketime"])?;
+    let multiarch = format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH);
+    let paths = [&multiarch, "/usr/lib64", "/usr/lib"]
+        .map(|folder| Path::new(folder).join("faketime/libfaketime.so.1"));
+    let found = paths.iter().find(|path| path.exists()).cloned();
+    found.with_context(|| format!("none of {paths:?} exists"))
 }

@@ -57,14 +57,14 @@ pub fn harness_binary() -> Result<PathBuf> {
         }
     }
     bail!(
-        "no ballast-e2e beside {}: build it with `cargo build -p ballast-e2e`",
+        "no ballast-e2e beside {}: build it with `cargo build --workspace`",
         me.display()
     )
 }
 
 /// The server under test: `$BALLAST_BIN`, or the release build's.
 pub fn server_binary() -> PathBuf {
-    std::env::var_os("BALLAST_BIN").map_or_else(|| release_binary("ballast"), PathBuf::from)
+    std::env::var_os("BALLAST_BIN").map_or_else(|| target().join("release/ballast"), PathBuf::from)
 }
 
 /// The operator under test, in the same directory as the server.
@@ -77,8 +77,7 @@ pub fn plugin_binary() -> PathBuf {
     server_binary().with_file_name("kubectl-ballast")
 }
 
-fn release_binary(name: &str) -> PathBuf {
-    let target = std::env::var_os("CARGO_TARGET_DIR")
-        .map_or_else(|| repository().join("target"), |dir| repository().join(dir));
-    target.join("release").join(name)
+/// Cargo's target folder.
+pub fn target() -> PathBuf {
+    repository().join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or("target".into()))
 }

@@ -87,7 +87,7 @@ impl Cluster {
     pub async fn up(options: Options, progress: &Progress) -> Result<Self> {
         let state = paths::state(&options.name)?;
         progress.stage("Packages");
-        packages::ensure(progress)?;
+        packages::ensure_node()?;
         progress.stage("Tools");
         let mut needed = vec!["etcdctl", "kubernetes"];
         if options.store == StoreKind::Etcd {

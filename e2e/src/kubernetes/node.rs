@@ -17,7 +17,7 @@ use super::node_init::{NodeProgram, NodeSpec};
 use super::pki::Pki;
 use super::registry;
 use crate::host::process::{self, Process, Program};
-use crate::host::{command, paths, tools};
+use crate::host::{command, packages, paths, tools};
 use crate::images::PAUSE;
 use crate::wait::wait_for_blocking;
 
@@ -99,7 +99,7 @@ impl Node {
         };
         let spec_path = folder.join("init.json");
         fs::write(&spec_path, serde_json::to_vec_pretty(&spec)?)?;
-        let init = Program::new(&id.numbered("node-init"), "/usr/bin/unshare".into())
+        let init = Program::new(&id.numbered("node-init"), packages::program("unshare")?)
             .arguments([
                 "--mount",
                 "--pid",
@@ -231,7 +231,7 @@ impl NodeOptions<'_> {
         Ok(vec![
             program(
                 "containerd",
-                "/usr/bin/containerd".into(),
+                packages::program("containerd")?,
                 vec![flag("config", &containerd)],
                 None,
             ),
@@ -267,6 +267,7 @@ impl NodeOptions<'_> {
     }
 
     fn containerd(&self, folder: &Path) -> Result<PathBuf> {
+        let plugins = packages::cni_plugins()?;
         let cni = folder.join("cni.d");
         fs::create_dir_all(&cni)?;
         let network = json!({
@@ -309,7 +310,7 @@ disabled_plugins = ["io.containerd.snapshotter.v1.btrfs", "io.containerd.snapsho
     [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc.options]
       SystemdCgroup = false
   [plugins."io.containerd.grpc.v1.cri".cni]
-    bin_dir = "/usr/lib/cni"
+    bin_dir = "{plugins}"
     conf_dir = "{}"
   [plugins."io.containerd.grpc.v1.cri".registry]
     config_path = "{}"

@@ -1,7 +1,7 @@
 //! Checks that jumps of the wall clock do not affect leases, which use the monotonic clock.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -17,18 +17,13 @@ const TTL_SECS: i64 = 12;
 /// How late a lease may expire on a loaded machine. Far below the smallest jump of the clock.
 const LATENESS_MAX: Duration = Duration::from_secs(30);
 
-fn libfaketime() -> Result<PathBuf> {
-    packages::ensure_named(&["libfaketime"])?;
-    let path = Path::new("/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1");
-    ensure!(path.exists(), "{} is missing", path.display());
-    Ok(path.to_owned())
-}
-
 /// Shifts the server's wall clock by the offset in the file `clock`.
 fn use_fake_clock(server: &mut StoreServer, clock: &Path) -> Result<()> {
     server.set_environment(
         "LD_PRELOAD",
-        libfaketime()?.to_str().context("the path is not UTF-8")?,
+        packages::libfaketime()?
+            .to_str()
+            .context("the path is not UTF-8")?,
     );
     server.set_environment(
         "FAKETIME_TIMESTAMP_FILE",

@@ -114,18 +114,9 @@ fn cached(name: &str) -> Result<PathBuf> {
     Ok(folder.join(name))
 }
 
-/// Installs Debian's `package` unless `program` already runs.
-fn require(program: &str, arguments: &[&str], package: &str) -> Result<()> {
-    let lock = fs::File::create(cached("apt.lock")?)?;
-    lock.lock()?;
-    stdout(Command::new(program).args(arguments))
-        .map(drop)
-        .or_else(|_| packages::ensure_named(&[package]))
-}
-
 /// Installs the Python packages, and returns the folder of their programs.
 fn python_programs() -> Result<PathBuf> {
-    require("python3", &["-c", "import ensurepip"], "python3-venv")?;
+    packages::ensure_named(&["python3-venv"])?;
     let lock = fs::File::create(cached("python.lock")?)?;
     lock.lock()?;
     let environment = cached("python")?;
@@ -167,7 +158,7 @@ fn python_etcd3_works() -> Result<()> {
 
 #[test]
 fn rust_etcd_client_works() -> Result<()> {
-    require("protoc", &["--version"], "protobuf-compiler")?;
+    packages::ensure_named(&["protobuf-compiler"])?;
     let target = cached("rust")?;
     stdout(
         Command::new("cargo")
@@ -180,8 +171,8 @@ fn rust_etcd_client_works() -> Result<()> {
 
 #[test]
 fn java_jetcd_works() -> Result<()> {
-    require("javac", &["--version"], "default-jdk-headless")?;
-    require("mvn", &["--version"], "maven")?;
+    packages::ensure_named(&["default-jdk-headless"])?;
+    packages::ensure_named(&["maven"])?;
     let class_path = cached("java-class-path")?;
     stdout(
         Command::new("mvn")
@@ -203,11 +194,7 @@ fn java_jetcd_works() -> Result<()> {
 /// Starts Patroni with a real PostgreSQL, connected to the member at `url`.
 fn start_patroni(folder: &Path, url: &str) -> Result<ServerProcess> {
     const POSTGRES: &str = "/usr/lib/postgresql/15/bin";
-    require(
-        &format!("{POSTGRES}/postgres"),
-        &["--version"],
-        "postgresql-15",
-    )?;
+    packages::ensure_named(&["postgresql-15"])?;
     let [api, postgres] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
     let config = json!({
         "scope": "db",

@@ -11,7 +11,6 @@ use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb as pb;
 use ballast_e2e::checks::slow_reader::SlowReader;
 use ballast_e2e::faults::network::{Links, Network};
-use ballast_e2e::host::packages;
 use ballast_e2e::nemesis::traffic::keep_alive;
 use ballast_e2e::progress::say;
 use ballast_e2e::servers::members::{Members, Setup};
@@ -413,7 +412,6 @@ async fn clock_jumps_do_not_affect_leases_across_a_leader_change() -> Result<()>
         // libfaketime cannot shift the clock of etcd, which is linked statically.
         return Ok(());
     }
-    packages::ensure_named(&["libfaketime"])?;
     let mut setup = Setup::new(program, &[]);
     setup.clocks = true;
     let members = Members::start(setup, 3).await?;

@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 
 use super::{Tool, link};
-use crate::host::{command, paths};
+use crate::host::{command, packages, paths};
 use crate::progress::Progress;
 
 /// Installs the tool into an environment of its own, unless that exists, and returns its prefix.
@@ -52,9 +52,6 @@ pub(super) fn install(tool: &Tool, progress: &Progress) -> Result<()> {
 }
 
 fn client() -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    ["micromamba", "mamba", "conda"]
-        .iter()
-        .flat_map(|name| std::env::split_paths(&path).map(move |dir| dir.join(name)))
-        .find(|candidate| candidate.is_file())
+    let mut names = ["micromamba", "mamba", "conda"].into_iter();
+    names.find_map(|name| packages::program(name).ok())
 }
