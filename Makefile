@@ -2,7 +2,7 @@
 #
 # Everything built or downloaded goes under $(BALLAST_CACHE), so clones share their dependencies.
 
-SHELL := /bin/bash
+SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
 
@@ -10,18 +10,18 @@ export BALLAST_CACHE ?= $(HOME)/.cache/ballast
 export CARGO_TARGET_DIR ?= $(BALLAST_CACHE)/target
 export CARGO_TERM_COLOR ?= auto
 
-# The build that `make run` and `make up` start: quick, release or dist (see Cargo.toml).
-PROFILE = quick
-SERVER = $(or $(BALLAST_BIN),$(CARGO_TARGET_DIR)/$(PROFILE)/ballast)
-# With --workspace all programs get the same features, so no crate is compiled twice. The other
-# profiles leave out the harness and the test features that it enables.
-BUILD_QUICK = cargo build --locked --profile quick --workspace
+# The build that `make run` and `make up` start: dev, release or dist (see Cargo.toml). `quick` is
+# another name of dev.
+PROFILE = dev
+DEV = $(CARGO_TARGET_DIR)/debug
+IS_DEV = $(filter dev quick,$(PROFILE))
+PROFILE_DIR = $(if $(IS_DEV),$(DEV),$(CARGO_TARGET_DIR)/$(PROFILE))
+SERVER = $(or $(BALLAST_BIN),$(PROFILE_DIR)/ballast)
+E2E = $(DEV)/ballast-e2e
+# The other profiles leave out the features that only tests need (see e2e/features).
+BUILD_DEV = cargo build --locked --workspace
 BUILD_PRODUCTS = cargo build --locked -p ballast-server -p ballast-operator
-BUILD = $(if $(filter quick,$(PROFILE)),$(BUILD_QUICK),$(BUILD_PRODUCTS) --profile $(PROFILE))
-
-QUICK_E2E := $(CARGO_TARGET_DIR)/quick/ballast-e2e
-# The targets for one kind of test use the dev build of the harness, which `check` builds anyway.
-E2E := $(CARGO_TARGET_DIR)/debug/ballast-e2e
+BUILD = $(if $(IS_DEV),$(BUILD_DEV),$(BUILD_PRODUCTS) --profile $(PROFILE))
 
 MEMBERS ?= 1
 ROUNDS ?= 3
@@ -51,51 +51,61 @@ help: ## this list
 .PHONY: run up down status
 run: packages ## a store on 127.0.0.1:2379 with its data in ./data; MEMBERS=3 for a cluster
 	$(BUILD) --bin ballast
-	$(if $(filter quick,$(PROFILE)),@echo "This is the quick build. To benchmark: make run PROFILE=release")
+	$(if $(IS_DEV),@echo "This build is not optimised. To benchmark: make run PROFILE=release")
 	exec ./.ci/run-members $(SERVER) $(MEMBERS)
 
-up: packages ## a Kubernetes stored in Ballast, the operator, and a sample StoreCluster
-	$(BUILD_QUICK) --bin ballast-e2e
+up: needs-node ## a Kubernetes stored in Ballast, the operator, and a sample StoreCluster; needs root and Go
+	$(BUILD_DEV) --bin ballast-e2e
 	@$(MAKE) --no-print-directory --jobs=2 up-tools up-products
-	BALLAST_BIN=$(SERVER) $(QUICK_E2E) up
+	BALLAST_BIN=$(SERVER) $(E2E) up
 
 # These two run side by side, so that neither core waits for a download or for a single crate.
 .PHONY: up-tools up-products
 up-tools:
-	$(QUICK_E2E) prepare
+	$(E2E) prepare
 up-products:
 	MAKEFLAGS= MFLAGS= $(BUILD) --bin ballast --bin ballast-operator --bin kubectl-ballast
 
-# Any harness that is already built will do for these.
-ANY_E2E := $(firstword $(wildcard $(QUICK_E2E) $(E2E)) $(QUICK_E2E))
-$(QUICK_E2E):
-	./.ci/packages
-	$(BUILD_QUICK) --bin ballast-e2e
+# These two take the harness as it was last built.
+$(E2E):
+	@./.ci/packages
+	$(BUILD_DEV) --bin ballast-e2e
 
-down: $(ANY_E2E) ## stop what `make up` started and delete its state
-	$(ANY_E2E) down
+down: needs-root $(E2E) ## stop what `make up` started and delete its state
+	$(E2E) down
 
-status: $(ANY_E2E) ## the processes of `make up` and their logs
-	$(ANY_E2E) status
+status: $(E2E) ## the processes of `make up` and their logs
+	$(E2E) status
+
+# ---- what a target needs of the machine, checked before anything is compiled ---------------------
+
+.PHONY: packages needs-test needs-root needs-go needs-node
+packages: ## check for what the build needs; as root on Debian, install it
+	@./.ci/packages build
+needs-test:
+	@./.ci/packages build test
+needs-root:
+	@./.ci/packages root
+needs-go:
+	@./.ci/packages build go
+needs-node:
+	@./.ci/packages root build test go node
 
 # ---- build ---------------------------------------------------------------------------------------
 
-.PHONY: packages build build-server build-release build-mixed
-packages: ## install the missing Debian packages that the build needs
-	./.ci/packages
-
+.PHONY: build build-server build-release build-mixed
 build-server: packages
 	cargo build --release --locked -p ballast-server
 
 build-release: packages
 	$(BUILD_PRODUCTS) --release
 
-# What `make test-all` tests: an optimised server beside the quick operator and plugin.
+# What `make test-all` tests: an optimised server beside the dev operator and plugin.
 build-mixed: packages
-	$(BUILD_QUICK) --bin ballast-operator --bin kubectl-ballast
-	$(BUILD_QUICK) --bin ballast --config e2e/mixed-build.toml
+	$(BUILD_DEV) --bin ballast-operator --bin kubectl-ballast
+	$(BUILD_DEV) --bin ballast --config e2e/mixed-build.toml
 	mkdir -p $(CARGO_TARGET_DIR)/mixed
-	ln -f $(addprefix $(CARGO_TARGET_DIR)/quick/,ballast ballast-operator kubectl-ballast) \
+	ln -f $(addprefix $(DEV)/,ballast ballast-operator kubectl-ballast) \
 		$(CARGO_TARGET_DIR)/mixed
 
 build: build-release ## the release builds of the server and the operator, and the harness
@@ -105,23 +115,26 @@ include packaging/packaging.mk
 
 # ---- check: the inner loop. Never writes into the tree -------------------------------------------
 
-# `make test` and `make test-all` check on the quick build, so that they compile no crate twice.
 CHECK_PROFILE = dev
+CHECKED = $(if $(filter-out dev quick,$(CHECK_PROFILE)),--profile $(CHECK_PROFILE))
 
-.PHONY: check lint test-cargo fix crds kube-fields commands
-check: lint ## format, lints, unit and integration tests: minutes
+.PHONY: check lint test-cargo test-one fix crds kube-fields commands
+check: lint ## the lints, the tests of `make test`, and the harness's own tests
 	@$(MAKE) --no-print-directory test-cargo
 
 # The suites have `test = false`, so --all-targets leaves them out.
 lint: packages
 	cargo fmt --all --check
-	cargo clippy --workspace --locked --profile $(CHECK_PROFILE) --all-targets -- -D warnings
-	cargo clippy --workspace --locked --profile $(CHECK_PROFILE) --test '*' -- -D warnings
+	cargo clippy --workspace --locked $(CHECKED) --all-targets -- -D warnings
+	cargo clippy --workspace --locked $(CHECKED) --test '*' -- -D warnings
 	./.ci/deny
 	./.ci/layers
 
-test-cargo: packages
-	cargo test --workspace --locked --profile $(CHECK_PROFILE) --no-fail-fast
+test-cargo: needs-test
+	./.ci/cargo-test --workspace $(CHECKED)
+
+test-one: needs-test ## the tests whose names contain T, or the suite T; builds only what they need
+	@./.ci/test-one "$${T:-}"
 
 fix: ## apply rustfmt's and clippy's automatic fixes
 	cargo fmt --all
@@ -135,40 +148,47 @@ kube-fields: ## regenerate the plugin's table of Kubernetes' fields from their G
 	mv operator/src/plugin/objects/fields.txt.new operator/src/plugin/objects/fields.txt
 
 commands: ## regenerate the reference page of the commands from their help
-	BALLAST_WRITE=1 cargo test --workspace --locked --test commands
+	BALLAST_WRITE=1 cargo test --workspace --locked --test wire commands::
 
 # ---- test: see docs/internals/testing.md ---------------------------------------------------------
 
 RUNS ?= 10
 
-# Builds the harness, which builds the rest and prints how long each phase took.
-RUN_TIER = started=$$(date +%s); $(BUILD_QUICK) --bin ballast-e2e --bin ballast-packaging; \
-	$(1) $(QUICK_E2E) test --started $$started --tier
+.PHONY: test test-all test-harness lint-scripts test-busy test-full test-wire test-peers test-kube test-install
+test: needs-test ## the products' own tests: real servers, both simulations, the released data
+	./.ci/cargo-test
 
-.PHONY: test test-all test-busy test-full test-wire test-peers test-kube test-install
-test: packages ## unit and integration tests, the short suites, and one real Kubernetes
-	$(call RUN_TIER,BALLAST_BIN=$(or $(BALLAST_BIN),$(CARGO_TARGET_DIR)/quick/ballast)) first
+# The harness builds the rest, and prints how long each phase took.
+test-all: needs-node ## what CI runs after `make test`: the lints and the suites; needs root and Go
+	started=$$(date +%s); $(BUILD_DEV) --bin ballast-e2e --bin ballast-packaging; \
+		$(E2E) test --started $$started --tier ci
 
-test-all: packages ## what CI runs after `make test`: the lints, and the other suites on an optimised server
-	$(call RUN_TIER) second
+test-harness: needs-test
+	./.ci/cargo-test -p ballast-features -p ballast-e2e -p ballast-bench -p ballast-packaging
 
-test-busy: ## all that CI runs, RUNS times, while one core is kept busy; stops at the first failure
+lint-scripts:
+	@./.ci/packages shellcheck
+	git grep -lE '^#!/.*sh$$' -- .ci packaging | xargs shellcheck
+
+TEST_RELEASE = BALLAST_BIN=$(or $(BALLAST_BIN),$(CARGO_TARGET_DIR)/release/ballast) $(E2E) test
+
+test-busy: needs-node ## all that CI runs, RUNS times, while one core is kept busy; stops at the first failure
 	./.ci/busy $(RUNS) ./.ci/run
 
-test-full: check build ## both tiers on the release build, and the long suites; resumable; writes test-report.md in the cache
-	$(E2E) test --full --report $(BALLAST_CACHE)/test-report.md
+test-full: needs-node test build ## all suites, the long ones too, on the release build; resumable; writes test-report.md in the cache
+	$(TEST_RELEASE) --full --report $(BALLAST_CACHE)/test-report.md
 
-test-wire: build ## etcdctl, snapshots, kill -9, differential
-	$(E2E) test --only wire
+test-wire: needs-root needs-go build ## etcdctl, snapshots, kill -9, differential
+	$(TEST_RELEASE) --only wire
 
-test-peers: build ## Kubernetes' storage tests, etcd's own black-box tests
-	$(E2E) test --only upstream
+test-peers: needs-root needs-go build ## Kubernetes' storage tests, etcd's own black-box tests
+	$(TEST_RELEASE) --only upstream
 
-test-kube: build ## the suites that need the Kubernetes of `make up`
-	$(E2E) test --only kube
+test-kube: needs-node build ## the suites that need the Kubernetes of `make up`
+	$(TEST_RELEASE) --only kube
 
-test-install: build ## the Debian package, the image archives and the chart
-	$(E2E) test --only install
+test-install: needs-node build ## the Debian package, the image archives and the chart
+	$(TEST_RELEASE) --only install
 
 # ---- measure -------------------------------------------------------------------------------------
 
@@ -189,8 +209,8 @@ bench: build-measure ## compare with etcd, to docs/benchmarks; takes ROUNDS, MEM
 
 # With BALLAST_BIN, the harness of `make test` measures that server, and nothing else is built.
 bench-archive: $(if $(BALLAST_BIN),packages,build-measure) ## loss, cost and restore time of the archive, to docs/benchmarks/archive.md; takes ROWS=a,b
-	$(if $(BALLAST_BIN),$(BUILD_QUICK) --bin ballast-e2e)
-	$(if $(BALLAST_BIN),$(QUICK_E2E),$(MEASURE)) bench-archive \
+	$(if $(BALLAST_BIN),$(BUILD_DEV) --bin ballast-e2e)
+	$(if $(BALLAST_BIN),$(E2E),$(MEASURE)) bench-archive \
 		$(if $(ROWS),--rows $(ROWS),--write docs/benchmarks/archive.md)
 
 # With BALLAST_BIN only the harness is built. It is optimised, or it could not keep up. Only a run
@@ -208,25 +228,25 @@ latency: build-measure ## latency during compaction and defrag of KEYS keys, to 
 shares: build-measure ## latency beside a flooding client, with and without --client-share
 	$(MEASURE) shares
 
-diff: build ## compare etcd and Ballast on SEEDS random scripts of OPS operations
+diff: needs-go build ## compare etcd and Ballast on SEEDS random scripts of OPS operations
 	$(E2E) diff --seeds $(SEEDS) --ops $(OPS) $(if $(ENGINE),--engine $(ENGINE))
 
 MINUTES ?= 10
-nemesis: build ## MINUTES of faults on three members under load; writes nemesis.md in the cache
+nemesis: needs-root needs-go build ## MINUTES of faults on three members under load; writes nemesis.md in the cache
 	$(E2E) nemesis --minutes $(MINUTES) $(if $(OTHER),--other $(OTHER)) --report $(BALLAST_CACHE)/nemesis.md
 
 .PHONY: soak
-soak: $(if $(BALLAST_BIN),packages,build-mixed) ## a tenant's month on three members; takes DAYS, EVENTS=a,b; writes soak.md in the cache
+soak: needs-node $(if $(BALLAST_BIN),,build-mixed) ## a tenant's month on three members; takes DAYS, EVENTS=a,b; writes soak.md in the cache
 	BALLAST_BIN=$(or $(BALLAST_BIN),$(CARGO_TARGET_DIR)/mixed/ballast) RUST_LIB_BACKTRACE=0 \
 		BALLAST_SOAK_DAYS=$(DAYS) BALLAST_SOAK_EVENTS=$(EVENTS) \
-		cargo test --workspace --locked --profile quick --test operator_suites soak:: -- --ignored --nocapture
+		cargo test --workspace --locked --test operator_suites soak:: -- --ignored --nocapture
 
 sim: packages ## simulate a cluster with SIM_SEEDS seeds, starting at a random one
-	BALLAST_SIM_SEEDS=$(SIM_SEEDS) cargo test --workspace --locked --test sim -- --nocapture \
-		--skip random_histories
+	BALLAST_SIM_SEEDS=$(SIM_SEEDS) cargo test --locked -p ballast-features -p ballast-server \
+		--test sim -- --nocapture
 
 archive-rounds: packages ## restore an archive to 100 random points, and prove 100 bases under load
-	BALLAST_TEST_FULL=1 cargo test --workspace --locked --profile $(CHECK_PROFILE) --test cluster \
+	BALLAST_TEST_FULL=1 cargo test --workspace --locked $(CHECKED) --test cluster \
 		archive:: -- --include-ignored
 
 FUZZ_SCALE ?= 50
@@ -235,5 +255,5 @@ fuzz: packages ## fuzz the parsers FUZZ_SCALE times as long as `check` does, wit
 	BALLAST_FUZZ_SCALE=$(FUZZ_SCALE) BALLAST_FUZZ_SEED=$${BALLAST_FUZZ_SEED:-$$RANDOM} \
 		cargo test --workspace --locked --test wire fuzz:: -- --nocapture
 
-planted: build ## check that tests catch each bug in e2e/planted; writes planted.md in the cache
+planted: needs-root needs-go build ## check that tests catch each bug in e2e/planted; writes planted.md in the cache
 	$(E2E) planted --report $(BALLAST_CACHE)/planted.md

@@ -9,7 +9,7 @@ OUT = $(BALLAST_CACHE)/packages
 # Where `make install-plugin` installs: the folder of `cargo install`.
 BINDIR = $(or $(CARGO_HOME),$(HOME)/.cargo)/bin
 
-PACKAGING = $(or $(BALLAST_PACKAGING),$(CARGO_TARGET_DIR)/quick/ballast-packaging)
+PACKAGING = $(or $(BALLAST_PACKAGING),$(DEV)/ballast-packaging)
 PACKAGED_ETCDCTL = $(or $(BALLAST_ETCDCTL),$(abspath $(BALLAST_CACHE))/packaging/etcdctl)
 # With the flags of the harness, so that the two builds share their compiled packages.
 BUILD_ETCDCTL = CGO_ENABLED=0 GOWORK=off go build -C e2e/go/etcd -trimpath \
@@ -25,7 +25,7 @@ packages-deb: ## a Debian package of the server, in OUT
 
 images: packages ## container image archives of the server and the operator, in OUT
 	$(if $(BALLAST_BIN),,$(BUILD) --bin ballast --bin ballast-operator)
-	$(if $(BALLAST_PACKAGING),,$(BUILD_QUICK) --bin ballast-packaging)
+	$(if $(BALLAST_PACKAGING),,$(BUILD_DEV) --bin ballast-packaging)
 	$(PACKAGING) products $(SERVER) $(dir $(SERVER))ballast-operator $(OUT)
 ifeq ($(BALLAST_ETCDCTL),)
 	@command -v go >/dev/null || { echo "the stand-ins for etcd's image need Go 1.26" >&2; exit 1; }

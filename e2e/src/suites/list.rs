@@ -9,10 +9,9 @@ use crate::up;
 /// Which make target runs a suite.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Tier {
-    /// `make test`, on the build of `make up`.
-    First,
-    /// `make test-all`, on that build with an optimised server.
-    Second,
+    /// `make test-all`, on the build of `make up` with an optimised server.
+    #[value(aliases = ["first", "second"])]
+    Ci,
     /// Only `make test-full`.
     #[value(skip)]
     Long,
@@ -21,7 +20,7 @@ pub(super) enum Tier {
 /// What a suite needs running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(super) enum Group {
-    /// Nothing but the sources: the lints and `cargo test`.
+    /// Nothing but the sources: the lints, and tests that cargo runs.
     #[value(skip)]
     Sources,
     /// A server on loopback and etcd's own tools.
@@ -120,52 +119,52 @@ const fn long(name: &'static str, group: Group, secs: u64, tests: &'static str) 
 pub(super) const SUITES: &[Suite] = {
     use Group::{Install, Kube, Sources, Upstream, Wire};
     use Start::{Make, Subcommand, Tests};
-    use Tier::{First, Long, Second};
+    use Tier::{Ci, Long};
     &[
-    suite(First, "cargo_test", Sources, 2_400, Make("test-cargo")),
+    suite(Ci, "lints", Sources, 3_000, Make("lint lint-scripts")),
+    suite(Ci, "harness", Sources, 900, Make("test-harness")),
     Suite {
         environment: &[("BALLAST_STEPS", "samples")],
-        ..suite(First, "operator_basics", Kube, 900, Tests("operator/scenarios"))
+        ..suite(Ci, "operator_basics", Kube, 900, Tests("operator/scenarios"))
     },
-    suite(First, "nemesis_short", Wire, 300, Subcommand("nemesis --minutes 1")),
-    suite(First, "fault_power_cut", Wire, 300, Tests("fault/power_cut")),
-    suite(First, "fault_flip", Wire, 300, Tests("fault/flip")),
-    suite(First, "wire_snapshot", Wire, 420, Tests("wire/snapshot")),
-    suite(First, "wire_tls", Wire, 180, Tests("wire/tls")),
-    suite(First, "fault_kill", Wire, 300, Tests("fault/kill")),
-    suite(First, "wire_etcdctl", Wire, 180, Tests("wire/etcdctl")),
-    suite(First, "diff_kv", Wire, 240, Tests("wire/diff_kv")),
-    suite(First, "fault_log_tail", Wire, 240, Tests("fault/log_tail")),
-    suite(First, "snapshot_hundred", Wire, 240, Tests("wire/snapshot_hundred")),
-    suite(First, "wire_gateway", Wire, 120, Tests("wire/gateway")),
-    suite(First, "wire_metrics", Wire, 120, Tests("wire/metrics")),
-
-    suite(Second, "lints", Sources, 3_000, Make("lint")),
-    suite(Second, "kube_compaction", Kube, 600, Tests("kube/compaction")),
-    suite(Second, "operator_storecluster", Kube, 1_000, Tests("operator/storecluster")),
-    suite(Second, "tutorial", Install, 1_200, Tests("install/tutorial")),
-    suite(Second, "chart", Install, 400, Tests("install/chart")),
-    suite(Second, "migration", Kube, 400, Tests("kube/migration")),
-    suite(Second, "operator_scenarios", Kube, 1_800, Tests("operator/scenarios")),
-    suite(Second, "install_packages", Install, 600, Tests("install/packages")),
-    suite(Second, "kube_undelete", Kube, 400, Tests("kube/undelete")),
-    suite(Second, "kube_leader_kill", Kube, 400, Tests("kube/leader_kill")),
-    suite(Second, "kube_pods", Kube, 400, Tests("kube/pods")),
-    suite(Second, "kube_history", Kube, 300, Tests("kube/history")),
-    suite(Second, "kube_objects", Kube, 300, Tests("kube/objects")),
-    suite(Second, "k8s-storage", Upstream, 1_500, Subcommand("peers k8s-storage")),
-    suite(Second, "etcd-common", Upstream, 900, Subcommand("peers etcd-common")),
-    suite(Second, "etcd-e2e", Upstream, 900, Subcommand("peers etcd-e2e")),
-    suite(Second, "cases_cluster", Wire, 480, Tests("wire/cluster_reports")),
-    suite(Second, "fault_disk", Wire, 400, Tests("fault/disk")),
-    suite(Second, "wire_auth", Wire, 600, Tests("wire/auth")),
-    suite(Second, "operator_model", Wire, 400, Tests("operator/real_members")),
-    suite(Second, "wire_names", Wire, 300, Tests("wire/names")),
-    suite(Second, "fault_one_member", Wire, 400, Tests("fault/one_member")),
-    suite(Second, "cases", Wire, 240, Tests("wire/reports")),
-    suite(Second, "fault_convert", Wire, 240, Tests("fault/convert")),
-    suite(Second, "fault_clock", Wire, 240, Tests("fault/clock")),
-    suite(Second, "wire_discovery", Wire, 240, Tests("wire/discovery")),
+    suite(Ci, "kube_compaction", Kube, 600, Tests("kube/compaction")),
+    suite(Ci, "operator_storecluster", Kube, 1_000, Tests("operator/storecluster")),
+    suite(Ci, "tutorial", Install, 1_200, Tests("install/tutorial")),
+    suite(Ci, "chart", Install, 400, Tests("install/chart")),
+    suite(Ci, "migration", Kube, 400, Tests("kube/migration")),
+    suite(Ci, "operator_scenarios", Kube, 1_800, Tests("operator/scenarios")),
+    suite(Ci, "install_packages", Install, 600, Tests("install/packages")),
+    suite(Ci, "install_needs", Install, 120, Tests("install/needs")),
+    suite(Ci, "kube_undelete", Kube, 400, Tests("kube/undelete")),
+    suite(Ci, "kube_leader_kill", Kube, 400, Tests("kube/leader_kill")),
+    suite(Ci, "kube_pods", Kube, 400, Tests("kube/pods")),
+    suite(Ci, "kube_history", Kube, 300, Tests("kube/history")),
+    suite(Ci, "kube_objects", Kube, 300, Tests("kube/objects")),
+    suite(Ci, "k8s-storage", Upstream, 1_500, Subcommand("peers k8s-storage")),
+    suite(Ci, "etcd-common", Upstream, 900, Subcommand("peers etcd-common")),
+    suite(Ci, "etcd-e2e", Upstream, 900, Subcommand("peers etcd-e2e")),
+    suite(Ci, "cases_cluster", Wire, 480, Tests("wire/cluster_reports")),
+    suite(Ci, "fault_disk", Wire, 400, Tests("fault/disk")),
+    suite(Ci, "wire_auth", Wire, 600, Tests("wire/auth")),
+    suite(Ci, "operator_model", Wire, 400, Tests("operator/real_members")),
+    suite(Ci, "wire_names", Wire, 300, Tests("wire/names")),
+    suite(Ci, "fault_one_member", Wire, 400, Tests("fault/one_member")),
+    suite(Ci, "cases", Wire, 240, Tests("wire/reports")),
+    suite(Ci, "fault_convert", Wire, 240, Tests("fault/convert")),
+    suite(Ci, "fault_clock", Wire, 240, Tests("fault/clock")),
+    suite(Ci, "wire_discovery", Wire, 240, Tests("wire/discovery")),
+    suite(Ci, "nemesis_short", Wire, 300, Subcommand("nemesis --minutes 1")),
+    suite(Ci, "fault_power_cut", Wire, 300, Tests("fault/power_cut")),
+    suite(Ci, "fault_flip", Wire, 300, Tests("fault/flip")),
+    suite(Ci, "wire_snapshot", Wire, 420, Tests("wire/snapshot")),
+    suite(Ci, "wire_tls", Wire, 180, Tests("wire/tls")),
+    suite(Ci, "fault_kill", Wire, 300, Tests("fault/kill")),
+    suite(Ci, "wire_etcdctl", Wire, 180, Tests("wire/etcdctl")),
+    suite(Ci, "diff_kv", Wire, 240, Tests("wire/diff_kv")),
+    suite(Ci, "fault_log_tail", Wire, 240, Tests("fault/log_tail")),
+    suite(Ci, "snapshot_hundred", Wire, 240, Tests("wire/snapshot_hundred")),
+    suite(Ci, "wire_gateway", Wire, 120, Tests("wire/gateway")),
+    suite(Ci, "wire_metrics", Wire, 120, Tests("wire/metrics")),
 
     suite(Long, "kube_fields", Kube, 600, Tests("kube/fields")),
     suite(Long, "wire_pprof", Wire, 600, Tests("wire/pprof")),

@@ -53,10 +53,10 @@ pub fn rounds(short: usize, long: usize) -> usize {
     rounds
 }
 
-/// What to run. By default, the suites of both tiers, without the lints and `cargo test`.
+/// What to run. By default, the suites of CI that test the products.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Only this tier, with its lints or `cargo test`.
+    /// Only this tier, with its lints and the harness's own tests.
     #[arg(long, conflicts_with = "full")]
     tier: Option<Tier>,
     /// Only the suites of this group.
@@ -65,6 +65,9 @@ pub struct Args {
     /// Only the suites whose name contains this, or one of these with commas between them.
     #[arg(long, value_delimiter = ',')]
     name: Vec<String>,
+    /// Only the suite of exactly this name, of any tier.
+    #[arg(long, conflicts_with_all = ["tier", "only", "name"])]
+    suite: Option<String>,
     /// Include the long suites, and skip suites that already passed on this working tree.
     #[arg(long)]
     full: bool,
@@ -81,9 +84,12 @@ pub struct Args {
 
 impl Args {
     fn selects(&self, suite: &Suite) -> bool {
+        if let Some(name) = &self.suite {
+            return suite.name == name;
+        }
         let is_in_tier = match self.tier {
             Some(tier) => suite.tier == tier,
-            None => suite.group != Group::Sources && (self.full || suite.tier != Tier::Long),
+            None => self.full || suite.group != Group::Sources && suite.tier != Tier::Long,
         };
         is_in_tier
             && self.only.is_none_or(|group| group == suite.group)

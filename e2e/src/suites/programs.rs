@@ -14,8 +14,6 @@ use crate::host::{command, paths};
 /// The programs of one run.
 pub(super) struct Programs {
     harness: PathBuf,
-    /// The cargo profile of the harness. The tests share it, so that no crate is compiled twice.
-    profile: String,
     /// By the name of their cargo target.
     tests: BTreeMap<String, PathBuf>,
     /// What the suites get as `BALLAST_BIN`, if this run has chosen it.
@@ -26,60 +24,36 @@ impl Programs {
     pub(super) fn new() -> Result<Self> {
         // Look this up first: a build may relink this program and delete the running file.
         let harness = std::env::current_exe()?;
-        let folder = harness.parent().and_then(|folder| folder.file_name());
-        let profile = match folder.and_then(|name| name.to_str()) {
-            Some("quick") => "quick",
-            _ => "dev",
-        };
         Ok(Self {
-            profile: profile.to_owned(),
             harness,
             tests: BTreeMap::new(),
             server: None,
         })
     }
 
-    /// Builds what the suites test unless `BALLAST_BIN` names other programs.
-    ///
-    /// Beside the quick harness they share most of its crates, which halves the time of a release
-    /// build.
+    /// Builds the products with the path of a request optimised. They share all other crates with
+    /// the harness, which halves the time of a release build.
     pub(super) fn build_products(&mut self) -> Result<()> {
-        let is_quick = self.profile == "quick";
-        let target = if is_quick {
-            "build-mixed"
-        } else {
-            "build-release"
-        };
-        let status = make(target).status().context("start make")?;
-        ensure!(status.success(), "make {target} failed");
-        let quick = self.harness.parent().filter(|_| is_quick);
-        self.server = quick.map(|quick| quick.with_file_name("mixed").join("ballast"));
+        let status = make("build-mixed").status().context("start make")?;
+        ensure!(status.success(), "make build-mixed failed");
+        self.server = Some(paths::target().join("mixed/ballast"));
         Ok(())
     }
 
     /// Builds the tests that these suites run.
     pub(super) fn build_tests(&mut self, suites: &[Suite]) -> Result<()> {
-        let mut targets = Vec::new();
-        for suite in suites {
-            match suite.start {
-                Start::Tests(place) => {
-                    targets.push(format!("--test={}", target_and_module(place).0));
-                }
-                // With `--tests` cargo would ignore the programs that are named beside it.
-                Start::Make("test-cargo") => {
-                    targets.extend(["--lib", "--bins", "--test=*"].map(str::to_owned));
-                }
-                Start::Make(_) | Start::Subcommand(_) => {}
-            }
-        }
+        let target = |suite: &Suite| match suite.start {
+            Start::Tests(place) => Some(format!("--test={}", target_and_module(place).0)),
+            Start::Make(_) | Start::Subcommand(_) => None,
+        };
+        let targets: Vec<String> = suites.iter().filter_map(target).collect();
         if targets.is_empty() {
             return Ok(());
         }
         // The whole workspace is selected, so that features resolve as in every other build.
         let mut cargo = Command::new("cargo")
             .args(["test", "--workspace", "--locked", "--no-run"])
-            .args(["--message-format=json-render-diagnostics", "--profile"])
-            .arg(&self.profile)
+            .arg("--message-format=json-render-diagnostics")
             .args(targets)
             .current_dir(paths::repository())
             .stdout(Stdio::piped())
@@ -106,11 +80,7 @@ impl Programs {
                 harness.current_dir(paths::repository());
                 harness
             }
-            Start::Make(arguments) => {
-                let mut make = make(arguments);
-                make.arg(format!("CHECK_PROFILE={}", self.profile));
-                make
-            }
+            Start::Make(arguments) => make(arguments),
         };
         // An error's chain of causes says more than its backtrace, which would bury it.
         command.env("RUST_LIB_BACKTRACE", "0");

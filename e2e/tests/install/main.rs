@@ -3,5 +3,6 @@
 
 mod cargo;
 mod chart;
+mod needs;
 mod packages;
 mod tutorial;

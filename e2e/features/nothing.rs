@@ -1,0 +1,1 @@
+//! Holds no code: cargo demands one target of each package.
