@@ -21,6 +21,7 @@ mod no_majority;
 mod replication;
 mod restored;
 mod rolling;
+mod storage_suite;
 mod supervision;
 mod tls;
 mod tls_migration;

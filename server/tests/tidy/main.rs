@@ -8,6 +8,7 @@ mod banned;
 mod case_numbers;
 mod layers;
 mod links;
+mod log_messages;
 mod planted;
 mod source;
 mod style;

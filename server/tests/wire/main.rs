@@ -11,6 +11,7 @@ mod authority;
 #[path = "../common/binary.rs"]
 mod binary;
 mod clients;
+mod commands;
 mod compaction;
 mod config;
 mod connection;

@@ -1,7 +1,9 @@
 //! What a long command shows of its progress, on a terminal and in a log.
 
 use std::convert::Infallible;
-use std::process::Command;
+use std::fs::File;
+use std::io::Read as _;
+use std::process::Stdio;
 
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::process::ServerProcess;
@@ -12,7 +14,9 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message as _;
+use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use tokio::net::TcpListener;
+use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use crate::binary::ballast;
@@ -45,21 +49,49 @@ async fn stalling_member() -> (String, JoinHandle<()>) {
     (flag, task)
 }
 
+/// A pseudo-terminal, and what appears on it until its last user closes it.
+fn terminal() -> (File, mpsc::Receiver<Vec<u8>>) {
+    let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
+    let mut screen = File::from(openpt(flags).unwrap());
+    unlockpt(&screen).unwrap();
+    let terminal = ioctl_tiocgptpeer(&screen, flags).unwrap();
+    let (sender, output) = mpsc::channel(1);
+    std::thread::spawn(move || {
+        let mut buffer = [0; 1024];
+        while let Ok(length @ 1..) = screen.read(&mut buffer)
+            && sender.blocking_send(buffer[..length].to_vec()).is_ok()
+        {}
+    });
+    (terminal.into(), output)
+}
+
 #[tokio::test]
 async fn a_terminal_gets_a_bar_that_is_erased_before_the_next_output() {
     let (dir, (endpoints, member)) = (tempfile::tempdir().unwrap(), stalling_member().await);
-    let program = env!("CARGO_BIN_EXE_ballast");
-    let line = format!("'{program}' snapshot save backup.db {endpoints}");
-    // `script` runs the command on a pseudo-terminal, and copies what appears there.
-    let mut script = Command::new("/usr/bin/script");
-    script.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
-    script.env_clear().env("TERM", "xterm").current_dir(&dir);
-    let mut terminal = ServerProcess::spawn(&mut script).unwrap();
-    terminal.wait_for_log(" left").await.unwrap();
-    member.abort();
-    assert!(!terminal.wait_exit(TIMEOUT).await.unwrap().success());
+    let (terminal, mut output) = terminal();
+    let mut save = tokio::process::Command::from(ballast())
+        .args(["snapshot", "save", "backup.db", &endpoints])
+        .env("TERM", "xterm")
+        .current_dir(&dir)
+        .stdin(Stdio::null())
+        .stdout(terminal.try_clone().unwrap())
+        .stderr(terminal)
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
+    let mut shown = String::new();
+    let watch = async {
+        while let Some(bytes) = output.recv().await {
+            shown += &String::from_utf8_lossy(&bytes);
+            if shown.contains(" left") {
+                member.abort();
+            }
+        }
+        save.wait().await.unwrap()
+    };
+    let status = tokio::time::timeout(TIMEOUT, watch).await;
+    assert!(!status.expect(&shown).success());
 
-    let shown = terminal.log();
     let (bars, last) = shown.rsplit_once("\x1b[2K").unwrap();
     assert!(bars.contains("downloading [==") && bars.contains(FIGURES));
     assert!(!bars.contains('\n'), "{shown:?}");

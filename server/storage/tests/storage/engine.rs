@@ -1,12 +1,6 @@
 //! Tests the promises of the engine trait on each engine.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::print_stderr,
-    reason = "a test may panic, and prints its seed"
-)]
-
-mod engines;
+#![expect(clippy::print_stderr, reason = "a test may panic, and prints its seed")]
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,12 +1,8 @@
 //! Runs readers, a writer, compactions and defragmentations concurrently.
 
-#![expect(clippy::unwrap_used, reason = "a test's helpers may panic")]
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-
-mod engines;
 
 use ballast_storage::backend::EngineKind;
 use ballast_storage::mvcc::{Pace, RangeOptions, Store, StoreOptions};

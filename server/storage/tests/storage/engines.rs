@@ -1,6 +1,5 @@
 //! Runs a test on each engine: `name(EngineKind)` becomes `redb::name` and `sled::name`.
 
-#[macro_export]
 macro_rules! on_each_engine {
     ($($test:ident),* $(,)?) => {
         mod redb {

@@ -1,14 +1,9 @@
 //! Tests that an older database format is converted and a newer one is refused unchanged.
 
-#![expect(clippy::unwrap_used, reason = "a test's helpers may panic")]
 #![expect(
     clippy::disallowed_types,
     reason = "other releases' files are made with the engine itself"
 )]
-
-mod engines;
-mod entries;
-mod stores;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -20,7 +15,8 @@ use ballast_storage::mvcc::{FORMAT_VERSION, InstallOptions, Pace, Store};
 use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, Revision, check};
 use bytes::Bytes;
-use stores::{compact, open, pod, put};
+
+use crate::stores::{compact, open, pod, put};
 
 const NEWER: &str = "a newer release wrote it";
 

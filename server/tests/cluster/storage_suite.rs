@@ -1,7 +1,5 @@
 //! Runs openraft's storage test suite against our log and state machine.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;

@@ -2,11 +2,6 @@
 //!
 //! With `BALLAST_WRITE=1` the test writes the page instead.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-#[path = "common/binary.rs"]
-mod binary;
-
 use std::fs;
 
 /// Relative to `server/`, where Cargo runs this test.
@@ -26,7 +21,7 @@ etcdutl does). Under the name `etcdutl`, the binary runs `snapshot` and `defrag`
 const CONNECTION: &str = "Connection (each flag can also be set as ETCDCTL_<FLAG>):\n";
 
 fn help(command: &str) -> String {
-    let mut ballast = binary::ballast();
+    let mut ballast = crate::binary::ballast();
     let output = ballast.args(command.split_whitespace()).arg("--help");
     let output = output.output().unwrap();
     assert!(output.status.success(), "{command}: {output:?}");

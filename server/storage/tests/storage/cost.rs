@@ -1,14 +1,10 @@
 //! Tests how much disk space data takes, compared with etcd.
 
-#![expect(clippy::unwrap_used, reason = "a test's helpers may panic")]
-
-mod entries;
-mod stores;
-
 use ballast_storage::backend::EngineKind;
 use ballast_storage::mvcc::{Pace, Store};
 use rand::prelude::*;
-use stores::{compact, open, pod, put};
+
+use crate::stores::{compact, open, pod, put};
 
 /// A lower bound on etcd's database size: a snapshot is a bbolt file with full pages.
 fn etcds_bytes(store: &Store) -> u64 {

@@ -3,24 +3,12 @@
 //! Texts that reach the log through a variable, such as the `error` field, are not checked.
 
 use std::fs;
-use std::path::{Path, PathBuf};
 
-/// Relative to `server/`, where Cargo runs this test.
-const SOURCE_DIRS: [&str; 3] = ["src", "storage/src", "../operator/src"];
+use crate::source::sources;
+
+/// The folders of the programs that log.
+const PRODUCTS: [&str; 3] = ["server/src/", "server/storage/", "operator/"];
 const PAGE: &str = "../docs/reference/log-messages.md";
-
-fn rust_files(dir: &Path) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    for entry in fs::read_dir(dir).expect("the source directory exists") {
-        let path = entry.expect("the directory is readable").path();
-        if path.is_dir() {
-            files.extend(rust_files(&path));
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
-            files.push(path);
-        }
-    }
-    files
-}
 
 /// Reads a string literal from after its opening quote, joining continued lines.
 fn read_literal(chars: &mut std::str::Chars<'_>) -> String {
@@ -81,13 +69,14 @@ fn has_entry(page: &str, message: &str) -> bool {
 fn every_warning_and_error_has_an_entry() {
     let page = fs::read_to_string(PAGE).expect("the page exists");
     let mut missing = Vec::new();
-    for dir in SOURCE_DIRS {
+    let files = sources("rs");
+    for dir in PRODUCTS {
         let mut found = 0;
-        for path in rust_files(Path::new(dir)) {
-            for message in messages(&fs::read_to_string(&path).expect("the source is text")) {
+        for file in files.iter().filter(|file| file.path.starts_with(dir)) {
+            for message in messages(&file.text) {
                 found += 1;
                 if !has_entry(&page, &message) {
-                    missing.push(format!("{}: {message}", path.display()));
+                    missing.push(format!("{}: {message}", file.path));
                 }
             }
         }

@@ -2,11 +2,7 @@
 //!
 //! The seed is printed. `BALLAST_SEED=n` replays a run, and `BALLAST_ROUNDS=n` runs more.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::print_stderr,
-    reason = "a test may panic, and prints its seed"
-)]
+#![expect(clippy::print_stderr, reason = "a test may panic, and prints its seed")]
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,20 +1,16 @@
 //! Tests the store's promises through its public interface.
 
-#![expect(clippy::unwrap_used, reason = "a test's helpers may panic")]
-
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-
-mod engines;
-mod entries;
 
 use ballast_storage::backend::{Batch, EngineKind};
 use ballast_storage::mvcc::{EventKind, Pace, RangeOptions, Store, StoreOptions, View};
 use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, MvccError, ReadError, Revision, StorageError};
 use bytes::Bytes;
-use entries::apply;
+
+use crate::entries::apply;
 
 fn options(kind: EngineKind, dir: &Path) -> StoreOptions {
     StoreOptions {

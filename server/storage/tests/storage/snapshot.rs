@@ -1,13 +1,9 @@
 //! Tests saving, restoring and installing snapshots.
 
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
-
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-
-mod engines;
 
 use ballast_api::etcdserverpb::Member;
 use ballast_storage::backend::EngineKind;

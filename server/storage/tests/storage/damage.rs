@@ -2,10 +2,7 @@
 //!
 //! `SEED=n` replays a run.
 
-#![expect(clippy::unwrap_used, reason = "a test's helpers may panic")]
 #![expect(clippy::print_stderr, reason = "a run is replayed by its seed")]
-
-mod entries;
 
 use std::env;
 use std::fs;
@@ -21,7 +18,8 @@ use ballast_storage::mvcc::{HashKv, Pace, RangeOptions, Store, StoreOptions};
 use ballast_storage::schema::Table;
 use ballast_storage::{ReadError, StorageError};
 use bytes::Bytes;
-use entries::apply;
+
+use crate::entries::apply;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -186,7 +184,7 @@ fn read_in_child(dir: &Path, expected_sum: u32) -> Detected {
     let output = Command::new(env::current_exe().unwrap())
         .args([
             "--exact",
-            "child_process_reads_the_damaged_database",
+            "damage::child_process_reads_the_damaged_database",
             "--nocapture",
         ])
         .env(DIRECTORY, dir)
