@@ -21,8 +21,8 @@ use crate::wait::wait_for;
 
 /// Where the operator is installed.
 pub const NAMESPACE: &str = "ballast-system";
-/// The store's image has this tag too, so that manifests written for that release still run.
-pub const EARLIER_TAG: &str = "0.1.0";
+/// The store's image has these tags too, so that manifests written for those releases still run.
+const EARLIER_TAGS: [&str; 2] = ["0.1.0", "0.2.0"];
 const CHART: &str = "charts/ballast-operator";
 
 /// Starts the S3 server, installs or upgrades the chart, and waits for the operator.
@@ -73,7 +73,9 @@ pub fn import_products(node: &Node) -> Result<()> {
     for archive in images::products()? {
         node.import(&archive)?;
     }
-    tag_store_image(node, EARLIER_TAG)
+    EARLIER_TAGS
+        .iter()
+        .try_for_each(|tag| tag_store_image(node, tag))
 }
 
 /// Gives the store's image another tag on this node.

@@ -519,7 +519,7 @@ fn a_store_is_scaled_by_the_admin_of_its_namespace(world: &World) -> Result<()> 
     )?;
     let table = world.kubectl("--as=owner get storecluster life")?;
     ensure!(
-        ["True", "3/3", "0.2.0"]
+        ["True", "3/3", ballast_packaging::RELEASE]
             .iter()
             .all(|cell| table.contains(cell)),
         "{table}"

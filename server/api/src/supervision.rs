@@ -16,24 +16,24 @@ pub mod exit {
 
 /// Metadata of the response to Maintenance.Status.
 pub mod status {
-    /// The Ballast release, such as `0.2.0`.
+    /// The Ballast release, such as `0.3.0`. Releases 7e08721 and cc67d14 both report `0.2.0`.
     pub const RELEASE: &str = "ballast-release";
     /// `true` while a defragmentation runs, otherwise `false`.
     pub const DEFRAGMENTING: &str = "ballast-defragmenting";
     /// `true` while the write-ahead log has no room on its disk, otherwise `false`.
     pub const DISK_FULL: &str = "ballast-disk-full";
-    /// Bytes available on the file system of the database, in decimal. Absent in release 0.2.0 and
+    /// Bytes available on the file system of the database, in decimal. Absent in 7e08721 and
     /// before, and if the file system does not answer.
     pub const DISK_FREE: &str = "ballast-disk-free";
     /// Bytes by which the write-ahead log may still grow while the store keeps its size, in
-    /// decimal. Absent in release 0.2.0 and before.
+    /// decimal. Absent in 7e08721 and before.
     pub const LOG_GROWTH_BYTES: &str = "ballast-log-growth-bytes";
-    /// Bytes of all records before compression, in decimal. Absent in release 0.2.0 and before.
+    /// Bytes of all records before compression, in decimal. Absent in 7e08721 and before.
     pub const DATA_BYTES: &str = "ballast-data-bytes";
     /// The value of [`DATA_BYTES`] at which the member raises NOSPACE. Absent without a quota.
     pub const DATA_LIMIT_BYTES: &str = "ballast-data-limit-bytes";
     /// The revision of the last compaction, or 0. This and the five below are in decimal, and
-    /// absent in release 0.2.0 and before. Their times count from the member's start at the most.
+    /// absent in 7e08721 and before. Their times count from the member's start at the most.
     pub const COMPACT_REVISION: &str = "ballast-compact-revision";
     /// The age of the oldest revision above the compact revision. Absent if there is none.
     pub const HISTORY_SECONDS: &str = "ballast-history-seconds";

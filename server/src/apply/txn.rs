@@ -111,7 +111,7 @@ pub(crate) fn apply(
     request: &pb::TxnRequest,
     reads: &mut Reads<'_>,
 ) -> Result<pb::TxnResponse, Failure> {
-    // Release 0.2.0 proposes nested reads. They change nothing, and no caller waits for them here.
+    // Release 7e08721 proposes nested reads. They change nothing, and no caller waits here.
     if is_read_only(request) {
         return Ok(pb::TxnResponse::default());
     }

@@ -216,7 +216,7 @@ async fn a_store_that_grew_without_the_bound_takes_writes_and_is_bounded_from_th
     server.restart();
     assert_eq!(write_compressible(&server, 20).await, 7);
 
-    // Release 0.2.0 leaves no baseline.
+    // Release 7e08721 leaves no baseline.
     disarm_the_only_alarm(&server).await;
     server.stop();
     std::fs::remove_file(server.data_dir().join("member/quota-baseline")).unwrap();
