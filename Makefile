@@ -144,8 +144,8 @@ crds: ## regenerate crds/, the chart's copy and their reference page from the Ru
 	cargo run --locked --bin ballast-operator -- crds --write
 
 kube-fields: ## regenerate the plugin's table of Kubernetes' fields from their Go types
-	go run -C e2e/go/kubefields . table > operator/src/plugin/objects/fields.txt.new
-	mv operator/src/plugin/objects/fields.txt.new operator/src/plugin/objects/fields.txt
+	go run -C e2e/go/kubefields . table > operator/plugin/src/objects/fields.txt.new
+	mv operator/plugin/src/objects/fields.txt.new operator/plugin/src/objects/fields.txt
 
 commands: ## regenerate the reference page of the commands from their help
 	BALLAST_WRITE=1 cargo test --workspace --locked --test wire commands::

@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use ballast_e2e::host::tools::{GO_FLAGS, LARGE_MODULE_FLAGS};
 use ballast_e2e::host::{command, paths};
-use ballast_operator::plugin::objects::stored::Stored;
+use ballast_plugin::objects::stored::Stored;
 use k8s_openapi::ByteString;
 use serde::Deserialize;
 use serde_json::Value;
@@ -27,7 +27,7 @@ fn kubefields(verb: &str) -> Result<String> {
 
 #[test]
 fn the_table_is_current_and_every_field_decodes_as_in_go() -> Result<()> {
-    let table = paths::repository().join("operator/src/plugin/objects/fields.txt");
+    let table = paths::repository().join("operator/plugin/src/objects/fields.txt");
     ensure!(
         fs::read_to_string(table)?.trim() == kubefields("table")?.trim(),
         "run `make kube-fields`"

@@ -8,7 +8,7 @@ use ballast_e2e::host::{command, paths};
 use ballast_e2e::kubernetes::cluster::{Cluster, Guard, Options};
 use ballast_e2e::kubernetes::{addons, control_plane, forward};
 use ballast_e2e::progress::{Progress, say};
-use ballast_operator::plugin::objects::resources::Resource;
+use ballast_plugin::objects::resources::Resource;
 use serde::Deserialize;
 use serde_json::Value;
 

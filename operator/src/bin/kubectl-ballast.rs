@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
-use ballast_operator::plugin::{Cli, readable_no_proxy};
+use ballast_plugin::{Cli, readable_no_proxy};
 use clap::Parser;
 
 #[tokio::main(flavor = "current_thread")]

@@ -5,18 +5,15 @@
 //! ```
 
 pub(crate) mod apply;
-pub mod build;
 pub(crate) mod cleanup;
-pub mod desired;
 pub mod effective;
 pub mod memory;
 pub(crate) mod observe;
 pub(crate) mod ownership;
 pub mod plan;
-pub mod quorum;
 pub mod status;
 pub mod turns;
-pub mod validate;
-pub(crate) mod version;
-pub mod view;
-pub mod wait;
+
+pub use ballast_operator_core::cluster::{
+    archive_status, build, desired, helper_pod, quorum, validate, version, view, wait,
+};

@@ -12,7 +12,7 @@ const INTRODUCTION: &str = "\
 # StoreCluster and StoreBackup fields
 
 Every field of each kind, under its full path. `make crds` generates this page from the types in
-`operator/src/crd`; `kubectl explain stc.spec` shows the same descriptions. For tasks and examples,
+`operator/core/src/crd`; `kubectl explain stc.spec` shows the same descriptions. For tasks and examples,
 see [Stores](../kubernetes/stores.md) and [Backups](../kubernetes/backups.md); for conditions,
 labels and annotations, see [Operator](operator.md).
 

@@ -43,11 +43,8 @@ const OPERATOR: Layers = Layers {
     folder: "operator/src/",
     modules: "
         release run http controller
-        plugin install crdgen
-        backup cluster
-        agent store leader
-        objects pod_state tls
-        crd schedule quantity clock",
+        install crdgen
+        backup cluster leader",
 };
 
 const CLUSTER: Layers = Layers {
@@ -55,8 +52,23 @@ const CLUSTER: Layers = Layers {
     modules: "
         status apply observe cleanup
         memory turns effective
-        plan ownership build quorum
-        view validate
+        plan ownership",
+};
+
+const CORE: Layers = Layers {
+    folder: "operator/core/src/",
+    modules: "
+        cluster
+        agent store
+        objects pod_state tls
+        crd schedule quantity clock",
+};
+
+const CORE_CLUSTER: Layers = Layers {
+    folder: "operator/core/src/cluster/",
+    modules: "
+        helper_pod build archive_status
+        quorum view validate
         desired version wait",
 };
 
@@ -69,9 +81,17 @@ const HARNESS: Layers = Layers {
         host markdown progress",
 };
 
-const ALL: [Layers; 5] = [SERVER, STORAGE, OPERATOR, CLUSTER, HARNESS];
+const ALL: [Layers; 7] = [
+    SERVER,
+    STORAGE,
+    OPERATOR,
+    CLUSTER,
+    CORE,
+    CORE_CLUSTER,
+    HARNESS,
+];
 /// The layers that ARCHITECTURE.md draws.
-const DRAWN: [Layers; 4] = [SERVER, STORAGE, OPERATOR, CLUSTER];
+const DRAWN: [Layers; 6] = [SERVER, STORAGE, OPERATOR, CLUSTER, CORE, CORE_CLUSTER];
 /// In a drawing, the modules follow a label of this width. Three spaces or more end them.
 const LABEL_COLUMNS: usize = 12;
 

@@ -12,7 +12,6 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
-pub(crate) use pods::create_helper;
 use serde::Serialize;
 use serde_json::{Value, json};
 

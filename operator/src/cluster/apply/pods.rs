@@ -1,6 +1,6 @@
 //! Applies the steps that create, change and delete pods.
 
-use k8s_openapi::api::core::v1::{LimitRange, Pod};
+use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde_json::json;
 
@@ -9,27 +9,15 @@ use crate::cluster::build::helper::{Helper, build_check_pod};
 use crate::cluster::build::inputs::PodInputs;
 use crate::cluster::build::neighbours::eviction_changes;
 use crate::cluster::build::pod::{Start, build_pod};
-use crate::cluster::build::{limits, marks, store_labels};
+use crate::cluster::build::{marks, store_labels};
 use crate::cluster::desired::names::Ordinal;
+use crate::cluster::helper_pod::create_helper;
 use crate::cluster::plan::StopCause;
 use crate::cluster::view::PodMarks;
 use crate::crd::labels::{
     CHECKED_INPUTS_ANNOTATION, CLUSTER_STATE_ANNOTATION, INPUTS_ANNOTATION, SECRET_ANNOTATION,
     SERVING_LABEL,
 };
-use crate::objects::{Objects, RequestError};
-
-/// Creates a pod other than a member's, with the resources that its namespace demands.
-pub(crate) async fn create_helper(objects: &Objects<'_>, pod: &Pod) -> Result<(), RequestError> {
-    let ranges: Vec<LimitRange> = match objects.list("").await {
-        // A role that was written for an earlier release does not allow this list.
-        Err(error) if error.is_refusal() => Vec::new(),
-        listed => listed?,
-    };
-    let mut pod = pod.clone();
-    limits::fit(&mut pod, &ranges);
-    objects.create(&pod).await
-}
 
 impl Applier<'_> {
     pub(super) async fn create_pod(&self, ordinal: Ordinal, start: Start, stable: bool) -> Applied {

@@ -9,7 +9,7 @@
 //! NOSPACE is disarmed only with headroom, or the next write would raise it again. The operator has
 //! to compact because kube-apiserver begins each compaction with a write, which is refused.
 
-use super::{Step, WAIT_SECS, auto_grow, defrag};
+use super::{ReasonExt, Step, WAIT_SECS, auto_grow, defrag};
 use crate::cluster::desired::names::Ordinal;
 use crate::cluster::view::View;
 use crate::cluster::wait::Reason;

@@ -8,7 +8,7 @@
 //! Promises: history alone causes no growth. The spec and `marks.size` stay as they are, because
 //! `volumes::is_unsuitable` would take a larger mark for a request to shrink.
 
-use super::{Step, alarms, volumes};
+use super::{ReasonExt, Step, alarms, volumes};
 use crate::clock;
 use crate::cluster::view::{View, Volume};
 use crate::cluster::wait::Reason;

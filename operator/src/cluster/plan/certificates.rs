@@ -10,7 +10,7 @@
 //! Many clients read `ca.crt` only at startup. They are told to restart in the first overlap, which
 //! is long if nobody asked for the rotation, but always ends before the members' certificates do.
 
-use super::{Next, Step, blocker, repair, roll, shrink, transport};
+use super::{Next, ReasonExt, Step, blocker, repair, roll, shrink, transport};
 use crate::clock;
 use crate::cluster::desired::Source;
 use crate::cluster::desired::names::Holder;

@@ -3,7 +3,7 @@
 use ballast_api::supervision::exit;
 
 use super::pods::DOWN_AFTER_SECS;
-use super::{Step, backups, blocker, grow, repair};
+use super::{ReasonExt, Step, backups, blocker, grow, repair};
 use crate::cluster::desired::names::{Ordinal, ordinal_of};
 use crate::cluster::view::{MemberPod, PodState, Presence, Response, Slot, View};
 use crate::cluster::wait::Reason;

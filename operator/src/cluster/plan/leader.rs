@@ -1,6 +1,6 @@
 //! Plans transfers of leadership: before the leader is disturbed, and on request.
 
-use super::{Step, is_outdated, repair};
+use super::{ReasonExt, Step, is_outdated, repair};
 use crate::cluster::view::{Slot, View};
 use crate::cluster::wait::Reason;
 

@@ -2,7 +2,7 @@
 //!
 //! Only a quorum can confirm a removal, so nothing is deleted without one.
 
-use super::{Step, StopCause, grow, volumes};
+use super::{ReasonExt, Step, StopCause, grow, volumes};
 use crate::cluster::view::{Presence, Slot, View};
 use crate::cluster::wait::Reason;
 use crate::crd::WhenScaled;

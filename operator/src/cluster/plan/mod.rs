@@ -45,6 +45,7 @@ pub use step::{DefragCause, Singleton, Step, StopCause};
 pub use takeover::TakeoverStep;
 
 use self::Procedure::{Disruptive, PerSlot, Several, Single};
+use self::step::ReasonExt;
 use super::view::{Chore, Presence, Slot, View};
 use super::wait::{Ends, Reason, Wait};
 use crate::store::Group;

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
 use super::bootstrap::may_create;
-use super::{Step, blocker};
+use super::{ReasonExt, Step, blocker};
 use crate::agent::EXIT_NOT_EMPTY;
 use crate::cluster::build::archive::{ArchiveRestore, build_archive_restore_pod};
 use crate::cluster::build::backup_file::BackupFile;

@@ -181,8 +181,13 @@ pub enum Step {
     Takeover(Box<TakeoverStep>),
 }
 
-impl Reason {
-    pub fn wait(self, message: impl Into<String>) -> Step {
+pub(super) trait ReasonExt {
+    /// The step that waits for this reason.
+    fn wait(self, message: impl Into<String>) -> Step;
+}
+
+impl ReasonExt for Reason {
+    fn wait(self, message: impl Into<String>) -> Step {
         Step::Wait(self.because(message))
     }
 }

@@ -5,8 +5,8 @@
 
 use kube::ResourceExt;
 
-use super::Step;
 use super::bootstrap::may_create;
+use super::{ReasonExt, Step};
 use crate::cluster::build::volume::{is_pending, requested_bytes};
 use crate::cluster::ownership::presence;
 use crate::cluster::view::{Presence, Slot, View, Volume};

@@ -16,10 +16,10 @@ use crate::backup::build::{
     Inherited, REMOVE_CONTAINER, REMOVE_DEADLINE_SECS, build_remove_pod, remove_pod_names, removes,
 };
 use crate::backup::record;
-use crate::cluster::apply::create_helper;
 use crate::cluster::build::MANAGED_BY_LABEL;
 use crate::cluster::build::backup::run_pod_name;
 use crate::cluster::build::backup_file::BackupFile;
+use crate::cluster::helper_pod::create_helper;
 use crate::controller::Context;
 use crate::crd::labels::{BACKUP_FINALIZER, DELETE_FILE_REQUEST};
 use crate::crd::{BackupLocation, StoreBackup};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use ballast_operator::clock;
-use ballast_operator::plugin::Cli;
 use ballast_operator::store::History;
+use ballast_plugin::Cli;
 use clap::Parser;
 use serde_json::{Value, json};
 

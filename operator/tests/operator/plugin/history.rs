@@ -5,8 +5,8 @@
 use std::fs;
 use std::process::Command;
 
-use ballast_operator::plugin::objects::stored::Stored;
-use ballast_operator::plugin::objects::target::Address;
+use ballast_plugin::objects::stored::Stored;
+use ballast_plugin::objects::target::Address;
 use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 use tempfile::TempDir;

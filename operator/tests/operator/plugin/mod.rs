@@ -11,7 +11,7 @@ mod undelete;
 use std::path::Path;
 use std::time::Duration;
 
-use ballast_operator::plugin::Cli;
+use ballast_plugin::Cli;
 use clap::Parser;
 use serde_json::{Value, json};
 

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use ballast_operator::plugin::objects::resources::Resource as Known;
-use ballast_operator::plugin::objects::undelete::body::Body;
-use ballast_operator::plugin::objects::undelete::live::{Live, Resource};
-use ballast_operator::plugin::objects::undelete::object::{Id, Object};
-use ballast_operator::plugin::objects::undelete::plan::{Left, Plan};
-use ballast_operator::plugin::objects::undelete::select::{Deletions, family};
+use ballast_plugin::objects::resources::Resource as Known;
+use ballast_plugin::objects::undelete::body::Body;
+use ballast_plugin::objects::undelete::live::{Live, Resource};
+use ballast_plugin::objects::undelete::object::{Id, Object};
+use ballast_plugin::objects::undelete::plan::{Left, Plan};
+use ballast_plugin::objects::undelete::select::{Deletions, family};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde_json::{Value, json};
 

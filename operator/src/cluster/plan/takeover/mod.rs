@@ -23,7 +23,7 @@ use kube::ResourceExt;
 pub use step::TakeoverStep;
 
 use self::report::Restore;
-use super::{Attempt, Step, is_rolled_out};
+use super::{Attempt, ReasonExt, Step, is_rolled_out};
 use crate::agent::revision_floor;
 use crate::clock;
 use crate::cluster::build::neighbours::VELERO_LABEL;

@@ -1,0 +1,379 @@
+//! Builds a store's helper pods: they restore a backup, test a bucket, or check a changed spec.
+//!
+//! The store's image has one static binary and no shell. Backups and restores therefore run the
+//! agent (`agent/`), which an init container copies from the operator's image to an empty volume.
+
+use k8s_openapi::api::core::v1::{
+    Container, EmptyDirVolumeSource, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec,
+    PreferredSchedulingTerm, Volume,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kube::ResourceExt;
+
+use super::arguments::{cluster_args, member_args};
+use super::backup_file::{
+    BACKUP_MOUNT, BackupFile, SCRATCH_MOUNT, add_flags, bucket_hash, grant_identity, mount_scratch,
+};
+use super::inputs::PodInputs;
+use super::neighbours::{keep_undisturbed, skip_in_velero};
+use super::pod::{
+    DATA_DIR, DATA_MOUNT, STORE_BINARY, STORE_CONTAINER, claim_volume, container_security, mount,
+};
+use super::{COMPONENT_LABEL, hash, owned, set_hash};
+use crate::agent::TERMINATION_LOG;
+use crate::cluster::desired::names::Ordinal;
+use crate::cluster::desired::pod_settings::{PodSettings, extra_resources};
+use crate::cluster::desired::{Desired, Settings};
+use crate::cluster::view::{self, View};
+use crate::crd::labels::RESTORED_REVISION_ANNOTATION;
+use crate::crd::{BucketTarget, SecretRef, StoreBackup};
+use crate::pod_state;
+
+/// The init container that copies the agent into a helper pod.
+pub const AGENT_CONTAINER: &str = "agent";
+/// Path of the binary in the operator's image.
+const OPERATOR_BINARY: &str = "/usr/local/bin/ballast-operator";
+/// Path of the agent's copy in a helper pod.
+pub const AGENT_BINARY: &str = "/agent/ballast-agent";
+/// Termination grace period of helper pods, which have no state to save.
+pub const GRACE_SECS: i64 = 5;
+
+/// The kind of a helper pod.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Helper {
+    Restore,
+    Check,
+    Bucket,
+}
+
+impl Helper {
+    /// Name of its container, and its component label.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Restore => "restore",
+            Self::Check => "check",
+            Self::Bucket => "bucket",
+        }
+    }
+
+    pub fn pod_name(self, desired: &Desired) -> String {
+        format!("{}-{}", desired.name, self.name())
+    }
+}
+
+/// A completed backup that can be restored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RestoreSource {
+    pub file: BackupFile,
+    /// The hash and the revision are known only from a StoreBackup.
+    pub sha256: Option<String>,
+    pub revision: Option<i64>,
+    pub bump_revision: i64,
+}
+
+/// The volume that a restore fills, and the member that it makes.
+pub(super) struct Destination<'a> {
+    pub claim: &'a str,
+    /// The UID of the object that asks for the restore. No other data on the volume is accepted.
+    pub owner: &'a str,
+    pub cluster_args: [String; 3],
+    /// The Secret that decrypts the source.
+    pub identity: Option<&'a SecretRef>,
+}
+
+impl<'a> Destination<'a> {
+    pub(super) fn of_new_store(view: &'a View, claim: &'a str) -> Self {
+        let (desired, backup) = (&view.desired, view.backups.restore_source.as_deref());
+        let named = (desired.restore.as_ref()).and_then(|spec| spec.identity_secret_ref.as_ref());
+        Self {
+            claim,
+            owner: &desired.uid,
+            cluster_args: cluster_args(view, Ordinal::FIRST),
+            identity: identity_for(desired, named, backup),
+        }
+    }
+}
+
+/// The pod that restores the data volume. It is separate so that the member's pod never mounts the
+/// backup volume. It is scheduled like the member, because a claim's first pod decides where the
+/// volume is provisioned.
+pub fn build_restore_pod(view: &View, claim: &str, source: &RestoreSource) -> Pod {
+    backup_restore_pod(
+        &view.desired,
+        &Destination::of_new_store(view, claim),
+        source,
+    )
+}
+
+pub(super) fn backup_restore_pod(
+    desired: &Desired,
+    to: &Destination<'_>,
+    source: &RestoreSource,
+) -> Pod {
+    let file = &source.file;
+    let settings = restore_settings(desired, file);
+    let (expectation, identity) = match &source.sha256 {
+        Some(sha256) => (format!("--sha256={sha256}"), sha256.clone()),
+        None => (format!("--report={TERMINATION_LOG}"), hash(&file.uri())),
+    };
+    let mut args = vec![
+        "agent".to_owned(),
+        "restore".to_owned(),
+        format!("--ballast={STORE_BINARY}"),
+        format!("--snapshot={}", file.path()),
+        expectation,
+        format!("--data-dir={DATA_DIR}"),
+        format!("--mark={}/{identity}", to.owner),
+        "--".to_owned(),
+        format!("--name={}", desired.member_name(Ordinal::FIRST)),
+        format!("--bump-revision={}", source.bump_revision),
+        "--mark-compacted".to_owned(),
+    ];
+    args.extend(to.cluster_args.clone());
+    let restore = Container {
+        command: Some(vec![AGENT_BINARY.to_owned()]),
+        args: Some(args),
+        volume_mounts: Some(vec![
+            mount("data", DATA_MOUNT, false),
+            mount("backup", BACKUP_MOUNT, matches!(file, BackupFile::Claim(_))),
+            mount("agent", "/agent", true),
+        ]),
+        ..in_store_image(Helper::Restore.name(), desired, &settings)
+    };
+    let spec = PodSpec {
+        init_containers: Some(vec![agent_container(&desired.settings, &settings)]),
+        containers: vec![restore],
+        volumes: Some(vec![
+            claim_volume("data", to.claim, false),
+            file.volume(true),
+            empty_volume("agent"),
+        ]),
+        ..desired.pod.spec("OnFailure", GRACE_SECS)
+    };
+    let mut pod = file.grant_access(helper_pod(desired, Helper::Restore, String::new(), spec));
+    // The claim is mounted read-only.
+    if matches!(file, BackupFile::Claim(_)) && file.is_packed() {
+        mount_scratch(&mut pod, None);
+        add_flags(&mut pod, [format!("--scratch-dir={SCRATCH_MOUNT}")]);
+    }
+    if let Some(secret) = to.identity {
+        grant_identity(&mut pod, secret);
+    }
+    set_hash(&mut pod.metadata, hash(&pod.spec));
+    if let Some(revision) = source.revision {
+        pod.annotations_mut().insert(
+            RESTORED_REVISION_ANNOTATION.to_owned(),
+            revision.to_string(),
+        );
+    }
+    pod
+}
+
+/// The Secret that decrypts a restore's source: the named one, the backup's, or the store's.
+pub fn identity_for<'a>(
+    desired: &'a Desired,
+    named: Option<&'a SecretRef>,
+    backup: Option<&'a StoreBackup>,
+) -> Option<&'a SecretRef> {
+    let encryption = match backup {
+        Some(backup) => backup.status.as_ref().and_then(|s| s.encryption.as_ref()),
+        None => desired.backup.as_ref().and_then(|b| b.encryption.as_ref()),
+    };
+    named.or(encryption.map(|keys| &keys.identity_secret_ref))
+}
+
+/// A member's settings, but with a backup pod's room for a downloaded or unpacked copy.
+pub(super) fn restore_settings(desired: &Desired, file: &BackupFile) -> PodSettings {
+    const ROOM: &str = "ephemeral-storage";
+    let mut settings = desired.pod.clone();
+    let is_copied = matches!(file, BackupFile::Object { .. }) || file.is_packed();
+    if let Some(own) = settings.resources.as_mut().filter(|_| is_copied) {
+        let backup = desired.backup_pod().resources.unwrap_or_default();
+        for (to, from) in [
+            (&mut own.requests, backup.requests),
+            (&mut own.limits, backup.limits),
+        ] {
+            if let Some(to) = to {
+                to.remove(ROOM);
+                to.extend(from.unwrap_or_default().remove_entry(ROOM));
+            }
+        }
+    }
+    settings
+}
+
+/// The revision that a finished restore pod restored: the StoreBackup's, or the one it reported.
+pub fn restored_revision(pod: &Pod) -> Option<&String> {
+    let reported = || {
+        pod_state::exit(pod, Helper::Restore.name())?
+            .message
+            .as_ref()
+    };
+    pod.annotations()
+        .get(RESTORED_REVISION_ANNOTATION)
+        .or_else(reported)
+}
+
+/// The pod that tests a bucket, in the folder that the store's backups go to.
+pub fn build_bucket_pod(desired: &Desired, bucket: &BucketTarget) -> Pod {
+    let settings = desired.backup_pod();
+    let key = bucket.key(&format!("{}/access-check", desired.bucket_folder()));
+    let agent = in_operator_image(Helper::Bucket.name(), None, &desired.settings, &settings);
+    let spec = PodSpec {
+        containers: vec![agent],
+        ..settings.spec("Never", GRACE_SECS)
+    };
+    let pod = helper_pod(desired, Helper::Bucket, bucket_hash(bucket), spec);
+    BackupFile::object(bucket, key).grant_access(pod)
+}
+
+/// The pod that runs the new image and flags with `--version` while `member` still serves. It
+/// prefers the member's node, to pull the image there, and requests the extra resources that the
+/// new pod needs.
+pub fn build_check_pod(view: &View, volume: &view::Volume, member: &Pod) -> Pod {
+    let desired = &view.desired;
+    let running = member.spec.clone().unwrap_or_default();
+    let old = pod_state::container(member, STORE_CONTAINER).and_then(|c| c.resources.clone());
+    let new = desired.pod.resources.as_ref();
+    let mut settings = desired
+        .pod
+        .for_helper(new.map(|new| extra_resources(&old.unwrap_or_default(), new)));
+    // With a higher priority it could preempt the member.
+    settings.priority_class_name = running.priority_class_name.unwrap_or_default();
+    if let Some(node) = running.node_name {
+        let affinity = settings.affinity.node_affinity.get_or_insert_default();
+        let preferred = &mut affinity.preferred_during_scheduling_ignored_during_execution;
+        preferred.get_or_insert_default().push(prefer_node(node));
+    }
+    let mut args = member_args(view, volume.ordinal, &PodInputs::of(desired));
+    args.push("--version".to_owned());
+    let check = Container {
+        command: Some(vec![STORE_BINARY.to_owned()]),
+        args: Some(args),
+        ..in_store_image(Helper::Check.name(), desired, &settings)
+    };
+    let spec = PodSpec {
+        containers: vec![check],
+        // Declared but not mounted, so the scheduler picks a node that can reach the volume.
+        volumes: Some(vec![claim_volume("data", &volume.name, false)]),
+        ..settings.spec("OnFailure", GRACE_SECS)
+    };
+    helper_pod(desired, Helper::Check, check_hash(view), spec)
+}
+
+/// The hash of everything that a check pod tries.
+pub fn check_hash(view: &View) -> String {
+    let (desired, tls) = (&view.desired, view.transport.has_tls());
+    hash(&(
+        PodInputs::of(desired).checked_hash(),
+        &desired.pod.image_pull_secrets,
+        tls,
+    ))
+}
+
+fn prefer_node(node: String) -> PreferredSchedulingTerm {
+    let by_name = NodeSelectorRequirement {
+        key: "metadata.name".to_owned(),
+        operator: "In".to_owned(),
+        values: Some(vec![node]),
+    };
+    PreferredSchedulingTerm {
+        weight: 100,
+        preference: NodeSelectorTerm {
+            match_fields: Some(vec![by_name]),
+            match_expressions: None,
+        },
+    }
+}
+
+/// A helper pod that is out of date when its `hash` changes.
+pub fn helper_pod(desired: &Desired, helper: Helper, hash: String, spec: PodSpec) -> Pod {
+    let mut metadata = owned(desired, helper.pod_name(desired));
+    let labels = metadata.labels.get_or_insert_default();
+    // Keeps the pod out of the Services and of anti-affinity rules among the members.
+    labels.insert(COMPONENT_LABEL.to_owned(), helper.name().to_owned());
+    labels.remove("app.kubernetes.io/instance");
+    skip_in_velero(&mut metadata);
+    if helper == Helper::Restore {
+        keep_undisturbed(&mut metadata);
+    }
+    set_hash(&mut metadata, hash);
+    Pod {
+        metadata,
+        spec: Some(spec),
+        status: None,
+    }
+}
+
+/// A container of the store's image, without a command.
+pub fn in_store_image(name: &str, desired: &Desired, pod: &PodSettings) -> Container {
+    container(name, &desired.image, desired.pull_policy, pod)
+}
+
+/// A container of the operator's image that runs `agent <verb> <flag>`.
+pub fn in_operator_image(
+    verb: &str,
+    flag: Option<String>,
+    settings: &Settings,
+    pod: &PodSettings,
+) -> Container {
+    Container {
+        command: Some(vec![OPERATOR_BINARY.to_owned()]),
+        args: Some(
+            ["agent", verb]
+                .map(str::to_owned)
+                .into_iter()
+                .chain(flag)
+                .collect(),
+        ),
+        ..container(
+            verb,
+            &settings.agent_image,
+            &settings.agent_pull_policy,
+            pod,
+        )
+    }
+}
+
+fn container(name: &str, image: &str, pull_policy: &str, pod: &PodSettings) -> Container {
+    Container {
+        name: name.to_owned(),
+        image: Some(image.to_owned()),
+        image_pull_policy: Some(pull_policy.to_owned()),
+        resources: pod.resources.clone(),
+        security_context: Some(container_security()),
+        termination_message_policy: Some("FallbackToLogsOnError".to_owned()),
+        ..Container::default()
+    }
+}
+
+/// The init container that copies the agent to the shared volume.
+pub fn agent_container(settings: &Settings, pod: &PodSettings) -> Container {
+    Container {
+        name: AGENT_CONTAINER.to_owned(),
+        volume_mounts: Some(vec![mount("agent", "/agent", false)]),
+        ..in_operator_image(
+            "install",
+            Some(format!("--to={AGENT_BINARY}")),
+            settings,
+            pod,
+        )
+    }
+}
+
+/// A volume that lasts as long as its pod.
+pub fn empty_volume(name: &str) -> Volume {
+    scratch_volume(name, None)
+}
+
+/// A volume that lasts as long as its pod. The kubelet evicts a pod that writes more than `size`.
+pub fn scratch_volume(name: &str, size: Option<&Quantity>) -> Volume {
+    Volume {
+        name: name.to_owned(),
+        empty_dir: Some(EmptyDirVolumeSource {
+            size_limit: size.cloned(),
+            ..EmptyDirVolumeSource::default()
+        }),
+        ..Volume::default()
+    }
+}

@@ -1,0 +1,272 @@
+//! Builds the pod of a member.
+//!
+//! Only its `PodInputs` and its transport make a pod outdated. A change to this file therefore
+//! restarts no member, and takes effect with each member's next pod.
+
+use k8s_openapi::api::core::v1::{
+    Capabilities, Container, ContainerPort, EnvVar, EnvVarSource, HTTPGetAction,
+    ObjectFieldSelector, PersistentVolumeClaimVolumeSource, Pod, PodAffinityTerm, PodAntiAffinity,
+    PodSpec, Probe, SecretVolumeSource, SecurityContext, Volume, VolumeMount,
+    WeightedPodAffinityTerm,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kube::ResourceExt;
+
+use super::arguments::member_args;
+use super::helper::Helper;
+use super::inputs::PodInputs;
+use super::neighbours::eviction_changes;
+use super::{BACKUP_COMPONENT, COMPONENT_LABEL, marks, owned, serving_selector, store_selector};
+use crate::cluster::desired::names::{
+    CLIENT_PORT, Holder, METRICS_PORT, Ordinal, PEER_PORT, member_port_name,
+};
+use crate::cluster::view::{self, View};
+use crate::crd::labels::{
+    CHECKED_INPUTS_ANNOTATION, CLUSTER_STATE_ANNOTATION, INPUTS_ANNOTATION, SECRET_ANNOTATION,
+    TRANSPORT_ANNOTATION, VOLUME_SIZE_ANNOTATION,
+};
+
+/// Path of the binary in the store's image.
+pub const STORE_BINARY: &str = "/usr/local/bin/ballast";
+/// The container that runs the store.
+pub const STORE_CONTAINER: &str = "store";
+/// Mount point of a pod's certificate Secret.
+pub const TLS_MOUNT: &str = "/etc/ballast/tls";
+pub const DATA_MOUNT: &str = "/var/lib/ballast";
+pub(super) const DATA_DIR: &str = "/var/lib/ballast/data";
+
+/// How a member's pod starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Start {
+    /// The store never ran: an empty volume becomes a new store.
+    New,
+    /// A learner, or the first member of a restored store. It gets no clients yet.
+    Joining,
+    /// A voter of a store that has run. An empty volume is an error.
+    Existing,
+}
+
+/// The pod of the member that uses `volume`.
+pub fn build_pod(view: &View, volume: &view::Volume, inputs: &PodInputs, start: Start) -> Pod {
+    let (desired, ordinal) = (&view.desired, volume.ordinal);
+    let mut container = store_container(ordinal, inputs, member_args(view, ordinal, inputs));
+    let mut volumes = vec![claim_volume("data", &volume.name, false)];
+    if view.transport.has_tls() {
+        volumes.push(secret_volume(
+            "tls",
+            desired.secret(&Holder::Member(ordinal)),
+        ));
+        container
+            .volume_mounts
+            .get_or_insert_default()
+            .push(mount("tls", TLS_MOUNT, true));
+    }
+    let mut settings = inputs.pod.clone();
+    settings
+        .image_pull_secrets
+        .clone_from(&desired.pod.image_pull_secrets);
+    let anti_affinity = &mut settings.affinity.pod_anti_affinity;
+    exempt_helpers(anti_affinity.get_or_insert_with(|| spread(&desired.name)));
+    let mut pod = Pod {
+        metadata: owned(desired, desired.member_name(ordinal)),
+        spec: Some(PodSpec {
+            hostname: Some(desired.member_name(ordinal)),
+            subdomain: Some(desired.peer_service()),
+            containers: vec![container],
+            volumes: Some(volumes),
+            ..settings.spec("Always", 30)
+        }),
+        status: None,
+    };
+    if start == Start::Existing {
+        pod.labels_mut().extend(serving_selector(&desired.name));
+    }
+    let state = if start == Start::New {
+        "new"
+    } else {
+        "existing"
+    };
+    pod.annotations_mut().extend(marks::present([
+        (CLUSTER_STATE_ANNOTATION, Some(state.to_owned())),
+        (INPUTS_ANNOTATION, Some(inputs.hash())),
+        (CHECKED_INPUTS_ANNOTATION, Some(inputs.checked_hash())),
+        (TRANSPORT_ANNOTATION, Some(view.transport.name().to_owned())),
+        (
+            VOLUME_SIZE_ANNOTATION,
+            Some(volume.capacity.unwrap_or(volume.requested).to_string()),
+        ),
+        (SECRET_ANNOTATION, view.secret_mark(ordinal)),
+    ]));
+    for (key, value) in eviction_changes(desired, pod.annotations()) {
+        let value = value.map(str::to_owned);
+        pod.annotations_mut().extend(marks::present([(key, value)]));
+    }
+    pod
+}
+
+fn store_container(ordinal: Ordinal, inputs: &PodInputs, args: Vec<String>) -> Container {
+    Container {
+        name: STORE_CONTAINER.to_owned(),
+        image: Some(inputs.image.clone()),
+        image_pull_policy: Some(inputs.pull_policy.clone()),
+        command: Some(vec![STORE_BINARY.to_owned()]),
+        args: Some(args),
+        env: Some(environment()),
+        ports: Some(vec![
+            port("client", CLIENT_PORT),
+            port("peer", PEER_PORT),
+            port("metrics", METRICS_PORT),
+            // By this second name, a port of the client Service selects this pod alone.
+            port(&member_port_name(ordinal), CLIENT_PORT),
+        ]),
+        // Recovering a large store can take long, so liveness is probed only after startup.
+        startup_probe: Some(probe("/livez", 1, 1800)),
+        liveness_probe: Some(probe("/livez", 10, 6)),
+        readiness_probe: Some(probe("/readyz", 3, 3)),
+        resources: inputs.pod.resources.clone(),
+        security_context: Some(container_security()),
+        // If the store refuses to start, the end of its log explains why in the status.
+        termination_message_policy: Some("FallbackToLogsOnError".to_owned()),
+        volume_mounts: Some(vec![mount("data", DATA_MOUNT, false)]),
+        ..Container::default()
+    }
+}
+
+fn environment() -> Vec<EnvVar> {
+    let annotation = ObjectFieldSelector {
+        field_path: format!("metadata.annotations['{CLUSTER_STATE_ANNOTATION}']"),
+        api_version: None,
+    };
+    vec![
+        // The kubelet reads the annotation at every start of the container. Once the store has
+        // clients, its first member can no longer begin again on a volume that came back empty.
+        EnvVar {
+            name: "ETCD_INITIAL_CLUSTER_STATE".to_owned(),
+            value: None,
+            value_from: Some(EnvVarSource {
+                field_ref: Some(annotation),
+                ..EnvVarSource::default()
+            }),
+        },
+        // A variable, because release 0.1 would refuse the flag.
+        EnvVar {
+            name: "ETCD_DETAILED_EXIT_STATUS".to_owned(),
+            value: Some("true".to_owned()),
+            value_from: None,
+        },
+    ]
+}
+
+/// Prefers a node and a zone without another member.
+fn spread(store: &str) -> PodAntiAffinity {
+    let apart = |topology: &str| WeightedPodAffinityTerm {
+        weight: 100,
+        pod_affinity_term: PodAffinityTerm {
+            label_selector: Some(LabelSelector {
+                match_labels: Some(store_selector(store)),
+                match_expressions: None,
+            }),
+            topology_key: topology.to_owned(),
+            ..PodAffinityTerm::default()
+        },
+    };
+    let terms = ["kubernetes.io/hostname", "topology.kubernetes.io/zone"].map(apart);
+    PodAntiAffinity {
+        preferred_during_scheduling_ignored_during_execution: Some(terms.into()),
+        required_during_scheduling_ignored_during_execution: None,
+    }
+}
+
+/// The scheduler also applies a running pod's required anti-affinity to new pods. Helpers share
+/// labels with the members, and may have no other node to go to.
+fn exempt_helpers(rules: &mut PodAntiAffinity) {
+    let helpers = [
+        Helper::Check.name(),
+        Helper::Bucket.name(),
+        BACKUP_COMPONENT,
+    ];
+    let terms = &mut rules.required_during_scheduling_ignored_during_execution;
+    for selector in terms
+        .iter_mut()
+        .flatten()
+        .flat_map(|term| &mut term.label_selector)
+    {
+        let expressions = selector.match_expressions.get_or_insert_default();
+        expressions.push(LabelSelectorRequirement {
+            key: COMPONENT_LABEL.to_owned(),
+            operator: "NotIn".to_owned(),
+            values: Some(helpers.map(str::to_owned).into()),
+        });
+    }
+}
+
+/// A volume with the files of a Secret, which the kubelet keeps up to date.
+pub fn secret_volume(name: &str, secret: String) -> Volume {
+    Volume {
+        name: name.to_owned(),
+        secret: Some(SecretVolumeSource {
+            secret_name: Some(secret),
+            ..SecretVolumeSource::default()
+        }),
+        ..Volume::default()
+    }
+}
+
+/// A volume backed by a claim.
+pub fn claim_volume(name: &str, claim: &str, read_only: bool) -> Volume {
+    Volume {
+        name: name.to_owned(),
+        persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
+            claim_name: claim.to_owned(),
+            read_only: read_only.then_some(true),
+        }),
+        ..Volume::default()
+    }
+}
+
+pub fn mount(name: &str, path: &str, read_only: bool) -> VolumeMount {
+    VolumeMount {
+        name: name.to_owned(),
+        mount_path: path.to_owned(),
+        read_only: read_only.then_some(true),
+        ..VolumeMount::default()
+    }
+}
+
+/// The container settings that the "restricted" Pod Security Standard requires.
+pub fn container_security() -> SecurityContext {
+    SecurityContext {
+        allow_privilege_escalation: Some(false),
+        read_only_root_filesystem: Some(true),
+        capabilities: Some(Capabilities {
+            drop: Some(vec!["ALL".to_owned()]),
+            add: None,
+        }),
+        ..SecurityContext::default()
+    }
+}
+
+pub(super) fn port(name: &str, number: u16) -> ContainerPort {
+    ContainerPort {
+        name: Some(name.to_owned()),
+        container_port: number.into(),
+        protocol: Some("TCP".to_owned()),
+        ..ContainerPort::default()
+    }
+}
+
+pub(super) fn probe(path: &str, period_secs: i32, failures: i32) -> Probe {
+    Probe {
+        http_get: Some(HTTPGetAction {
+            path: Some(path.to_owned()),
+            port: IntOrString::Int(METRICS_PORT.into()),
+            scheme: Some("HTTP".to_owned()),
+            ..HTTPGetAction::default()
+        }),
+        period_seconds: Some(period_secs),
+        timeout_seconds: Some(5),
+        failure_threshold: Some(failures),
+        ..Probe::default()
+    }
+}

@@ -1,0 +1,13 @@
+//! Describes a StoreCluster: what its spec asks for, what exists, and the objects that it needs.
+//!
+//! The stages that observe, plan and act are in `operator/src/cluster`.
+
+pub mod archive_status;
+pub mod build;
+pub mod desired;
+pub mod helper_pod;
+pub mod quorum;
+pub mod validate;
+pub mod version;
+pub mod view;
+pub mod wait;

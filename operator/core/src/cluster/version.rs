@@ -1,0 +1,77 @@
+//! Reads Ballast releases from image tags and `--version`, and decides which may follow which.
+//!
+//! Releases 7e08721 and cc67d14 both report 0.2.0, so that number says nothing about features.
+
+/// The release of a member that does not report one.
+pub const FIRST_RELEASE: &str = "0.1.0";
+
+/// The tag of an image reference.
+pub fn image_tag(image: &str) -> Option<&str> {
+    let name = image.split('@').next()?.rsplit('/').next()?;
+    Some(name.split_once(':')?.1)
+}
+
+/// The release in the output of `ballast --version`.
+pub fn printed_release(output: &str) -> Option<&str> {
+    output
+        .lines()
+        .find_map(|line| line.strip_prefix("Ballast Version:"))
+        .map(str::trim)
+}
+
+/// Whether the tag names release 0.1, which cannot restrict the operator's certificate.
+pub fn is_first_release(image: &str) -> bool {
+    image_tag(image).and_then(minor) == Some((0, 1))
+}
+
+/// Whether a tag or a printed release is a version number.
+pub fn is_release(text: &str) -> bool {
+    minor(text).is_some()
+}
+
+/// Whether a member may go from one release to another: within a minor release, or to the next one.
+/// Release 0.3 runs beside 0.1 too, so nobody has to build 0.2 only to pass through it.
+/// A text that is not a version number is not judged.
+pub fn may_follow(from: &str, to: &str) -> bool {
+    let (Some((major, from)), Some(to)) = (minor(from), minor(to)) else {
+        return true;
+    };
+    [(major, from), (major, from + 1), (major + 1, 0)].contains(&to)
+        || ((major, from), to) == ((0, 1), (0, 3))
+}
+
+fn minor(release: &str) -> Option<(u32, u32)> {
+    let mut numbers = release
+        .trim_start_matches('v')
+        .split('.')
+        .map(|n| n.parse::<u16>().ok());
+    Some((numbers.next()??.into(), numbers.next()??.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_upgrade_takes_one_minor_release_at_a_time() {
+        for to in ["0.2.0", "0.2.9", "v0.3.0", "1.0.0-rc.1"] {
+            assert!(may_follow("0.2.3", to), "{to}");
+        }
+        for to in ["0.1.0", "0.4.0", "1.1.0", "2.0.0"] {
+            assert!(!may_follow("0.2.3", to), "{to}");
+        }
+    }
+
+    #[test]
+    fn the_first_release_may_skip_only_the_second() {
+        assert!(may_follow(FIRST_RELEASE, "0.2.0") && may_follow(FIRST_RELEASE, "0.3.0"));
+        assert!(!may_follow(FIRST_RELEASE, "0.4.0") && !may_follow("0.3.0", FIRST_RELEASE));
+    }
+
+    #[test]
+    fn a_port_or_a_digest_is_not_a_tag() {
+        assert_eq!(image_tag("example.com:5000/ballast@sha256:00"), None);
+        assert!(is_first_release("example.com:5000/ballast:0.1.2@sha256:00"));
+        assert!(!is_first_release("ballast:0.10.0"));
+    }
+}

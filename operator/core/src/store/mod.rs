@@ -1,0 +1,199 @@
+//! The calls that the operator makes to the members of a store, and to its archiver.
+//!
+//! None of them reads or writes a key, and the operator's certificate permits no others.
+
+mod archiver;
+mod grpc;
+mod pool;
+mod progress;
+mod usage;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+pub use ballast_api::etcdserverpb::AlarmType;
+use ballast_api::{ClusterId, MemberId};
+use ballast_archive::report::State;
+pub use grpc::{GrpcStoreClient, root_cause};
+pub use pool::endpoint;
+pub use progress::Progress;
+pub use usage::{History, Usage};
+
+use crate::crd::StoreSizes;
+use crate::tls::Credentials;
+
+/// Whether a URL leads to plain text or to TLS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scheme {
+    Http,
+    Https,
+}
+
+impl Scheme {
+    pub fn of(url: &str) -> Self {
+        if url.starts_with("https:") {
+            Self::Https
+        } else {
+            Self::Http
+        }
+    }
+
+    pub fn url(self, host: &str, port: u16) -> String {
+        match self {
+            Self::Http => format!("http://{host}:{port}"),
+            Self::Https => format!("https://{host}:{port}"),
+        }
+    }
+}
+
+/// How to reach one member. It is dialled by address, because DNS is late for a new pod.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Target {
+    pub address: SocketAddr,
+    /// The name that the member's certificate must have.
+    pub host: String,
+    /// None for plain text.
+    pub credentials: Option<Arc<Credentials>>,
+}
+
+/// A failed call to a member.
+#[derive(Debug, thiserror::Error)]
+pub enum StoreError {
+    #[error("{0}")]
+    Unreachable(String),
+    /// The store refuses the change for now, as it does for seconds after a member has started.
+    #[error("{0}")]
+    NotYet(String),
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// A member's response to Status. A member answers once it has caught up with a leader, and from
+/// then on also without a quorum.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberReport {
+    pub cluster_id: ClusterId,
+    pub id: MemberId,
+    pub leader: Option<MemberId>,
+    pub learner: bool,
+    pub term: u64,
+    pub applied: u64,
+    pub revision: i64,
+    /// API version.
+    pub version: String,
+    pub db_size: i64,
+    pub db_size_in_use: i64,
+    pub quota: i64,
+    /// Release 0.1 reports neither this nor the fields below.
+    pub release: Option<String>,
+    pub defragmenting: Option<bool>,
+    pub disk_full: bool,
+    /// Bytes available on the database's file system. Release 7e08721 does not report them.
+    pub disk_free: Option<i64>,
+    /// Bytes of those that the write-ahead log will take at the store's present size.
+    pub log_growth: Option<i64>,
+    /// The size of all keys and values before compression, and the size at which that raises
+    /// NOSPACE. Release 7e08721 has no such limit.
+    pub data_bytes: Option<i64>,
+    pub data_limit: Option<i64>,
+    /// Release 7e08721 reports none, and does not answer `usage` either.
+    pub history: Option<History>,
+    /// Digest of the certificate that the member serves.
+    pub certificate: Option<String>,
+    /// Digest of the authorities that the member trusts.
+    pub trust: Option<String>,
+}
+
+impl MemberReport {
+    pub fn sizes(&self) -> StoreSizes {
+        StoreSizes {
+            db_size: self.db_size,
+            db_size_in_use: self.db_size_in_use,
+            quota: self.quota,
+        }
+    }
+}
+
+/// One entry of the member list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    pub id: MemberId,
+    pub peer_url: String,
+    pub learner: bool,
+}
+
+impl Member {
+    pub fn scheme(&self) -> Scheme {
+        Scheme::of(&self.peer_url)
+    }
+}
+
+/// A raised alarm. It may name a former member, or none if it concerns the whole cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Alarm {
+    pub member: Option<MemberId>,
+    pub kind: AlarmType,
+}
+
+/// The state that a majority of the voters agrees on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Group {
+    pub cluster_id: ClusterId,
+    pub leader: Option<MemberId>,
+    pub members: Vec<Member>,
+    pub alarms: Vec<Alarm>,
+}
+
+impl Group {
+    pub fn voters(&self) -> usize {
+        self.members.len() - self.learners()
+    }
+
+    pub fn learners(&self) -> usize {
+        self.members.iter().filter(|member| member.learner).count()
+    }
+
+    pub fn member(&self, id: MemberId) -> Option<&Member> {
+        self.members.iter().find(|member| member.id == id)
+    }
+
+    pub fn has_alarm(&self, kind: AlarmType) -> bool {
+        self.alarms.iter().any(|alarm| alarm.kind == kind)
+    }
+}
+
+/// A change to the group. One that turns out to have been made already succeeds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    AddLearner {
+        peer_url: String,
+    },
+    Promote(MemberId),
+    Remove(MemberId),
+    SetPeerUrl {
+        id: MemberId,
+        peer_url: String,
+    },
+    /// Must be sent to the leader.
+    MoveLeader(MemberId),
+    Disarm(Alarm),
+    Compact(i64),
+}
+
+/// A client for the members of any store. A trait, so that tests can use model members.
+#[async_trait]
+pub trait StoreClient: Send + Sync {
+    async fn status(&self, member: &Target) -> Result<MemberReport, StoreError>;
+    /// Reads how far a member has caught up from its metrics port, which answers from its start.
+    async fn progress(&self, metrics: SocketAddr) -> Result<Progress, StoreError>;
+    /// Reads the group linearizably from a voter, so success proves a quorum.
+    async fn group(&self, voter: &Target) -> Result<Group, StoreError>;
+    async fn change(&self, voter: &Target, change: Change) -> Result<(), StoreError>;
+    /// Returns the database's free space to the file system, and waits for the end.
+    async fn defragment(&self, member: &Target) -> Result<(), StoreError>;
+    /// Reads which resources fill the store.
+    async fn usage(&self, voter: &Target) -> Result<Usage, StoreError>;
+    /// Reads what a store's archiver reports about itself and its archive.
+    async fn archiver_state(&self, address: SocketAddr) -> Result<State, StoreError>;
+}

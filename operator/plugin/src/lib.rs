@@ -1,0 +1,268 @@
+//! `kubectl ballast`: parses the command line, runs the command and prints its result.
+//!
+//! The plugin never changes a member itself. It records a request on a Kubernetes object
+//! (`crd/requests.rs`), and watches the operator carry it out when that is safe.
+
+mod archive;
+mod backup;
+mod backups;
+mod bucket;
+mod confirm;
+mod fleet;
+mod forward;
+mod in_place;
+mod live;
+mod members;
+pub mod objects;
+mod output;
+mod problems;
+mod proxy;
+mod recover;
+mod report;
+mod restore;
+mod session;
+mod shell;
+mod status;
+mod store_restore;
+mod tool;
+mod top;
+mod verify;
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+use ballast_operator_core::objects::Objects;
+use ballast_operator_core::quantity;
+use clap::{ArgAction, Args, Parser, Subcommand};
+use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::{Client, Config};
+
+use self::objects::{diff, history, undelete};
+use self::output::Format;
+pub use self::proxy::readable_no_proxy;
+use self::session::Session;
+
+/// Inspects and maintains Ballast stores.
+#[derive(Debug, Parser)]
+#[command(name = "kubectl-ballast", bin_name = "kubectl ballast", version)]
+pub struct Cli {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    options: Options,
+}
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Global options")]
+struct Options {
+    /// Namespace of the store. Defaults to that of the context.
+    #[arg(short, long, global = true)]
+    namespace: Option<String>,
+    /// The kubeconfig context to use.
+    #[arg(long, global = true)]
+    context: Option<String>,
+    /// Path of the kubeconfig file.
+    #[arg(long, global = true)]
+    kubeconfig: Option<PathBuf>,
+    /// Print the result for programs.
+    #[arg(short, long, global = true)]
+    output: Option<Format>,
+    /// Wait until the operator has carried out the request.
+    #[arg(long, global = true, action = ArgAction::Set, num_args = 0..=1, require_equals = true)]
+    #[arg(default_value = "true", default_missing_value = "true")]
+    wait: bool,
+    /// How long to wait. The request stays in effect after a timeout.
+    #[arg(long, global = true, default_value = "10m", value_parser = duration)]
+    timeout: Duration,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Show a store's health, its problems and what to do about them.
+    Status(status::StatusArgs),
+    /// List stores with their space, compaction, archive and proofs, worst first.
+    Fleet(fleet::FleetArgs),
+    /// List a store's members.
+    Members(status::StatusArgs),
+    /// Show which prefixes fill the store, and which clients write to it.
+    Top(top::TopArgs),
+    /// Make a member the leader; by default, any ready follower.
+    MoveLeader {
+        store: String,
+        member: Option<String>,
+    },
+    /// Restart members one at a time; by default, all.
+    Restart { store: String, members: Vec<String> },
+    /// Stop a member and keep it stopped. It keeps its volume and its membership.
+    Fence { store: String, member: String },
+    /// Start a fenced member again.
+    Unfence { store: String, member: String },
+    /// Defragment members one at a time; by default, all.
+    Defrag { store: String, members: Vec<String> },
+    /// Replace a member by a new one with an empty volume.
+    Replace { store: String, member: String },
+    /// Take a backup, which retention never deletes.
+    Backup {
+        store: String,
+        /// Name of the StoreBackup. Defaults to the store's name and a random suffix.
+        #[arg(long)]
+        name: Option<String>,
+    },
+    /// List what can be restored: a store's archive and backups, or all in a bucket.
+    Backups(Box<backups::BackupsArgs>),
+    /// Prove a store's archive or a backup now, by restoring it.
+    Verify(verify::VerifyArgs),
+    /// Restore a backup or a point of an archive, in place or as a new store.
+    Restore(Box<restore::RestoreArgs>),
+    /// After a lost quorum, go on with the newest data that is left.
+    Recover(recover::RecoverArgs),
+    /// List the versions of a Kubernetes object in a store, or print one of them.
+    History(Box<history::HistoryArgs>),
+    /// Show how a Kubernetes object in a store has changed.
+    Diff(Box<diff::DiffArgs>),
+    /// Bring back a deleted Kubernetes object with what it owned, a namespace, or a CRD.
+    Undelete(Box<undelete::UndeleteArgs>),
+    /// Open a local shell, or run a command, in which etcdctl reaches the store.
+    Shell(shell::ShellArgs),
+    /// Print a store's objects and events for a bug report, redacted.
+    Report {
+        store: String,
+        /// Include the end of each pod's log. Logs may name keys and users.
+        #[arg(long)]
+        logs: bool,
+    },
+}
+
+impl Cli {
+    /// A client for the Kubernetes cluster that kubectl would use with the same flags.
+    pub async fn connect(&self) -> Result<Client> {
+        let (path, context) = (&self.options.kubeconfig, &self.options.context);
+        let config = load_config(path.as_ref(), context.as_ref()).await?;
+        Ok(Client::try_from(config)?)
+    }
+
+    /// Runs a command that needs no Kubernetes, and so no kubeconfig. False for any other.
+    pub async fn run_locally(&self, out: &mut dyn Write) -> Result<bool> {
+        let timeout = self.options.timeout;
+        let output = match &self.command {
+            Command::History(args) if let Some(source) = args.source.local(timeout) => {
+                history::history(&source, args).await?
+            }
+            Command::Diff(args) if let Some(source) = args.source.local(timeout) => {
+                diff::diff(&source, args).await?
+            }
+            Command::Undelete(args) if let Some(source) = args.source.local(timeout) => {
+                Box::pin(undelete::undelete(&source, args, timeout)).await?
+            }
+            _ => return Ok(false),
+        };
+        output.print(self.options.output, out)?;
+        Ok(true)
+    }
+
+    /// Runs the command and writes its result to `out`. Progress goes to stderr. The program
+    /// `kubectl` forwards ports to the members.
+    pub async fn run(
+        &self,
+        client: &Client,
+        kubectl: &Path,
+        out: &mut dyn Write,
+    ) -> Result<ExitCode> {
+        Box::pin(self.dispatch(client, kubectl, out)).await
+    }
+
+    async fn dispatch(
+        &self,
+        client: &Client,
+        kubectl: &Path,
+        out: &mut dyn Write,
+    ) -> Result<ExitCode> {
+        let options = &self.options;
+        let namespace = options
+            .namespace
+            .as_deref()
+            .unwrap_or(client.default_namespace());
+        let session = &Session {
+            objects: Objects { client, namespace },
+            options,
+            kubectl,
+        };
+        let output = match &self.command {
+            Command::Status(args) => status::status(session, args).await,
+            Command::Fleet(args) => fleet::fleet(session, args).await,
+            Command::Members(args) => status::members(session, args).await,
+            Command::Top(args) => top::top(session, args).await,
+            Command::MoveLeader { store, member } => {
+                members::move_leader(session, store, member.as_deref()).await
+            }
+            Command::Restart { store, members } => members::restart(session, store, members).await,
+            Command::Fence { store, member } => members::fence(session, store, member, true).await,
+            Command::Unfence { store, member } => {
+                members::fence(session, store, member, false).await
+            }
+            Command::Defrag { store, members } => members::defrag(session, store, members).await,
+            Command::Replace { store, member } => members::replace(session, store, member).await,
+            Command::Backup { store, name } => {
+                backup::backup(session, store, name.as_deref()).await
+            }
+            Command::Backups(args) => Box::pin(backups::backups(session, args)).await,
+            Command::Verify(args) => Box::pin(verify::verify(session, args)).await,
+            Command::Restore(args) if args.in_place => {
+                Box::pin(in_place::restore(session, args)).await
+            }
+            Command::Restore(args) => restore::restore(session, args).await,
+            Command::Recover(args) => Box::pin(recover::recover(session, args)).await,
+            Command::History(args) => {
+                Box::pin(async { history::history(&args.source.open(session).await?, args).await })
+                    .await
+            }
+            Command::Diff(args) => {
+                Box::pin(async { diff::diff(&args.source.open(session).await?, args).await }).await
+            }
+            Command::Undelete(args) => {
+                let source = Box::pin(args.source.open(session)).await?;
+                Box::pin(undelete::undelete(&source, args, options.timeout)).await
+            }
+            Command::Report { store, logs } => report::report(session, store, *logs).await,
+            Command::Shell(args) => return shell::shell(session, args).await,
+        };
+        output
+            .map_err(|error| anyhow!(session.scoped(&format!("{error:#}"))))?
+            .print(options.output, out)?;
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// The settings that kubectl would use with this kubeconfig and this context.
+async fn load_config(path: Option<&PathBuf>, context: Option<&String>) -> Result<Config> {
+    let options = KubeConfigOptions {
+        context: context.cloned(),
+        ..KubeConfigOptions::default()
+    };
+    let load = async {
+        anyhow::Ok(match (path, context) {
+            (Some(path), _) => {
+                Config::from_custom_kubeconfig(Kubeconfig::read_from(path)?, &options).await?
+            }
+            (None, Some(_)) => Config::from_kubeconfig(&options).await?,
+            (None, None) => Config::infer().await?,
+        })
+    };
+    // These errors already quote their causes.
+    let mut config = Box::pin(load).await.map_err(|error| anyhow!("{error}"))?;
+    // A pod has no kubeconfig.
+    let kubeconfig = path
+        .map_or_else(Kubeconfig::read, Kubeconfig::read_from)
+        .ok();
+    config.proxy_url = proxy::choose(&config.cluster_url, kubeconfig.as_ref(), context)?;
+    Ok(config)
+}
+
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    let secs = quantity::seconds(text).filter(|secs| *secs > 0);
+    secs.map(|secs| Duration::from_secs(secs.unsigned_abs()))
+        .ok_or("must be a positive duration such as 90s or 1h30m")
+}

@@ -1,0 +1,389 @@
+//! Runs `ballast history`, in a store's pod or on this machine, and streams the versions of keys.
+//!
+//! Values reach the plugin through `kubectl exec`, never through a pod's log, which the role `view`
+//! may read and which is shipped elsewhere. A stream that is cut off ends with an error.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use ballast_archive::point::Point;
+use ballast_operator_core::cluster::build::archive::ARCHIVE_CONTAINER;
+use ballast_operator_core::cluster::build::pod::{
+    DATA_MOUNT, STORE_BINARY, STORE_CONTAINER, TLS_MOUNT,
+};
+use ballast_operator_core::crd::conditions::{self, READY};
+use ballast_operator_core::pod_state;
+use clap::{ArgGroup, Args};
+use jiff::Timestamp;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Pod;
+use serde::Deserialize;
+use tokio::io::{self, AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::process::{Child, ChildStdout, Command};
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use crate::output::note;
+use crate::session::{Session, Store};
+
+/// Far above the largest value that kube-apiserver writes.
+const LINE_BYTES_MAX: u64 = 64 << 20;
+const STDERR_BYTES_MAX: u64 = 64 << 10;
+/// The archiver's flags that `ballast history` takes too.
+const READ_FLAGS: [&str; 3] = ["--bucket-settings", "--bucket-secrets", "--identity"];
+const CONNECTION_FLAGS: [&str; 4] = ["--endpoints", "--cacert", "--cert", "--key"];
+const LOCAL: &str = "Without a StoreCluster, by a `ballast` program on this machine";
+
+// The store is an optional first argument, so a command that flattens this and takes another needs
+// `allow_missing_positional`. Not a doc comment, which clap would print as the command's.
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("local").multiple(true).args(["endpoints", "archive"])))]
+pub struct SourceArgs {
+    /// The StoreCluster. Leave it out with --endpoints or --archive.
+    #[arg(required_unless_present = "local", conflicts_with = "local")]
+    store: Option<String>,
+    /// The --etcd-prefix of the kube-apiserver.
+    #[arg(long, value_name = "PREFIX", default_value = "/registry")]
+    etcd_prefix: String,
+    /// Read only this timeline of the archive, if several have the point.
+    #[arg(long)]
+    timeline: Option<String>,
+    /// Whose segments to follow, if a timeline of the archive forks.
+    #[arg(long)]
+    writer: Option<String>,
+    /// Read only the store's own history, as when the archive's bucket cannot be reached.
+    #[arg(long, conflicts_with_all = ["local", "timeline", "writer"])]
+    ignore_archive: bool,
+    /// The client URLs of members, separated by commas.
+    #[arg(long, value_name = "URLS", help_heading = LOCAL)]
+    endpoints: Option<OsString>,
+    /// CA bundle (PEM) to verify the members.
+    #[arg(long, value_name = "FILE", conflicts_with = "store", help_heading = LOCAL)]
+    cacert: Option<OsString>,
+    /// Client certificate (PEM).
+    #[arg(long, value_name = "FILE", conflicts_with = "store", help_heading = LOCAL)]
+    cert: Option<OsString>,
+    /// Key of the client certificate (PEM).
+    #[arg(long, value_name = "FILE", conflicts_with = "store", help_heading = LOCAL)]
+    key: Option<OsString>,
+    /// The archive: an s3://, gs:// or az:// URL, or a directory.
+    #[arg(long, value_name = "URL", help_heading = LOCAL)]
+    archive: Option<OsString>,
+    /// The file with the age keys of an encrypted archive.
+    #[arg(long, value_name = "FILE", conflicts_with = "store", help_heading = LOCAL)]
+    identity: Option<OsString>,
+    /// The program.
+    #[arg(long, value_name = "PATH", default_value = "ballast")]
+    #[arg(conflicts_with = "store", help_heading = LOCAL)]
+    ballast: PathBuf,
+}
+
+/// A way to run `ballast history` for one store.
+#[derive(Debug)]
+pub struct Source {
+    program: PathBuf,
+    /// All arguments but those of the query.
+    arguments: Vec<OsString>,
+    /// The pod in which it runs, if not on this machine.
+    pod: Option<String>,
+    has_archive: bool,
+    etcd_prefix: String,
+    timeout: Duration,
+}
+
+/// Without `at`, the versions of the keys in the order of their revisions, starting with those
+/// that were current at `since`. With it, the keys that existed there, in their order.
+#[derive(Clone, Debug, Default)]
+pub struct Query {
+    pub keys: Vec<String>,
+    /// The keys are prefixes.
+    pub prefix: bool,
+    /// A key must contain one of these, if there are any.
+    pub contains: Vec<String>,
+    pub since: Option<Point>,
+    pub at: Option<Point>,
+    /// Leaves each `value` empty.
+    pub keys_only: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Version {
+    pub revision: i64,
+    /// None if the write is older than what the source has times for.
+    pub time: Option<Timestamp>,
+    pub deleted: bool,
+    pub key: String,
+    pub create_revision: i64,
+    /// Of the value, also if that was not asked for.
+    pub size: u64,
+    pub value: Vec<u8>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Line {
+    revision: i64,
+    time: Option<String>,
+    #[serde(rename = "type")]
+    change: String,
+    /// Absent for a key that is not UTF-8, which is no object's.
+    key: Option<String>,
+    create_revision: Option<i64>,
+    size: Option<u64>,
+    value_base64: Option<ByteString>,
+}
+
+/// The running command. Dropping it ends the command.
+pub struct Versions<'a> {
+    source: &'a Source,
+    child: Child,
+    stdout: BufReader<ChildStdout>,
+    /// None once the command has ended.
+    stderr: Option<JoinHandle<String>>,
+    deadline: Instant,
+}
+
+impl SourceArgs {
+    /// The source on this machine, unless a StoreCluster is named. Each query may take `timeout`.
+    pub fn local(&self, timeout: Duration) -> Option<Source> {
+        if self.store.is_some() {
+            return None;
+        }
+        let mut arguments = vec![OsString::from("history")];
+        for (flag, value) in [
+            ("--endpoints=", &self.endpoints),
+            ("--cacert=", &self.cacert),
+            ("--cert=", &self.cert),
+            ("--key=", &self.key),
+            ("--archive=", &self.archive),
+            ("--identity=", &self.identity),
+        ] {
+            let joined = |value: &OsString| [flag.as_ref(), value.as_os_str()].join("".as_ref());
+            arguments.extend(value.as_ref().map(joined));
+        }
+        arguments.extend(self.choices().map(OsString::from));
+        Some(Source {
+            program: self.ballast.clone(),
+            arguments,
+            pod: None,
+            has_archive: self.archive.is_some(),
+            etcd_prefix: self.prefix(),
+            timeout,
+        })
+    }
+
+    pub(crate) async fn open(&self, session: &Session<'_>) -> Result<Source> {
+        let timeout = session.options.timeout;
+        if let Some(source) = self.local(timeout) {
+            return Ok(source);
+        }
+        let store = session.store(self.store.as_deref().unwrap_or_default());
+        let store = store.await?;
+        let archiver = if self.ignore_archive {
+            None
+        } else {
+            in_archiver(session, &store).await?
+        };
+        let (pod, container, flags) = match archiver {
+            Some(found) => found,
+            None => in_member(&store)?,
+        };
+        let mut arguments = session.cluster_flags();
+        let namespace = session.objects.namespace;
+        let exec = ["exec", "-n", namespace, &pod, "-c", container, "--"];
+        arguments.extend(exec.map(str::to_owned));
+        arguments.extend([STORE_BINARY, "history"].map(str::to_owned));
+        arguments.extend(flags.into_iter().chain(self.choices()));
+        Ok(Source {
+            program: session.kubectl.to_owned(),
+            arguments: arguments.into_iter().map(OsString::from).collect(),
+            pod: Some(pod),
+            has_archive: container == ARCHIVE_CONTAINER,
+            etcd_prefix: self.prefix(),
+            timeout,
+        })
+    }
+
+    fn choices(&self) -> impl Iterator<Item = String> {
+        let timeline = self.timeline.iter().map(|it| format!("--timeline={it}"));
+        timeline.chain(self.writer.iter().map(|it| format!("--writer={it}")))
+    }
+
+    /// As kube-apiserver cleans it: a slash before it, and none after.
+    fn prefix(&self) -> String {
+        let parts = self.etcd_prefix.split('/').filter(|part| !part.is_empty());
+        parts.flat_map(|part| ["/", part]).collect()
+    }
+}
+
+/// A pod, its container, and the flags that lead to the store from there.
+type Place = (String, &'static str, Vec<String>);
+
+async fn in_archiver(session: &Session<'_>, store: &Store) -> Result<Option<Place>> {
+    let backup = store.object.spec.backup.as_ref();
+    if backup.is_none_or(|backup| backup.archive.is_none()) {
+        return Ok(None);
+    }
+    let name = format!("{}-archive", store.name);
+    let pod: Option<Pod> = session.objects.get(&name).await?;
+    let Some(pod) = pod.filter(|pod| pod_state::started_at(pod, ARCHIVE_CONTAINER).is_some())
+    else {
+        note(&format!(
+            "warning: pod {name} is not running, so the archive is left out"
+        ));
+        return Ok(None);
+    };
+    // The kubelet reads `$$` as `$`.
+    let value = |flag| Some(pod_state::argument(&pod, ARCHIVE_CONTAINER, flag)?.replace("$$", "$"));
+    let copy = |flag| Some(format!("{flag}={}", value(flag)?));
+    let archive = value("--to").with_context(|| format!("pod {name} is no archiver"))?;
+    let mut flags = vec![format!("--archive={archive}")];
+    flags.extend(READ_FLAGS.into_iter().filter_map(copy));
+    if conditions::is_true(&store.status.conditions, READY) {
+        flags.extend(CONNECTION_FLAGS.into_iter().filter_map(copy));
+    } else {
+        note("warning: the store is not ready, so only its archive is read");
+    }
+    Ok(Some((name, ARCHIVE_CONTAINER, flags)))
+}
+
+/// A follower if there is one, because the command shares the member's processor and memory.
+fn in_member(store: &Store) -> Result<Place> {
+    let ready = store.status.members.iter().filter(|member| member.ready);
+    let member = ready.min_by_key(|member| Some(&member.name) == store.status.leader.as_ref());
+    let member = member.with_context(|| {
+        let name = &store.name;
+        format!("{name} has no ready member to read from; see `kubectl ballast status {name}`")
+    })?;
+    // The volume is the only place where a member may write.
+    let scratch = format!("--scratch-dir={DATA_MOUNT}");
+    let mut flags = vec![format!("--endpoints={}", member.endpoint), scratch];
+    if member.endpoint.starts_with("https:") {
+        let files = [
+            ("cacert", "ca.crt"),
+            ("cert", "tls.crt"),
+            ("key", "tls.key"),
+        ];
+        flags.extend(files.map(|(flag, file)| format!("--{flag}={TLS_MOUNT}/{file}")));
+    }
+    Ok((member.name.clone(), STORE_CONTAINER, flags))
+}
+
+impl Source {
+    /// Without a slash at its end.
+    pub fn etcd_prefix(&self) -> &str {
+        &self.etcd_prefix
+    }
+
+    /// Without one, the history ends at the store's last compaction.
+    pub fn has_archive(&self) -> bool {
+        self.has_archive
+    }
+
+    pub fn read(&self, query: &Query) -> Result<Versions<'_>> {
+        let mut command = Command::new(&self.program);
+        command
+            .args(&self.arguments)
+            .args(query.prefix.then_some("--prefix"))
+            .args(query.contains.iter().map(|t| format!("--contains={t}")))
+            .args(query.since.map(|point| format!("--since={point}")))
+            .args(query.at.map(|point| format!("--at={point}")))
+            .args(query.keys_only.then_some("--keys-only"))
+            .arg("--")
+            .args(&query.keys)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .kill_on_drop(true);
+        let hint = self.pod.as_ref().map_or(" (see --ballast)", |_| "");
+        let failed = || format!("cannot run {}{hint}", self.program.display());
+        let mut child = command.spawn().with_context(failed)?;
+        let mut stderr = child.stderr.take().expect("stderr is piped");
+        let stderr = tokio::spawn(async move {
+            let mut kept = Vec::new();
+            let mut head = (&mut stderr).take(STDERR_BYTES_MAX);
+            let _ = head.read_to_end(&mut kept).await;
+            let _ = io::copy(&mut stderr, &mut io::sink()).await;
+            String::from_utf8_lossy(&kept).trim().to_owned()
+        });
+        Ok(Versions {
+            source: self,
+            stdout: BufReader::new(child.stdout.take().expect("stdout is piped")),
+            child,
+            stderr: Some(stderr),
+            deadline: Instant::now() + self.timeout,
+        })
+    }
+
+    fn failure(&self, stderr: &str) -> anyhow::Error {
+        let place = match &self.pod {
+            Some(pod) => format!("pod {pod}"),
+            None => self.program.display().to_string(),
+        };
+        // An older release takes the command for a flag of the server.
+        if stderr.contains(r#"\"history\" is not a valid flag"#) {
+            return anyhow!("{place} is of a release without `ballast history`: update it");
+        }
+        let why = stderr.replace("command terminated with exit code", "exit status");
+        let why = why.trim_start_matches("error: ");
+        let advice = if self.has_archive && self.pod.is_some() {
+            "\nIf the bucket is at fault, --ignore-archive reads the store's own last minutes."
+        } else {
+            ""
+        };
+        anyhow!("`ballast history` failed ({place}): {why}{advice}")
+    }
+}
+
+impl Versions<'_> {
+    /// None once the command has succeeded.
+    pub async fn next(&mut self) -> Result<Option<Version>> {
+        let timeout = self.source.timeout;
+        let next = tokio::time::timeout_at(self.deadline, self.advance()).await;
+        next.map_err(|_| anyhow!("reading the history took over {timeout:?}; see --timeout"))?
+    }
+
+    async fn advance(&mut self) -> Result<Option<Version>> {
+        let mut line = Vec::new();
+        let mut bounded = (&mut self.stdout).take(LINE_BYTES_MAX);
+        bounded.read_until(b'\n', &mut line).await?;
+        if line.ends_with(b"\n") {
+            let version = parse(&line).context("cannot read the output of `ballast history`")?;
+            return Ok(Some(version));
+        }
+        if line.len() as u64 == LINE_BYTES_MAX {
+            bail!("a value is too large to be a Kubernetes object");
+        }
+        let Some(stderr) = self.stderr.take() else {
+            return Ok(None);
+        };
+        let (status, stderr) = (self.child.wait().await?, stderr.await?);
+        if !status.success() {
+            let why = Some(stderr).filter(|text| !text.is_empty());
+            return Err(self.source.failure(&why.unwrap_or(status.to_string())));
+        }
+        if !line.is_empty() {
+            bail!("the output of `ballast history` is cut off");
+        }
+        if !stderr.is_empty() {
+            note(&stderr);
+        }
+        Ok(None)
+    }
+}
+
+fn parse(line: &[u8]) -> Result<Version> {
+    let line: Line = serde_json::from_slice(line)?;
+    Ok(Version {
+        revision: line.revision,
+        time: line.time.map(|time| time.parse()).transpose()?,
+        deleted: line.change == "DELETE",
+        key: line.key.unwrap_or_default(),
+        create_revision: line.create_revision.unwrap_or_default(),
+        size: line.size.unwrap_or_default(),
+        value: line.value_base64.unwrap_or_default().0,
+    })
+}

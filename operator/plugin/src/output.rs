@@ -1,0 +1,146 @@
+//! Prints a command's result as text, JSON or YAML.
+
+use std::io::{self, Write};
+
+use anyhow::Result;
+use ballast_operator_core::clock;
+use clap::ValueEnum;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(super) enum Format {
+    Json,
+    Yaml,
+}
+
+/// The result of a command.
+pub(super) struct Output {
+    /// Without a text, the default format is YAML.
+    pub text: Option<String>,
+    pub data: Value,
+}
+
+impl Output {
+    pub(super) fn new(text: String, data: Value) -> Self {
+        Self {
+            text: Some(text),
+            data,
+        }
+    }
+
+    pub(super) fn print(self, format: Option<Format>, out: &mut dyn Write) -> Result<()> {
+        let text = match (format, self.text) {
+            (None, Some(text)) => printable(&text),
+            (Some(Format::Json), _) => json(&self.data)?,
+            (Some(Format::Yaml) | None, _) => yaml(&self.data)?,
+        };
+        match writeln!(out, "{}", text.trim_end()) {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+            written => Ok(written?),
+        }
+    }
+}
+
+/// serde_json escapes only the control characters below the blank.
+fn json(data: &Value) -> Result<String> {
+    let mut text = String::new();
+    for c in serde_json::to_string_pretty(data)?.chars() {
+        match c {
+            '\u{7f}'..='\u{9f}' => text += &format!("\\u{:04x}", u32::from(c)),
+            _ => text.push(c),
+        }
+    }
+    Ok(text)
+}
+
+/// YAML that kubectl reads back as `data`. It follows YAML 1.1, where a bare `yes` or `1_0` is no
+/// string. serde_yaml_ng cannot be told to quote a string, but does for a control character, so
+/// such a string gets a mark that is then taken out.
+pub(super) fn yaml(data: &Value) -> Result<String> {
+    let unique = hex::encode(&Sha256::digest(data.to_string())[..8]);
+    let text = serde_yaml_ng::to_string(&marked(data, &format!("\u{1}{unique}"))?)?;
+    Ok(text.replace(&format!("\\x01{unique}"), ""))
+}
+
+fn marked(data: &Value, mark: &str) -> Result<serde_yaml_ng::Value> {
+    let string = |text: &str| {
+        let is_word = ["y", "n", "yes", "no", "on", "off"].contains(&&*text.to_lowercase());
+        let is_number = text.contains('_') && text.replace('_', "").parse::<f64>().is_ok();
+        let needs_quotes = is_word || is_number || printable(text) != text;
+        format!("{}{text}", if needs_quotes { mark } else { "" }).into()
+    };
+    Ok(match data {
+        Value::String(text) => string(text),
+        Value::Array(items) => {
+            let items = items.iter().map(|item| marked(item, mark));
+            items.collect::<Result<Vec<_>>>()?.into()
+        }
+        Value::Object(map) => {
+            let entries = map.iter().map(|(k, v)| Ok((string(k), marked(v, mark)?)));
+            serde_yaml_ng::Value::Mapping(entries.collect::<Result<_>>()?)
+        }
+        scalar => serde_yaml_ng::to_value(scalar)?,
+    })
+}
+
+/// Prints progress or a warning, apart from the result.
+pub(super) fn note(text: &str) {
+    let _ = writeln!(io::stderr(), "{}", printable(text));
+}
+
+/// Messages quote the output of containers, which must not control the terminal.
+fn printable(text: &str) -> String {
+    text.replace(|c: char| c.is_control() && c != '\n', " ")
+}
+
+/// A label and its value.
+pub(super) type Row = (&'static str, Option<String>);
+
+/// One line for each row that has a value.
+pub(super) fn summary(rows: Vec<Row>) -> String {
+    let lines = rows
+        .into_iter()
+        .filter_map(|(label, value)| Some(format!("{label:16}{}", value?)));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// Aligns rows under a header, as kubectl does. An empty cell shows a dash.
+pub(super) fn table<const N: usize>(
+    header: [&str; N],
+    rows: impl Iterator<Item = [String; N]>,
+) -> String {
+    let rows: Vec<_> = [header.map(str::to_owned)]
+        .into_iter()
+        .chain(rows)
+        .collect();
+    let widths: [usize; N] =
+        std::array::from_fn(|i| rows.iter().map(|row| row[i].len()).max().unwrap_or(0));
+    let line = |row: &[String; N]| {
+        let cells = row
+            .iter()
+            .map(|cell| if cell.is_empty() { "-" } else { cell });
+        let padded: Vec<_> = cells
+            .zip(widths)
+            .map(|(cell, width)| format!("{cell:width$}"))
+            .collect();
+        padded.join("   ").trim_end().to_owned()
+    };
+    rows.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+/// `5m ago` or `in 89d`.
+pub(super) fn relative(time: &Time) -> String {
+    let ahead = time.0.as_second() - clock::now().0.as_second();
+    let mut units = [(86_400, 'd'), (3600, 'h'), (60, 'm')].into_iter();
+    let (secs, unit) = units
+        .find(|(secs, _)| ahead.abs() >= 2 * secs)
+        .unwrap_or((1, 's'));
+    let count = ahead.abs() / secs;
+    if ahead > 0 {
+        format!("in {count}{unit}")
+    } else {
+        format!("{count}{unit} ago")
+    }
+}

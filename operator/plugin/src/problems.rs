@@ -1,0 +1,172 @@
+//! Finds what is wrong with a store, and the command that helps.
+//!
+//! The operator's conditions hold most of it. The plugin adds what the operator cannot report: that
+//! it is not running, and what follows from the members' current revision.
+
+use ballast_operator_core::agent::revision_floor;
+use ballast_operator_core::clock;
+use ballast_operator_core::cluster::wait::Reason;
+use ballast_operator_core::crd::conditions::{
+    self, ARCHIVING, BACKUP_READY, BACKUP_VERIFIED, COMPACTING, DEGRADED, NO_SPACE, READY, reason,
+};
+use ballast_operator_core::crd::owner;
+use ballast_operator_core::objects::request;
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::api::ListParams;
+use kube::{Api, ResourceExt};
+use serde::Serialize;
+
+use super::live::Live;
+use super::output::note;
+use super::session::{Session, Store};
+
+/// Selects the Deployment of the operator's chart.
+const OPERATOR_SELECTOR: &str = "app.kubernetes.io/name=ballast-operator";
+/// How late the clock of the user's machine may be.
+const CLOCK_SKEW_SECS: i64 = 600;
+
+#[derive(Debug, Serialize)]
+pub(super) struct Problem {
+    pub reason: String,
+    pub message: String,
+}
+
+impl Problem {
+    fn new(reason: &str, message: String) -> Self {
+        let reason = reason.to_owned();
+        Self { reason, message }
+    }
+}
+
+/// The store's problems, the most fundamental first.
+pub(super) async fn find(session: &Session<'_>, store: &Store) -> Vec<Problem> {
+    let mut problems = Vec::from_iter(operator(session).await.or_else(|| unobserved(store)));
+    for (type_, bad) in [
+        (DEGRADED, "True"),
+        (READY, "False"),
+        (READY, "Unknown"),
+        (NO_SPACE, "True"),
+        (BACKUP_READY, "False"),
+        (ARCHIVING, "False"),
+        (BACKUP_VERIFIED, "False"),
+        (COMPACTING, "False"),
+    ] {
+        if let Some(condition) = conditions::get(&store.status.conditions, type_)
+            && condition.status == bad
+            && ![reason::NOT_CONFIGURED, reason::SUSPENDED].contains(&condition.reason.as_str())
+            && !problems
+                .iter()
+                .any(|known| known.message.contains(&condition.message))
+        {
+            problems.push(with_command(store, condition));
+        }
+    }
+    for problem in &mut problems {
+        problem.message = session.scoped(&problem.message);
+    }
+    problems
+}
+
+fn with_command(store: &Store, condition: &Condition) -> Problem {
+    let (name, message) = (&store.name, &condition.message);
+    let advice = match condition.reason.as_str() {
+        known if has_advice(known) => String::new(),
+        reason::INVALID_SPEC | reason::INVALID_SCHEDULE | reason::QUOTA_REACHED => {
+            format!("; change the spec with `kubectl edit stc {name}`")
+        }
+        _ => format!("; see `kubectl describe stc {name}`"),
+    };
+    Problem::new(&condition.reason, format!("{message}{advice}"))
+}
+
+/// Whether every message of this reason names a command.
+fn has_advice(name: &str) -> bool {
+    let waits = [
+        Reason::AuthorityLost,
+        Reason::Corrupt,
+        Reason::Hibernated,
+        Reason::LowDiskSpace,
+        Reason::MemberLost,
+        Reason::QuorumLost,
+        Reason::ReplicasNotSupported,
+        Reason::RestoreSourceNotReady,
+        Reason::RollStopped,
+        Reason::UnknownMember,
+        Reason::UpdateCheckFailed,
+        Reason::VolumeAtMaxSize,
+        Reason::VolumeLost,
+        Reason::VolumeNotEmpty,
+        Reason::VolumeTerminating,
+        Reason::WrongCluster,
+    ];
+    let others = [
+        owner::BOTH,
+        owner::NOBODY,
+        reason::ALARM_RAISED,
+        reason::ARCHIVE_BEHIND,
+        reason::ARCHIVE_IN_USE,
+        reason::ARCHIVER_FAILING,
+        reason::BACKUP_OVERDUE,
+        reason::BUCKET_CHECK_FAILED,
+        reason::LAST_BACKUP_FAILED,
+        reason::PROOF_FAILED,
+        reason::PROOF_OVERDUE,
+    ];
+    waits.map(Reason::name).contains(&name) || others.contains(&name)
+}
+
+pub(super) fn ahead_of_clock(live: &Live) -> Option<Problem> {
+    let floor = revision_floor(clock::at(clock::now().0.as_second() + CLOCK_SKEW_SECS).0);
+    let message = "the store's revision is higher than the one at which a restore would start now, \
+                   so a clock is or was wrong: restart all clients after the next restore";
+    (live.revision()? > floor).then(|| Problem::new("RevisionAheadOfClock", message.to_owned()))
+}
+
+fn unobserved(store: &Store) -> Option<Problem> {
+    let message = format!(
+        "the operator has not processed the current spec; if this lasts, check that it runs and \
+         watches this namespace: `kubectl get pods -A -l {OPERATOR_SELECTOR}`"
+    );
+    (!store.is_observed()).then(|| Problem::new("SpecNotObserved", message))
+}
+
+pub(super) async fn warn_of_operator(session: &Session<'_>) {
+    if let Some(problem) = operator(session).await {
+        note(&format!("warning: {}", session.scoped(&problem.message)));
+    }
+}
+
+/// None if the user may not list Deployments.
+pub(super) async fn operator_deployments(session: &Session<'_>) -> Option<Vec<Deployment>> {
+    let api = Api::<Deployment>::all(session.objects.client.clone());
+    let params = ListParams::default().labels(OPERATOR_SELECTOR);
+    let listed = request::<Deployment, _>("list", OPERATOR_SELECTOR, api.list(&params)).await;
+    Some(listed.ok()?.items)
+}
+
+/// Reports an operator that is not running. None also if the user may not list Deployments.
+async fn operator(session: &Session<'_>) -> Option<Problem> {
+    let all = operator_deployments(session).await?;
+    if all
+        .iter()
+        .any(|d| d.status.as_ref().and_then(|s| s.ready_replicas) > Some(0))
+    {
+        return None;
+    }
+    let Some(deployment) = all.first() else {
+        let message = "found no Deployment of the operator, so the status may be stale: \
+                       look for its chart with `helm list -A`, and install it if it is missing";
+        return Some(Problem::new("OperatorNotFound", message.to_owned()));
+    };
+    let (name, namespace) = (deployment.name_any(), deployment.namespace()?);
+    let advice = if deployment.spec.as_ref()?.replicas == Some(0) {
+        format!("start it with `kubectl scale deployment {name} --replicas=1 -n {namespace}`")
+    } else {
+        format!("see `kubectl describe pods -l {OPERATOR_SELECTOR} -n {namespace}`")
+    };
+    let message = format!(
+        "the operator is not running, so the status is stale and nothing is repaired: {advice}"
+    );
+    Some(Problem::new("OperatorNotRunning", message))
+}

@@ -1,0 +1,229 @@
+//! Reads stores, records requests and waits for the operator, for all of the plugin's commands.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use ballast_operator_core::clock;
+use ballast_operator_core::crd::{MemberStatus, StoreCluster, StoreClusterStatus};
+use ballast_operator_core::objects::{Kind, Objects, RequestError, is_terminating, request};
+use k8s_openapi::api::core::v1::Event;
+use kube::api::{ListParams, Patch, PatchParams};
+use kube::{Api, ResourceExt};
+use serde_json::json;
+
+use super::output::note;
+use super::{Options, problems};
+
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The namespace and the global flags of one command.
+pub(super) struct Session<'a> {
+    pub objects: Objects<'a>,
+    pub options: &'a Options,
+    pub kubectl: &'a Path,
+}
+
+/// A StoreCluster, with an empty status if it has none yet.
+pub(super) struct Store {
+    pub name: String,
+    pub object: Box<StoreCluster>,
+    pub status: Box<StoreClusterStatus>,
+}
+
+/// The state of a request, as a message for the user.
+pub(super) enum Progress {
+    Waiting(String),
+    Done(String),
+}
+
+impl Store {
+    /// The member with this name or ordinal.
+    pub(super) fn member(&self, name: &str) -> Result<&MemberStatus> {
+        let (members, by_ordinal) = (&self.status.members, format!("{}-{name}", self.name));
+        members
+            .iter()
+            .find(|m| m.name == name || m.name == by_ordinal)
+            .with_context(|| {
+                let names = members.iter().map(|m| m.name.clone());
+                format!(
+                    "{} has no member {name}; its members: {}",
+                    self.name,
+                    list(names)
+                )
+            })
+    }
+
+    pub(super) fn is_ready(&self, member: &str) -> bool {
+        self.member(member).is_ok_and(|member| member.ready)
+    }
+
+    pub(super) fn fenced(&self) -> &[String] {
+        self.object.spec.fenced.as_deref().unwrap_or_default()
+    }
+
+    /// Whether the status describes the current spec.
+    pub(super) fn is_observed(&self) -> bool {
+        self.status.observed_generation == self.object.metadata.generation
+    }
+
+    /// `result` if `done`, and otherwise what the operator is doing.
+    pub(super) fn progress(&self, done: bool, result: String) -> Progress {
+        if done && self.is_observed() {
+            return Progress::Done(result);
+        }
+        let steps: Vec<_> = self
+            .status
+            .operations
+            .iter()
+            .map(|o| o.message.as_str())
+            .collect();
+        Progress::Waiting(if steps.is_empty() {
+            "waiting for the operator".to_owned()
+        } else {
+            steps.join("; ")
+        })
+    }
+}
+
+impl Session<'_> {
+    pub(super) fn api<K: Kind>(&self) -> Api<K> {
+        Api::namespaced(self.objects.client.clone(), self.objects.namespace)
+    }
+
+    /// The object, or an error that says where it was looked for.
+    pub(super) async fn existing<K: Kind>(&self, name: &str) -> Result<K> {
+        self.objects.get(name).await?.with_context(|| {
+            let (kind, plural, namespace) = (K::kind(&()), K::plural(&()), self.objects.namespace);
+            format!("{kind} {name} does not exist in namespace {namespace}; see `kubectl get {plural} -A`")
+        })
+    }
+
+    pub(super) async fn store(&self, name: &str) -> Result<Store> {
+        let object: Box<StoreCluster> = Box::new(self.existing(name).await?);
+        let status = Box::new(object.status.clone().unwrap_or_default());
+        Ok(Store {
+            name: name.to_owned(),
+            object,
+            status,
+        })
+    }
+
+    /// The store, unless the operator would leave a request for it pending.
+    pub(super) async fn active_store(&self, name: &str) -> Result<Store> {
+        let store = self.store(name).await?;
+        ensure!(!is_terminating(&*store.object), "{name} is being deleted");
+        ensure!(
+            !store.object.spec.paused,
+            "{name} is paused: set spec.paused to false first"
+        );
+        ensure!(
+            store.object.spec.replicas > 0,
+            "{name} is hibernated: raise spec.replicas first"
+        );
+        Ok(store)
+    }
+
+    /// Sets one of the annotations of `crd::requests`, and returns the object that has it.
+    pub(super) async fn annotate<K: Kind>(&self, name: &str, annotation: &str) -> Result<K> {
+        let now = clock::now().0.to_string();
+        self.set_annotation(name, annotation, &now).await
+    }
+
+    pub(super) async fn set_annotation<K: Kind>(
+        &self,
+        name: &str,
+        annotation: &str,
+        value: &str,
+    ) -> Result<K> {
+        let patch = Patch::Merge(json!({ "metadata": { "annotations": { annotation: value } } }));
+        let (api, params) = (self.api::<K>(), PatchParams::default());
+        Ok(request::<K, _>("annotate", name, api.patch(name, &params, &patch)).await?)
+    }
+
+    /// The events that match a field selector.
+    pub(super) async fn events(&self, fields: &str) -> Result<Vec<Event>, RequestError> {
+        let (api, params) = (self.api::<Event>(), ListParams::default().fields(fields));
+        let mut events = request::<Event, _>("list", fields, api.list(&params))
+            .await?
+            .items;
+        events.sort_by_key(ResourceExt::creation_timestamp);
+        Ok(events)
+    }
+
+    /// Polls until the request is done, and prints each new state. An API server that is briefly
+    /// unavailable does not end the wait.
+    pub(super) async fn wait(&self, poll: impl AsyncFn() -> Result<Progress>) -> Result<String> {
+        problems::warn_of_operator(self).await;
+        if !self.options.wait {
+            return Ok("requested".to_owned());
+        }
+        let (started, mut last) = (clock::monotonic(), String::new());
+        let is_transient = |error: &anyhow::Error| {
+            error
+                .downcast_ref::<RequestError>()
+                .is_some_and(|e| !e.is_refusal())
+        };
+        while let Some(left) = self.options.timeout.checked_sub(started.elapsed()) {
+            let state = match tokio::time::timeout(left, Box::pin(poll())).await {
+                Ok(Ok(Progress::Done(result))) => return Ok(result),
+                Ok(Ok(Progress::Waiting(state))) => state,
+                Ok(Err(error)) if is_transient(&error) => error.to_string(),
+                Ok(Err(error)) => return Err(error),
+                Err(_) => break,
+            };
+            if state != last {
+                note(&self.scoped(&state));
+                last = state;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        bail!(
+            "timed out after {:?}, and the request stays in effect: {last}",
+            self.options.timeout
+        )
+    }
+
+    /// The flags that make kubectl use the same cluster as this command.
+    pub(super) fn cluster_flags(&self) -> Vec<String> {
+        let Options {
+            context,
+            kubeconfig,
+            ..
+        } = self.options;
+        let context = context.iter().map(|name| format!("--context={name}"));
+        context
+            .chain(
+                kubeconfig
+                    .iter()
+                    .map(|path| format!("--kubeconfig={}", path.display())),
+            )
+            .collect()
+    }
+
+    /// Adds this command's namespace and cluster to the kubectl commands that `message` quotes.
+    pub(super) fn scoped(&self, message: &str) -> String {
+        let complete = |part: &str| {
+            let mut words = vec![part.to_owned()];
+            if part.starts_with("kubectl ") {
+                let has_scope = part.split(' ').any(|word| matches!(word, "-n" | "-A"));
+                let namespace = self.options.namespace.as_ref().filter(|_| !has_scope);
+                words.extend(namespace.map(|name| format!("-n {name}")));
+                words.extend(self.cluster_flags());
+            }
+            words.join(" ")
+        };
+        message
+            .split('`')
+            .map(complete)
+            .collect::<Vec<_>>()
+            .join("`")
+    }
+}
+
+/// Names separated by commas, or `none`.
+pub(super) fn list(names: impl Iterator<Item = String>) -> String {
+    names
+        .reduce(|all, name| format!("{all}, {name}"))
+        .unwrap_or_else(|| "none".to_owned())
+}

@@ -1,0 +1,483 @@
+//! Creates, follows and aborts a StoreRestore, for `restore --in-place` and `recover`.
+//!
+//! Promises: nothing is created before the user has agreed to the plan, and a command that is run
+//! again follows the unfinished StoreRestore instead of creating a second.
+
+use anyhow::{Context as _, Result, bail, ensure};
+use ballast_operator_core::clock;
+use ballast_operator_core::crd::labels::REQUEST_ANNOTATION;
+use ballast_operator_core::crd::{
+    ClusterRef, DataSource, RestorePhase, StoreRestore, StoreRestoreSpec,
+};
+use ballast_operator_core::objects::{is_terminating, request};
+use ballast_operator_core::pod_state;
+use clap::Args;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::api::{Patch, PatchParams, PostParams};
+use kube::{Api, ResourceExt};
+use serde_json::json;
+
+use super::confirm::confirm;
+use super::output::{Output, Row, note, relative, summary};
+use super::session::{Progress, Session, Store, list};
+
+/// How long after a restore the same command is taken for its repetition.
+const REPEAT_SECS: i64 = 24 * 3600;
+
+const STOPPED_RISK: &str = "A member that still runs goes on answering its clients with the old \
+    data, and if a majority does, two stores accept writes.";
+
+const CONSEQUENCES: &str = "\
+The store keeps its name, Secrets and endpoints, and its old volumes are kept for a day.
+If a Kubernetes is stored in it:
+  - kube-apiserver goes on. kube-controller-manager and the scheduler restart by themselves.
+  - Restart all other controllers afterwards.
+  - Volumes and cloud resources are not rolled back. Pods that the restored data lacks are stopped.
+  - New Events fail for a minute.";
+
+#[derive(Debug, Args)]
+pub(super) struct ControlArgs {
+    /// A member on an unreachable node that you know to be stopped. May be repeated.
+    #[arg(long, value_name = "MEMBER")]
+    stopped: Vec<String>,
+    /// End the restore in progress and keep the old data. Refused once the store has switched.
+    #[arg(long, conflicts_with_all = ["stopped", "dry_run"])]
+    pub abort: bool,
+    /// Do not ask. Required without a terminal.
+    #[arg(short, long)]
+    yes: bool,
+    /// Print the manifest instead of creating it.
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+/// What a new StoreRestore would do.
+pub(super) struct Plan {
+    pub source: DataSource,
+    /// The flags that chose the source.
+    pub request: String,
+    /// Where the data comes from, and what is lost.
+    pub lines: Vec<String>,
+}
+
+/// A store and its StoreRestores, oldest first.
+pub(super) struct Restores {
+    pub store: Store,
+    all: Vec<StoreRestore>,
+}
+
+impl ControlArgs {
+    /// Whether a flag is set that means nothing for a new store.
+    pub(super) fn is_for_in_place(&self) -> bool {
+        self.abort || self.yes || !self.stopped.is_empty()
+    }
+}
+
+impl Restores {
+    pub(super) async fn of(session: &Session<'_>, name: &str) -> Result<Self> {
+        let store = session.store(name).await?;
+        let all = of_store(session, name).await?;
+        Ok(Self { store, all })
+    }
+
+    pub(super) fn unfinished(&self) -> Option<&StoreRestore> {
+        unfinished(&self.all)
+    }
+
+    /// The StoreRestore that gave the store its present data.
+    fn origin(&self) -> Option<&StoreRestore> {
+        let id = self.store.status.cluster_id.as_ref()?;
+        self.all.iter().find(|restore| {
+            let restored = restore.status.as_ref().and_then(|s| s.restored.as_ref());
+            restored.is_some_and(|data| data.cluster_id == *id)
+        })
+    }
+
+    /// Fails if this may be the repetition of a command that was interrupted, and whose restore
+    /// went on. A second restore would lose all writes since, and nobody is asked under `--yes`.
+    pub(super) fn ensure_not_repeated(&self, request: &str, args: &ControlArgs) -> Result<()> {
+        let repeated = self.origin().filter(|it| request_of(it) == Some(request));
+        let started = repeated.and_then(|it| Some((it, it.creation_timestamp()?)));
+        if let Some((origin, time)) = started.filter(|_| args.yes && !args.dry_run)
+            && clock::now().0.as_second() - time.0.as_second() < REPEAT_SECS
+        {
+            bail!(
+                "StoreRestore {} of {} has done this already: {}\nTo restore once more, and lose \
+                 all that was written since, add --again",
+                origin.name_any(),
+                relative(&time),
+                state(origin)
+            );
+        }
+        Ok(())
+    }
+
+    /// Follows a StoreRestore that an earlier command has created.
+    pub(super) async fn resume(
+        &self,
+        session: &Session<'_>,
+        restore: &StoreRestore,
+        args: &ControlArgs,
+    ) -> Result<Output> {
+        let name = restore.name_any();
+        ensure!(!args.dry_run, "StoreRestore {name} is already in progress");
+        note(&format!("following StoreRestore {name}"));
+        let mut stopped = restore.spec.stopped_members.clone();
+        let mut added = self.stopped_members(args, &waited_for(restore))?;
+        added.retain(|member| !stopped.contains(member));
+        if !added.is_empty() {
+            note(&declared(&added));
+            confirm("Go on without them?", args.yes)?;
+            stopped.extend(added);
+            change(session, restore, json!({ "stoppedMembers": stopped })).await?;
+        }
+        follow(session, &name).await
+    }
+
+    /// Fails if the operator would not start a new StoreRestore now.
+    pub(super) fn ensure_free(&self) -> Result<()> {
+        let (name, object) = (&self.store.name, &*self.store.object);
+        // A restored store that cannot grow must not prevent going back.
+        let other = self.unfinished();
+        if let Some(other) = other.filter(|r| r.phase() != Some(RestorePhase::Growing)) {
+            let command = command(other);
+            bail!(
+                "StoreRestore {} is in progress with another source, {}: follow it with \
+                 `{command}`, or end it with `{command} --abort`",
+                other.name_any(),
+                request_of(other).map_or_else(|| json!(other.spec.source).to_string(), Into::into)
+            );
+        }
+        ensure!(!is_terminating(object), "{name} is being deleted");
+        ensure!(
+            !object.spec.paused,
+            "{name} is paused: set spec.paused to false first"
+        );
+        ensure!(
+            !self.store.fenced().contains(&format!("{name}-0")),
+            "{name}-0 is fenced, and the restored store starts with it: \
+             run `kubectl ballast unfence {name} 0` first"
+        );
+        Ok(())
+    }
+
+    /// Shows the plan, asks, creates the StoreRestore and follows it.
+    pub(super) async fn start(
+        &self,
+        session: &Session<'_>,
+        plan: &Plan,
+        args: &ControlArgs,
+    ) -> Result<Output> {
+        let restore = self.manifest(session, plan, args)?;
+        let name = restore.name_any();
+        let text = session.scoped(&self.describe(session, plan, &restore).await);
+        if args.dry_run {
+            let comments = text.lines().map(|line| format!("# {line}\n"));
+            let manifest = serde_yaml_ng::to_string(&json!(restore))?;
+            let text = comments.collect::<String>() + &manifest;
+            return Ok(Output::new(text, json!(restore)));
+        }
+        let api = session.api::<StoreRestore>();
+        let create = async |dry_run| {
+            let params = PostParams {
+                dry_run,
+                ..PostParams::default()
+            };
+            request::<StoreRestore, _>("create", &name, api.create(&params, &restore)).await
+        };
+        // Missing rights show before the question.
+        create(true).await?;
+        note(&text);
+        let question = format!("Replace the data of {}?", self.store.name);
+        confirm(&question, args.yes)?;
+        create(false).await?;
+        note(&session.scoped(&format!(
+            "created StoreRestore {name}; until it has switched, `{} --abort` ends it",
+            command(&restore)
+        )));
+        follow(session, &name).await
+    }
+
+    pub(super) async fn abort(&self, session: &Session<'_>) -> Result<Output> {
+        let store = &self.store.name;
+        let restore = self.unfinished();
+        let restore = restore.with_context(|| format!("no restore of {store} is in progress"))?;
+        let name = &restore.name_any();
+        if let Some(RestorePhase::Switched | RestorePhase::Growing) = restore.phase() {
+            let advice = way_back(restore).map(|command| format!("; go back with {command}"));
+            let advice = advice.unwrap_or_default();
+            bail!("{store} has switched to the restored data, so it is too late to abort{advice}");
+        }
+        let (api, params) = (session.api::<StoreRestore>(), PatchParams::default());
+        let patch = Patch::Merge(json!({ "spec": { "abort": true } }));
+        request::<StoreRestore, _>("abort", name, api.patch(name, &params, &patch)).await?;
+        let progress = async || {
+            let restore: StoreRestore = session.existing(name).await?;
+            Ok(if restore.is_finished() {
+                Progress::Done(state(&restore))
+            } else {
+                Progress::Waiting(state(&restore))
+            })
+        };
+        let result = session.wait(progress).await?;
+        output(session, name, &result).await
+    }
+
+    fn manifest(
+        &self,
+        session: &Session<'_>,
+        plan: &Plan,
+        args: &ControlArgs,
+    ) -> Result<StoreRestore> {
+        let name = &self.store.name;
+        let cluster_id = self.store.status.cluster_id.clone().with_context(|| {
+            format!(
+                "{name} has never run, so it has no data to replace: create a store from a \
+                 backup with `kubectl ballast restore NEW-NAME --from SOURCE`"
+            )
+        })?;
+        let spec = StoreRestoreSpec {
+            cluster_ref: ClusterRef { name: name.clone() },
+            replaces_cluster_id: cluster_id,
+            source: plan.source.clone(),
+            stopped_members: self.stopped_members(args, &[])?,
+            abort: None,
+            keep_old_volumes_seconds: None,
+        };
+        // Two people who start at the same moment get the same name, so only one succeeds.
+        let prefix = format!("{name}-restore-");
+        let number = |r: &StoreRestore| r.name_any().strip_prefix(&prefix)?.parse::<u32>().ok();
+        let last = self.all.iter().filter_map(number).max().unwrap_or(0);
+        let mut restore = StoreRestore::new(&format!("{prefix}{}", u64::from(last) + 1), spec);
+        restore.metadata.namespace = Some(session.objects.namespace.to_owned());
+        let annotations = restore.annotations_mut();
+        annotations.insert(REQUEST_ANNOTATION.to_owned(), plan.request.clone());
+        Ok(restore)
+    }
+
+    /// The full names of `--stopped`. The store's status may have dropped those in `waited_for`.
+    fn stopped_members(&self, args: &ControlArgs, waited_for: &[String]) -> Result<Vec<String>> {
+        let mut names = Vec::new();
+        for given in &args.stopped {
+            if waited_for.contains(given) {
+                names.push(given.clone());
+                continue;
+            }
+            let member = self.store.member(given)?;
+            let name = &member.name;
+            ensure!(!member.ready, "--stopped: {name} runs, and is ready");
+            names.push(name.clone());
+        }
+        names.sort();
+        names.dedup();
+        Ok(names)
+    }
+
+    async fn describe(&self, session: &Session<'_>, plan: &Plan, new: &StoreRestore) -> String {
+        let mut lines = plan.lines.clone();
+        if let Some(origin) = self.origin() {
+            let age = origin.creation_timestamp().map(|time| relative(&time));
+            lines.push(format!(
+                "The store has already been restored, by StoreRestore {} of {}.",
+                origin.name_any(),
+                age.unwrap_or_default()
+            ));
+        }
+        let stopped = &new.spec.stopped_members;
+        lines.extend((!stopped.is_empty()).then(|| declared(stopped)));
+        for member in &self.store.status.members {
+            let name = &member.name;
+            if !stopped.contains(name)
+                && let Some(node) = unreachable_node(session, name).await
+            {
+                lines.push(format!(
+                    "{name} is on the node {node}, which looks unreachable. The restore may wait \
+                     for it, unless you make sure that the node is off and add --stopped {name}."
+                ));
+            }
+        }
+        lines.push(CONSEQUENCES.to_owned());
+        lines.join("\n")
+    }
+}
+
+async fn of_store(session: &Session<'_>, store: &str) -> Result<Vec<StoreRestore>> {
+    let mut all = match session.objects.list::<StoreRestore>("").await {
+        Err(error) if error.is_stale() => bail!(
+            "this Kubernetes has no StoreRestores: upgrade the operator and its CRDs, or create a \
+             new store with `kubectl ballast restore NEW-NAME --from SOURCE`"
+        ),
+        listed => listed?,
+    };
+    all.retain(|restore| restore.spec.cluster_ref.name == store);
+    all.sort_by_key(ResourceExt::creation_timestamp);
+    Ok(all)
+}
+
+/// The one that the operator works on. It rejects all later ones until that has switched.
+fn unfinished(all: &[StoreRestore]) -> Option<&StoreRestore> {
+    let open = all.iter().filter(|restore| !restore.is_finished());
+    open.min_by_key(|restore| restore.phase() == Some(RestorePhase::Growing))
+}
+
+/// The StoreRestore in progress, and a line about it. None also if they cannot be listed.
+pub(super) async fn in_progress(
+    session: &Session<'_>,
+    store: &str,
+) -> Option<(StoreRestore, String)> {
+    let all = of_store(session, store).await.ok()?;
+    let restore = unfinished(&all)?;
+    let line = format!("StoreRestore {}: {}", restore.name_any(), state(restore));
+    Some((restore.clone(), session.scoped(&line)))
+}
+
+pub(super) fn request_of(restore: &StoreRestore) -> Option<&str> {
+    let request = restore.annotations().get(REQUEST_ANNOTATION);
+    request.map(String::as_str)
+}
+
+/// The command that follows this StoreRestore.
+fn command(restore: &StoreRestore) -> String {
+    let store = &restore.spec.cluster_ref.name;
+    match restore.spec.source.survivor {
+        Some(_) => format!("kubectl ballast recover {store}"),
+        None => format!("kubectl ballast restore {store} --in-place"),
+    }
+}
+
+fn declared(stopped: &[String]) -> String {
+    let names = stopped.join(", ");
+    format!("You declare that these members are stopped: {names}. {STOPPED_RISK}")
+}
+
+fn waited_for(restore: &StoreRestore) -> Vec<String> {
+    let status = restore.status.iter();
+    let members = status.flat_map(|status| status.unreachable_members.clone());
+    members
+        .filter(|member| !restore.spec.stopped_members.contains(member))
+        .collect()
+}
+
+/// The node of the member's pod, if it has stopped reporting.
+async fn unreachable_node(session: &Session<'_>, member: &str) -> Option<String> {
+    let pod: Pod = session.objects.get(member).await.ok()??;
+    let name = pod.spec.as_ref()?.node_name.clone()?;
+    let nodes = Api::<Node>::all(session.objects.client.clone());
+    let is_silent = if let Ok(node) = request::<Node, _>("read", &name, nodes.get_opt(&name)).await
+    {
+        node.is_none_or(|node| {
+            let conditions = node.status.and_then(|s| s.conditions).unwrap_or_default();
+            (conditions.iter()).any(|c| c.type_ == "Ready" && c.status == "Unknown")
+        })
+    } else {
+        // Few users may read nodes. On a silent one, only the pod as a whole turns unready.
+        let mut containers = pod.status.as_ref()?.container_statuses.as_ref()?.iter();
+        containers.all(|container| container.ready) && !pod_state::is_ready(&pod)
+    };
+    is_silent.then_some(name)
+}
+
+/// Changes the spec, unless someone else has changed it since it was read.
+async fn change(session: &Session<'_>, read: &StoreRestore, spec: serde_json::Value) -> Result<()> {
+    let current: StoreRestore = session.existing(&read.name_any()).await?;
+    ensure!(
+        current.uid() == read.uid() && current.spec == read.spec,
+        "StoreRestore {} has changed meanwhile; run the command again",
+        read.name_any()
+    );
+    let (objects, change) = (&session.objects, json!({ "spec": spec }));
+    Ok(objects
+        .patch::<StoreRestore>(&current.metadata, change)
+        .await?)
+}
+
+/// The phase and its message, and how to go on if members do not answer.
+fn state(restore: &StoreRestore) -> String {
+    let Some(phase) = restore.phase() else {
+        return "waiting for the operator".to_owned();
+    };
+    let message = restore.status.as_ref().and_then(|s| s.message.as_deref());
+    let mut text = format!("{phase:?}: {}", message.unwrap_or_default());
+    let members = waited_for(restore);
+    if !members.is_empty() && !restore.is_finished() {
+        text += &format!(
+            "\n  To go on without {}, and without any data that only they hold, run \
+             `{} --stopped {}`. {STOPPED_RISK}",
+            members.join(", "),
+            command(restore),
+            members.join(" --stopped ")
+        );
+    }
+    text
+}
+
+async fn follow(session: &Session<'_>, name: &str) -> Result<Output> {
+    let progress = async || {
+        let restore: StoreRestore = session.existing(name).await?;
+        let (store, state) = (&restore.spec.cluster_ref.name, state(&restore));
+        match restore.phase() {
+            Some(RestorePhase::Done) => Ok(Progress::Done(result(&restore))),
+            _ if restore.is_finished() => {
+                bail!("StoreRestore {name}: {state}\nThe data of {store} was not replaced.")
+            }
+            _ => Ok(Progress::Waiting(state)),
+        }
+    };
+    let result = session.wait(progress).await?;
+    output(session, name, &result).await
+}
+
+async fn output(session: &Session<'_>, name: &str, result: &str) -> Result<Output> {
+    let restore: StoreRestore = session.existing(name).await?;
+    let text = session.scoped(&format!("StoreRestore {name}: {result}"));
+    Ok(Output::new(text, json!(restore)))
+}
+
+/// The quoted command that undoes the restore.
+fn way_back(restore: &StoreRestore) -> Option<String> {
+    let (store, status) = (&restore.spec.cluster_ref.name, restore.status.as_ref()?);
+    let best = status.survey.as_ref().and_then(|s| s.best_volume.as_ref());
+    let claim = best.or(status.old_volumes.first())?;
+    Some(format!(
+        "`kubectl ballast restore {store} --in-place --from-volume {claim}`"
+    ))
+}
+
+fn result(restore: &StoreRestore) -> String {
+    let status = restore.status.clone().unwrap_or_default();
+    let data = status.restored.unwrap_or_default();
+    let as_of = data.time.as_ref().map(|time| format!(" as of {}", time.0));
+    let until = status.served_until.as_ref();
+    let between = data.time.as_ref().zip(until).map(|(from, to)| {
+        let seconds = (to.0.as_second() - from.0.as_second()).max(0);
+        let span = jiff::SignedDuration::from_secs(seconds);
+        format!(
+            "{span:#}; the old store accepted writes until about {}",
+            to.0
+        )
+    });
+    let known = status.known_revision.map(|revision| {
+        format!("revision {revision}; the old store may have acknowledged later writes")
+    });
+    let restored = format!("revision {}{}", data.revision, as_of.unwrap_or_default());
+    let mut rows: Vec<Row> = vec![
+        ("Restored:", Some(restored)),
+        ("From:", Some(data.source)),
+        ("Highest known:", known),
+        ("Time between:", between),
+    ];
+    let findings = status.survey.into_iter().flat_map(|survey| survey.findings);
+    rows.extend(findings.map(|finding| ("Found:", Some(finding))));
+    rows.extend(data.warnings.into_iter().map(|w| ("Warning:", Some(w))));
+    rows.extend([
+        ("Old volumes:", Some(list(status.old_volumes.into_iter()))),
+        ("To go back:", way_back(restore)),
+    ]);
+    format!(
+        "{} has the restored data, and goes on from revision {}\n{}\n\
+         Now restart the controllers that use it, other than Kubernetes' own.",
+        restore.spec.cluster_ref.name,
+        data.start_revision,
+        summary(rows)
+    )
+}

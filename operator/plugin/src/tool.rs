@@ -1,0 +1,189 @@
+//! Runs a command of `ballast archive` in a pod, which has the bucket's Secrets and its network.
+//!
+//! The pod is the user's, not the operator's. It is deleted when the command ends.
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use ballast_archive::report::Listing;
+use ballast_operator_core::cluster::build::archive::{ARCHIVE_CONTAINER, Runner};
+use ballast_operator_core::cluster::build::neighbours::skip_in_velero;
+use ballast_operator_core::cluster::build::{BACKUP_COMPONENT, COMPONENT_LABEL};
+use ballast_operator_core::cluster::desired::pod_settings::PodSettings;
+use ballast_operator_core::cluster::desired::{Desired, Settings};
+use ballast_operator_core::cluster::helper_pod::create_helper;
+use ballast_operator_core::cluster::validate::validate;
+use ballast_operator_core::crd::labels::CLUSTER_LABEL;
+use ballast_operator_core::objects::request;
+use ballast_operator_core::{clock, pod_state};
+use k8s_openapi::api::core::v1::{LocalObjectReference, Pod};
+use kube::ResourceExt;
+use kube::api::LogParams;
+use serde::de::DeserializeOwned;
+
+use super::bucket::Place;
+use super::output::note;
+use super::problems;
+use super::session::{POLL_INTERVAL, Session, Store};
+
+/// Whose image, placement and labels a pod gets.
+pub(super) struct Tool {
+    pub runner: Runner,
+    /// None if no store is left to take them from.
+    pub store: Option<Desired>,
+}
+
+impl Tool {
+    pub(super) async fn like(session: &Session<'_>, store: &Store) -> Result<Self> {
+        // The status has the image that the store runs, so only its pull secrets can be missing.
+        let settings = operator_settings(session).await.unwrap_or_default();
+        let desired = validate(&store.object, &settings)?;
+        Ok(Self {
+            runner: Runner::of(&desired, &store.status),
+            store: Some(desired),
+        })
+    }
+
+    /// Like that store if one is named, and otherwise with the image of the plugin's release.
+    pub(super) async fn new(
+        session: &Session<'_>,
+        like: Option<&String>,
+        image: Option<&String>,
+    ) -> Result<Self> {
+        if let Some(name) = like {
+            let mut tool = Self::like(session, &session.store(name).await?).await?;
+            tool.runner.image = image.cloned().unwrap_or(tool.runner.image);
+            return Ok(tool);
+        }
+        let settings = operator_settings(session).await;
+        let of_release =
+            |s: &Settings| format!("{}:{}", s.store_repository, env!("CARGO_PKG_VERSION"));
+        let image = image.cloned().or_else(|| settings.as_ref().map(of_release));
+        let names = settings.into_iter().flat_map(|s| s.pull_secrets);
+        let runner = Runner {
+            image: image
+                .context("cannot read the operator's Deployment: give the store's --image")?,
+            pull_policy: "IfNotPresent".to_owned(),
+            settings: PodSettings {
+                image_pull_secrets: names.map(|name| LocalObjectReference { name }).collect(),
+                ..PodSettings::default()
+            },
+        };
+        Ok(Self {
+            runner,
+            store: None,
+        })
+    }
+
+    /// The archives and the backups below a folder.
+    pub(super) async fn list(&self, session: &Session<'_>, place: &Place) -> Result<Listing> {
+        let bucket = place.bucket()?;
+        let flags = vec![bucket.uri(&place.key), "--json".to_owned()];
+        let pod = self.runner.pod("list", flags, &bucket, None);
+        self.run(session, "list", pod).await
+    }
+
+    /// Runs the pod, and returns the JSON that it printed, whatever its exit status.
+    pub(super) async fn run<T: DeserializeOwned>(
+        &self,
+        session: &Session<'_>,
+        verb: &str,
+        mut pod: Pod,
+    ) -> Result<T> {
+        let timeout = session.options.timeout;
+        self.set_metadata(&mut pod, verb);
+        // Ends the pod even if this process is killed.
+        pod.spec.get_or_insert_default().active_deadline_seconds = Some(timeout.as_secs() as i64);
+        let name = pod.name_any();
+        create_helper(&session.objects, &pod).await?;
+        note(&format!("running `ballast archive {verb}` in pod {name}"));
+        let result = tokio::select! {
+            ended = tokio::time::timeout(timeout, Box::pin(output(session, &name))) => {
+                ended.unwrap_or_else(|_| Err(anyhow!("timed out after {timeout:?}; see --timeout")))
+            }
+            _ = tokio::signal::ctrl_c() => Err(anyhow!("interrupted")),
+        };
+        if let Err(error) = session.objects.delete(&pod).await {
+            note(&format!("warning: {error}"));
+        }
+        result
+    }
+
+    /// The labels are those of a backup pod, which NetworkPolicies let reach the bucket.
+    fn set_metadata(&self, pod: &mut Pod, verb: &str) {
+        let stem = self.store.as_ref().map_or("ballast", |store| &store.name);
+        let unique = clock::now_micros().as_microsecond() & 0xffff_ffff;
+        pod.metadata.name = Some(format!("{stem}-{verb}-{unique:08x}"));
+        if let Some(store) = &self.store {
+            pod.annotations_mut()
+                .extend(store.metadata.annotations.clone());
+            pod.labels_mut().extend(store.metadata.labels.clone());
+            pod.labels_mut()
+                .insert(CLUSTER_LABEL.to_owned(), store.name.clone());
+        }
+        let own = [
+            ("app.kubernetes.io/name", "ballast"),
+            (COMPONENT_LABEL, BACKUP_COMPONENT),
+        ];
+        pod.labels_mut()
+            .extend(own.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        skip_in_velero(&mut pod.metadata);
+    }
+}
+
+async fn output<T: DeserializeOwned>(session: &Session<'_>, name: &str) -> Result<T> {
+    let mut reported = None;
+    let exit = loop {
+        let pod: Pod = session.existing(name).await?;
+        if let Some(exit) = pod_state::exit(&pod, ARCHIVE_CONTAINER) {
+            break exit.clone();
+        }
+        if let Some(why) = pod_state::failure(&pod) {
+            bail!("pod {name} failed: {why}");
+        }
+        ensure!(!pod_state::has_terminated(&pod), "pod {name} was stopped");
+        let pending = pod_state::unschedulable(&pod);
+        if let Some(why) = pending.as_ref().filter(|_| pending != reported) {
+            note(why);
+        }
+        reported = pending;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    let params = LogParams {
+        container: Some(ARCHIVE_CONTAINER.to_owned()),
+        ..LogParams::default()
+    };
+    let api = session.api::<Pod>();
+    let log = request::<Pod, _>("read the log of", name, api.logs(name, &params)).await?;
+    json_in(&log).with_context(|| {
+        let message = pod_state::termination_message(&exit);
+        message.lines().last().unwrap_or_default().to_owned()
+    })
+}
+
+/// A log mixes the result with the lines of stderr.
+fn json_in<T: DeserializeOwned>(log: &str) -> Option<T> {
+    let line_starts = [0]
+        .into_iter()
+        .chain(log.match_indices('\n').map(|(at, _)| at + 1));
+    line_starts
+        .filter(|start| log[*start..].starts_with('{'))
+        .find_map(|start| {
+            let mut values = serde_json::Deserializer::from_str(&log[start..]).into_iter();
+            values.next()?.ok()
+        })
+}
+
+/// The operator's defaults for stores, from its Deployment.
+async fn operator_settings(session: &Session<'_>) -> Option<Settings> {
+    let deployments = problems::operator_deployments(session).await?;
+    let pod = deployments.into_iter().next()?.spec?.template.spec?;
+    let variable = |name: &str| {
+        let mut all = pod.containers.iter().flat_map(|c| c.env.iter().flatten());
+        all.find(|variable| variable.name == name)?.value.clone()
+    };
+    let secrets = variable("STORE_PULL_SECRETS").unwrap_or_default();
+    Some(Settings {
+        store_repository: variable("STORE_REPOSITORY")?,
+        pull_secrets: secrets.split_terminator(',').map(str::to_owned).collect(),
+        ..Settings::default()
+    })
+}

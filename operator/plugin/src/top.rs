@@ -1,0 +1,255 @@
+//! The `top` command: shows which prefixes fill a store, and which clients write to it.
+//!
+//! A member knows only the writers that are connected to it, so all members are asked.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, bail};
+use ballast_api::ballast::v1::insight_client::InsightClient;
+use ballast_api::ballast::v1::usage_request::Order;
+use ballast_api::ballast::v1::{
+    PrefixUsage, UsageRequest, UsageResponse, WritersRequest, WritersResponse,
+};
+use ballast_operator_core::quantity::human;
+use ballast_operator_core::store::{endpoint, root_cause};
+use clap::{Args, ValueEnum};
+use futures::future::join_all;
+use serde::Serialize;
+use serde_json::json;
+use tonic::{Code, Status};
+
+use super::forward::{self, Tunnel};
+use super::output::{Output, note, table};
+use super::session::Session;
+
+/// What a member may take beyond the interval.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The longest interval that a member accepts.
+const INTERVAL_MAX: Duration = Duration::from_mins(1);
+
+#[derive(Debug, Args)]
+pub(super) struct TopArgs {
+    store: String,
+    /// Show only keys with this prefix.
+    #[arg(default_value = "", hide_default_value = true)]
+    prefix: String,
+    /// Group keys by this many segments after PREFIX.
+    #[arg(long, default_value_t = 2)]
+    depth: u32,
+    /// The column to sort by.
+    #[arg(long, value_enum, default_value = "size")]
+    sort: Sort,
+    /// The most rows in each table.
+    #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u32).range(1..=5000))]
+    limit: u32,
+    /// How long writes are counted, up to 1m.
+    #[arg(long, default_value = "2s", value_parser = interval)]
+    interval: Duration,
+    /// The Secret with the client certificate. Defaults to STORE-client.
+    #[arg(long)]
+    secret: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Sort {
+    Size,
+    Keys,
+    Revisions,
+    Writes,
+    Written,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Prefix {
+    #[serde(rename = "prefix")]
+    name: String,
+    bytes: u64,
+    live_bytes: u64,
+    keys: u64,
+    revisions: u64,
+    writes_per_second: f64,
+    written_bytes_per_second: f64,
+}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Writer {
+    #[serde(rename = "writer")]
+    name: String,
+    requests_per_second: f64,
+    written_bytes_per_second: f64,
+}
+
+fn interval(text: &str) -> Result<Duration, &'static str> {
+    let valid = super::duration(text).ok().filter(|d| *d <= INTERVAL_MAX);
+    valid.ok_or("must be from 1s to 1m")
+}
+
+pub(super) async fn top(session: &Session<'_>, args: &TopArgs) -> Result<Output> {
+    let store = session.store(&args.store).await?;
+    let credentials = forward::client_credentials(session, &store, args.secret.as_ref()).await?;
+    let members = &store.status.members;
+    let responses = join_all(members.iter().map(async |member| {
+        let tunnel = forward::open(session, member, credentials.clone()).await?;
+        let timeout = args.interval + RESPONSE_TIMEOUT;
+        let response = tokio::time::timeout(timeout, ask(&tunnel, args)).await;
+        response.map_err(|_| anyhow!("no response within {timeout:?}"))?
+    }))
+    .await;
+    let (mut answered, mut failures) = (Vec::new(), Vec::new());
+    for (member, response) in members.iter().zip(responses) {
+        match response {
+            Ok(response) => answered.push(response),
+            Err(error) => failures.push(format!("{}: {error:#}", member.name)),
+        }
+    }
+    let usages = answered.iter().map(|(usage, _)| usage);
+    let Some(usage) = usages.max_by_key(|usage| usage.header.map(|header| header.revision)) else {
+        failures.push(format!("see `kubectl ballast status {}`", store.name));
+        bail!("no member answered; {}", failures.join("; "));
+    };
+    for failure in failures {
+        note(&format!("warning: its writers are missing: {failure}"));
+    }
+    let prefixes = prefixes(usage);
+    let writers = writers(answered.iter().map(|(_, writers)| writers), args);
+    Ok(Output::new(
+        format!("{}\n\n{}", prefix_table(&prefixes), writer_table(&writers)),
+        json!({ "prefixes": prefixes, "writers": writers }),
+    ))
+}
+
+async fn ask(tunnel: &Tunnel, args: &TopArgs) -> Result<(UsageResponse, WritersResponse)> {
+    let mut client = InsightClient::new(endpoint(&tunnel.target)?.connect_lazy());
+    let (mut second, window_ms) = (client.clone(), args.interval.as_millis() as u32);
+    let usage = client.usage(UsageRequest {
+        prefix: args.prefix.clone().into(),
+        depth: args.depth,
+        by_resource: false,
+        order: i32::from(match args.sort {
+            Sort::Size => Order::Bytes,
+            Sort::Keys => Order::Keys,
+            Sort::Revisions => Order::Revisions,
+            Sort::Writes => Order::Writes,
+            Sort::Written => Order::WrittenBytes,
+        }),
+        limit: args.limit,
+        window_ms,
+    });
+    let writers = second.writers(WritersRequest {
+        window_ms,
+        limit: args.limit,
+        by_requests: args.sort == Sort::Writes,
+    });
+    let (usage, writers) = tokio::try_join!(usage, writers).map_err(|status| explain(&status))?;
+    Ok((usage.into_inner(), writers.into_inner()))
+}
+
+fn explain(status: &Status) -> anyhow::Error {
+    match (status.code(), std::error::Error::source(status)) {
+        (_, Some(transport)) => anyhow!(root_cause(transport)),
+        (Code::Unimplemented, _) => anyhow!("it needs release 0.2.0 or later"),
+        (Code::PermissionDenied, _) => anyhow!("permission denied: give root's --secret"),
+        _ => anyhow!(status.message().to_owned()),
+    }
+}
+
+/// The rows, and then their total.
+fn prefixes(usage: &UsageResponse) -> Vec<Prefix> {
+    let row = |row: &PrefixUsage, name: String| Prefix {
+        name,
+        bytes: row.bytes,
+        live_bytes: row.live_bytes,
+        keys: row.keys,
+        revisions: row.revisions,
+        writes_per_second: row.writes as f64 / usage.window_seconds,
+        written_bytes_per_second: row.written_bytes as f64 / usage.window_seconds,
+    };
+    let rows = usage.prefixes.iter().map(|one| {
+        let name = match String::from_utf8_lossy(&one.prefix) {
+            name if name.is_empty() => "(no prefix)".to_owned(),
+            name => name.escape_debug().to_string(),
+        };
+        row(one, name + if one.merged { " (merged)" } else { "" })
+    });
+    let total = usage.total.iter().map(|total| match usage.omitted {
+        0 => row(total, "(total)".to_owned()),
+        omitted => row(total, format!("(total, with {omitted} not shown)")),
+    });
+    rows.chain(total).collect()
+}
+
+/// Adds up what each client wrote through the several members.
+fn writers<'a>(members: impl Iterator<Item = &'a WritersResponse>, args: &TopArgs) -> Vec<Writer> {
+    let mut all = BTreeMap::<String, Writer>::new();
+    for response in members {
+        let others = response.others.iter().filter(|others| others.requests > 0);
+        let named = response.writers.iter().map(|one| {
+            let mut name = one.host.clone();
+            for (label, value) in [("user", &one.user), ("cn", &one.common_name)] {
+                if !value.is_empty() {
+                    name += &format!(" {label}={}", value.escape_debug());
+                }
+            }
+            (name, one)
+        });
+        for (name, one) in named.chain(others.map(|sum| ("(others)".to_owned(), sum))) {
+            let sum = all.entry(name.clone()).or_default();
+            sum.name = name;
+            sum.requests_per_second += one.requests as f64 / response.window_seconds;
+            sum.written_bytes_per_second += one.bytes as f64 / response.window_seconds;
+        }
+    }
+    let mut all: Vec<_> = all.into_values().collect();
+    // The bits of positive numbers sort like the numbers.
+    all.sort_by_key(|one| match args.sort {
+        Sort::Writes => Reverse(one.requests_per_second.to_bits()),
+        _ => Reverse(one.written_bytes_per_second.to_bits()),
+    });
+    all.truncate(args.limit as usize);
+    all
+}
+
+fn prefix_table(rows: &[Prefix]) -> String {
+    let header = [
+        "SIZE",
+        "LIVE",
+        "KEYS",
+        "REVISIONS",
+        "WRITES/S",
+        "WRITTEN/S",
+        "PREFIX",
+    ];
+    let cells = |row: &Prefix| {
+        [
+            human(row.bytes as i64),
+            human(row.live_bytes as i64),
+            row.keys.to_string(),
+            row.revisions.to_string(),
+            format!("{:.1}", row.writes_per_second),
+            human(row.written_bytes_per_second as i64),
+            row.name.clone(),
+        ]
+    };
+    table(header, rows.iter().map(cells))
+}
+
+fn writer_table(rows: &[Writer]) -> String {
+    if rows.is_empty() {
+        return "No client wrote during the interval.".to_owned();
+    }
+    let cells = |row: &Writer| {
+        [
+            format!("{:.1}", row.requests_per_second),
+            human(row.written_bytes_per_second as i64),
+            row.name.clone(),
+        ]
+    };
+    table(
+        ["REQUESTS/S", "WRITTEN/S", "WRITER"],
+        rows.iter().map(cells),
+    )
+}
