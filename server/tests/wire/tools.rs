@@ -213,7 +213,7 @@ fn a_cut_or_packed_snapshot_is_called_so() {
 
 /// Runs the commands of the manual that compute the bump for `backup.db`, at the given time.
 fn bump_of_the_manual(dir: &Path, unix_seconds: u64) -> String {
-    let page = include_str!("../../../docs/server/backup.md");
+    let page = include_str!("../../../docs/server/restore.md");
     let script = page.split("```").find(|block| block.contains("bump=$(("));
     let script = script.unwrap().strip_prefix("sh").unwrap();
     fs::write(dir.join("date"), format!("#!/bin/sh\necho {unix_seconds}")).unwrap();
