@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ballast_text::escape_controls;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tonic::Status;
@@ -17,7 +18,7 @@ use tonic::Status;
 use crate::caller::Caller;
 use crate::clock;
 use crate::logging::output::LogFile;
-use crate::logging::{Limit, Rotation, escape_controls};
+use crate::logging::{Limit, Rotation};
 
 const DENIALS_PER_SECOND_MAX: u32 = 10;
 /// Text that a client chooses is cut at this length.

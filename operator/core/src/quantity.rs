@@ -1,5 +1,6 @@
 //! Parses Kubernetes quantities and Go durations, and formats byte sizes.
 
+use ballast_text::duration;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 /// A malformed or negative quantity.
@@ -53,39 +54,15 @@ fn scaled(text: &str, shift: i32) -> Option<i64> {
     Some(i64::try_from(total).unwrap_or(i64::MAX))
 }
 
-/// Parses a Go duration such as `90s`, `1h30m` or `1.5h` into whole seconds.
-///
-/// kube's parser of the same format panics on `1h-5m` and on numbers that overflow.
+/// The whole seconds of a Go duration such as `90s` or `1.5h`, unless it is negative.
 pub fn seconds(text: &str) -> Option<i64> {
-    let mut nanos = 0_i64;
-    let mut rest = text;
-    loop {
-        let (number, tail) = split_number(rest);
-        let (unit, tail) = tail.split_at(tail.find(is_number_char).unwrap_or(tail.len()));
-        let (shift, factor) = match unit {
-            "ns" => (0, 1),
-            "us" => (3, 1),
-            "ms" => (6, 1),
-            "s" => (9, 1),
-            "m" => (9, 60),
-            "h" => (9, 3600),
-            _ => return None,
-        };
-        let part = scaled(number, shift).filter(|part| *part < i64::MAX)?;
-        nanos = nanos.checked_add(part.checked_mul(factor)?)?;
-        if tail.is_empty() {
-            return Some(nanos / 1_000_000_000);
-        }
-        rest = tail;
-    }
+    let duration = duration::strict(text).filter(|_| !text.starts_with('-'))?;
+    Some(duration.as_secs() as i64)
 }
 
 fn split_number(text: &str) -> (&str, &str) {
-    text.split_at(text.find(|c| !is_number_char(c)).unwrap_or(text.len()))
-}
-
-fn is_number_char(c: char) -> bool {
-    c.is_ascii_digit() || c == '.'
+    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.');
+    text.split_at(end.unwrap_or(text.len()))
 }
 
 /// Bytes as a quantity, in the largest binary unit that divides them.
@@ -148,6 +125,7 @@ mod tests {
             ("90500ms", Some(90)),
             ("10", None),
             ("1d", None),
+            ("-1h", None),
             ("1h-5m", None),
             ("99999999999999s", None),
             ("", None),

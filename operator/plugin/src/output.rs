@@ -4,6 +4,7 @@ use std::io::{self, Write};
 
 use anyhow::Result;
 use ballast_operator_core::clock;
+use ballast_text::escape_lines;
 use clap::ValueEnum;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::Value;
@@ -32,7 +33,7 @@ impl Output {
 
     pub(super) fn print(self, format: Option<Format>, out: &mut dyn Write) -> Result<()> {
         let text = match (format, self.text) {
-            (None, Some(text)) => printable(&text),
+            (None, Some(text)) => escape_lines(&text),
             (Some(Format::Json), _) => json(&self.data)?,
             (Some(Format::Yaml) | None, _) => yaml(&self.data)?,
         };
@@ -45,14 +46,7 @@ impl Output {
 
 /// serde_json escapes only the control characters below the blank.
 fn json(data: &Value) -> Result<String> {
-    let mut text = String::new();
-    for c in serde_json::to_string_pretty(data)?.chars() {
-        match c {
-            '\u{7f}'..='\u{9f}' => text += &format!("\\u{:04x}", u32::from(c)),
-            _ => text.push(c),
-        }
-    }
-    Ok(text)
+    Ok(escape_lines(&serde_json::to_string_pretty(data)?))
 }
 
 /// YAML that kubectl reads back as `data`. It follows YAML 1.1, where a bare `yes` or `1_0` is no
@@ -68,7 +62,7 @@ fn marked(data: &Value, mark: &str) -> Result<serde_yaml_ng::Value> {
     let string = |text: &str| {
         let is_word = ["y", "n", "yes", "no", "on", "off"].contains(&&*text.to_lowercase());
         let is_number = text.contains('_') && text.replace('_', "").parse::<f64>().is_ok();
-        let needs_quotes = is_word || is_number || printable(text) != text;
+        let needs_quotes = is_word || is_number || escape_lines(text) != text;
         format!("{}{text}", if needs_quotes { mark } else { "" }).into()
     };
     Ok(match data {
@@ -87,12 +81,7 @@ fn marked(data: &Value, mark: &str) -> Result<serde_yaml_ng::Value> {
 
 /// Prints progress or a warning, apart from the result.
 pub(super) fn note(text: &str) {
-    let _ = writeln!(io::stderr(), "{}", printable(text));
-}
-
-/// Messages quote the output of containers, which must not control the terminal.
-fn printable(text: &str) -> String {
-    text.replace(|c: char| c.is_control() && c != '\n', " ")
+    let _ = writeln!(io::stderr(), "{}", escape_lines(text));
 }
 
 /// A label and its value.

@@ -8,15 +8,12 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
 use ballast_api::ballast::v1::insight_client::InsightClient;
-use ballast_api::ballast::v1::usage_request::Order;
-use ballast_api::ballast::v1::{
-    PrefixUsage, UsageRequest, UsageResponse, WritersRequest, WritersResponse,
-};
+use ballast_api::ballast::v1::{UsageRequest, UsageResponse, WritersRequest, WritersResponse};
 use ballast_operator_core::quantity::human;
 use ballast_operator_core::store::{endpoint, root_cause};
-use clap::{Args, ValueEnum};
+use ballast_text::top::{Prefix, Sort, Writer};
+use clap::Args;
 use futures::future::join_all;
-use serde::Serialize;
 use serde_json::json;
 use tonic::{Code, Status};
 
@@ -52,37 +49,6 @@ pub(super) struct TopArgs {
     secret: Option<String>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Sort {
-    Size,
-    Keys,
-    Revisions,
-    Writes,
-    Written,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Prefix {
-    #[serde(rename = "prefix")]
-    name: String,
-    bytes: u64,
-    live_bytes: u64,
-    keys: u64,
-    revisions: u64,
-    writes_per_second: f64,
-    written_bytes_per_second: f64,
-}
-
-#[derive(Default, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Writer {
-    #[serde(rename = "writer")]
-    name: String,
-    requests_per_second: f64,
-    written_bytes_per_second: f64,
-}
-
 fn interval(text: &str) -> Result<Duration, &'static str> {
     let valid = super::duration(text).ok().filter(|d| *d <= INTERVAL_MAX);
     valid.ok_or("must be from 1s to 1m")
@@ -114,7 +80,7 @@ pub(super) async fn top(session: &Session<'_>, args: &TopArgs) -> Result<Output>
     for failure in failures {
         note(&format!("warning: its writers are missing: {failure}"));
     }
-    let prefixes = prefixes(usage);
+    let prefixes = Prefix::rows(usage);
     let writers = writers(answered.iter().map(|(_, writers)| writers), args);
     Ok(Output::new(
         format!("{}\n\n{}", prefix_table(&prefixes), writer_table(&writers)),
@@ -129,13 +95,7 @@ async fn ask(tunnel: &Tunnel, args: &TopArgs) -> Result<(UsageResponse, WritersR
         prefix: args.prefix.clone().into(),
         depth: args.depth,
         by_resource: false,
-        order: i32::from(match args.sort {
-            Sort::Size => Order::Bytes,
-            Sort::Keys => Order::Keys,
-            Sort::Revisions => Order::Revisions,
-            Sort::Writes => Order::Writes,
-            Sort::Written => Order::WrittenBytes,
-        }),
+        order: args.sort.order().into(),
         limit: args.limit,
         window_ms,
     });
@@ -157,51 +117,14 @@ fn explain(status: &Status) -> anyhow::Error {
     }
 }
 
-/// The rows, and then their total.
-fn prefixes(usage: &UsageResponse) -> Vec<Prefix> {
-    let row = |row: &PrefixUsage, name: String| Prefix {
-        name,
-        bytes: row.bytes,
-        live_bytes: row.live_bytes,
-        keys: row.keys,
-        revisions: row.revisions,
-        writes_per_second: row.writes as f64 / usage.window_seconds,
-        written_bytes_per_second: row.written_bytes as f64 / usage.window_seconds,
-    };
-    let rows = usage.prefixes.iter().map(|one| {
-        let name = match String::from_utf8_lossy(&one.prefix) {
-            name if name.is_empty() => "(no prefix)".to_owned(),
-            name => name.escape_debug().to_string(),
-        };
-        row(one, name + if one.merged { " (merged)" } else { "" })
-    });
-    let total = usage.total.iter().map(|total| match usage.omitted {
-        0 => row(total, "(total)".to_owned()),
-        omitted => row(total, format!("(total, with {omitted} not shown)")),
-    });
-    rows.chain(total).collect()
-}
-
 /// Adds up what each client wrote through the several members.
 fn writers<'a>(members: impl Iterator<Item = &'a WritersResponse>, args: &TopArgs) -> Vec<Writer> {
     let mut all = BTreeMap::<String, Writer>::new();
-    for response in members {
-        let others = response.others.iter().filter(|others| others.requests > 0);
-        let named = response.writers.iter().map(|one| {
-            let mut name = one.host.clone();
-            for (label, value) in [("user", &one.user), ("cn", &one.common_name)] {
-                if !value.is_empty() {
-                    name += &format!(" {label}={}", value.escape_debug());
-                }
-            }
-            (name, one)
-        });
-        for (name, one) in named.chain(others.map(|sum| ("(others)".to_owned(), sum))) {
-            let sum = all.entry(name.clone()).or_default();
-            sum.name = name;
-            sum.requests_per_second += one.requests as f64 / response.window_seconds;
-            sum.written_bytes_per_second += one.bytes as f64 / response.window_seconds;
-        }
+    for row in members.flat_map(Writer::rows) {
+        let sum = all.entry(row.name.clone()).or_default();
+        sum.name = row.name;
+        sum.requests_per_second += row.requests_per_second;
+        sum.written_bytes_per_second += row.written_bytes_per_second;
     }
     let mut all: Vec<_> = all.into_values().collect();
     // The bits of positive numbers sort like the numbers.
@@ -214,42 +137,16 @@ fn writers<'a>(members: impl Iterator<Item = &'a WritersResponse>, args: &TopArg
 }
 
 fn prefix_table(rows: &[Prefix]) -> String {
-    let header = [
-        "SIZE",
-        "LIVE",
-        "KEYS",
-        "REVISIONS",
-        "WRITES/S",
-        "WRITTEN/S",
-        "PREFIX",
-    ];
-    let cells = |row: &Prefix| {
-        [
-            human(row.bytes as i64),
-            human(row.live_bytes as i64),
-            row.keys.to_string(),
-            row.revisions.to_string(),
-            format!("{:.1}", row.writes_per_second),
-            human(row.written_bytes_per_second as i64),
-            row.name.clone(),
-        ]
-    };
-    table(header, rows.iter().map(cells))
+    table(Prefix::HEADER, rows.iter().map(|row| row.cells(size)))
 }
 
 fn writer_table(rows: &[Writer]) -> String {
     if rows.is_empty() {
         return "No client wrote during the interval.".to_owned();
     }
-    let cells = |row: &Writer| {
-        [
-            format!("{:.1}", row.requests_per_second),
-            human(row.written_bytes_per_second as i64),
-            row.name.clone(),
-        ]
-    };
-    table(
-        ["REQUESTS/S", "WRITTEN/S", "WRITER"],
-        rows.iter().map(cells),
-    )
+    table(Writer::HEADER, rows.iter().map(|row| row.cells(size)))
+}
+
+fn size(bytes: u64) -> String {
+    human(bytes as i64)
 }

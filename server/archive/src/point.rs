@@ -1,23 +1,12 @@
-//! Parses the point that a restore goes to, and durations, as people type them.
+//! Parses the point that a restore goes to, as people type it.
 
 use std::fmt;
 use std::str::FromStr;
-use std::time::Duration;
 
+use ballast_text::duration;
 use jiff::Timestamp;
 
 use crate::clock;
-
-const DAY: f64 = 86_400.0;
-const SECONDS_MAX: f64 = 100.0 * 366.0 * DAY;
-const UNITS: [(&[&str], f64); 6] = [
-    (&["ms"], 0.001),
-    (&["s", "sec", "secs", "second", "seconds"], 1.0),
-    (&["m", "min", "mins", "minute", "minutes"], 60.0),
-    (&["h", "hr", "hrs", "hour", "hours"], 3600.0),
-    (&["d", "day", "days"], DAY),
-    (&["w", "week", "weeks"], 7.0 * DAY),
-];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Point {
@@ -43,7 +32,7 @@ impl Point {
             return revision.ok_or_else(|| "write a revision as revision:1234".to_owned());
         }
         if let Some(age) = text.strip_suffix("ago") {
-            let age = parse_duration(age.trim_end_matches(['-', '_', ' ']))?;
+            let age = duration::lenient(age.trim_end_matches(['-', '_', ' ']))?;
             return Ok(Self::Time(clock::minus(now, age)));
         }
         let time = text.trim_end_matches("utc").trim_end();
@@ -60,7 +49,7 @@ impl Point {
             format!("the time has no zone: write {time} for UTC, or add an offset such as +01:00")
         } else if text.parse::<u64>().is_ok() {
             format!("write a revision as revision:{text}, and a time as 2027-01-05T14:02:00Z")
-        } else if parse_duration(text.trim_start_matches('-')).is_ok() {
+        } else if duration::lenient(text.trim_start_matches('-')).is_ok() {
             format!("write an age as {}-ago", text.trim_start_matches('-'))
         } else {
             "write latest, an age such as 10m-ago, a time such as 2027-01-05T14:02:00Z, or \
@@ -85,31 +74,6 @@ impl fmt::Display for Point {
             Self::Time(time) => write!(f, "{time}"),
             Self::Revision(revision) => write!(f, "revision:{revision}"),
         }
-    }
-}
-
-/// Parses a positive duration in Go's syntax, and also with days, weeks, words and blanks.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let invalid = || format!("{text:?} is not a duration such as 30s, 10m, 1h30m or 7d");
-    let lower = text.trim().trim_matches(['"', '\'']).to_lowercase();
-    let (mut rest, mut seconds) = (lower.as_str(), 0.0);
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.');
-        let (number, after) = rest.split_at(digits.ok_or_else(invalid)?);
-        let after = after.trim_start_matches([' ', '-']);
-        let letters = after.find(|c: char| !c.is_ascii_alphabetic());
-        let (unit, after) = after.split_at(letters.unwrap_or(after.len()));
-        let unit = UNITS.iter().find(|(names, _)| names.contains(&unit));
-        let (number, (_, unit)) = number.parse::<f64>().ok().zip(unit).ok_or_else(invalid)?;
-        seconds += number * unit;
-        rest = after.trim_start_matches([' ', ',']);
-    }
-    if (0.001..=SECONDS_MAX).contains(&seconds) {
-        Ok(Duration::from_secs_f64(seconds))
-    } else {
-        Err(format!(
-            "{text:?} must be above zero, and at most 100 years"
-        ))
     }
 }
 
@@ -156,16 +120,6 @@ mod tests {
         ] {
             let error = parse(text).unwrap_err();
             assert!(error.contains(advice), "{text}: {error}");
-        }
-    }
-
-    #[test]
-    fn durations_take_days_and_weeks_and_are_bounded() {
-        for (text, seconds) in [("7d", 604_800), ("1.5h", 5400), ("1 week, 1s", 604_801)] {
-            assert_eq!(parse_duration(text), Ok(Duration::from_secs(seconds)));
-        }
-        for text in ["", "7", "0s", "-1h", "d", "1e9s", "99999999999w"] {
-            assert!(parse_duration(text).is_err(), "{text}");
         }
     }
 }

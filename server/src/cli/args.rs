@@ -7,9 +7,10 @@ use std::time::Duration;
 use anyhow::Result;
 use ballast_api::MemberId;
 use ballast_storage::backend::EngineKind;
+use ballast_text::duration;
 
 use crate::cluster;
-use crate::config::{Config, flags, syntax};
+use crate::config::{Config, flags};
 use crate::offline::target::Target;
 
 /// The arguments are invalid or contradict each other, in a way that clap cannot see.
@@ -29,7 +30,7 @@ pub(super) fn storage_engine(name: &str) -> Result<EngineKind, String> {
 
 /// Parses a tool's flag that holds a positive duration in Go's syntax.
 pub(super) fn duration(text: &str) -> Result<Duration, &'static str> {
-    let parsed = syntax::parse_duration(text).filter(|duration| !duration.is_zero());
+    let parsed = duration::strict(text).filter(|duration| !duration.is_zero());
     parsed.ok_or("must be a positive duration, such as 500ms, 30s or 1h")
 }
 

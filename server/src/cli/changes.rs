@@ -11,6 +11,7 @@ use ballast_api::MemberId;
 use ballast_api::ballast::v1::change::Subject;
 use ballast_api::ballast::v1::insight_client::InsightClient;
 use ballast_api::ballast::v1::{Change, ChangesRequest, ChangesResponse, changes_request};
+use ballast_text::escape_controls;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::ValueEnum;
 use serde_json::{Value, json};
@@ -20,7 +21,6 @@ use tonic::{Request, Streaming};
 use super::connect::ClientArgs;
 use super::output::print_error;
 use crate::client::{self, ClientError};
-use crate::logging::escape_controls;
 
 /// Keeps a stream that fails at once from being reopened in a busy loop.
 const RESUME_DELAY: Duration = Duration::from_millis(200);

@@ -13,7 +13,6 @@ use clap::builder::BoolishValueParser;
 use clap::{ArgAction, Args as _};
 
 use crate::client::{ClientError, Connection, Credentials, Options, Secret};
-use crate::config::syntax;
 use crate::net::srv;
 use crate::net::url::Url;
 use crate::tls::Tls;
@@ -115,7 +114,7 @@ fn has_endpoints_flag() -> bool {
 }
 
 fn duration_or_zero(text: &str) -> Result<Duration, &'static str> {
-    syntax::parse_duration(text).ok_or("must be a duration, such as 500ms, 30s or 1h")
+    ballast_text::duration::strict(text).ok_or("must be a duration, such as 500ms, 30s or 1h")
 }
 
 impl ClientArgs {

@@ -4,11 +4,11 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use ballast_api::MemberId;
+use ballast_api::ballast::v1;
 use ballast_api::ballast::v1::insight_client::InsightClient;
 use ballast_api::ballast::v1::running_defragment::Phase;
-use ballast_api::ballast::v1::{self, usage_request::Order};
 use ballast_api::error::Error;
-use clap::ValueEnum;
+use ballast_text::top::{Prefix, Sort, Writer};
 
 use super::args::duration;
 use super::connect::ClientArgs;
@@ -46,15 +46,6 @@ pub(super) struct Args {
     client: ClientArgs,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Sort {
-    Size,
-    Keys,
-    Revisions,
-    Writes,
-    Written,
-}
-
 fn window_ms(text: &str) -> Result<u32, &'static str> {
     let window = duration(text)?;
     let valid = (Duration::from_millis(1)..=Duration::from_mins(1)).contains(&window);
@@ -84,13 +75,7 @@ async fn screen(connection: &Connection, args: &Args) -> Result<String, ClientEr
         prefix: args.prefix.clone().into(),
         depth: args.depth,
         by_resource: false,
-        order: i32::from(match args.sort {
-            Sort::Size => Order::Bytes,
-            Sort::Keys => Order::Keys,
-            Sort::Revisions => Order::Revisions,
-            Sort::Writes => Order::Writes,
-            Sort::Written => Order::WrittenBytes,
-        }),
+        order: args.sort.order().into(),
         limit: args.limit,
         window_ms: args.interval,
     };
@@ -155,91 +140,28 @@ fn summary(status: &v1::DefragmentStatusResponse) -> String {
 }
 
 fn prefix_table(usage: &v1::UsageResponse) -> String {
-    let row = |row: &v1::PrefixUsage, name: &str| {
-        let [writes, written] = rates(row.writes, row.written_bytes, usage.window_seconds);
-        let [size, live] = [row.bytes, row.live_bytes].map(human_bytes);
-        let [keys, revisions] = [row.keys, row.revisions].map(|count| count.to_string());
-        line(&[&size, &live, &keys, &revisions, &writes, &written], name)
-    };
-    let mut text = line(
-        &["SIZE", "LIVE", "KEYS", "REVISIONS", "WRITES/S", "WRITTEN/S"],
-        "PREFIX",
-    );
-    for one in &usage.prefixes {
-        let name = if one.prefix.is_empty() {
-            "(no prefix)".to_owned()
-        } else {
-            printable(&one.prefix)
-        };
-        text += &row(one, &(name + if one.merged { " (merged)" } else { "" }));
-    }
-    let name = match usage.omitted {
-        0 => "(total)".to_owned(),
-        omitted => format!("(total, with {omitted} not shown)"),
-    };
-    text + &row(&usage.total.clone().unwrap_or_default(), &name)
+    let rows = Prefix::rows(usage);
+    table(
+        Prefix::HEADER,
+        rows.iter().map(|row| row.cells(human_bytes)),
+    )
 }
 
 fn writer_table(response: &v1::WritersResponse) -> String {
-    let row = |writer: &v1::Writer, name: &str| {
-        let [requests, bytes] = rates(writer.requests, writer.bytes, response.window_seconds);
-        line(&[&requests, &bytes], name)
-    };
-    let mut text = line(&["REQUESTS/S", "WRITTEN/S"], "WRITER (through this member)");
-    for writer in &response.writers {
-        let mut name = if writer.host.is_empty() {
-            "unix".to_owned()
-        } else {
-            writer.host.clone()
-        };
-        for (label, value) in [("user", &writer.user), ("cn", &writer.common_name)] {
-            if !value.is_empty() {
-                name += &format!(" {label}={}", printable(value.as_bytes()));
-            }
-        }
-        text += &row(writer, &name);
-    }
-    if let Some(others) = response.others.as_ref().filter(|it| it.requests > 0) {
-        text += &row(others, "(others)");
-    }
-    text
+    let [requests, written, _] = Writer::HEADER;
+    let header = [requests, written, "WRITER (through this member)"];
+    let rows = Writer::rows(response);
+    table(header, rows.iter().map(|row| row.cells(human_bytes)))
 }
 
-fn rates(count: u64, bytes: u64, seconds: f64) -> [String; 2] {
-    [
-        format!("{:.1}", count as f64 / seconds),
-        human_bytes((bytes as f64 / seconds) as u64),
-    ]
-}
-
-/// The name comes last, so that a long one does not shift the figures.
-fn line(figures: &[&str], name: &str) -> String {
-    let figures: Vec<_> = figures
-        .iter()
-        .map(|figure| format!("{figure:>10}"))
-        .collect();
-    format!("{}  {name}\n", figures.join(" "))
-}
-
-/// Escapes control characters and invalid UTF-8, so that a key cannot control the terminal.
-fn printable(bytes: &[u8]) -> String {
+/// The figures have a fixed width and the name comes last, so that a refresh shifts nothing.
+fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
     let mut text = String::new();
-    for chunk in bytes.utf8_chunks() {
-        text.extend(chunk.valid().escape_debug());
-        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    for row in [header.map(str::to_owned)].into_iter().chain(rows) {
+        for figure in &row[..N - 1] {
+            text += &format!("{figure:>10} ");
+        }
+        text += &format!(" {}\n", row[N - 1]);
     }
     text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_prefix_is_printed_as_text_without_control_characters() {
-        assert_eq!(
-            printable(b"/caf\xc3\xa9/\x1b[J\n\xff"),
-            "/caf\u{e9}/\\u{1b}[J\\n\\xff"
-        );
-    }
 }

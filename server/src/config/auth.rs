@@ -7,7 +7,8 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::syntax::parse_duration;
+use ballast_text::duration;
+
 use super::{Values, flags};
 use crate::logging::Rotation;
 
@@ -94,7 +95,7 @@ fn tokens(values: &Values, warnings: &mut Vec<String>) -> Result<Tokens<JwtOptio
             public_key: take("pub-key").map(PathBuf::from),
             private_key: take("priv-key").map(PathBuf::from),
             ttl: match take("ttl") {
-                Some(ttl) => parse_duration(ttl)
+                Some(ttl) => duration::strict(ttl)
                     .ok_or_else(|| format!("ttl {ttl:?} is not a duration such as 5m"))?,
                 None => JWT_TTL_DEFAULT,
             },

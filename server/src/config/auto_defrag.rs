@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::syntax::parse_duration;
+use ballast_text::duration;
 
 /// A member defragments when its database reaches both the size and the free percentage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ pub(crate) fn parse(text: &str) -> Result<Option<AutoDefrag>, String> {
                     .ok_or_else(bad)?;
             }
             "interval" => {
-                rule.interval = parse_duration(value)
+                rule.interval = duration::strict(value)
                     .filter(|interval| !interval.is_zero())
                     .ok_or_else(bad)?;
             }

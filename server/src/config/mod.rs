@@ -18,7 +18,7 @@ pub mod initial_cluster;
 pub(crate) mod memory;
 pub mod options;
 mod sources;
-pub(crate) mod syntax;
+mod syntax;
 pub(crate) mod tls;
 mod validate;
 pub(crate) mod values;

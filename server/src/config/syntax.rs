@@ -1,6 +1,4 @@
-//! Parses booleans, integers and durations in Go's syntax, as etcd's flags take them.
-
-use std::time::Duration;
+//! Parses booleans and integers in Go's syntax, as etcd's flags take them.
 
 /// Go's `strconv.ParseBool`.
 pub(super) fn parse_bool(text: &str) -> Option<bool> {
@@ -40,48 +38,6 @@ pub(super) fn parse_int(text: &str) -> Option<i64> {
     i64::try_from(if negative { -number } else { number }).ok()
 }
 
-/// Go's notation: `1h30m`, `100ms`, `0`. A negative duration counts as 0.
-pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
-    match text.strip_prefix('-') {
-        Some(rest) => parse_unsigned_duration(rest).map(|_| Duration::ZERO),
-        None => parse_unsigned_duration(text.strip_prefix('+').unwrap_or(text)),
-    }
-}
-
-fn parse_unsigned_duration(text: &str) -> Option<Duration> {
-    if text == "0" {
-        return Some(Duration::ZERO);
-    }
-    let mut rest = text;
-    let mut seconds = 0.0f64;
-    if rest.is_empty() {
-        return None;
-    }
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let number: f64 = rest[..digits].parse().ok()?;
-        rest = &rest[digits..];
-        let unit_len = rest
-            .find(|c: char| c.is_ascii_digit() || c == '.')
-            .unwrap_or(rest.len());
-        let unit = match &rest[..unit_len] {
-            "ns" => 1e-9,
-            "us" | "\u{b5}s" | "\u{3bc}s" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            _ => return None,
-        };
-        rest = &rest[unit_len..];
-        seconds += number * unit;
-    }
-    // Go's limit is 292 years. A much longer duration would overflow when added to an instant.
-    Duration::try_from_secs_f64(seconds)
-        .ok()
-        .filter(|time| i64::try_from(time.as_nanos()).is_ok())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -117,25 +73,6 @@ mod tests {
             ("--5", None),
         ] {
             assert_eq!(parse_int(text), expected, "{text}");
-        }
-    }
-
-    #[test]
-    fn durations_use_go_syntax() {
-        for (text, expected) in [
-            ("0", Some(Duration::ZERO)),
-            ("0s", Some(Duration::ZERO)),
-            ("100ms", Some(Duration::from_millis(100))),
-            ("1h30m", Some(Duration::from_mins(90))),
-            ("1.5s", Some(Duration::from_millis(1500))),
-            ("5", None),
-            ("", None),
-            ("5x", None),
-            ("+1s", Some(Duration::from_secs(1))),
-            ("-1s", Some(Duration::ZERO)),
-            ("9999999h", None),
-        ] {
-            assert_eq!(parse_duration(text), expected, "{text}");
         }
     }
 }

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ballast_storage::backend::EngineKind;
+use ballast_text::duration;
 use tracing_subscriber::filter::LevelFilter;
 
 use super::flags::{self, Flag};
@@ -16,7 +17,6 @@ use super::gates::{self, Gate};
 use super::initial_cluster::InitialCluster;
 use super::memory::{self, response_budget_default, value_cache_default};
 use super::options::{ClientLimits, CorruptionChecks, HttpAccess};
-use super::syntax::parse_duration;
 use super::{
     AutoCompaction, Config, REQUEST_TIMEOUT_BASE, Values, advertise, auto_defrag, client_share,
     discovery, tls,
@@ -300,7 +300,7 @@ fn auto_compaction(values: &Values, warnings: &mut Vec<String>) -> Result<AutoCo
         _ => retention.parse::<i64>().ok().filter(|number| *number >= 0),
     };
     let duration = |text: &str| {
-        parse_duration(text)
+        duration::strict(text)
             .ok_or_else(|| format!("error parsing --auto-compaction-retention \"{retention}\""))
     };
     let chosen = match (mode, number) {

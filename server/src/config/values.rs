@@ -4,8 +4,10 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ballast_text::duration;
+
 use super::flags::{self, AUTO, DEPRECATED, Flag, Form};
-use super::syntax::{parse_bool, parse_duration, parse_int, parse_uint};
+use super::syntax::{parse_bool, parse_int, parse_uint};
 use crate::net::url::Url;
 
 const FORM_CHECKED: &str = "the value has the flag's form, and the getter matches that form";
@@ -70,7 +72,7 @@ impl Values {
     }
 
     pub fn duration(&self, flag: &Flag) -> Duration {
-        parse_duration(self.text(flag)).expect(FORM_CHECKED)
+        duration::strict(self.text(flag)).expect(FORM_CHECKED)
     }
 
     /// None for "auto".
@@ -93,7 +95,7 @@ impl Values {
     /// The value, or the flag's `zero_means` if it is 0 or negative.
     pub fn positive_duration(&self, flag: &Flag) -> Duration {
         match self.duration(flag) {
-            Duration::ZERO => parse_duration(flag.zero_means).expect(FORM_CHECKED),
+            Duration::ZERO => duration::strict(flag.zero_means).expect(FORM_CHECKED),
             value => value,
         }
     }
@@ -150,7 +152,7 @@ pub(crate) fn check(flag: &Flag, value: &str) -> Result<(), String> {
             .map(|_| ())
             .ok_or_else(parse_error),
         Form::Int => parse_int(value).map(|_| ()).ok_or_else(parse_error),
-        Form::Duration => parse_duration(value).map(|_| ()).ok_or_else(parse_error),
+        Form::Duration => duration::strict(value).map(|_| ()).ok_or_else(parse_error),
         Form::Urls => Url::parse_list(value).map(|_| ()),
         Form::Choice(choices) => {
             if choices.contains(&value) {

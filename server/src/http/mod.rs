@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::{API_VERSION, etcdserverpb as pb};
+use ballast_text::escape_controls;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
@@ -129,7 +130,7 @@ impl Http {
             .map(PeerMember::from)
             .collect();
         let body = serde_json::to_string(&members).unwrap_or_default();
-        let body = logging::escape_controls(body) + "\n";
+        let body = escape_controls(body) + "\n";
         let mut reply = json(StatusCode::OK, body);
         let id = cluster.cluster_id.to_string();
         if let Ok(id) = header::HeaderValue::from_str(&id) {

@@ -12,6 +12,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
+use ballast_text::escape_controls;
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
@@ -149,23 +150,6 @@ impl<const PER_SECOND_MAX: u32> Default for Limit<PER_SECOND_MAX> {
     fn default() -> Self {
         Self::new()
     }
-}
-
-/// Writes each control character as `\u00XX`, so that a terminal does not obey it. One line of JSON
-/// keeps its meaning: serde_json leaves U+007F to U+009F as they are, and only within strings.
-pub(crate) fn escape_controls(text: String) -> String {
-    if !text.contains(char::is_control) {
-        return text;
-    }
-    let mut escaped = String::with_capacity(text.len());
-    for character in text.chars() {
-        if character.is_control() {
-            escaped.push_str(&format!("\\u{:04x}", u32::from(character)));
-        } else {
-            escaped.push(character);
-        }
-    }
-    escaped
 }
 
 fn json(value: impl Into<Value>) -> String {

@@ -27,7 +27,7 @@ fn schedule_rule() -> kube::core::Rule {
         .message("must have five cron fields or begin with @; a time zone belongs in timeZone")
 }
 
-/// Catches a missing unit at once. `ballast_archive::point::parse_duration` has the last word.
+/// Catches a missing unit at once. `ballast_text::duration::lenient` has the last word.
 fn duration_rule() -> kube::core::Rule {
     kube::core::Rule::new("self.matches('^ *([0-9][0-9.]* *[A-Za-z]+ *)+$')")
         .message("must be a duration with a unit, such as 6h, 7d or 2w")

@@ -3,6 +3,7 @@
 use ballast_api::ballast::v1::UsageRequest;
 use ballast_api::ballast::v1::insight_client::InsightClient;
 use ballast_api::supervision::status as metadata;
+use ballast_text::escape_controls;
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -60,9 +61,10 @@ pub(super) async fn read(channel: Channel) -> Result<Usage, Status> {
     let usage = InsightClient::new(channel).usage(request).await?;
     let usage = usage.into_inner();
     let prefixes = usage.prefixes.iter().map(|row| {
-        let prefix = &row.prefix[..row.prefix.len().min(PREFIX_BYTES_MAX)];
+        let mut prefix = escape_controls(String::from_utf8_lossy(&row.prefix).into_owned());
+        prefix.truncate(prefix.floor_char_boundary(PREFIX_BYTES_MAX));
         PrefixUsage {
-            prefix: String::from_utf8_lossy(prefix).replace(char::is_control, "?"),
+            prefix,
             keys: row.keys as i64,
             bytes: row.bytes as i64,
             live_bytes: row.live_bytes as i64,

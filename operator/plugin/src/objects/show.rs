@@ -1,7 +1,8 @@
 //! Prepares a version of an object for the user's eyes: decoded, and without a Secret's values.
 
 use anyhow::{Context as _, Result};
-use ballast_archive::point::{Point, parse_duration};
+use ballast_archive::point::Point;
+use ballast_text::duration;
 use clap::Args;
 use serde_json::{Value, json};
 
@@ -110,7 +111,7 @@ pub(super) fn time_of(version: &Version) -> Option<String> {
 
 /// Parses the start of a period: a point, or a bare age.
 pub(super) fn start(text: &str) -> Result<Point, String> {
-    match parse_duration(text) {
+    match duration::lenient(text) {
         Ok(_) => format!("{text}-ago").parse(),
         Err(_) => text.parse().and_then(|point| match point {
             Point::Latest => Err("write an age such as 1h, a time, or revision:1234".to_owned()),

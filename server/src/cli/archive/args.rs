@@ -8,9 +8,10 @@ use ballast_api::ClusterId;
 use ballast_archive::bucket::{Bucket, Location, Settings};
 use ballast_archive::keys::Keys;
 use ballast_archive::layout::{Name, Writer};
-use ballast_archive::point::{Point, parse_duration};
+use ballast_archive::point::Point;
 use ballast_archive::retention::Policy;
 use ballast_archive::route::Wish;
+use ballast_text::duration;
 
 use crate::archive::Archive;
 use crate::cli::args::BadArgs;
@@ -144,7 +145,7 @@ impl PointArgs {
 pub(super) struct RetentionArgs {
     /// Every second of this window stays restorable.
     #[arg(long, env = if_set("BALLAST_ARCHIVE_KEEP"), hide_env = true)]
-    #[arg(value_name = "DURATION", default_value = "7d", value_parser = parse_duration)]
+    #[arg(value_name = "DURATION", default_value = "7d", value_parser = duration::lenient)]
     keep: Duration,
     /// One base stays for each of the last N days.
     #[arg(long, env = if_set("BALLAST_ARCHIVE_KEEP_DAILY"), hide_env = true)]

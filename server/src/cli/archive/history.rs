@@ -8,7 +8,8 @@ use ballast_api::mvccpb::Event;
 use ballast_archive::bucket::Location;
 use ballast_archive::clock;
 use ballast_archive::layout::{Name, Writer};
-use ballast_archive::point::{Point, parse_duration};
+use ballast_archive::point::Point;
+use ballast_text::{duration, escape_controls};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use jiff::Timestamp;
 use serde::Serialize;
@@ -19,7 +20,6 @@ use crate::cli::args::BadArgs;
 use crate::cli::connect::ClientArgs;
 use crate::cli::output::print_error;
 use crate::client;
-use crate::logging::escape_controls;
 
 /// A time may come from another machine's clock, as that of `kubectl ballast` does.
 const CLOCK_SKEW: Duration = Duration::from_mins(1);
@@ -67,7 +67,7 @@ pub(in crate::cli) struct Args {
 }
 
 fn since(text: &str) -> Result<Point, String> {
-    if let Ok(age) = parse_duration(text) {
+    if let Ok(age) = duration::lenient(text) {
         return Ok(Point::Time(clock::minus(clock::now(), age)));
     }
     match text.parse()? {

@@ -3,25 +3,14 @@
 
 use anyhow::{Result, bail};
 use ballast_archive::report::{Listing, Outcome, Proof, Restored, Source, Summary};
+use ballast_text::escape_lines;
 use serde::Serialize;
 
 use crate::cli::output::{EXIT_FAILURE, Reported, human_bytes, print};
 
 pub(in crate::cli) fn json(value: &impl Serialize) -> String {
     let json = serde_json::to_string_pretty(value).expect("a report is plain data");
-    format!("{json}\n")
-}
-
-fn plain(text: &str) -> String {
-    let mut plain = String::new();
-    for char in text.chars() {
-        if char.is_control() && char != '\n' {
-            plain.extend(char.escape_default());
-        } else {
-            plain.push(char);
-        }
-    }
-    plain
+    escape_lines(&json) + "\n"
 }
 
 pub(super) fn listing(listing: &Listing, uri: &str) -> String {
@@ -36,7 +25,7 @@ pub(super) fn listing(listing: &Listing, uri: &str) -> String {
     if parts.is_empty() {
         parts.push(format!("{uri} holds no archive and no snapshot file\n"));
     }
-    plain(&parts.join("\n"))
+    escape_lines(&parts.join("\n"))
 }
 
 fn summary(summary: &Summary) -> String {
@@ -118,7 +107,7 @@ fn verdict(proof: &Proof) -> String {
 
 /// Prints a proof, and fails unless it passed.
 pub(in crate::cli) fn proof(proof: &Proof, as_json: bool) -> Result<String> {
-    let text = plain(&format!("the proof {}", verdict(proof)));
+    let text = escape_lines(&format!("the proof {}", verdict(proof)));
     match (proof.outcome, as_json) {
         (Outcome::Passed, true) => Ok(json(proof)),
         (Outcome::Passed, false) => Ok(format!("{text}\n")),
@@ -158,5 +147,5 @@ pub(in crate::cli) fn restored(done: &str, restored: &Restored) -> String {
     for warning in &restored.warnings {
         text += &format!("warning: {warning}\n");
     }
-    plain(&text)
+    escape_lines(&text)
 }

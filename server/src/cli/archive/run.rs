@@ -10,10 +10,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use ballast_archive::bucket::Location;
 use ballast_archive::layout::Name;
-use ballast_archive::point::parse_duration;
 use ballast_archive::report::Proof;
 use ballast_archive::timeline::IDLE_INTERVAL;
 use ballast_archive::{clock, keys};
+use ballast_text::duration;
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt as _, TryFutureExt as _};
 use sha2::{Digest as _, Sha256};
@@ -49,7 +49,7 @@ pub(in crate::cli) struct Args {
     interval: Duration,
     /// How often a base is taken and proved. One is also taken when the changes outgrow the last.
     #[arg(long, env = if_set("BALLAST_ARCHIVE_BASE_EVERY"), hide_env = true)]
-    #[arg(value_name = "DURATION", default_value = "6h", value_parser = parse_duration)]
+    #[arg(value_name = "DURATION", default_value = "6h", value_parser = duration::lenient)]
     base_every: Duration,
     #[command(flatten)]
     retention: RetentionArgs,
@@ -78,7 +78,7 @@ fn interval(text: &str) -> Result<Duration, String> {
     if text.trim().eq_ignore_ascii_case("off") {
         return Ok(Duration::ZERO);
     }
-    let interval = parse_duration(text)?;
+    let interval = duration::lenient(text)?;
     let is_allowed = (Duration::from_secs(1)..=IDLE_INTERVAL).contains(&interval);
     is_allowed
         .then_some(interval)

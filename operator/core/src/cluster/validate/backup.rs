@@ -1,7 +1,7 @@
 //! Validates `spec.backup`: StoreBackups, their proofs, and the archive.
 
 use ballast_archive::keys::check_recipient;
-use ballast_archive::point::parse_duration;
+use ballast_text::duration;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -90,7 +90,7 @@ fn archive(
         return None;
     };
     let mut seconds = |field: &str, text: Option<&str>, absent: u64, unreadable: u64| {
-        let why = match text.map(parse_duration) {
+        let why = match text.map(duration::lenient) {
             None => return absent,
             Some(Ok(duration)) if duration.as_secs() > 0 => return duration.as_secs(),
             Some(Ok(_)) => "must be at least a second".to_owned(),

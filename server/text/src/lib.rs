@@ -1,0 +1,9 @@
+//! What the server, the operator and the plugin read and print in the same way.
+//!
+//! Not here: sizes. The server's tools write them as etcdctl does, the others as Kubernetes does.
+
+pub mod duration;
+mod escape;
+pub mod top;
+
+pub use escape::{escape_controls, escape_lines};

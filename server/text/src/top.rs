@@ -1,0 +1,158 @@
+//! The rows of `ballast top` and `kubectl ballast top`, which are also the plugin's JSON.
+//!
+//! Not here: asking the members, aligning the columns, and the unit of sizes.
+
+use ballast_api::ballast::v1::{self, usage_request::Order};
+use serde::Serialize;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Sort {
+    Size,
+    Keys,
+    Revisions,
+    Writes,
+    Written,
+}
+
+impl Sort {
+    pub fn order(self) -> Order {
+        match self {
+            Self::Size => Order::Bytes,
+            Self::Keys => Order::Keys,
+            Self::Revisions => Order::Revisions,
+            Self::Writes => Order::Writes,
+            Self::Written => Order::WrittenBytes,
+        }
+    }
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Prefix {
+    #[serde(rename = "prefix")]
+    name: String,
+    bytes: u64,
+    live_bytes: u64,
+    keys: u64,
+    revisions: u64,
+    writes_per_second: f64,
+    written_bytes_per_second: f64,
+}
+
+impl Prefix {
+    pub const HEADER: [&str; 7] = [
+        "SIZE",
+        "LIVE",
+        "KEYS",
+        "REVISIONS",
+        "WRITES/S",
+        "WRITTEN/S",
+        "PREFIX",
+    ];
+
+    /// The prefixes, and then their total.
+    pub fn rows(usage: &v1::UsageResponse) -> Vec<Self> {
+        let row = |row: &v1::PrefixUsage, name: String| Self {
+            name,
+            bytes: row.bytes,
+            live_bytes: row.live_bytes,
+            keys: row.keys,
+            revisions: row.revisions,
+            writes_per_second: row.writes as f64 / usage.window_seconds,
+            written_bytes_per_second: row.written_bytes as f64 / usage.window_seconds,
+        };
+        let rows = usage.prefixes.iter().map(|one| {
+            let name = match &one.prefix[..] {
+                [] => "(no prefix)".to_owned(),
+                prefix => literal(prefix),
+            };
+            row(one, name + if one.merged { " (merged)" } else { "" })
+        });
+        let total = usage.total.iter().map(|total| match usage.omitted {
+            0 => row(total, "(total)".to_owned()),
+            omitted => row(total, format!("(total, with {omitted} not shown)")),
+        });
+        rows.chain(total).collect()
+    }
+
+    pub fn cells(&self, size: fn(u64) -> String) -> [String; 7] {
+        [
+            size(self.bytes),
+            size(self.live_bytes),
+            self.keys.to_string(),
+            self.revisions.to_string(),
+            format!("{:.1}", self.writes_per_second),
+            size(self.written_bytes_per_second as u64),
+            self.name.clone(),
+        ]
+    }
+}
+
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Writer {
+    #[serde(rename = "writer")]
+    pub name: String,
+    pub requests_per_second: f64,
+    pub written_bytes_per_second: f64,
+}
+
+impl Writer {
+    pub const HEADER: [&str; 3] = ["REQUESTS/S", "WRITTEN/S", "WRITER"];
+
+    /// The writers that one member names, and then the sum of the others.
+    pub fn rows(response: &v1::WritersResponse) -> Vec<Self> {
+        let row = |writer: &v1::Writer, name: String| Self {
+            name,
+            requests_per_second: writer.requests as f64 / response.window_seconds,
+            written_bytes_per_second: writer.bytes as f64 / response.window_seconds,
+        };
+        let named = response.writers.iter().map(|one| {
+            let mut name = match one.host.as_str() {
+                "" => "unix".to_owned(),
+                host => host.to_owned(),
+            };
+            for (label, value) in [("user", &one.user), ("cn", &one.common_name)] {
+                if !value.is_empty() {
+                    name += &format!(" {label}={}", literal(value.as_bytes()));
+                }
+            }
+            row(one, name)
+        });
+        let others = response.others.iter().filter(|sum| sum.requests > 0);
+        let others = others.map(|sum| row(sum, "(others)".to_owned()));
+        named.chain(others).collect()
+    }
+
+    pub fn cells(&self, size: fn(u64) -> String) -> [String; 3] {
+        [
+            format!("{:.1}", self.requests_per_second),
+            size(self.written_bytes_per_second as u64),
+            self.name.clone(),
+        ]
+    }
+}
+
+/// Writes any bytes as in a Rust literal. Unlike `escape_controls`, it never gives two keys or two
+/// users the same name.
+fn literal(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        text.extend(chunk.valid().escape_debug());
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prefix_is_printed_as_text_without_control_characters() {
+        assert_eq!(
+            literal(b"/caf\xc3\xa9/\x1b[J\n\xff"),
+            "/caf\u{e9}/\\u{1b}[J\\n\\xff"
+        );
+    }
+}
