@@ -4,17 +4,22 @@
 //! default in a sentence that begins with "Defaults to" or "If omitted,", and the page moves that
 //! sentence to the column of defaults.
 
+use std::collections::{BTreeMap, VecDeque};
+
 use serde_json::Value;
 
 use super::{POD_FIELDS, definitions};
 
 const INTRODUCTION: &str = "\
-# StoreCluster and StoreBackup fields
+# StoreCluster, StoreBackup and StoreRestore fields
 
-Every field of each kind, under its full path. `make crds` generates this page from the types in
-`operator/core/src/crd`; `kubectl explain stc.spec` shows the same descriptions. For tasks and examples,
-see [Stores](../kubernetes/stores.md) and [Backups](../kubernetes/backups.md); for conditions,
-labels and annotations, see [Operator](operator.md).
+`make crds` generates this page from the types in `operator/core/src/crd`; `kubectl explain stc.spec`
+shows the same descriptions. For tasks and examples, see [Stores](../kubernetes/stores.md),
+[Backups](../kubernetes/backups.md) and [Restore](../kubernetes/restore.md); for conditions, labels
+and annotations, see [Operator](operator.md).
+
+Each type has one table, and other fields of that type link to it. The type `{name}` refers to an
+object in the same namespace, as in `credentialsSecretRef: {name: s3-credentials}`.
 
 A field is required, and its default applies, only if the object around it is present. The defaults
 of `defragmentation`, `repair`, `security`, `tls` and `update` also apply if the whole section is
@@ -28,6 +33,7 @@ const STATUS_HEADER: &str = "| field | type | required | description |\n|---|---
 /// The page, in Markdown.
 pub fn page() -> String {
     let (mut contents, mut sections) = (String::new(), String::new());
+    let mut types = Types::default();
     for crd in definitions() {
         let (kind, names) = (text(&crd["spec"]["names"]["kind"]), &crd["spec"]["names"]);
         let version = &crd["spec"]["versions"][0];
@@ -41,30 +47,51 @@ pub fn page() -> String {
             link("spec", &spec),
             link("status", &status),
         );
-        sections += &format!("\n## {spec}\n\n{}", spec_tables(&parts["spec"]));
-        sections += &format!("\n## {status}\n\n{STATUS_HEADER}");
-        for field in descendants("status", &parts["status"]) {
-            sections += &field.status_row();
+        for part in ["spec", "status"] {
+            sections += &format!("\n## {kind} {part}\n\n{}", types.tables(part, &parts[part]));
         }
     }
     let header = "| kind | API version | short name | you write | the operator writes |\n|---|---|---|---|---|";
     format!("{INTRODUCTION}\n{header}\n{contents}{sections}")
 }
 
-/// One table of the spec's own fields, and one for each of those that has fields itself.
-fn spec_tables(spec: &Value) -> String {
-    let (mut own, mut nested) = (SPEC_HEADER.to_owned(), String::new());
-    for field in children("spec", spec) {
-        let inner = field.descendants();
-        if inner.is_empty() {
-            own += &field.spec_row(&field.code());
-            continue;
+/// The heading of each type that has a table. A CRD's schema names no types, so two objects have
+/// the same type if their fields are the same in every respect.
+#[derive(Default)]
+struct Types(BTreeMap<String, String>);
+
+impl Types {
+    /// The table of a spec or a status, and one for each new type in it. The walk is breadth-first,
+    /// so that a type stands under its shortest path.
+    fn tables(&mut self, part: &str, schema: &Value) -> String {
+        let is_spec = part == "spec";
+        let mut tables = BTreeMap::new();
+        let mut queue = VecDeque::from([(part.to_owned(), schema)]);
+        while let Some((path, schema)) = queue.pop_front() {
+            let mut table = String::new();
+            if path != part {
+                table += &format!("\n### {path}\n\n");
+            }
+            table += if is_spec { SPEC_HEADER } else { STATUS_HEADER };
+            for field in children(&path, schema) {
+                let mut type_ = type_of(field.schema);
+                if let Some(shape) = field.shape() {
+                    let heading = self.0.entry(shape).or_insert_with(|| {
+                        queue.push_back((field.path.clone(), field.schema));
+                        field.path.clone()
+                    });
+                    type_ = link(&type_, heading);
+                }
+                table += &if is_spec {
+                    field.spec_row(&type_)
+                } else {
+                    field.status_row(&type_)
+                };
+            }
+            tables.insert(path, table);
         }
-        own += &field.spec_row(&link(&field.code(), &field.path));
-        nested += &format!("\n### {}\n\n{SPEC_HEADER}", field.path);
-        nested.extend(inner.iter().map(|field| field.spec_row(&field.code())));
+        tables.into_values().collect()
     }
-    own + &nested
 }
 
 struct Field<'a> {
@@ -89,30 +116,25 @@ fn children<'a>(path: &str, schema: &'a Value) -> Vec<Field<'a>> {
         .collect()
 }
 
-/// The fields at any depth, each followed by its own.
-fn descendants<'a>(path: &str, schema: &'a Value) -> Vec<Field<'a>> {
-    let mut all = Vec::new();
-    for field in children(path, schema) {
-        let inner = field.descendants();
-        all.push(field);
-        all.extend(inner);
-    }
-    all
-}
-
-impl<'a> Field<'a> {
-    fn descendants(&self) -> Vec<Field<'a>> {
-        if POD_FIELDS.contains(&self.path.trim_start_matches("spec.")) {
-            return Vec::new();
+impl Field<'_> {
+    /// What identifies the type of the field or of its items, if that type needs a table.
+    fn shape(&self) -> Option<String> {
+        let object = self.schema.get("items").unwrap_or(self.schema);
+        if POD_FIELDS.contains(&self.path.trim_start_matches("spec.")) || is_reference(object) {
+            return None;
         }
-        descendants(&self.path, self.schema)
+        Some(format!(
+            "{}{}",
+            object.get("properties")?,
+            object["required"]
+        ))
     }
 
     fn code(&self) -> String {
         format!("`{}`", self.path)
     }
 
-    fn spec_row(&self, name: &str) -> String {
+    fn spec_row(&self, type_: &str) -> String {
         let description = self.description();
         let (stated, rest) = split_default(&description);
         let default = match &self.schema["default"] {
@@ -121,12 +143,12 @@ impl<'a> Field<'a> {
             Value::String(value) => format!("`{value}`"),
             value => format!("`{value}`"),
         };
-        let (type_, required) = (type_of(self.schema), self.required());
+        let (name, required) = (self.code(), self.required());
         format!("| {name} | {type_} | {required} | {default} | {rest} |\n")
     }
 
-    fn status_row(&self) -> String {
-        let (name, type_) = (self.code(), type_of(self.schema));
+    fn status_row(&self, type_: &str) -> String {
+        let name = self.code();
         let (required, description) = (self.required(), self.description());
         format!("| {name} | {type_} | {required} | {description} |\n")
     }
@@ -155,6 +177,11 @@ fn split_default(description: &str) -> (Option<&str>, String) {
     }
 }
 
+fn is_reference(schema: &Value) -> bool {
+    let fields = schema["properties"].as_object();
+    fields.is_some_and(|fields| fields.keys().eq(["name"]))
+}
+
 fn type_of(schema: &Value) -> String {
     if let Some(values) = schema["enum"].as_array() {
         let values: Vec<_> = values
@@ -172,6 +199,7 @@ fn type_of(schema: &Value) -> String {
     ) {
         _ if schema["x-kubernetes-int-or-string"] == true => "quantity".to_owned(),
         _ if schema["format"] == "date-time" => "time".to_owned(),
+        _ if is_reference(schema) => "`{name}`".to_owned(),
         ("object", ..) if values.is_object() => format!("map of {}", type_of(values)),
         ("array", ..) => format!("list of {}", type_of(&schema["items"])),
         (name, Value::Null, _) => name.to_owned(),
@@ -182,7 +210,10 @@ fn type_of(schema: &Value) -> String {
 
 /// A link to a heading of this page.
 fn link(label: &str, heading: &str) -> String {
-    let anchor = heading.to_lowercase().replace('.', "").replace(' ', "-");
+    let anchor = heading
+        .to_lowercase()
+        .replace(['.', '[', ']'], "")
+        .replace(' ', "-");
     format!("[{label}](#{anchor})")
 }
 

@@ -2,6 +2,7 @@
 //!
 //! `make crds` rewrites the files, as does running these tests with `UPDATE=1`.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use ballast_operator::crdgen;
@@ -63,12 +64,49 @@ fn the_page_gives_a_default_for_every_optional_number_and_choice() {
         let has_value = ["integer", "boolean", "`"]
             .iter()
             .any(|start| type_.starts_with(start));
-        if has_value && required == "no" {
+        if has_value && type_ != "`{name}`" && required == "no" {
             assert!(!default.is_empty(), "{field} states no default");
             checked += 1;
         }
     }
     assert!(checked > 30, "found only {checked} fields");
+}
+
+#[test]
+fn the_page_leads_to_every_field_and_has_each_type_once() {
+    let page = crdgen::page();
+    let mut tables = BTreeMap::new();
+    for section in page.split("\n#").skip(1) {
+        let (heading, table) = section.split_once('\n').unwrap();
+        let heading = heading.replace(['#', '.', '[', ']'], "").to_lowercase();
+        let anchor = heading.trim().replace(' ', "-");
+        assert!(tables.insert(anchor, table).is_none(), "{heading} twice");
+    }
+    for crd in crdgen::definitions() {
+        let kind = crd["spec"]["names"]["singular"].as_str().unwrap();
+        let parts = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"];
+        for part in ["spec", "status"] {
+            follow(&tables, &format!("{kind}-{part}"), &parts[part]);
+        }
+    }
+    for field in [".kmsKeyID` |", ".noProxy` |", ".storeNamespace` |"] {
+        assert_eq!(page.matches(field).count(), 1, "{field}");
+    }
+}
+
+/// Finds each field of `schema` as a reader does, from the table at `anchor` through its links.
+fn follow(tables: &BTreeMap<String, &str>, anchor: &str, schema: &serde_json::Value) {
+    for (name, field) in schema["properties"].as_object().unwrap() {
+        let row = tables[anchor].split_once(&format!(".{name}` | "));
+        let (_, cells) = row.unwrap_or_else(|| panic!("{anchor} lacks {name}"));
+        let (type_, _) = cells.split_once(" |").unwrap();
+        let object = field.get("items").unwrap_or(field);
+        if let Some((_, link)) = type_.split_once("](#") {
+            follow(tables, link.trim_end_matches(')'), object);
+        } else if object["properties"].is_object() && !crdgen::POD_FIELDS.contains(&&**name) {
+            assert_eq!(type_, "`{name}`", "{anchor}: {name}");
+        }
+    }
 }
 
 /// Strings in a spec need a maximum length, or the API server rejects CEL rules as too costly.
