@@ -1,11 +1,13 @@
 //! Tests that the CRDs' CEL rules accept valid objects and reject invalid ones.
 
-use crate::support::{UID, backup, cluster, cluster_with};
+use crate::support::{UID, backup, cluster, cluster_with, settings};
+use ballast_operator::cluster::validate::validate;
 use ballast_operator::crd::{StoreBackup, StoreCluster};
+use kube::core::cel::{validate_cel, validate_cel_update};
 use serde_json::{Value, json};
 
 fn refusal(cluster: &StoreCluster) -> Option<String> {
-    cluster.validate_cel().err().map(|e| e.to_string())
+    validate_cel(cluster).err().map(|e| e.to_string())
 }
 
 fn compaction(mode: &str, retention: &str) -> Value {
@@ -119,8 +121,7 @@ fn changes_to_immutable_fields_are_rejected() {
         (json!({}), json!({ "quota": "512Mi" }), None),
     ];
     for (old, new, fragment) in rows {
-        let message = cluster_with(new.clone())
-            .validate_cel_update(&cluster_with(old.clone()))
+        let message = validate_cel_update(&cluster_with(new.clone()), &cluster_with(old.clone()))
             .err()
             .map(|e| e.to_string());
         match fragment {
@@ -146,7 +147,7 @@ fn bootstrap_may_be_removed_to_keep_the_data_of_a_retained_volume() {
             "lastTransitionTime": "2026-03-01T00:00:00Z",
         }] }))
         .unwrap();
-        let verdict = cluster_with(json!({})).validate_cel_update(&old);
+        let verdict = validate_cel_update(&cluster_with(json!({})), &old);
         assert_eq!(verdict.is_ok(), allowed, "{reason}: {verdict:?}");
     }
 }
@@ -154,14 +155,10 @@ fn bootstrap_may_be_removed_to_keep_the_data_of_a_retained_volume() {
 #[test]
 fn a_backups_spec_is_fixed_and_its_status_is_not() {
     let old: StoreBackup = backup("b", UID, None);
-    assert!(
-        backup("b", UID, Some(true))
-            .validate_cel_update(&old)
-            .is_ok()
-    );
+    assert!(validate_cel_update(&backup("b", UID, Some(true)), &old).is_ok());
     let mut other = old.clone();
     other.spec.cluster_ref.name = "another".to_owned();
-    let message = other.validate_cel_update(&old).unwrap_err().to_string();
+    let message = validate_cel_update(&other, &old).unwrap_err().to_string();
     assert!(message.contains("must not change"), "{message}");
 }
 
@@ -172,7 +169,7 @@ fn an_invalid_value_can_be_kept_or_corrected_but_not_introduced() {
             status: serde_json::from_value(json!({ "readyReplicas": ready })).unwrap(),
             ..cluster_with(change)
         });
-        new.validate_cel_update(&old).is_ok()
+        validate_cel_update(&new, &old).is_ok()
     };
     let wrong = || compaction("Periodic", "1000");
     assert!(update(wrong(), wrong(), 1));
@@ -181,4 +178,17 @@ fn an_invalid_value_can_be_kept_or_corrected_but_not_introduced() {
     let user = || json!({ "security": { "runAsUser": 7 } });
     assert!(update(user(), json!({}), 0));
     assert!(!update(user(), json!({}), 1));
+}
+
+#[test]
+fn the_store_of_the_readme_is_valid_and_of_this_release() {
+    let page = std::fs::read_to_string("../README.md").unwrap();
+    let yaml = page.split("```").find_map(|it| it.strip_prefix("yaml"));
+    let mut cluster: StoreCluster = serde_yaml_ng::from_str(yaml.unwrap()).unwrap();
+    assert_eq!(refusal(&cluster), None);
+    // The API server fills in the metadata.
+    cluster.metadata = cluster_with(json!({})).metadata;
+    assert!(validate(&cluster, &settings()).unwrap().findings.is_empty());
+    assert_eq!(cluster.spec.version.unwrap(), env!("CARGO_PKG_VERSION"));
+    assert!(cluster.spec.backup.unwrap().archive.is_some());
 }
