@@ -5,6 +5,61 @@
 
 use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ContainerStatus, Pod};
 
+/// What has come of the container that does a helper pod's work.
+#[derive(Debug, PartialEq)]
+pub enum Outcome<'a> {
+    Succeeded(&'a ContainerStateTerminated),
+    /// The latest run failed. Under the restart policy `OnFailure` another run follows.
+    Failed(&'a ContainerStateTerminated),
+    /// The pod ended, or its deadline passed, before the container exited.
+    NoResult(String),
+    /// The container cannot start, or another container of the pod fails.
+    Blocked(String),
+    Unschedulable(String),
+    /// The container starts or runs.
+    InProgress,
+}
+
+/// How long after its creation a pod may be without a result.
+#[derive(Clone, Copy)]
+pub struct Deadline {
+    pub now: i64,
+    pub secs: i64,
+}
+
+/// Reads a helper pod's outcome. An exit counts even after the deadline: the reader may be late.
+pub fn outcome<'a>(pod: &'a Pod, container: &str, deadline: Option<Deadline>) -> Outcome<'a> {
+    let created = pod.metadata.creation_timestamp.as_ref();
+    let missed =
+        deadline.filter(|it| created.is_some_and(|at| it.now > at.0.as_second() + it.secs));
+    let no_result = |fallback: &str| Outcome::NoResult(problem(pod).unwrap_or(fallback.to_owned()));
+    match (exit(pod, container), missed) {
+        (Some(exit), _) if exit.exit_code == 0 => Outcome::Succeeded(exit),
+        (Some(exit), _) => Outcome::Failed(exit),
+        (None, _) if has_terminated(pod) => no_result("the pod failed without a message"),
+        (None, Some(Deadline { secs, .. })) => no_result(&format!("no result within {secs}s")),
+        (None, None) => (unschedulable(pod).map(Outcome::Unschedulable))
+            .or_else(|| failure(pod).map(Outcome::Blocked))
+            .unwrap_or(Outcome::InProgress),
+    }
+}
+
+impl Outcome<'_> {
+    pub fn has_succeeded(&self) -> bool {
+        matches!(self, Self::Succeeded(_))
+    }
+
+    /// The container's report, or why there is none. None while a report may still come.
+    pub fn result(self) -> Option<Result<String, String>> {
+        match self {
+            Self::Succeeded(exit) => Some(Ok(termination_message(exit))),
+            Self::Failed(exit) => Some(Err(termination_message(exit))),
+            Self::NoResult(why) => Some(Err(why)),
+            Self::Blocked(_) | Self::Unschedulable(_) | Self::InProgress => None,
+        }
+    }
+}
+
 /// The pod's phase; Pending if it has no status yet.
 pub fn phase(pod: &Pod) -> &str {
     let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
@@ -85,11 +140,6 @@ pub fn argument<'a>(pod: &'a Pod, name: &str, flag: &str) -> Option<&'a str> {
 /// The container's most recent termination, if any.
 pub fn exit<'a>(pod: &'a Pod, name: &str) -> Option<&'a ContainerStateTerminated> {
     statuses(pod).find(|c| c.name == name).and_then(last_exit)
-}
-
-/// Whether the container has exited with status 0.
-pub fn has_succeeded(pod: &Pod, name: &str) -> bool {
-    exit(pod, name).is_some_and(|exit| exit.exit_code == 0)
 }
 
 /// The container's termination message or, without one, its reason and exit status.
@@ -181,4 +231,52 @@ fn statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
                 .chain(&s.container_statuses)
         })
         .flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// A pod that was created at second 0, with a sidecar that never exits.
+    fn pod(phase: &str, state: &Value) -> Pod {
+        let containers = json!([
+            { "name": "proxy", "state": { "running": {} } },
+            { "name": "work", "state": state },
+        ]);
+        let pod = json!({
+            "metadata": { "creationTimestamp": "1970-01-01T00:00:00Z" },
+            "status": { "phase": phase, "containerStatuses": containers },
+        });
+        serde_json::from_value(pod).unwrap()
+    }
+
+    fn at(pod: &Pod, now: i64) -> Outcome<'_> {
+        outcome(pod, "work", Some(Deadline { now, secs: 60 }))
+    }
+
+    #[test]
+    fn an_exit_counts_after_the_deadline_and_beside_a_running_sidecar() {
+        for (code, expected) in [(0, Ok("text".into())), (1, Err("text".into()))] {
+            let state = json!({ "terminated": { "exitCode": code, "message": "text\n" } });
+            assert_eq!(at(&pod("Running", &state), 61).result(), Some(expected));
+        }
+    }
+
+    #[test]
+    fn a_pod_without_an_exit_is_awaited_until_it_ends_or_is_late() {
+        let no_result = |why: &str| Outcome::NoResult(why.to_owned());
+        let running = pod("Running", &json!({ "running": {} }));
+        assert_eq!(at(&running, 60), Outcome::InProgress);
+        assert_eq!(at(&running, 61), no_result("no result within 60s"));
+        let ended = pod("Failed", &json!({}));
+        assert_eq!(at(&ended, 0), no_result("the pod failed without a message"));
+
+        let state = json!({ "waiting": { "reason": "ErrImagePull", "message": "denied" } });
+        let blocked = pod("Pending", &state);
+        let why = "container work: ErrImagePull after 0 restarts: denied";
+        assert_eq!(at(&blocked, 60), Outcome::Blocked(why.to_owned()));
+        assert_eq!(at(&blocked, 61), no_result(why));
+    }
 }

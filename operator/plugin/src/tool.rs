@@ -2,8 +2,9 @@
 //!
 //! The pod is the user's, not the operator's. It is deleted when the command ends.
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail};
 use ballast_archive::report::Listing;
+use ballast_operator_core::clock;
 use ballast_operator_core::cluster::build::archive::{ARCHIVE_CONTAINER, Runner};
 use ballast_operator_core::cluster::build::neighbours::skip_in_velero;
 use ballast_operator_core::cluster::build::{BACKUP_COMPONENT, COMPONENT_LABEL};
@@ -13,7 +14,7 @@ use ballast_operator_core::cluster::helper_pod::create_helper;
 use ballast_operator_core::cluster::validate::validate;
 use ballast_operator_core::crd::labels::CLUSTER_LABEL;
 use ballast_operator_core::objects::request;
-use ballast_operator_core::{clock, pod_state};
+use ballast_operator_core::pod_state::{self, Outcome};
 use k8s_openapi::api::core::v1::{LocalObjectReference, Pod};
 use kube::ResourceExt;
 use kube::api::LogParams;
@@ -133,14 +134,12 @@ async fn output<T: DeserializeOwned>(session: &Session<'_>, name: &str) -> Resul
     let mut reported = None;
     let exit = loop {
         let pod: Pod = session.existing(name).await?;
-        if let Some(exit) = pod_state::exit(&pod, ARCHIVE_CONTAINER) {
-            break exit.clone();
-        }
-        if let Some(why) = pod_state::failure(&pod) {
-            bail!("pod {name} failed: {why}");
-        }
-        ensure!(!pod_state::has_terminated(&pod), "pod {name} was stopped");
-        let pending = pod_state::unschedulable(&pod);
+        let pending = match pod_state::outcome(&pod, ARCHIVE_CONTAINER, None) {
+            Outcome::Succeeded(exit) | Outcome::Failed(exit) => break exit.clone(),
+            Outcome::NoResult(why) | Outcome::Blocked(why) => bail!("pod {name} failed: {why}"),
+            Outcome::Unschedulable(why) => Some(why),
+            Outcome::InProgress => None,
+        };
         if let Some(why) = pending.as_ref().filter(|_| pending != reported) {
             note(why);
         }

@@ -17,7 +17,7 @@ use crate::cluster::build::backup_file::BackupFile;
 use crate::cluster::desired::{Desired, Destination};
 use crate::crd::StoreBackupStatus;
 use crate::objects::{is_owned_by, is_terminating};
-use crate::pod_state;
+use crate::pod_state::{self, Deadline};
 
 /// Interval for a running store's newest backup in a bucket.
 pub(crate) const NEWEST_INTERVAL_SECS: i64 = 900;
@@ -132,20 +132,19 @@ pub(super) fn access<'a>(view: &'a View, file: &BackupFile) -> Option<&'a Desire
 }
 
 fn finding(pod: &Pod, status: &StoreBackupStatus, now: i64) -> Option<Finding> {
-    let Some(exit) = pod_state::exit(pod, FIND_CONTAINER) else {
-        let is_late = now > pod.creation_timestamp()?.0.as_second() + TIMEOUT_SECS;
-        let why = pod_state::problem(pod).unwrap_or(format!("no result within {TIMEOUT_SECS}s"));
-        return (is_late || pod_state::has_terminated(pod)).then_some(Finding::Unknown(why));
+    let deadline = Deadline {
+        now,
+        secs: TIMEOUT_SECS,
     };
-    let message = pod_state::termination_message(exit);
-    Some(match (exit.exit_code, message.parse::<i64>()) {
-        (0, Ok(length)) => match status.size_bytes {
+    let result = pod_state::outcome(pod, FIND_CONTAINER, Some(deadline)).result()?;
+    Some(match result {
+        Ok(report) if let Ok(length) = report.parse::<i64>() => match status.size_bytes {
             Some(written) if written != length => {
                 Finding::Missing(format!("has {length} bytes instead of {written}"))
             }
             _ => Finding::Present,
         },
-        (0, _) if message == MISSING => Finding::Missing("does not exist".to_owned()),
-        _ => Finding::Unknown(message),
+        Ok(report) if report == MISSING => Finding::Missing("does not exist".to_owned()),
+        Ok(message) | Err(message) => Finding::Unknown(message),
     })
 }

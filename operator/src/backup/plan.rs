@@ -334,15 +334,9 @@ fn attempt(
 
 /// The pod's result, once its backup container has exited or can never start.
 fn result(pod: &Pod) -> Option<Result<BackupReport, String>> {
-    let Some(exit) = pod_state::exit(pod, BACKUP_CONTAINER) else {
-        let why = pod_state::failure(pod).unwrap_or("the pod failed without a message".to_owned());
-        return pod_state::has_terminated(pod).then_some(Err(why));
-    };
-    let message = pod_state::termination_message(exit);
-    Some(if exit.exit_code == 0 {
-        serde_json::from_str(&message)
+    let result = pod_state::outcome(pod, BACKUP_CONTAINER, None).result()?;
+    Some(result.and_then(|report| {
+        serde_json::from_str(&report)
             .map_err(|error| format!("cannot parse the backup pod's report: {error}"))
-    } else {
-        Err(message)
-    })
+    }))
 }

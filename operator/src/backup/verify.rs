@@ -148,14 +148,13 @@ fn run(view: &View, status: &StoreBackupStatus, age: i64) -> BackupStep {
 
 /// The pod's outcome, once its container has exited or can never start.
 fn outcome(view: &View, pod: &Pod) -> Option<BackupProof> {
-    let exit = pod_state::exit(pod, VERIFY_CONTAINER);
-    let why = match exit.filter(|exit| exit.exit_code == 0) {
-        Some(exit) => match serde_json::from_str(&pod_state::termination_message(exit)) {
+    let why = match pod_state::outcome(pod, VERIFY_CONTAINER, None).result()? {
+        Ok(report) => match serde_json::from_str(&report) {
             Ok(proof) => return Some(proof),
             Err(error) => format!("cannot parse the report of the proof's pod: {error}"),
         },
-        None if exit.is_none() && !pod_state::has_terminated(pod) => return None,
-        None => pod_state::failure(pod).unwrap_or("the pod failed without a message".to_owned()),
+        // The agent reports even a failed proof with status 0, so this is a crash or an eviction.
+        Err(why) => pod_state::failure(pod).unwrap_or(why),
     };
     let now = clock::at(view.now);
     Some(BackupProof::stopped(now, ProofOutcome::CouldNotRun, why))

@@ -140,7 +140,7 @@ pub(super) async fn observe_check(
     let Some(pod) = live.pods.get(&name) else {
         return Ok(());
     };
-    let passed = pod_state::has_succeeded(pod, container);
+    let passed = pod_state::outcome(pod, container, None).has_succeeded();
     let presence = presence(desired, Some(pod), |pod| {
         pod.annotations().get(HASH_ANNOTATION) == Some(&check_hash(view))
             && (passed || !pod_state::has_terminated(pod))

@@ -15,7 +15,7 @@ use crate::cluster::view::{Filled, Job, JobState, Survey, View};
 use crate::crd::labels::{HASH_ANNOTATION, RESTORED_FROM_ANNOTATION, STAGED_FOR_ANNOTATION};
 use crate::crd::{RestoredData, RestoredPoint, StoreBackup, StoreRestore};
 use crate::objects::{Objects, RequestError};
-use crate::pod_state;
+use crate::pod_state::{self, Outcome};
 
 /// The unfinished StoreRestores of a namespace.
 pub(super) async fn unfinished(objects: &Objects<'_>) -> Result<Vec<StoreRestore>, RequestError> {
@@ -83,7 +83,7 @@ fn summarise(desired: &Desired, pod: &Pod) -> Job {
 
 fn state(desired: &Desired, pod: &Pod) -> JobState {
     let is_fill = pod.name_any() == desired.fill_pod();
-    if let Some(exit) = pod_state::exit(pod, SURVEY_CONTAINER).filter(|exit| exit.exit_code == 0) {
+    if let Outcome::Succeeded(exit) = pod_state::outcome(pod, SURVEY_CONTAINER, None) {
         let found = serde_json::from_str(exit.message.as_deref().unwrap_or_default());
         return match found {
             Ok(found) if is_fill => filled(pod, found).map_or_else(JobState::Failed, |filled| {
@@ -96,7 +96,10 @@ fn state(desired: &Desired, pod: &Pod) -> JobState {
     // A pod that was evicted or preempted says nothing about the source, and runs again.
     let failed = [AGENT_CONTAINER, Helper::Restore.name(), SURVEY_CONTAINER]
         .into_iter()
-        .find_map(|name| pod_state::exit(pod, name).filter(|exit| exit.exit_code != 0))
+        .find_map(|name| match pod_state::outcome(pod, name, None) {
+            Outcome::Failed(exit) => Some(exit),
+            _ => None,
+        })
         .filter(|_| is_fill && !pod_state::is_disrupted(pod));
     match (failed, pod_state::problem(pod)) {
         (Some(exit), _) => JobState::Failed(pod_state::crash_message(exit)),

@@ -18,7 +18,7 @@ use crate::cluster::ownership::presence;
 use crate::cluster::view::{Presence, View};
 use crate::crd::BucketCheck;
 use crate::crd::labels::HASH_ANNOTATION;
-use crate::pod_state;
+use crate::pod_state::{self, Deadline};
 
 /// Time after which a pod without a result counts as a failed test.
 const TIMEOUT_SECS: i64 = 180;
@@ -67,23 +67,19 @@ fn new_result(view: &View) -> Option<BucketCheck> {
         .as_deref()
         .filter(|pod| pod_presence(view, pod) == Presence::Current)?;
     let time = pod.creation_timestamp()?;
-    let exit = pod_state::exit(pod, Helper::Bucket.name());
-    let error = match exit {
-        Some(exit) => (exit.exit_code != 0).then(|| pod_state::termination_message(exit)),
-        None if pod_state::has_terminated(pod) || view.now > time.0.as_second() + TIMEOUT_SECS => {
-            Some(
-                pod_state::problem(pod)
-                    .unwrap_or_else(|| format!("no result within {TIMEOUT_SECS}s")),
-            )
-        }
-        None => return None,
+    let deadline = Deadline {
+        now: view.now,
+        secs: TIMEOUT_SECS,
     };
+    let result = pod_state::outcome(pod, Helper::Bucket.name(), Some(deadline)).result()?;
+    let versioned = (result.as_deref() == Ok(VERSIONED)).then_some(true);
+    let error = result.err();
     let earlier = recorded(view).map_or(0, |last| last.failures);
     Some(BucketCheck {
         settings_hash: bucket_hash(view.desired.bucket()?),
         time,
         failures: error.as_ref().map_or(0, |_| earlier.saturating_add(1)),
         error,
-        versioned: exit.and_then(|exit| (exit.message.as_ref()? == VERSIONED).then_some(true)),
+        versioned,
     })
 }

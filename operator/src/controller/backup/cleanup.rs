@@ -16,6 +16,7 @@ use crate::backup::build::{
     Inherited, REMOVE_CONTAINER, REMOVE_DEADLINE_SECS, build_remove_pod, remove_pod_names, removes,
 };
 use crate::backup::record;
+use crate::clock;
 use crate::cluster::build::MANAGED_BY_LABEL;
 use crate::cluster::build::backup::run_pod_name;
 use crate::cluster::build::backup_file::BackupFile;
@@ -24,7 +25,7 @@ use crate::controller::Context;
 use crate::crd::labels::{BACKUP_FINALIZER, DELETE_FILE_REQUEST};
 use crate::crd::{BackupLocation, StoreBackup};
 use crate::objects::{MANAGER, Objects, RequestError, is_owned_by, is_terminating};
-use crate::{clock, pod_state};
+use crate::pod_state::{self, Outcome};
 
 /// After this time from the deletion of the object, a failed removal is not repeated.
 const REMOVAL_TIMEOUT_SECS: i64 = 300;
@@ -82,7 +83,9 @@ pub(super) async fn cleanup(
     };
     let (name, remover) = find_remover(objects, backup, file).await?;
     let removal = match &remover {
-        Some(pod) if pod_state::has_succeeded(pod, REMOVE_CONTAINER) => Removal::Done,
+        Some(pod) if pod_state::outcome(pod, REMOVE_CONTAINER, None).has_succeeded() => {
+            Removal::Done
+        }
         _ if claim_gone => give_up(file, "the claim was deleted"),
         _ if let Some(why) = reason_to_keep(objects, backup, file, ctx).await? => {
             Removal::Kept(format!("{} was kept: {why}", describe(file)))
@@ -223,10 +226,11 @@ fn has_had_its_time(remover: &Pod) -> bool {
 }
 
 fn failure(remover: &Pod) -> String {
-    pod_state::exit(remover, REMOVE_CONTAINER)
-        .map(pod_state::termination_message)
-        .or_else(|| pod_state::problem(remover))
-        .unwrap_or_else(|| "the removal pod timed out".to_owned())
+    match pod_state::outcome(remover, REMOVE_CONTAINER, None) {
+        Outcome::Succeeded(exit) | Outcome::Failed(exit) => pod_state::termination_message(exit),
+        Outcome::NoResult(why) | Outcome::Blocked(why) | Outcome::Unschedulable(why) => why,
+        Outcome::InProgress => "the removal pod timed out".to_owned(),
+    }
 }
 
 /// A name for a new removal pod, and the existing removal pod, if any.
