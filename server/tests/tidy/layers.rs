@@ -55,6 +55,20 @@ const CLUSTER: Layers = Layers {
         plan ownership",
 };
 
+const PLANNER: Layers = Layers {
+    folder: "operator/src/cluster/plan/",
+    modules: "
+        takeover bootstrap restore
+        rescue diagnose
+        pods certificates roll preflight
+        repair shrink learner leftovers grow
+        alarms defrag auto_grow volumes
+        archive backups bucket
+        leader transport marks network
+        questions headroom
+        step takeover_step",
+};
+
 const CORE: Layers = Layers {
     folder: "operator/core/src/",
     modules: "
@@ -76,22 +90,31 @@ const HARNESS: Layers = Layers {
     folder: "e2e/src/",
     modules: "
         planted suites upstream up
-        bench kubernetes images nemesis diff
+        load kubernetes images nemesis diff
         checks servers faults
         host markdown progress",
 };
 
-const ALL: [Layers; 7] = [
+const ALL: [Layers; 8] = [
     SERVER,
     STORAGE,
     OPERATOR,
     CLUSTER,
+    PLANNER,
     CORE,
     CORE_CLUSTER,
     HARNESS,
 ];
 /// The layers that ARCHITECTURE.md draws.
-const DRAWN: [Layers; 6] = [SERVER, STORAGE, OPERATOR, CLUSTER, CORE, CORE_CLUSTER];
+const DRAWN: [Layers; 7] = [
+    SERVER,
+    STORAGE,
+    OPERATOR,
+    CLUSTER,
+    PLANNER,
+    CORE,
+    CORE_CLUSTER,
+];
 /// In a drawing, the modules follow a label of this width. Three spaces or more end them.
 const LABEL_COLUMNS: usize = 12;
 
@@ -176,6 +199,16 @@ fn paths<'a>(code: &'a str, module: &[&'a str]) -> Vec<Vec<&'a str>> {
     }
 }
 
+/// The module from which the `mod.rs` with this code imports `name`.
+fn origin<'a>(code: &'a str, name: &str) -> Option<&'a str> {
+    let (tokens, mut found) = (tokens(code), Vec::new());
+    for tree in tokens.split(|token| *token == "use").skip(1) {
+        read_tree(tree, Vec::new(), &mut found);
+    }
+    let path = found.into_iter().find(|path| path.last() == Some(&name))?;
+    path.into_iter().find(|part| *part != "self")
+}
+
 impl Layers {
     /// The module of this folder to which a path leads.
     fn module_in<'a>(&self, path: &[&'a str]) -> Option<&'a str> {
@@ -190,8 +223,9 @@ impl Layers {
         module.filter(|module| source.path.starts_with(self.folder) && *module != "bin")
     }
 
-    /// Describes each reference from `source` to a layer above its own.
-    fn upward_references(&self, source: &Source) -> Vec<String> {
+    /// Describes each reference from `source` to a layer above its own, also through a re-export
+    /// in `root`, the code of the folder's `mod.rs`.
+    fn upward_references(&self, source: &Source, root: &str) -> Vec<String> {
         let Some(own) = self.module_of(source) else {
             return Vec::new();
         };
@@ -201,6 +235,7 @@ impl Layers {
         paths(&code, &module_path(&source.path))
             .iter()
             .filter_map(|path| self.module_in(path))
+            .flat_map(|name| [name].into_iter().chain(origin(root, name)))
             .filter(|name| above.contains(name))
             .map(|name| format!("{} names {name}, a layer above {own}", source.path))
             .collect()
@@ -219,8 +254,13 @@ impl Layers {
 #[test]
 fn no_file_names_a_layer_above_its_own() {
     let sources = sources("rs");
-    let check = |source| ALL.iter().flat_map(move |it| it.upward_references(source));
-    assert_none(sources.iter().flat_map(check));
+    for layers in ALL {
+        let path = format!("{}mod.rs", layers.folder);
+        let root = sources.iter().find(|source| source.path == path);
+        let root = root.map(Source::code).unwrap_or_default();
+        let check = |source| layers.upward_references(source, &root);
+        assert_none(sources.iter().flat_map(check));
+    }
 }
 
 #[test]
@@ -254,11 +294,13 @@ const SAMPLE: Layers = Layers {
 #[test]
 fn an_upward_import_is_found_however_it_is_written() {
     let path = "app/src/cluster/view/slot.rs";
-    let check = |text| SAMPLE.upward_references(&Source::new(path, text));
+    let root = "pub use self::plan::{Step, next};";
+    let check = |text| SAMPLE.upward_references(&Source::new(path, text), root);
     for text in [
         "use crate::cluster::plan::Step;",
         "use crate::cluster::{\n    quorum::{self as q, Votes},\n    plan,\n};",
         "use crate::{clock, cluster::{quorum, plan::*}};",
+        "use crate::cluster::next;",
         "use super::super::plan as planner;",
         "mod tests {\n    fn f() {}\n    use super::super::super::plan;\n}",
         "mod a {}\nuse super::super::plan;",

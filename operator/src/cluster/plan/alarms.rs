@@ -9,6 +9,7 @@
 //! NOSPACE is disarmed only with headroom, or the next write would raise it again. The operator has
 //! to compact because kube-apiserver begins each compaction with a write, which is refused.
 
+use super::headroom::{has_headroom, has_too_much_data, lacks_disk};
 use super::{ReasonExt, Step, WAIT_SECS, auto_grow, defrag};
 use crate::cluster::desired::names::Ordinal;
 use crate::cluster::view::View;
@@ -16,10 +17,6 @@ use crate::cluster::wait::Reason;
 use crate::quantity::human;
 use crate::store::{AlarmType, MemberReport};
 
-/// Share of the quota below which there is headroom.
-const HEADROOM_PERCENT: i64 = 90;
-/// What a member leaves free on its disk when it defragments.
-const DISK_RESERVE_BYTES: i64 = 32 << 20;
 /// Share of the quota from which the status names what fills a store.
 const NEARLY_FULL_PERCENT: i64 = 80;
 /// Share of the quota from which a store gets a pass every `WATCH_SECS`.
@@ -99,20 +96,6 @@ pub fn usage_source(view: &View) -> Option<Ordinal> {
     Some(able.max_by_key(|slot| slot.healthy)?.ordinal)
 }
 
-/// Whether the data before compression leaves no headroom below its own limit. A defragmentation
-/// does not change that.
-pub fn has_too_much_data(report: &MemberReport) -> bool {
-    (report.data_limit.zip(report.data_bytes)).is_some_and(|(limit, n)| !has_headroom(limit, n))
-}
-
-/// Whether NOSPACE could not be ended with that much data in use: a defragmentation writes a copy
-/// of it, beside a database that has reached its quota and a log that has reached its usual size.
-pub(super) fn lacks_disk(report: &MemberReport, in_use: i64) -> bool {
-    let needed = (in_use + in_use / 4).min(report.quota) + DISK_RESERVE_BYTES;
-    let growth = (report.quota - report.db_size).max(0) + report.log_growth.unwrap_or(0);
-    report.disk_free.is_some_and(|free| free - growth < needed)
-}
-
 /// Reports a volume on which NOSPACE could not be ended.
 pub(super) fn low_disk_space(view: &View) -> Option<Step> {
     let (slot, report) = view.voters().find_map(|slot| {
@@ -141,9 +124,4 @@ pub(super) fn corrupt(view: &View) -> Option<Step> {
         .filter(|alarm| alarm.kind == AlarmType::Corrupt)
         .find_map(|alarm| alarm.member.filter(|id| group.member(*id).is_none()))
         .map(Step::DisarmCorrupt)
-}
-
-/// Whether `size` stays clear of `quota`.
-pub fn has_headroom(quota: i64, size: i64) -> bool {
-    quota > 0 && i128::from(size) * 100 < i128::from(quota) * i128::from(HEADROOM_PERCENT)
 }

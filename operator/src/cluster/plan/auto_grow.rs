@@ -6,9 +6,11 @@
 //! ```
 //!
 //! Promises: history alone causes no growth. The spec and `marks.size` stay as they are, because
-//! `volumes::is_unsuitable` would take a larger mark for a request to shrink.
+//! `is_unsuitable` would take a larger mark for a request to shrink.
 
-use super::{ReasonExt, Step, alarms, volumes};
+use super::headroom::lacks_disk;
+use super::questions::is_unsuitable;
+use super::{ReasonExt, Step};
 use crate::clock;
 use crate::cluster::view::{View, Volume};
 use crate::cluster::wait::Reason;
@@ -26,7 +28,7 @@ const MIB: i64 = 1 << 20;
 /// The claims that follow the growth. One that is due for replacement does not.
 fn claims(view: &View) -> impl Iterator<Item = &Volume> {
     let all = view.voters().filter_map(|slot| slot.usable_volume());
-    all.filter(|volume| !volume.pending && !volumes::is_unsuitable(view, volume))
+    all.filter(|volume| !volume.pending && !is_unsuitable(view, volume))
 }
 
 /// The size of the smallest of those claims, as far as `autoGrow` may have taken it.
@@ -46,7 +48,7 @@ pub(super) fn needs_room(view: &View, usage: Option<&Usage>) -> bool {
         let uncompressed = usage.map(|usage| usage.live_bytes).or(report.data_bytes);
         let fills_quota = is_above(live, report.quota)
             || (uncompressed.zip(report.data_limit)).is_some_and(|(n, limit)| is_above(n, limit));
-        (fills_quota && view.desired.quota_percent.is_some()) || alarms::lacks_disk(report, live)
+        (fills_quota && view.desired.quota_percent.is_some()) || lacks_disk(report, live)
     };
     view.desired.auto_grow.is_some() && view.reports().any(needs)
 }

@@ -1,4 +1,4 @@
-//! Plans scheduled backups and those that save endangered data, and prunes expired ones.
+//! Plans scheduled backups, and prunes expired ones.
 //!
 //! A scheduled backup waits while another backup runs. Of several missed backups only the latest is
 //! taken. Retention counts only the successful scheduled backups of this store; a few others are
@@ -8,10 +8,10 @@
 use jiff::Timestamp;
 use kube::ResourceExt;
 
-use super::{Step, diagnose, in_turn, is_outdated};
+use super::questions::is_outdated;
+use super::{Step, in_turn};
 use crate::clock::is_in_future;
 use crate::cluster::build::backup_file::BackupFile;
-use crate::cluster::build::hash;
 use crate::cluster::view::{Chore, MemberPod, Slot, View};
 use crate::cluster::wait::{Reason, Wait};
 use crate::crd::labels::{CLUSTER_UID_LABEL, SCHEDULED_LABEL};
@@ -25,13 +25,9 @@ const OTHERS_KEPT_MAX: usize = 3;
 const ROLL_STEP_SECS: i64 = 300;
 /// Time that hibernation gives a new backup to get its pod running.
 const HIBERNATION_GRACE_SECS: i64 = 30;
-/// Number of backups that try to save the same endangered data.
-const RESCUES_MAX: u32 = 10;
-/// Pause after the first of them has failed; it doubles with each further one.
-const RESCUE_PAUSE_SECS: i64 = 30;
 
 /// A member to take a backup from, unless the store's data is in doubt.
-fn serving(view: &View) -> Option<&Slot> {
+pub(super) fn serving(view: &View) -> Option<&Slot> {
     view.voters()
         .find(|slot| slot.is_serving())
         .filter(|_| !view.has_alarm(AlarmType::Corrupt))
@@ -61,57 +57,8 @@ pub(super) fn none_running(view: &View) -> Result<(), Wait> {
         })
 }
 
-/// Backs up a store immediately when its data may be about to go.
-pub(super) fn final_backup(view: &View) -> Option<Step> {
-    save_from_deleted_claims(view).or_else(|| save_survivor(view))
-}
-
-fn save_from_deleted_claims(view: &View) -> Option<Step> {
-    serving(view).filter(|_| view.voters().all(Slot::volume_is_terminating))?;
-    // The members that replace these may lose their claims too, and then need a new backup.
-    let member = view.voters().filter_map(Slot::marked_id).min();
-    let name = next_rescue(
-        view,
-        "last",
-        hash(&(&view.desired.uid, member.map(|id| id.0))),
-    )?;
-    Some(Step::CreateSafetyBackup { name })
-}
-
-/// Saves the best survivor of a lost quorum, which answers only until it restarts.
-fn save_survivor(view: &View) -> Option<Step> {
-    let (slot, report) = survivor(view)?;
-    diagnose::store(view)?
-        .as_wait()
-        .filter(|wait| wait.reason == Reason::QuorumLost)?;
-    let data = hash(&(&view.desired.uid, report.id.0, report.applied));
-    let name = next_rescue(view, "saved", data)?;
-    let ordinal = slot.ordinal;
-    Some(Step::SaveSurvivor { name, ordinal })
-}
-
-/// The name of the next backup of the data with that hash. None while one is running or has
-/// succeeded, and during the pause after a failure.
-fn next_rescue(view: &View, word: &str, data: String) -> Option<String> {
-    view.desired.backup.as_ref()?;
-    let hashes = std::iter::successors(Some(data), |earlier| Some(hash(earlier)));
-    let (mut free, mut not_before) = (None, 0);
-    for (n, hash) in (0..RESCUES_MAX).zip(hashes) {
-        let name = format!("{}-{word}-{hash:.8}", view.desired.name);
-        match view.backups.all.iter().find(|b| b.name_any() == name) {
-            Some(backup) if backup.outcome() != Some(false) => return None,
-            Some(failed) => {
-                let ended = failed.ended(view.now).unwrap_or(0);
-                not_before = not_before.max(ended + (RESCUE_PAUSE_SECS << n));
-            }
-            None => free = free.or(Some(name)),
-        }
-    }
-    free.filter(|_| view.now >= not_before)
-}
-
 /// Without a quorum, the answering voter that has applied the most.
-fn survivor(view: &View) -> Option<(&Slot, &MemberReport)> {
+pub(super) fn survivor(view: &View) -> Option<(&Slot, &MemberReport)> {
     if view.group.is_some() {
         return None;
     }

@@ -6,15 +6,11 @@
 //!
 //! `marks.rs` takes the last two steps.
 
-use super::{Step, StopCause, blocker, certificates, marks, restore, volumes};
+use super::questions::{has_certificates, is_unsuitable, may_create};
+use super::{Step, StopCause, blocker, marks, restore};
 use crate::cluster::build::pod::Start;
 use crate::cluster::desired::names::Ordinal;
 use crate::cluster::view::{PodState, View};
-
-/// A new store is created only after it owns both of its Services.
-pub(super) fn may_create(view: &View) -> bool {
-    view.desired.replicas > 0 && view.peer_service.is_usable() && view.client_service.is_usable()
-}
 
 pub(super) fn volume(view: &View) -> Option<Step> {
     if view.has_run() {
@@ -31,7 +27,7 @@ pub(super) fn volume(view: &View) -> Option<Step> {
             if volume.pending
                 && volume.presence.is_usable()
                 && volume.marks.cluster_id.is_none()
-                && volumes::is_unsuitable(view, volume) =>
+                && is_unsuitable(view, volume) =>
         {
             Some(Step::DeleteVolume(volume.name.clone()))
         }
@@ -58,7 +54,7 @@ pub(super) fn pod(view: &View) -> Option<Step> {
             .then_some(Step::DeletePod(Ordinal::FIRST, StopCause::Terminated));
     }
     let volume = slot.usable_volume()?;
-    if slot.pod.is_some() || view.is_fenced(slot) || !certificates::are_ready(view, slot) {
+    if slot.pod.is_some() || view.is_fenced(slot) || !has_certificates(view, slot) {
         return None;
     }
     let start = match &view.desired.restore {

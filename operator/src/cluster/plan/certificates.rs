@@ -26,17 +26,6 @@ use crate::store::Group;
 /// A certificate that expires this soon is replaced without waiting for members to trust the next.
 const URGENT_SECS: i64 = 600;
 
-/// Whether a pod for this slot would find a certificate, and the operator could talk to it.
-pub(super) fn are_ready(view: &View, slot: &Slot) -> bool {
-    let has = |holder: &Holder| {
-        view.certificates
-            .leaves
-            .get(holder)
-            .is_some_and(|leaf| leaf.certificate.is_some())
-    };
-    !view.transport.has_tls() || (has(&Holder::Member(slot.ordinal)) && has(&Holder::Operator))
-}
-
 pub(super) fn plan(view: &View) -> Vec<Step> {
     let all = &view.certificates;
     let mut steps: Vec<_> = all

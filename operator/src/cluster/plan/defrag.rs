@@ -2,7 +2,7 @@
 //!
 //! A member serves while it defragments, so a stalled update or learner does not hold this back.
 
-use super::alarms::has_headroom;
+use super::headroom::has_headroom;
 use super::{DefragCause, Step, backups, in_turn, leader};
 use crate::cluster::view::{Chore, Slot, View};
 use crate::store::{AlarmType, MemberReport};

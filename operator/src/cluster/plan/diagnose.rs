@@ -3,7 +3,8 @@
 use ballast_api::supervision::exit;
 
 use super::pods::DOWN_AFTER_SECS;
-use super::{ReasonExt, Step, backups, blocker, grow, repair};
+use super::questions::evidence_of_loss;
+use super::{ReasonExt, Step, backups, blocker, grow};
 use crate::cluster::desired::names::{Ordinal, ordinal_of};
 use crate::cluster::view::{MemberPod, PodState, Presence, Response, Slot, View};
 use crate::cluster::wait::Reason;
@@ -120,7 +121,7 @@ fn data_problem(view: &View, slot: &Slot) -> Option<Step> {
     if repairable && view.desired.repair.automatic {
         return None;
     }
-    if let Some(why) = repair::evidence(view, slot).filter(|_| repairable) {
+    if let Some(why) = evidence_of_loss(view, slot).filter(|_| repairable) {
         let (name, store) = (view.name(slot), &view.desired.name);
         return Some(Reason::MemberLost.wait(format!(
             "{name} is lost because {why}: set spec.repair.mode to Automatic with `kubectl edit stc {store}`"

@@ -4,7 +4,8 @@
 //! create the claim -> add the learner -> (marks.rs, pods.rs: start it) -> (learner.rs: promote it)
 //! ```
 
-use super::{Next, Step, blocker, certificates, is_outdated, marks, volumes};
+use super::questions::{has_certificates, is_outdated, is_unsuitable};
+use super::{Next, Step, blocker, marks};
 use crate::cluster::desired::names::Ordinal;
 use crate::cluster::quorum::{self, FAULT_TOLERANT_SIZE};
 use crate::cluster::view::{Slot, View};
@@ -23,10 +24,7 @@ pub(super) fn size(view: &View) -> u32 {
         view.voters()
             .any(|slot| slot.ordinal.is_below(replicas) && needs(slot))
     };
-    let unsuitable = |slot: &Slot| {
-        slot.usable_volume()
-            .is_some_and(|v| volumes::is_unsuitable(view, v))
-    };
+    let unsuitable = |slot: &Slot| slot.usable_volume().is_some_and(|v| is_unsuitable(view, v));
     if replicas >= FAULT_TOLERANT_SIZE {
         // Under a required anti-affinity there may be no node for one more member.
         return replicas + u32::from(any(&unsuitable) && !desired.pod.requires_anti_affinity());
@@ -92,7 +90,7 @@ pub(super) fn plan(view: &View, group: &Group) -> Next {
     }) {
         return Ok(Some(blocked));
     }
-    if !certificates::are_ready(view, slot) {
+    if !has_certificates(view, slot) {
         return wait("a certificate");
     }
     // Every member can dial any scheme that is already in the list.

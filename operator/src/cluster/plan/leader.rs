@@ -1,6 +1,7 @@
 //! Plans transfers of leadership: before the leader is disturbed, and on request.
 
-use super::{ReasonExt, Step, is_outdated, repair};
+use super::questions::{evidence_of_loss, is_outdated};
+use super::{ReasonExt, Step};
 use crate::cluster::view::{Slot, View};
 use crate::cluster::wait::Reason;
 
@@ -12,7 +13,7 @@ pub(super) fn hand_over_before(view: &View, slot: &Slot, step: Step) -> Step {
     }
     view.voters()
         .filter(|other| other.ordinal != slot.ordinal && other.healthy)
-        .filter(|other| repair::evidence(view, other).is_none())
+        .filter(|other| evidence_of_loss(view, other).is_none())
         .min_by_key(|other| {
             (
                 !other.ordinal.is_below(view.desired.replicas),

@@ -3,7 +3,8 @@
 //! The leader has the last word on a promotion; its refusal is retried. `grow.rs` adds a removed
 //! learner again, with a new ID and an empty volume.
 
-use super::{Next, Step, grow, repair, volumes};
+use super::questions::{evidence_of_loss, is_unsuitable};
+use super::{Next, Step, grow};
 use crate::cluster::quorum;
 use crate::cluster::view::{Slot, View};
 use crate::cluster::wait::Reason;
@@ -45,14 +46,14 @@ fn reason_to_evict(view: &View, slot: &Slot, size: u32) -> Option<&'static str> 
     }
     if slot
         .usable_volume()
-        .is_none_or(|v| v.replace_requested || volumes::is_unsuitable(view, v))
+        .is_none_or(|v| v.replace_requested || is_unsuitable(view, v))
     {
         return Some("the learner needs another volume");
     }
     let stalled = !slot.healthy
         && !has_advanced(slot)
         && idle_secs(view, slot) >= Some(view.desired.repair.learner_deadline_secs);
-    repair::evidence(view, slot).or(stalled.then_some("the learner makes no progress"))
+    evidence_of_loss(view, slot).or(stalled.then_some("the learner makes no progress"))
 }
 
 /// Extends the deadline of a learner that is slow but advancing.

@@ -2,7 +2,8 @@
 //!
 //! Only a quorum can confirm a removal, so nothing is deleted without one.
 
-use super::{ReasonExt, Step, StopCause, grow, volumes};
+use super::questions::is_unsuitable;
+use super::{ReasonExt, Step, StopCause, grow};
 use crate::cluster::view::{Presence, Slot, View};
 use crate::cluster::wait::Reason;
 use crate::crd::WhenScaled;
@@ -54,6 +55,6 @@ pub(super) fn volume(view: &View, slot: &Slot) -> Option<Step> {
     let empty = slot
         .usable_volume()
         .filter(|v| slot.member.is_none() && !v.inherited)?;
-    let unwanted = !slot.ordinal.is_below(grow::size(view)) || volumes::is_unsuitable(view, empty);
+    let unwanted = !slot.ordinal.is_below(grow::size(view)) || is_unsuitable(view, empty);
     unwanted.then(|| Step::DeleteVolume(empty.name.clone()))
 }

@@ -14,6 +14,7 @@ mod certificates;
 mod defrag;
 mod diagnose;
 mod grow;
+mod headroom;
 mod leader;
 mod learner;
 mod leftovers;
@@ -21,16 +22,19 @@ mod marks;
 mod network;
 mod pods;
 mod preflight;
+mod questions;
 mod repair;
+mod rescue;
 mod restore;
 mod roll;
 mod shrink;
 mod step;
 mod takeover;
+mod takeover_step;
 mod transport;
 mod volumes;
 
-pub use alarms::{has_headroom, has_too_much_data, is_nearly_full, usage_source};
+pub use alarms::{is_nearly_full, usage_source};
 pub use auto_grow::{grown_size, is_short_of_room};
 pub use backups::{active_backup, expired_backups, next_backup};
 pub use bucket::bucket_check;
@@ -39,10 +43,10 @@ pub use certificates::{
     switch_time,
 };
 pub use defrag::{is_defragmenting, may_retry_defragmentation};
-
-pub use roll::{is_outdated, is_rolled_out};
+pub use headroom::{has_headroom, has_too_much_data};
+pub use questions::{is_outdated, is_rolled_out};
 pub use step::{DefragCause, Singleton, Step, StopCause};
-pub use takeover::TakeoverStep;
+pub use takeover_step::TakeoverStep;
 
 use self::Procedure::{Disruptive, PerSlot, Several, Single};
 use self::step::ReasonExt;
@@ -88,7 +92,7 @@ const PROCEDURES: &[Procedure] = &[
     Single(auto_grow::plan),
     PerSlot(learner::progress),
     Single(archive::plan),
-    Single(backups::final_backup),
+    Single(rescue::plan),
     Single(alarms::corrupt),
     Single(alarms::no_space),
     Single(alarms::low_disk_space),

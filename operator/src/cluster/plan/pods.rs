@@ -4,7 +4,8 @@
 
 use ballast_api::supervision::exit;
 
-use super::{Step, StopCause, backups, certificates, is_outdated, repair, volumes};
+use super::questions::{evidence_of_loss, has_certificates, is_outdated, needs_remount};
+use super::{Step, StopCause, backups};
 use crate::cluster::build::pod::Start;
 use crate::cluster::quorum;
 use crate::cluster::view::{MemberPod, PodState, Slot, View, Volume};
@@ -54,7 +55,7 @@ fn create(view: &View, slot: &Slot, volume: &Volume) -> Option<Step> {
     let wanted = view.desired.replicas > 0 && view.has_member(slot) && !view.is_fenced(slot);
     let marked = view.group.is_none() || marks.member_id.is_some();
     let is_foreign = is_marked_foreign(view, slot, volume);
-    if !wanted || !marked || is_foreign || !certificates::are_ready(view, slot) {
+    if !wanted || !marked || is_foreign || !has_certificates(view, slot) {
         return None;
     }
     // An eviction must not spread a spec that has not been checked, or that has failed elsewhere.
@@ -93,9 +94,7 @@ fn is_due_for_remount(view: &View, slot: &Slot) -> bool {
             None => pod.started_at.is_none() && view.now - pod.created < DOWN_AFTER_SECS,
         },
     };
-    slot.disk_is_full()
-        && volumes::needs_remount(view, slot)
-        && !view.slots.values().any(is_restarting)
+    slot.disk_is_full() && needs_remount(view, slot) && !view.slots.values().any(is_restarting)
 }
 
 /// Whether the volume has grown since the disk ran full. The kubelet might wait five more minutes.
@@ -133,11 +132,11 @@ fn spec_may_fix(view: &View, slot: &Slot, pod: &MemberPod) -> bool {
     };
     // Under a new image, damage would no longer count as evidence for a repair.
     let awaits_repair =
-        slot.is_voter() && view.desired.repair.automatic && repair::evidence(view, slot).is_some();
+        slot.is_voter() && view.desired.repair.automatic && evidence_of_loss(view, slot).is_some();
     is_down
         && !awaits_repair
         && is_outdated(view, slot)
-        && certificates::are_ready(view, slot)
+        && has_certificates(view, slot)
         && !is_unproven()
 }
 
@@ -158,7 +157,7 @@ fn is_waiting(view: &View, slot: &Slot) -> bool {
 /// Without a quorum no member can answer, and each may need the others to come up. Then only a
 /// crash that the new inputs may have caused speaks against them.
 fn is_trying_spec(view: &View, other: &Slot, pod: &MemberPod) -> bool {
-    if view.is_fenced(other) || repair::evidence(view, other).is_some() {
+    if view.is_fenced(other) || evidence_of_loss(view, other).is_some() {
         return false;
     }
     if view.group.is_some() {

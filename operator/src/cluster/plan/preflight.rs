@@ -6,7 +6,8 @@
 
 use kube::ResourceExt;
 
-use super::{Next, Step, archive, blocker, roll};
+use super::questions::is_outdated;
+use super::{Next, Step, archive, blocker};
 use crate::cluster::build::helper::Helper;
 use crate::cluster::version::{FIRST_RELEASE, is_release, may_follow};
 use crate::cluster::view::{CheckState, Presence, Slot, View};
@@ -115,6 +116,6 @@ pub(super) fn clean_up(view: &View) -> Option<Step> {
     let needed = view
         .slots
         .get(&check.ordinal)
-        .is_some_and(|slot| slot.usable_volume().is_some() && roll::is_outdated(view, slot));
+        .is_some_and(|slot| slot.usable_volume().is_some() && is_outdated(view, slot));
     (!needed).then_some(Step::DeleteHelper(Helper::Check))
 }

@@ -7,19 +7,18 @@
 //! A member counts as lost only with evidence that it cannot return. A full disk, a lack of memory,
 //! a missing image and a node that is not ready are no such evidence.
 
-use ballast_api::supervision::exit;
-
-use super::{Next, Step, backups, grow, leader, volumes};
+use super::questions::{evidence_of_loss, is_unsuitable};
+use super::{Next, Step, backups, grow, leader};
 use crate::cluster::quorum;
-use crate::cluster::view::{PodState, Slot, View};
-use crate::store::{Alarm, AlarmType, Group};
+use crate::cluster::view::{Slot, View};
+use crate::store::Group;
 
 const REQUESTED: &str = "its replacement was requested";
 
 /// Removes a voter that no longer works.
 pub(super) fn lost(view: &View, group: &Group) -> Next {
     let cause = |slot: &Slot| {
-        let evidence = evidence(view, slot);
+        let evidence = evidence_of_loss(view, slot);
         if slot.replace_requested() && (!slot.healthy || evidence.is_some()) {
             return Some(REQUESTED);
         }
@@ -51,7 +50,7 @@ pub(super) fn volumes(view: &View, group: &Group) -> Next {
                 .automatic
                 .then_some("its volume is being deleted")
         } else {
-            volumes::is_unsuitable(view, slot.usable_volume()?)
+            is_unsuitable(view, slot.usable_volume()?)
                 .then_some("its volume does not match spec.storage")
         }
     };
@@ -69,56 +68,4 @@ pub(super) fn volumes(view: &View, group: &Group) -> Next {
         slot,
         Step::RemoveMember(slot.ordinal, why),
     )))
-}
-
-/// Why the slot's member cannot return.
-pub(super) fn evidence(view: &View, slot: &Slot) -> Option<&'static str> {
-    // The leader names a member only if a majority agrees on another hash.
-    let corrupt = slot.member.as_ref().map(|m| Alarm {
-        member: Some(m.id),
-        kind: AlarmType::Corrupt,
-    });
-    if view
-        .group
-        .as_ref()
-        .zip(corrupt)
-        .is_some_and(|(group, alarm)| group.alarms.contains(&alarm))
-    {
-        return Some("its data differs from the majority's");
-    }
-    if slot.healthy {
-        return None;
-    }
-    let Some(volume) = slot
-        .volume
-        .as_ref()
-        .filter(|v| !v.lost && !slot.volume_is_terminating())
-    else {
-        return Some("its volume is gone");
-    };
-    let pod = slot.pod.as_ref()?;
-    match pod.state {
-        PodState::Failing {
-            exit_status: Some(exit::DATA_LOST),
-            ..
-        } => Some("its volume came back empty"),
-        // Under an image that no healthy member runs, the image may be at fault.
-        PodState::Failing {
-            exit_status: Some(exit::DAMAGED),
-            ..
-        } => {
-            let mut healthy = view
-                .voters()
-                .filter(|other| other.healthy)
-                .filter_map(Slot::usable_pod);
-            healthy
-                .any(|other| other.image == pod.image)
-                .then_some("its data is damaged")
-        }
-        _ => {
-            let waited = view.now - volume.stranded_since?;
-            (waited >= view.desired.repair.replacement_delay_secs)
-                .then_some("the node of its volume no longer exists")
-        }
-    }
 }

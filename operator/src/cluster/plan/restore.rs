@@ -7,7 +7,7 @@
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-use super::bootstrap::may_create;
+use super::questions::may_create;
 use super::{ReasonExt, Step, blocker};
 use crate::agent::EXIT_NOT_EMPTY;
 use crate::cluster::build::archive::{ArchiveRestore, build_archive_restore_pod};
@@ -20,7 +20,7 @@ use crate::cluster::wait::Reason;
 use crate::crd::labels::HASH_ANNOTATION;
 use crate::crd::{ArchiveSource, BackupRef, BucketStorage, RestoreSpec, StoreBackup, conditions};
 use crate::objects::{is_owned_by, is_terminating};
-use crate::pod_state;
+use crate::pod_state::{self, Outcome};
 
 const DELETE_POD: Step = Step::DeleteHelper(Helper::Restore);
 
@@ -102,8 +102,8 @@ pub(super) fn is_done(view: &View) -> bool {
 }
 
 fn track_pod(view: &View, claim: &str, pod: &Pod, start: &Step) -> Step {
-    let exit_code = pod_state::exit(pod, Helper::Restore.name()).map(|exit| exit.exit_code);
-    if exit_code == Some(0) {
+    let outcome = pod_state::outcome(pod, Helper::Restore.name(), None);
+    if outcome.has_succeeded() {
         return Step::RecordRestore;
     }
     let hash = |pod: &Pod| pod.annotations().get(HASH_ANNOTATION).cloned();
@@ -114,18 +114,17 @@ fn track_pod(view: &View, claim: &str, pod: &Pod, start: &Step) -> Step {
     };
     let current = wanted.is_some_and(|wanted| hash(&wanted) == hash(pod));
     // A running restore may finish, even if its backup was deleted meanwhile.
-    let running = pod_state::phase(pod) == "Running" && exit_code.is_none();
+    let running = pod_state::phase(pod) == "Running" && !matches!(outcome, Outcome::Failed(_));
     if pod_state::has_terminated(pod) || !(current || running) {
         return DELETE_POD;
     }
-    if exit_code == Some(EXIT_NOT_EMPTY.into()) {
-        not_empty(view, claim)
-    } else if let Some(why) = pod_state::failure(pod) {
-        Reason::PodFailing.wait(why)
-    } else {
-        let detail = pod_state::unschedulable(pod)
-            .unwrap_or_else(|| "restoring the backup to the data volume".to_owned());
-        Reason::Restoring.wait(detail)
+    match outcome {
+        Outcome::Failed(exit) if exit.exit_code == i32::from(EXIT_NOT_EMPTY) => {
+            not_empty(view, claim)
+        }
+        Outcome::Unschedulable(why) => Reason::Restoring.wait(why),
+        _ if let Some(why) = pod_state::failure(pod) => Reason::PodFailing.wait(why),
+        _ => Reason::Restoring.wait("restoring the backup to the data volume"),
     }
 }
 

@@ -7,40 +7,12 @@
 //! Unhealthy members go first and the leader last. A member that does not come back stops the roll,
 //! and reverting the spec makes that member the outdated one.
 
-use super::{
-    Next, Step, StopCause, backups, certificates, is_defragmenting, leader, preflight,
-    step_or_wait, volumes,
-};
-use crate::cluster::desired::names::Ordinal;
+use super::questions::{has_certificates, is_outdated};
+use super::{Next, Step, StopCause, backups, defrag, leader, preflight, step_or_wait};
 use crate::cluster::quorum;
 use crate::cluster::view::{Slot, View};
 use crate::cluster::wait::{Reason, Wait};
 use crate::store::Group;
-
-/// Whether the member's pod must be replaced.
-pub fn is_outdated(view: &View, slot: &Slot) -> bool {
-    let Some(pod) = slot.usable_pod().filter(|_| slot.volume.is_some()) else {
-        return false;
-    };
-    pod.inputs != view.inputs
-        || pod.transport != view.transport
-        || pod.requests.restart
-        || pod.lacks_pull_secret
-        || volumes::needs_remount(view, slot)
-        || (pod.always_founds && view.desired.replicas > 1)
-}
-
-/// Whether each wanted ordinal has a member that serves with the spec's inputs.
-pub fn is_rolled_out(view: &View) -> bool {
-    let is_done = |slot: &Slot| {
-        slot.is_serving()
-            && slot
-                .usable_pod()
-                .is_some_and(|pod| pod.inputs == view.inputs)
-    };
-    view.desired.replicas > 0
-        && Ordinal::below(view.desired.replicas).all(|n| view.slots.get(&n).is_some_and(is_done))
-}
 
 pub(super) fn plan(view: &View, group: &Group) -> Next {
     let Some(slot) = next_member(view) else {
@@ -73,7 +45,7 @@ fn next_member(view: &View) -> Option<&Slot> {
 }
 
 fn restart(view: &View, slot: &Slot) -> Next {
-    if !certificates::are_ready(view, slot) {
+    if !has_certificates(view, slot) {
         let name = view.name(slot);
         return Err(Reason::WaitingForCertificate.because(format!(
             "waiting for a certificate before restarting {name}"
@@ -84,7 +56,7 @@ fn restart(view: &View, slot: &Slot) -> Next {
     }
     soak(view, slot)?;
     backups::none_running(view)?;
-    if is_defragmenting(view) {
+    if defrag::is_defragmenting(view) {
         let name = view.name(slot);
         return Err(Reason::WaitingForDefragmentation.because(format!(
             "waiting for a defragmentation before restarting {name}"

@@ -181,6 +181,12 @@ pub enum Step {
     Takeover(Box<TakeoverStep>),
 }
 
+impl From<TakeoverStep> for Step {
+    fn from(step: TakeoverStep) -> Self {
+        Self::Takeover(Box::new(step))
+    }
+}
+
 pub(super) trait ReasonExt {
     /// The step that waits for this reason.
     fn wait(self, message: impl Into<String>) -> Step;

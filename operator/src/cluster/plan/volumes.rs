@@ -5,17 +5,14 @@
 
 use kube::ResourceExt;
 
-use super::bootstrap::may_create;
+use super::questions::{is_unsuitable, may_create};
 use super::{ReasonExt, Step};
 use crate::cluster::build::volume::{is_pending, requested_bytes};
 use crate::cluster::ownership::presence;
-use crate::cluster::view::{Presence, Slot, View, Volume};
+use crate::cluster::view::{Presence, Slot, View};
 use crate::cluster::wait::Reason;
 use crate::crd::WhenDeleted;
 use crate::quantity::{self, human};
-
-/// A file system that has not been expanded online after this long needs a new mount.
-const ONLINE_RESIZE_SECS: i64 = 300;
 
 /// Protects the claims of earlier releases, including those that the store no longer uses.
 pub(super) fn protection(view: &View) -> Vec<Step> {
@@ -32,23 +29,6 @@ pub(super) fn owner(view: &View, slot: &Slot) -> Option<Step> {
     let is_in_use =
         || view.last_status.cluster_id.is_some() && (!volume.inherited || slot.member.is_some());
     (wrong && (volume.owned || is_in_use())).then(|| Step::SetVolumeOwner(volume.name.clone()))
-}
-
-/// Whether the spec has changed to a smaller size or another class since the claim was marked.
-pub(super) fn is_unsuitable(view: &View, volume: &Volume) -> bool {
-    let (marks, class) = (&volume.marks, &view.desired.storage.storage_class_name);
-    marks.size > Some(view.desired.storage_bytes)
-        || (class.is_some()
-            && marks.class.is_some()
-            && *class != marks.class
-            && *class != volume.class)
-}
-
-/// Whether the member's file system will grow only when a new pod mounts it.
-pub(super) fn needs_remount(view: &View, slot: &Slot) -> bool {
-    let pending = slot.volume.as_ref().and_then(|v| v.resize_pending_since);
-    (slot.usable_pod().zip(pending))
-        .is_some_and(|(pod, since)| pod.created < since && view.now - since >= ONLINE_RESIZE_SECS)
 }
 
 pub(super) fn growth(view: &View, slot: &Slot) -> Option<Step> {

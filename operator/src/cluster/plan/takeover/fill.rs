@@ -6,7 +6,8 @@ use super::{Halt, Restore, TakeoverStep};
 use crate::cluster::build::archive::ArchiveRestore;
 use crate::cluster::build::helper::identity_for;
 use crate::cluster::build::takeover::{Fill, FillSource};
-use crate::cluster::plan::{blocker, marks, restore, volumes};
+use crate::cluster::plan::questions::is_unsuitable;
+use crate::cluster::plan::{blocker, marks, restore};
 use crate::cluster::view::{Filled, Job, JobState, View, Volume, VolumeMarks};
 use crate::crd::{ArchiveSource, RestoreSpec, SecretRef, StoreBackup};
 use crate::objects::is_terminating;
@@ -108,7 +109,7 @@ pub(super) fn job<'a>(view: &'a View, name: &str) -> Result<Option<&'a Job>, Hal
 fn stage(restore: &Restore<'_>) -> TakeoverStep {
     let view = restore.view;
     // Without a quorum no claim is known to be a voter's, and all may have grown beyond the spec.
-    let grown = (view.volumes().filter(|v| !volumes::is_unsuitable(view, v)))
+    let grown = (view.volumes().filter(|v| !is_unsuitable(view, v)))
         .chain(source_volume(restore).and_then(|claim| old_volume(view, claim)))
         .map(|volume| volume.requested);
     TakeoverStep::StageVolume {

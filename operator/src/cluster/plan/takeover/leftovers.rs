@@ -1,7 +1,8 @@
 //! Clears what restores in place leave: old pods and claims, and what was staged in vain.
 
 use super::{Restore, TakeoverStep, fill};
-use crate::cluster::plan::{Step, is_rolled_out};
+use crate::cluster::plan::Step;
+use crate::cluster::plan::questions::is_rolled_out;
 use crate::cluster::view::{Job, Presence, Retention, Slot, View, Volume};
 use crate::crd::{ProofOutcome, StoreBackup};
 

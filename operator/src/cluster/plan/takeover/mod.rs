@@ -15,15 +15,14 @@ mod fence;
 mod fill;
 mod leftovers;
 mod report;
-mod step;
 mod survey;
 
 use ballast_api::ClusterId;
 use kube::ResourceExt;
-pub use step::TakeoverStep;
 
 use self::report::Restore;
-use super::{Attempt, ReasonExt, Step, is_rolled_out};
+use super::questions::is_rolled_out;
+use super::{Attempt, ReasonExt, Step, TakeoverStep};
 use crate::agent::revision_floor;
 use crate::clock;
 use crate::cluster::build::neighbours::VELERO_LABEL;
@@ -147,7 +146,7 @@ fn objection(restore: &Restore<'_>, active: Option<&Restore<'_>>) -> Option<Stri
     if restore.is_closed() {
         return None;
     }
-    // Without its status, one that failed long ago would run now.
+    // Velero drops the status, so a StoreRestore that failed long ago would look new and run.
     if restore.status.phase.is_none() && restore.object.labels().contains_key(VELERO_LABEL) {
         return Some("Velero has handed this object back, and a restore never runs unasked".into());
     }

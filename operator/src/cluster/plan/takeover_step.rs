@@ -3,7 +3,6 @@
 use crate::cluster::build::takeover::Fill;
 use crate::cluster::desired::Desired;
 use crate::cluster::desired::names::Ordinal;
-use crate::cluster::plan::Step;
 use crate::cluster::view::{Retention, VolumeMarks};
 use crate::crd::StoreRestoreStatus;
 
@@ -44,12 +43,6 @@ pub enum TakeoverStep {
     RetireVolume(String, Retention),
     /// Deletes the pod of a replaced member without waiting for its node.
     AbandonPod(Ordinal),
-}
-
-impl From<TakeoverStep> for Step {
-    fn from(step: TakeoverStep) -> Self {
-        Self::Takeover(Box::new(step))
-    }
 }
 
 impl TakeoverStep {
