@@ -1,6 +1,7 @@
 //! Tests what a restore in place reads from and writes to Kubernetes. `tests/sim` tests its order.
 
 use ballast_operator::crd::StoreRestore;
+use kube::core::cel::validate_cel_update;
 use serde_json::{Value, json};
 
 use crate::archive::archiving;
@@ -306,7 +307,7 @@ fn a_restore_has_one_source_that_never_changes_and_no_abort_after_the_switch() {
         serde_json::from_value(object).unwrap()
     };
     let refusal = |change: Value, phase: &str| {
-        let verdict = object(change, phase).validate_cel_update(&object(json!({}), phase));
+        let verdict = validate_cel_update(&object(change, phase), &object(json!({}), phase));
         verdict.err().map(|error| error.to_string())
     };
     let allowed = json!({ "abort": true, "stoppedMembers": ["sample-1"] });

@@ -28,7 +28,6 @@ use crate::clock::is_in_future;
     namespaced,
     status = "StoreBackupStatus",
     derive = "PartialEq",
-    cel,
     doc = "One backup of a StoreCluster. Deleting the object deletes its file only if the store has a newer backup, or with the annotation ballast.dev/delete-file=true.",
     validation = Rule::new("self.metadata.name.size() <= 56").message("metadata.name must be no longer than 56 characters, since a pod is named after it"),
     validation = Rule::new("self.spec == oldSelf.spec").message("spec must not change after creation"),

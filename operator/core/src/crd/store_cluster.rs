@@ -75,7 +75,6 @@ fn quota_rule() -> kube::core::Rule {
     namespaced,
     status = "StoreClusterStatus",
     derive = "PartialEq",
-    cel,
     doc = "A store that speaks etcd's v3 API, kept running, backed up, defragmented and within quota.",
     validation = Rule::new("self.metadata.name.size() <= 40").message("metadata.name must be no longer than 40 characters, since the names of pods and backups are made from it"),
     validation = Rule::new("self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')").message("metadata.name must be a DNS label that begins with a letter, since Services are named after it"),

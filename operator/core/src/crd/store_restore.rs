@@ -42,7 +42,6 @@ const IMMUTABLE_RULE: &str = "self.clusterRef == oldSelf.clusterRef && \
     namespaced,
     status = "StoreRestoreStatus",
     derive = "PartialEq",
-    cel,
     doc = "Replaces the data of a StoreCluster, which keeps its name, its Secrets and its endpoints. Deleting the object before the switch aborts the restore.",
     validation = Rule::new(ABORT_RULE).message("spec.abort must be set before the store switches, and comes too late; to go back, restore from the first of status.oldVolumes"),
     printcolumn(name = "Cluster", type_ = "string", json_path = ".spec.clusterRef.name"),

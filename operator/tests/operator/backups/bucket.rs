@@ -1,5 +1,6 @@
 //! Tests the operator's part in backups to a bucket. No pod runs, so no bucket is contacted.
 
+use kube::core::cel::validate_cel;
 use serde_json::{Value, json};
 
 use super::{ask_to_delete_file, make_old, with_completed_backup};
@@ -50,7 +51,7 @@ fn the_crd_names_mistakes_in_a_bucket() {
         point(json!({ "time": TIME })),
         point(json!({ "ifExists": true })),
     ] {
-        cluster_with(valid).validate_cel().unwrap();
+        validate_cel(&cluster_with(valid)).unwrap();
     }
     for (change, fragment) in [
         (spec(json!({ "bucket": "s3://backups" })), "without s3://"),
@@ -103,7 +104,7 @@ fn the_crd_names_mistakes_in_a_bucket() {
             "newest point",
         ),
     ] {
-        let error = cluster_with(change).validate_cel().unwrap_err().to_string();
+        let error = validate_cel(&cluster_with(change)).unwrap_err().to_string();
         assert!(error.contains(fragment), "{error}");
     }
 }
@@ -117,7 +118,7 @@ async fn backups_go_to_google_cloud_storage_and_to_azure() {
         ("azure", azure, "az://b/default/", "azure.workload.identity"),
     ] {
         let change = json!({ "backup": { "storage": { "pvc": null, kind: section } } });
-        cluster_with(change.clone()).validate_cel().unwrap();
+        validate_cel(&cluster_with(change.clone())).unwrap();
         let world = with_completed_backup(change).await;
         let artifact = world.kube.get(BACKUPS, "b").unwrap()["status"]["artifact"].take();
         assert!(artifact["uri"].as_str().unwrap().starts_with(uri));
