@@ -1,10 +1,10 @@
 //! Tests that the names under `ballast.dev/` are defined in one file, and are all in the manual.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Cargo runs tests in the package directory.
-const DEFINITIONS: &str = "src/crd/labels.rs";
+const DEFINITIONS: &str = "core/src/crd/labels.rs";
 const PAGE: &str = "../docs/reference/operator.md";
 
 /// The values of the constants in a source file that begin with `ballast.dev/`.
@@ -27,7 +27,7 @@ fn the_manual_names_every_label_annotation_and_finalizer() {
 
 #[test]
 fn no_other_file_defines_one() {
-    let mut paths = vec![Path::new("src").to_owned()];
+    let mut paths = Vec::from(["src", "core/src", "plugin/src"].map(PathBuf::from));
     while let Some(path) = paths.pop() {
         if path.is_dir() {
             paths.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
