@@ -24,18 +24,9 @@ BUILD_PRODUCTS = cargo build --locked -p ballast-server -p ballast-operator
 BUILD = $(if $(IS_DEV),$(BUILD_DEV),$(BUILD_PRODUCTS) --profile $(PROFILE))
 
 MEMBERS ?= 1
-ROUNDS ?= 3
-# `make bench` runs only these rows, and prints them instead of writing to docs.
-ROWS ?=
 # Another build of the server: `make bench` compares with it instead of etcd, and only prints the
 # results; `make nemesis` upgrades to it and back.
 OTHER ?=
-# If set, `make bench` runs OTHER and this build at the same time instead of in turns.
-TOGETHER ?=
-# The size of the store in the `size` rows.
-SIZE_MIB ?= 8192
-SIZE_KEYS ?= 5000000
-KEYS ?= 1000000
 SEEDS ?= 5
 SIM_SEEDS ?= 200
 OPS ?= 500
@@ -192,42 +183,9 @@ test-install: needs-node build ## the Debian package, the image archives and the
 
 # ---- measure -------------------------------------------------------------------------------------
 
-LATENCY_TABLE ?= --write docs/benchmarks/latency.md
+include e2e/bench/bench.mk
 
-# The load generator shares the cores with the server, so it is optimised too.
-MEASURE = BALLAST_BIN=$(CARGO_TARGET_DIR)/dist/ballast $(CARGO_TARGET_DIR)/release/ballast-e2e
-
-.PHONY: bench bench-archive bench-nodes latency shares build-measure diff nemesis planted sim archive-rounds
-build-measure: packages
-	$(BUILD_PRODUCTS) --profile dist --bin ballast
-	cargo build --release --locked -p ballast-e2e
-
-bench: build-measure ## compare with etcd, to docs/benchmarks; takes ROUNDS, MEMBERS=3, ROWS=a,b
-	$(MEASURE) bench --rounds $(ROUNDS) --members $(MEMBERS) --size-mib $(SIZE_MIB) --size-keys $(SIZE_KEYS) \
-		$(if $(ROWS),--rows $(ROWS)) $(if $(OTHER),--other $(OTHER)) $(if $(TOGETHER),--together) \
-		$(if $(ROWS)$(OTHER),,--write docs/benchmarks/$(if $(filter-out 1,$(MEMBERS)),three-members,one-member).md)
-
-# With BALLAST_BIN, the harness of `make test` measures that server, and nothing else is built.
-bench-archive: $(if $(BALLAST_BIN),packages,build-measure) ## loss, cost and restore time of the archive, to docs/benchmarks/archive.md; takes ROWS=a,b
-	$(if $(BALLAST_BIN),$(BUILD_DEV) --bin ballast-e2e)
-	$(if $(BALLAST_BIN),$(E2E),$(MEASURE)) bench-archive \
-		$(if $(ROWS),--rows $(ROWS),--write docs/benchmarks/archive.md)
-
-# With BALLAST_BIN only the harness is built. It is optimised, or it could not keep up. Only a run
-# with the rows' own settings writes to the page.
-NODES_OPTIONS = $(if $(SHORT),--short) $(if $(NODES),--nodes $(NODES)) $(if $(DURATION),--seconds $(DURATION)) \
-	$(if $(DIVIDE),--divide $(DIVIDE)) $(if $(STRETCH),--stretch $(STRETCH)) $(if $(OTHER),--other $(OTHER))
-bench-nodes: $(if $(BALLAST_BIN),packages,build-measure) ## Kubernetes' traffic beside etcd, to docs/benchmarks/nodes.md; takes SHORT=1, ROWS=a,b, ROUNDS, NODES, DURATION, DIVIDE, STRETCH, OTHER
-	$(if $(BALLAST_BIN),cargo build --release --locked -p ballast-e2e)
-	$(if $(BALLAST_BIN),$(CARGO_TARGET_DIR)/release/ballast-e2e,$(MEASURE)) bench-nodes $(if $(ROWS),--rows $(ROWS)) \
-		$(if $(SHORT),,--rounds $(ROUNDS)) $(or $(strip $(NODES_OPTIONS)),--write docs/benchmarks/nodes.md)
-
-latency: build-measure ## latency during compaction and defrag of KEYS keys, to docs/benchmarks/latency.md
-	$(MEASURE) latency --keys $(KEYS) $(LATENCY_TABLE)
-
-shares: build-measure ## latency beside a flooding client, with and without --client-share
-	$(MEASURE) shares
-
+.PHONY: diff nemesis planted sim archive-rounds
 diff: needs-go build ## compare etcd and Ballast on SEEDS random scripts of OPS operations
 	$(E2E) diff --seeds $(SEEDS) --ops $(OPS) $(if $(ENGINE),--engine $(ENGINE))
 
@@ -244,6 +202,12 @@ soak: needs-node $(if $(BALLAST_BIN),,build-mixed) ## a tenant's month on three 
 sim: packages ## simulate a cluster with SIM_SEEDS seeds, starting at a random one
 	BALLAST_SIM_SEEDS=$(SIM_SEEDS) cargo test --locked -p ballast-features -p ballast-server \
 		--test sim -- --nocapture
+
+BALLAST_HISTORIES ?= 10000
+.PHONY: histories
+histories: packages ## simulate the operator with BALLAST_HISTORIES random histories of each kind
+	BALLAST_HISTORIES=$(BALLAST_HISTORIES) cargo test --locked -p ballast-features -p ballast-operator \
+		--test sim random_histories -- --test-threads 1
 
 archive-rounds: packages ## restore an archive to 100 random points, and prove 100 bases under load
 	BALLAST_TEST_FULL=1 cargo test --workspace --locked $(CHECKED) --test cluster \

@@ -31,6 +31,8 @@ const DIFF_SEEDS: &str = "10";
 const DIFF_OPS: &str = "1000";
 /// The archive's seeded test must catch a bug within this many seeds.
 const ARCHIVE_SEEDS: &str = "20";
+/// The operator's simulation must catch a bug within this many histories, as CI plays them.
+const HISTORIES: &str = "10000";
 /// A suite that runs longer is killed, and the bug counts as missed.
 const SUITE_TIMEOUT: Duration = Duration::from_mins(20);
 /// The nemesis must catch a bug within this time.
@@ -283,6 +285,7 @@ fn by_seeded_test(
             .args(["test", "--workspace", "--locked", tests, argument])
             .current_dir(tree)
             .env("CARGO_TARGET_DIR", target)
+            .env("BALLAST_HISTORIES", HISTORIES)
             .env("BALLAST_ARCHIVE_SEEDS", ARCHIVE_SEEDS);
         command
     };

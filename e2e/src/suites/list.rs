@@ -123,6 +123,7 @@ pub(super) const SUITES: &[Suite] = {
     &[
     suite(Ci, "lints", Sources, 3_000, Make("lint lint-scripts")),
     suite(Ci, "harness", Sources, 900, Make("test-harness")),
+    suite(Ci, "operator_histories", Sources, 1_200, Make("histories")),
     Suite {
         environment: &[("BALLAST_STEPS", "samples")],
         ..suite(Ci, "operator_basics", Kube, 900, Tests("operator/scenarios"))
@@ -165,6 +166,7 @@ pub(super) const SUITES: &[Suite] = {
     suite(Ci, "snapshot_hundred", Wire, 240, Tests("wire/snapshot_hundred")),
     suite(Ci, "wire_gateway", Wire, 120, Tests("wire/gateway")),
     suite(Ci, "wire_metrics", Wire, 120, Tests("wire/metrics")),
+    suite(Ci, "storage_stall", Sources, 600, Make("test-one T=stall::a_compaction")),
 
     suite(Long, "kube_fields", Kube, 600, Tests("kube/fields")),
     suite(Long, "wire_pprof", Wire, 600, Tests("wire/pprof")),
@@ -186,6 +188,8 @@ pub(super) const SUITES: &[Suite] = {
     long("fault_flip_long", Wire, 1_800, "fault/flip"),
     long("snapshot_hundred_long", Wire, 1_800, "wire/snapshot_hundred"),
     suite(Long, "install_cargo", Install, 1_800, Tests("install/cargo")),
+    suite(Long, "install_containerfile", Install, 3_000, Tests("install/containerfile")),
+    suite(Long, "install_arm64", Install, 3_600, Tests("install/arm64")),
     long("migration_long", Kube, 1_800, "kube/migration"),
     suite(Long, "kube_kubeadm", Kube, 900, Tests("kube/kubeadm")),
     long("kube_undelete_long", Kube, 600, "kube/undelete"),
@@ -211,7 +215,7 @@ mod tests {
     use super::*;
 
     /// The modules of the test programs that hold no tests, and the one that `make soak` runs.
-    const SUPPORT: [&str; 2] = ["wire/puts", "operator/soak"];
+    const SUPPORT: [&str; 3] = ["install/support", "wire/puts", "operator/soak"];
 
     #[test]
     fn every_module_of_the_test_programs_is_run_by_a_suite() {

@@ -20,7 +20,9 @@ use crate::model::World;
 use crate::model::restore::bootstrap;
 use crate::takeover;
 
-const HISTORIES: u64 = 10_000;
+const HISTORIES: u64 = 300;
+/// A run of this many, as by `make histories`, must reach every kind of step.
+const FULL_RUN: u64 = 10_000;
 /// A thread stops after this many failed histories. The shortest of each kind is printed.
 const FAILURES_MAX: usize = 5;
 
@@ -255,7 +257,7 @@ fn run_histories(play: Play, kinds: &[&str]) {
     if let Some((why, _, seed)) = failures.iter().min_by_key(|(.., seed)| *seed) {
         panic!("history {seed}: {why}; repeat it with BALLAST_SIM_SEED={seed}");
     }
-    if histories >= HISTORIES {
+    if histories >= FULL_RUN {
         let missed: Vec<_> = kinds
             .iter()
             .filter(|kind| !counts.contains_key(**kind))

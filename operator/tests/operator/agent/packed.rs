@@ -11,7 +11,7 @@ use super::bucket::{Bucket, KEY};
 use super::{RESTORE, snapshot};
 
 fn file(name: &str) -> Vec<u8> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/operator/agent/packed");
+    let folder = Path::new("tests/operator/agent/packed");
     fs::read(folder.join(name)).unwrap()
 }
 

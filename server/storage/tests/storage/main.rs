@@ -1,6 +1,6 @@
 //! Tests the storage crate through its public interface, on each engine.
 //!
-//! Not here: the tests that need a process to themselves, `sled_sync` and `stall`.
+//! Not here: `sled_sync`, which needs a process to itself.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -16,5 +16,6 @@ mod format;
 mod model;
 mod race;
 mod snapshot;
+mod stall;
 mod store;
 mod stores;

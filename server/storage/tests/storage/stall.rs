@@ -1,6 +1,5 @@
 //! Tests that compacting a large index delays puts only briefly.
 
-#![expect(clippy::unwrap_used, reason = "a test's helpers may panic")]
 #![expect(clippy::print_stdout, reason = "the figures are worth seeing")]
 
 use std::sync::{Arc, OnceLock};
@@ -54,6 +53,7 @@ impl Writer {
 }
 
 #[test]
+#[ignore = "fills two cores; the suite `storage_stall` runs it"]
 fn a_compaction_of_many_keys_never_holds_a_put_up_for_long() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(StoreOptions {
