@@ -1,44 +1,74 @@
-# The targets that package Ballast, for the Makefile to include. See docs/server/install.md.
+# The targets that package Ballast, for the Makefile to include. See docs/server/install.md and
+# docs/kubernetes/images.md.
 #
 # These variables name programs that are already built, which are then not compiled:
 #   BALLAST_BIN        the server, with ballast-operator and kubectl-ballast beside it
 #   BALLAST_PACKAGING  the program of this folder
 #   BALLAST_ETCDCTL    etcd's client, for the images that stand in for etcd's
+# In the first and the last, a % stands for the architecture.
 
 OUT = $(BALLAST_CACHE)/packages
 # Where `make install-plugin` installs: the folder of `cargo install`.
 BINDIR = $(or $(CARGO_HOME),$(HOME)/.cargo)/bin
+# amd64 or arm64. `make push` takes both, as amd64,arm64.
+ARCH = $(NATIVE_ARCH)
+# Whether to make the images that stand in for etcd's. Their etcdctl needs Go.
+STAND_INS = $(if $(or $(BALLAST_ETCDCTL),$(shell command -v go || true)),true,false)
+
+NATIVE_ARCH = $(subst x86_64,amd64,$(subst aarch64,arm64,$(shell echo $$HOSTTYPE)))
+COMMA = ,
+ARCHES = $(sort $(subst $(COMMA), ,$(ARCH)))
+IS_FOREIGN = $(filter-out $(NATIVE_ARCH),$(ARCH))
+CROSS = $(if $(IS_FOREIGN),./packaging/cross '$(ARCH)')
+CROSS_TARGET = $(subst amd64,x86_64,$(subst arm64,aarch64,$(ARCH)))-unknown-linux-gnu
+CROSS_SERVER = $(CARGO_TARGET_DIR)/$(CROSS_TARGET)/$(notdir $(PROFILE_DIR))/ballast
+# The folder of an architecture's image archives.
+IMAGES_OF = $(OUT)$(addprefix /,$(filter-out $(NATIVE_ARCH),$(1)))
 
 PACKAGING = $(or $(BALLAST_PACKAGING),$(DEV)/ballast-packaging)
-PACKAGED_ETCDCTL = $(or $(BALLAST_ETCDCTL),$(abspath $(BALLAST_CACHE))/packaging/etcdctl)
+PACK = $(CROSS) $(PACKAGING) $(if $(IS_FOREIGN),--arch $(ARCH))
+PACKAGED_SERVER = $(or $(subst %,$(ARCH),$(BALLAST_BIN)),$(if $(IS_FOREIGN),$(CROSS_SERVER),$(SERVER)))
+PACKAGED_DIR = $(dir $(PACKAGED_SERVER))
+PACKAGED_ETCDCTL = $(subst %,$(ARCH),$(or $(BALLAST_ETCDCTL),$(abspath $(BALLAST_CACHE))/packaging/%/etcdctl))
+# Compiles the named programs for ARCH.
+COMPILE = $(if $(BALLAST_BIN),,./.ci/packages && $(CROSS) $(BUILD) $(addprefix --bin ,$(1)))
 # With the flags of the harness, so that the two builds share their compiled packages.
-BUILD_ETCDCTL = CGO_ENABLED=0 GOWORK=off go build -C e2e/go/etcd -trimpath \
+BUILD_ETCDCTL = CGO_ENABLED=0 GOWORK=off $(CROSS) go build -C e2e/go/etcd -trimpath \
 	-gcflags=all=-dwarf=false -ldflags='-s -w' -o $(PACKAGED_ETCDCTL) go.etcd.io/etcd/etcdctl/v3
 
-.PHONY: packages-deb images push install-plugin
-packages-deb images push install-plugin: PROFILE = dist
+.PHONY: programs packages-deb images push install-plugin
+programs packages-deb images push install-plugin: PROFILE = dist
 
-packages-deb: ## a Debian package of the server, in OUT
-	./.ci/packages dpkg-dev
-	$(if $(BALLAST_BIN),,$(BUILD) --bin ballast)
-	./packaging/deb/build $(SERVER) $(OUT)
+PROGRAMS = ballast ballast-operator kubectl-ballast
+programs: ## the server, the operator and the plugin, in OUT; takes ARCH
+	$(call COMPILE,$(PROGRAMS))
+	install -D -t $(OUT) $(addprefix $(PACKAGED_DIR),$(PROGRAMS))
 
-images: packages ## container image archives of the server and the operator, in OUT
-	$(if $(BALLAST_BIN),,$(BUILD) --bin ballast --bin ballast-operator)
-	$(if $(BALLAST_PACKAGING),,$(BUILD_DEV) --bin ballast-packaging)
-	$(PACKAGING) products $(SERVER) $(dir $(SERVER))ballast-operator $(OUT)
-ifeq ($(BALLAST_ETCDCTL),)
-	@command -v go >/dev/null || { echo "the stand-ins for etcd's image need Go 1.26" >&2; exit 1; }
-	$(BUILD_ETCDCTL)
+packages-deb: ## a Debian package of the server, in OUT; takes ARCH=arm64
+	@./.ci/packages dpkg-dev
+	$(call COMPILE,ballast)
+	$(CROSS) ./packaging/deb/build $(PACKAGED_SERVER) $(OUT)
+
+images: ## container image archives of the server and the operator, in OUT; takes ARCH=arm64
+	$(if $(filter true false,$(STAND_INS)),,$(error STAND_INS is '$(STAND_INS)', but must be true or false))
+	$(if $(BALLAST_ETCDCTL)$(filter false,$(STAND_INS)),,@./.ci/packages go)
+	$(call COMPILE,ballast ballast-operator)
+	$(if $(BALLAST_PACKAGING),,./.ci/packages && $(BUILD_DEV) --bin ballast-packaging)
+	$(PACK) products $(PACKAGED_SERVER) $(PACKAGED_DIR)ballast-operator $(call IMAGES_OF,$(ARCH))
+ifeq ($(STAND_INS),true)
+	$(if $(BALLAST_ETCDCTL),,$(BUILD_ETCDCTL))
+	$(PACK) stand-ins $(PACKAGED_SERVER) $(PACKAGED_ETCDCTL) $(call IMAGES_OF,$(ARCH))
+else
+	@echo "Left out: the images that stand in for etcd's, which need Go 1.26. The operator does not use them."
 endif
-	$(PACKAGING) stand-ins $(SERVER) $(PACKAGED_ETCDCTL) $(OUT)
 
 # The script reads REGISTRY and PLAIN_HTTP from the environment, where make puts its arguments.
-push: ## build the images, and push them and the chart to REGISTRY; PLAIN_HTTP=true without TLS
+push: ## build the images, and push them and the chart to REGISTRY; takes ARCH=amd64,arm64, PLAIN_HTTP=true
 	@./packaging/push --check
-	@$(MAKE) --no-print-directory images PROFILE=$(PROFILE)
-	@./packaging/push $(OUT)
+	@for arch in $(filter-out $(NATIVE_ARCH),$(ARCHES)); do ./packaging/cross $$arch true; done
+	@for arch in $(ARCHES); do $(MAKE) --no-print-directory images PROFILE=$(PROFILE) ARCH=$$arch; done
+	@STAND_INS=$(STAND_INS) ./packaging/push $(PACKAGING) $(foreach arch,$(ARCHES),$(call IMAGES_OF,$(arch)))
 
-install-plugin: packages ## install `kubectl ballast` in ~/.cargo/bin, or in BINDIR
-	$(if $(BALLAST_BIN),,$(BUILD) --bin kubectl-ballast)
-	install -D $(dir $(SERVER))kubectl-ballast $(BINDIR)/kubectl-ballast
+install-plugin: ## install `kubectl ballast` in ~/.cargo/bin, or in BINDIR
+	$(call COMPILE,kubectl-ballast)
+	install -D $(PACKAGED_DIR)kubectl-ballast $(BINDIR)/kubectl-ballast

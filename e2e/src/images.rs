@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use ballast_packaging::image::Image;
+use ballast_packaging::platform::Platform;
 use ballast_packaging::{etcd_image, operator_image, store_image, write_products, write_stand_ins};
 use sha2::{Digest as _, Sha256};
 
@@ -41,14 +42,18 @@ pub fn pause() -> Result<PathBuf> {
 /// Writes the images of the store and of the operator, and returns their archives in that order.
 pub fn products() -> Result<Vec<PathBuf>> {
     Ok(vec![
-        cached(&store_image(&paths::server_binary())?)?,
-        cached(&operator_image(&paths::operator_binary())?)?,
+        cached(&store_image(&Platform::native(), &paths::server_binary())?)?,
+        cached(&operator_image(
+            &Platform::native(),
+            &paths::operator_binary(),
+        )?)?,
     ])
 }
 
 /// Writes the image that stands in for etcd's, and returns its archive.
 pub fn etcd() -> Result<PathBuf> {
     cached(&etcd_image::plain(
+        &Platform::native(),
         &paths::server_binary(),
         &tools::path("etcdctl")?,
     )?)
@@ -57,9 +62,9 @@ pub fn etcd() -> Result<PathBuf> {
 /// Writes the archives of `make images` from the programs under test, and returns them.
 pub fn export(dir: &Path) -> Result<Vec<PathBuf>> {
     let server = paths::server_binary();
-    let products = write_products(&server, &paths::operator_binary(), dir)?;
+    let products = write_products(&Platform::native(), &server, &paths::operator_binary(), dir)?;
     tools::ensure(&["etcdctl"], &Progress::new())?;
-    let stand_ins = write_stand_ins(&server, &tools::path("etcdctl")?, dir)?;
+    let stand_ins = write_stand_ins(&Platform::native(), &server, &tools::path("etcdctl")?, dir)?;
     Ok([products, stand_ins].concat())
 }
 

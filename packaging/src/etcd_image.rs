@@ -10,6 +10,7 @@ use ballast_api::API_VERSION;
 
 use crate::RELEASE;
 use crate::image::Image;
+use crate::platform::Platform;
 
 /// kubeadm's `imageRepository`, to which it appends `/etcd`.
 pub const REGISTRY: &str = "ballast.dev";
@@ -32,8 +33,9 @@ pub fn tag() -> String {
     format!("{API_VERSION}-ballast.{RELEASE}")
 }
 
-pub fn plain(server: &Path, etcdctl: &Path) -> Result<Image> {
-    let mut image = Image::new(&format!("{REGISTRY}/etcd:{}", tag())).user("0:0");
+pub fn plain(platform: &Platform, server: &Path, etcdctl: &Path) -> Result<Image> {
+    let mut image =
+        Image::for_platform(platform, &format!("{REGISTRY}/etcd:{}", tag())).user("0:0");
     image.add_stripped_program("/usr/local/bin/ballast", server)?;
     image.add_program("/usr/local/bin/etcdctl", etcdctl)?;
     image.add_link("/usr/local/bin/etcd", "ballast");
@@ -46,12 +48,12 @@ pub fn plain(server: &Path, etcdctl: &Path) -> Result<Image> {
     Ok(image.data_dir("/var/lib/etcd"))
 }
 
-pub fn with_shell(server: &Path, etcdctl: &Path) -> Result<Image> {
-    let mut image = plain(server, etcdctl)?;
+pub fn with_shell(platform: &Platform, server: &Path, etcdctl: &Path) -> Result<Image> {
+    let mut image = plain(platform, server, etcdctl)?;
     image.reference.push_str("-shell");
     for name in SHELL_PROGRAMS.split(' ') {
         let path = Path::new("/usr/bin").join(name);
-        image.add_program(&path, &path)?;
+        image.add_program(&path, &platform.file(&path))?;
     }
     image.add_link("/bin", "usr/bin");
     image.environment = vec![

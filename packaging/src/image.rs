@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result};
 use serde_json::json;
-use sha2::{Digest as _, Sha256};
+
+use crate::blob::Blob;
+use crate::platform::Platform;
 
 /// The default user and group.
 const NONROOT_ID: u64 = 65532;
@@ -27,6 +28,7 @@ pub struct Image {
     pub working_dir: &'static str,
     /// The user and group it runs as, such as `65532:65532`.
     pub user: String,
+    platform: Platform,
     files: BTreeMap<PathBuf, Source>,
     /// Files of the tree, with their modes.
     texts: BTreeMap<PathBuf, (&'static str, u32)>,
@@ -50,25 +52,21 @@ impl Source {
         Ok(Self { path, strip })
     }
 
-    fn read(&self) -> Result<Vec<u8>> {
-        if !self.strip {
-            return fs::read(&self.path).with_context(|| self.path.display().to_string());
+    fn read(&self, platform: &Platform) -> Result<Vec<u8>> {
+        if self.strip {
+            return platform.stripped(&self.path);
         }
-        let dir = tempfile::tempdir()?;
-        let copy = dir.path().join("stripped");
-        stdout(
-            Command::new("strip")
-                .args(["--strip-debug", "-o"])
-                .arg(&copy)
-                .arg(&self.path),
-        )?;
-        Ok(fs::read(copy)?)
+        fs::read(&self.path).with_context(|| self.path.display().to_string())
     }
 }
 
 impl Image {
-    /// An empty image.
+    /// An empty image for this machine.
     pub fn new(reference: &str) -> Self {
+        Self::for_platform(&Platform::native(), reference)
+    }
+
+    pub(crate) fn for_platform(platform: &Platform, reference: &str) -> Self {
         Self {
             reference: reference.to_owned(),
             entrypoint: Vec::new(),
@@ -76,6 +74,7 @@ impl Image {
             environment: vec!["PATH=/usr/local/bin"],
             working_dir: "/",
             user: format!("{NONROOT_ID}:{NONROOT_ID}"),
+            platform: platform.clone(),
             files: BTreeMap::new(),
             texts: BTreeMap::new(),
             links: BTreeMap::new(),
@@ -110,8 +109,8 @@ impl Image {
     }
 
     fn add_with_libraries(&mut self, inside: PathBuf, program: Source) -> Result<()> {
-        for library in shared_libraries(&program.path)? {
-            let source = Source::new(&library, false)?;
+        for library in self.platform.shared_libraries(&program.path)? {
+            let source = Source::new(&self.platform.file(&library), false)?;
             self.files.insert(library, source);
         }
         self.files.insert(inside, program);
@@ -148,7 +147,7 @@ impl Image {
     pub fn write(&self, path: &Path) -> Result<()> {
         let layer = Blob::new(self.layer().context("packing the image's files")?);
         let config = Blob::of_json(&json!({
-            "architecture": architecture(),
+            "architecture": self.platform.architecture,
             "os": "linux",
             "config": {
                 "Entrypoint": self.entrypoint,
@@ -174,7 +173,7 @@ impl Image {
             "io.containerd.image.name": self.reference,
             "org.opencontainers.image.ref.name": tag,
         });
-        entry["platform"] = json!({ "architecture": architecture(), "os": "linux" });
+        entry["platform"] = json!({ "architecture": self.platform.architecture, "os": "linux" });
         let index = serde_json::to_vec(&json!({ "schemaVersion": 2, "manifests": [entry] }))?;
         let docker_manifest = serde_json::to_vec(&json!([{
             "Config": config.path(),
@@ -222,7 +221,7 @@ impl Image {
             archive.append_data(&mut header, folder.strip_prefix("/")?, std::io::empty())?;
         }
         for (inside, source) in &self.files {
-            let bytes = source.read()?;
+            let bytes = source.read(&self.platform)?;
             append(
                 &mut archive,
                 &inside.strip_prefix("/")?.to_string_lossy(),
@@ -243,58 +242,6 @@ impl Image {
     }
 }
 
-/// The shared libraries a program is linked to, its loader among them.
-fn shared_libraries(program: &Path) -> Result<Vec<PathBuf>> {
-    let output = Command::new("ldd").arg(program).output().context("ldd")?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    let errors = String::from_utf8_lossy(&output.stderr);
-    if !output.status.success() {
-        if text.contains("not a dynamic executable") || errors.contains("not a dynamic executable")
-        {
-            return Ok(Vec::new());
-        }
-        bail!("ldd {}: {errors}", program.display());
-    }
-    // A position-independent Go program has no libraries, but needs the loader that ldd omits.
-    if text.contains("statically linked") {
-        let headers = stdout(
-            Command::new("readelf")
-                .arg("-l")
-                .arg(program)
-                .env("LC_ALL", "C"),
-        )?;
-        let loader = |line: &str| {
-            Some(
-                line.split_once("interpreter: ")?
-                    .1
-                    .strip_suffix(']')?
-                    .into(),
-            )
-        };
-        return Ok(headers.lines().filter_map(loader).collect());
-    }
-    // A line is `name => /path (address)` or `/path (address)`. The vDSO has no path.
-    let path = |line: &str| {
-        let target = line
-            .split_once("=>")
-            .map_or(line, |(_, target)| target)
-            .trim();
-        target
-            .starts_with('/')
-            .then(|| target.split(' ').next().unwrap_or(target).into())
-    };
-    Ok(text.lines().filter_map(path).collect())
-}
-
-fn stdout(command: &mut Command) -> Result<String> {
-    let output = command
-        .output()
-        .with_context(|| format!("failed to start {}", command.get_program().display()))?;
-    let errors = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{command:?} failed: {errors}");
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-}
-
 fn append(
     archive: &mut tar::Builder<impl std::io::Write>,
     path: &str,
@@ -310,39 +257,6 @@ fn header(size: usize, mode: u32) -> tar::Header {
     header.set_mode(mode);
     header.set_mtime(0);
     header
-}
-
-/// A part of an image, which is named by its digest.
-struct Blob {
-    bytes: Vec<u8>,
-    digest: String,
-}
-
-impl Blob {
-    fn new(bytes: Vec<u8>) -> Self {
-        let digest = format!("sha256:{}", hex::encode(Sha256::digest(&bytes)));
-        Self { bytes, digest }
-    }
-
-    fn of_json(value: &serde_json::Value) -> Result<Self> {
-        Ok(Self::new(serde_json::to_vec(value)?))
-    }
-
-    fn path(&self) -> String {
-        self.digest.replace("sha256:", "blobs/sha256/")
-    }
-
-    fn descriptor(&self, media_type: &str) -> serde_json::Value {
-        json!({ "mediaType": media_type, "digest": self.digest, "size": self.bytes.len() })
-    }
-}
-
-fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
 }
 
 #[cfg(test)]

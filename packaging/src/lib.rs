@@ -1,10 +1,14 @@
 //! Builds Ballast's container images from programs that are already compiled.
 //!
 //! `make images` writes them as archives, and the harness imports the same images into its nodes.
+//! The Containerfile makes equal ones, which the suite `install_containerfile` checks.
 //! Not here: the Debian package (`packaging/deb`), and pushing to a registry (`packaging/push`).
 
+mod blob;
 pub mod etcd_image;
 pub mod image;
+pub mod index;
+pub mod platform;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,6 +16,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 
 use crate::image::Image;
+use crate::platform::Platform;
 
 /// The tag of the store's and the operator's image.
 pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
@@ -20,18 +25,18 @@ pub const STORE_REPOSITORY: &str = "ballast";
 /// The chart's default for `image.repository`.
 pub const OPERATOR_REPOSITORY: &str = "ballast-operator";
 
-pub fn store_image(server: &Path) -> Result<Image> {
-    Ok(product_image(STORE_REPOSITORY, server)?.data_dir("/var/lib/ballast"))
+pub fn store_image(platform: &Platform, server: &Path) -> Result<Image> {
+    Ok(product_image(platform, STORE_REPOSITORY, server)?.data_dir("/var/lib/ballast"))
 }
 
-pub fn operator_image(operator: &Path) -> Result<Image> {
-    product_image(OPERATOR_REPOSITORY, operator)
+pub fn operator_image(platform: &Platform, operator: &Path) -> Result<Image> {
+    product_image(platform, OPERATOR_REPOSITORY, operator)
 }
 
 /// An image that runs `program`. The repository and the program in it are both called `name`.
-fn product_image(name: &str, program: &Path) -> Result<Image> {
+fn product_image(platform: &Platform, name: &str, program: &Path) -> Result<Image> {
     // containerd expands a pod's `name:tag` to this reference.
-    let mut image = Image::new(&format!("docker.io/library/{name}:{RELEASE}"));
+    let mut image = Image::for_platform(platform, &format!("docker.io/library/{name}:{RELEASE}"));
     let inside = format!("/usr/local/bin/{name}");
     image.add_stripped_program(&inside, program)?;
     image.entrypoint.push(inside);
@@ -39,17 +44,31 @@ fn product_image(name: &str, program: &Path) -> Result<Image> {
 }
 
 /// Writes the images of the store and the operator into `dir`, and returns their archives.
-pub fn write_products(server: &Path, operator: &Path, dir: &Path) -> Result<[PathBuf; 2]> {
+pub fn write_products(
+    platform: &Platform,
+    server: &Path,
+    operator: &Path,
+    dir: &Path,
+) -> Result<[PathBuf; 2]> {
     Ok([
-        write(&store_image(server)?, STORE_REPOSITORY, dir)?,
-        write(&operator_image(operator)?, OPERATOR_REPOSITORY, dir)?,
+        write(&store_image(platform, server)?, STORE_REPOSITORY, dir)?,
+        write(
+            &operator_image(platform, operator)?,
+            OPERATOR_REPOSITORY,
+            dir,
+        )?,
     ])
 }
 
 /// Writes the images that stand in for etcd's into `dir`, and returns their archives.
-pub fn write_stand_ins(server: &Path, etcdctl: &Path, dir: &Path) -> Result<[PathBuf; 2]> {
-    let plain = etcd_image::plain(server, etcdctl)?;
-    let with_shell = etcd_image::with_shell(server, etcdctl)?;
+pub fn write_stand_ins(
+    platform: &Platform,
+    server: &Path,
+    etcdctl: &Path,
+    dir: &Path,
+) -> Result<[PathBuf; 2]> {
+    let plain = etcd_image::plain(platform, server, etcdctl)?;
+    let with_shell = etcd_image::with_shell(platform, server, etcdctl)?;
     Ok([
         write(&plain, "ballast-etcd", dir)?,
         write(&with_shell, "ballast-etcd-shell", dir)?,

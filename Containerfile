@@ -1,0 +1,61 @@
+# Builds Ballast with Docker or Podman alone. See docs/kubernetes/images.md.
+#
+#   docker build -f Containerfile --target ballast -t ballast .
+#
+# The targets:
+#   ballast, ballast-operator   the same images as `make images` writes
+#   plugin                      only the file kubectl-ballast, for --output
+#   shell                       bash, kubectl and the plugin, for a machine that is not Linux
+
+# Needs Rust, make, a C compiler, pkg-config and OpenSSL's headers. The images get its C library.
+ARG RUST_IMAGE=rust:1.95.0-bookworm
+# Only `shell` uses it.
+ARG KUBECTL_IMAGE=registry.k8s.io/kubectl:v1.36.3
+
+FROM $RUST_IMAGE AS build
+# dev, release or dist: see Cargo.toml.
+ARG PROFILE=dist
+WORKDIR /src
+COPY . .
+# Cargo compares file times, so without `touch` it could take another clone's build from the cache.
+RUN --mount=type=cache,id=ballast-crates,target=/usr/local/cargo/registry,sharing=locked \
+    --mount=type=cache,id=ballast-target,target=/target,sharing=locked \
+    find . -type f -exec touch {} + && \
+    CARGO_INCREMENTAL=0 CARGO_TARGET_DIR="/target/$(uname -m)" \
+    make programs PROFILE="$PROFILE" OUT=/programs && \
+    strip --strip-debug /programs/*
+# Each image's file system: the program, its shared libraries, and /tmp.
+RUN set -e; \
+    for name in ballast ballast-operator; do \
+        install -D "/programs/$name" "/images/$name/usr/local/bin/$name"; \
+        for library in $(ldd "/programs/$name" | grep -o '/[^ ]*'); do \
+            install -D "$library" "/images/$name$library"; \
+        done; \
+        install -d -m 1777 "/images/$name/tmp"; \
+    done; \
+    install -d -o 65532 -g 65532 /images/ballast/var/lib/ballast
+
+FROM scratch AS plugin
+COPY --from=build /programs/kubectl-ballast /
+
+FROM $KUBECTL_IMAGE AS kubectl
+
+FROM $RUST_IMAGE AS shell
+COPY --from=kubectl /bin/kubectl /usr/local/bin/
+COPY --from=build /programs/kubectl-ballast /usr/local/bin/
+WORKDIR /ballast
+CMD ["bash"]
+
+FROM scratch AS ballast-operator
+COPY --from=build /images/ballast-operator /
+ENV PATH=/usr/local/bin
+WORKDIR /
+USER 65532:65532
+ENTRYPOINT ["/usr/local/bin/ballast-operator"]
+
+FROM scratch AS ballast
+COPY --from=build /images/ballast /
+ENV PATH=/usr/local/bin
+WORKDIR /
+USER 65532:65532
+ENTRYPOINT ["/usr/local/bin/ballast"]
