@@ -4,13 +4,13 @@
 //! has its own network, mount and process namespaces, so several can run side by side and none
 //! leaves anything behind. The harness knows the server and the operator only as programs.
 
-pub mod bench;
 pub mod checks;
 pub mod diff;
 pub mod faults;
 pub mod host;
 pub mod images;
 pub mod kubernetes;
+pub mod load;
 pub mod markdown;
 pub mod nemesis;
 pub mod planted;

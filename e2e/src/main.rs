@@ -1,6 +1,8 @@
 //! Parses the command line of `ballast-e2e`, which most Makefile targets call.
 
+use std::ffi::OsString;
 use std::net::SocketAddr;
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -11,11 +13,11 @@ use ballast_e2e::kubernetes::control_plane::StoreKind;
 use ballast_e2e::kubernetes::{forward, node_init, provisioner};
 use ballast_e2e::progress::{Progress, say};
 use ballast_e2e::up::{self, UpOptions};
-use ballast_e2e::{bench, diff, nemesis, planted, upstream};
+use ballast_e2e::{diff, nemesis, planted, upstream};
 use ballast_e2e::{images, suites};
 use clap::{Parser, Subcommand};
 
-/// Runs Ballast's test cluster, suites and benchmarks on one machine.
+/// Runs Ballast's test cluster and suites on one machine.
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
@@ -64,16 +66,13 @@ enum Command {
     Planted(planted::Args),
     /// Inject faults into a cluster under load, and check the clients' histories.
     Nemesis(nemesis::Args),
-    /// Measure the server under test against real etcd.
-    Bench(bench::Args),
-    /// Measure the archive: what a disaster loses, what archiving costs, how long a restore takes.
-    BenchArchive(bench::archive::Args),
-    /// Measure the server against real etcd under the traffic that Kubernetes sends for N nodes.
-    BenchNodes(bench::nodes::Args),
-    /// Measure request latency during compaction and defragmentation.
-    Latency(bench::latency::Args),
-    /// Measure a modest client beside a flood, with and without `--client-share`.
-    Shares(bench::shares::Args),
+    /// Run the command of this name of `ballast-bench`.
+    #[command(visible_aliases = ["bench-archive", "bench-nodes", "latency", "shares"])]
+    #[command(disable_help_flag = true)]
+    Bench {
+        #[arg(allow_hyphen_values = true)]
+        arguments: Vec<OsString>,
+    },
     /// Build or install the named Go tools, or all of them.
     Tools { names: Vec<String> },
     /// Install the packages a node needs.
@@ -142,19 +141,7 @@ fn run(command: Command) -> Result<()> {
         Command::Diff(arguments) => tokio::runtime::Runtime::new()?.block_on(diff::run(&arguments)),
         Command::Planted(arguments) => planted::run(&arguments),
         Command::Nemesis(arguments) => nemesis::run(&arguments),
-        Command::Bench(arguments) => {
-            tokio::runtime::Runtime::new()?.block_on(bench::run(&arguments))
-        }
-        Command::BenchArchive(arguments) => {
-            tokio::runtime::Runtime::new()?.block_on(Box::pin(bench::archive::run(&arguments)))
-        }
-        Command::BenchNodes(arguments) => bench::nodes::run(&arguments),
-        Command::Latency(arguments) => {
-            tokio::runtime::Runtime::new()?.block_on(bench::latency::run(&arguments))
-        }
-        Command::Shares(arguments) => {
-            tokio::runtime::Runtime::new()?.block_on(bench::shares::run(&arguments))
-        }
+        Command::Bench { .. } => run_benchmark(),
         Command::Tools { names } => {
             let progress = Progress::new();
             let all = tools::names();
@@ -186,4 +173,16 @@ fn run(command: Command) -> Result<()> {
             to,
         } => forward::run(&namespace, listen, to),
     }
+}
+
+/// Replaces this process by the `ballast-bench` beside it, with the same arguments.
+fn run_benchmark() -> Result<()> {
+    let program = std::env::current_exe()?.with_file_name("ballast-bench");
+    let error = std::process::Command::new(&program)
+        .args(std::env::args_os().skip(1))
+        .exec();
+    anyhow::bail!(
+        "cannot run {}: {error}; `make build` builds it, and `make build-bench` its release build",
+        program.display()
+    )
 }

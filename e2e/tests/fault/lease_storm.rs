@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb::{LeaseGrantRequest, LeaseLeasesRequest, PutRequest, RangeRequest};
-use ballast_e2e::bench::load::{Kind, Measured, Plan, run};
+use ballast_e2e::load::{Kind, Measured, Plan, run};
 use ballast_e2e::progress::say;
 use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
 use ballast_e2e::wait::{self, wait_for};

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use ballast_e2e::bench::requests::current_revision;
 use ballast_e2e::checks::kill_history::{Attempt, Workload, check_history, history, write};
+use ballast_e2e::load::requests::current_revision;
 use ballast_e2e::progress::say;
 use ballast_e2e::servers::store_server::{Program, StoreServer};
 use ballast_e2e::wait::wait_for;

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::error::Error as EtcdError;
-use ballast_e2e::bench::application::send;
 use ballast_e2e::checks::crash_rounds::hash;
 use ballast_e2e::host::command::stdout;
 use ballast_e2e::host::tools;
@@ -19,7 +18,6 @@ use ballast_e2e::wait::{TIMEOUT, now, wait_for};
 use ballast_testkit::process::ServerProcess;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use http::Method;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -185,9 +183,10 @@ impl ApiServer {
     async fn write_and_list(&mut self) -> Result<()> {
         let object = json!({"metadata": {"generateName": "moved-"}});
         let create = || async {
-            send(&self.client, Method::POST, CONFIG_MAPS, &object)
-                .await
-                .map(Some)
+            let request = http::Request::post(CONFIG_MAPS)
+                .header(http::header::CONTENT_TYPE, "application/json")
+                .body(serde_json::to_vec(&object)?)?;
+            Ok(Some(self.client.request::<Value>(request).await?))
         };
         let created = wait_for("a write through the API server", TIMEOUT, create).await;
         let metadata = created.with_context(|| self.process.log())?["metadata"].take();

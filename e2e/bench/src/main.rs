@@ -1,0 +1,61 @@
+//! Parses the command line of `ballast-bench`, whose results are in docs/benchmarks.
+//!
+//! Each command is a module. The harness runs the servers and generates the load, `cost` reads what
+//! the servers use, and `table`, `machine` and `page` present the results.
+
+mod apiserver;
+mod application;
+mod archive;
+mod compare;
+mod control;
+mod cost;
+mod latency;
+mod machine;
+mod nodes;
+mod page;
+mod page_cache;
+mod shares;
+mod table;
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use ballast_e2e::progress::say;
+use clap::Parser;
+use tokio::runtime::Runtime;
+
+/// Measures the server at `$BALLAST_BIN`, or the release build, on this machine.
+#[derive(Parser)]
+#[command(version)]
+enum Command {
+    /// Measure the server under test against real etcd.
+    Bench(compare::Args),
+    /// Measure the archive: what a disaster loses, what archiving costs, how long a restore takes.
+    BenchArchive(archive::Args),
+    /// Measure the server against real etcd under the traffic that Kubernetes sends for N nodes.
+    BenchNodes(nodes::Args),
+    /// Measure request latency during compaction and defragmentation.
+    Latency(latency::Args),
+    /// Measure a modest client beside a flood, with and without `--client-share`.
+    Shares(shares::Args),
+}
+
+fn main() -> ExitCode {
+    match run(&Command::parse()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            say(&format!("ballast-bench: {error:#}"));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(command: &Command) -> Result<()> {
+    match command {
+        Command::Bench(args) => Runtime::new()?.block_on(compare::run(args)),
+        Command::BenchArchive(args) => Runtime::new()?.block_on(Box::pin(archive::run(args))),
+        Command::BenchNodes(args) => nodes::run(args),
+        Command::Latency(args) => Runtime::new()?.block_on(latency::run(args)),
+        Command::Shares(args) => Runtime::new()?.block_on(shares::run(args)),
+    }
+}
