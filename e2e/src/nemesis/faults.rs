@@ -153,9 +153,9 @@ pub async fn inject(
         | Fault::Loss
         | Fault::Delay => {
             let links = links(fault, members, random).await?;
-            members.network()?.set(&links)?;
+            members.setup.network()?.set(&links)?;
             tokio::time::sleep(hold).await;
-            members.network()?.set(&Links::default())?;
+            members.setup.network()?.set(&Links::default())?;
             Ok(format!("{links:?} for {hold:?}"))
         }
         Fault::SlowDisk => {
@@ -340,7 +340,7 @@ async fn empty_disk(members: &mut Members, random: &mut StdRng, hold: Duration) 
     for &index in &order[1..] {
         members.all[index].kill()?;
     }
-    members.all[emptied].lose_disk()?;
+    members.lose_disk(emptied)?;
     order.shuffle(random);
     let apart = Duration::from_secs(random.random_range(0..3));
     for &index in &order {

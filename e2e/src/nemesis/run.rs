@@ -145,7 +145,7 @@ struct Nemesis {
 
 impl Nemesis {
     fn new(members: Members, seed: u64, args: &Args, folder: &Path) -> Result<Self> {
-        let program = members.program().clone();
+        let program = members.setup.program.clone();
         let other = if let Some(path) = &args.other {
             path.canonicalize()?
         } else {

@@ -1,4 +1,4 @@
-//! What every test of a running server needs: processes, ports, waiting and clients.
+//! What every test of a running server needs: members, clusters, ports, waiting and clients.
 //!
 //! The tests in `server/tests` and the suites in `e2e` build on this crate. It links neither the
 //! server nor Kubernetes' client, and runs real etcd as well as Ballast.
@@ -6,6 +6,8 @@
 pub mod client;
 pub mod dynamic;
 pub mod http;
+pub mod members;
 pub mod ports;
 pub mod process;
+pub mod server;
 pub mod wait;

@@ -35,6 +35,8 @@ pub struct ServerProcess {
     /// Set once the child is reaped.
     status: Option<ExitStatus>,
     log: PathBuf,
+    /// The bytes that earlier runs have left in the log.
+    log_start: usize,
     /// Deletes the log on drop, unless the caller chose its path.
     temporary_log: Option<TempPath>,
 }
@@ -50,10 +52,12 @@ impl ServerProcess {
 
     /// Starts the command with its output appended to `log`.
     pub fn spawn_with_log(command: &mut Command, log: &Path) -> Result<Self> {
+        let log_start = fs::metadata(log).map_or(0, |file| file.len() as usize);
         Ok(Self {
             child: spawn_unmanaged(command, log)?,
             status: None,
             log: log.to_owned(),
+            log_start,
             temporary_log: None,
         })
     }
@@ -62,9 +66,10 @@ impl ServerProcess {
         self.child.id()
     }
 
-    /// Standard output and standard error so far.
+    /// This run's standard output and standard error so far.
     pub fn log(&self) -> String {
-        read_log(&self.log)
+        let bytes = fs::read(&self.log).unwrap_or_default();
+        String::from_utf8_lossy(bytes.get(self.log_start..).unwrap_or_default()).into_owned()
     }
 
     /// The exit status, or `None` while the process runs.
@@ -204,6 +209,18 @@ mod tests {
                 .to_string()
                 .contains("already exited")
         );
+    }
+
+    #[test]
+    fn a_run_does_not_see_what_an_earlier_one_logged() {
+        let log = NamedTempFile::new().unwrap();
+        for word in ["first", "second"] {
+            let mut echo = Command::new("echo");
+            let mut process = ServerProcess::spawn_with_log(echo.arg(word), log.path()).unwrap();
+            process.wait_exit_blocking(TIMEOUT).unwrap();
+            assert_eq!(process.log().trim(), word);
+        }
+        assert_eq!(read_log(log.path()), "first\nsecond\n");
     }
 
     #[test]

@@ -120,7 +120,7 @@ fn a_learner_on_a_slow_link_catches_up_by_snapshot_and_by_log() -> Result<()> {
         }
         let mut links = Links::default();
         links.kilobits.insert(members.all[0].number()?, 4_000);
-        members.network()?.set(&links)?;
+        members.setup.network()?.set(&links)?;
         let learner = members.add(true).await?;
         let caught_up = || async {
             let last = members.status(0).await?.raft_applied_index;

@@ -233,7 +233,7 @@ async fn learner(real: &mut Real) -> Result<()> {
     for member in &real.members.all {
         slow.kilobits.insert(member.number()?, 1_000);
     }
-    real.members.network()?.set(&slow)?;
+    real.members.setup.network()?.set(&slow)?;
     let index = real.members.add(true).await?;
     let metrics = real.metrics(index)?;
     wait::wait_for("the learner reports its snapshot", TIMEOUT, || async {
@@ -244,7 +244,7 @@ async fn learner(real: &mut Real) -> Result<()> {
     let behind = model_with_learner(Some(Defect::Slow));
     real.agrees("a learner that is behind", index, &behind)
         .await?;
-    real.members.network()?.set(&Links::default())?;
+    real.members.setup.network()?.set(&Links::default())?;
     real.agrees(
         "a learner that has caught up",
         index,

@@ -317,7 +317,7 @@ fn isolate(members: &Members, member: usize, others: &[usize]) -> Result<()> {
     for &index in others {
         links.cut_both(number, members.all[index].number()?);
     }
-    members.network()?.set(&links)
+    members.setup.network()?.set(&links)
 }
 
 /// etcd-io/etcd#15247, #12528: the leader is paused while clients renew a lease through the other
@@ -376,7 +376,7 @@ fn a_paused_leader_expires_no_lease_that_other_members_renewed() -> Result<()> {
             !matches!(read, Ok(Ok(_))),
             "a partitioned leader served a linearizable read: {read:?}"
         );
-        members.network()?.set(&Links::default())?;
+        members.setup.network()?.set(&Links::default())?;
         // Recovery may take longer than the TTL, so the renewals continue.
         tokio::select! {
             healthy = members.wait_healthy(TIMEOUT) => healthy?,
@@ -585,7 +585,7 @@ async fn a_voter_that_never_starts_does_not_cost_the_quorum() -> Result<()> {
             is_learner: false,
         })
         .await?;
-    let quorum_stays = !members.program().is_etcd();
+    let quorum_stays = !members.setup.program.is_etcd();
     let timeout = if quorum_stays {
         TIMEOUT
     } else {

@@ -251,7 +251,7 @@ async fn a_restarted_member_delays_its_first_vote() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopping_leader_does_not_wait_for_peer_streams() {
     let mut cluster = Cluster::start(3, &[]).await;
-    for member in &cluster.members {
+    for member in &cluster.members.all {
         member.put("k", "v").await.unwrap();
     }
     let leader = cluster.leader().await;
@@ -260,7 +260,7 @@ async fn a_stopping_leader_does_not_wait_for_peer_streams() {
     stopped.wait_for_log("\"stopped\"").await;
     let log = stopped.log();
     assert!(!log.contains("did not drain in time"), "{log}");
-    cluster.members.remove(leader);
+    cluster.members.all.remove(leader);
     cluster.members[0].put_eventually("k", "w").await;
 }
 
@@ -287,10 +287,10 @@ async fn members_that_stop_under_writes_log_no_error() {
         reached().await.filter(|revision| *revision > start + 500)
     })
     .await;
-    for member in &cluster.members {
+    for member in &cluster.members.all {
         member.signal(Signal::TERM);
     }
-    for member in &mut cluster.members {
+    for member in &mut cluster.members.all {
         member.wait_exit().await;
         member.wait_for_log("\"stopped\"").await;
         let log = member.log();

@@ -27,7 +27,7 @@ async fn a_forced_member_continues_alone_rejects_the_others_and_grows_again() {
     cluster.members.swap(0, (leader + 1) % 3);
     let own = cluster.members[0].id().await;
     let lost = [cluster.members[1].id().await, cluster.members[2].id().await];
-    for member in &mut cluster.members {
+    for member in &mut cluster.members.all {
         member.kill();
     }
     let mut others = cluster.members.split_off(1);
@@ -88,7 +88,7 @@ async fn a_forced_member_continues_alone_rejects_the_others_and_grows_again() {
     other.put_eventually("three", "1").await;
     cluster.run(leader, "existing");
     cluster.ready().await;
-    for member in &cluster.members {
+    for member in &cluster.members.all {
         assert_eq!(member.get("alone").await.unwrap().as_deref(), Some("2"));
     }
     cluster.wait_for_equal_hashes().await;
@@ -160,7 +160,7 @@ async fn installing_a_snapshot_does_not_force_a_new_cluster_again() {
     cluster.wait_for_equal_hashes().await;
     cluster.ready().await;
     assert!(member_ids(&cluster).await.contains(&behind));
-    for member in &cluster.members {
+    for member in &cluster.members.all {
         assert_eq!(member.get("k").await.unwrap().as_deref(), Some("last"));
     }
 }

@@ -1,17 +1,17 @@
-//! Runs a cluster of member processes on loopback, which are killed when the test ends.
+//! Runs the testkit's cluster on the binary that cargo built, with calls that panic on failure.
 
-use std::path::{Path, PathBuf};
+use std::ops::{Deref, DerefMut};
+use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::time::Duration;
 
 use ballast_api::ballastpeerpb::peer_client::PeerClient;
-use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::client::Client;
 use ballast_testkit::http::get;
-use ballast_testkit::ports::{free_port, local_url};
-use ballast_testkit::process::{ServerProcess, listen_flags};
-use ballast_testkit::wait::{TIMEOUT, eventually, wait_for};
+use ballast_testkit::members::{Members, Setup};
+use ballast_testkit::server::{MemberConfig, Server};
+use ballast_testkit::wait::{TIMEOUT, eventually};
 use pb::cluster_client::ClusterClient;
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
@@ -28,44 +28,54 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// One member, running or not.
 pub(crate) struct Member {
     pub(crate) name: String,
-    client_port: u16,
-    peer_port: u16,
-    peer_scheme: &'static str,
-    /// The socket file of a `unix://` peer URL.
-    socket: PathBuf,
-    dir: PathBuf,
-    /// The latest run, which may have exited.
-    process: Option<ServerProcess>,
+    server: Server<PathBuf>,
+}
+
+impl Deref for Member {
+    type Target = Server<PathBuf>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.server
+    }
+}
+
+impl DerefMut for Member {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.server
+    }
+}
+
+/// Members on loopback or on Unix sockets, whose peer URLs have this scheme.
+pub(crate) struct Local(&'static str);
+
+impl Setup for Local {
+    type Program = PathBuf;
+    type Member = Member;
+
+    fn prepare(&self, _: u8, mut config: MemberConfig) -> anyhow::Result<Member> {
+        let (program, name) = (PathBuf::from(ballast().get_program()), config.name.clone());
+        config.peer_scheme = self.0;
+        let mut server = Server::prepare_at(&program, &[], config.clone())?;
+        if self.0.starts_with("unix") {
+            config.peer = server.folder().join("peer.sock").display().to_string();
+            server.set_config(config);
+        }
+        Ok(Member { name, server })
+    }
 }
 
 /// The members, and the settings for those that start next.
 pub(crate) struct Cluster {
-    pub(crate) members: Vec<Member>,
+    pub(crate) members: Members<Local>,
     flags: Vec<String>,
     /// The value of `BALLAST_PRETEND_VERSION`.
     version: Option<String>,
     token: String,
-    folder: tempfile::TempDir,
-    /// Peers connect over Unix sockets.
-    sockets: bool,
-    /// Counts removed members too, so that names are never reused.
-    members_created: usize,
 }
 
 impl Member {
-    pub(crate) fn peer_url(&self) -> String {
-        match self.peer_scheme {
-            "unix" | "unixs" => format!("{}://{}", self.peer_scheme, self.socket.display()),
-            scheme => format!("{scheme}://127.0.0.1:{}", self.peer_port),
-        }
-    }
-
     pub(crate) fn client_url(&self) -> String {
-        local_url(self.client_port)
-    }
-
-    pub(crate) fn data_dir(&self) -> &Path {
-        &self.dir
+        format!("http://{}", self.endpoint())
     }
 
     fn client(&self) -> Client {
@@ -153,47 +163,48 @@ impl Member {
     }
 
     pub(crate) fn pid(&self) -> u32 {
-        self.process.as_ref().unwrap().id()
+        self.server.pid().unwrap()
     }
 
+    /// Does nothing if the member is down.
     pub(crate) fn kill(&mut self) {
-        self.process.as_mut().unwrap().kill().unwrap();
+        if self.is_started() {
+            self.server.kill().unwrap();
+        }
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
-        self.process.as_ref().unwrap().signal(signal).unwrap();
+        self.server.signal(signal).unwrap();
     }
 
-    /// Returns once all threads have stopped.
     pub(crate) fn pause(&self) {
-        self.process.as_ref().unwrap().pause().unwrap();
+        self.server.pause().unwrap();
     }
 
     pub(crate) fn resume(&self) {
-        self.signal(Signal::CONT);
+        self.server.resume().unwrap();
     }
 
     pub(crate) async fn wait_exit(&mut self) -> ExitStatus {
-        let process = self.process.as_mut().unwrap();
-        process.wait_exit(TIMEOUT).await.unwrap()
+        self.server.wait_exit(TIMEOUT).await.unwrap()
     }
 
     /// The output since the last start.
     pub(crate) fn log(&self) -> String {
-        self.process
-            .as_ref()
-            .map(ServerProcess::log)
-            .unwrap_or_default()
+        self.latest_log()
     }
 
     pub(crate) async fn wait_for_log(&mut self, text: &str) {
-        let process = self.process.as_mut().unwrap();
-        process.wait_for_log(text).await.unwrap();
+        self.server.wait_for_log(text).await.unwrap();
     }
 
     /// Runs `ballast check` on a stopped member, and returns the exit code and the output.
     pub(crate) fn check(&self) -> (Option<i32>, String) {
-        let output = ballast().arg("check").arg(&self.dir).output().unwrap();
+        let output = ballast()
+            .arg("check")
+            .arg(self.data_dir())
+            .output()
+            .unwrap();
         let printed = [output.stdout, output.stderr].concat();
         (
             output.status.code(),
@@ -203,7 +214,8 @@ impl Member {
 
     /// Switches to an empty data directory, as if the disk had been replaced.
     pub(crate) fn lose_data(&mut self) {
-        self.dir.set_extension("new");
+        self.server
+            .set_data_dir(self.data_dir().with_extension("new"));
     }
 }
 
@@ -214,20 +226,22 @@ impl Cluster {
     }
 
     fn prepare_at(count: usize, flags: &[&str], sockets: bool) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let mut cluster = Self {
-            members: Vec::new(),
+        // Peers use TLS if the flags give them certificates.
+        let tls = ["--peer-cert-file", "--peer-auto-tls"];
+        let secure = |flag: &&str| tls.iter().any(|name| flag.starts_with(name));
+        let scheme = match (sockets, flags.iter().any(secure)) {
+            (false, false) => "http",
+            (false, true) => "https",
+            (true, false) => "unix",
+            (true, true) => "unixs",
+        };
+        let members = Members::prepare(Local(scheme), count).unwrap();
+        Self {
             version: None,
             flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
-            token: folder.path().display().to_string(),
-            folder,
-            sockets,
-            members_created: 0,
-        };
-        for _ in 0..count {
-            cluster.add_member();
+            token: members[0].folder().display().to_string(),
+            members,
         }
-        cluster
     }
 
     /// Starts a new cluster and waits until every member serves.
@@ -248,51 +262,14 @@ impl Cluster {
         self
     }
 
-    /// Waits until every member answers a linearizable read.
-    pub(crate) async fn ready(&self) {
-        for member in &self.members {
-            let read = || async { Ok(Some(member.client().check_health().await?)) };
-            if let Err(error) = wait_for("a linearizable read", TIMEOUT, read).await {
-                let logs = self.members.iter().map(|member| {
-                    let (name, log) = (&member.name, member.log());
-                    format!("== {name}\n{log}\n")
-                });
-                panic!(
-                    "{} is not ready: {error:#}\n{}",
-                    member.name,
-                    logs.collect::<String>()
-                );
-            }
-        }
+    /// Waits until all members agree on the leader and answer a linearizable read.
+    pub(crate) async fn ready(&mut self) {
+        self.members.wait_healthy(TIMEOUT).await.unwrap();
     }
 
     /// Allocates ports and a directory for one more member, and returns its index.
     pub(crate) fn add_member(&mut self) -> usize {
-        let index = self.members.len();
-        self.members_created += 1;
-        let name = format!("m{}", self.members_created);
-        self.members.push(Member {
-            dir: self.folder.path().join(&name),
-            socket: self.folder.path().join(format!("{name}.sock")),
-            name,
-            client_port: free_port(),
-            peer_port: free_port(),
-            peer_scheme: self.peer_scheme(),
-            process: None,
-        });
-        index
-    }
-
-    /// Peers use TLS if the flags give them certificates.
-    fn peer_scheme(&self) -> &'static str {
-        let tls = ["--peer-cert-file", "--peer-auto-tls"];
-        let secure = |flag: &String| tls.iter().any(|name| flag.starts_with(name));
-        match (self.sockets, self.flags.iter().any(secure)) {
-            (false, false) => "http",
-            (false, true) => "https",
-            (true, false) => "unix",
-            (true, true) => "unixs",
-        }
+        self.members.configure_member().unwrap()
     }
 
     /// Members that start from now on report this version instead of the build's.
@@ -330,90 +307,40 @@ impl Cluster {
 
     /// Like [`Self::run`], with flags that override the usual ones.
     pub(crate) fn run_with(&mut self, index: usize, state: &str, flags: &[String]) {
-        let all: Vec<String> = self
-            .members
-            .iter()
-            .map(|member| format!("{}={}", member.name, member.peer_url()))
-            .collect();
-        let initial_cluster = all.join(",");
+        assert!(matches!(state, "new" | "existing"), "{state}");
+        let config = MemberConfig {
+            initial_cluster: Some(self.members.initial_cluster()),
+            joins: state == "existing",
+            ..self.members[index].config().clone()
+        };
+        let token = format!("--initial-cluster-token={}", self.token);
+        let flags = [&token].into_iter().chain(&self.flags).chain(flags);
         let member = &mut self.members[index];
-        if let Some(previous) = &mut member.process {
-            assert!(
-                previous.try_wait().unwrap().is_some(),
-                "{} is already running",
-                member.name
-            );
+        member.set_config(config);
+        member.set_flags(&flags.map(String::as_str).collect::<Vec<_>>());
+        member.clear_environment();
+        if let Some(version) = &self.version {
+            member.set_environment("BALLAST_PRETEND_VERSION", version);
         }
-        let client = member.client_url();
-        let peer = member.peer_url();
-        let mut command = ballast();
-        command
-            .envs(
-                self.version
-                    .iter()
-                    .map(|version| ("BALLAST_PRETEND_VERSION", version)),
-            )
-            .arg(format!("--name={}", member.name))
-            .arg(format!("--data-dir={}", member.dir.display()))
-            .args(listen_flags(&client, &peer))
-            .arg(format!("--initial-advertise-peer-urls={peer}"))
-            .arg(format!("--initial-cluster={initial_cluster}"))
-            .arg(format!("--initial-cluster-state={state}"))
-            .arg(format!("--initial-cluster-token={}", self.token))
-            .args(&self.flags)
-            .args(flags);
-        member.process = Some(ServerProcess::spawn(&mut command).unwrap());
+        member.spawn().unwrap();
     }
 
     /// Adds a learner, starts it, and makes it a voter.
     pub(crate) async fn grow(&mut self) -> usize {
-        let index = self.add_member();
-        let request = pb::MemberAddRequest {
-            peer_ur_ls: vec![self.members[index].peer_url()],
-            is_learner: true,
-        };
-        let id = eventually("a learner", || async {
-            // An attempt that timed out may have taken effect, so the list decides.
-            let mut cluster = self.members[0].cluster();
-            let _ = cluster.member_add(request.clone()).await;
-            let all = pb::MemberListRequest { linearizable: true };
-            let listed = cluster.member_list(all).await.ok()?.into_inner().members;
-            let added = listed.iter().find(|m| m.peer_ur_ls == request.peer_ur_ls);
-            added.map(|member| member.id)
-        })
-        .await;
+        let index = self.members.add_unstarted(true).await.unwrap();
         self.run(index, "existing");
-        let request = pb::MemberPromoteRequest { id };
-        eventually("a promotion", || async {
-            let promoted = self.members[0].cluster().member_promote(request).await;
-            // An attempt that timed out may have taken effect.
-            let is_voter = |status: Status| status.message() == Error::MemberNotLearner.text();
-            promoted.err().is_none_or(is_voter).then_some(())
-        })
-        .await;
+        self.members.promote(index).await.unwrap();
         index
     }
 
-    /// Waits for a member that reports itself as leader, and returns its index.
     pub(crate) async fn leader(&self) -> usize {
-        eventually("a leader", || async {
-            for (index, member) in self.members.iter().enumerate() {
-                let Ok(status) = member.status().await else {
-                    continue;
-                };
-                if status.leader == status.header.unwrap().member_id {
-                    return Some(index);
-                }
-            }
-            None
-        })
-        .await
+        self.members.leader().await.unwrap()
     }
 
     pub(crate) async fn wait_for_equal_hashes(&self) {
         eventually("equal hashes", || async {
             let mut first = None;
-            for member in &self.members {
+            for member in &self.members.all {
                 let hash = member.hash().await?;
                 if *first.get_or_insert(hash) != hash {
                     return None;

@@ -107,7 +107,7 @@ async fn an_initial_member_whose_first_start_is_late_completes_a_quorum() {
 async fn a_member_stops_when_an_old_copy_of_a_disk_has_outvoted_its_writes() {
     let mut cluster = bootstrapped_cluster().await;
     cluster.stop(WIPED).await;
-    let dir = cluster.members[WIPED].data_dir().to_owned();
+    let dir = cluster.members[WIPED].data_dir();
     let copy = dir.with_extension("copy");
     let copied = Command::new("cp").arg("-a").args([&dir, &copy]).status();
     assert!(copied.unwrap().success());

@@ -44,7 +44,7 @@ async fn a_cluster_grows_from_one_to_five_through_learners_and_shrinks_to_three(
         })
         .await;
         assert!(cluster.members[leader].wait_exit().await.success());
-        cluster.members.remove(leader);
+        cluster.members.all.remove(leader);
         cluster.members[0].put_eventually("after", "x").await;
     }
     let request = pb::MemberListRequest { linearizable: true };

@@ -21,7 +21,7 @@ async fn each_of_three_members_serves_and_they_agree() {
             member.get_serializable(&key).await.unwrap().as_deref(),
             Some("v")
         );
-        for other in &cluster.members {
+        for other in &cluster.members.all {
             assert_eq!(other.get(&key).await.unwrap().as_deref(), Some("v"));
         }
     }
@@ -29,7 +29,7 @@ async fn each_of_three_members_serves_and_they_agree() {
     // All members report the same leader and the same member names.
     let leader = cluster.leader().await;
     let leader = cluster.members[leader].id().await;
-    for member in &cluster.members {
+    for member in &cluster.members.all {
         eventually("the member reports the leader", || async {
             (member.status().await.ok()?.leader == leader).then_some(())
         })
@@ -60,7 +60,7 @@ async fn a_lease_is_kept_alive_through_any_member() {
         ..Default::default()
     };
     follower.kv().put(put).await.unwrap();
-    for member in &cluster.members {
+    for member in &cluster.members.all {
         let once = futures::stream::iter([pb::LeaseKeepAliveRequest { id: 7 }]);
         let responses = member.lease().lease_keep_alive(once).await.unwrap();
         let response = responses.into_inner().next().await.unwrap().unwrap();
@@ -193,9 +193,9 @@ async fn without_a_majority_only_serializable_reads_are_answered() {
 async fn peers_connect_over_unix_sockets() {
     for flags in [&[][..], &["--peer-auto-tls"]] {
         let mut cluster = Cluster::start_on_sockets(3, flags).await;
-        for writer in &cluster.members {
+        for writer in &cluster.members.all {
             writer.put_eventually("k", &writer.name).await;
-            for reader in &cluster.members {
+            for reader in &cluster.members.all {
                 let read = reader.get("k").await.unwrap();
                 assert_eq!(read.as_ref(), Some(&writer.name));
             }

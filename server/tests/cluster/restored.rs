@@ -33,7 +33,7 @@ async fn restored(count: usize) -> Cluster {
             .args(["--initial-cluster", &all.join(",")])
             .args(["--initial-advertise-peer-urls", &member.peer_url()])
             .arg("--data-dir")
-            .args([member.data_dir(), &file]));
+            .args([&member.data_dir(), &file]));
         cluster.run(index, "existing");
     }
     cluster.ready().await;

@@ -32,7 +32,7 @@ async fn version(member: &Member) -> String {
 }
 
 async fn wait_for_version(cluster: &Cluster, expected: &str) {
-    for member in &cluster.members {
+    for member in &cluster.members.all {
         eventually(expected, || async {
             (version(member).await == expected).then_some(())
         })

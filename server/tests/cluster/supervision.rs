@@ -70,7 +70,7 @@ async fn only_damage_is_reported_as_damage() {
     const REDB_VERSIONS: [usize; 2] = [64, 192];
     let mut cluster = Cluster::start(1, &[]).await;
     cluster.members[0].put_eventually("k", "v").await;
-    let dir = cluster.members[0].data_dir().to_owned();
+    let dir = cluster.members[0].data_dir();
     // The running member holds the lock.
     assert_start_fails(&dir, &[], 1, 1);
     cluster.stop(0).await;

@@ -17,9 +17,9 @@ async fn three_members_speak_over_tls() {
     let files: Vec<&str> = files.iter().map(String::as_str).collect();
     for flags in [&files[..], &["--peer-auto-tls"]] {
         let mut cluster = Cluster::start(3, flags).await;
-        for writer in &cluster.members {
+        for writer in &cluster.members.all {
             writer.put_eventually("k", &writer.name).await;
-            for reader in &cluster.members {
+            for reader in &cluster.members.all {
                 let read = reader.get("k").await.unwrap();
                 assert_eq!(read.as_ref(), Some(&writer.name));
             }

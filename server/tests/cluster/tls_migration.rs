@@ -116,7 +116,7 @@ async fn roll(cluster: &mut Cluster, load: &Load, schemes: &[&str], tls: &[Strin
 }
 
 async fn update_peer_urls(cluster: &Cluster, load: &Load, scheme: &str) {
-    for member in &cluster.members {
+    for member in &cluster.members.all {
         let request = pb::MemberUpdateRequest {
             id: member.id().await,
             peer_ur_ls: vec![urls(&member.peer_url(), &[scheme])],
@@ -138,7 +138,7 @@ async fn a_cluster_moves_to_tls_and_back_without_losing_a_write() {
         roll(&mut cluster, &load, &BOTH, &tls).await;
         update_peer_urls(&cluster, &load, "https").await;
         roll(&mut cluster, &load, &["https"], &tls).await;
-        for member in &cluster.members {
+        for member in &cluster.members.all {
             member.status().await.unwrap_err();
             get(&format!("{}/version", member.peer_url()))
                 .await

@@ -249,7 +249,7 @@ async fn history_goes_on_through_a_missing_segment_and_a_restore() {
 
     let (copy, restored) = bucket.start_copy("--at=revision:6").await;
     let replaces = format!("--replaces={}", restored.cluster_id);
-    let mut archiver = Archiver::start(&bucket, &copy.members, &[NO_PROOFS, &replaces]).await;
+    let mut archiver = Archiver::start(&bucket, &copy.members.all, &[NO_PROOFS, &replaces]).await;
     let revision = write(&copy.members[0], "k5").await;
     archiver.reaches(revision).await;
     let flags = "k --prefix --archive=bucket";

@@ -45,7 +45,7 @@ async fn churn(member: &Member) {
 async fn proofs_under_writes_compactions_and_retention_raise_no_false_alarm() {
     let (cluster, bucket) = (Cluster::start(3, &[]).await, Bucket::new());
     let flags = ["--base-every=1s", "--keep=1s"];
-    let mut archiver = Archiver::start(&bucket, &cluster.members, &flags).await;
+    let mut archiver = Archiver::start(&bucket, &cluster.members.all, &flags).await;
     let (source, mut witnesses) = (MemberId(cluster.members[0].id().await), Vec::new());
     let proved = async {
         let mut last = None;
@@ -94,7 +94,7 @@ async fn a_source_with_one_changed_value_fails_the_proof_and_another_member_take
     cluster.run(0, "new");
     cluster.ready().await;
 
-    let mut archiver = Archiver::start(&bucket, &cluster.members, &[]).await;
+    let mut archiver = Archiver::start(&bucket, &cluster.members.all, &[]).await;
     let first = archiver.state().await.unwrap().timeline;
     archiver
         .until("another timeline", |it| it.timeline != first)
@@ -121,7 +121,7 @@ async fn a_source_with_one_changed_value_fails_the_proof_and_another_member_take
 #[tokio::test]
 async fn a_proof_without_scratch_space_could_not_run_and_archiving_goes_on() {
     let (cluster, bucket) = (Cluster::start(1, &[]).await, Bucket::new());
-    let mut archiver = Archiver::spawn(&bucket, &cluster.members, &["--scratch-dir=missing"]);
+    let mut archiver = Archiver::spawn(&bucket, &cluster.members.all, &["--scratch-dir=missing"]);
     let state = archiver
         .until("a proof", |it| it.last_proof.is_some())
         .await;

@@ -36,7 +36,7 @@ async fn quick_restores_of_a_restored_store_never_serve_a_revision_twice() {
     );
 
     let bucket = Bucket::new();
-    let mut archiver = Archiver::start(&bucket, &first.members, &[]).await;
+    let mut archiver = Archiver::start(&bucket, &first.members.all, &[]).await;
     archiver.proves().await;
     for _ in 0..2 {
         let (next, restored) = bucket.start_copy("").await;
@@ -78,7 +78,7 @@ async fn a_restored_store_archives_beside_the_store_that_it_replaces() {
     let bucket = sample::copy();
     let (copy, restored) = bucket.start_copy("--at=revision:6").await;
     let replaces = format!("--replaces={}", restored.cluster_id);
-    let mut archiver = Archiver::start(&bucket, &copy.members, &[NO_PROOFS, &replaces]).await;
+    let mut archiver = Archiver::start(&bucket, &copy.members.all, &[NO_PROOFS, &replaces]).await;
     let revision = copy.members[0].put("new", "v").await.unwrap();
     archiver.reaches(revision).await;
 
@@ -94,7 +94,7 @@ async fn a_restored_store_archives_beside_the_store_that_it_replaces() {
 async fn a_store_that_started_empty_is_not_taken_for_the_latest() {
     let (bucket, empty) = (sample::copy(), Cluster::start(1, &[]).await);
     let old = bucket.summary().timelines.remove(0);
-    let _archiver = Archiver::start(&bucket, &empty.members, &[NO_PROOFS]).await;
+    let _archiver = Archiver::start(&bucket, &empty.members.all, &[NO_PROOFS]).await;
     let choice = format!("--timeline={}", old.name);
     bucket.refuses("restore --from=bucket", &["started empty", &choice]);
     assert_eq!(bucket.restore(&choice).revision, LAST);

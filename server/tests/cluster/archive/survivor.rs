@@ -75,10 +75,7 @@ async fn a_killed_survivor_is_only_read_and_gives_keys_and_leases_without_alarms
     };
     member.maintenance().alarm(alarm).await.unwrap();
     let (status, (revision, keys)) = (member.status().await.unwrap(), all_keys(member).await);
-    let (dir, restore) = (
-        member.data_dir().to_owned(),
-        format!("restore {}", from(member)),
-    );
+    let (dir, restore) = (member.data_dir(), format!("restore {}", from(member)));
 
     bucket.refuses(&restore, &["is in use"]);
     let (code, in_use) = check(&bucket, &dir);
@@ -256,7 +253,7 @@ async fn a_wrong_or_damaged_survivor_is_refused_and_creates_nothing() {
         &format!("restore {flags}"),
         &["fails its check", "another member"],
     );
-    let (code, checked) = check(&bucket, member.data_dir());
+    let (code, checked) = check(&bucket, &member.data_dir());
     assert!(
         code == Some(1) && checked["problems"][0].is_string(),
         "{checked}"

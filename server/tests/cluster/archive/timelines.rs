@@ -170,7 +170,7 @@ async fn clone_of(data_dir: &Path) -> Cluster {
     succeeds(
         Command::new("cp")
             .arg("-a")
-            .args([data_dir, clone.members[0].data_dir()]),
+            .args([data_dir, &clone.members[0].data_dir()]),
     );
     clone.run(0, "existing");
     clone.ready().await;
@@ -181,7 +181,7 @@ async fn clone_of(data_dir: &Path) -> Cluster {
 async fn a_drill_or_a_clone_does_not_archive_into_the_folder_of_the_live_original() {
     let (mut original, bucket) = (Cluster::start(1, &[]).await, Bucket::new());
     original.stop(0).await;
-    let clone = clone_of(original.members[0].data_dir()).await;
+    let clone = clone_of(&original.members[0].data_dir()).await;
     original.run(0, "existing");
     original.ready().await;
     let member = &original.members[0];
@@ -209,11 +209,11 @@ async fn a_drill_or_a_clone_does_not_archive_into_the_folder_of_the_live_origina
 #[tokio::test]
 async fn a_fork_is_refused_until_a_writer_is_named_and_each_writer_restores_its_own_store() {
     let (mut original, common) = (Cluster::start(1, &[]).await, Bucket::new());
-    let mut archiver = Archiver::start(&common, &original.members, &[NO_PROOFS]).await;
+    let mut archiver = Archiver::start(&common, &original.members.all, &[NO_PROOFS]).await;
     write_through(&original.members[0], &mut archiver, "common").await;
     archiver.stop().await;
     original.stop(0).await;
-    let clone = clone_of(original.members[0].data_dir()).await;
+    let clone = clone_of(&original.members[0].data_dir()).await;
     original.run(0, "existing");
     original.ready().await;
 
