@@ -8,7 +8,7 @@ use k8s_openapi::jiff::Timestamp;
 
 /// The revision at which a store starts if it is restored at `time`.
 pub fn revision_floor(time: Timestamp) -> i64 {
-    // Kubernetes' types have another release of jiff.
+    // k8s-openapi needs jiff 0.2, and croner and the archive need jiff 1.
     let time = jiff::Timestamp::from_microsecond(time.as_microsecond());
     floor::revision_floor(time.expect("both releases have the same range"))
 }

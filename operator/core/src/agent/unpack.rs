@@ -47,7 +47,7 @@ const MAGIC: [(usize, &[u8], Format); 18] = [
     (0, b"\x28\xb5\x2f\xfd", Format::Zstd),
     // A frame to skip, with which pzstd begins.
     (0, b"\x50\x2a\x4d\x18", Format::Zstd),
-    (0, zip::FILE_MAGIC, Format::Zip),
+    (0, b"PK\x03\x04", Format::Zip),
     (0, b"age-encryption.org/", Format::Age),
     (16, DATABASE_MAGIC, Format::Database),
     (257, b"ustar", Format::Tar),

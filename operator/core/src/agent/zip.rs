@@ -1,116 +1,133 @@
 //! Reads the files of a zip archive, one at a time, through its central directory.
 //!
-//! Go's writer, which k3s and RKE use, leaves the sizes out of each file's own header. Checksums
-//! are not compared: a snapshot has a hash of its own.
+//! The archive cannot be streamed: Go's writer, which k3s and RKE use, leaves the sizes out of each
+//! file's own header.
 
-use std::fs::File;
+use std::cell::Cell;
 use std::io::{self, Read, Seek, SeekFrom};
-use std::os::unix::fs::FileExt;
 
-use flate2::read::DeflateDecoder;
+use zip::CompressionMethod::{Deflated, Stored};
+use zip::ZipArchive;
+use zip::read::{ArchiveOffset, Config};
+use zip::result::ZipError;
 
-pub(super) const FILE_MAGIC: &[u8] = b"PK\x03\x04";
-const ENTRY_MAGIC: &[u8] = b"PK\x01\x02";
-const END_MAGIC: &[u8] = b"PK\x05\x06";
-const END64_MAGIC: &[u8] = b"PK\x06\x06";
-const LOCATOR_MAGIC: &[u8] = b"PK\x06\x07";
-const FILE_BYTES: u64 = 30;
-const ENTRY_BYTES: u64 = 46;
-const END_BYTES: usize = 22;
-const END64_BYTES: u64 = 56;
-const LOCATOR_BYTES: usize = 20;
-/// The locator, the end record and the longest comment.
-const TAIL_BYTES_MAX: u64 = (LOCATOR_BYTES + END_BYTES + 0xffff) as u64;
-/// In a 32-bit field: the value is in the extra field for zip64.
-const IN_ZIP64: u64 = 0xffff_ffff;
-const ZIP64_EXTRA: u64 = 1;
-const ENCRYPTED: u8 = 1;
-const STORED: u64 = 0;
-const DEFLATED: u64 = 8;
+/// The library keeps the whole directory in memory. This much lists tens of thousands of files.
+const DIRECTORY_BYTES_MAX: u64 = 4 << 20;
 
 /// Calls `visit` with the name and the content of each file.
 pub(super) fn each_file(
-    mut archive: &File,
+    file: impl Read + Seek,
     mut visit: impl FnMut(&str, &mut dyn Read) -> io::Result<()>,
 ) -> io::Result<()> {
-    let (count, mut at) = directory(archive)?;
-    for _ in 0..count {
-        let entry = record(archive, at, ENTRY_BYTES, ENTRY_MAGIC)?;
-        let [name, extra, comment] = [28, 30, 32].map(|at| number(&entry[at..at + 2]));
-        let rest = record(archive, at + ENTRY_BYTES, name + extra, b"")?;
-        at += ENTRY_BYTES + name + extra + comment;
-        let (name, extra) = rest.split_at(name as usize);
-        let name = String::from_utf8_lossy(name);
-        if entry[8] & ENCRYPTED != 0 {
-            return Err(io::Error::other(format!("{name} has a password")));
+    let left = &Cell::new(DIRECTORY_BYTES_MAX);
+    let archive_offset = ArchiveOffset::Known(0);
+    let opened = ZipArchive::with_config(Config { archive_offset }, Limited { file, left });
+    if left.replace(u64::MAX) == 0 {
+        return Err(io::Error::other(
+            "the zip archive lists too many files: unpack it",
+        ));
+    }
+    let mut archive = opened.map_err(|error| explain("the zip archive", error))?;
+    // The library shows only the last file of a name, which could hide a second snapshot.
+    if archive.has_duplicate_names() {
+        return Err(io::Error::other(
+            "the zip archive has two files of one name: unpack it",
+        ));
+    }
+    for index in 0..archive.len() {
+        let name = String::from_utf8_lossy(archive.by_index_data(index)?.name_raw()).into_owned();
+        let mut content = archive.by_index(index).map_err(|it| explain(&name, it))?;
+        if ![Stored, Deflated].contains(&content.compression()) {
+            let why = format!("{name} is compressed, but not with deflate: unpack it");
+            return Err(io::Error::other(why));
         }
-        let mut wide = zip64_values(extra);
-        let [_, packed, start] = [24, 20, 42].map(|at| match number(&entry[at..at + 4]) {
-            IN_ZIP64 => wide.next().unwrap_or(IN_ZIP64),
-            value => value,
-        });
-        let header = record(archive, start, FILE_BYTES, FILE_MAGIC)?;
-        let skipped = FILE_BYTES + number(&header[26..28]) + number(&header[28..30]);
-        archive.seek(SeekFrom::Start(start + skipped))?;
-        let mut content = archive.take(packed);
-        match number(&entry[10..12]) {
-            STORED => visit(&name, &mut content)?,
-            DEFLATED => visit(&name, &mut DeflateDecoder::new(content))?,
-            method => {
-                let why = format!("{name} is compressed with zip's method {method}, not deflate");
-                return Err(io::Error::other(why));
-            }
-        }
+        visit(&name, &mut content)?;
     }
     Ok(())
 }
 
-/// The number of entries, and the offset of the first.
-fn directory(archive: &File) -> io::Result<(u64, u64)> {
-    let length = archive.metadata()?.len();
-    let from = length.saturating_sub(TAIL_BYTES_MAX);
-    let tail = record(archive, from, length - from, b"")?;
-    let mut records = tail.windows(END_BYTES);
-    let end = records.rposition(|record| record.starts_with(END_MAGIC));
-    let (before, end) = tail.split_at(end.ok_or_else(damaged)?);
-    match before.last_chunk::<LOCATOR_BYTES>() {
-        Some(locator) if locator.starts_with(LOCATOR_MAGIC) => {
-            let end = record(archive, number(&locator[8..16]), END64_BYTES, END64_MAGIC)?;
-            Ok((number(&end[32..40]), number(&end[48..56])))
+fn explain(name: &str, error: ZipError) -> io::Error {
+    io::Error::other(match error {
+        ZipError::Io(error) if error.raw_os_error().is_some() => return error,
+        ZipError::UnsupportedArchive(ZipError::PASSWORD_REQUIRED) => {
+            format!("{name} has a password")
         }
-        _ => Ok((number(&end[10..12]), number(&end[16..20]))),
+        ZipError::UnsupportedArchive(why) => format!("{name} is not supported: {why}"),
+        _ => "the zip archive is truncated or damaged".to_owned(),
+    })
+}
+
+/// A file that seems to end once `left` more bytes have been read, from any position.
+struct Limited<'a, R> {
+    file: R,
+    left: &'a Cell<u64>,
+}
+
+impl<R: Read> Read for Limited<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.file.by_ref().take(self.left.get()).read(buffer)?;
+        self.left.update(|left| left - count as u64);
+        Ok(count)
     }
 }
 
-/// The unpacked size, the packed size and the offset, as far as their own fields are too narrow.
-fn zip64_values(mut extra: &[u8]) -> impl Iterator<Item = u64> {
-    let mut values: &[u8] = &[];
-    while let Some((head, rest)) = extra.split_at_checked(4)
-        && let Some((field, rest)) = rest.split_at_checked(number(&head[2..]) as usize)
-    {
-        if number(&head[..2]) == ZIP64_EXTRA {
-            values = field;
+impl<R: Seek> Seek for Limited<'_, R> {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        self.file.seek(to)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Cursor, Write};
+
+    use zip::ZipWriter;
+    use zip::write::SimpleFileOptions;
+
+    use super::*;
+
+    fn archive(names: &[String], content: &[u8]) -> Vec<u8> {
+        let options = SimpleFileOptions::default().compression_method(Stored);
+        let mut writer = ZipWriter::new(Cursor::new(Vec::new()));
+        for name in names {
+            writer.start_file(name, options).unwrap();
+            writer.write_all(content).unwrap();
         }
-        extra = rest;
+        writer.finish().unwrap().into_inner()
     }
-    values.chunks_exact(8).map(number)
-}
 
-fn record(archive: &File, at: u64, length: u64, magic: &[u8]) -> io::Result<Vec<u8>> {
-    let mut bytes = vec![0; length as usize];
-    match archive.read_exact_at(&mut bytes, at) {
-        Ok(()) if bytes.starts_with(magic) => Ok(bytes),
-        Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error),
-        _ => Err(damaged()),
+    fn read(archive: &[u8]) -> io::Result<usize> {
+        let mut all = Vec::new();
+        each_file(Cursor::new(archive), |_, file| {
+            file.read_to_end(&mut all).map(drop)
+        })?;
+        Ok(all.len())
     }
-}
 
-/// A little-endian number of up to eight bytes.
-fn number(bytes: &[u8]) -> u64 {
-    let digits = bytes.iter().rev();
-    digits.fold(0, |value, byte| (value << 8) | u64::from(*byte))
-}
+    #[test]
+    fn the_directory_is_bounded_and_the_content_is_not() {
+        let large = archive(&["a".into()], &vec![0; 5 << 20]);
+        assert_eq!(read(&large).unwrap(), 5 << 20);
+        let names: Vec<_> = (0..1100).map(|n| format!("{n:04000}")).collect();
+        let error = read(&archive(&names, b"")).unwrap_err().to_string();
+        assert!(error.contains("lists too many files"), "{error}");
+    }
 
-fn damaged() -> io::Error {
-    io::Error::other("the zip archive is truncated or damaged")
+    #[test]
+    fn an_unreadable_entry_is_refused_with_its_cause() {
+        let sound = archive(&["a".into(), "b".into()], b"text");
+        let entry = sound.windows(4).position(|it| it == b"PK\x01\x02").unwrap();
+        // In the directory's first entry: the flags, the method, the file's offset and its name.
+        for (at, byte, why) in [
+            (8, 1, "a has a password"),
+            (10, 12, "a is compressed, but not with deflate"),
+            (42, 1, "truncated or damaged"),
+            (46, b'b', "two files of one name"),
+        ] {
+            let mut changed = sound.clone();
+            changed[entry + at] = byte;
+            let error = read(&changed).unwrap_err().to_string();
+            assert!(error.contains(why), "{error}");
+        }
+    }
 }
