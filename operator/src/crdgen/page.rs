@@ -13,7 +13,7 @@ use super::{POD_FIELDS, definitions};
 const INTRODUCTION: &str = "\
 # StoreCluster, StoreBackup and StoreRestore fields
 
-`make crds` generates this page from the types in `operator/core/src/crd`; `kubectl explain stc.spec`
+`make crds` writes this page from the types in `operator/core/src/crd`; `kubectl explain stc.spec`
 shows the same descriptions. For tasks and examples, see [Stores](../kubernetes/stores.md),
 [Backups](../kubernetes/backups.md) and [Restore](../kubernetes/restore.md); for conditions, labels
 and annotations, see [Operator](operator.md).
