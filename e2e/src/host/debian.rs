@@ -40,9 +40,14 @@ const LIFETIME_MAX: &str = "15min";
 
 /// Returns the cached archive of the root file system, built from the host's apt sources.
 pub fn root_archive(progress: &Progress) -> Result<PathBuf> {
+    root_archive_with(PACKAGES, progress)
+}
+
+/// Like [`root_archive`], with other packages, whose names are separated by commas.
+pub fn root_archive_with(included: &str, progress: &Progress) -> Result<PathBuf> {
     packages::ensure_named(&["mmdebstrap", "runc"])?;
     let cache = paths::cache()?;
-    let archive = cache.join(format!("debian-{PACKAGES}.tar"));
+    let archive = cache.join(format!("debian-{included}.tar"));
     if archive.exists() {
         return Ok(archive);
     }
@@ -58,7 +63,7 @@ pub fn root_archive(progress: &Progress) -> Result<PathBuf> {
     .find(|path| Path::new(path).exists())
     .context("found no Debian sources in /etc/apt")?;
     let mut bootstrap = Command::new("mmdebstrap");
-    bootstrap.args(["--variant=essential", "--include", PACKAGES, "bookworm"]);
+    bootstrap.args(["--variant=essential", "--include", included, "bookworm"]);
     bootstrap.arg(partial.path()).arg(sources);
     progress.step("bootstrapping Debian", || stdout(&mut bootstrap))?;
     partial.persist(&archive)?;

@@ -1,8 +1,11 @@
-//! Suites that install Ballast as a user would: with cargo, from packages, with the chart, and by
-//! the tutorial.
+//! Suites that install Ballast as a user would: with cargo, from packages and images, with the
+//! chart, and by the tutorial.
 
+mod arm64;
 mod cargo;
 mod chart;
+mod containerfile;
 mod needs;
 mod packages;
+mod support;
 mod tutorial;

@@ -1,6 +1,6 @@
 //! Tests the Debian package under systemd, its alert rules, and the image archives with skopeo.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 
@@ -13,6 +13,8 @@ use ballast_e2e::servers::archiver::IDENTITY;
 use ballast_e2e::wait::{TIMEOUT, wait_for_blocking};
 use ballast_packaging::{RELEASE, etcd_image};
 use serde_json::Value;
+
+use crate::support::Unpacked;
 
 const ARCHIVE: &str = "/srv/archive";
 const KEY: &str = "/etc/ballast/archive.key";
@@ -169,21 +171,15 @@ fn an_image_archive_is_valid_for_docker_and_as_an_oci_layout_and_runs() -> Resul
 
 /// Runs `etcd_script.sh` in the image's file system, with its own network and processes.
 fn a_script_for_etcd_runs_in(archive: &Path) -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    tar::Archive::new(File::open(archive)?).unpack(&dir)?;
-    let open = |name: &Value| File::open(dir.path().join(name.as_str().unwrap_or_default()));
-    let manifest: Value = serde_json::from_reader(open(&"manifest.json".into())?)?;
-    let mut config: Value = serde_json::from_reader(open(&manifest[0]["Config"])?)?;
-    let environment: Vec<String> = serde_json::from_value(config["config"]["Env"].take())?;
-    let root = dir.path().join("root");
-    tar::Archive::new(open(&manifest[0]["Layers"][0])?).unpack(&root)?;
+    let image = Unpacked::open(archive)?;
+    let environment: Vec<String> = serde_json::from_value(image.config["config"]["Env"].clone())?;
     // A container runtime would provide these.
     let enter = "ip link set lo up && mount --mkdir -t proc proc proc && \
                  mkdir dev etc && : >dev/null && echo 127.0.0.1 localhost >etc/hosts && \
                  exec chroot . env -i \"$@\"";
     let mut container = Command::new("unshare");
     container
-        .current_dir(root)
+        .current_dir(image.root())
         .args([
             "--mount",
             "--net",

@@ -2,6 +2,7 @@
 //!
 //! The nodes pull every image of the page from a registry. Only the compiler is left out: `make` is
 //! given the programs under test.
+//! Not here: the section for Docker and Podman (`containerfile.rs`).
 
 mod page;
 mod push;
@@ -23,35 +24,44 @@ use ballast_packaging::image::Image;
 use ballast_testkit::process::ServerProcess;
 
 use self::page::Step;
+use crate::support::packaging_binary;
 
 /// Longer than every wait of the page, whose own errors say more.
 const STEP_TIMEOUT: Duration = Duration::from_mins(11);
 /// The line that the shell prints after each step.
 const STEP_END: &str = "--- end of the step ---\n";
 
+/// The page's other way to build and install.
+pub(crate) const WITH_DOCKER: &str = "With Docker or Podman";
+
+pub(crate) fn steps() -> Result<Vec<Step>> {
+    page::steps(&fs::read_to_string(
+        paths::repository().join("docs/tutorial.md"),
+    )?)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_tutorial_works_as_written() -> Result<()> {
     let progress = Progress::new();
-    let mut steps = page::steps(&fs::read_to_string(
-        paths::repository().join("docs/tutorial.md"),
-    )?)?;
+    let mut steps = steps()?;
+    steps.retain(|step| step.section != WITH_DOCKER);
     let repository = format!("{}/team/stores", registry::ADDRESS);
     let api_server = format!("{}/kube-apiserver:1", registry::ADDRESS);
-    steps[0].set_variables(&[
-        ("REGISTRY", &repository),
-        ("PLAIN_HTTP", "true"),
-        ("APISERVER_IMAGE", &api_server),
-    ])?;
-
-    let of_bucket = |step: &&mut Step| step.commands.starts_with("export S3_");
-    let bucket = steps.iter_mut().find(of_bucket);
-    bucket.context("no step names a bucket")?.set_variables(&[
-        ("S3_ENDPOINT", s3::ENDPOINT),
-        ("S3_REGION", "us-east-1"),
-        ("S3_BUCKET", s3::BUCKET),
-        ("AWS_ACCESS_KEY_ID", s3::ACCESS_KEY),
-        ("AWS_SECRET_ACCESS_KEY", s3::SECRET_KEY),
-    ])?;
+    page::set_variables(
+        &mut steps,
+        &[("REGISTRY", &repository), ("PLAIN_HTTP", "true")],
+    )?;
+    page::set_variables(&mut steps, &[("APISERVER_IMAGE", &api_server)])?;
+    page::set_variables(
+        &mut steps,
+        &[
+            ("S3_ENDPOINT", s3::ENDPOINT),
+            ("S3_REGION", "us-east-1"),
+            ("S3_BUCKET", s3::BUCKET),
+            ("AWS_ACCESS_KEY_ID", s3::ACCESS_KEY),
+            ("AWS_SECRET_ACCESS_KEY", s3::SECRET_KEY),
+        ],
+    )?;
 
     let guard = Guard("tutorial".to_owned());
     let cluster = Cluster::up(Options::full(&guard.0)?, &progress).await?;
@@ -119,8 +129,6 @@ fn reader(cluster: &Cluster) -> Result<Command> {
         &paths::cache()?.join("bin"),
         Path::new("/usr/bin"),
     ];
-    let packaging = paths::harness_binary()?.with_file_name("ballast-packaging");
-    ensure!(packaging.exists(), "{} is not built", packaging.display());
     let mut bash = Command::new("nsenter");
     bash.arg(cluster.namespace().nsenter())
         .args([
@@ -137,7 +145,7 @@ fn reader(cluster: &Cluster) -> Result<Command> {
         .env("HOME", &home)
         .env("TMPDIR", &home)
         .env("BALLAST_BIN", std::path::absolute(paths::server_binary())?)
-        .env("BALLAST_PACKAGING", packaging)
+        .env("BALLAST_PACKAGING", packaging_binary()?)
         .env("BALLAST_ETCDCTL", tools::path("etcdctl")?);
     Ok(bash)
 }

@@ -6,16 +6,24 @@
 use anyhow::{Context as _, Result, bail, ensure};
 
 #[derive(Debug)]
-pub(super) struct Step {
-    pub(super) commands: String,
+pub(crate) struct Step {
+    /// The last heading above the step.
+    pub(crate) section: String,
+    pub(crate) commands: String,
     shown: String,
 }
 
 pub(super) fn steps(page: &str) -> Result<Vec<Step>> {
     let mut steps = Vec::new();
-    for block in page.split("```").skip(1).step_by(2) {
+    let mut section = "";
+    let mut parts = page.split("```");
+    while let (Some(prose), Some(block)) = (parts.next(), parts.next()) {
+        if let Some(heading) = prose.lines().rfind(|line| line.starts_with('#')) {
+            section = heading.trim_start_matches(['#', ' ']);
+        }
         match block.split_once('\n') {
             Some(("sh", commands)) => steps.push(Step {
+                section: section.to_owned(),
                 commands: commands.to_owned(),
                 shown: String::new(),
             }),
@@ -31,9 +39,19 @@ pub(super) fn steps(page: &str) -> Result<Vec<Step>> {
     Ok(steps)
 }
 
+/// Gives the reader's values to the step that sets these variables.
+pub(super) fn set_variables(steps: &mut [Step], variables: &[(&str, &str)]) -> Result<()> {
+    let start = format!("export {}=", variables[0].0);
+    let step = steps
+        .iter_mut()
+        .find(|step| step.commands.starts_with(&start));
+    step.with_context(|| format!("no step begins with {start}"))?
+        .set_variables(variables)
+}
+
 impl Step {
-    /// Gives the step's variables the reader's values. It must set these, and do nothing else.
-    pub(super) fn set_variables(&mut self, variables: &[(&str, &str)]) -> Result<()> {
+    /// The step must set these variables, and do nothing else.
+    fn set_variables(&mut self, variables: &[(&str, &str)]) -> Result<()> {
         let set = self
             .commands
             .lines()

@@ -5,11 +5,12 @@ use std::process::Command;
 
 use anyhow::Result;
 use ballast_e2e::host::command::stdout;
-use ballast_e2e::host::paths;
+use ballast_e2e::host::{packages, paths, tools};
 use ballast_e2e::kubernetes::cluster::Cluster;
 use ballast_packaging::{RELEASE, etcd_image};
 
 use super::reader;
+use crate::support::{Registry, make};
 
 /// The stand-ins for etcd's image are there, and the chart's notes name the pushed chart.
 pub(super) fn the_registry_holds_all_that_is_promised(
@@ -39,6 +40,34 @@ pub(super) fn the_registry_holds_all_that_is_promised(
         .unwrap_or_default()
         .1;
     assert!(shell(upgrade)?.contains("storeclusters.ballast.dev"));
+    Ok(())
+}
+
+#[test]
+fn without_go_the_stand_ins_are_left_out_and_the_rest_is_pushed() -> Result<()> {
+    let (bin, out) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let registry = Registry::start()?;
+    for name in "bash cat cp dirname make mktemp readelf rm sed skopeo strip tar".split(' ') {
+        symlink(packages::program(name)?, bin.path().join(name))?;
+    }
+    symlink(tools::path("helm")?, bin.path().join("helm"))?;
+    // Any program can be packed, and a small one is pushed at once.
+    for name in ["ballast", "ballast-operator"] {
+        symlink("/usr/bin/true", bin.path().join(name))?;
+    }
+    let mut push = make("push", out.path())?;
+    push.args(registry.variables())
+        .env("PATH", bin.path())
+        .env("BALLAST_BIN", bin.path().join("ballast"));
+    let printed = stdout(&mut push)?;
+    assert!(
+        printed.contains("Left out: the images that stand in for etcd's"),
+        "{printed}"
+    );
+    assert_eq!(
+        registry.repositories()?,
+        ["ballast", "ballast-operator", "ballast-operator-chart"]
+    );
     Ok(())
 }
 
@@ -90,9 +119,7 @@ fn all_missing_tools_are_named_before_the_build() -> Result<()> {
     ] {
         let error = refusal(&[&format!("REGISTRY={registry}")])?;
         assert!(
-            ["skopeo", "helm", "Go"]
-                .iter()
-                .all(|tool| error.contains(tool)),
+            ["skopeo", "helm"].iter().all(|tool| error.contains(tool)),
             "{error}"
         );
     }
