@@ -1,20 +1,22 @@
 //! Checks that an archive of every format still restores, and still passes its proof.
 
+use std::path::Path;
+
 use ballast_archive::report::Restored;
 use ballast_testkit::dynamic::Session;
 use serde_json::json;
 
 use crate::binary::ballast;
-use crate::fixture::Fixture;
+use crate::fixture::{Fixture, V0_2_LATE, all_keys, untar};
 use crate::member::Member;
 
 const FORMAT_1: &str = "archive-1";
 
-/// Runs `line` in the fixture's folder, and returns what it prints.
-fn run(fixture: &Fixture, line: &str) -> String {
+/// Runs `line` in `dir`, and returns what it prints.
+fn run(dir: &Path, line: &str) -> String {
     let mut command = ballast();
     command.args(line.split_whitespace());
-    let output = command.current_dir(fixture.path("")).output().unwrap();
+    let output = command.current_dir(dir).output().unwrap();
     assert!(output.status.success(), "{line}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
@@ -22,24 +24,25 @@ fn run(fixture: &Fixture, line: &str) -> String {
 #[tokio::test]
 async fn an_archive_of_format_1_restores_and_passes_its_proof() {
     let fixture = Fixture::unpack(FORMAT_1, "archives");
+    let root = fixture.path("");
     for (folder, key) in [("plain", ""), ("encrypted", "--identity=key.txt")] {
-        let listed = run(&fixture, &format!("archive list {folder}"));
+        let listed = run(&root, &format!("archive list {folder}"));
         assert!(
             listed.contains("passed at") && !listed.contains("problem"),
             "{listed}"
         );
-        run(&fixture, &format!("archive verify {folder} {key}"));
+        run(&root, &format!("archive verify {folder} {key}"));
 
         let restore = format!("restore --from={folder} {key} --json --keep-revision");
         let json = run(
-            &fixture,
+            &root,
             &format!("{restore} --at=revision:20 --data-dir={folder}-20"),
         );
         let early: Restored = serde_json::from_str(&json).unwrap();
         assert_eq!((early.keys, early.leases, early.users), (19, 1, 1));
 
         let dir = format!("{folder}-latest");
-        run(&fixture, &format!("{restore} --data-dir={dir}"));
+        run(&root, &format!("{restore} --data-dir={dir}"));
         let member = Member::start(&fixture.path(&dir), &[]).await;
         fixture.assert_served_by(&member).await;
         let channel = member.client().channel;
@@ -52,5 +55,31 @@ async fn an_archive_of_format_1_restores_and_passes_its_proof() {
         session.call("Auth/AuthEnable", json!({})).await.unwrap();
         let login = json!({"name": "tenant", "password": "released"});
         session.call("Auth/Authenticate", login).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn an_archive_with_a_gap_and_a_rollback_restores_to_each_recorded_point() {
+    let root = tempfile::tempdir().unwrap();
+    let root = root.path();
+    untar(&format!("{V0_2_LATE}/archive"), root);
+    run(root, "archive verify archive");
+    for (row, line) in include_str!("0.2.0-cc67d14/archive.tsv")
+        .lines()
+        .enumerate()
+    {
+        let (at, wanted) = line.split_once('\t').unwrap();
+        let dir = format!("m{row}");
+        run(
+            root,
+            &format!("restore --from=archive --at={at} --data-dir={dir}"),
+        );
+        let member = Member::start(&root.join(dir), &[]).await;
+        let records = all_keys(&member, 0).await.kvs;
+        let found: Vec<_> = records
+            .iter()
+            .map(|kv| format!("{}={}", kv.key.escape_ascii(), kv.value.escape_ascii()))
+            .collect();
+        assert_eq!(found.join(" "), wanted, "at {at}");
     }
 }

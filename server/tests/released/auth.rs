@@ -12,7 +12,7 @@ use ballast_storage::wal::dump;
 use ballast_testkit::dynamic::{Session, password};
 use serde_json::json;
 
-use crate::fixture::{Fixture, V0_1, V0_2};
+use crate::fixture::{Fixture, V0_1, V0_2_EARLY, V0_2_LATE};
 use crate::member::{Member, restore, run};
 
 const IGNORE: &str = "--unsafe-ignore-auth";
@@ -89,7 +89,12 @@ async fn released_user(member: &Member, name: &str) -> Session {
 
 #[tokio::test]
 async fn the_users_of_a_killed_member_are_in_force_and_stay_so_in_an_export() {
-    let fixture = Fixture::unpack(V0_2, "auth");
+    for release in [V0_2_EARLY, V0_2_LATE] {
+        assert_users_survive(&Fixture::unpack(release, "auth")).await;
+    }
+}
+
+async fn assert_users_survive(fixture: &Fixture) {
     let [original, etcd, back] = ["m0", "etcd", "back"].map(|name| fixture.path(name));
     run(&["export", "--data-dir", etcd.to_str().unwrap()], &original);
     run(&["import", "--data-dir", back.to_str().unwrap()], &etcd);

@@ -17,7 +17,8 @@ use crate::member::Member;
 const FOLDER: &str = "tests/released";
 /// The folders of the releases.
 pub(crate) const V0_1: &str = "0.1.0";
-pub(crate) const V0_2: &str = "0.2.0";
+pub(crate) const V0_2_EARLY: &str = "0.2.0";
+pub(crate) const V0_2_LATE: &str = "0.2.0-cc67d14";
 
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -104,7 +105,7 @@ pub(crate) fn untar(name: &str, into: &Path) {
     assert!(tar.arg(into).status().unwrap().success());
 }
 
-async fn all_keys(member: &Member, revision: i64) -> pb::RangeResponse {
+pub(crate) async fn all_keys(member: &Member, revision: i64) -> pb::RangeResponse {
     let request = pb::RangeRequest {
         key: "\0".into(),
         range_end: "\0".into(),
