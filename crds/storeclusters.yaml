@@ -2845,7 +2845,7 @@ spec:
                 format: int64
                 type: integer
               compaction:
-                description: Who compacts the store. Absent with members of release 0.2.0 and before.
+                description: Who compacts the store. Absent if the members are too old to report it.
                 properties:
                   owner:
                     description: |-
@@ -2866,7 +2866,7 @@ spec:
                   Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; ClientRestartNeeded,
                   CertificateWarning, Reconciling and Stalled while they are true; Archiving and
                   BackupVerified if the spec asks for an archive or for proofs; Compacting once members that
-                  are newer than 0.2.0 have answered.
+                  report their compactions have answered.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:

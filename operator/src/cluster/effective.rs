@@ -72,7 +72,7 @@ fn tls(desired: &mut Desired, view: &View) {
         .any(|volume| volume.marks.transport == Some(Transport::Plain));
     if is_plain && desired.tls.enabled == Some(true) && is_first_release(&desired.image) {
         desired.tls.enabled = None;
-        let why = "tls needs release 0.2: raise spec.version first; keeping plain text";
+        let why = "tls needs release 0.2 or later: raise spec.version first; keeping plain text";
         desired.findings.push(Reason::InvalidSpec.because(why));
     }
 }

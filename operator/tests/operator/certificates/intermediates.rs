@@ -59,7 +59,7 @@ async fn an_existing_store_keeps_trusting_the_root_with_a_warning_until_its_owne
     world.converge().await;
     assert!(!is_set(&world, "CertificateWarning"));
 
-    // As release 0.2.0 leaves a store.
+    // As release 7e08721 leaves a store.
     let unknown = json!({ "ballast.dev/trust": null, "ballast.dev/authority-source": null });
     let change = json!({ "metadata": { "annotations": unknown } });
     world.kube.change(SECRETS, "sample-ca", change);

@@ -132,7 +132,7 @@ impl Secrets {
     }
 
     /// Whether members trust all of the supplied `ca.crt`. Unless the spec decides, a store keeps
-    /// its way, and the stores of release 0.2.0 did trust all.
+    /// its way, and the stores of release 7e08721 did trust all.
     fn keeps_root(&self, view: &View, own: Option<&Secret>, offered: &str) -> bool {
         if let Some(trust) = view.desired.tls.trust {
             return trust == Trust::Root;
