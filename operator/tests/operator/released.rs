@@ -10,10 +10,11 @@ use ballast_operator::cluster::build::secret::subject;
 use ballast_operator::cluster::desired::names::{Holder, Ordinal};
 use ballast_operator::cluster::validate::validate;
 use ballast_operator::controller::{Reconcile, reconcile};
-use ballast_operator::crd::{StoreBackup, StoreCluster};
-use ballast_operator::store::Member;
+use ballast_operator::crd::{StoreBackup, StoreCluster, StoreRestore};
+use ballast_operator::store::{History, Member};
 use ballast_operator::tls::{self, Credentials};
 use k8s_openapi::ByteString;
+use kube::core::cel::{validate_cel, validate_cel_update};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
@@ -23,6 +24,9 @@ use crate::support::{report, settings};
 
 const FIRST: &str = include_str!("../released/0.1.0/objects.yaml");
 const SECOND: &str = include_str!("../released/0.2.0/objects.yaml");
+const THIRD: &str = include_str!("../released/0.2.0-cc67d14/objects.yaml");
+/// The second until which `THIRD` keeps the claims that its restore replaced.
+const KEPT_UNTIL: &str = "1798540819";
 
 /// The objects of one kind in a dump, which has a list for each namespace.
 fn dumped(dump: &str, kind: &str) -> Vec<Value> {
@@ -41,18 +45,27 @@ fn released(kind: &str) -> Vec<Value> {
 
 #[test]
 fn released_objects_round_trip_and_pass_validation() {
-    let of_both = |kind| [FIRST, SECOND].map(|dump| dumped(dump, kind)).concat();
-    for object in of_both("StoreCluster") {
+    let of_all = |kind| {
+        [FIRST, SECOND, THIRD]
+            .map(|dump| dumped(dump, kind))
+            .concat()
+    };
+    for object in of_all("StoreCluster") {
         let mut cluster: StoreCluster = serde_json::from_value(object.clone()).unwrap();
         assert_eq!(json!(cluster), object);
-        cluster.validate_cel_update(&cluster).unwrap();
+        validate_cel_update(&cluster, &cluster).unwrap();
         cluster.status = None;
-        cluster.validate_cel().unwrap();
+        validate_cel(&cluster).unwrap();
     }
-    for object in of_both("StoreBackup") {
+    for object in of_all("StoreBackup") {
         let backup: StoreBackup = serde_json::from_value(object.clone()).unwrap();
         assert_eq!(json!(backup), object);
-        backup.validate_cel_update(&backup).unwrap();
+        validate_cel_update(&backup, &backup).unwrap();
+    }
+    for object in dumped(THIRD, "StoreRestore") {
+        let restore: StoreRestore = serde_json::from_value(object.clone()).unwrap();
+        assert_eq!(json!(restore), object);
+        validate_cel_update(&restore, &restore).unwrap();
     }
 }
 
@@ -131,7 +144,50 @@ async fn released_stores_are_taken_over_with_nothing_but_marks() {
 
 #[tokio::test]
 async fn stores_of_the_second_release_are_taken_over_without_a_restart() {
+    assert_adopted(&World::new(), SECOND).await;
+}
+
+/// Its members report 0.2.0, as those of the second release do.
+#[tokio::test]
+async fn a_restored_store_of_the_third_release_keeps_its_pods_claims_and_features() {
     let world = World::new();
+    world.store.state().archiver = Some(crate::archive::current());
+    world.store.state().history = Some(History {
+        api_server_secs: Some(1),
+        ..History::default()
+    });
+    // Whatever the date, the old claims are not yet due.
+    let tomorrow = ballast_operator::clock::now().0.as_second() + 86_400;
+    assert!(THIRD.contains(KEPT_UNTIL));
+    let dump = THIRD.replace(KEPT_UNTIL, &tomorrow.to_string());
+    let restore = &dumped(&dump, "StoreRestore")[0];
+    world.kube.put(&collection(restore), restore.clone());
+    assert_adopted(&world, &dump).await;
+
+    converge::<StoreRestore>(&world, restore).await;
+    assert_eq!(current(&world, restore)["status"], restore["status"]);
+    for (kind, collection) in [("Pod", PODS), ("PersistentVolumeClaim", CLAIMS)] {
+        let mut names = world.kube.names(collection);
+        // The backup is past its `nextCheckTime`, so a pod checks its file.
+        names.retain(|name| name != "sample-20261228110000-run");
+        assert_eq!(names.len(), dumped(&dump, kind).len(), "{names:?}");
+    }
+    let (before, after) = (&dumped(&dump, "StoreCluster")[0], world.cluster());
+    for field in ["epoch", "endpoints", "replacedClusterIDs"] {
+        assert_eq!(after["status"][field], before["status"][field], "{field}");
+    }
+    assert_eq!(after["status"]["columns"]["release"], "0.2.0");
+    for (type_, wanted) in [
+        ("Archiving", "True ArchiveCurrent"),
+        ("BackupVerified", "True ProofPassed"),
+        ("Compacting", "True ApiServer"),
+    ] {
+        assert_eq!(world.status_and_reason(type_), wanted);
+    }
+}
+
+/// Reconciles the objects of a dump, and checks that no pod, claim or backup is replaced.
+async fn assert_adopted(world: &World, dump: &str) {
     let kinds = [
         "Pod",
         "PersistentVolumeClaim",
@@ -140,22 +196,22 @@ async fn stores_of_the_second_release_are_taken_over_without_a_restart() {
         "Service",
         "PodDisruptionBudget",
     ];
-    let [pods, claims, stores, backups, services, budgets] = kinds.map(|kind| dumped(SECOND, kind));
+    let [pods, claims, stores, backups, services, budgets] = kinds.map(|kind| dumped(dump, kind));
     for all in [&pods, &claims, &stores, &backups, &services, &budgets] {
         for object in all {
             world.kube.put(&collection(object), object.clone());
         }
     }
     for backup in &backups {
-        converge::<StoreBackup>(&world, backup).await;
-        let after = current(&world, backup);
+        converge::<StoreBackup>(world, backup).await;
+        let after = current(world, backup);
         assert_eq!(reasons(&after), reasons(backup), "{}", after["status"]);
     }
     for store in &stores {
-        run_members(&world, store);
-        let secrets = issue_secrets(&world, store);
-        converge::<StoreCluster>(&world, store).await;
-        let after = current(&world, store);
+        run_members(world, store);
+        let secrets = issue_secrets(world, store);
+        converge::<StoreCluster>(world, store).await;
+        let after = current(world, store);
         assert_eq!(reasons(&after), reasons(store), "{}", after["status"]);
         for field in ["clusterID", "endpoint", "restore", "stableInputs"] {
             assert_eq!(after["status"][field], store["status"][field], "{field}");
@@ -163,11 +219,11 @@ async fn stores_of_the_second_release_are_taken_over_without_a_restart() {
         // A running client has loaded its authority, and does not read it again.
         for secret in &secrets {
             let trust = |secret: &Value| secret["data"]["ca.crt"].clone();
-            assert_eq!(trust(&current(&world, secret)), trust(secret));
+            assert_eq!(trust(&current(world, secret)), trust(secret));
         }
     }
     for before in pods.iter().chain(&claims).chain(&backups) {
-        let after = current(&world, before);
+        let after = current(world, before);
         assert_eq!(after["metadata"]["uid"], before["metadata"]["uid"]);
         assert!(after["metadata"]["deletionTimestamp"].is_null());
         assert_eq!(after["spec"], before["spec"]);
@@ -233,6 +289,7 @@ fn run_members(world: &World, store: &Value) {
         })
         .collect();
     state.leader = Some(state.members[0].id);
+    state.release = status["columns"]["release"].as_str().map(str::to_owned);
 }
 
 /// The dump holds no keys, so this writes the store's Secrets in the layout of its release.

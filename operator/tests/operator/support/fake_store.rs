@@ -80,8 +80,9 @@ pub(crate) struct State {
     pub(crate) loaded: BTreeMap<String, Credentials>,
     /// With None, the archiver does not answer.
     pub(crate) archiver: Option<report::State>,
-    /// With None, the members are of release 0.2.0, and must not be asked for `usage`.
+    /// With None, the members are of release 7e08721, and must not be asked for `usage`.
     pub(crate) history: Option<History>,
+    pub(crate) release: Option<String>,
     pub(crate) usage: Usage,
     /// In place of 1 GiB.
     pub(crate) quota: Option<i64>,
@@ -188,6 +189,7 @@ impl StoreClient for FakeStore {
         let report = report.of_member(member.id, state.leader);
         Ok(MemberReport {
             learner: member.learner,
+            release: state.release.clone(),
             history: state.history.clone(),
             quota: state.quota.unwrap_or(report.quota),
             certificate: loaded.map(|files| tls::digest(&files.certificate)),
@@ -202,7 +204,10 @@ impl StoreClient for FakeStore {
 
     async fn usage(&self, _: &Target) -> Result<Usage, StoreError> {
         let state = self.state();
-        assert!(state.history.is_some(), "release 0.2.0 was asked for usage");
+        assert!(
+            state.history.is_some(),
+            "release 7e08721 was asked for usage"
+        );
         Ok(state.usage.clone())
     }
 
