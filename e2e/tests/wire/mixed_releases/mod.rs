@@ -1,4 +1,4 @@
-//! Runs clusters whose members are the real servers of both releases and of the working tree.
+//! Runs clusters whose members are the real servers of all releases and of the working tree.
 
 mod released;
 
@@ -15,7 +15,7 @@ use ballast_e2e::wait::{TIMEOUT, wait_for};
 use ballast_testkit::client::peer_request;
 use ballast_testkit::dynamic::{Session, password};
 use ballast_testkit::process::READY;
-use released::{FIRST, SECOND};
+use released::{FIRST, SECOND, THIRD};
 use serde_json::{Value, json};
 
 /// A member that misses a round of [`Mixed::write`] needs a snapshot.
@@ -218,21 +218,17 @@ impl Mixed {
 #[tokio::test]
 async fn every_release_leads_follows_and_catches_up_from_every_other() -> Result<()> {
     let (first, second) = (released::server(FIRST)?, released::server(SECOND)?);
-    let tree = Program::under_test()?;
-    let mut cluster = Mixed::start(&[&first, &second, &tree], &SHORT_LOG).await?;
-    for (leader, late, other) in [
-        (0, 1, 2),
-        (1, 2, 0),
-        (2, 0, 1),
-        (0, 2, 1),
-        (1, 0, 2),
-        (2, 1, 0),
-    ] {
+    let (third, tree) = (released::server(THIRD)?, Program::under_test()?);
+    let mut cluster = Mixed::start(&[&first, &second, &third, &tree], &SHORT_LOG).await?;
+    let size = cluster.members.len();
+    let pairs = |distance| (0..size).map(move |leader| (leader, (leader + distance) % size));
+    for (leader, late) in (1..size).flat_map(pairs) {
         cluster.make_leader(leader).await?;
         let sent = cluster.members[leader].log().matches(SENT_SNAPSHOT).count();
         cluster.members[late].kill()?;
-        cluster.write(leader).await?;
-        cluster.write(other).await?;
+        for running in (0..size).filter(|index| *index != late) {
+            cluster.write(running).await?;
+        }
         cluster.members[late].spawn()?;
         cluster.wait_until_equal().await?;
         cluster
@@ -244,7 +240,7 @@ async fn every_release_leads_follows_and_catches_up_from_every_other() -> Result
         cluster.wait_until_equal().await?;
     }
 
-    for index in [1, 2] {
+    for index in 1..size {
         let session = cluster.anonymous(index)?;
         let refusal = session.add_user("root", &[]).await.err();
         let refusal = refusal.context("a user was added beside release 0.1.0")?;
@@ -253,11 +249,29 @@ async fn every_release_leads_follows_and_catches_up_from_every_other() -> Result
     cluster.restart_as(0, &tree)?;
     cluster.wait_until_equal().await?;
     cluster.enable_auth().await?;
-    for index in 0..3 {
+    for index in 0..size {
         cluster.write(index).await?;
         cluster.assert_enforces_auth(index).await?;
     }
     cluster.wait_until_equal().await
+}
+
+#[tokio::test]
+async fn the_latest_release_is_upgraded_and_rolled_back_with_its_users() -> Result<()> {
+    let (third, tree) = (released::server(THIRD)?, Program::under_test()?);
+    let mut cluster = Mixed::start(&[&third, &third, &third], &SHORT_LOG).await?;
+    cluster.write(0).await?;
+    cluster.enable_auth().await?;
+    for program in [&tree, &third] {
+        for index in 0..3 {
+            cluster.restart_as(index, program)?;
+            cluster.make_leader(index).await?;
+            cluster.write((index + 1) % 3).await?;
+            cluster.wait_until_equal().await?;
+            cluster.assert_enforces_auth(index).await?;
+        }
+    }
+    Ok(())
 }
 
 #[tokio::test]
@@ -299,7 +313,7 @@ async fn the_first_release_gets_past_authentication_neither_by_log_nor_by_rebuil
     cluster.wait_for_log(0, OLD_MEMBER, 1).await?;
     cluster.assert_never_served(index);
 
-    // The request of `ballast rebuild`, which is the same in both releases.
+    // The request of `ballast rebuild`, which is the same in all releases.
     let status = cluster.call(0, "Maintenance/Status", json!({})).await?;
     let leader = ResponseHeader {
         cluster_id: number(&status["header"]["clusterId"])?,

@@ -10,14 +10,26 @@ use ballast_e2e::servers::store_server::Program;
 
 /// Release 0.1.0, which has no authentication.
 pub(crate) const FIRST: &str = "118d90e";
-/// Release 0.2.0.
+/// The early 0.2.0.
 pub(crate) const SECOND: &str = "7e08721";
+/// The late 0.2.0.
+pub(crate) const THIRD: &str = "cc67d14";
 
 pub(crate) fn server(commit: &str) -> Result<Program> {
-    let folder = paths::cache()?.join("releases").join(commit);
-    let path = folder.join("ballast");
+    let releases = paths::cache()?.join("releases");
+    let path = releases.join(commit).join("ballast");
+    fs::create_dir_all(releases.join(commit))?;
+    // The releases share a target folder, and so the dependencies that they have in common. The
+    // lock keeps one build from taking the program of another.
+    let lock = fs::File::create(releases.join("lock"))?;
+    lock.lock()?;
     if !path.exists() {
-        build(commit, &folder).with_context(|| format!("build the server of {commit}"))?;
+        let target = releases.join("target");
+        build(commit, &target).with_context(|| format!("build the server of {commit}"))?;
+        // Cargo's file is a hard link to one that the next build writes again.
+        let copy = path.with_extension("new");
+        fs::copy(target.join("debug/ballast"), &copy)?;
+        fs::rename(copy, &path)?;
     }
     Ok(Program {
         name: commit.to_owned(),
@@ -25,20 +37,27 @@ pub(crate) fn server(commit: &str) -> Result<Program> {
     })
 }
 
-fn build(commit: &str, folder: &Path) -> Result<()> {
-    fs::create_dir_all(folder)?;
-    let sources = tempfile::tempdir_in(folder)?;
-    let (archive, target) = (sources.path().join("tar"), sources.path().join("target"));
+fn build(commit: &str, target: &Path) -> Result<()> {
+    let sources = tempfile::tempdir()?;
+    let archive = sources.path().join("tar");
     let mut git = Command::new("git");
     git.arg("archive").arg("--output").arg(&archive).arg(commit);
     command::stdout(git.current_dir(paths::repository()))
         .context("this clone may lack the commit; if it is shallow, run `git fetch --unshallow`")?;
-    tar::Archive::new(fs::File::open(archive)?).unpack(&sources)?;
+    let mut archive = tar::Archive::new(fs::File::open(archive)?);
+    // With the commit's old file times, cargo would take the build of one 0.2.0 for the other's.
+    archive.set_preserve_mtime(false);
+    archive.unpack(&sources)?;
     let mut cargo = Command::new("cargo");
-    cargo.args(["build", "--locked", "--workspace", "--bin", "ballast"]);
-    command::stdout(cargo.env("CARGO_TARGET_DIR", &target).current_dir(&sources))?;
-    Ok(fs::rename(
-        target.join("debug/ballast"),
-        folder.join("ballast"),
-    )?)
+    cargo
+        .args([
+            "build",
+            "--locked",
+            "--package=ballast-server",
+            "--bin=ballast",
+        ])
+        .env("CARGO_TARGET_DIR", target)
+        .env("CARGO_PROFILE_DEV_DEBUG", "false")
+        .env("CARGO_INCREMENTAL", "0");
+    command::stdout(cargo.current_dir(&sources)).map(drop)
 }
