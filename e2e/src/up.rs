@@ -56,6 +56,8 @@ pub async fn up(options: UpOptions) -> Result<()> {
     if options.operator {
         operator::install(&cluster, &progress).await?;
         sample::install(&cluster, &progress).await?;
+        progress.stage("The sample's first backup");
+        sample::wait_backup(&cluster).await?;
         tools::link(
             "kubectl-ballast",
             &std::path::absolute(paths::plugin_binary())?,
@@ -111,15 +113,6 @@ fn print_instructions(cluster: &Cluster, with_sample: bool) -> Result<()> {
     if with_sample {
         say("  kubectl get storeclusters,storebackups -A");
         say(&format!("  kubectl ballast status {}", sample::NAME));
-        say("");
-        say(&format!(
-            "A tenant's control plane, stored in the StoreCluster {}:",
-            sample::NAME
-        ));
-        say(&format!(
-            "  kubectl --kubeconfig={} get namespaces",
-            cluster.kubeconfig(sample::API_SERVER).display()
-        ));
     }
     let namespace = cluster.namespace().nsenter();
     say("");
@@ -128,5 +121,27 @@ fn print_instructions(cluster: &Cluster, with_sample: bool) -> Result<()> {
         "  nsenter {namespace} etcdctl --endpoints={} endpoint status -w table",
         control_plane::store_url()
     ));
+    if with_sample {
+        print_tenant(cluster)?;
+    }
+    Ok(())
+}
+
+fn print_tenant(cluster: &Cluster) -> Result<()> {
+    let (store, page) = (sample::NAME, sample::UNDELETE_PAGE);
+    let kubeconfig = cluster.kubeconfig(sample::API_SERVER);
+    say("");
+    say(&format!(
+        "A tenant's control plane, stored on the three members of the StoreCluster {store}:"
+    ));
+    say(&format!("  export TENANT={}", kubeconfig.display()));
+    say("  kubectl --kubeconfig \"$TENANT\" get namespaces");
+    say("");
+    say(&format!(
+        "After the three exports, delete a namespace there and bring it back ({page}):"
+    ));
+    for line in sample::first_undelete()?.lines() {
+        say(&format!("  {line}"));
+    }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Installs the sample StoreCluster, and a tenant's API server that is stored in it.
+//! Installs the sample StoreCluster, and a tenant's control plane that is stored in it.
 //!
 //! Every step is idempotent, so `up` can run again.
 
@@ -12,17 +12,21 @@ use serde_json::json;
 use super::cluster::{ADDRESS, Cluster};
 use super::pki::Pki;
 use super::{addons, control_plane, forward, operator};
-use crate::host::paths;
+use crate::host::process::{Process, Program};
+use crate::host::{paths, tools};
 use crate::progress::Progress;
 use crate::wait::wait_for_blocking;
 
 pub const NAME: &str = "sample";
 /// The index of the tenant's kubeconfig; see [`Cluster::kubeconfig`].
 pub const API_SERVER: u16 = 1;
+/// The process name of the tenant's controller manager.
+pub const CONTROLLERS: &str = "tenant-controllers";
+pub const UNDELETE_PAGE: &str = "docs/kubernetes/undelete.md";
 const TENANT: &str = "tenant-apiserver";
 const TIMEOUT: Duration = Duration::from_mins(4);
 
-/// Returns when all members are ready, the tenant's API server answers, and a backup exists.
+/// Returns when all members are ready, and the tenant's API server and controllers work.
 pub async fn install(cluster: &Cluster, progress: &Progress) -> Result<()> {
     progress.stage("Sample StoreCluster");
     addons::apply(&cluster.kubeconfig(0), &read("storecluster.yaml", NAME)?)?;
@@ -30,10 +34,25 @@ pub async fn install(cluster: &Cluster, progress: &Progress) -> Result<()> {
     operator::wait_cluster_ready(&client, NAME, TIMEOUT).await?;
     progress.stage("A tenant's kube-apiserver on it");
     start_tenant(cluster, NAME, &[]).await?;
-    progress.stage("Its first backup");
+    progress.stage("The tenant's controller manager");
+    start_controllers(cluster).map(drop)
+}
+
+/// Waits for the sample's first backup, which is due within a minute.
+pub async fn wait_backup(cluster: &Cluster) -> Result<()> {
+    let client = cluster.client(0).await?;
     operator::wait_backup(&client, NAME, TIMEOUT)
         .await
         .map(drop)
+}
+
+/// The commands of the first example on [`UNDELETE_PAGE`].
+pub fn first_undelete() -> Result<String> {
+    let page =
+        fs::read_to_string(paths::repository().join(UNDELETE_PAGE)).context(UNDELETE_PAGE)?;
+    let example = page.split("```").find_map(|it| it.strip_prefix("sh\n"));
+    let example = example.with_context(|| format!("{UNDELETE_PAGE} has no example"))?;
+    Ok(example.to_owned())
 }
 
 /// A file of the samples, with the store called `store`.
@@ -102,4 +121,18 @@ pub async fn start_tenant(cluster: &Cluster, store: &str, flags: &[String]) -> R
     wait_for_blocking("the tenant's API server answers", TIMEOUT, || {
         addons::kubectl(&kubeconfig, &["get", "namespace", "default"], "").map(|_| Some(()))
     })
+}
+
+/// Starts the tenant's controller manager, without which a deleted namespace never goes away.
+pub fn start_controllers(cluster: &Cluster) -> Result<Process> {
+    let kubeconfig = cluster.kubeconfig(API_SERVER);
+    let process = Program::new(CONTROLLERS, tools::path("kube-controller-manager")?)
+        .argument(format!("--kubeconfig={}", kubeconfig.display()))
+        .arguments(["--secure-port=0", "--leader-elect=false"])
+        .start(cluster.state())?;
+    wait_for_blocking("the tenant's default ServiceAccount", TIMEOUT, || {
+        process.check()?;
+        addons::kubectl(&kubeconfig, &["get", "serviceaccount", "default"], "").map(|_| Some(()))
+    })?;
+    Ok(process)
 }

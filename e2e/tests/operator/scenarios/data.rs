@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read as _;
+use std::process::Command;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use ballast_api::etcdserverpb::{self as pb, kv_client::KvClient};
+use ballast_e2e::host::{command, paths, tools};
 use ballast_e2e::kubernetes::{addons, s3, sample};
 use ballast_e2e::progress::Progress;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -65,10 +67,36 @@ pub(crate) fn tenant(store: &Store<'_>) -> Result<()> {
         .collect();
     ensure!(nodes.len() == 2 && is(&status, "Encrypted"), "{status}");
     sample.wait_status("the sample archives", |status| is(status, "Archiving"))?;
+    first_undelete(&sample)?;
+    world
+        .runtime
+        .block_on(sample::wait_backup(&world.cluster))?;
     if world.guard.is_some() {
         // The sample is never idle, which would disturb later scenarios.
+        world.cluster.process(sample::CONTROLLERS)?.kill()?;
         sample.kubectl("delete deployment/tenant-apiserver stc/sample --wait=false")?;
     }
+    Ok(())
+}
+
+/// Runs the manual's example as it is written, with the variables that `make up` prints.
+fn first_undelete(store: &Store<'_>) -> Result<()> {
+    let cluster = &store.world.cluster;
+    let tenant = cluster.kubeconfig(sample::API_SERVER);
+    // A cluster of `make up` may have seen the example before.
+    addons::kubectl(&tenant, &["delete", "ns/shop", "--ignore-not-found"], "")?;
+    let folders = [paths::plugin_binary(), tools::path("kubectl")?].map(|it| it.with_file_name(""));
+    let printed = command::stdout(
+        Command::new("/bin/sh")
+            .args(["-euc", &sample::first_undelete()?])
+            .env("PATH", std::env::join_paths(folders)?)
+            .env("KUBECONFIG", cluster.kubeconfig(0))
+            .env("TENANT", tenant),
+    )?;
+    ensure!(
+        printed.contains(r#"tea: "3""#) && printed.contains("ballast.dev/undeleted-from"),
+        "the ConfigMap did not come back:\n{printed}"
+    );
     Ok(())
 }
 

@@ -8,8 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use ballast_e2e::host::process::{Process, Program};
-use ballast_e2e::host::tools;
+use ballast_e2e::host::process::Process;
 use ballast_e2e::kubernetes::{addons, sample};
 use ballast_e2e::wait::now;
 use k8s_openapi::api::apps::v1::Deployment;
@@ -48,14 +47,7 @@ impl<'a> Tenant<'a> {
         let (runtime, cluster) = (&store.world.runtime, &store.world.cluster);
         let flags = [format!("--etcd-compaction-interval={DAY_SECS}s")];
         runtime.block_on(sample::start_tenant(cluster, store.name, &flags))?;
-        let kubeconfig = cluster.kubeconfig(sample::API_SERVER);
-        let controllers = Program::new(
-            "tenant-controllers",
-            tools::path("kube-controller-manager")?,
-        )
-        .argument(format!("--kubeconfig={}", kubeconfig.display()))
-        .arguments(["--secure-port=0", "--leader-elect=false"])
-        .start(cluster.state())?;
+        let controllers = sample::start_controllers(cluster)?;
         let tenant = Self {
             store,
             client: runtime.block_on(cluster.client(sample::API_SERVER))?,
