@@ -10,7 +10,7 @@
 # Needs Rust, make, a C compiler, pkg-config and OpenSSL's headers. The images get its C library.
 ARG RUST_IMAGE=rust:1.95.0-bookworm
 # Only `shell` uses it.
-ARG KUBECTL_IMAGE=registry.k8s.io/kubectl:v1.36.3
+ARG KUBECTL_IMAGE=rancher/kubectl:v1.36.0
 
 FROM $RUST_IMAGE AS build
 # dev, release or dist: see Cargo.toml.
