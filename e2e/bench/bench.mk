@@ -22,13 +22,13 @@ build-bench: packages
 build-measure: build-bench
 	$(BUILD_PRODUCTS) --profile dist --bin ballast
 
-bench: build-measure ## compare with etcd, to docs/benchmarks; takes ROUNDS, MEMBERS=3, ROWS=a,b
+bench: $(if $(ROWS),,needs-root) needs-go build-measure ## compare with etcd, to docs/benchmarks; takes ROUNDS, MEMBERS=3, ROWS=a,b
 	$(MEASURE) bench --rounds $(ROUNDS) --members $(MEMBERS) --size-mib $(SIZE_MIB) --size-keys $(SIZE_KEYS) \
 		$(if $(ROWS),--rows $(ROWS)) $(if $(OTHER),--other $(OTHER)) $(if $(TOGETHER),--together) \
 		$(if $(ROWS)$(OTHER),,--write docs/benchmarks/$(if $(filter-out 1,$(MEMBERS)),three-members,one-member).md)
 
 # With BALLAST_BIN, the dev build of the benchmark measures that server, and nothing else is built.
-bench-archive: $(if $(BALLAST_BIN),packages,build-measure) ## loss, cost and restore time of the archive, to docs/benchmarks/archive.md; takes ROWS=a,b
+bench-archive: needs-root $(if $(BALLAST_BIN),packages,build-measure) ## loss, cost and restore time of the archive, to docs/benchmarks/archive.md; takes ROWS=a,b
 	$(if $(BALLAST_BIN),$(BUILD_DEV) --bin ballast-bench --bin ballast-e2e)
 	$(if $(BALLAST_BIN),$(DEV)/ballast-bench,$(MEASURE)) bench-archive \
 		$(if $(ROWS),--rows $(ROWS),--write docs/benchmarks/archive.md)
@@ -37,11 +37,11 @@ bench-archive: $(if $(BALLAST_BIN),packages,build-measure) ## loss, cost and res
 # with the rows' own settings writes to the page.
 NODES_OPTIONS = $(if $(SHORT),--short) $(if $(NODES),--nodes $(NODES)) $(if $(DURATION),--seconds $(DURATION)) \
 	$(if $(DIVIDE),--divide $(DIVIDE)) $(if $(STRETCH),--stretch $(STRETCH)) $(if $(OTHER),--other $(OTHER))
-bench-nodes: $(if $(BALLAST_BIN),build-bench,build-measure) ## Kubernetes' traffic beside etcd, to docs/benchmarks/nodes.md; takes SHORT=1, ROWS=a,b, ROUNDS, NODES, DURATION, DIVIDE, STRETCH, OTHER
+bench-nodes: needs-node $(if $(BALLAST_BIN),build-bench,build-measure) ## Kubernetes' traffic beside etcd, to docs/benchmarks/nodes.md; takes SHORT=1, ROWS=a,b, ROUNDS, NODES, DURATION, DIVIDE, STRETCH, OTHER
 	$(if $(BALLAST_BIN),$(BENCH),$(MEASURE)) bench-nodes $(if $(ROWS),--rows $(ROWS)) \
 		$(if $(SHORT),,--rounds $(ROUNDS)) $(or $(strip $(NODES_OPTIONS)),--write docs/benchmarks/nodes.md)
 
-latency: build-measure ## latency during compaction and defrag of KEYS keys, to docs/benchmarks/latency.md
+latency: needs-go build-measure ## latency during compaction and defrag of KEYS keys, to docs/benchmarks/latency.md
 	$(MEASURE) latency --keys $(KEYS) $(LATENCY_TABLE)
 
 shares: build-measure ## latency beside a flooding client, with and without --client-share

@@ -7,7 +7,7 @@ use std::fs;
 use crate::source::sources;
 
 /// The folders of the programs that log.
-const PRODUCTS: [&str; 3] = ["server/src/", "server/storage/", "operator/"];
+const PRODUCTS: [&str; 3] = ["server/src/", "server/storage/src/", "operator/"];
 const PAGE: &str = "../docs/reference/log-messages.md";
 
 /// Reads a string literal from after its opening quote, joining continued lines.
