@@ -155,6 +155,7 @@ test-all: needs-node ## what CI runs after `make test`: the lints and the suites
 		$(E2E) test --started $$started --tier ci
 
 test-harness: needs-test
+	$(BUILD_DEV) --bin ballast
 	./.ci/cargo-test -p ballast-features -p ballast-e2e -p ballast-bench -p ballast-packaging
 
 lint-scripts:
@@ -207,7 +208,7 @@ BALLAST_HISTORIES ?= 10000
 .PHONY: histories
 histories: packages ## simulate the operator with BALLAST_HISTORIES random histories of each kind
 	BALLAST_HISTORIES=$(BALLAST_HISTORIES) cargo test --locked -p ballast-features -p ballast-operator \
-		--test sim random_histories -- --test-threads 1
+		--test sim random_histories -- --test-threads 1 --nocapture
 
 archive-rounds: packages ## restore an archive to 100 random points, and prove 100 bases under load
 	BALLAST_TEST_FULL=1 cargo test --workspace --locked $(CHECKED) --test cluster \

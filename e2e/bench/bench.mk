@@ -22,7 +22,8 @@ build-bench: packages
 build-measure: build-bench
 	$(BUILD_PRODUCTS) --profile dist --bin ballast
 
-bench: $(if $(ROWS),,needs-root) needs-go build-measure ## compare with etcd, to docs/benchmarks; takes ROUNDS, MEMBERS=3, ROWS=a,b
+STARTS_KUBERNETES = $(if $(ROWS),$(findstring apiserver-list,$(ROWS))$(findstring disk-objects,$(ROWS)),$(filter 1,$(MEMBERS)))
+bench: $(if $(STARTS_KUBERNETES),needs-node,needs-go) build-measure ## compare with etcd, to docs/benchmarks; takes ROUNDS, MEMBERS=3, ROWS=a,b
 	$(MEASURE) bench --rounds $(ROUNDS) --members $(MEMBERS) --size-mib $(SIZE_MIB) --size-keys $(SIZE_KEYS) \
 		$(if $(ROWS),--rows $(ROWS)) $(if $(OTHER),--other $(OTHER)) $(if $(TOGETHER),--together) \
 		$(if $(ROWS)$(OTHER),,--write docs/benchmarks/$(if $(filter-out 1,$(MEMBERS)),three-members,one-member).md)
