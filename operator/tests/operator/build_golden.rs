@@ -1,6 +1,6 @@
 //! Compares built objects with golden YAML files, so that a change to a builder shows in review.
 //!
-//! `UPDATE=1 cargo test -p ballast-operator` rewrites the files.
+//! `UPDATE=1 make test-one T=build_golden` rewrites the files.
 
 use std::path::Path;
 
