@@ -21,6 +21,7 @@ use ballast_e2e::kubernetes::operator::{self, condition};
 use ballast_e2e::kubernetes::{addons, forward};
 use ballast_e2e::progress::Progress;
 use ballast_e2e::wait::wait_for;
+use ballast_packaging::RELEASE;
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::events::v1::Event;
@@ -468,7 +469,7 @@ async fn an_update_that_cannot_run_keeps_the_pod(world: &World) -> Result<()> {
             "ErrImageNeverPull",
         ),
         (
-            json!({ "version": "v0.2.0", "nodeSelector": { "a": "b" } }),
+            json!({ "version": format!("v{RELEASE}"), "nodeSelector": { "a": "b" } }),
             "cannot be scheduled",
         ),
         (
@@ -519,7 +520,7 @@ fn a_store_is_scaled_by_the_admin_of_its_namespace(world: &World) -> Result<()> 
     )?;
     let table = world.kubectl("--as=owner get storecluster life")?;
     ensure!(
-        ["True", "3/3", ballast_packaging::RELEASE]
+        ["True", "3/3", RELEASE]
             .iter()
             .all(|cell| table.contains(cell)),
         "{table}"
