@@ -177,12 +177,7 @@ async fn altered_data_is_found_at_a_compaction_also_when_the_leader_has_it() {
         None
     })
     .await;
-    let compaction = pb::CompactionRequest {
-        revision: 15,
-        physical: true,
-    };
-    let mut kv = cluster.members[0].kv();
-    kv.compact(compaction).await.unwrap();
+    cluster.members[0].compact(15).await;
     assert_eq!(wait_for_alarm(&cluster).await, [altered_id]);
     // A rebuild is refused if the majority disagrees with the leader.
     cluster.stop(1).await;

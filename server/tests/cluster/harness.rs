@@ -113,6 +113,15 @@ impl Member {
         Ok(response.header.unwrap().revision)
     }
 
+    /// Returns when the history before `revision` is deleted. That work has a low priority, so on a
+    /// busy machine it can take longer than any other request.
+    pub(crate) async fn compact(&self, revision: i64) {
+        let mut client = Client::with_timeout(&self.client_url(), TIMEOUT).unwrap();
+        let physical = true;
+        let request = pb::CompactionRequest { revision, physical };
+        client.kv.compact(request).await.unwrap();
+    }
+
     async fn read(&self, key: &str, serializable: bool) -> Result<Option<String>, Status> {
         let request = pb::RangeRequest {
             key: key.to_owned().into(),

@@ -143,9 +143,7 @@ async fn a_few_large_values_do_not_fill_the_disk_with_log() {
     for _ in 0..200 {
         revision = member.put("same", &value).await.unwrap();
     }
-    let physical = true;
-    let compaction = pb::CompactionRequest { revision, physical };
-    member.kv().compact(compaction).await.unwrap();
+    member.compact(revision).await;
     // 200 MiB are four segments, and far fewer entries than --snapshot-count.
     eventually("two segments are left", || async {
         let files = std::fs::read_dir(member.data_dir().join("member/wal")).unwrap();

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::bucket::Bucket;
 use super::sample::{self, LAST, SECOND_BASE};
-use super::{Archiver, NO_PROOFS, compact};
+use super::{Archiver, NO_PROOFS};
 use crate::authority::Authority;
 use crate::harness::{Cluster, Member};
 
@@ -122,7 +122,7 @@ async fn root_a_reader_and_a_backup_certificate_get_the_same_live_history() {
     let member = &mut cluster.members[0];
     member.wait_for_log(READY).await;
     write(member, WRITES).await;
-    compact(member, 5).await;
+    member.compact(5).await;
     let root = Session::at(&plain).unwrap().enable_auth().await.unwrap();
     let permissions = [["READ", "a", "a0"], ["READ", "b/", "b0"]];
     root.add_user("reader", &permissions).await.unwrap();
@@ -178,7 +178,7 @@ async fn the_archive_has_what_is_compacted_and_the_store_what_is_not_archived() 
     archiver.reaches(archived).await;
     archiver.stop().await;
     let between = clock::now();
-    compact(member, archived).await;
+    member.compact(archived).await;
     let both = format!("--archive=bucket {}", endpoints(member));
     assert_answers(&bucket, "--archive=bucket");
     assert_answers(&bucket, &both);
@@ -216,7 +216,7 @@ async fn the_archive_has_what_is_compacted_and_the_store_what_is_not_archived() 
         );
     }
 
-    compact(member, write(member, "a/x=5 a/x=6").await).await;
+    member.compact(write(member, "a/x=5 a/x=6").await).await;
     assert_eq!(
         history(&bucket, &format!("a/x {both}")),
         format!("{all} 14:a/x=6")

@@ -165,13 +165,6 @@ async fn all_keys(member: &Member) -> (i64, Vec<KeyValue>) {
     (response.header.unwrap().revision, response.kvs)
 }
 
-/// Returns when the history before `revision` is deleted.
-async fn compact(member: &Member, revision: i64) {
-    let physical = true;
-    let request = pb::CompactionRequest { revision, physical };
-    member.kv().compact(request).await.unwrap();
-}
-
 /// Asserts that the archive's newest point has the member's keys.
 async fn assert_latest_is(bucket: &Bucket, flags: &str, member: &Member) {
     let (copy, _) = bucket.start_copy(&format!("--keep-revision {flags}")).await;

@@ -139,6 +139,11 @@ async fn the_newer_of_survivor_and_archive_is_restored() {
     cluster.members.swap(0, leader);
     let mut archiver = Archiver::start(&bucket, &cluster.members[..1], &[NO_PROOFS]).await;
     let lagging = cluster.members[2].put("early", "v").await.unwrap();
+    // A member answers once a majority has the entry, which may be before it has written it.
+    eventually("the write in the survivor's log", || async {
+        (logged(&bucket, &cluster.members[2], b"early") == 1).then_some(())
+    })
+    .await;
     cluster.members[2].kill();
     let archived = cluster.members[0].put("archived", "v").await.unwrap();
     archiver.reaches(archived).await;

@@ -11,7 +11,7 @@ use ballast_testkit::wait::eventually;
 use rustix::process::Signal;
 
 use super::bucket::Bucket;
-use super::{Archiver, NO_PROOFS, all_keys, assert_latest_is, compact, pace, succeeds};
+use super::{Archiver, NO_PROOFS, all_keys, assert_latest_is, pace, succeeds};
 use crate::harness::{Cluster, Member};
 
 #[track_caller]
@@ -96,7 +96,7 @@ async fn a_compaction_past_a_stopped_archiver_makes_a_gap_which_is_listed_and_he
     archiver.stop().await;
     let lost = member.put("lost", "v").await.unwrap();
     member.put("lost", "again").await.unwrap();
-    compact(member, member.put("k", "v").await.unwrap()).await;
+    member.compact(member.put("k", "v").await.unwrap()).await;
     let mut archiver = Archiver::start(&bucket, [member], &[NO_PROOFS]).await;
     write_through(member, &mut archiver, "healed").await;
     let summary = bucket.summary();
@@ -284,7 +284,7 @@ async fn writes_go_on_while_the_bucket_is_away_and_leave_no_gap() {
     member.put("a", "v").await.unwrap();
     let state = archiver.until("a problem", |it| it.problem.is_some()).await;
     assert!(state.problem.unwrap().contains(&timeline));
-    compact(member, member.put("b", "v").await.unwrap()).await;
+    member.compact(member.put("b", "v").await.unwrap()).await;
 
     archiver.process.pause().unwrap();
     fs::remove_file(&log).unwrap();
