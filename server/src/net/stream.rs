@@ -146,7 +146,7 @@ async fn handshake(
         && let Some(presented) = stream.get_ref().1.peer_certificates()
         && let Some(names) = presented.first().and_then(Names::of)
     {
-        let checked = names.check(remote.ip()).await;
+        let checked = tls.confirmed.check(names, remote.ip()).await;
         checked.map_err(io::Error::other)?;
     }
     Ok(stream.into())

@@ -84,6 +84,7 @@ pub enum TlsError {
 pub struct Tls {
     options: TlsOptions,
     current: Mutex<Arc<Loaded>>,
+    pub(crate) confirmed: names::Confirmed,
 }
 
 /// The server and client configurations, and the files that they were built from.
@@ -140,6 +141,7 @@ impl Tls {
         Ok(Arc::new(Self {
             options,
             current: Mutex::new(Arc::new(loaded)),
+            confirmed: names::Confirmed::default(),
         }))
     }
 

@@ -5,8 +5,10 @@
 //!
 //! etcd: client/pkg/transport/listener_tls.go (checkCertSAN).
 
+use std::collections::VecDeque;
 use std::net::IpAddr;
 
+use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use x509_parser::asn1_rs::Tag;
 use x509_parser::prelude::{AttributeTypeAndValue, FromDer, GeneralName, X509Certificate};
@@ -17,6 +19,30 @@ pub(crate) struct Names {
     pub common_name: Option<String>,
     pub addresses: Vec<IpAddr>,
     pub hosts: Vec<String>,
+}
+
+/// How many pairs of names and address [`Confirmed`] keeps.
+const CONFIRMED_MAX: usize = 64;
+
+/// The names and addresses that have passed [`Names::check`]. A peer that has connected once can
+/// then connect again while the name server is away.
+#[derive(Debug, Default)]
+pub(crate) struct Confirmed(Mutex<VecDeque<(Names, IpAddr)>>);
+
+impl Confirmed {
+    pub(crate) async fn check(&self, names: Names, remote: IpAddr) -> Result<(), String> {
+        let pair = (names, remote);
+        if self.0.lock().contains(&pair) {
+            return Ok(());
+        }
+        pair.0.check(remote).await?;
+        let mut pairs = self.0.lock();
+        if !pairs.contains(&pair) {
+            pairs.push_front(pair);
+            pairs.truncate(CONFIRMED_MAX);
+        }
+        Ok(())
+    }
 }
 
 impl Names {
@@ -61,7 +87,7 @@ impl Names {
     }
 
     /// Checks that the certificate may be presented from the address `remote`.
-    pub(crate) async fn check(&self, remote: IpAddr) -> Result<(), String> {
+    async fn check(&self, remote: IpAddr) -> Result<(), String> {
         let remote = remote.to_canonical();
         let anywhere = self.addresses.is_empty() && self.hosts.is_empty();
         if anywhere || self.addresses.contains(&remote) {
@@ -137,6 +163,8 @@ fn covers(host: &str, name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
 
     #[test]
@@ -214,5 +242,29 @@ mod tests {
                     .to_owned()
             )
         );
+    }
+
+    #[tokio::test]
+    async fn only_a_pair_that_has_passed_is_accepted_without_a_look_up() {
+        let (confirmed, local) = (Confirmed::default(), IpAddr::from([127, 0, 0, 1]));
+        let by_name = || Names {
+            hosts: vec!["localhost".to_owned()],
+            ..Names::default()
+        };
+        assert_eq!(confirmed.check(by_name(), local).await, Ok(()));
+        // A look-up runs on another thread, and would need the runtime that this one lacks.
+        let again = || confirmed.check(by_name(), local).now_or_never();
+        let again = std::thread::scope(|scope| scope.spawn(again).join().unwrap());
+        assert_eq!(again, Some(Ok(())));
+
+        let by_address = || Names {
+            addresses: vec![local],
+            ..Names::default()
+        };
+        assert_eq!(confirmed.check(by_address(), local).await, Ok(()));
+        for _ in 0..2 {
+            let other = IpAddr::from([127, 0, 0, 2]);
+            assert!(confirmed.check(by_address(), other).await.is_err());
+        }
     }
 }
