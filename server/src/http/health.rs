@@ -134,6 +134,9 @@ impl Http {
             serializable,
             ..Default::default()
         };
+        if !serializable && self.context.raft.has_stalled_links() {
+            return Err("the links to the followers pass heartbeats, but no data".to_owned());
+        }
         let deadline = Instant::from_std(clock::now()) + self.request_timeout;
         let read = timeout_at(deadline, self.context.range(&request)).await;
         read.map_err(|_| "etcdserver: request timed out")?

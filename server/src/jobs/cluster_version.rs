@@ -20,8 +20,6 @@ use crate::version::{Version, is_downgrade};
 /// cluster version differs from this member's.
 const INTERVAL: Duration = Duration::from_secs(4);
 const INTERVAL_SHORT: Duration = Duration::from_millis(500);
-/// How long a member may take to report its version.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The cluster version until every member has reported its own (etcd's MinClusterVersion).
 const UNKNOWN: Version = Version { major: 3, minor: 0 };
 
@@ -95,7 +93,8 @@ async fn ask_all(context: &Context) -> Vec<Option<Version>> {
         }
         let mut client = context.raft.peers().client(id, Purpose::Forward)?;
         let asked = client.versions(peerpb::VersionsRequest {});
-        let answer = tokio::time::timeout(REQUEST_TIMEOUT, asked).await.ok()?;
+        let patience = 2 * context.raft.peers().patience();
+        let answer = tokio::time::timeout(patience, asked).await.ok()?;
         let version = Version::parse(&answer.ok()?.into_inner().server)?;
         if version > Version::own() {
             tracing::warn!(

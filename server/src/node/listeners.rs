@@ -1,7 +1,6 @@
 //! Binds the URLs that the flags name, picks the TLS of each, and starts serving on them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::{Node, StartError};
 use crate::config::Config;
@@ -13,9 +12,6 @@ use crate::peer::{Purpose, channel};
 use crate::rpc::peer::PeerMux;
 use crate::serve::{ConnectionSettings, Listener, Routes, Served};
 use crate::tls::{Tls, TlsError};
-
-/// The interval between pings on connections from peers, who ping too.
-const PEER_PING_INTERVAL: Duration = channel::PING_INTERVAL.saturating_mul(2);
 
 impl Node {
     pub(super) fn serve_peers(
@@ -31,7 +27,7 @@ impl Node {
         let mux = PeerMux::new(&self.context, Arc::clone(&http));
         let settings = ConnectionSettings {
             concurrent_streams_max: config.concurrent_streams_max,
-            keepalive_interval: Some(PEER_PING_INTERVAL),
+            keepalive_interval: Some(channel::ACCEPTED_PING_INTERVAL),
             // Any of these connections may carry a snapshot.
             keepalive_timeout: config.election * Purpose::Snapshot.ping_timeout_factor(),
             // Peers ping as often as they need to.

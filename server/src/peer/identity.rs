@@ -59,6 +59,12 @@ impl Interceptor for IdentityHeader {
     }
 }
 
+/// The member that a request names as its sender, unchecked.
+pub(super) fn claimed_sender(headers: &http::HeaderMap) -> Option<MemberId> {
+    let digits = headers.get(FROM)?.to_str().ok()?;
+    u64::from_str_radix(digits, 16).ok().map(MemberId)
+}
+
 /// Returns the sender's member id, or the status that rejects the request.
 pub fn check(
     metadata: &MetadataMap,

@@ -1,7 +1,8 @@
 //! Keeps the URLs, connections and reachability of the other members.
 //!
-//! - `channel.rs` connects to a member by its URLs.
+//! - `channel.rs` connects to a member by its URLs, whose names `addresses.rs` looks up.
 //! - `identity.rs` identifies the sender of a request, and checks that it belongs to this cluster.
+//! - `liveness.rs` closes a silent connection, and `flow.rs` tells both ends whether bytes move.
 //! - `probe.rs` measures reachability and round-trip time.
 //!
 //! Promises: log replication, heartbeats and votes, snapshots, and forwarded requests each have
@@ -11,8 +12,11 @@
 //!
 //! etcd: server/etcdserver/api/rafthttp.
 
+pub mod addresses;
 pub mod channel;
+mod flow;
 pub mod identity;
+mod liveness;
 pub mod probe;
 
 use std::collections::HashMap;
@@ -22,8 +26,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use ballast_api::MemberId;
+use ballast_api::ballastpeerpb::PingReply;
 use ballast_api::ballastpeerpb::peer_client::PeerClient;
 use parking_lot::RwLock;
+use tonic::Status;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
@@ -31,7 +37,10 @@ use crate::clock;
 use crate::metrics::peer::PeerMetrics;
 use crate::net::url::Url;
 use crate::tls::Tls;
+use addresses::AddressBook;
 use channel::{Network, OperatingSystem};
+use flow::Flow;
+pub use flow::Stall;
 use identity::{IdentityHeader, MemberIdentity};
 
 /// A gRPC client for one member.
@@ -49,18 +58,19 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    /// The multiplier for this connection's ping timeout. A ping queues behind the connection's
-    /// data, also in routers and proxies, and an interrupted snapshot must start over. The other
-    /// connections detect a dead member.
+    /// The multiplier for this connection's ping timeout. An interrupted entry or snapshot must
+    /// start over, and the other connections detect a dead member.
     pub const fn ping_timeout_factor(self) -> u32 {
         match self {
-            Self::Control | Self::Forward => 1,
+            Self::Control => 1,
+            Self::Forward => 2,
             Self::Log => 5,
             Self::Snapshot => 20,
         }
     }
 }
 
+/// In the order of their numbers.
 const PURPOSES: [Purpose; 4] = [
     Purpose::Log,
     Purpose::Control,
@@ -68,24 +78,32 @@ const PURPOSES: [Purpose; 4] = [
     Purpose::Forward,
 ];
 
+/// A short `--election-timeout` does not shorten [`Dial::patience`] below this.
+const PATIENCE_MIN: Duration = Duration::from_secs(1);
+
 /// The options for connecting to peers.
 #[derive(Clone, Debug)]
 pub struct Dial {
     /// None if no peer is reached over TLS.
     pub tls: Option<Arc<Tls>>,
-    /// A connection is closed if a ping is not answered within this time.
+    /// A connection is closed if it stays silent for this long after a ping.
     pub ping_timeout: Duration,
+    /// The time for a name's first look-up, for connecting, and for a probe.
+    pub patience: Duration,
     /// The real network, or a simulated one.
     pub network: Arc<dyn Network>,
+    pub addresses: Arc<AddressBook>,
 }
 
 impl Dial {
-    /// Uses the operating system's network.
+    /// Uses the operating system's network. A member passes its election timeout.
     pub fn new(tls: Option<Arc<Tls>>, ping_timeout: Duration) -> Self {
         Self {
             tls,
             ping_timeout,
+            patience: ping_timeout.max(PATIENCE_MIN),
             network: Arc::new(OperatingSystem::default()),
+            addresses: Arc::default(),
         }
     }
 
@@ -121,10 +139,13 @@ struct PeerState {
     /// `urls`, followed by the member's previous URLs, newest first.
     dial_urls: Vec<String>,
     clients: Vec<Client>,
+    flow: Flow,
     /// When the peer became reachable.
     active_since: Option<Instant>,
     /// A request to the peer failed, and none has succeeded since.
     unanswered: bool,
+    /// A request has reached another member since the last probe.
+    misdirected: bool,
     /// From the last reply to a ping.
     supports_auth: Option<bool>,
     metrics: PeerMetrics,
@@ -156,9 +177,6 @@ impl Peers {
         let dial_urls = urls.iter().chain(last);
         let dial_urls = dial_urls.take(urls.len() + PREVIOUS_URLS_MAX);
         let dial_urls: Vec<String> = dial_urls.cloned().collect();
-        let parsed: Vec<Url> = (dial_urls.iter())
-            .filter_map(|url| Url::parse(url).ok())
-            .collect();
         let refused = |url: &String| Url::parse(url).is_ok_and(|url| self.dial.refuses(&url));
         if urls.iter().all(refused) {
             tracing::warn!(
@@ -167,20 +185,7 @@ impl Peers {
                 "not connecting to a member without a TLS peer URL, because this member requires peer certificates"
             );
         }
-        let clients = PURPOSES
-            .iter()
-            .map(|purpose| {
-                let dial = Dial {
-                    ping_timeout: self.dial.ping_timeout * purpose.ping_timeout_factor(),
-                    ..self.dial.clone()
-                };
-                let channel = channel::open(&parsed, &dial);
-                let header = IdentityHeader::new(self.identity, id);
-                PeerClient::with_interceptor(channel, header)
-                    .max_decoding_message_size(usize::MAX)
-                    .max_encoding_message_size(usize::MAX)
-            })
-            .collect();
+        let (clients, flow) = self.new_clients(id, &dial_urls, before.as_ref());
         let urls = urls.to_vec();
         let peer = if let Some(before) = before {
             tracing::info!(remote_peer_id = %id, urls = %urls.join(","), "updated remote peer");
@@ -188,6 +193,7 @@ impl Peers {
                 urls,
                 dial_urls,
                 clients,
+                flow,
                 ..before
             }
         } else {
@@ -196,13 +202,54 @@ impl Peers {
                 urls,
                 dial_urls,
                 clients,
+                flow,
                 active_since: None,
                 unanswered: false,
+                misdirected: false,
                 supports_auth: None,
                 metrics: PeerMetrics::new(self.identity.member_id, id),
             }
         };
         known.insert(id, peer);
+    }
+
+    /// One client for each purpose, which connects on first use.
+    fn new_clients(
+        &self,
+        id: MemberId,
+        urls: &[String],
+        before: Option<&PeerState>,
+    ) -> (Vec<Client>, Flow) {
+        let flow = before.map_or_else(Flow::default, |peer| peer.flow.for_new_clients());
+        let urls: Vec<Url> = urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
+        let client = |purpose: &Purpose| {
+            let dial = Dial {
+                ping_timeout: self.dial.ping_timeout * purpose.ping_timeout_factor(),
+                ..self.dial.clone()
+            };
+            let header = IdentityHeader::new(self.identity, id);
+            let channel = channel::open_watched(&urls, &dial, flow.liveness(*purpose));
+            PeerClient::with_interceptor(channel, header)
+                .max_decoding_message_size(usize::MAX)
+                .max_encoding_message_size(usize::MAX)
+        };
+        (PURPOSES.iter().map(client).collect(), flow)
+    }
+
+    /// Another member that has taken over this one's address would keep the connections open for
+    /// good. New ones look the name up again.
+    fn reconnect_if_misdirected(&self, id: MemberId) {
+        if let Some(peer) = self.known.write().get_mut(&id)
+            && std::mem::take(&mut peer.misdirected)
+        {
+            (peer.clients, peer.flow) = self.new_clients(id, &peer.dial_urls, Some(peer));
+        }
+    }
+
+    /// How long a member may take to answer a request that waits for no disk. It follows
+    /// `--election-timeout`.
+    pub fn patience(&self) -> Duration {
+        self.dial.patience
     }
 
     /// Whether a membership change may name a peer URL without TLS.
@@ -237,8 +284,7 @@ impl Peers {
     /// None if the member's URLs are unknown.
     pub fn client(&self, id: MemberId, purpose: Purpose) -> Option<Client> {
         let known = self.known.read();
-        let slot = PURPOSES.iter().position(|other| *other == purpose)?;
-        Some(known.get(&id)?.clients[slot].clone())
+        Some(known.get(&id)?.clients[purpose as usize].clone())
     }
 
     pub fn ids(&self) -> Vec<MemberId> {
@@ -279,9 +325,10 @@ impl Peers {
     }
 
     /// Records that a request to a member failed.
-    pub fn record_failure(&self, id: MemberId, why: &dyn std::fmt::Display) {
+    pub fn record_failure(&self, id: MemberId, why: &Status) {
         if let Some(peer) = self.known.write().get_mut(&id) {
             peer.unanswered = true;
+            peer.misdirected |= identity::is_unknown_member(why);
             peer.metrics.send_failed();
             if peer.active_since.take().is_some() {
                 peer.metrics.became_inactive();
@@ -303,9 +350,10 @@ impl Peers {
         }
     }
 
-    fn record_ping(&self, id: MemberId, took: Duration, supports_auth: bool) {
+    fn record_ping(&self, id: MemberId, took: Duration, reply: &PingReply) {
         if let Some(peer) = self.known.write().get_mut(&id) {
-            peer.supports_auth = Some(supports_auth);
+            peer.supports_auth = Some(reply.auth);
+            peer.flow.record(reply);
             peer.metrics.answered_in(took);
         }
     }
@@ -351,7 +399,7 @@ mod tests {
         peers.set(MemberId(3), &["http://127.0.0.1:1".to_owned()]);
         peers.record_request(MemberId(3));
         assert!(is_active());
-        peers.record_failure(MemberId(3), &"refused");
+        peers.record_failure(MemberId(3), &Status::unavailable("refused"));
         peers.record_request(MemberId(3));
         assert!(!is_active());
         peers.record_reply(MemberId(3));

@@ -18,13 +18,15 @@ use crate::logging::Limit;
 
 /// The delay between two probes of the same member.
 const INTERVAL: Duration = Duration::from_secs(1);
-const PING_TIMEOUT: Duration = Duration::from_secs(1);
-/// The longest time between two probes from a member that runs.
-pub(crate) const GAP_MAX: Duration = INTERVAL.saturating_add(PING_TIMEOUT);
 /// The rate limit for warnings about slow peers.
 const SLOW_LINES_PER_SECOND_MAX: u32 = 1;
 
 static SLOW: Limit<SLOW_LINES_PER_SECOND_MAX> = Limit::new();
+
+/// The longest time between two probes from a member that runs.
+pub(crate) fn gap_max(peers: &Peers) -> Duration {
+    INTERVAL + peers.patience()
+}
 
 /// Probes until a peer reports that this member was removed.
 pub async fn run(peers: Arc<Peers>, slow_after: Duration) {
@@ -56,7 +58,9 @@ pub(crate) async fn ping(client: &mut Client, timeout: Duration) -> Result<PingR
 pub(crate) async fn unreachable_from(peers: &Peers, id: MemberId) -> Option<Vec<MemberId>> {
     let mut client = peers.client(id, Purpose::Control)?;
     let request = PingRequest { call_back: true };
-    let reply = send(&mut client, request, 2 * PING_TIMEOUT).await.ok()?;
+    let reply = send(&mut client, request, 2 * peers.patience())
+        .await
+        .ok()?;
     Some(reply.unreachable.into_iter().map(MemberId).collect())
 }
 
@@ -93,17 +97,18 @@ pub async fn supports_auth(peers: &Peers, id: MemberId, ask: bool) -> Option<boo
 
 /// Returns true if the peer reports that this member was removed.
 async fn probe(peers: &Peers, id: MemberId, slow_after: Duration) -> bool {
+    peers.reconnect_if_misdirected(id);
     let Some(mut client) = peers.client(id, Purpose::Control) else {
         return false;
     };
     let began = clock::now();
-    let answer = ping(&mut client, PING_TIMEOUT).await;
+    let answer = ping(&mut client, peers.patience()).await;
     let now = clock::now();
     let took = now - began;
     match answer {
         Ok(reply) => {
             peers.record_reply(id);
-            peers.record_ping(id, took, reply.auth);
+            peers.record_ping(id, took, &reply);
             if took > slow_after
                 && let Some(suppressed) = SLOW.pass(now)
             {

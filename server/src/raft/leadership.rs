@@ -138,7 +138,7 @@ struct LeadershipView {
     elected: bool,
 }
 
-pub(super) fn is_only_voter(me: u64, group: &Stored) -> bool {
+fn is_only_voter(me: u64, group: &Stored) -> bool {
     let mut voters = group.membership().voter_ids();
     voters.next() == Some(me) && voters.next().is_none()
 }
@@ -205,7 +205,7 @@ impl RaftNode {
         // some.
         let leads = elected
             && self.wal.term_of(applied) == Some(term)
-            && (only_voter || self.quorum_contact_lasts().is_some());
+            && (only_voter || self.quorum_contact_lasts(server).is_some());
         let leader = if leads {
             Some(self.member_id)
         } else {
@@ -259,10 +259,23 @@ impl RaftNode {
     }
 
     /// How much longer the last reply of a quorum lies within an election timeout.
-    fn quorum_contact_lasts(&self) -> Option<Duration> {
-        let data = self.raft().data_metrics();
-        let acked = data.borrow_watched().last_quorum_acked?;
-        self.timeouts.election.checked_sub(acked.elapsed())
+    fn quorum_contact_lasts(&self, server: &RaftServerMetrics<TypeConfig>) -> Option<Duration> {
+        let sets = server.membership_config.membership().get_joint_config();
+        let term = server.vote.leader_id.term;
+        let heartbeat = (self.heartbeat_acks).quorum_answered_at(sets, self.member_id, term);
+        // openraft also counts replies to entries, but from when those were sent.
+        let entry = self
+            .raft()
+            .data_metrics()
+            .borrow_watched()
+            .last_quorum_acked;
+        let ages = [
+            heartbeat.map(|at| clock::now() - at),
+            entry.map(|at| at.elapsed()),
+        ];
+        self.timeouts
+            .election
+            .checked_sub(ages.into_iter().flatten().min()?)
     }
 
     /// How long time alone cannot change the view.
@@ -270,7 +283,7 @@ impl RaftNode {
         // The only voter waits for a change of the members to be applied.
         let is_settling = is_only_voter(self.member_id.0, &server.membership_config);
         let lasts = match view.leader {
-            Some(_) if view.leads => self.quorum_contact_lasts().filter(|_| !is_settling),
+            Some(_) if view.leads => self.quorum_contact_lasts(server).filter(|_| !is_settling),
             Some(_) => self.leader_contact_lasts(self.timeouts.election),
             None => None,
         };

@@ -161,6 +161,10 @@ impl RaftNode {
             let prepared = timeout(self.timeouts.request, self.prepare_for_new_member()).await;
             prepared.map_err(|_| ProposeError::Timeout)??;
         }
+        // openraft would still append for a while after the quorum is lost.
+        if !self.is_leader() {
+            return Err(ProposeError::NoLeader);
+        }
         let _changing = ChangeInFlight::new(self);
         let proposed = timeout(
             self.timeouts.request,
@@ -280,12 +284,31 @@ impl RaftNode {
 
     /// The other voters in the effective membership, which may be uncommitted.
     pub fn other_voters(&self) -> Vec<MemberId> {
-        let server = self.raft().server_metrics().borrow_watched().clone();
-        let voters = server.membership_config.membership().voter_ids();
+        let group = self.group_in_effect();
+        let voters = group.voter_ids();
         voters
             .map(MemberId)
             .filter(|id| *id != self.member_id)
             .collect()
+    }
+
+    /// Whether `counts` holds for a quorum of the effective membership.
+    pub(super) fn is_quorum(&self, counts: impl Fn(MemberId) -> bool) -> bool {
+        is_quorum(
+            self.group_in_effect().membership().get_joint_config(),
+            counts,
+        )
+    }
+
+    /// The effective membership, which may be uncommitted.
+    pub(super) fn group_in_effect(&self) -> Arc<Stored> {
+        Arc::clone(
+            &self
+                .raft()
+                .server_metrics()
+                .borrow_watched()
+                .membership_config,
+        )
     }
 
     /// Promotes pending voters that have caught up, while this member is the leader.
@@ -340,8 +363,7 @@ impl RaftNode {
     }
 
     fn pending_voters(&self) -> Vec<MemberId> {
-        let server = self.raft().server_metrics().borrow_watched().clone();
-        pending_voters(server.membership_config.membership())
+        pending_voters(self.group_in_effect().membership())
     }
 
     fn has_matched(&self, id: MemberId, index: u64) -> bool {
@@ -372,6 +394,13 @@ pub(super) fn pending_voters(membership: &Membership<u64, PeerNode>) -> Vec<Memb
         .nodes()
         .filter(|(id, node)| node.votes && !voters.contains(id));
     pending.map(|(id, _)| MemberId(*id)).collect()
+}
+
+/// Whether `counts` holds for a majority of each voter set.
+pub(super) fn is_quorum(sets: &[BTreeSet<u64>], counts: impl Fn(MemberId) -> bool) -> bool {
+    let counted =
+        |voters: &BTreeSet<u64>| voters.iter().filter(|id| counts(MemberId(**id))).count();
+    sets.iter().all(|voters| 2 * counted(voters) > voters.len())
 }
 
 /// Whether `count` of the other voters are a majority of all voters, this member included.

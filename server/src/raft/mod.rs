@@ -4,13 +4,14 @@
 //! openraft's node id is the number in a `MemberId`.
 //!
 //! - `node.rs` starts Raft and proposes, `read/` makes reads linearizable, `members.rs` changes the
-//!   membership, `leadership.rs` and `transfer.rs` follow and move the leader, and `pace.rs` keeps
-//!   the time.
+//!   membership, `leadership.rs` and `transfer.rs` follow and move the leader, `election/` decides
+//!   on votes, and `pace.rs` keeps the time.
 //! - `log/` and `state_machine.rs` are openraft's storage, `peer/` and `snapshot/` its network.
 //! - `guards/` handles faults that openraft does not.
 //!
 //! etcd: server/etcdserver/raft.go and the raft library.
 
+mod election;
 pub mod entry;
 mod failure;
 mod guards;

@@ -25,6 +25,7 @@ use tokio::time::timeout;
 use crate::apply::{Applied, Apply};
 use crate::clock;
 use crate::peer::Peers;
+use crate::raft::election::Elections;
 use crate::raft::entry::{Nodes, SharedCommand, TypeConfig, committed_leader};
 use crate::raft::failure::{StopSignal, raft_error};
 use crate::raft::guards::disk::DiskWatch;
@@ -39,6 +40,7 @@ use crate::raft::members::Changes;
 use crate::raft::open::open_parts;
 use crate::raft::options::{APPLY_GAP_MAX, Timeouts};
 use crate::raft::peer::forward::{ForwardedProposals, Forwarder, Outcome, request_id};
+use crate::raft::peer::heartbeat::HeartbeatRelay;
 use crate::raft::peer::transport::Transport;
 use crate::raft::read::acks::HeartbeatAcks;
 use crate::raft::read::barrier::Barrier;
@@ -61,8 +63,11 @@ pub struct RaftNode {
     peers: Arc<Peers>,
     pub(super) timeouts: Timeouts,
     pub(super) leadership: Leadership,
+    pub(super) elections: Elections,
     pub(super) member_changes: Changes,
 
+    pub(super) transport: Transport,
+    pub(super) heartbeat_relay: HeartbeatRelay,
     forwarder: Forwarder,
     pub(super) forwarded: Arc<ForwardedProposals>,
 
@@ -126,7 +131,7 @@ impl RaftNode {
         let lease = options
             .lease_reads
             .then(|| lease_duration(shortest_election));
-        let had_leader = parts.wal.vote().is_some_and(|vote| vote.committed);
+        let has_run = parts.wal.last().index > 0;
         let retention = Retention::of(&options);
         let config = options.config().validate().map_err(raft_error)?;
         let transport = Transport {
@@ -136,12 +141,14 @@ impl RaftNode {
             snapshots: snapshots.clone(),
             log_cutoff: log_cutoff.clone(),
             heartbeat_acks: heartbeat_acks.clone(),
+            heartbeats_allowed: Arc::default(),
+            election: timeouts.election,
             stop: parts.stop.clone(),
         };
         let raft = Raft::new(
             options.member_id.0,
             Arc::new(config),
-            transport,
+            transport.clone(),
             parts.log.clone(),
             parts.machine,
         )
@@ -171,8 +178,11 @@ impl RaftNode {
             barrier: Barrier::default(),
             heartbeat_acks,
             lease_reads: LeaseReads::new(lease),
-            vote_delay: VoteDelay::new(had_leader, shortest_election),
+            vote_delay: VoteDelay::new(has_run, shortest_election),
             leadership: Leadership::default(),
+            elections: Elections::default(),
+            transport,
+            heartbeat_relay: HeartbeatRelay::default(),
             member_changes: Changes::default(),
             disk: DiskWatch::default(),
             applied,
@@ -193,9 +203,11 @@ impl RaftNode {
     fn spawn_tasks(self: &Arc<Self>, store: Arc<Store>) {
         tokio::spawn(Arc::clone(self).follow_leadership());
         tokio::spawn(Arc::clone(self).keep_pace());
+        tokio::spawn(Arc::clone(self).relay_heartbeats());
         tokio::spawn(Arc::clone(self).run_barriers());
         tokio::spawn(Arc::clone(self).watch_disks(Arc::clone(&store)));
         tokio::spawn(Arc::clone(self).watch_inbound());
+        tokio::spawn(Arc::clone(self).watch_links());
         tokio::spawn(Arc::clone(self).prepare_for_learners());
         tokio::spawn(Arc::clone(self).promote_pending_voters());
         tokio::spawn(Arc::clone(self).purge_regularly(store));
@@ -380,7 +392,7 @@ impl RaftNode {
 
     fn check_log_writable(&self) -> Result<(), ProposeError> {
         let has_room = self.wal.has_room();
-        if self.is_resigning() {
+        if !self.is_leader() || self.is_resigning() {
             return Err(ProposeError::NoLeader);
         }
         if !has_room {

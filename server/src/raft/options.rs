@@ -19,6 +19,10 @@ use crate::raft::observe::ApplyObserver;
 /// maxGapBetweenApplyAndCommitIndex).
 pub(super) const APPLY_GAP_MAX: u64 = 5000;
 
+/// A voter may have to finish one sync before it syncs its vote, and each may take nearly an
+/// election timeout.
+const LATE_ANSWER_ELECTIONS: u64 = 4;
+
 /// The default of `--max-wals`.
 pub(super) const WALS_DEFAULT: usize = 5;
 
@@ -63,7 +67,7 @@ pub(super) struct Timeouts {
     pub(super) request: Duration,
     pub(super) heartbeat: Duration,
     pub(super) election: Duration,
-    /// From a member's start, or its last leader contact, until it may campaign.
+    /// From a member's start, or its last campaign, until it may campaign.
     pub(super) shortest_election: Duration,
 }
 
@@ -131,21 +135,19 @@ impl RaftOptions {
         (election * 2 / 5).max(heartbeat + 1)
     }
 
-    /// An openraft follower waits for the leader lease (`election_timeout_max`) and then for a
-    /// random election timeout. With timeouts of 0.4 to 0.6 times `--election-timeout`, it
-    /// campaigns after 1.0 to 1.2 times that flag, which is within etcd's range.
+    /// openraft's timeouts only bound how late an answer may be; `election/` and `pace.rs` decide
+    /// when to vote, to campaign and to send heartbeats.
     pub(super) fn config(&self) -> Config {
         let heartbeat = self.heartbeat.as_millis() as u64;
         let election = self.election.as_millis() as u64;
-        let election_timeout_min = self.shortest_election_millis();
-        let election_timeout_max = (election * 3 / 5).max(election_timeout_min + 1);
         Config {
             cluster_name: self.cluster_id.to_string(),
-            heartbeat_interval: heartbeat.max(1),
-            election_timeout_min,
-            election_timeout_max,
-            quorum_loss_probe_interval: Some(election_timeout_max * 2 + heartbeat),
-            enable_pre_vote: Some(true),
+            // The time for a heartbeat's reply. `peer/transport.rs` gives up a little earlier.
+            heartbeat_interval: election + heartbeat,
+            // The time for a vote's reply, and openraft's lease, which only its writes still heed.
+            election_timeout_min: LATE_ANSWER_ELECTIONS * election,
+            election_timeout_max: LATE_ANSWER_ELECTIONS * election + 1,
+            enable_tick: false,
             // To resume leadership after a restart without an election, the state machine would
             // have to flush before it responds.
             enable_leader_restore: Some(false),

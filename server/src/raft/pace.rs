@@ -1,31 +1,36 @@
-//! Sends the leader's heartbeats, and runs openraft's timer only while an election may be due.
+//! Times the leader's heartbeats and a follower's campaigns. openraft's own timer never runs.
 //!
-//! That timer fires five times for each heartbeat on every member, which would be most of the work
-//! of a store at rest. It only starts elections and heartbeats.
-//!
-//! Promises: it runs from the earliest moment at which openraft could campaign, so no election
-//! comes later for it.
+//! Promises: a follower campaigns 1 to 1.2 election timeouts after it last heard its leader. A
+//! leader that reaches no quorum sends no heartbeats, so that the members it does reach may vote.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
+use crate::clock;
 use crate::raft::entry::{Stored, TypeConfig};
-use crate::raft::leadership::is_only_voter;
 use crate::raft::node::RaftNode;
 
 /// What the time is needed for.
 enum Pace {
-    /// A leader without other members needs no timer at all.
-    Alone,
+    /// A learner, or a leader without other members, needs no timer.
+    Rests,
     Leads,
-    /// The leader has been heard, and no election is due for this long.
+    /// No campaign is due for this long.
     Follows(Duration),
-    MayCampaign,
+    Campaigns,
+}
+
+/// When this member may campaign next.
+#[derive(Clone, Copy)]
+struct Turn {
+    not_before: Instant,
+    /// Added to every wait, so that members rarely campaign together.
+    jitter: Duration,
 }
 
 impl RaftNode {
@@ -33,45 +38,85 @@ impl RaftNode {
         let (mut metrics, mut stopping) = (self.raft().server_metrics(), self.stopping());
         let mut heartbeats = interval(self.timeouts.heartbeat);
         heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut turn = self.turn_after(self.timeouts.shortest_election);
         loop {
-            let pace = self.pace(&metrics.borrow_and_update());
-            let may_campaign = matches!(pace, Pace::MayCampaign);
-            self.raft().runtime_config().tick(may_campaign);
+            let pace = self.pace(&metrics.borrow_and_update(), turn);
             let next = async {
                 match pace {
-                    Pace::Alone => std::future::pending().await,
+                    Pace::Rests => std::future::pending().await,
                     Pace::Leads => {
                         heartbeats.tick().await;
-                        // It fails only if Raft has stopped, which ends `metrics` too.
-                        let _ = self.raft().trigger().heartbeat().await;
+                        self.send_heartbeats().await;
                     }
                     Pace::Follows(time) => sleep(time).await,
-                    Pace::MayCampaign => sleep(self.timeouts.heartbeat).await,
+                    Pace::Campaigns => {
+                        let round = timeout(self.timeouts.election, self.ask_for_pre_votes());
+                        return round.await.ok()?;
+                    }
                 }
+                None
             };
-            tokio::select! {
-                () = next => {}
-                changed = metrics.changed() => if changed.is_err() { return },
+            let would_win = tokio::select! {
+                term = next => term,
+                changed = metrics.changed() => if changed.is_ok() { None } else { return },
                 _ = stopping.wait_for(|stopping| *stopping) => return,
+            };
+            if let Some(term) = would_win
+                && self.stand(term).await.is_err()
+            {
+                return;
+            }
+            match pace {
+                Pace::Leads => turn = self.turn_after(self.timeouts.election),
+                Pace::Campaigns => turn = self.turn_after(self.timeouts.shortest_election),
+                Pace::Rests | Pace::Follows(_) => {}
             }
         }
     }
 
-    fn pace(&self, server: &RaftServerMetrics<TypeConfig>) -> Pace {
-        let me = self.member_id.0;
-        let has_others = |group: &Stored| group.membership().nodes().any(|(id, _)| *id != me);
-        if server.state == ServerState::Leader {
-            let groups = [
-                &server.membership_config,
-                &server.committed_membership_config,
-            ];
-            let is_alone = !groups.into_iter().any(|group| has_others(group));
-            return if is_alone { Pace::Alone } else { Pace::Leads };
+    async fn send_heartbeats(&self) {
+        let is_active = |id| id == self.member_id || self.peers().active_since(id).is_some();
+        let may_lead = self.term_to_resign().is_some() && self.is_quorum(is_active);
+        self.transport.allow_heartbeats(may_lead);
+        // It fails only if Raft has stopped, which ends the metrics too.
+        let _ = self.raft().trigger().heartbeat().await;
+    }
+
+    fn turn_after(&self, wait: Duration) -> Turn {
+        Turn {
+            not_before: clock::now() + wait,
+            jitter: (self.timeouts.election / 5).mul_f64(rand::random()),
         }
-        // The only voter campaigns at once, as when its leader is being removed.
-        let has_leader = server.current_leader.is_some_and(|leader| leader != me)
-            && !is_only_voter(me, &server.membership_config);
-        let quiet = self.leader_contact_lasts(self.timeouts.shortest_election);
-        (quiet.filter(|_| has_leader)).map_or(Pace::MayCampaign, Pace::Follows)
+    }
+
+    fn pace(&self, server: &RaftServerMetrics<TypeConfig>, turn: Turn) -> Pace {
+        let me = self.member_id.0;
+        let groups: [&Stored; 2] = [
+            &server.membership_config,
+            &server.committed_membership_config,
+        ];
+        if server.state == ServerState::Leader {
+            let mut members = groups.iter().flat_map(|group| group.nodes());
+            let is_alone = members.all(|(id, _)| *id == me);
+            return if is_alone { Pace::Rests } else { Pace::Leads };
+        }
+        // A voter whose removal is not committed may be the only one that can commit it.
+        if !groups
+            .iter()
+            .flat_map(|it| it.voter_ids())
+            .any(|id| id == me)
+        {
+            return Pace::Rests;
+        }
+        let held_until = turn
+            .not_before
+            .max(self.leader_awaited_until().unwrap_or(turn.not_before));
+        let held = (held_until + turn.jitter).saturating_duration_since(clock::now());
+        let heard = self.leader_contact_lasts(self.timeouts.election + turn.jitter);
+        match held.max(heard.unwrap_or_default()) {
+            Duration::ZERO => Pace::Campaigns,
+            // A leader that calls and then dies ends the wait for it early.
+            time => Pace::Follows(time.min(self.timeouts.election)),
+        }
     }
 }

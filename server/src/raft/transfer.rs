@@ -21,7 +21,8 @@ const LAG_MAX: u64 = 1000;
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl RaftNode {
-    /// Makes `target` the leader. Returns false if that takes more than three election timeouts.
+    /// Makes `target` the leader. Returns false if it is not ready within three election timeouts,
+    /// or is not elected within the request timeout.
     pub async fn transfer_leadership(&self, target: MemberId) -> bool {
         let started = clock::now();
         tracing::info!(
@@ -29,28 +30,7 @@ impl RaftNode {
             transferee_member_id = %target,
             "leadership transfer starting"
         );
-        let moved = async {
-            while !self.may_take_over(target) {
-                tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
-            }
-            if self
-                .raft()
-                .trigger()
-                .transfer_leader(target.0)
-                .await
-                .is_err()
-            {
-                return false;
-            }
-            let mut changes = self.changes();
-            changes
-                .wait_for(|now| now.leader == Some(target))
-                .await
-                .is_ok()
-        };
-        let moved = timeout(self.timeouts.election * 3, moved)
-            .await
-            .unwrap_or_default();
+        let moved = self.move_to(target).await == Some(target);
         let took = clock::now() - started;
         if moved {
             tracing::info!(new_leader_member_id = %target, ?took, "leadership transfer finished");
@@ -58,6 +38,24 @@ impl RaftNode {
             tracing::warn!(transferee_member_id = %target, ?took, "leadership transfer failed; check that the transferee is reachable and caught up");
         }
         moved
+    }
+
+    /// Returns the leader that follows.
+    async fn move_to(&self, target: MemberId) -> Option<MemberId> {
+        let ready = async {
+            while !self.may_take_over(target) {
+                tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
+            }
+        };
+        timeout(self.timeouts.election * 3, ready).await.ok()?;
+        let (mut changes, term) = (self.changes(), self.status().term);
+        self.raft().trigger().transfer_leader(target.0).await.ok()?;
+        let elected = changes.wait_for(|now| now.term > term && now.leader.is_some());
+        timeout(self.timeouts.request, elected)
+            .await
+            .ok()?
+            .ok()?
+            .leader
     }
 
     fn may_take_over(&self, id: MemberId) -> bool {

@@ -32,7 +32,7 @@ use crate::http::{Endpoints, Http};
 use crate::metrics::peer::SnapshotTimer;
 use crate::net::grpc_frames::is_grpc;
 use crate::peer::identity::{self, MemberIdentity};
-use crate::peer::probe;
+use crate::peer::{Peers, probe};
 use crate::raft::snapshot;
 use crate::version::Version;
 
@@ -268,6 +268,7 @@ impl Peer for PeerService {
             disk_fault: self.context.raft.disk_fault().is_some(),
             auth: true,
             unreachable: numbers(&peers.unreachable()),
+            ..peers.flow_report(from)
         }))
     }
 
@@ -359,6 +360,7 @@ impl Peer for PeerService {
 #[derive(Clone, Debug)]
 pub struct PeerMux {
     peer: PeerServer<PeerService>,
+    peers: Arc<Peers>,
     http: Arc<Http>,
 }
 
@@ -372,6 +374,7 @@ impl PeerMux {
             peer: PeerServer::new(service)
                 .max_decoding_message_size(request_bytes_max.saturating_add(MESSAGE_SLACK_BYTES))
                 .max_encoding_message_size(usize::MAX),
+            peers: Arc::clone(context.raft.peers()),
             http,
         }
     }
@@ -386,6 +389,7 @@ impl PeerMux {
             if request.uri().path().ends_with(FETCH_SNAPSHOT) {
                 request.extensions_mut().insert(caller.clone());
             }
+            let request = self.peers.count_received(request);
             return self.peer.clone().call(request).boxed();
         }
         let http = Arc::clone(&self.http);

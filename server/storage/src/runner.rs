@@ -15,6 +15,12 @@ pub trait Worker: Send {
     /// Does the next unit of work. Returns false when the worker has finished.
     fn step(&mut self, wait: Wait) -> bool;
 
+    /// Sets aside the waiting work for the next step, and returns whether there was any. A
+    /// simulation lets a sync's time pass before that step, so later work waits for two syncs.
+    fn begin(&mut self) -> bool {
+        false
+    }
+
     /// Steps until the worker has finished.
     fn run(&mut self) {
         while self.step(Wait::ForWork) {}

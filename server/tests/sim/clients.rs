@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ballast_api::etcdserverpb as pb;
@@ -17,6 +17,7 @@ use tonic::transport::Channel;
 
 use crate::findings::Findings;
 use crate::history::{History, Reply, Request};
+use crate::member::Site;
 use crate::net;
 
 const KEYS: usize = 3;
@@ -30,6 +31,12 @@ pub(crate) struct Shared {
     pub(crate) history: History,
     /// The host names of the members that take requests.
     pub(crate) members: Mutex<Vec<String>>,
+    /// Replaces the usual timeout of a request.
+    pub(crate) patience: Mutex<Option<Duration>>,
+    /// The next request is a put with a value that is this much longer, unless it is 0.
+    pub(crate) padding: AtomicUsize,
+    /// No request is sent while this is set.
+    pub(crate) rests: AtomicBool,
     pub(crate) stop: AtomicBool,
 }
 
@@ -49,6 +56,9 @@ pub(crate) async fn run(
             rng.random_range(0..=PAUSE_MILLIS_MAX),
         ))
         .await;
+        if shared.rests.load(Ordering::Relaxed) {
+            continue;
+        }
         let member = {
             let members = shared.members.lock();
             members[rng.random_range(0..members.len())].clone()
@@ -58,8 +68,10 @@ pub(crate) async fn run(
             .or_insert_with_key(|member| connect(member));
         let key = format!("k{}", rng.random_range(0..KEYS));
         written += 1;
-        let value = format!("c{number}-{written}");
+        let padding = shared.padding.swap(0, Ordering::Relaxed);
+        let value = format!("c{number}-{written}") + &".".repeat(padding);
         let request = match rng.random_range(0..100) {
+            _ if padding > 0 => Request::Put { key, value },
             0..40 => Request::Put { key, value },
             40..70 => Request::Get { key },
             70..90 => Request::Swap {
@@ -70,7 +82,8 @@ pub(crate) async fn run(
             _ => Request::Delete { key },
         };
         let op = shared.history.begin(request.clone());
-        let answer = tokio::time::timeout(REQUEST_TIMEOUT, send(client, &request)).await;
+        let patience = shared.patience.lock().unwrap_or(REQUEST_TIMEOUT);
+        let answer = tokio::time::timeout(patience, send(client, &request)).await;
         let reply = match answer {
             Ok(Ok(reply)) => reply,
             Ok(Err(_)) | Err(_) => Reply::Unknown,
@@ -93,7 +106,8 @@ pub(crate) async fn run(
 
 fn connect(member: &str) -> KvClient<Channel> {
     let url = Url::parse(&net::url(member)).unwrap();
-    KvClient::new(channel::open(&[url], &net::dial()))
+    let dial = net::dial(Arc::new(Site::new(0)), "client");
+    KvClient::new(channel::open(&[url], &dial))
 }
 
 async fn send(client: &mut KvClient<Channel>, request: &Request) -> Result<Reply, Status> {

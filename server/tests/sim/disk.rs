@@ -6,7 +6,6 @@
 use std::io;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -25,18 +24,28 @@ const SLOWDOWN: u64 = 30;
 /// How often the disk checks for new workers, and for the end of a hang.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// How slow a machine's disk is.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Speed {
+    pub(crate) is_slow: bool,
+    /// No worker is stepped while this is set.
+    pub(crate) hangs: bool,
+    /// The time of every sync. Work that arrives during a sync waits for the next one.
+    pub(crate) sync: Option<Duration>,
+}
+
 pub(crate) struct Disk {
     workers: Mutex<Vec<ScheduledWorker>>,
     rng: Mutex<StdRng>,
-    is_slow: Arc<AtomicBool>,
-    /// No worker is stepped while this is set.
-    hangs: Arc<AtomicBool>,
+    speed: Arc<Mutex<Speed>>,
 }
 
 struct ScheduledWorker {
     worker: Box<dyn Worker>,
     interval_millis: RangeInclusive<u64>,
     next: Instant,
+    /// The next step ends a sync that has begun.
+    is_syncing: bool,
 }
 
 impl std::fmt::Debug for Disk {
@@ -55,33 +64,30 @@ impl Runner for Disk {
             worker,
             interval_millis,
             next: Instant::now(),
+            is_syncing: false,
         });
         Ok(None)
     }
 }
 
 impl Disk {
-    pub(crate) fn new(seed: u64, is_slow: Arc<AtomicBool>, hangs: Arc<AtomicBool>) -> Arc<Self> {
+    pub(crate) fn new(seed: u64, speed: Arc<Mutex<Speed>>) -> Arc<Self> {
         Arc::new(Self {
             workers: Mutex::default(),
             rng: Mutex::new(StdRng::seed_from_u64(seed)),
-            is_slow,
-            hangs,
+            speed,
         })
     }
 
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
-            while self.hangs.load(Ordering::Relaxed) {
+            while self.speed.lock().hangs {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             let now = Instant::now();
             let mut next = now + POLL_INTERVAL;
             self.workers.lock().retain_mut(|scheduled| {
-                let keep = now < scheduled.next || scheduled.worker.step(Wait::No);
-                if now >= scheduled.next {
-                    scheduled.next = now + self.pause(scheduled.interval_millis.clone());
-                }
+                let keep = now < scheduled.next || self.step(scheduled, now);
                 next = next.min(scheduled.next);
                 keep
             });
@@ -89,10 +95,31 @@ impl Disk {
         }
     }
 
+    /// Returns false when the worker has finished.
+    fn step(&self, scheduled: &mut ScheduledWorker, now: Instant) -> bool {
+        let was_syncing = std::mem::take(&mut scheduled.is_syncing);
+        let sync = self.speed.lock().sync;
+        let Some(sync) = sync else {
+            scheduled.next = now + self.pause(scheduled.interval_millis.clone());
+            return scheduled.worker.step(Wait::No);
+        };
+        let is_log = scheduled.interval_millis == LOG;
+        scheduled.is_syncing = is_log && !was_syncing && scheduled.worker.begin();
+        scheduled.next = now
+            + match (is_log, scheduled.is_syncing, was_syncing) {
+                // A commit of the database syncs twice.
+                (false, ..) => 2 * sync + POLL_INTERVAL,
+                (true, true, _) => sync,
+                (true, false, true) => Duration::ZERO,
+                (true, false, false) => Duration::from_millis(*LOG.start()),
+            };
+        scheduled.is_syncing || scheduled.worker.step(Wait::No)
+    }
+
     fn pause(&self, interval_millis: RangeInclusive<u64>) -> Duration {
         let mut rng = self.rng.lock();
         let millis = rng.random_range(interval_millis);
-        let is_slow = self.is_slow.load(Ordering::Relaxed) || rng.random_bool(HICCUP);
+        let is_slow = self.speed.lock().is_slow || rng.random_bool(HICCUP);
         Duration::from_millis(if is_slow { millis * SLOWDOWN } else { millis })
     }
 }

@@ -88,6 +88,21 @@ pub(crate) struct History(Mutex<State>);
 struct State {
     ops: Vec<Op>,
     known: i64,
+    tally: Tally,
+}
+
+/// How many requests have ended, and how.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Tally {
+    pub(crate) writes: usize,
+    pub(crate) reads: usize,
+    pub(crate) failed: usize,
+}
+
+impl Tally {
+    pub(crate) fn has_more_of_each_than(self, before: Self) -> bool {
+        self.writes > before.writes && self.reads > before.reads
+    }
 }
 
 impl History {
@@ -118,7 +133,14 @@ impl History {
                 op.known
             ));
         }
+        let is_get = matches!(op.request, Request::Get { .. });
+        let has_failed = reply == Reply::Unknown;
         op.reply = Some(reply);
+        match (has_failed, is_get) {
+            (true, _) => state.tally.failed += 1,
+            (false, true) => state.tally.reads += 1,
+            (false, false) => state.tally.writes += 1,
+        }
         state.known = state.known.max(revision);
     }
 
@@ -130,6 +152,10 @@ impl History {
             .iter()
             .filter(|op| !matches!(op.reply, None | Some(Reply::Unknown)));
         (state.ops.len(), known.count())
+    }
+
+    pub(crate) fn tally(&self) -> Tally {
+        self.0.lock().tally
     }
 
     /// Checks all responses against the store's events.

@@ -6,8 +6,11 @@
 //! | `member.rs` | a member on a simulated host |
 //! | `disk.rs` | when the log and the database are written |
 //! | `net.rs` | connections over turmoil's TCP |
+//! | `links.rs` | thin links, and those with a wrong MTU |
 //! | `clients.rs` | the load |
 //! | `faults.rs` | the schedule of faults |
+//! | `slow.rs` | one run on slow machines, which must serve throughout |
+//! | `service.rs` | single faults that last, during which requests must be served |
 //! | `findings.rs` | the trace, and Raft's safety properties |
 //! | `history.rs` | linearizability |
 //!
@@ -35,11 +38,15 @@ mod disk;
 mod faults;
 mod findings;
 mod history;
+mod links;
 mod member;
 mod net;
 mod run;
+mod service;
+mod slow;
 
 use std::num::NonZero;
+use std::ops::RangeInclusive;
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -51,19 +58,29 @@ use run::{Counts, Outcome};
 const LINES_MAX: usize = 60;
 /// The default seeds are fixed, so that `make check` is repeatable.
 const SEEDS: [u64; 3] = [1, 2, 3];
+const SLOW_SEEDS: RangeInclusive<u64> = 1..=4;
+const MORE_SLOW_SEEDS: RangeInclusive<u64> = 5..=24;
 /// This many runs are expected to cover every kind of event.
 const FULL_COVERAGE_RUNS: usize = 20;
 /// A run takes seconds. This ends one that hangs.
 const RUN_TIMEOUT: Duration = Duration::from_secs(300);
-/// The variables that pass a child process its seed and the file for its outcome.
+/// The variables that pass a child process its kind, its seed and the file for its outcome.
+const KIND_OF_RUN: &str = "BALLAST_SIM_KIND";
 const SEED_OF_RUN: &str = "BALLAST_SIM_RUN";
 const FILE_OF_RUN: &str = "BALLAST_SIM_FILE";
 
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Faults,
+    Slow,
+}
+
 /// Runs one seed in a child process.
-fn simulate(seed: u64) -> Outcome {
+fn simulate(kind: Kind, seed: u64) -> Outcome {
     let file = tempfile::NamedTempFile::new().unwrap();
     let status = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "a_child_process_runs_its_seed", "--nocapture"])
+        .env(KIND_OF_RUN, (kind as u64).to_string())
         .env(SEED_OF_RUN, seed.to_string())
         .env(FILE_OF_RUN, file.path())
         .stdout(Stdio::null())
@@ -93,7 +110,11 @@ fn a_child_process_runs_its_seed() {
     });
     let running = std::thread::spawn(move || {
         ballast_seeded::seed_thread(seed);
-        run::run(seed)
+        if from_environment(KIND_OF_RUN) == Some(Kind::Slow as u64) {
+            slow::run(seed)
+        } else {
+            run::run(seed)
+        }
     });
     let outcome = serde_json::to_vec(&running.join().unwrap()).unwrap();
     std::fs::write(std::env::var_os(FILE_OF_RUN).unwrap(), outcome).unwrap();
@@ -109,7 +130,7 @@ fn from_environment(name: &str) -> Option<u64> {
 }
 
 /// Runs the seeds in parallel, one per core.
-fn simulate_all(seeds: &[u64]) -> Vec<Outcome> {
+fn simulate_all(kind: Kind, seeds: &[u64]) -> Vec<Outcome> {
     let next = AtomicUsize::new(0);
     let outcomes = Mutex::new(Vec::new());
     let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
@@ -117,7 +138,7 @@ fn simulate_all(seeds: &[u64]) -> Vec<Outcome> {
         for _ in 0..cores {
             scope.spawn(|| {
                 while let Some(seed) = seeds.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let outcome = simulate(*seed);
+                    let outcome = simulate(kind, *seed);
                     println!("seed {seed}: {} {:?}", outcome.digest(), outcome.counts);
                     outcomes.lock().unwrap().push(outcome);
                 }
@@ -129,6 +150,25 @@ fn simulate_all(seeds: &[u64]) -> Vec<Outcome> {
 
 #[test]
 fn the_cluster_stays_linearizable_under_faults() {
+    let outcomes = simulate_and_judge(Kind::Faults, SEEDS.to_vec());
+    if from_environment("BALLAST_SIM_SEED").is_none() {
+        assert_coverage(&outcomes);
+    }
+}
+
+#[test]
+fn a_slow_majority_keeps_its_leader_serves_and_replaces_a_dead_leader() {
+    simulate_and_judge(Kind::Slow, SLOW_SEEDS.collect());
+}
+
+#[test]
+#[ignore = "takes a minute; `make sim-slow` runs it"]
+fn more_slow_majorities_serve() {
+    simulate_and_judge(Kind::Slow, MORE_SLOW_SEEDS.collect());
+}
+
+/// Runs the seeds that the variables ask for, or else the usual ones. None may have a violation.
+fn simulate_and_judge(kind: Kind, usual: Vec<u64>) -> Vec<Outcome> {
     let one = from_environment("BALLAST_SIM_SEED");
     let seeds = match (one, from_environment("BALLAST_SIM_SEEDS")) {
         (Some(seed), _) => vec![seed],
@@ -136,10 +176,10 @@ fn the_cluster_stays_linearizable_under_faults() {
             let first: u64 = u64::from(rand::random::<u32>());
             (first..first + count).collect()
         }
-        (None, None) => SEEDS.to_vec(),
+        (None, None) => usual,
     };
     println!("seeds {} to {}", seeds[0], seeds[seeds.len() - 1]);
-    let outcomes = simulate_all(&seeds);
+    let outcomes = simulate_all(kind, &seeds);
     let mut bad = Vec::new();
     for outcome in outcomes
         .iter()
@@ -160,9 +200,7 @@ fn the_cluster_stays_linearizable_under_faults() {
         ));
     }
     assert!(bad.is_empty(), "{}", bad.join("\n"));
-    if one.is_none() {
-        assert_coverage(&outcomes);
-    }
+    outcomes
 }
 
 /// Guards against a simulation that passes because nothing happened in it.
@@ -210,13 +248,13 @@ fn a_leader_whose_disk_hangs_is_succeeded_within_two_election_timeouts() {
 /// Otherwise a printed seed would not reproduce a failure.
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    let [once, again] = &simulate_all(&[7, 7])[..] else {
+    let [once, again] = &simulate_all(Kind::Faults, &[7, 7])[..] else {
         panic!("two runs");
     };
     for (line, (one, two)) in once.trace.iter().zip(&again.trace).enumerate() {
         assert_eq!(one, two, "line {line}");
     }
     assert_eq!(once.digest(), again.digest());
-    let other = simulate(8);
+    let other = simulate(Kind::Faults, 8);
     assert_ne!(once.digest(), other.digest());
 }

@@ -4,7 +4,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ballast_api::etcdserverpb::{InternalRaftRequest, Member};
@@ -31,9 +31,10 @@ use prost::Message;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::disk::Disk;
+use crate::disk::{Disk, Speed};
 use crate::findings::Findings;
-use crate::net;
+use crate::links::Links;
+use crate::net::{self, Names};
 
 pub(crate) const CLUSTER_ID: ClusterId = ClusterId(0xc1);
 pub(crate) const ELECTION: Duration = Duration::from_secs(1);
@@ -50,6 +51,41 @@ pub(crate) enum AdminRequest {
     Transfer(MemberId),
 }
 
+/// What all members of a run share.
+#[derive(Debug)]
+pub(crate) struct Site {
+    pub(crate) seed: u64,
+    /// The multiple of the default heartbeat interval and election timeout.
+    pub(crate) timeout_factor: u32,
+    pub(crate) lease_reads: bool,
+    pub(crate) names: Names,
+    /// None where no link will be narrowed, which makes a run faster.
+    pub(crate) links: Option<Links>,
+}
+
+impl Site {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self {
+            seed,
+            timeout_factor: 1,
+            lease_reads: false,
+            names: Names::default(),
+            links: None,
+        }
+    }
+
+    pub(crate) fn with_links(seed: u64) -> Self {
+        Self {
+            links: Some(Links::default()),
+            ..Self::new(seed)
+        }
+    }
+
+    pub(crate) fn election(&self) -> Duration {
+        ELECTION * self.timeout_factor
+    }
+}
+
 /// A member's host: the state that survives a crash of its process.
 #[derive(Debug)]
 pub(crate) struct Machine {
@@ -59,10 +95,9 @@ pub(crate) struct Machine {
     pub(crate) id: MemberId,
     pub(crate) dir: PathBuf,
     identity: Identity,
-    seed: u64,
+    site: Arc<Site>,
     boots: AtomicU64,
-    pub(crate) slow_disk: Arc<AtomicBool>,
-    pub(crate) hung_disk: Arc<AtomicBool>,
+    pub(crate) disk_speed: Arc<Mutex<Speed>>,
     /// The current process, if one is running.
     pub(crate) running: Mutex<Option<Arc<Context>>>,
     pub(crate) ended: Mutex<Option<End>>,
@@ -95,7 +130,7 @@ impl Machine {
         known: Vec<Member>,
         founds: bool,
         dir: PathBuf,
-        seed: u64,
+        site: &Arc<Site>,
         findings: &Arc<Findings>,
     ) -> Arc<Self> {
         let id = id_of(number);
@@ -115,10 +150,9 @@ impl Machine {
             id,
             dir,
             identity,
-            seed,
+            site: Arc::clone(site),
             boots: AtomicU64::default(),
-            slow_disk: Arc::default(),
-            hung_disk: Arc::default(),
+            disk_speed: Arc::default(),
             running: Mutex::default(),
             ended: Mutex::default(),
             requests: Mutex::default(),
@@ -145,9 +179,8 @@ impl Machine {
     pub(crate) async fn run(self: Arc<Self>) -> turmoil::Result {
         let boot = self.boots.fetch_add(1, Ordering::Relaxed);
         let disk = Disk::new(
-            self.seed ^ (self.id.0 << 32) ^ boot,
-            Arc::clone(&self.slow_disk),
-            Arc::clone(&self.hung_disk),
+            self.site.seed ^ (self.id.0 << 32) ^ boot,
+            Arc::clone(&self.disk_speed),
         );
         tokio::spawn(Arc::clone(&disk).run());
         let store = Store::open_on(options(&self.dir), &*disk)?;
@@ -158,7 +191,7 @@ impl Machine {
             hub: Arc::clone(&replica.hub),
         };
         let raft = self.start_raft(&replica, disk).await?;
-        let context = context(&raft, replica);
+        let context = context(&raft, replica, self.site.election());
         let probed = Arc::clone(&raft);
         tokio::spawn(async move {
             probe::run(Arc::clone(probed.peers()), HEARTBEAT).await;
@@ -172,7 +205,7 @@ impl Machine {
         let (requests, mut received) = mpsc::unbounded_channel();
         *self.requests.lock() = Some(requests);
         *self.running.lock() = Some(Arc::clone(&context));
-        let serving = net::serve(Arc::clone(&context));
+        let serving = net::serve(Arc::clone(&context), self.site.election());
         tokio::pin!(serving);
         loop {
             tokio::select! {
@@ -200,7 +233,8 @@ impl Machine {
             cluster_id: CLUSTER_ID,
             member_id: self.id,
         };
-        let peers = Arc::new(Peers::new(whose, net::dial()));
+        let dial = net::dial(Arc::clone(&self.site), &self.name);
+        let peers = Arc::new(Peers::new(whose, dial));
         let members = replica.cluster.members();
         for member in self.identity.known.iter().chain(&members) {
             peers.set(MemberId(member.id), &member.peer_ur_ls);
@@ -216,8 +250,9 @@ impl Machine {
             wal_segment_bytes: WAL_SEGMENT_BYTES,
             max_wals: Some(2),
             runner: disk,
-            heartbeat: HEARTBEAT,
-            election: ELECTION,
+            heartbeat: HEARTBEAT * self.site.timeout_factor,
+            election: self.site.election(),
+            lease_reads: self.site.lease_reads,
             snapshot_count: SNAPSHOT_COUNT,
             catchup_entries: CATCHUP_ENTRIES,
             ..RaftOptions::new(self.id, CLUSTER_ID, self.dir.join("wal"))
@@ -294,7 +329,7 @@ fn options(dir: &std::path::Path) -> StoreOptions {
     }
 }
 
-fn context(raft: &Arc<RaftNode>, replica: Replica) -> Arc<Context> {
+fn context(raft: &Arc<RaftNode>, replica: Replica, election: Duration) -> Arc<Context> {
     let second = Duration::from_secs(1);
     let limits = Limits {
         response_memory_bytes: 16 << 20,
@@ -303,7 +338,7 @@ fn context(raft: &Arc<RaftNode>, replica: Replica) -> Arc<Context> {
         request_bytes_max: 1 << 20,
         quota_bytes: None,
         quota_reported: 0,
-        request_timeout: 5 * second + 2 * ELECTION,
+        request_timeout: 5 * second + 2 * election,
         lease_ttl_secs_min: 2,
         slow_request: second,
         slow_apply: second,
@@ -316,7 +351,7 @@ fn context(raft: &Arc<RaftNode>, replica: Replica) -> Arc<Context> {
     let watch = WatchConfig {
         progress_interval: 600 * second,
         fragment_bytes: 1 << 20,
-        election_timeout: ELECTION,
+        election_timeout: election,
     };
     let auth = AuthSettings::load(&AuthOptions::default()).unwrap();
     Context::new(replica, Arc::clone(raft), limits, rules, watch, None, auth)

@@ -23,20 +23,21 @@ use turmoil::{Builder, Sim};
 use crate::clients::{self, Shared};
 use crate::faults::Faults;
 use crate::findings::Findings;
-use crate::member::{AdminRequest, Machine, id_of, member_entry, name_of};
+use crate::links::Link;
+use crate::member::{AdminRequest, Machine, Site, id_of, member_entry, name_of};
 
 const TICK: Duration = Duration::from_millis(4);
 /// The minimum and maximum one-way latency.
-type Latency = (Duration, Duration);
-const NEAR: Latency = (Duration::ZERO, Duration::from_millis(20));
-/// A round trip takes most of a heartbeat interval, the slowest network that is supported.
+pub(crate) type Latency = (Duration, Duration);
+pub(crate) const NEAR: Latency = (Duration::ZERO, Duration::from_millis(20));
+/// A round trip takes most of a heartbeat interval.
 const FAR: Latency = (Duration::from_millis(35), Duration::from_millis(40));
 /// The limit on in-flight segments per connection.
 const TCP_CAPACITY: usize = 1024;
 const CLIENTS: usize = 3;
 /// How long faults are injected, and how long the load continues afterwards.
 const FAULTS: Duration = Duration::from_secs(14);
-const CALM: Duration = Duration::from_secs(3);
+pub(crate) const CALM: Duration = Duration::from_secs(3);
 /// How long a cluster is observed without load or faults.
 const QUIET: Duration = Duration::from_secs(10);
 /// How long the clients may take to write enough entries beside a hung disk.
@@ -81,7 +82,7 @@ type View = (Option<MemberId>, u64, bool, bool);
 
 pub(crate) struct World {
     sim: Sim<'static>,
-    seed: u64,
+    pub(crate) site: Arc<Site>,
     folder: tempfile::TempDir,
     machines: Vec<Arc<Machine>>,
     founders: usize,
@@ -90,8 +91,8 @@ pub(crate) struct World {
     down: BTreeSet<usize>,
     removed: BTreeSet<usize>,
     views: Vec<View>,
-    shared: Arc<Shared>,
-    findings: Arc<Findings>,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) findings: Arc<Findings>,
     counts: Counts,
 }
 
@@ -100,28 +101,15 @@ pub(crate) fn run(seed: u64) -> Outcome {
     let mut rng = StdRng::seed_from_u64(seed);
     let founders = if rng.random_bool(0.7) { 3 } else { 5 };
     let grows = rng.random_bool(0.4);
-    let mut world = World::new(seed, founders, NEAR);
+    let site = Site {
+        lease_reads: rng.random_bool(0.5),
+        ..Site::new(seed)
+    };
+    let mut world = World::at(site, founders, NEAR);
     let mut faults = Faults::new(rng, grows);
     let result = world.run_phases(&mut faults);
-    if let Err(error) = result {
-        world.findings.violated(error);
-    }
-    let (requests, answered) = world.shared.history.counts();
-    let counts = Counts {
-        members: founders,
-        requests,
-        answered,
-        terms: world.findings.terms(),
-        grown: usize::from(faults.has_grown()),
-        ..world.counts
-    };
-    let (trace, violations) = world.findings.take();
-    Outcome {
-        seed,
-        trace,
-        violations,
-        counts,
-    }
+    world.counts.grown = usize::from(faults.has_grown());
+    world.outcome(result)
 }
 
 /// Runs an idle cluster with high latency. Returns the number of terms with a leader before and
@@ -177,7 +165,12 @@ pub(crate) fn failover_time_with_hung_leader(seed: u64) -> Result<Duration, Stri
 }
 
 impl World {
-    fn new(seed: u64, founders: usize, (latency_min, latency_max): Latency) -> Self {
+    pub(crate) fn new(seed: u64, founders: usize, latency: Latency) -> Self {
+        Self::at(Site::new(seed), founders, latency)
+    }
+
+    pub(crate) fn at(site: Site, founders: usize, (latency_min, latency_max): Latency) -> Self {
+        let seed = site.seed;
         let sim = Builder::new()
             .rng_seed(seed)
             .epoch(UNIX_EPOCH)
@@ -192,7 +185,7 @@ impl World {
         let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
         let mut world = Self {
             sim,
-            seed,
+            site: Arc::new(site),
             folder: folder.unwrap(),
             machines: Vec::new(),
             founders,
@@ -217,9 +210,30 @@ impl World {
         world
     }
 
+    pub(crate) fn outcome(self, result: Result<(), String>) -> Outcome {
+        if let Err(error) = result {
+            self.findings.violated(error);
+        }
+        let (requests, answered) = self.shared.history.counts();
+        let counts = Counts {
+            members: self.founders,
+            requests,
+            answered,
+            terms: self.findings.terms(),
+            ..self.counts
+        };
+        let (trace, violations) = self.findings.take();
+        Outcome {
+            seed: self.site.seed,
+            trace,
+            violations,
+            counts,
+        }
+    }
+
     fn add(&mut self, number: usize, known: Vec<Member>, founds: bool) {
         let dir = self.folder.path().join(name_of(number));
-        let machine = Machine::new(number, known, founds, dir, self.seed, &self.findings);
+        let machine = Machine::new(number, known, founds, dir, &self.site, &self.findings);
         let runs = Arc::clone(&machine);
         self.sim
             .host(name_of(number), move || Arc::clone(&runs).run());
@@ -238,6 +252,11 @@ impl World {
             self.step()?;
             faults.tick_without_faults(self);
         }
+        self.settle_and_verify()
+    }
+
+    /// Stops the clients, waits until the members agree, and checks the history and the files.
+    pub(crate) fn settle_and_verify(&mut self) -> Result<(), String> {
         self.shared.stop.store(true, Ordering::Relaxed);
         let until = self.now() + SETTLE_TIMEOUT;
         while !(self.step()? && self.is_settled()) {
@@ -251,7 +270,7 @@ impl World {
         Ok(())
     }
 
-    fn run_for(&mut self, time: Duration) -> Result<(), String> {
+    pub(crate) fn run_for(&mut self, time: Duration) -> Result<(), String> {
         let until = self.now() + time;
         while self.now() < until {
             self.step()?;
@@ -264,7 +283,7 @@ impl World {
     }
 
     /// Advances one tick. Returns true once all clients have finished.
-    fn step(&mut self) -> Result<bool, String> {
+    pub(crate) fn step(&mut self) -> Result<bool, String> {
         let ended = self.sim.step().map_err(|error| error.to_string())?;
         self.observe();
         if self.findings.is_violated() {
@@ -393,14 +412,29 @@ impl World {
     }
 
     pub(crate) fn slow_disk(&self, number: usize, is_slow: bool) {
-        let slow_disk = &self.machines[number].slow_disk;
-        slow_disk.store(is_slow, Ordering::Relaxed);
+        self.machines[number].disk_speed.lock().is_slow = is_slow;
     }
 
     pub(crate) fn hang_disk(&self, number: usize, hangs: bool) {
-        self.machines[number]
-            .hung_disk
-            .store(hangs, Ordering::Relaxed);
+        self.machines[number].disk_speed.lock().hangs = hangs;
+    }
+
+    pub(crate) fn set_sync_time(&self, number: usize, sync: Option<Duration>) {
+        self.machines[number].disk_speed.lock().sync = sync;
+    }
+
+    pub(crate) fn set_round_trip(&self, one: usize, other: usize, time: Duration) {
+        (self.sim).set_link_latency(name_of(one), name_of(other), time / 2);
+    }
+
+    pub(crate) fn set_link(&self, from: usize, link: Link) {
+        let links = self.site.links.as_ref().expect("the site has links");
+        links.lock().insert(name_of(from), link);
+    }
+
+    /// The highest term of a running member.
+    pub(crate) fn term(&self) -> u64 {
+        self.views.iter().map(|view| view.1).max().unwrap_or(0)
     }
 
     /// Crashes a member. With `silently`, its peers and clients do not see their connections close.
@@ -488,7 +522,7 @@ impl World {
         indexes.len() == 1
     }
 
-    fn statuses(&self) -> String {
+    pub(crate) fn statuses(&self) -> String {
         let lines = self.current_machines().map(|machine| {
             let running = machine.running.lock();
             let status = running.as_ref().map(|context| context.raft.status());

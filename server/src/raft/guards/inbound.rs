@@ -32,7 +32,7 @@ impl RaftNode {
         let watching = async {
             loop {
                 let received = self.peers().requests_received();
-                tokio::time::sleep(probe::GAP_MAX).await;
+                tokio::time::sleep(probe::gap_max(self.peers())).await;
                 if self.peers().requests_received() == received {
                     self.resign_if_cut_off().await;
                 }

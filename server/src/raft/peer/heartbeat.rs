@@ -3,26 +3,22 @@
 //! Each ReadIndex round sends a heartbeat, and a separate RPC for each would cost an eighth of the
 //! CPU time of linearizable reads.
 //!
-//! Promises: an exchange goes on for a while if openraft gives up on it, which it does after one
-//! interval. A follower replies only once its log is synced, and reads need that reply however slow
-//! its disk is.
+//! Promises: a follower answers a heartbeat without waiting for its disk, so a slow disk neither
+//! unseats the leader nor delays a read.
 
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::sync::Arc;
 
 use ballast_api::ballastpeerpb as pb;
-use futures::FutureExt;
-use futures::future::BoxFuture;
-use tokio::runtime::Handle;
-use tokio::sync::mpsc;
+use openraft::raft::AppendEntriesRequest;
+use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use crate::peer::Client;
+use crate::raft::entry::{TypeConfig, encode_vote, position};
+use crate::raft::node::RaftNode;
 
-/// How long an abandoned exchange goes on. No ReadIndex round waits longer.
-const LATE_MAX: Duration = Duration::from_secs(1);
+type Heartbeat = AppendEntriesRequest<TypeConfig>;
 
 /// A stream on which no heartbeat is in flight.
 #[derive(Debug)]
@@ -44,8 +40,7 @@ impl HeartbeatStream {
             open.requests.send(request).await.map_err(|_| ended())?;
             open
         } else {
-            // The first request goes with the opening, because a second round trip may not fit
-            // into the interval.
+            // The first request goes with the opening, because that saves a round trip.
             let (requests, out) = mpsc::channel(1);
             requests.try_send(request).map_err(|_| ended())?;
             let answers = client.heartbeat(ReceiverStream::new(out)).await?;
@@ -57,30 +52,46 @@ impl HeartbeatStream {
     }
 }
 
-/// A future that goes on in a task of its own if it is dropped unfinished.
-pub(super) struct Lingering<T: Send + 'static>(Option<BoxFuture<'static, T>>);
+/// The latest heartbeat that was answered before openraft saw it.
+#[derive(Debug, Default)]
+pub(in crate::raft) struct HeartbeatRelay(watch::Sender<Option<Heartbeat>>);
 
-impl<T: Send> Lingering<T> {
-    pub(super) fn new(work: impl Future<Output = T> + Send + 'static) -> Self {
-        Self(Some(work.boxed()))
+impl RaftNode {
+    /// Accepts a heartbeat at once if the log agrees with it. openraft would reply only once all
+    /// earlier entries are synced, which no heartbeat needs.
+    pub(super) async fn accept_heartbeat(&self, heartbeat: &Heartbeat) -> bool {
+        let is_current = self.hear_leader(heartbeat.vote.leader_id.term).await;
+        let previous = heartbeat.prev_log_id.as_ref().map(position);
+        let agrees = previous.is_none_or(|at| self.wal.term_of(at.index) == Some(at.term));
+        if !(is_current && agrees && heartbeat.entries.is_empty()) {
+            return false;
+        }
+        let committed = heartbeat.leader_commit.as_ref().map(position);
+        if self.wal.vote() != Some(encode_vote(&heartbeat.vote))
+            || committed.is_some_and(|at| at.index > self.log.committed_index())
+        {
+            self.heartbeat_relay.0.send_replace(Some(heartbeat.clone()));
+        }
+        true
     }
-}
 
-impl<T: Send> Future for Lingering<T> {
-    type Output = T;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
-        let work = self.0.as_mut().expect("it is not polled after its end");
-        let output = ready!(work.poll_unpin(cx));
-        self.0 = None;
-        Poll::Ready(output)
-    }
-}
-
-impl<T: Send> Drop for Lingering<T> {
-    fn drop(&mut self) {
-        if let Some((work, runtime)) = self.0.take().zip(Handle::try_current().ok()) {
-            runtime.spawn(async { tokio::time::timeout(LATE_MAX, work).await });
+    /// Tells openraft of a new leader or commit index that a heartbeat has brought.
+    pub(in crate::raft) async fn relay_heartbeats(self: Arc<Self>) {
+        let (mut latest, mut stopping) = (self.heartbeat_relay.0.subscribe(), self.stopping());
+        latest.mark_changed();
+        let relaying = async {
+            while latest.changed().await.is_ok() {
+                let heartbeat = latest.borrow_and_update().clone();
+                if let Some(heartbeat) = heartbeat
+                    && self.raft().append_entries(heartbeat).await.is_err()
+                {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            () = relaying => {}
+            _ = stopping.wait_for(|stopping| *stopping) => {}
         }
     }
 }

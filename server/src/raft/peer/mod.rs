@@ -3,13 +3,15 @@
 //! - `transport.rs` sends openraft's messages, thinned out by `coalesce_commits.rs`.
 //!   Heartbeats take the stream of `heartbeat.rs`.
 //! - `forward.rs` sends a follower's proposals to the leader.
-//! - `receive.rs` handles both at the other end, and `wire.rs` converts them.
+//! - `receive.rs` handles both at the other end, after `merge_appends.rs`, and `wire.rs` converts
+//!   them.
 //!
 //! Not here: the connections (`crate::peer`), the parts of a snapshot (`raft/snapshot/`).
 
 mod coalesce_commits;
 pub(super) mod forward;
-mod heartbeat;
+pub(super) mod heartbeat;
+mod merge_appends;
 mod receive;
 pub(super) mod transport;
 pub(super) mod wire;

@@ -19,6 +19,7 @@ use tonic::Status;
 use crate::raft::ProposeError;
 use crate::raft::entry::{TypeConfig, decode_command};
 use crate::raft::node::RaftNode;
+use crate::raft::peer::merge_appends::merge_appends;
 use crate::raft::peer::wire::{self, WireError};
 
 /// Refusals queued for sending.
@@ -44,18 +45,21 @@ impl RaftNode {
     where
         S: Stream<Item = Result<pb::AppendRequest, Status>> + Send + 'static,
     {
-        // The first rejected request ends the stream, and the leader opens a new one.
+        // The first broken or rejected request ends the stream, and the leader opens a new one.
+        let requests = merge_appends(requests.scan((), |(), request| ready(request.ok())));
         let readable = requests.scan(Arc::clone(&self), |node, request| {
-            ready(request.and_then(|request| node.decode_append(request)).ok())
+            let node = Arc::clone(node);
+            async move {
+                let request = node.decode_append(request).ok()?;
+                node.hear_leader(request.vote.leader_id.term).await;
+                Some(request)
+            }
         });
         let mut reported = None;
         // Boxed, because its own type would keep `self` borrowed.
         let answers: BoxStream<'static, _> = self.raft().stream_append(readable).boxed();
         answers.filter_map(move |answer| {
             let reply = answer.as_ref().map(wire::append_reply_to_pb);
-            if matches!(&reply, Ok(reply) if reply.higher_vote.is_none()) {
-                self.record_leader_contact();
-            }
             let is_repeated =
                 matches!(answer, Ok(Ok(matching)) if reported.replace(matching) == Some(matching));
             ready((!is_repeated).then(|| reply.map_err(stopped)))
@@ -79,33 +83,29 @@ impl RaftNode {
     pub async fn heartbeat(&self, request: pb::AppendRequest) -> Result<pb::AppendReply, Status> {
         let request = self.decode_append(request)?;
         let previous = request.prev_log_id;
+        if self.accept_heartbeat(&request).await {
+            return Ok(wire::append_reply_to_pb(&Ok(previous)));
+        }
         let last = request
             .entries
             .last()
             .map(|entry| entry.log_id)
             .or(previous);
         let answer = self.raft().append_entries(request).await.map_err(stopped)?;
-        let reply = wire::append_reply_to_pb(&answer.into_stream_result(previous, last));
-        if reply.higher_vote.is_none() {
-            self.record_leader_contact();
-        }
-        Ok(reply)
+        Ok(wire::append_reply_to_pb(
+            &answer.into_stream_result(previous, last),
+        ))
     }
 
     pub async fn vote(&self, request: pb::VoteRequest) -> Result<pb::VoteReply, Status> {
         let request = wire::vote_request_from_pb(request).map_err(|error| unreadable(&error))?;
-        // A transfer needs no delay: the leader has given up its lease.
-        if !request.leadership_transfer {
-            self.vote_delay.wait().await;
-        }
-        let reply = self.raft().vote(request).await.map_err(stopped)?;
+        let reply = self.decide_vote(request).await.map_err(stopped)?;
         Ok(wire::vote_reply_to_pb(&reply))
     }
 
     pub async fn pre_vote(&self, request: pb::VoteRequest) -> Result<pb::VoteReply, Status> {
         let request = wire::vote_request_from_pb(request).map_err(|error| unreadable(&error))?;
-        self.vote_delay.wait().await;
-        let reply = self.raft().pre_vote(request).await.map_err(stopped)?;
+        let reply = self.decide_pre_vote(request).await.map_err(stopped)?;
         Ok(wire::vote_reply_to_pb(&reply))
     }
 
@@ -114,6 +114,10 @@ impl RaftNode {
         request: pb::TransferLeaderRequest,
     ) -> Result<pb::TransferLeaderReply, Status> {
         let request = wire::transfer_from_pb(request).map_err(|error| unreadable(&error))?;
+        let term = request.from_leader().leader_id.term;
+        if term == self.stored_term() {
+            self.await_leader(term + 1);
+        }
         let outcome = self
             .raft()
             .handle_transfer_leader(request)

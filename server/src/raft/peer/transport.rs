@@ -7,6 +7,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ballast_api::MemberId;
@@ -36,7 +37,7 @@ use crate::raft::failure::StopSignal;
 use crate::raft::log::LogStore;
 use crate::raft::log::cutoff::{FollowerLag, LogCutoff};
 use crate::raft::peer::coalesce_commits::coalesce_commits;
-use crate::raft::peer::heartbeat::{HeartbeatStream, Lingering};
+use crate::raft::peer::heartbeat::HeartbeatStream;
 use crate::raft::peer::wire::{self, WireError};
 use crate::raft::read::acks::HeartbeatAcks;
 use crate::raft::snapshot::{self, OutgoingSnapshots};
@@ -45,8 +46,8 @@ use crate::spool;
 
 /// The delay between attempts to reach a peer.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// A member must answer a ping within this time to be sent a snapshot.
-const PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// To be sent a snapshot, a member must answer a ping within this multiple of a probe's time.
+const SNAPSHOT_PING_FACTOR: u32 = 5;
 /// The delay after a failed snapshot. It doubles with each failure, because each attempt reads the
 /// whole store.
 const SNAPSHOT_BACKOFF: Duration = Duration::from_millis(500);
@@ -63,6 +64,9 @@ pub(crate) struct Transport {
     pub(crate) snapshots: OutgoingSnapshots,
     pub(crate) log_cutoff: LogCutoff,
     pub(crate) heartbeat_acks: HeartbeatAcks,
+    pub(crate) heartbeats_allowed: Arc<AtomicBool>,
+    /// `--election-timeout`.
+    pub(crate) election: Duration,
     pub(crate) stop: StopSignal,
 }
 
@@ -75,6 +79,8 @@ pub(crate) struct Peer {
     snapshots: OutgoingSnapshots,
     log_cutoff: LogCutoff,
     heartbeat_acks: HeartbeatAcks,
+    heartbeats_allowed: Arc<AtomicBool>,
+    election: Duration,
     stop: StopSignal,
     target: MemberId,
     purpose: Purpose,
@@ -84,6 +90,24 @@ pub(crate) struct Peer {
 }
 
 impl Transport {
+    /// Also governs the heartbeats that reads ask for.
+    pub(in crate::raft) fn allow_heartbeats(&self, allowed: bool) {
+        self.heartbeats_allowed.store(allowed, Ordering::Relaxed);
+    }
+
+    /// None if the member does not answer.
+    pub(in crate::raft) async fn ask_for_pre_vote(
+        &self,
+        target: MemberId,
+        node: &PeerNode,
+        request: &VoteRequest<TypeConfig>,
+    ) -> Option<VoteResponse<TypeConfig>> {
+        let peer = self.client(target.0, node, Purpose::Control);
+        let mut client = peer.client(Purpose::Control).ok()?;
+        let reply = client.pre_vote(wire::vote_request_to_pb(request)).await;
+        peer.vote_reply(reply).ok()
+    }
+
     fn client(&self, target: u64, node: &PeerNode, purpose: Purpose) -> Peer {
         let target = MemberId(target);
         // The member list may not have the target yet: openraft uses a membership as soon as it is
@@ -98,6 +122,8 @@ impl Transport {
             snapshots: self.snapshots.clone(),
             log_cutoff: self.log_cutoff.clone(),
             heartbeat_acks: self.heartbeat_acks.clone(),
+            heartbeats_allowed: Arc::clone(&self.heartbeats_allowed),
+            election: self.election,
             stop: self.stop.clone(),
             target,
             purpose,
@@ -215,16 +241,6 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         self.vote_reply(reply)
     }
 
-    async fn pre_vote(
-        &mut self,
-        rpc: VoteRequest<TypeConfig>,
-        _option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let mut client = self.client(Purpose::Control)?;
-        let reply = client.pre_vote(wire::vote_request_to_pb(&rpc)).await;
-        self.vote_reply(reply)
-    }
-
     /// Sends the current state of the store, which may be ahead of openraft's snapshot marker.
     /// Replication resumes from the marker.
     async fn full_snapshot(
@@ -237,7 +253,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let mut client = self.client(Purpose::Snapshot)?;
         // Ping first: openraft keeps retrying while a member is down, and each snapshot reads the
         // whole store.
-        let answer = probe::ping(&mut client, PING_TIMEOUT).await;
+        let answer = probe::ping(&mut client, SNAPSHOT_PING_FACTOR * self.peers.patience()).await;
         let answer = answer.map_err(|status| {
             tracing::debug!(to = %self.target, error = %status, "no snapshot for a member that is unreachable");
             StreamingError::Unreachable(self.unreachable(&status))
@@ -300,32 +316,40 @@ impl RaftNetworkV2<TypeConfig> for Peer {
 }
 
 impl Peer {
-    /// Sends one request without entries and waits for the reply.
+    /// Sends one request without entries, and waits up to an election timeout for the reply.
     async fn heartbeat(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
-        let client = self.client(Purpose::Control)?;
+        let mut client = self.client(Purpose::Control)?;
+        // A member that hears heartbeats does not vote, so one whose replies are lost gets none.
+        if self.peers.active_since(self.target).is_none() {
+            let answer = probe::ping(&mut client, self.election).await;
+            answer.map_err(|status| self.unreachable(&status))?;
+            self.record_reply();
+        }
+        if !self.heartbeats_allowed.load(Ordering::Relaxed) {
+            return Err(
+                Unreachable::from_string("the leader has resigned or has no quorum").into(),
+            );
+        }
         let (term, sent) = (request.vote.leader_id.term, clock::now());
         let request = wire::append_to_pb(&request);
         self.peers.sent(self.target, request.encoded_len());
-        let (open, acks, target) = (
-            self.heartbeats.take(),
-            self.heartbeat_acks.clone(),
-            self.target,
-        );
-        let exchange = Lingering::new(async move {
-            let (heartbeats, reply) = HeartbeatStream::exchange(open, client, request).await?;
-            let answer = wire::append_reply_from_pb(reply);
-            if matches!(answer, Ok(Ok(_))) {
-                acks.record(target, term, sent);
-            }
-            Ok((heartbeats, answer))
-        });
-        let (heartbeats, answer) = exchange.await.map_err(|status| self.unreachable(&status))?;
+        let exchange = HeartbeatStream::exchange(self.heartbeats.take(), client, request);
+        let exchanged = tokio::time::timeout(self.election, exchange).await;
+        let exchanged =
+            exchanged.unwrap_or_else(|_| Err(Status::deadline_exceeded("heartbeat timed out")));
+        let (heartbeats, reply) = exchanged.map_err(|status| self.unreachable(&status))?;
         self.heartbeats = Some(heartbeats);
         self.record_reply();
-        answer.map_err(|error| unreadable(&error))
+        let answer = wire::append_reply_from_pb(reply).map_err(|error| unreadable(&error))?;
+        // After a pause of this process, an old reply would look new.
+        let answered = clock::now();
+        if answer.is_ok() && answered - sent <= self.election {
+            (self.heartbeat_acks).record(self.target, term, sent, answered);
+        }
+        Ok(answer)
     }
 
     /// Pipelines append requests, as far as flow control allows. Replies arrive in request order,

@@ -7,12 +7,12 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Instant;
 
 use ballast_api::MemberId;
-use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 
+use crate::raft::members::is_quorum;
 use crate::raft::node::RaftNode;
 
-/// For each member, the send time of the last heartbeat that it acknowledged.
+/// For each member, the last heartbeat that it acknowledged.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HeartbeatAcks(watch::Sender<HashMap<MemberId, Ack>>);
 
@@ -20,16 +20,40 @@ pub(crate) struct HeartbeatAcks(watch::Sender<HashMap<MemberId, Ack>>);
 struct Ack {
     term: u64,
     sent: Instant,
+    answered: Instant,
 }
 
 impl HeartbeatAcks {
-    pub(crate) fn record(&self, member: MemberId, term: u64, sent: Instant) {
+    pub(crate) fn record(&self, member: MemberId, term: u64, sent: Instant, answered: Instant) {
         self.0.send_modify(|all| {
-            // A late reply may come after that to a later heartbeat.
-            let ack = Ack { term, sent };
+            // A heartbeat worker of an earlier term or membership may finish late.
+            let ack = Ack {
+                term,
+                sent,
+                answered,
+            };
             let last = all.entry(member).or_insert(ack);
             *last = ack.max(*last);
         });
+    }
+
+    /// The latest time since which a quorum has replied in this term. It shows that the quorum is
+    /// there, and proves nothing about a read.
+    pub(in crate::raft) fn quorum_answered_at(
+        &self,
+        sets: &[BTreeSet<u64>],
+        leader: MemberId,
+        term: u64,
+    ) -> Option<Instant> {
+        let all = self.0.borrow();
+        let answered = |id: MemberId| Some(all.get(&id).filter(|ack| ack.term == term)?.answered);
+        let is_reached =
+            |since: &Instant| is_quorum(sets, |id| id == leader || answered(id) >= Some(*since));
+        all.keys()
+            .copied()
+            .filter_map(answered)
+            .filter(is_reached)
+            .max()
     }
 
     /// Whether a majority of each voter set acknowledged a heartbeat of this term that was not sent
@@ -49,30 +73,12 @@ impl HeartbeatAcks {
     }
 }
 
-/// Whether `counts` holds for a majority of each voter set.
-fn is_quorum(sets: &[BTreeSet<u64>], counts: impl Fn(MemberId) -> bool) -> bool {
-    let counted =
-        |voters: &BTreeSet<u64>| voters.iter().filter(|id| counts(MemberId(**id))).count();
-    sets.iter().all(|voters| 2 * counted(voters) > voters.len())
-}
-
 impl RaftNode {
     /// Whether a quorum has shown that this member led `term` at or after `since`.
     pub(super) fn has_led_since(&self, term: u64, since: Instant) -> bool {
-        self.with_voters(|sets| {
-            (self.heartbeat_acks).has_quorum(sets, self.member_id(), term, since)
-        })
-    }
-
-    /// Whether this member and `other` are a quorum by themselves.
-    pub(super) fn is_quorum_with(&self, other: MemberId) -> bool {
-        self.with_voters(|sets| is_quorum(sets, |id| id == other || id == self.member_id()))
-    }
-
-    fn with_voters(&self, holds: impl FnOnce(&[BTreeSet<u64>]) -> bool) -> bool {
-        let metrics = self.raft().server_metrics();
-        let server = metrics.borrow_watched();
-        holds(server.membership_config.membership().get_joint_config())
+        let group = self.group_in_effect();
+        let sets = group.membership().get_joint_config();
+        (self.heartbeat_acks).has_quorum(sets, self.member_id(), term, since)
     }
 
     /// Waits until [`Self::has_led_since`] holds.
@@ -99,13 +105,17 @@ mod tests {
         let sets = [BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 4])];
         let holds = |sets, term, since| acks.has_quorum(sets, MemberId(1), term, at(since));
         assert!(!holds(&sets[..1], 7, 0));
-        acks.record(MemberId(2), 7, at(10));
-        acks.record(MemberId(2), 7, at(5));
+        acks.record(MemberId(2), 7, at(10), at(30));
+        acks.record(MemberId(2), 7, at(5), at(40));
         assert!(holds(&sets[..1], 7, 10));
         assert!(!holds(&sets[..1], 7, 11), "it was sent too early");
         assert!(!holds(&sets[..1], 8, 9), "it belongs to an earlier term");
         assert!(!holds(&sets, 7, 9), "half of the second set");
-        acks.record(MemberId(4), 7, at(11));
+        let answered = |sets, term| acks.quorum_answered_at(sets, MemberId(1), term);
+        assert_eq!(answered(&sets[..1], 7), Some(at(30)));
+        assert_eq!((answered(&sets[..1], 8), answered(&sets, 7)), (None, None));
+        acks.record(MemberId(4), 7, at(11), at(20));
         assert!(holds(&sets, 7, 9));
+        assert_eq!(answered(&sets, 7), Some(at(20)));
     }
 }

@@ -4,8 +4,9 @@
 //!
 //! With `--leader-lease-reads` a valid lease replaces the confirmation (`lease.rs`).
 //!
-//! Promises: a read joins only a round that has not been sent yet. The reads of a failed round join
-//! the next one, until they time out.
+//! Promises: a read joins only a round that has not been sent yet. A round waits for its answer
+//! while the leader stays, however slow that is. The reads of a failed round join the next one,
+//! until they time out.
 //!
 //! etcd: linearizableReadLoop in server/etcdserver/v3_server.go.
 
@@ -21,12 +22,13 @@ use tokio::time::timeout;
 
 use crate::clock;
 use crate::peer::Purpose;
+use crate::peer::identity::is_unknown_member;
 use crate::raft::ProposeError;
 use crate::raft::entry::position;
 use crate::raft::node::RaftNode;
 
-/// A round is retried if the leader does not reply within this time (etcd: readIndexRetryTime).
-const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(500);
+/// How often cancelled reads are dropped while there is no leader.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// The delay after a failed round.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -84,7 +86,7 @@ impl RaftNode {
                 let leader = tokio::select! {
                     leader = self.wait_for_leader() => leader,
                     // Drop cancelled reads, so that the queue does not grow without a leader.
-                    () = tokio::time::sleep(READ_INDEX_TIMEOUT) => {
+                    () = tokio::time::sleep(SWEEP_INTERVAL) => {
                         let waiting = self.barrier.take();
                         self.barrier.requeue(waiting);
                         continue;
@@ -94,14 +96,25 @@ impl RaftNode {
                     return answer(self.barrier.take(), Err(ProposeError::Stopping));
                 };
                 let round = self.barrier.take();
-                let reply = timeout(READ_INDEX_TIMEOUT, self.request_read_index(leader)).await;
-                if let Ok(Some(index)) = reply {
+                if let Some(index) = self.run_round(leader).await {
                     tokio::spawn(Arc::clone(&self).answer_when_applied(round, index));
                 } else {
                     self.barrier.requeue(round);
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }
             }
+        }
+    }
+
+    /// None if the request fails, or if the leader or its term changes first.
+    async fn run_round(&self, leader: MemberId) -> Option<u64> {
+        let (mut changes, mut stopping) = (self.changes(), self.stopping());
+        let asked = (Some(leader), changes.borrow().term);
+        tokio::select! {
+            biased;
+            reply = timeout(self.timeouts.request, self.request_read_index(leader)) => reply.ok()?,
+            _ = changes.wait_for(|now| (now.leader, now.term) != asked) => None,
+            _ = stopping.wait_for(|stopping| *stopping) => None,
         }
     }
 
@@ -118,12 +131,14 @@ impl RaftNode {
             return self.read_index().await;
         }
         let mut client = self.peers().client(leader, Purpose::Forward)?;
-        // A vote is stored before it is granted, so this member has voted in no later term.
-        let term = self.wal.vote().map_or(0, |vote| vote.term);
+        let term = self.stored_term();
         match client.read_index(pb::ReadIndexRequest { term }).await {
             Ok(reply) => Some(reply.into_inner().index),
             Err(status) => {
                 tracing::debug!(error = %status, "failed to get the read index from the leader");
+                if is_unknown_member(&status) {
+                    self.peers().record_failure(leader, &status);
+                }
                 None
             }
         }
@@ -146,8 +161,9 @@ impl RaftNode {
         let linearizer = self.raft().get_read_linearizer(ReadPolicy::LeaseRead).await;
         // Only the index is taken from openraft here; its lease proves nothing.
         let at = linearizer.map(|it| position(it.read_log_id().log_id()));
+        let is_either = |id| id == member || id == self.member_id();
         match at {
-            Ok(at) if at.term == term && self.is_quorum_with(member) => Some(at.index),
+            Ok(at) if at.term == term && self.is_quorum(is_either) => Some(at.index),
             _ => self.read_index().await,
         }
     }
@@ -159,7 +175,7 @@ impl RaftNode {
         let linearizer = self.raft().get_read_linearizer(ReadPolicy::ReadIndex).await;
         let at = position(linearizer.ok()?.read_log_id().log_id());
         let confirmed = self.wait_until_led_since(at.term, began);
-        timeout(READ_INDEX_TIMEOUT, confirmed).await.ok()?;
+        timeout(self.timeouts.request, confirmed).await.ok()?;
         Some(at.index)
     }
 }

@@ -9,10 +9,9 @@
 //! leader can have been elected, so the commit index covers every acknowledged write. The lease
 //! lasts 0.3 election timeouts, three quarters of the shortest wait below:
 //!
-//! - An openraft follower rejects vote requests for 0.6 election timeouts after a heartbeat.
-//! - A restarted follower has forgotten its last heartbeat, and openraft lets it vote at once. Here
-//!   it votes and campaigns only after 0.4 election timeouts ([`VoteDelay`]). Every member does so,
-//!   with or without lease reads.
+//! - A follower neither votes nor stands for 0.6 election timeouts after a heartbeat (`election/`).
+//! - A restarted follower has forgotten its last heartbeat, so it votes and campaigns only after
+//!   0.4 election timeouts ([`VoteDelay`]). Every member does so, with or without lease reads.
 //! - openraft serves no reads once the leader has begun a leadership transfer.
 //! - Suspending a machine stops the monotonic clock, which measures all these times. A follower
 //!   then waits longer than promised, which is safe. A leader ignores heartbeats that it sent
@@ -105,9 +104,10 @@ impl RaftNode {
 pub(crate) struct VoteDelay(Option<tokio::time::Instant>);
 
 impl VoteDelay {
-    /// `had_leader` is true if the member knew a leader before the restart.
-    pub(crate) fn new(had_leader: bool, shortest_election: Duration) -> Self {
-        Self(had_leader.then(|| tokio::time::Instant::now() + shortest_election))
+    /// A member acknowledges a leader before it has stored that leader's term, so every member that
+    /// `has_run` waits.
+    pub(crate) fn new(has_run: bool, shortest_election: Duration) -> Self {
+        Self(has_run.then(|| tokio::time::Instant::now() + shortest_election))
     }
 
     /// Returns when this member may vote.
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_restarted_member_that_had_a_leader_delays_its_vote() {
+    async fn a_restarted_member_delays_its_vote() {
         let begun = tokio::time::Instant::now();
         let wait = Duration::from_millis(400);
         let vote_delay = VoteDelay::new(true, wait);

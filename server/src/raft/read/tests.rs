@@ -139,6 +139,12 @@ async fn start(
     )
 }
 
+/// A read that lacks its quorum would wait for the request timeout.
+async fn unless_unanswered(index: impl Future<Output = Option<u64>>) -> Option<u64> {
+    let answer = tokio::time::timeout(Duration::from_millis(500), index);
+    answer.await.ok()?
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_syncs_for_longer_than_a_heartbeat_interval_confirms_reads() {
     let dir = tempfile::tempdir().unwrap();
@@ -178,7 +184,7 @@ async fn replies_that_were_sent_before_a_read_do_not_confirm_it() {
     old.remove(0).deliver();
 
     assert!(openrafts.await.is_ok(), "openraft needs this guard no more");
-    assert_eq!(ours.await, None);
+    assert_eq!(unless_unanswered(ours).await, None);
     member.node.shutdown().await;
 }
 
@@ -191,9 +197,9 @@ async fn a_voter_of_the_leaders_term_confirms_its_own_read() {
     let (node, status) = (&member.node, member.node.status());
     let answers = tokio::join!(
         node.read_index_for(MemberId(8), status.term),
-        node.read_index_for(MemberId(8), status.term + 1),
-        node.read_index_for(MemberId(8), 0),
-        node.read_index_for(MemberId(9), status.term),
+        unless_unanswered(node.read_index_for(MemberId(8), status.term + 1)),
+        unless_unanswered(node.read_index_for(MemberId(8), 0)),
+        unless_unanswered(node.read_index_for(MemberId(9), status.term)),
     );
     assert_eq!(answers, (Some(status.applied_index), None, None, None));
     member.node.shutdown().await;

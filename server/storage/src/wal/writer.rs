@@ -46,6 +46,8 @@ pub(crate) struct Tail {
 struct Writer {
     shared: Arc<Shared>,
     tail: Tail,
+    /// See [`Worker::begin`].
+    begun: Option<Work>,
     /// A mark was written that no sync has covered yet.
     mark_unsynced: bool,
     next: Option<File>,
@@ -91,6 +93,7 @@ pub(crate) fn start(
             committed: state.committed,
             purged: state.purged,
             tail,
+            begun: None,
             mark_unsynced: false,
             next: None,
             next_failed: false,
@@ -137,8 +140,14 @@ impl Worker for Writer {
         }
     }
 
+    fn begin(&mut self) -> bool {
+        self.begun = Some(self.next_work(Wait::No)).filter(|work| matches!(work, Work::Group(_)));
+        self.begun.is_some()
+    }
+
     fn step(&mut self, wait: Wait) -> bool {
-        let (done, keep_running) = match self.next_work(wait) {
+        let work = self.begun.take().unwrap_or_else(|| self.next_work(wait));
+        let (done, keep_running) = match work {
             Work::Group(group) => match self.write_group(&group) {
                 Ok(placed) => {
                     self.publish(&placed, group);
