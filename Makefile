@@ -204,6 +204,10 @@ sim: packages ## simulate a cluster with SIM_SEEDS seeds, starting at a random o
 	BALLAST_SIM_SEEDS=$(SIM_SEEDS) cargo test --locked -p ballast-features -p ballast-server \
 		--test sim -- --nocapture
 
+.PHONY: sim-slow
+sim-slow: packages ## simulate slow disks, links and names with the seeds that CI adds to `make test`
+	cargo test --locked -p ballast-features -p ballast-server --test sim -- --ignored
+
 BALLAST_HISTORIES ?= 10000
 .PHONY: histories
 histories: packages ## simulate the operator with BALLAST_HISTORIES random histories of each kind

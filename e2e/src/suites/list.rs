@@ -124,6 +124,7 @@ pub(super) const SUITES: &[Suite] = {
     suite(Ci, "lints", Sources, 3_000, Make("lint lint-scripts")),
     suite(Ci, "harness", Sources, 900, Make("test-harness")),
     suite(Ci, "operator_histories", Sources, 1_200, Make("histories")),
+    suite(Ci, "slow_simulation", Sources, 1_200, Make("sim-slow")),
     Suite {
         environment: &[("BALLAST_STEPS", "samples")],
         ..suite(Ci, "operator_basics", Kube, 900, Tests("operator/scenarios"))
