@@ -51,11 +51,17 @@ impl RaftNode {
         let (mut changes, term) = (self.changes(), self.status().term);
         self.raft().trigger().transfer_leader(target.0).await.ok()?;
         let elected = changes.wait_for(|now| now.term > term && now.leader.is_some());
-        timeout(self.timeouts.request, elected)
-            .await
-            .ok()?
-            .ok()?
-            .leader
+        // Slow disks may need the whole timeout, but a target that has stopped needs none.
+        let stopped = async {
+            while self.peers().active_since(target).is_some() {
+                tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            elected = timeout(self.timeouts.request, elected) => elected.ok()?.ok()?.leader,
+            () = stopped => None,
+        }
     }
 
     fn may_take_over(&self, id: MemberId) -> bool {
