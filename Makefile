@@ -205,7 +205,7 @@ sim: packages ## simulate a cluster with SIM_SEEDS seeds, starting at a random o
 		--test sim -- --nocapture
 
 .PHONY: sim-slow
-sim-slow: packages ## simulate slow disks, links and names with the seeds that CI adds to `make test`
+sim-slow: packages ## simulate slow disks, links and names for longer than `make test` does
 	cargo test --locked -p ballast-features -p ballast-server --test sim -- --ignored
 
 BALLAST_HISTORIES ?= 10000

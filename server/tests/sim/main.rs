@@ -58,8 +58,8 @@ use run::{Counts, Outcome};
 const LINES_MAX: usize = 60;
 /// The default seeds are fixed, so that `make check` is repeatable.
 const SEEDS: [u64; 3] = [1, 2, 3];
-const SLOW_SEEDS: RangeInclusive<u64> = 1..=4;
-const MORE_SLOW_SEEDS: RangeInclusive<u64> = 5..=24;
+const SLOW_SEEDS: RangeInclusive<u64> = 1..=2;
+const MORE_SLOW_SEEDS: RangeInclusive<u64> = 3..=24;
 /// This many runs are expected to cover every kind of event.
 const FULL_COVERAGE_RUNS: usize = 20;
 /// A run takes seconds. This ends one that hangs.
@@ -162,7 +162,7 @@ fn a_slow_majority_keeps_its_leader_serves_and_replaces_a_dead_leader() {
 }
 
 #[test]
-#[ignore = "takes a minute; `make sim-slow` runs it"]
+#[ignore = "takes long; `make sim-slow` runs it"]
 fn more_slow_majorities_serve() {
     simulate_and_judge(Kind::Slow, MORE_SLOW_SEEDS.collect());
 }

@@ -94,6 +94,7 @@ fn a_follower_leaves_an_address_that_belongs_to_another_member() {
 }
 
 #[test]
+#[ignore = "takes long; `make sim-slow` runs it"]
 fn raised_timeouts_serve_reads_over_round_trips_of_600_ms() {
     const ONE_WAY: Duration = Duration::from_millis(300);
     const FACTOR: u32 = 10;
@@ -130,6 +131,7 @@ fn a_large_entry_crosses_a_thin_link_once_and_the_leader_stays() {
 }
 
 #[test]
+#[ignore = "takes long; `make sim-slow` runs it"]
 fn a_leader_gives_way_when_full_packets_from_it_or_to_it_vanish() {
     for (seed, members, is_outbound) in [(17, 3, true), (18, 5, true), (19, 3, false)] {
         let mut world = started(seed, members);
