@@ -14,6 +14,8 @@ use rustix::time::{ClockId, Timespec, clock_gettime};
 
 /// Readings of two clocks are comparable only if they were taken within this time.
 const READ_GAP_MAX: Duration = Duration::from_millis(1);
+/// One preemption must not change how a read is served, or a simulation would not repeat.
+const READ_ATTEMPTS: usize = 3;
 
 /// Monotonic time from the tokio runtime, so that a simulation can control it.
 pub(crate) fn now() -> Instant {
@@ -21,8 +23,12 @@ pub(crate) fn now() -> Instant {
 }
 
 /// The total time that the machine has been suspended, during which `now` stands still. `None`
-/// if this thread was preempted while it read the clocks.
+/// if this thread was preempted each time that it read the clocks.
 pub(crate) fn slept() -> Option<Duration> {
+    (0..READ_ATTEMPTS).find_map(|_| read_slept())
+}
+
+fn read_slept() -> Option<Duration> {
     let read = |clock| duration(clock_gettime(clock));
     let before = read(ClockId::Monotonic);
     let with_sleep = read(ClockId::Boottime);

@@ -102,7 +102,7 @@ pub(crate) fn run(seed: u64) -> Outcome {
     let founders = if rng.random_bool(0.7) { 3 } else { 5 };
     let grows = rng.random_bool(0.4);
     let site = Site {
-        lease_reads: rng.random_bool(0.5),
+        lease_reads: seed.is_multiple_of(2),
         ..Site::new(seed)
     };
     let mut world = World::at(site, founders, NEAR);
