@@ -28,7 +28,8 @@ const QUEUE_BYTES_MAX: usize = 64 << 20;
 const QUEUE_SEGMENTS_MAX: usize = 4096;
 /// Marks come a second apart, and not exactly so.
 const MARK_JITTER: Duration = Duration::from_millis(500);
-/// A member that sends nothing for this long is left. The time doubles while none sends anything.
+/// A member that sends nothing for this long is left. The time doubles while none sends anything,
+/// and then follows the time that chunks take.
 const SILENCE_MIN: Duration = Duration::from_secs(4);
 const SILENCE_MAX: Duration = Duration::from_mins(1);
 
@@ -99,10 +100,19 @@ impl<S: Source> Tenure<'_, S> {
     }
 }
 
+/// The limit falls slowly. On a thin link a quick chunk may be followed by one that takes long, and
+/// giving that one up would start its whole revision over, for ever.
+fn silence_after(silence: Duration, chunk_took: Duration) -> Duration {
+    (silence * 7 / 8)
+        .max(2 * chunk_took)
+        .clamp(SILENCE_MIN, SILENCE_MAX)
+}
+
 impl<S: Source> Reader<'_, S> {
     async fn run(mut self, mut chunks: Chunks) -> Result<()> {
         let (archiver, ended) = (self.tenure.archiver, &self.tenure.ended);
         let (mut silence, mut backoff) = (SILENCE_MIN, Backoff::new(RETRY_PAUSE_MAX));
+        let mut asked_at = clock::monotonic();
         while let Some(next) = ended
             .run_until_cancelled(tokio::time::timeout(silence, chunks.next()))
             .await
@@ -110,7 +120,8 @@ impl<S: Source> Reader<'_, S> {
             let failure = match next {
                 Ok(Some(Ok(chunk))) => match self.add(chunk)? {
                     Ok(is_due) => {
-                        (silence, backoff) = (SILENCE_MIN, Backoff::new(RETRY_PAUSE_MAX));
+                        silence = silence_after(silence, asked_at.elapsed());
+                        backoff = Backoff::new(RETRY_PAUSE_MAX);
                         if is_due {
                             self.close().await?;
                         }
@@ -119,6 +130,7 @@ impl<S: Source> Reader<'_, S> {
                         }
                         // A long catch-up must leave the upload its turn.
                         tokio::task::yield_now().await;
+                        asked_at = clock::monotonic();
                         continue;
                     }
                     Err(why) => anyhow!("the member's stream is inconsistent: {why}"),
@@ -145,7 +157,7 @@ impl<S: Source> Reader<'_, S> {
             if !start.continues || divergence(lineage, &self.tip, &start).is_some() {
                 break;
             }
-            chunks = next;
+            (chunks, asked_at) = (next, clock::monotonic());
         }
         self.close().await
     }

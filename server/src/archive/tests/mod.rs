@@ -99,6 +99,29 @@ fn a_clock_that_steps_ahead_and_back_leaves_the_newest_write_restorable() {
     }));
 }
 
+/// At 512 kbit/s each chunk takes longer than the archiver first waits for one.
+#[test]
+fn a_revision_of_several_chunks_crosses_a_thin_link() {
+    paused_runtime().block_on(Box::pin(async {
+        let run = Run::new(1);
+        let steps = async {
+            let _ = timeout(Duration::from_secs(5), run.world.write()).await;
+            sleep(Duration::from_secs(10)).await;
+            run.world.time_per_byte.set(Duration::from_micros(16));
+            run.world.write_large();
+            sleep(Duration::from_secs(200)).await;
+        };
+        tokio::select! {
+            () = steps => {}
+            () = run.archiver() => unreachable!("nothing stops the archiver"),
+        }
+        let catalogue = load(&run.copy()).await;
+        let segments = catalogue.timelines.iter().flat_map(|it| &it.segments);
+        let archived = segments.map(|it| it.to.revision).max();
+        assert_eq!(archived, Some(run.world.store.view().revision()));
+    }));
+}
+
 fn paused_runtime() -> tokio::runtime::Runtime {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_time().start_paused(true).build().unwrap()

@@ -53,6 +53,8 @@ pub(super) struct World {
     pub(super) is_reachable: Cell<bool>,
     /// How far the clocks of the store and of its archivers are wrong.
     pub(super) clock_ahead: Cell<Duration>,
+    /// The time that a chunk takes for each of its bytes.
+    pub(super) time_per_byte: Cell<Duration>,
     rng: RefCell<StdRng>,
     samples: Samples,
     started: Instant,
@@ -85,6 +87,7 @@ impl World {
             break_chance: Cell::new(0.0),
             is_reachable: Cell::new(true),
             clock_ahead: Cell::default(),
+            time_per_byte: Cell::default(),
             rng: RefCell::new(StdRng::seed_from_u64(seed)),
             samples: Samples::default(),
             started: clock::monotonic(),
@@ -179,17 +182,7 @@ impl World {
             89..93 => txn.table_put(Table::AuthUser, &name(), user(index)),
             93..96 => txn.table_delete(Table::AuthUser, &name()),
             96 => txn.set_auth_enabled(!is_auth_on),
-            // A revision that takes several chunks, and leaves nothing.
-            97 if self.below(2) == 0 => {
-                (0..3).for_each(|key| {
-                    put(
-                        &mut txn,
-                        format!("large-{key}").into(),
-                        vec![7; 600_000].into(),
-                    );
-                });
-                txn.delete_range(b"large-", b"large.").unwrap();
-            }
+            97 if self.below(2) == 0 => write_large(&mut txn, 3),
             _ => compaction = txn.compact(txn.revision() - self.below(3) as i64 * 10).ok(),
         }
         txn.commit();
@@ -201,11 +194,29 @@ impl World {
         }
     }
 
+    /// Writes one revision that takes several chunks.
+    pub(super) fn write_large(&self) {
+        let index = self.store.applied().index + 1;
+        let mut txn = self.store.begin(LogPosition { term: 1, index });
+        write_large(&mut txn, 8);
+        txn.commit();
+        self.remember();
+    }
+
     fn check_connection(&self, chance: f64) -> Result<()> {
         let breaks = self.rng.borrow_mut().random_bool(chance);
         ensure!(self.is_reachable.get() && !breaks, "the connection broke");
         Ok(())
     }
+}
+
+/// Puts large values, and deletes them again.
+fn write_large(txn: &mut WriteTxn<'_>, count: usize) {
+    for key in 0..count {
+        let (key, value) = (format!("large-{key}"), vec![7; 600_000]);
+        txn.put(key.into(), value.into(), 0).unwrap();
+    }
+    txn.delete_range(b"large-", b"large.").unwrap();
 }
 
 fn user(index: u64) -> Bytes {
@@ -264,6 +275,9 @@ impl Source for Rc<World> {
                     chance
                 })?;
                 let chunk = feed.next_chunk()?;
+                if !world.time_per_byte.get().is_zero() {
+                    sleep(world.time_per_byte.get() * chunk.encoded_len() as u32).await;
+                }
                 let is_partial = chunk.partial;
                 Ok(Some((chunk, (world, feed, pause, is_partial, counted))))
             },
