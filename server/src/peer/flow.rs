@@ -51,8 +51,9 @@ impl Flow {
     }
 
     pub(super) fn record(&mut self, reply: &PingReply) {
+        let probes_lost_at = self.sent[Purpose::Control as usize].timed_out_at();
         let report = |purpose: Purpose, bytes: fn(ReceivedBytes) -> u64| {
-            self.sent[purpose as usize].report_delivered(reply.received.map(bytes));
+            self.sent[purpose as usize].report_delivered(reply.received.map(bytes), probes_lost_at);
         };
         report(Purpose::Log, |received| received.log);
         report(Purpose::Snapshot, |received| received.snapshot);

@@ -3,11 +3,14 @@
 //! An HTTP/2 ping waits behind the connection's data, so on a thin link its timeout would end a
 //! large message again and again. A connection counts as alive here while it receives anything, or
 //! while the peer's replies to probes show that its bytes arrive.
+//!
+//! A firewall that forgets one connection forgets them all. So once the probes have needed a new
+//! connection, one that has been silent since then does not get its full time.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -22,6 +25,11 @@ pub(super) struct Liveness(Mutex<State>);
 struct State {
     /// The last sign of life. None while there is no connection.
     alive_at: Option<Instant>,
+    /// When the connection was opened, or last received anything.
+    read_at: Option<Instant>,
+    /// The connection is to end at its next read, for which `reader` is woken.
+    is_given_up: bool,
+    reader: Option<Waker>,
     /// When a connection was last closed for its silence.
     timed_out_at: Option<Instant>,
     /// How many bytes the peer has last reported. Earlier releases report none.
@@ -29,12 +37,25 @@ struct State {
 }
 
 impl Liveness {
-    /// Takes the peer's count of the bytes that have arrived.
-    pub(super) fn report_delivered(&self, bytes: Option<u64>) {
+    /// Takes the peer's count of the bytes that have arrived. `probes_lost_at` is when the probes'
+    /// connection was last closed for its silence.
+    pub(super) fn report_delivered(&self, bytes: Option<u64>, probes_lost_at: Option<Instant>) {
         let mut state = self.0.lock();
-        if std::mem::replace(&mut state.delivered, bytes) != bytes && state.alive_at.is_some() {
-            state.alive_at = Some(Instant::now());
+        if std::mem::replace(&mut state.delivered, bytes) != bytes {
+            state.alive_at = state.alive_at.map(|_| Instant::now());
+        } else if bytes.is_some() && state.read_at < probes_lost_at {
+            state.is_given_up = true;
+            state.reader.take().into_iter().for_each(Waker::wake);
         }
+    }
+
+    pub(super) fn timed_out_at(&self) -> Option<Instant> {
+        self.0.lock().timed_out_at
+    }
+
+    fn record_read(&self) {
+        let (mut state, now) = (self.0.lock(), Some(Instant::now()));
+        (state.alive_at, state.read_at, state.is_given_up) = (now, now, false);
     }
 
     /// Whether nothing has moved for `time`, or a connection was closed for that within `time`.
@@ -59,7 +80,7 @@ pub(super) struct Watched<S> {
 
 impl<S> Watched<S> {
     pub(super) fn new(stream: S, liveness: Arc<Liveness>, silence_max: Duration) -> Self {
-        liveness.0.lock().alive_at = Some(Instant::now());
+        liveness.record_read();
         Self {
             stream,
             liveness,
@@ -69,9 +90,16 @@ impl<S> Watched<S> {
     }
 
     fn poll_silence(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
+        let mut state = self.liveness.0.lock();
+        if state.is_given_up {
+            let why = "it went silent together with the connection of the probes";
+            return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, why));
+        }
+        let reader = state.reader.get_or_insert_with(|| cx.waker().clone());
+        reader.clone_from(cx.waker());
         loop {
             ready!(self.timer.as_mut().poll(cx));
-            let (mut state, now) = (self.liveness.0.lock(), Instant::now());
+            let now = Instant::now();
             let deadline = *state.alive_at.get_or_insert(now) + self.silence_max;
             if deadline <= now {
                 state.timed_out_at = Some(now);
@@ -98,7 +126,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
         let Poll::Ready(read) = Pin::new(&mut self.stream).poll_read(cx, buffer) else {
             return self.poll_silence(cx).map(Err);
         };
-        self.liveness.0.lock().alive_at = Some(Instant::now());
+        self.liveness.record_read();
         Poll::Ready(read)
     }
 }
@@ -152,7 +180,7 @@ mod tests {
         far.write_all(b"x").await.unwrap();
         for bytes in [10, 20, 20] {
             sleep(2 * SECOND).await;
-            liveness.report_delivered(Some(bytes));
+            liveness.report_delivered(Some(bytes), None);
         }
         assert!(liveness.is_stalled(2 * SECOND) && !liveness.is_stalled(3 * SECOND));
 
@@ -162,5 +190,21 @@ mod tests {
         assert!(liveness.is_stalled(SECOND));
         sleep(SECOND).await;
         assert!(!liveness.is_stalled(SECOND), "no connection is open");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_that_went_silent_with_the_probes_ends_once_its_bytes_stand_still() {
+        let (near, _far) = tokio::io::duplex(16);
+        let (liveness, began) = (Arc::new(Liveness::default()), Instant::now());
+        let mut watched = Watched::new(near, Arc::clone(&liveness), 60 * SECOND);
+        let reader = tokio::spawn(async move { watched.read_to_end(&mut Vec::new()).await });
+        let (earlier, later) = (Some(began), Some(began + SECOND));
+        for (bytes, probes_lost_at) in [(5, None), (5, earlier), (6, later), (7, later), (7, later)]
+        {
+            sleep(SECOND).await;
+            liveness.report_delivered(Some(bytes), probes_lost_at);
+        }
+        assert!(reader.await.unwrap().is_err());
+        assert_eq!(began.elapsed(), 5 * SECOND);
     }
 }
