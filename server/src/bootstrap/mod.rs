@@ -39,7 +39,8 @@ use crate::tls::Tls;
 /// A joining member retries, because names may resolve late and members may start together.
 const JOIN_ATTEMPTS_MAX: u32 = 60;
 const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time to ask a peer for its member list: this many election timeouts, or seconds if more.
+const REQUEST_TIMEOUT_FACTOR: u32 = 3;
 
 /// Why the member's identity cannot be determined.
 #[derive(Debug, thiserror::Error)]
@@ -97,8 +98,8 @@ pub async fn identity(
         });
     }
     let listed = initial_members(config).await?;
-    let dial =
-        Dial::new(Some(Arc::clone(tls)), REQUEST_TIMEOUT).bound_to(config.peer_local_address);
+    let timeout = REQUEST_TIMEOUT_FACTOR * config.election.max(Duration::from_secs(1));
+    let dial = Dial::new(Some(Arc::clone(tls)), timeout).bound_to(config.peer_local_address);
     let identity = if config.initial_cluster.is_new {
         new_cluster(config, &listed, &dial).await?
     } else {
@@ -299,7 +300,7 @@ fn others(config: &Config, listed: &Members) -> Vec<Url> {
 /// Queries all URLs concurrently, and returns the replies that arrive in time.
 async fn fetch_views(urls: Vec<Url>, dial: &Dial) -> Vec<ClusterView> {
     let asked = urls.into_iter().map(|url| async move {
-        match tokio::time::timeout(REQUEST_TIMEOUT, fetch_view(&url, dial)).await {
+        match tokio::time::timeout(dial.patience, fetch_view(&url, dial)).await {
             Ok(Ok(known)) => Some(known),
             Ok(Err(error)) => {
                 tracing::debug!(%url, %error, "failed to get the member list from a peer");

@@ -28,9 +28,6 @@ use crate::lease::Renewal;
 use crate::peer::{Client, Purpose};
 use crate::spans;
 
-/// How long a keepalive waits for an expired lease's revocation, or for the lessor's promotion.
-const LESSOR_TIMEOUT: Duration = Duration::from_secs(7);
-
 const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The Lease service.
@@ -228,6 +225,7 @@ pub(super) async fn keep_alive_as_leader(
     id: LeaseId,
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {
     context.confirm_leads().await?;
+    let patience = context.limits.request_timeout;
     let ttl = loop {
         let changed = context.lessor.changed();
         match context.lessor.renew(id) {
@@ -247,13 +245,13 @@ pub(super) async fn keep_alive_as_leader(
             }
             // This member was just elected, and its lessor is about to be promoted.
             Renewal::NotLeading if context.raft.is_leader() => {
-                if tokio::time::timeout(LESSOR_TIMEOUT, changed).await.is_err() {
+                if tokio::time::timeout(patience, changed).await.is_err() {
                     return Err(Error::LeaderChanged.into());
                 }
             }
             Renewal::NotLeading => return Err(Error::LeaderChanged.into()),
             Renewal::Expired => {
-                if tokio::time::timeout(LESSOR_TIMEOUT, changed).await.is_err() {
+                if tokio::time::timeout(patience, changed).await.is_err() {
                     return Err(Error::Timeout.into());
                 }
             }
