@@ -21,6 +21,7 @@ const FILES: &[&str] = &[
     "proto/mvcc.proto",
     "proto/peer.proto",
     "proto/raft_internal.proto",
+    "proto/timings.proto",
     "proto/watch.proto",
 ];
 

@@ -44,6 +44,12 @@ pub(crate) fn wall() -> SystemTime {
     SystemTime::now()
 }
 
+/// [`wall`] in milliseconds since 1970.
+pub(crate) fn wall_ms() -> i64 {
+    let since = wall().duration_since(SystemTime::UNIX_EPOCH);
+    since.map_or(0, |since| since.as_millis() as i64)
+}
+
 /// Converts a time since boot, which is never negative.
 fn duration(time: Timespec) -> Duration {
     let nanos = u32::try_from(time.tv_nsec).unwrap_or_default();

@@ -45,7 +45,7 @@ macro_rules! generated {
 /// Ballast's own API.
 pub mod ballast {
     generated!(
-        /// The services `Insight` and `Archive`, and their messages.
+        /// The services `Insight` and `Archive` with their messages, and a member's `Timings`.
         v1 in "ballast"
     );
 }

@@ -45,8 +45,16 @@ pub mod status {
     pub const CLIENT_COMPACT_SECONDS: &str = "ballast-client-compact-seconds";
     /// The revision of that compaction.
     pub const CLIENT_COMPACT_REVISION: &str = "ballast-client-compact-revision";
+    /// A `ballast.v1.Timings`. Absent in cc67d14 and before.
+    pub const TIMINGS: &str = "ballast-timings-bin";
     /// Hexadecimal SHA-256 of the `--cert-file` that the next handshake will use.
     pub const CERT_SHA256: &str = "ballast-cert-sha256";
     /// Hexadecimal SHA-256 of the `--trusted-ca-file` that the next handshake will use.
     pub const CA_SHA256: &str = "ballast-ca-sha256";
+}
+
+/// The timings in the metadata of a Status response. None from etcd and from earlier releases.
+#[cfg(feature = "grpc")]
+pub fn timings(metadata: &tonic::metadata::MetadataMap) -> Option<crate::ballast::v1::Timings> {
+    prost::Message::decode(metadata.get_bin(status::TIMINGS)?.to_bytes().ok()?).ok()
 }

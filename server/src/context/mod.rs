@@ -14,6 +14,7 @@ pub(crate) mod read;
 mod request_ids;
 pub(crate) mod samples;
 pub(crate) mod status;
+mod timings;
 
 use std::sync::Arc;
 

@@ -3,8 +3,12 @@
 use std::sync::LazyLock;
 
 use ballast_api::MemberId;
+use ballast_api::ballast::v1::Timings;
+use ballast_api::ballast::v1::slowness::Cause;
 use ballast_api::etcdserverpb as pb;
 use ballast_storage::mvcc::RangeOptions;
+use ballast_text::slow::label;
+use parking_lot::Mutex;
 use prometheus::{Gauge, GaugeVec};
 
 use crate::context::Context;
@@ -28,6 +32,7 @@ struct State {
     compact_revision: Gauge,
     keys: Gauge,
     alarms: GaugeVec,
+    slow: GaugeVec,
 }
 
 impl State {
@@ -42,6 +47,11 @@ impl State {
                 "etcd_debugging_server_alarms",
                 "Alarms for every member in cluster.",
                 &["server_id", "alarm_type"],
+            ),
+            slow: gauges_of(
+                "ballast_slow",
+                "1 while this member's disk, its link to a peer or its look-up of a peer's name is slow.",
+                &["member", "cause", "peer"],
             ),
             has_leader: gauge(
                 "etcd_server_has_leader",
@@ -98,6 +108,9 @@ impl State {
 
 /// Updates the gauges and returns the body of a scrape.
 pub(super) fn render(context: &Context) -> Vec<u8> {
+    // A scrape must not see the series that another has just removed to set them again.
+    static SCRAPE: Mutex<()> = Mutex::new(());
+    let _alone = SCRAPE.lock();
     let flag = |is: bool| if is { 1.0 } else { 0.0 };
     let raft = context.raft.status();
     let sizes = context.store.sizes();
@@ -137,8 +150,26 @@ pub(super) fn render(context: &Context) -> Vec<u8> {
         &members,
         &context.cluster.removed(),
     );
+    set_slow(&context.timings());
     count_files();
     metrics::encode()
+}
+
+/// Every possible cause has a series, and a removed peer has none.
+fn set_slow(timings: &Timings) {
+    let set = |cause, peer: &str, value| {
+        let labels = [&timings.member, label(cause), peer];
+        STATE.slow.with_label_values(&labels).set(value);
+    };
+    STATE.slow.reset();
+    set(Cause::Disk, "", 0.0);
+    for peer in &timings.peers {
+        set(Cause::Link, &peer.peer, 0.0);
+        set(Cause::NameLookup, &peer.peer, 0.0);
+    }
+    for slowness in &timings.slow {
+        set(slowness.cause(), &slowness.peer, 1.0);
+    }
 }
 
 fn count_files() {

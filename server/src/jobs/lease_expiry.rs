@@ -23,7 +23,7 @@ const REVOKES_IN_FLIGHT_MAX: usize = 16;
 const CHECKPOINTS_PER_ENTRY_MAX: usize = 1000;
 
 /// Promotes and demotes the lessor as leadership changes, until `stop`.
-pub(crate) async fn follow_leadership(
+pub async fn follow_leadership(
     lessor: Arc<Lessor>,
     raft: Arc<RaftNode>,
     extend: Duration,
@@ -64,7 +64,7 @@ async fn next_round(raft: &RaftNode) {
 }
 
 /// Proposes revocations while this node leads, until `stop`.
-pub(crate) async fn revoke_expired(
+pub async fn revoke_expired(
     lessor: Arc<Lessor>,
     raft: Arc<RaftNode>,
     ids: Arc<RequestIds>,

@@ -11,14 +11,15 @@ use crate::peer::probe;
 use crate::raft::RaftNode;
 
 const REMOVED_PROBE_INTERVAL: Duration = Duration::from_millis(20);
-/// How long a removed member waits for another to confirm its removal.
-const REMOVED_LINGER: Duration = Duration::from_secs(1);
+/// How long a removed member waits for another to confirm its removal, in multiples of a probe's
+/// time: the other may have to sync the entry first.
+const REMOVED_LINGER_FACTOR: u32 = 2;
 
 /// Probes the peers until `stop`, or until one reports that this member was removed.
-pub async fn probe_peers(raft: Arc<RaftNode>, slow_after: Duration, stop: CancellationToken) {
+pub async fn probe_peers(raft: Arc<RaftNode>, stop: CancellationToken) {
     tokio::select! {
         () = stop.cancelled() => {}
-        () = probe::run(Arc::clone(raft.peers()), slow_after) => raft.removed(),
+        () = probe::run(Arc::clone(raft.peers())) => raft.removed(),
     }
 }
 
@@ -36,8 +37,12 @@ pub async fn follow_members(cluster: Arc<Cluster>, raft: Arc<RaftNode>, stop: Ca
         peers.retain(&|id| !cluster.is_removed(id));
         if cluster.is_removed(cluster.member_id) {
             // A removed leader must first tell the others that its removal is committed.
-            let confirmed = probe::until_removed(&peers, REMOVED_PROBE_INTERVAL, Duration::MAX);
-            let _ = tokio::time::timeout(REMOVED_LINGER, confirmed).await;
+            let confirmed = async {
+                while !probe::is_removed(&peers).await {
+                    tokio::time::sleep(REMOVED_PROBE_INTERVAL).await;
+                }
+            };
+            let _ = tokio::time::timeout(REMOVED_LINGER_FACTOR * peers.patience(), confirmed).await;
             return raft.removed();
         }
         tokio::select! {

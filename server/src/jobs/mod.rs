@@ -4,6 +4,7 @@ pub(crate) mod auth;
 pub(crate) mod auto_compaction;
 pub(crate) mod cluster_version;
 pub(crate) mod corruption_check;
-pub(crate) mod lease_expiry;
+pub mod lease_expiry;
 pub mod membership;
 pub(crate) mod sampling;
+pub(crate) mod slowness;

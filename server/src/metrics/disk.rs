@@ -7,8 +7,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use ballast_storage::observer::StoreObserver;
 use ballast_storage::wal::WalObserver;
+use parking_lot::Mutex;
 use prometheus::{Histogram, HistogramOpts, IntCounter, IntGauge, exponential_buckets};
 
+use super::recent::Recent;
 use crate::clock;
 use crate::logging::Limit;
 
@@ -16,6 +18,9 @@ use crate::logging::Limit;
 const SLOW_SYNC: Duration = Duration::from_secs(1);
 /// Limits the warnings, so that they do not add to the load of a slow disk.
 const SLOW_SYNC_LINES_PER_SECOND_MAX: u32 = 5;
+
+/// The last syncs of the WAL.
+pub(crate) static RECENT_SYNCS: Mutex<Recent> = Mutex::new(Recent::new());
 
 macro_rules! histograms {
     ($($name:ident = $metric:literal, $help:literal, $first:literal, $count:literal;)*) => {
@@ -97,6 +102,7 @@ impl WalObserver for WalMetrics {
         let now = clock::now();
         let took = now - before;
         seconds(took, &WAL_FSYNC);
+        RECENT_SYNCS.lock().record(now, took);
         if took > SLOW_SYNC
             && let Some(suppressed) = self.slow.pass(now)
         {

@@ -8,6 +8,7 @@
 pub(crate) mod disk;
 pub(crate) mod grpc;
 pub(crate) mod peer;
+pub(crate) mod recent;
 pub(crate) mod timed;
 
 use std::collections::HashMap;

@@ -181,7 +181,6 @@ impl Node {
         let context = &self.context;
         self.serving.tasks.spawn(probe_peers(
             Arc::clone(&context.raft),
-            config.heartbeat,
             self.serving.stop.clone(),
         ));
         self.serving.tasks.spawn(follow_members(
@@ -214,6 +213,10 @@ impl Node {
             self.serving.stop.clone(),
         ));
         self.serving.tasks.spawn(jobs::sampling::run(
+            Arc::clone(context),
+            self.serving.stop.clone(),
+        ));
+        self.serving.tasks.spawn(jobs::slowness::run(
             Arc::clone(context),
             self.serving.stop.clone(),
         ));

@@ -34,6 +34,16 @@ struct Name {
     asked_at: Option<Instant>,
     /// Why the last look-up failed.
     failure: Option<String>,
+    /// How long the last look-up took.
+    took: Duration,
+}
+
+/// How the look-ups of a name are going.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LookUpState {
+    /// The time of the last look-up, or of the running one if that is longer.
+    pub(crate) took: Duration,
+    pub(crate) has_failed: bool,
 }
 
 impl AddressBook {
@@ -47,17 +57,39 @@ impl AddressBook {
         if let Ok(literal) = address.parse() {
             return Ok(vec![literal]);
         }
-        let name = self.0.lock().entry(address.to_owned()).or_default().clone();
-        let now = Instant::now();
-        if name.send_if_modified(|name| name.begin(now)) {
-            tokio::spawn(record(name.clone(), address.to_owned(), look_up()));
-        }
+        let (name, now) = (self.ask(address, look_up), Instant::now());
         let deadline = name.borrow().deadline(now, patience);
         let mut changes = name.subscribe();
         let ended = changes.wait_for(|name| name.asked_at.is_none());
         // A timeout leaves the last answer in place.
         drop(timeout_at(deadline, ended).await);
         name.borrow().answer()
+    }
+
+    /// Starts a look-up, unless `address` needs none or one is running.
+    pub(super) fn refresh(&self, address: &str, look_up: impl FnOnce() -> LookUp) {
+        if address.parse::<SocketAddr>().is_err() {
+            self.ask(address, look_up);
+        }
+    }
+
+    /// None if the name was never asked for.
+    pub(super) fn state(&self, address: &str) -> Option<LookUpState> {
+        let name = self.0.lock().get(address)?.clone();
+        let name = name.borrow();
+        let running = name.asked_at.map(|at| at.elapsed()).unwrap_or_default();
+        Some(LookUpState {
+            took: name.took.max(running),
+            has_failed: name.failure.is_some(),
+        })
+    }
+
+    fn ask(&self, address: &str, look_up: impl FnOnce() -> LookUp) -> watch::Sender<Name> {
+        let name = self.0.lock().entry(address.to_owned()).or_default().clone();
+        if name.send_if_modified(|name| name.begin(Instant::now())) {
+            tokio::spawn(record(name.clone(), address.to_owned(), look_up()));
+        }
+        name
     }
 }
 
@@ -83,7 +115,7 @@ impl Name {
     }
 
     fn end(&mut self, address: &str, answer: io::Result<Vec<SocketAddr>>) {
-        self.asked_at = None;
+        self.took = self.asked_at.take().map_or(self.took, |at| at.elapsed());
         let error = match answer {
             Ok(addresses) if !addresses.is_empty() => {
                 (self.addresses, self.failure) = (addresses, None);
@@ -167,5 +199,23 @@ mod tests {
         assert_eq!(unknown.unwrap_err().to_string(), "no such host");
         let literal = book.find("127.0.0.7:2380", PATIENCE, never_asked).await;
         assert_eq!(literal.unwrap(), at(7));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_look_up_counts_as_slow_while_it_runs_and_until_a_quick_one_has_ended() {
+        let book = AddressBook::default();
+        let state_after = async |millis| {
+            sleep(Duration::from_millis(millis)).await;
+            let state = book.state(NAME).unwrap();
+            (state.took.as_millis(), state.has_failed)
+        };
+        book.refresh("127.0.0.7:2380", never_asked);
+        assert_eq!(book.state("127.0.0.7:2380"), None);
+        book.refresh(NAME, after(5000, Err(io::Error::other("no"))));
+        assert_eq!(state_after(2000).await, (2000, false));
+        assert_eq!(state_after(4000).await, (5000, true));
+        book.refresh(NAME, after(20, Ok(at(1))));
+        assert_eq!(state_after(10).await, (5000, true));
+        assert_eq!(state_after(20).await, (20, false));
     }
 }

@@ -3,7 +3,7 @@
 //! - `channel.rs` connects to a member by its URLs, whose names `addresses.rs` looks up.
 //! - `identity.rs` identifies the sender of a request, and checks that it belongs to this cluster.
 //! - `liveness.rs` closes a silent connection, and `flow.rs` tells both ends whether bytes move.
-//! - `probe.rs` measures reachability and round-trip time.
+//! - `probe.rs` measures reachability and round-trip time, and `timings.rs` keeps the results.
 //!
 //! Promises: log replication, heartbeats and votes, snapshots, and forwarded requests each have
 //! their own connection, so that none blocks another.
@@ -18,6 +18,7 @@ mod flow;
 pub mod identity;
 mod liveness;
 pub mod probe;
+mod timings;
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -42,6 +43,7 @@ use channel::{Network, OperatingSystem};
 use flow::Flow;
 pub use flow::Stall;
 use identity::{IdentityHeader, MemberIdentity};
+use timings::Probed;
 
 /// A gRPC client for one member.
 pub type Client = PeerClient<InterceptedService<Channel, IdentityHeader>>;
@@ -140,6 +142,7 @@ struct PeerState {
     dial_urls: Vec<String>,
     clients: Vec<Client>,
     flow: Flow,
+    probed: Probed,
     /// When the peer became reachable.
     active_since: Option<Instant>,
     /// A request to the peer failed, and none has succeeded since.
@@ -203,6 +206,7 @@ impl Peers {
                 dial_urls,
                 clients,
                 flow,
+                probed: Probed::default(),
                 active_since: None,
                 unanswered: false,
                 misdirected: false,
@@ -354,6 +358,7 @@ impl Peers {
         if let Some(peer) = self.known.write().get_mut(&id) {
             peer.supports_auth = Some(reply.auth);
             peer.flow.record(reply);
+            peer.probed.record(took, reply);
             peer.metrics.answered_in(took);
         }
     }

@@ -9,19 +9,17 @@ use std::time::Duration;
 
 use ballast_api::MemberId;
 use ballast_api::ballastpeerpb::{PingReply, PingRequest};
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tonic::{Response, Status};
 
 use super::identity::is_removed_member;
 use super::{Client, Peers, Purpose};
 use crate::clock;
-use crate::logging::Limit;
 
-/// The delay between two probes of the same member.
+/// The time between two probes of the same member.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The rate limit for warnings about slow peers.
-const SLOW_LINES_PER_SECOND_MAX: u32 = 1;
-
-static SLOW: Limit<SLOW_LINES_PER_SECOND_MAX> = Limit::new();
+/// The peers' names are looked up again after this many rounds of probes.
+const ROUNDS_PER_LOOK_UP: u32 = 10;
 
 /// The longest time between two probes from a member that runs.
 pub(crate) fn gap_max(peers: &Peers) -> Duration {
@@ -29,23 +27,25 @@ pub(crate) fn gap_max(peers: &Peers) -> Duration {
 }
 
 /// Probes until a peer reports that this member was removed.
-pub async fn run(peers: Arc<Peers>, slow_after: Duration) {
-    until_removed(&peers, INTERVAL, slow_after).await;
+pub async fn run(peers: Arc<Peers>) {
+    // A silent peer must not delay the probes of the others, which bring their counts of bytes.
+    let mut ticks = interval_at(Instant::from_std(clock::now()) + INTERVAL, INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        for _ in 0..ROUNDS_PER_LOOK_UP {
+            ticks.tick().await;
+            if is_removed(&peers).await {
+                return;
+            }
+        }
+        peers.refresh_names();
+    }
 }
 
-/// Like [`run`], with another interval.
-pub(crate) async fn until_removed(peers: &Peers, interval: Duration, slow_after: Duration) {
-    loop {
-        tokio::time::sleep(interval).await;
-        let probes = peers
-            .ids()
-            .into_iter()
-            .map(|id| probe(peers, id, slow_after));
-        let answers = futures::future::join_all(probes).await;
-        if answers.into_iter().any(|removed| removed) {
-            return;
-        }
-    }
+/// Probes all peers, and returns whether one reports that this member was removed.
+pub(crate) async fn is_removed(peers: &Peers) -> bool {
+    let probes = peers.ids().into_iter().map(|id| probe(peers, id));
+    futures::future::join_all(probes).await.contains(&true)
 }
 
 /// Pings a member, and fails if it does not reply within `timeout`.
@@ -66,7 +66,7 @@ pub(crate) async fn unreachable_from(peers: &Peers, id: MemberId) -> Option<Vec<
 
 /// Probes a member now, without waiting for its turn.
 pub(crate) async fn refresh(peers: &Peers, id: MemberId) {
-    probe(peers, id, Duration::MAX).await;
+    probe(peers, id).await;
 }
 
 async fn send(
@@ -96,29 +96,16 @@ pub async fn supports_auth(peers: &Peers, id: MemberId, ask: bool) -> Option<boo
 }
 
 /// Returns true if the peer reports that this member was removed.
-async fn probe(peers: &Peers, id: MemberId, slow_after: Duration) -> bool {
+async fn probe(peers: &Peers, id: MemberId) -> bool {
     peers.reconnect_if_misdirected(id);
     let Some(mut client) = peers.client(id, Purpose::Control) else {
         return false;
     };
     let began = clock::now();
-    let answer = ping(&mut client, peers.patience()).await;
-    let now = clock::now();
-    let took = now - began;
-    match answer {
+    match ping(&mut client, peers.patience()).await {
         Ok(reply) => {
             peers.record_reply(id);
-            peers.record_ping(id, took, &reply);
-            if took > slow_after
-                && let Some(suppressed) = SLOW.pass(now)
-            {
-                tracing::warn!(
-                    remote_peer_id = %id,
-                    ?took,
-                    suppressed,
-                    "peer is slow to respond; check the network latency and the peer's load"
-                );
-            }
+            peers.record_ping(id, clock::now() - began, &reply);
             false
         }
         Err(status) => {

@@ -199,6 +199,11 @@ impl RaftNode {
         Ok(node)
     }
 
+    /// `--heartbeat-interval`.
+    pub fn heartbeat_interval(&self) -> Duration {
+        self.timeouts.heartbeat
+    }
+
     /// Starts the background tasks, which end at [`Self::shutdown`].
     fn spawn_tasks(self: &Arc<Self>, store: Arc<Store>) {
         tokio::spawn(Arc::clone(self).follow_leadership());

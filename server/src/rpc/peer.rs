@@ -26,6 +26,7 @@ use super::cluster::members;
 use super::{lease, maintenance};
 use crate::audit::{Action, Event, StreamedAction};
 use crate::caller::Caller;
+use crate::clock;
 use crate::cluster::has_run;
 use crate::context::Context;
 use crate::http::{Endpoints, Http};
@@ -268,6 +269,7 @@ impl Peer for PeerService {
             disk_fault: self.context.raft.disk_fault().is_some(),
             auth: true,
             unreachable: numbers(&peers.unreachable()),
+            time_ms: Some(clock::wall_ms()),
             ..peers.flow_report(from)
         }))
     }

@@ -194,7 +194,7 @@ impl Machine {
         let context = context(&raft, replica, self.site.election());
         let probed = Arc::clone(&raft);
         tokio::spawn(async move {
-            probe::run(Arc::clone(probed.peers()), HEARTBEAT).await;
+            probe::run(Arc::clone(probed.peers())).await;
             probed.removed();
         });
         tokio::spawn(follow_members(

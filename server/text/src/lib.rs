@@ -4,6 +4,7 @@
 
 pub mod duration;
 mod escape;
+pub mod slow;
 pub mod top;
 
 pub use escape::{escape_controls, escape_lines};

@@ -41,7 +41,11 @@ impl RaftNode {
             let mut stalled = 0;
             while changes.wait_for(|_| self.is_leader()).await.is_ok() {
                 // Adding a voter changes no status, so the only voter looks again now and then.
-                let divisor = if self.leadership.leads_alone() { 1 } else { 4 };
+                let divisor = match stalled {
+                    0 if self.leadership.leads_alone() => 1,
+                    0 => 4,
+                    _ => 10,
+                };
                 tokio::time::sleep(self.timeouts.election / divisor).await;
                 stalled = if self.has_stalled_links() {
                     stalled + 1

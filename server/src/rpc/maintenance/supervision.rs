@@ -1,6 +1,7 @@
 //! Builds the metadata of a Status response, which tells a supervisor what etcd's fields do not.
 
 use ballast_api::supervision::status;
+use prost::Message as _;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 use crate::clock;
@@ -50,5 +51,7 @@ pub(super) async fn status_metadata(context: &Context) -> MetadataMap {
             set(status::CA_SHA256, digest);
         }
     }
+    let timings = MetadataValue::from_bytes(&context.timings().encode_to_vec());
+    metadata.insert_bin(status::TIMINGS, timings);
     metadata
 }

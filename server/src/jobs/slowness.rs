@@ -1,0 +1,37 @@
+//! Warns of a slow disk, link or name look-up: when it begins, and once a minute while it lasts.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ballast_text::slow::{Finding, label};
+use tokio_util::sync::CancellationToken;
+
+use crate::clock;
+use crate::context::Context;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+const REPEAT_AFTER: Duration = Duration::from_mins(1);
+
+/// Runs until `stop`.
+pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
+    let mut warned_at = HashMap::new();
+    let pause = || stop.run_until_cancelled(tokio::time::sleep(INTERVAL));
+    while pause().await.is_some() {
+        let (timings, now) = (context.timings(), clock::now());
+        warned_at.retain(|_, at| now - *at < REPEAT_AFTER);
+        for slowness in &timings.slow {
+            let finding = Finding::new(&timings.member, slowness);
+            warned_at.entry(finding.text.clone()).or_insert_with(|| {
+                tracing::warn!(
+                    member = timings.member,
+                    cause = label(finding.cause),
+                    what = %finding,
+                    advice = finding.advice(),
+                    "this member is slowed down; run ballast doctor for its timings"
+                );
+                now
+            });
+        }
+    }
+}

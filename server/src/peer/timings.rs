@@ -1,0 +1,60 @@
+//! Keeps what the probes and the name look-ups have measured of each peer.
+
+use std::time::Duration;
+
+use ballast_api::MemberId;
+use ballast_api::ballastpeerpb::PingReply;
+
+use super::addresses::LookUpState;
+use super::{PeerState, Peers};
+use crate::clock;
+use crate::metrics::recent::Recent;
+use crate::net::url::Url;
+
+/// The results of the last probes of one peer.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Probed {
+    pub(crate) round_trips: Recent,
+    /// How far the peer's wall clock is ahead. Earlier releases do not tell their time.
+    pub(crate) clock_ahead_ms: Option<i64>,
+}
+
+impl Probed {
+    pub(super) fn record(&mut self, took: Duration, reply: &PingReply) {
+        self.round_trips.record(clock::now(), took);
+        let halfway = clock::wall_ms() - took.as_millis() as i64 / 2;
+        self.clock_ahead_ms = reply.time_ms.map(|time| time.saturating_sub(halfway));
+    }
+}
+
+impl Peers {
+    /// None while the member does not answer.
+    pub(crate) fn probed(&self, id: MemberId) -> Option<Probed> {
+        let known = self.known.read();
+        let peer = known.get(&id)?;
+        peer.active_since.map(|_| peer.probed.clone())
+    }
+
+    /// The slowest look-up among the member's URLs. None if they have no host names.
+    pub(crate) fn look_up_state(&self, id: MemberId) -> Option<LookUpState> {
+        let addresses = tcp_addresses(self.known.read().get(&id)?);
+        let states = addresses.iter().map(|it| self.dial.addresses.state(it));
+        states.flatten().max()
+    }
+
+    /// Looks all names up again without waiting, so that a failing name server is noticed before a
+    /// connection needs it, and so is its recovery.
+    pub(super) fn refresh_names(&self) {
+        let addresses: Vec<String> = self.known.read().values().flat_map(tcp_addresses).collect();
+        for address in &addresses {
+            let look_up = || self.dial.network.look_up(address);
+            self.dial.addresses.refresh(address, look_up);
+        }
+    }
+}
+
+fn tcp_addresses(peer: &PeerState) -> Vec<String> {
+    let urls = peer.urls.iter().filter_map(|url| Url::parse(url).ok());
+    let urls = urls.filter(|url| url.host().is_some());
+    urls.map(|url| url.address).collect()
+}
