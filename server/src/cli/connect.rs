@@ -141,13 +141,7 @@ impl ClientArgs {
 
     /// Tries the endpoints from the one at `first`, which wraps around.
     pub(super) async fn connect_from(&self, first: usize) -> Result<Connection, ClientError> {
-        let options = Options {
-            credentials: self.credentials()?,
-            dial_timeout: self.dial_timeout,
-            call_timeout: self.command_timeout,
-            ping_interval: self.keepalive_time,
-            ping_timeout: self.keepalive_timeout,
-        };
+        let options = self.options()?;
         let mut urls = self.urls().await?;
         let first = first % urls.len();
         urls.rotate_left(first);
@@ -159,6 +153,21 @@ impl ClientArgs {
             }
         }
         Err(ClientError::Unreachable(failures.join("; ")))
+    }
+
+    /// Connects to one of [`Self::urls`].
+    pub(super) async fn connect_to(&self, url: &Url) -> Result<Connection, ClientError> {
+        Connection::open(url, self.tls(url)?, &self.options()?).await
+    }
+
+    fn options(&self) -> Result<Options, ClientError> {
+        Ok(Options {
+            credentials: self.credentials()?,
+            dial_timeout: self.dial_timeout,
+            call_timeout: self.command_timeout,
+            ping_interval: self.keepalive_time,
+            ping_timeout: self.keepalive_timeout,
+        })
     }
 
     /// The endpoints as they were written or discovered. There is at least one.
@@ -176,7 +185,7 @@ impl ClientArgs {
     }
 
     /// As in etcdctl, an endpoint without a scheme uses TLS if any flag asks for it.
-    async fn urls(&self) -> Result<Vec<Url>, ClientError> {
+    pub(super) async fn urls(&self) -> Result<Vec<Url>, ClientError> {
         let secure = self.cacert.is_some()
             || self.cert.is_some()
             || self.insecure_skip_tls_verify
@@ -277,7 +286,7 @@ pub(super) fn flags_behind_command(args: Vec<String>) -> Vec<String> {
         command.push(word);
         match (command[0].as_str(), command.len()) {
             ("archive" | "snapshot" | "mirror", 1) => {}
-            ("archive" | "snapshot" | "mirror" | "top" | "changes" | "history", _) => {
+            ("archive" | "snapshot" | "mirror" | "top" | "changes" | "history" | "doctor", _) => {
                 return command.into_iter().chain(flags).chain(rest).collect();
             }
             _ => break,

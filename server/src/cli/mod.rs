@@ -14,6 +14,7 @@ mod changes;
 mod check;
 mod connect;
 mod defrag;
+mod doctor;
 mod etcdutl;
 mod exit_status;
 mod export;
@@ -78,6 +79,9 @@ const USAGE: &str = "Usage:
 
   ballast rebuild <the member's flags>
     Replace the data of a stopped member with the leader's.
+
+  ballast doctor [DIR] [--endpoints URLS] [flags]
+    Measure a disk or a running store, and say whether the timeouts suit it.
 
   ballast top [PREFIX] [flags]
     Show the size and write rate of each key prefix, and the biggest writers.

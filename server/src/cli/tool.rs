@@ -12,7 +12,9 @@ use super::args::BadArgs;
 use super::output::{
     EXIT_BAD_ARGS, EXIT_FAILURE, EXIT_USAGE, Reported, print, print_error, with_causes,
 };
-use super::{archive, changes, check, defrag, export, import, mirror, rebuild, snapshot, top, wal};
+use super::{
+    archive, changes, check, defrag, doctor, export, import, mirror, rebuild, snapshot, top, wal,
+};
 use crate::logging;
 
 // No doc comments, which clap would print in place of each tool's own description.
@@ -23,6 +25,7 @@ enum Tool {
     Changes(changes::Args),
     Check(check::Args),
     Defrag(defrag::Args),
+    Doctor(doctor::Args),
     Export(export::Args),
     History(Box<archive::history::Args>),
     Import(import::Args),
@@ -51,6 +54,7 @@ impl Tool {
             Self::Changes(args) => changes::run(args),
             Self::Check(args) => check::run(args),
             Self::Defrag(args) => defrag::run(args),
+            Self::Doctor(args) => doctor::run(args),
             Self::Export(args) => export::run(args),
             Self::History(args) => archive::history::run(args),
             Self::Import(args) => import::run(args),
@@ -66,7 +70,7 @@ impl Tool {
     fn start_logging(&self) {
         match self {
             // A tool that only looks at a member prints nothing but its findings.
-            Self::Changes(_) | Self::Check(_) | Self::Top(_) | Self::Wal(_) => {}
+            Self::Changes(_) | Self::Check(_) | Self::Doctor(_) | Self::Top(_) | Self::Wal(_) => {}
             Self::Archive(command) if !matches!(command, archive::Command::Run(_)) => {
                 logging::start_quiet();
             }

@@ -43,6 +43,7 @@ use crate::tls::options::TlsOptions;
 pub use auto_defrag::AutoDefrag;
 use gates::Gate;
 use initial_cluster::InitialCluster;
+pub(crate) use validate::ELECTION_MS_MAX;
 pub use values::{Stop, Values};
 
 /// The request timeout is this plus two election timeouts.

@@ -29,7 +29,7 @@ use crate::spans::{SAMPLING_RATE_MAX, Tracing};
 const QUOTA_BYTES_DEFAULT: i64 = 2 * 1024 * 1024 * 1024;
 /// etcd warns about a larger quota.
 const QUOTA_BYTES_ADVISED_MAX: i64 = 8 * 1024 * 1024 * 1024;
-const ELECTION_MS_MAX: u64 = 50_000;
+pub(crate) const ELECTION_MS_MAX: u64 = 50_000;
 /// etcd warns about a larger request limit.
 const REQUEST_BYTES_ADVISED_MAX: u64 = 10 * 1024 * 1024;
 

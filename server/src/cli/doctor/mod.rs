@@ -1,0 +1,147 @@
+//! `ballast doctor`: measures a directory's syncs, shows the members' timings, and judges both.
+
+mod disk;
+mod verdict;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use ballast_api::ballast::v1::Timings;
+use ballast_api::etcdserverpb::StatusRequest;
+use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
+use ballast_api::supervision;
+use ballast_text::escape_controls;
+use ballast_text::slow::milliseconds;
+use futures::future::join_all;
+use tonic::Response;
+
+use super::args::BadArgs;
+use super::connect::ClientArgs;
+use super::output::{EXIT_FAILURE, Reported, print};
+use crate::client::{self, ClientError};
+use crate::net::url::Url;
+use verdict::Verdict;
+
+/// For a connection, a login and the answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+
+#[derive(Debug, clap::Args)]
+#[command(
+    about = "Measures a disk or a running store, and says whether the timeouts suit it",
+    long_about = "Measures a disk or a running store, and says whether the timeouts suit it.\n\n\
+        In DIR it writes and syncs a temporary file for a few seconds, also beside a running\n\
+        member. With --endpoints it shows what each of those members has measured: its syncs,\n\
+        and each peer's round trip, clock difference and name look-up.\n\
+        Exit code: 0 if nothing must change, 1 otherwise."
+)]
+pub(super) struct Args {
+    /// A directory on the disk that holds the write-ahead log, or will.
+    dir: Option<PathBuf>,
+    /// The same as DIR.
+    #[arg(long, conflicts_with = "dir")]
+    data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+pub(super) fn run(args: &Args) -> Result<String> {
+    let dir = args.dir.as_ref().or(args.data_dir.as_ref());
+    if dir.is_none() && !args.client.names_a_store() {
+        bail!(BadArgs(
+            "give a directory to measure, the --endpoints of a store, or both".to_owned()
+        ));
+    }
+    let mut verdict = Verdict::default();
+    // The members come first, because the syncs in a directory may slow one of them down.
+    if args.client.names_a_store() {
+        let members = client::runtime()?.block_on(ask_all(&args.client, &mut verdict))?;
+        print(&members.iter().map(describe).collect::<String>());
+        verdict.add_members(&members);
+    }
+    if let Some(dir) = dir {
+        examine(dir, &mut verdict)?;
+    }
+    let (text, must_act) = verdict.render();
+    print(&text);
+    if must_act {
+        bail!(Reported(EXIT_FAILURE));
+    }
+    Ok(String::new())
+}
+
+fn examine(dir: &Path, verdict: &mut Verdict) -> Result<()> {
+    let (syncs, name) = (
+        disk::measure(dir)?,
+        escape_controls(dir.display().to_string()),
+    );
+    if let Some(syncs) = &syncs {
+        print(&format!(
+            "Directory {name}: {} syncs\n  median {}, 99th percentile {}\n\n",
+            syncs.count,
+            milliseconds(syncs.median_us),
+            milliseconds(syncs.p99_us),
+        ));
+    }
+    verdict.add_directory(&name, syncs.as_ref());
+    Ok(())
+}
+
+/// The timings of each member that answers, once. The others become findings.
+async fn ask_all(client: &ClientArgs, verdict: &mut Verdict) -> Result<Vec<Timings>, ClientError> {
+    client.check().await?;
+    let urls = client.urls().await?;
+    let ask = |url| tokio::time::timeout(ANSWER_TIMEOUT, ask(client, url));
+    let mut members = Vec::new();
+    for (url, answer) in urls.iter().zip(join_all(urls.iter().map(ask)).await) {
+        match answer {
+            Ok(Ok(Some(timings))) => members.push(timings),
+            Ok(Ok(None)) => verdict.add_problem(format!(
+                "{url} reports no timings: it is etcd, or a release of Ballast before 0.3.0"
+            )),
+            Ok(Err(error)) => verdict.add_problem(escape_controls(error.to_string())),
+            Err(_) => verdict.add_problem(format!("{url}: no answer within {ANSWER_TIMEOUT:?}")),
+        }
+    }
+    members.sort_by(|one, other| one.member.cmp(&other.member));
+    members.dedup_by(|one, other| one.member == other.member);
+    Ok(members)
+}
+
+async fn ask(client: &ClientArgs, url: &Url) -> Result<Option<Timings>, ClientError> {
+    let connection = client.connect_to(url).await?;
+    let call = async |channel| {
+        let status = MaintenanceClient::new(channel)
+            .status(StatusRequest {})
+            .await?;
+        Ok(Response::new(supervision::timings(status.metadata())))
+    };
+    connection.call(call).await
+}
+
+fn describe(member: &Timings) -> String {
+    let mut text = format!(
+        "Member {}: --heartbeat-interval={} --election-timeout={}\n  sync {}\n",
+        escape_controls(member.member.clone()),
+        member.heartbeat_ms,
+        member.election_timeout_ms,
+        (member.sync_us).map_or_else(|| "not measured yet".to_owned(), milliseconds),
+    );
+    for peer in &member.peers {
+        let round_trip = peer.round_trip_us.map(milliseconds);
+        let parts = [
+            Some(
+                round_trip.map_or_else(|| "no answer".to_owned(), |it| format!("round trip {it}")),
+            ),
+            (peer.clock_ahead_ms).map(|ahead| format!("clock difference {ahead:+} ms")),
+            (peer.look_up_us).map(|took| format!("name look-up {}", milliseconds(took))),
+        ];
+        let parts: Vec<String> = parts.into_iter().flatten().collect();
+        text += &format!(
+            "  to {}: {}\n",
+            escape_controls(peer.peer.clone()),
+            parts.join(", ")
+        );
+    }
+    text + "\n"
+}
