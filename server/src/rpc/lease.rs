@@ -32,13 +32,13 @@ const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The Lease service.
 #[derive(Clone, Debug)]
-pub(crate) struct LeaseService {
+pub struct LeaseService {
     pub context: Arc<Context>,
 }
 
 impl LeaseService {
     /// Routes a call to its handler.
-    pub(super) fn serve(self, call: Request<impl Requests>, caller: Caller) -> ResponseFuture {
+    pub fn serve(self, call: Request<impl Requests>, caller: Caller) -> ResponseFuture {
         match call.uri().path() {
             "/etcdserverpb.Lease/LeaseKeepAlive" => self.serve_keep_alives(call, caller),
             "/etcdserverpb.Lease/LeaseGrant" => unary(call.into_body(), |it| async move {

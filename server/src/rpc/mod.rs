@@ -14,7 +14,7 @@ pub(crate) mod auth;
 pub(crate) mod cluster;
 mod insight;
 pub mod kv;
-pub(crate) mod lease;
+pub mod lease;
 mod locks;
 pub(crate) mod maintenance;
 pub(crate) mod mux;

@@ -40,6 +40,12 @@ pub(crate) struct Shared {
     pub(crate) stop: AtomicBool,
 }
 
+impl Shared {
+    pub(crate) fn patience(&self) -> Duration {
+        self.patience.lock().unwrap_or(REQUEST_TIMEOUT)
+    }
+}
+
 pub(crate) async fn run(
     number: usize,
     seed: u64,
@@ -65,7 +71,7 @@ pub(crate) async fn run(
         };
         let client = clients
             .entry(member)
-            .or_insert_with_key(|member| connect(member));
+            .or_insert_with_key(|member| KvClient::new(connect(member)));
         let key = format!("k{}", rng.random_range(0..KEYS));
         written += 1;
         let padding = shared.padding.swap(0, Ordering::Relaxed);
@@ -82,8 +88,7 @@ pub(crate) async fn run(
             _ => Request::Delete { key },
         };
         let op = shared.history.begin(request.clone());
-        let patience = shared.patience.lock().unwrap_or(REQUEST_TIMEOUT);
-        let answer = tokio::time::timeout(patience, send(client, &request)).await;
+        let answer = tokio::time::timeout(shared.patience(), send(client, &request)).await;
         let reply = match answer {
             Ok(Ok(reply)) => reply,
             Ok(Err(_)) | Err(_) => Reply::Unknown,
@@ -104,10 +109,10 @@ pub(crate) async fn run(
     Ok(())
 }
 
-fn connect(member: &str) -> KvClient<Channel> {
+pub(crate) fn connect(member: &str) -> Channel {
     let url = Url::parse(&net::url(member)).unwrap();
     let dial = net::dial(Arc::new(Site::new(0)), "client");
-    KvClient::new(channel::open(&[url], &dial))
+    channel::open(&[url], &dial)
 }
 
 async fn send(client: &mut KvClient<Channel>, request: &Request) -> Result<Reply, Status> {

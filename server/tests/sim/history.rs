@@ -96,6 +96,7 @@ struct State {
 pub(crate) struct Tally {
     pub(crate) writes: usize,
     pub(crate) reads: usize,
+    pub(crate) renewals: usize,
     pub(crate) failed: usize,
 }
 
@@ -115,6 +116,12 @@ impl History {
             reply: None,
         });
         state.ops.len() - 1
+    }
+
+    pub(crate) fn count_renewal(&self, is_served: bool) {
+        let tally = &mut self.0.lock().tally;
+        tally.renewals += usize::from(is_served);
+        tally.failed += usize::from(!is_served);
     }
 
     pub(crate) fn end(&self, number: usize, reply: Reply, findings: &Findings) {

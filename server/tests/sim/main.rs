@@ -8,6 +8,7 @@
 //! | `net.rs` | connections over turmoil's TCP |
 //! | `links.rs` | thin links, and those with a wrong MTU |
 //! | `clients.rs` | the load |
+//! | `lease.rs` | a lease that is kept alive |
 //! | `faults.rs` | the schedule of faults |
 //! | `slow.rs` | one run on slow machines, which must serve throughout |
 //! | `service.rs` | single faults that last, during which requests must be served |
@@ -24,7 +25,7 @@
 //! other randomness: openraft's, `select!`'s and that of hash maps. Some of it also depends on
 //! process-wide counters, so each run has its own process.
 //!
-//! Not here: watches, leases, compaction, and torn writes (`fault_power_cut`).
+//! Not here: watches, keys with leases, compaction, and torn writes (`fault_power_cut`).
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![expect(
@@ -38,6 +39,7 @@ mod disk;
 mod faults;
 mod findings;
 mod history;
+mod lease;
 mod links;
 mod member;
 mod net;

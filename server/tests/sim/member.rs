@@ -14,6 +14,7 @@ use ballast_server::bootstrap::{self, Identity};
 use ballast_server::config::auth::AuthOptions;
 use ballast_server::config::options::WatchConfig;
 use ballast_server::context::{AuthSettings, Context, Limits, MemberRules};
+use ballast_server::jobs::lease_expiry::{follow_leadership, revoke_expired};
 use ballast_server::jobs::membership::follow_members;
 use ballast_server::lease::Lessor;
 use ballast_server::peer::identity::MemberIdentity;
@@ -202,6 +203,7 @@ impl Machine {
             Arc::clone(&raft),
             CancellationToken::new(),
         ));
+        run_leases(&context, self.site.election());
         let (requests, mut received) = mpsc::unbounded_channel();
         *self.requests.lock() = Some(requests);
         *self.running.lock() = Some(Arc::clone(&context));
@@ -289,6 +291,13 @@ impl Machine {
         self.findings
             .note(format!("{} {request:?}: {outcome}", self.name));
     }
+}
+
+fn run_leases(context: &Context, election: Duration) {
+    let (lessor, raft) = (|| Arc::clone(&context.lessor), || Arc::clone(&context.raft));
+    let (ids, stop) = (Arc::clone(&context.ids), CancellationToken::new());
+    tokio::spawn(follow_leadership(lessor(), raft(), election, stop.clone()));
+    tokio::spawn(revoke_expired(lessor(), raft(), ids, stop));
 }
 
 fn is_still_needed(context: &Context, change: &Change) -> bool {

@@ -16,6 +16,7 @@ use ballast_server::peer::addresses::LookUp;
 use ballast_server::peer::channel::{ACCEPTED_PING_INTERVAL, Network};
 use ballast_server::peer::{Dial, Purpose};
 use ballast_server::rpc::kv::KvService;
+use ballast_server::rpc::lease::LeaseService;
 use ballast_server::rpc::peer::PeerService;
 use futures::future::BoxFuture;
 use http::Request;
@@ -110,7 +111,7 @@ pub(crate) fn dial(site: Arc<Site>, host: &str) -> Dial {
     }
 }
 
-/// Serves the peer and KV services on one port.
+/// Serves the peer, KV and Lease services on one port.
 pub(crate) async fn serve(context: Arc<Context>, election: Duration) -> io::Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
     let peer = PeerServer::new(PeerService {
@@ -128,6 +129,11 @@ pub(crate) async fn serve(context: Arc<Context>, election: Duration) -> io::Resu
             async move {
                 if request.uri().path().starts_with("/etcdserverpb.KV/") {
                     kv.serve(request.map(Body::new), Caller::default()).await
+                } else if request.uri().path().starts_with("/etcdserverpb.Lease/") {
+                    let lease = LeaseService {
+                        context: kv.context,
+                    };
+                    lease.serve(request.map(Body::new), Caller::default()).await
                 } else {
                     peer.call(kv.context.raft.peers().count_received(request))
                         .await

@@ -210,6 +210,13 @@ impl World {
         world
     }
 
+    /// Adds a client that keeps a lease alive. The members must have a leader.
+    pub(crate) fn keep_a_lease(&mut self) {
+        let (shared, findings) = (Arc::clone(&self.shared), Arc::clone(&self.findings));
+        let client = crate::lease::run(self.site.seed, shared, findings);
+        self.sim.client("lease", client);
+    }
+
     pub(crate) fn outcome(self, result: Result<(), String>) -> Outcome {
         if let Err(error) = result {
             self.findings.violated(error);

@@ -45,6 +45,7 @@ fn run_phases(world: &mut World, rng: &mut StdRng) -> Result<(), String> {
     world.run_for(2 * CALM)?;
     let leader = world.leader().ok_or("no first leader")?;
     let term = world.term();
+    world.keep_a_lease();
     slow_down(world, rng);
     serve_without_failure(world, leader)?;
     world.shared.rests.store(true, Ordering::Relaxed);
@@ -109,7 +110,7 @@ fn slow_down(world: &mut World, rng: &mut StdRng) {
     *world.site.names.answer.lock() = answer;
 }
 
-/// Leases are renewed only while the leader knows that it leads, so it must at every moment.
+/// The leader must know at every moment that it leads.
 fn keep_leader(world: &mut World, leader: usize) -> Result<(), String> {
     let until = world.now() + PHASE;
     while world.now() < until {
@@ -134,7 +135,8 @@ fn serve_without_failure(world: &mut World, leader: usize) -> Result<(), String>
         }
     }
     let after = world.shared.history.tally();
-    if after.failed > before.failed || !after.has_more_of_each_than(before) {
+    let has_served = after.has_more_of_each_than(before) && after.renewals > before.renewals;
+    if after.failed > before.failed || !has_served {
         return Err(format!("the service went from {before:?} to {after:?}"));
     }
     Ok(())
