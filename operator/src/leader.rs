@@ -48,6 +48,8 @@ pub struct Candidate {
     seen: Option<(LeaseSpec, Instant)>,
     /// When the latest write of the Lease was sent.
     write_sent: Instant,
+    /// The result of that write. A renewal starts from it, and so takes one request instead of two.
+    written: Option<Lease>,
 }
 
 impl Candidate {
@@ -59,6 +61,7 @@ impl Candidate {
             identity: identity.to_owned(),
             seen: None,
             write_sent: clock::monotonic(),
+            written: None,
         }
     }
 
@@ -92,8 +95,10 @@ impl Candidate {
 
     /// Retries until the Lease is renewed (true) or has another holder (false).
     async fn renew(&mut self) -> bool {
+        // A slow API server has used up the pause already.
+        let mut due = self.write_sent + RETRY_PERIOD;
         loop {
-            tokio::time::sleep(RETRY_PERIOD).await;
+            tokio::time::sleep_until(due).await;
             match self.try_acquire_or_renew().await {
                 Ok(true) => return true,
                 // The conflict may come from our own earlier renewal, whose response was lost.
@@ -101,6 +106,7 @@ impl Candidate {
                 Ok(false) => return false,
                 Err(error) => tracing::warn!(%error, "failed to renew lease; retrying"),
             }
+            due = clock::monotonic() + RETRY_PERIOD;
         }
     }
 
@@ -115,12 +121,18 @@ impl Candidate {
         }
         spec.holder_identity = None;
         spec.lease_duration_seconds = Some(1);
-        self.replace(&lease).await.map(|_| ())
+        self.replace(&lease).await?;
+        self.written = None;
+        Ok(())
     }
 
     async fn try_acquire_or_renew(&mut self) -> Result<bool, LeaseError> {
         let now = MicroTime(clock::now_micros());
-        let Some(mut lease) = self.get().await? else {
+        let current = match self.written.take() {
+            None => self.get().await?,
+            written => written,
+        };
+        let Some(mut lease) = current else {
             self.write_sent = clock::monotonic();
             return self.create(now).await;
         };
@@ -170,7 +182,7 @@ impl Candidate {
             .map_err(|e| self.failed(e))
     }
 
-    async fn create(&self, now: MicroTime) -> Result<bool, LeaseError> {
+    async fn create(&mut self, now: MicroTime) -> Result<bool, LeaseError> {
         let lease = Lease {
             metadata: ObjectMeta {
                 name: Some(self.name.clone()),
@@ -185,22 +197,26 @@ impl Candidate {
                 ..LeaseSpec::default()
             }),
         };
-        self.won(self.api.create(&PostParams::default(), &lease).await)
+        let created = self.api.create(&PostParams::default(), &lease).await;
+        self.won(created)
     }
 
     /// The resource version in `lease` makes this a compare-and-swap.
-    async fn replace(&self, lease: &Lease) -> Result<bool, LeaseError> {
-        self.won(
-            self.api
-                .replace(&self.name, &PostParams::default(), lease)
-                .await,
-        )
+    async fn replace(&mut self, lease: &Lease) -> Result<bool, LeaseError> {
+        let replaced = self
+            .api
+            .replace(&self.name, &PostParams::default(), lease)
+            .await;
+        self.won(replaced)
     }
 
     /// Maps a conflict to false: another write came first.
-    fn won(&self, result: kube::Result<Lease>) -> Result<bool, LeaseError> {
+    fn won(&mut self, result: kube::Result<Lease>) -> Result<bool, LeaseError> {
         match result {
-            Ok(_) => Ok(true),
+            Ok(lease) => {
+                self.written = Some(lease);
+                Ok(true)
+            }
             Err(kube::Error::Api(status)) if status.code == 409 => Ok(false),
             Err(error) => Err(self.failed(error)),
         }

@@ -77,17 +77,15 @@ async fn a_leader_that_cannot_renew_stops_before_its_lease_ends() {
         .expect("the leader steps down");
 }
 
-/// A client whose writes take effect immediately but are answered after `delay`.
-fn slow_client(kube: &FakeKube, delay: Duration) -> kube::Client {
+/// A client whose requests take effect at once. Reads and writes are answered after their delays.
+fn slow_client(kube: &FakeKube, [read, write]: [Duration; 2]) -> kube::Client {
     let client = kube.client();
     let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
         let client = client.clone();
         async move {
             let is_write = request.method() != http::Method::GET;
             let response = client.send(request).await;
-            if is_write {
-                tokio::time::sleep(delay).await;
-            }
+            tokio::time::sleep(if is_write { write } else { read }).await;
             response
         }
     });
@@ -95,9 +93,19 @@ fn slow_client(kube: &FakeKube, delay: Duration) -> kube::Client {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_leader_stays_while_every_request_takes_almost_five_seconds() {
+    let kube = FakeKube::default();
+    let client = slow_client(&kube, [Duration::from_millis(4900); 2]);
+    let mut leader = Candidate::new(client, "default", "lease", "a");
+    leader.acquire().await;
+    let kept = tokio::time::timeout(10 * LEASE, leader.keep_renewing()).await;
+    assert!(kept.is_err(), "the leader stepped down");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_late_response_does_not_extend_leadership_beyond_the_lease() {
     let kube = FakeKube::default();
-    let client = slow_client(&kube, Duration::from_secs(9));
+    let client = slow_client(&kube, [0, 9].map(Duration::from_secs));
     let mut leader = Candidate::new(client, "default", "lease", "a");
     let written = clock::monotonic();
     leader.acquire().await;
