@@ -2864,7 +2864,7 @@ spec:
                 default: []
                 description: |-
                   Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; ClientRestartNeeded,
-                  CertificateWarning, Reconciling and Stalled while they are true; Archiving and
+                  CertificateWarning, Slow, Reconciling and Stalled while they are true; Archiving and
                   BackupVerified if the spec asks for an archive or for proofs; Compacting once members that
                   report their compactions have answered.
                 items:

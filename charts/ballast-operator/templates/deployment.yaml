@@ -80,6 +80,8 @@ spec:
         - name: metrics
           containerPort: 8080
         livenessProbe:
+          timeoutSeconds: 5
+          failureThreshold: 6
           httpGet:
             path: /healthz
             port: metrics

@@ -140,6 +140,7 @@ impl Real {
             address: self.members.all[index].server.endpoint().parse()?,
             host: String::new(),
             credentials: None,
+            timeout_factor: 1,
         })
     }
 

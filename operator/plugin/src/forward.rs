@@ -19,6 +19,8 @@ use super::session::{Session, Store};
 pub(super) const LOOPBACK: Ipv4Addr = Ipv4Addr::LOCALHOST;
 /// A member on a lost node delays a command by this much.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A call through a tunnel also waits for the API server and the kubelet.
+const TUNNEL_TIMEOUT_FACTOR: u32 = 3;
 
 /// A way to one member, open until it is dropped.
 pub(super) struct Tunnel {
@@ -69,6 +71,7 @@ pub(super) async fn open(
         address: SocketAddr::from((LOOPBACK, port)),
         host: url.host().unwrap_or_default().to_owned(),
         credentials,
+        timeout_factor: TUNNEL_TIMEOUT_FACTOR,
     };
     Ok(Tunnel {
         target,

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use ballast_operator_core::store::slow::{self, Finding};
 use ballast_operator_core::store::{GrpcStoreClient, MemberReport, StoreClient};
 use futures::future::join_all;
 use serde_json::{Value, json};
@@ -60,6 +61,12 @@ impl Live {
 
     pub(super) fn reports(&self) -> impl Iterator<Item = &MemberReport> {
         self.0.values().flatten()
+    }
+
+    /// What the members find slow.
+    pub(super) fn slow(&self) -> Vec<Finding> {
+        let reports = self.0.iter();
+        slow::findings(reports.filter_map(|(name, it)| Some((name.as_str(), it.as_ref().ok()?))))
     }
 
     /// The highest revision that a member has.

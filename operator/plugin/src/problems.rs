@@ -1,16 +1,18 @@
 //! Finds what is wrong with a store, and the command that helps.
 //!
 //! The operator's conditions hold most of it. The plugin adds what the operator cannot report: that
-//! it is not running, and what follows from the members' current revision.
+//! it is not running, and what follows from the members' current revision and timings.
 
 use ballast_operator_core::agent::revision_floor;
 use ballast_operator_core::clock;
 use ballast_operator_core::cluster::wait::Reason;
 use ballast_operator_core::crd::conditions::{
-    self, ARCHIVING, BACKUP_READY, BACKUP_VERIFIED, COMPACTING, DEGRADED, NO_SPACE, READY, reason,
+    self, ARCHIVING, BACKUP_READY, BACKUP_VERIFIED, COMPACTING, DEGRADED, NO_SPACE, READY, SLOW,
+    reason,
 };
 use ballast_operator_core::crd::owner;
 use ballast_operator_core::objects::request;
+use ballast_operator_core::store::slow;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::api::ListParams;
@@ -114,6 +116,21 @@ fn has_advice(name: &str) -> bool {
         reason::PROOF_OVERDUE,
     ];
     waits.map(Reason::name).contains(&name) || others.contains(&name)
+}
+
+/// What the members find slow, with its figures; or else what the operator last heard from them.
+pub(super) fn slowness(store: &Store, live: &Live) -> Vec<Problem> {
+    let problem =
+        |it: &slow::Finding| Problem::new(slow::reason(it), format!("{it}; {}", it.advice()));
+    let mut problems: Vec<Problem> = live.slow().iter().map(problem).collect();
+    if problems.is_empty()
+        && live.failures().next().is_some()
+        && let Some(condition) = conditions::get(&store.status.conditions, SLOW)
+    {
+        let (texts, _advice) = condition.message.rsplit_once("; ").unwrap_or_default();
+        problems.push(Problem::new(&condition.reason, texts.to_owned()));
+    }
+    problems
 }
 
 pub(super) fn ahead_of_clock(live: &Live) -> Option<Problem> {

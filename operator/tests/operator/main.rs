@@ -22,4 +22,5 @@ mod process;
 mod reconcile;
 mod released;
 mod restores;
+mod slow;
 mod support;

@@ -27,6 +27,8 @@ pub const ENCRYPTED: &str = "Encrypted";
 pub const CLIENT_RESTART_NEEDED: &str = "ClientRestartNeeded";
 /// The certificates work, but probably not as their owner intends. Present only while true.
 pub const CERTIFICATE_WARNING: &str = "CertificateWarning";
+/// A member's disk, link or name look-up is slow. Present only while true.
+pub const SLOW: &str = "Slow";
 /// Progressing under the name that Flux and kstatus read. Present only while true.
 pub const RECONCILING: &str = "Reconciling";
 /// Degraded under the name that Flux and kstatus read. Present only while true.
@@ -71,6 +73,9 @@ pub mod reason {
     pub const PROOF_OVERDUE: &str = "ProofOverdue";
     pub const WAITING_FOR_FIRST_PROOF: &str = "WaitingForFirstProof";
     pub const DEFRAGMENTATION_FAILING: &str = "DefragmentationFailing";
+    pub const SLOW_DISK: &str = "SlowDisk";
+    pub const SLOW_LINK: &str = "SlowLink";
+    pub const SLOW_NAME_LOOKUP: &str = "SlowNameLookup";
 }
 
 /// Reasons of the Succeeded condition of a StoreBackup.

@@ -18,7 +18,7 @@ pub struct StoreClusterStatus {
     pub observed_generation: Option<i64>,
 
     /// Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; ClientRestartNeeded,
-    /// CertificateWarning, Reconciling and Stalled while they are true; Archiving and
+    /// CertificateWarning, Slow, Reconciling and Stalled while they are true; Archiving and
     /// BackupVerified if the spec asks for an archive or for proofs; Compacting once members that
     /// report their compactions have answered.
     #[serde(default)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use ballast_api::error::Error;
-use ballast_api::supervision::status as metadata;
+use ballast_api::supervision::{self, status as metadata};
 use ballast_api::{ClusterId, MemberId, etcdserverpb as pb};
 use ballast_archive::report::State;
 use pb::alarm_request::AlarmAction;
@@ -114,6 +114,7 @@ impl GrpcStoreClient {
             .pool
             .channel(target)
             .map_err(|error| unreachable(root_cause(&error)))?;
+        let timeout = timeout * target.timeout_factor;
         let status = match tokio::time::timeout(timeout, call(channel)).await {
             Ok(Ok(response)) => return Ok(response),
             Ok(Err(status)) => status,
@@ -136,6 +137,7 @@ async fn status(channel: Channel) -> Result<MemberReport, Status> {
         .status(pb::StatusRequest {})
         .await?;
     let (extra, status, _) = response.into_parts();
+    let timings = supervision::timings(&extra).unwrap_or_default();
     let extra = |key: &str| Some(extra.get(key)?.to_str().ok()?.to_owned());
     let number = |key: &str| extra(key)?.parse().ok();
     let header = status.header.unwrap_or_default();
@@ -161,23 +163,23 @@ async fn status(channel: Channel) -> Result<MemberReport, Status> {
         history: History::read(number),
         certificate: extra(metadata::CERT_SHA256),
         trust: extra(metadata::CA_SHA256),
+        slow: timings.slow,
     })
 }
 
 async fn group(channel: Channel) -> Result<Group, Status> {
-    let list = pb::MemberListRequest { linearizable: true };
-    let list = ClusterClient::new(channel.clone())
-        .member_list(list)
-        .await?
-        .into_inner();
+    let mut cluster = ClusterClient::new(channel.clone());
+    let mut maintenance = MaintenanceClient::new(channel.clone());
     let get = pb::AlarmRequest {
         action: AlarmAction::Get.into(),
         ..pb::AlarmRequest::default()
     };
-    let raised = MaintenanceClient::new(channel.clone())
-        .alarm(get)
-        .await?
-        .into_inner();
+    // Each waits for a quorum, which on slow members takes a good part of the timeout.
+    let (list, raised) = tokio::try_join!(
+        cluster.member_list(pb::MemberListRequest { linearizable: true }),
+        maintenance.alarm(get)
+    )?;
+    let (list, raised) = (list.into_inner(), raised.into_inner());
     let members = list.members.into_iter().map(|member| Member {
         id: MemberId(member.id),
         peer_url: member.peer_ur_ls.into_iter().next().unwrap_or_default(),

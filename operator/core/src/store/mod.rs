@@ -6,12 +6,14 @@ mod archiver;
 mod grpc;
 mod pool;
 mod progress;
+pub mod slow;
 mod usage;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use ballast_api::ballast::v1::Slowness;
 pub use ballast_api::etcdserverpb::AlarmType;
 use ballast_api::{ClusterId, MemberId};
 use ballast_archive::report::State;
@@ -55,6 +57,8 @@ pub struct Target {
     pub host: String,
     /// None for plain text.
     pub credentials: Option<Arc<Credentials>>,
+    /// The multiple of its usual time that a call may take.
+    pub timeout_factor: u32,
 }
 
 /// A failed call to a member.
@@ -103,6 +107,8 @@ pub struct MemberReport {
     pub certificate: Option<String>,
     /// Digest of the authorities that the member trusts.
     pub trust: Option<String>,
+    /// What the member finds slow. Release cc67d14 reports nothing.
+    pub slow: Vec<Slowness>,
 }
 
 impl MemberReport {

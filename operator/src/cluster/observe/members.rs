@@ -44,6 +44,7 @@ pub(super) async fn observe(
                 address,
                 host: desired.member_host(slot.ordinal),
                 credentials: pod.transport.has_tls().then(|| own.clone()),
+                timeout_factor: desired.timeout_factor(),
             };
             live.targets.insert(slot.ordinal, target);
         }

@@ -13,6 +13,7 @@ mod conditions;
 mod members;
 mod proofs;
 mod restore;
+mod slow;
 mod space;
 
 pub use conditions::unreadable;

@@ -5,14 +5,20 @@ use std::process::Command;
 
 use axum::extract::Request;
 use axum::response::IntoResponse;
-use ballast_api::ballast::v1::{PrefixUsage, UsageResponse, Writer, WritersResponse};
+use ballast_api::MemberId;
+use ballast_api::ballast::v1::slowness::Cause;
+use ballast_api::ballast::v1::{PrefixUsage, Timings, UsageResponse, Writer, WritersResponse};
 use ballast_api::etcdserverpb::{ResponseHeader, StatusResponse};
+use ballast_api::supervision::status::TIMINGS;
+use prost::Message as _;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic_prost::ProstCodec;
 
 use super::{assert_has, run, run_with};
+use crate::slow::slowness;
 use crate::support::backup;
 use crate::support::world::{BACKUPS, CLAIMS, PODS, World};
 
@@ -21,6 +27,9 @@ const KUBECTL: &str = r#"#!/bin/sh
 port=$(cat "$(dirname "$0")/${6#pod/}") || { echo 'error: pod is not running' >&2; exit 1; }
 echo "Forwarding from 127.0.0.1:$port -> 2379"
 "#;
+
+/// A member at this revision reports a slow name look-up.
+const SLOW_REVISION: i64 = 77;
 
 /// A store of three members in plain text, of which none is reachable yet.
 struct Store {
@@ -74,7 +83,17 @@ async fn answer(header: ResponseHeader, request: Request) -> axum::response::Res
                 db_size_quota: 1 << 30,
                 ..StatusResponse::default()
             };
-            respond(request, status).await
+            let mut response = respond(request, status).await;
+            if header.is_some_and(|header| header.revision == SLOW_REVISION) {
+                let timings = Timings {
+                    slow: vec![slowness(Cause::NameLookup, "sample-2", 1200)],
+                    ..Timings::default()
+                };
+                let mut metadata = MetadataMap::new();
+                metadata.insert_bin(TIMINGS, MetadataValue::from_bytes(&timings.encode_to_vec()));
+                response.headers_mut().extend(metadata.into_headers());
+            }
+            response
         }
         "/ballast.v1.Insight/Usage" => {
             let events = PrefixUsage {
@@ -180,6 +199,22 @@ async fn status_ignores_another_clusters_revision_and_reports_one_ahead_of_the_c
     assert_has(
         &store.run("status sample").await.unwrap(),
         "RevisionAheadOfClock",
+    );
+}
+
+#[tokio::test]
+async fn status_names_what_is_slow_from_the_members_or_else_from_the_condition() {
+    let store = Store::new().await;
+    let slow = vec![slowness(Cause::Disk, "", 450)];
+    store.world.store.state().slow.insert(MemberId(2), slow);
+    store.world.settle().await;
+    let status = store.run("status sample").await.unwrap();
+    assert_has(&status, "SlowDisk: the disk of sample-1 is slow\n");
+    store.serve("sample-0", 0xabc, SLOW_REVISION).await;
+    assert_has(
+        &store.run("status sample").await.unwrap(),
+        "SlowNameLookup: sample-0 is slow to look up the name of sample-2: a look-up takes \
+         1200 ms; check the name server\n",
     );
 }
 

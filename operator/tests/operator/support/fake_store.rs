@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard};
 
 use async_trait::async_trait;
+use ballast_api::ballast::v1::Slowness;
 use ballast_api::{ClusterId, MemberId};
 use ballast_archive::report;
 use ballast_operator::clock;
@@ -51,6 +52,7 @@ impl StoreReport {
             history: None,
             certificate: None,
             trust: None,
+            slow: Vec::new(),
         }
     }
 
@@ -86,6 +88,8 @@ pub(crate) struct State {
     pub(crate) usage: Usage,
     /// In place of 1 GiB.
     pub(crate) quota: Option<i64>,
+    /// What each member finds slow.
+    pub(crate) slow: BTreeMap<MemberId, Vec<Slowness>>,
 }
 
 #[derive(Default)]
@@ -189,6 +193,7 @@ impl StoreClient for FakeStore {
         let report = report.of_member(member.id, state.leader);
         Ok(MemberReport {
             learner: member.learner,
+            slow: state.slow.get(&member.id).cloned().unwrap_or_default(),
             release: state.release.clone(),
             history: state.history.clone(),
             quota: state.quota.unwrap_or(report.quota),

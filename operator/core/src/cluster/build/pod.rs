@@ -35,6 +35,7 @@ pub const STORE_CONTAINER: &str = "store";
 pub const TLS_MOUNT: &str = "/etc/ballast/tls";
 pub const DATA_MOUNT: &str = "/var/lib/ballast";
 pub(super) const DATA_DIR: &str = "/var/lib/ballast/data";
+const PROBE_TIMEOUT_SECS: i32 = 5;
 
 /// How a member's pod starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +52,10 @@ pub enum Start {
 pub fn build_pod(view: &View, volume: &view::Volume, inputs: &PodInputs, start: Start) -> Pod {
     let (desired, ordinal) = (&view.desired, volume.ordinal);
     let mut container = store_container(ordinal, inputs, member_args(view, ordinal, inputs));
+    container.readiness_probe = Some(Probe {
+        timeout_seconds: Some(PROBE_TIMEOUT_SECS * desired.timeout_factor() as i32),
+        ..probe("/readyz", 3, 3)
+    });
     let mut volumes = vec![claim_volume("data", &volume.name, false)];
     if view.transport.has_tls() {
         volumes.push(secret_volume(
@@ -120,10 +125,10 @@ fn store_container(ordinal: Ordinal, inputs: &PodInputs, args: Vec<String>) -> C
             // By this second name, a port of the client Service selects this pod alone.
             port(&member_port_name(ordinal), CLIENT_PORT),
         ]),
-        // Recovering a large store can take long, so liveness is probed only after startup.
-        startup_probe: Some(probe("/livez", 1, 1800)),
+        // A restart would only begin a long recovery again, so the startup has a day. After it,
+        // /livez waits for neither a sync nor a peer.
+        startup_probe: Some(probe("/livez", 1, 86_400)),
         liveness_probe: Some(probe("/livez", 10, 6)),
-        readiness_probe: Some(probe("/readyz", 3, 3)),
         resources: inputs.pod.resources.clone(),
         security_context: Some(container_security()),
         // If the store refuses to start, the end of its log explains why in the status.
@@ -265,7 +270,7 @@ pub(super) fn probe(path: &str, period_secs: i32, failures: i32) -> Probe {
             ..HTTPGetAction::default()
         }),
         period_seconds: Some(period_secs),
-        timeout_seconds: Some(5),
+        timeout_seconds: Some(PROBE_TIMEOUT_SECS),
         failure_threshold: Some(failures),
         ..Probe::default()
     }

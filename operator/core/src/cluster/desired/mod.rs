@@ -206,6 +206,14 @@ impl Desired {
         }
     }
 
+    /// The members' election timeout as a multiple of its default, and at least 1. Whoever raises
+    /// it has slow machines, so the probes and the operator wait longer too.
+    pub fn timeout_factor(&self) -> u32 {
+        let millis = self.options.get("election-timeout");
+        let millis = millis.and_then(|text| text.trim().parse::<u16>().ok());
+        millis.unwrap_or(0).div_ceil(1000).max(1).into()
+    }
+
     pub fn archive(&self) -> Option<&DesiredArchive> {
         self.backup.as_ref()?.archive.as_ref()
     }
