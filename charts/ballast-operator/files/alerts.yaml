@@ -129,6 +129,38 @@
   labels: {severity: warning}
   annotations:
     summary: Member {{ $labels.namespace }}/{{ $labels.instance }} syncs its WAL slowly.
+- alert: BallastMemberSlowCommits
+  expr: |-
+    histogram_quantile(
+      0.99, rate(etcd_disk_backend_commit_duration_seconds_bucket{job=~"ballast-etcd/.*"}[5m])
+    ) > 0.5
+  for: 10m
+  labels: {severity: warning}
+  annotations:
+    summary: Member {{ $labels.namespace }}/{{ $labels.instance }} commits its database slowly.
+- alert: BallastMemberSlowWrites
+  expr: |-
+    histogram_quantile(0.99, sum without (type, success) (
+      rate(etcd_server_request_duration_seconds_bucket{job=~"ballast-etcd/.*",type=~"Put|Txn"}[5m])
+    )) > 0.5
+  for: 10m
+  labels: {severity: warning}
+  annotations:
+    summary: Writes through member {{ $labels.namespace }}/{{ $labels.instance }} are slow.
+- alert: BallastMemberSlow
+  expr: avg_over_time(ballast_slow{job=~"ballast-etcd/.*"}[5m]) > 0.5
+  for: 5m
+  labels: {severity: warning}
+  annotations:
+    summary: >-
+      Member {{ $labels.namespace }}/{{ $labels.member }} has a slow
+      {{ $labels.cause }}{{ with $labels.peer }} towards {{ . }}{{ end }}.
+- alert: BallastMemberLeaderChanges
+  expr: increase(etcd_server_leader_changes_seen_total{job=~"ballast-etcd/.*"}[15m]) > 4
+  for: 5m
+  labels: {severity: warning}
+  annotations:
+    summary: Member {{ $labels.namespace }}/{{ $labels.instance }} sees its leader change often.
 - alert: BallastOperatorDown
   expr: absent(up{job="ballast-operator"} == 1)
   for: 5m

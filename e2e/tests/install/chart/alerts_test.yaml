@@ -190,6 +190,51 @@ tests:
     - {labels: '{alertname="BallastMemberNoLeader", instance="ill"}', value: 1}
     - {labels: '{alertname="BallastMemberSlowDisk", instance="ill"}', value: 1}
     - {labels: '{alertname="BallastMemberDataNearlyFull", instance="ill"}', value: 1}
+- name: slow members
+  interval: 1m
+  input_series:
+  - series: up{job="ballast-operator"}
+    values: 1x30
+  - series: etcd_disk_backend_commit_duration_seconds_bucket{job="ballast-etcd/a/b", instance="well", le="0.25"}
+    values: 0+100x30
+  - series: etcd_disk_backend_commit_duration_seconds_bucket{job="ballast-etcd/a/b", instance="well", le="2"}
+    values: 0+100x30
+  - series: etcd_disk_backend_commit_duration_seconds_bucket{job="ballast-etcd/a/b", instance="well", le="+Inf"}
+    values: 0+100x30
+  - series: etcd_disk_backend_commit_duration_seconds_bucket{job="ballast-etcd/a/b", instance="ill", le="0.25"}
+    values: 0+50x30
+  - series: etcd_disk_backend_commit_duration_seconds_bucket{job="ballast-etcd/a/b", instance="ill", le="2"}
+    values: 0+100x30
+  - series: etcd_disk_backend_commit_duration_seconds_bucket{job="ballast-etcd/a/b", instance="ill", le="+Inf"}
+    values: 0+100x30
+  - series: etcd_server_request_duration_seconds_bucket{job="ballast-etcd/a/b", instance="well", type="Txn", le="0.25"}
+    values: 0+100x30
+  - series: etcd_server_request_duration_seconds_bucket{job="ballast-etcd/a/b", instance="well", type="Txn", le="2"}
+    values: 0+100x30
+  - series: etcd_server_request_duration_seconds_bucket{job="ballast-etcd/a/b", instance="well", type="Txn", le="+Inf"}
+    values: 0+100x30
+  - series: etcd_server_request_duration_seconds_bucket{job="ballast-etcd/a/b", instance="ill", type="Txn", le="0.25"}
+    values: 0+50x30
+  - series: etcd_server_request_duration_seconds_bucket{job="ballast-etcd/a/b", instance="ill", type="Txn", le="2"}
+    values: 0+100x30
+  - series: etcd_server_request_duration_seconds_bucket{job="ballast-etcd/a/b", instance="ill", type="Txn", le="+Inf"}
+    values: 0+100x30
+  - series: ballast_slow{job="ballast-etcd/a/b", instance="well", cause="disk"}
+    values: 0x27 1 0x1
+  - series: ballast_slow{job="ballast-etcd/a/b", instance="ill", cause="link", peer="well"}
+    values: 1x27 0 1x1
+  - series: etcd_server_leader_changes_seen_total{job="ballast-etcd/a/b", instance="well"}
+    values: 1x20 2 3 4x7
+  - series: etcd_server_leader_changes_seen_total{job="ballast-etcd/a/b", instance="ill"}
+    values: 0+1x30
+  promql_expr_test:
+  - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+    eval_time: 30m
+    exp_samples:
+    - {labels: '{alertname="BallastMemberSlowCommits", instance="ill"}', value: 1}
+    - {labels: '{alertname="BallastMemberSlowWrites", instance="ill"}', value: 1}
+    - {labels: '{alertname="BallastMemberSlow", instance="ill"}', value: 1}
+    - {labels: '{alertname="BallastMemberLeaderChanges", instance="ill"}', value: 1}
 - name: operator
   interval: 1m
   input_series:
