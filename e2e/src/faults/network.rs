@@ -9,9 +9,6 @@
 //! `Links::default()` heals the network. Dropping a network deletes its namespaces, and the next
 //! one deletes those of a killed process.
 //! Not here: the members (`members.rs`).
-//!
-//! The kernel may lack netem, so a slow link is a rate limit: it delays a packet by its size and by
-//! the queue in front of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -19,9 +16,11 @@ use std::future::Future;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
 
+use super::delay::Delay;
 use crate::host::netns::{NetworkNamespace, enter};
 use crate::host::packages;
 
@@ -32,6 +31,9 @@ const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 /// A slow link drops packets that would be queued for longer than this.
 const QUEUE_MS: u32 = 2_000;
+const INBOUND_QUEUE_MS: u32 = 200;
+/// What passes a link with a wrong MTU.
+const SMALL_PACKET_BYTES: u32 = 1400;
 
 /// The faults on peer links, by member number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,6 +44,14 @@ pub struct Links {
     pub loss_percent: BTreeMap<u8, u8>,
     /// The limit on a member's outgoing traffic, in kbit/s.
     pub kilobits: BTreeMap<u8, u32>,
+    /// The same for its incoming traffic, behind a shorter queue.
+    pub inbound_kilobits: BTreeMap<u8, u32>,
+    /// The time that each packet takes there and back.
+    pub round_trip: Duration,
+    /// Full-size packets from and to this member are dropped.
+    pub wrong_mtu: Option<u8>,
+    /// The connections that are open now go silent, as when a firewall forgets them.
+    pub forgets_connections: bool,
 }
 
 impl Links {
@@ -65,13 +75,54 @@ pub struct Network {
     hub: NetworkNamespace,
     prefix: String,
     members: Mutex<BTreeMap<u8, NetworkNamespace>>,
-    slow: Mutex<BTreeSet<u8>>,
+    shaping: Mutex<Shaping>,
+}
+
+/// What slows the links down now.
+#[derive(Debug, Default)]
+struct Shaping {
+    /// The devices with a rate limit.
+    limited: Vec<(NetworkNamespace, String)>,
+    delays: Vec<Delay>,
+}
+
+impl Shaping {
+    fn clear(&mut self) -> Result<()> {
+        self.delays.clear();
+        for (namespace, device) in self.limited.drain(..) {
+            namespace.tc(&["qdisc", "del", "dev", &device, "root"])?;
+        }
+        Ok(())
+    }
+
+    fn limit(
+        &mut self,
+        at: &NetworkNamespace,
+        device: &str,
+        kbit: u32,
+        queue_ms: u32,
+    ) -> Result<()> {
+        let line = format!(
+            "qdisc add dev {device} root tbf rate {kbit}kbit burst 3000 latency {queue_ms}ms"
+        );
+        at.tc(&line.split(' ').collect::<Vec<_>>())?;
+        self.limited.push((at.clone(), device.to_owned()));
+        Ok(())
+    }
 }
 
 impl Network {
+    /// The hub's address among the clients, which the members can reach too.
+    pub const HUB_ADDRESS: &str = "10.77.2.254";
+
+    /// A member's address among its peers.
+    pub fn peer_address(number: u8) -> String {
+        format!("{PEERS}.{number}")
+    }
+
     pub fn new() -> Result<Self> {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
-        packages::ensure_named(&["iproute2", "nftables"])?;
+        packages::ensure_named(&["iproute2", "iptables", "nftables"])?;
         delete_stale_namespaces();
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let prefix = format!("{PREFIX}-{}-{number}", std::process::id());
@@ -81,13 +132,13 @@ impl Network {
             hub,
             prefix,
             members: Mutex::default(),
-            slow: Mutex::default(),
+            shaping: Mutex::default(),
         };
         for bridge in ["peers", "clients"] {
             network.hub.ip(&["link", "add", bridge, "type", "bridge"])?;
             network.hub.ip(&["link", "set", bridge, "up"])?;
         }
-        let address = format!("{CLIENTS}.254/24");
+        let address = format!("{}/24", Self::HUB_ADDRESS);
         network
             .hub
             .ip(&["address", "add", &address, "dev", "clients"])?;
@@ -149,7 +200,7 @@ impl Network {
         Ok(Place {
             namespace,
             client: format!("{CLIENTS}.{number}:{CLIENT_PORT}"),
-            peer: format!("{PEERS}.{number}:{PEER_PORT}"),
+            peer: format!("{}:{PEER_PORT}", Self::peer_address(number)),
         })
     }
 
@@ -160,25 +211,46 @@ impl Network {
     /// Replaces the current faults with `links`.
     pub fn set(&self, links: &Links) -> Result<()> {
         let members = self.lock();
-        let mut slow = self.slow.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shaping = self.shaping.lock().unwrap_or_else(PoisonError::into_inner);
+        shaping.clear()?;
+        let mut silent_ports = BTreeSet::new();
+        for namespace in members.values().filter(|_| links.forgets_connections) {
+            silent_ports.extend(ports_towards_peers(namespace)?);
+        }
         for (number, namespace) in &*members {
             namespace
-                .nft(&rules(*number, links))
+                .nft(&rules(*number, links, &silent_ports))
                 .with_context(|| format!("links of member {number}"))?;
-            if slow.remove(number) {
-                namespace.tc(&["qdisc", "del", "dev", "peer0", "root"])?;
-            }
             if let Some(kilobits) = links.kilobits.get(number) {
-                let (rate, latency) = (format!("{kilobits}kbit"), format!("{QUEUE_MS}ms"));
-                namespace.tc(&[
-                    "qdisc", "add", "dev", "peer0", "root", "tbf", "rate", &rate, "burst", "3000",
-                    "latency", &latency,
-                ])?;
-                slow.insert(*number);
+                shaping.limit(namespace, "peer0", *kilobits, QUEUE_MS)?;
+            }
+            if let Some(kilobits) = links.inbound_kilobits.get(number) {
+                shaping.limit(
+                    &self.hub,
+                    &format!("peers{number}"),
+                    *kilobits,
+                    INBOUND_QUEUE_MS,
+                )?;
+            }
+            if !links.round_trip.is_zero() {
+                let delay = Delay::start(namespace, &["INPUT -i peer0"], links.round_trip / 2)?;
+                shaping.delays.push(delay);
             }
         }
         Ok(())
     }
+}
+
+/// The local ports of the connections that a member has opened to its peers.
+fn ports_towards_peers(namespace: &NetworkNamespace) -> Result<Vec<u16>> {
+    let table = namespace.inside(|| std::fs::read_to_string("/proc/thread-self/net/tcp"))??;
+    let port = |address: &str| u16::from_str_radix(address.split_once(':')?.1, 16).ok();
+    let local_port = |line: &str| {
+        let mut addresses = line.split_whitespace().skip(1);
+        let (local, remote) = (port(addresses.next()?)?, port(addresses.next()?)?);
+        (remote == PEER_PORT).then_some(local)
+    };
+    Ok(table.lines().filter_map(local_port).collect())
 }
 
 impl Drop for Network {
@@ -191,12 +263,27 @@ impl Drop for Network {
 }
 
 /// The nftables rules that drop incoming packets of member `number`.
-fn rules(number: u8, links: &Links) -> String {
+fn rules(number: u8, links: &Links, silent_ports: &BTreeSet<u16>) -> String {
     let mut rules = String::new();
     for (from, to) in &links.cut {
         if *to == number {
             let _ = writeln!(rules, "iifname \"peer0\" ip saddr {PEERS}.{from} drop");
         }
+    }
+    if let Some(wrong) = links.wrong_mtu {
+        let from = if wrong == number {
+            String::new()
+        } else {
+            format!("ip saddr {PEERS}.{wrong} ")
+        };
+        let _ = writeln!(
+            rules,
+            "iifname \"peer0\" {from}meta length > {SMALL_PACKET_BYTES} drop"
+        );
+    }
+    for port in silent_ports {
+        let _ = writeln!(rules, "iifname \"peer0\" tcp sport {port} drop");
+        let _ = writeln!(rules, "iifname \"peer0\" tcp dport {port} drop");
     }
     if let Some(percent) = links.loss_percent.get(&number) {
         let _ = writeln!(
@@ -236,6 +323,7 @@ mod tests {
         let mut links = Links::default();
         links.cut.insert((1, 2));
         links.loss_percent.insert(3, 20);
+        let rules = |number, links| rules(number, links, &BTreeSet::new());
         assert!(rules(2, &links).contains("ip saddr 10.77.1.1 drop"));
         assert!(!rules(1, &links).contains("drop"));
         assert!(rules(3, &links).contains("mod 100 < 20 drop"));

@@ -1,9 +1,11 @@
-//! Uses the machine that the harness runs on: its programs, packages, folders and namespaces.
+//! Uses the machine that the harness runs on: its programs, packages, files and namespaces.
 
 pub mod command;
 pub mod debian;
 pub mod netns;
 pub mod packages;
 pub mod paths;
+pub mod pki;
 pub mod process;
 pub mod tools;
+pub(crate) mod volume;

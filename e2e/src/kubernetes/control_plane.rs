@@ -13,8 +13,8 @@ use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
 
 use super::network::{POD_NETWORK, SERVICE_ADDRESS, SERVICE_NETWORK};
-use super::pki::Pki;
 use crate::host::netns::NetworkNamespace;
+use crate::host::pki::Pki;
 use crate::host::process::{Process, Program};
 use crate::host::{command, paths, tools};
 use crate::wait::wait_for_blocking;

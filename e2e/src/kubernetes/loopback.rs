@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 use ballast_testkit::process::ServerProcess;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 
-use super::pki::Pki;
+use crate::host::pki::Pki;
 use crate::host::tools;
 use crate::servers::store_server::free_port;
 use crate::wait::{TIMEOUT, wait_for};

@@ -17,8 +17,8 @@ use kube::runtime::{WatchStreamExt as _, watcher};
 use kube::{Client, Config, ResourceExt as _};
 use serde_json::json;
 
-use super::disk;
 use crate::host::command;
+use crate::host::volume;
 
 /// The `provisioner` field of the StorageClasses.
 const PROVISIONER: &str = "ballast.dev/e2e-local";
@@ -90,7 +90,7 @@ impl Provisioner {
             .as_ref()
             .and_then(|status| status.capacity.as_ref()?.get("storage"));
         if capacity.is_some_and(|capacity| *capacity != size) {
-            disk::grow(&self.folder.join(&volume), bytes(&size)?)?;
+            volume::grow(&self.folder.join(&volume), bytes(&size)?)?;
             let params = PatchParams::default();
             let patch =
                 |part: &str| Patch::Merge(json!({ part: { "capacity": { "storage": size } } }));
@@ -114,7 +114,7 @@ impl Provisioner {
         let uid = claim.uid().context("the claim has no uid")?;
         let name = format!("pvc-{uid}");
         let path = self.folder.join(&name);
-        disk::create(&path, bytes(size)?)?;
+        volume::create(&path, bytes(size)?)?;
         let spec = claim.spec.clone().unwrap_or_default();
         let volume: PersistentVolume = serde_json::from_value(json!({
             "metadata": {
@@ -162,7 +162,7 @@ impl Provisioner {
             && volume.metadata.deletion_timestamp.is_none()
         {
             let name = volume.name_any();
-            disk::remove(&self.folder.join(&name))?;
+            volume::remove(&self.folder.join(&name))?;
             let volumes: Api<PersistentVolume> = Api::all(client.clone());
             volumes.delete(&name, &DeleteParams::default()).await?;
         }

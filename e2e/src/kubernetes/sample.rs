@@ -10,8 +10,8 @@ use anyhow::{Context as _, Result};
 use serde_json::json;
 
 use super::cluster::{ADDRESS, Cluster};
-use super::pki::Pki;
 use super::{addons, control_plane, forward, operator};
+use crate::host::pki::Pki;
 use crate::host::process::{Process, Program};
 use crate::host::{paths, tools};
 use crate::progress::Progress;

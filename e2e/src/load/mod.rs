@@ -5,6 +5,7 @@
 //! request queued behind the stall. The generator uses little CPU, so the server is the bottleneck.
 
 pub mod requests;
+pub mod service;
 
 use std::ops::Range;
 use std::sync::Arc;

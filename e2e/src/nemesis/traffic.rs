@@ -11,16 +11,15 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use anyhow::Context as _;
 use ballast_api::etcdserverpb as pb;
 use pb::request_op::Request;
 use pb::response_op::Response;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
 use super::record::{Clock, Kind, Kv, Op, nanoseconds};
+use crate::load::service::keep_alive;
 use crate::servers::store_server::Client;
 
 const CLIENTS: usize = 9;
@@ -458,13 +457,4 @@ impl LeaseHolder {
 
 fn ttl(secs: i64) -> Duration {
     Duration::from_secs(secs.unsigned_abs())
-}
-
-/// Renews a lease once and returns the TTL in the response.
-pub async fn keep_alive(client: &mut Client, id: i64) -> anyhow::Result<i64> {
-    let (sender, receiver) = tokio::sync::mpsc::channel(1);
-    sender.send(pb::LeaseKeepAliveRequest { id }).await?;
-    let stream = client.lease.lease_keep_alive(ReceiverStream::new(receiver));
-    let answer = stream.await?.into_inner().message().await?;
-    Ok(answer.context("the stream ended")?.ttl)
 }

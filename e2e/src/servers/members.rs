@@ -1,17 +1,20 @@
-//! Gives the members of a test cluster their own network, disk, clock and host names.
+//! Gives the members of a test cluster their own network, disk, clock, host names and certificates.
 //!
 //! Not here: the cluster (`ballast_testkit::members`), the network between members (`network.rs`),
 //! and the schedule of faults (`nemesis`).
 
 use std::ops::{Deref, DerefMut};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
 use crate::faults::network::Network;
 use crate::faults::power_cut_fs::{Names, PowerCutFs};
 use crate::host::packages;
+use crate::host::pki::Pki;
+use crate::servers::names::{NameServer, RData, RecordType, ResponseCode};
 use crate::servers::store_server::{MemberConfig, Program, StoreServer};
 
 /// A cluster of etcd, or of the server under test.
@@ -28,6 +31,10 @@ pub struct Setup {
     pub power_cut_fs: bool,
     /// Uses host names in peer URLs, resolved through this file. Needs root.
     pub hosts: Option<Arc<Hosts>>,
+    /// Uses host names in peer URLs, resolved by this server. See [`Self::use_name_server`].
+    pub name_server: Option<Arc<NameServer>>,
+    /// The folder of the authority that the peers trust. See [`Self::use_peer_tls`].
+    authority: Option<Arc<tempfile::TempDir>>,
     /// Lets a test shift each member's wall clock. Needs libfaketime and a dynamically linked
     /// server.
     pub clocks: bool,
@@ -41,8 +48,54 @@ impl Setup {
             network: None,
             power_cut_fs: false,
             hosts: None,
+            name_server: None,
+            authority: None,
             clocks: false,
         }
+    }
+
+    /// Makes the peers use TLS, and demand certificates of each other.
+    pub fn use_peer_tls(&mut self) -> Result<()> {
+        let folder = tempfile::tempdir()?;
+        Pki::create(folder.path())?;
+        self.authority = Some(Arc::new(folder));
+        Ok(())
+    }
+
+    /// Starts a name server in the hub of the network, where this must be called.
+    pub fn use_name_server(&mut self) -> Result<()> {
+        self.network()?;
+        let server = NameServer::start(Network::HUB_ADDRESS, |name, kind| {
+            let number = (1..=u8::MAX).find(|number| name == Hosts::name(*number) + ".");
+            let address = Network::peer_address(number.ok_or(ResponseCode::NXDomain)?);
+            let address = address.parse().map_err(|_| ResponseCode::ServFail)?;
+            Ok(Vec::from_iter(
+                (kind == RecordType::A).then_some(RData::A(address)),
+            ))
+        })?;
+        self.name_server = Some(Arc::new(server));
+        Ok(())
+    }
+
+    /// Issues the member's certificate, and returns the flags for it.
+    fn secure(&self, config: &mut MemberConfig) -> Result<Vec<String>> {
+        let Some(pki) = self.authority.as_ref().map(|it| Pki::open(it.path())) else {
+            return Ok(Vec::new());
+        };
+        config.peer_scheme = "https";
+        let (address, _) = config.peer.rsplit_once(':').context("no peer port")?;
+        let names = [Some(address), config.peer_host.as_deref()];
+        pki.server(
+            &config.name,
+            &names.into_iter().flatten().collect::<Vec<_>>(),
+        )?;
+        let flag = |flag, file: String| format!("--peer-{flag}={}", pki.file(&file).display());
+        Ok(vec![
+            flag("cert-file", format!("{}.crt", config.name)),
+            flag("key-file", format!("{}.key", config.name)),
+            flag("trusted-ca-file", "ca.crt".to_owned()),
+            "--peer-client-cert-auth".to_owned(),
+        ])
     }
 
     pub fn network(&self) -> Result<&Arc<Network>> {
@@ -63,8 +116,10 @@ impl ballast_testkit::members::Setup for Setup {
             (config.client, config.peer) = (place.client, place.peer);
             namespace = Some(place.namespace);
         }
-        config.peer_host = self.hosts.is_some().then(|| Hosts::name(number));
-        let flags: Vec<&str> = self.flags.iter().map(String::as_str).collect();
+        let has_name = self.hosts.is_some() || self.name_server.is_some();
+        config.peer_host = has_name.then(|| Hosts::name(number));
+        let tls = self.secure(&mut config)?;
+        let flags: Vec<&str> = self.flags.iter().chain(&tls).map(String::as_str).collect();
         let mut member = Member {
             server: StoreServer::prepare_at(&self.program, &flags, config)?,
             disk: None,
@@ -74,7 +129,14 @@ impl ballast_testkit::members::Setup for Setup {
             member.add_wrapper(&["nsenter", &namespace.nsenter()]);
         }
         if let Some(hosts) = &self.hosts {
-            member.mount_hosts(hosts);
+            member.mount(&hosts.file(), "/etc/hosts");
+            // Keep lookups short on a machine whose name servers do not respond.
+            member.set_environment("RES_OPTIONS", "timeout:1 attempts:1");
+        }
+        if self.name_server.is_some() {
+            let file = member.folder().join("resolv.conf");
+            std::fs::write(&file, format!("nameserver {}\n", Network::HUB_ADDRESS))?;
+            member.mount(&file, "/etc/resolv.conf");
         }
         if self.clocks {
             member.make_clock()?;
@@ -168,12 +230,18 @@ impl Member {
         Ok(())
     }
 
-    fn mount_hosts(&mut self, hosts: &Hosts) {
-        let script = r#"mount --bind "$0" /etc/hosts && exec "$@""#;
+    /// Makes each sync take this long.
+    pub fn set_sync_time(&self, time: Duration) -> Result<()> {
+        let disk = self.disk.as_ref().context("the disk takes no faults")?;
+        disk.ask(&format!("slow-sync {}", time.as_millis()))
+            .map(drop)
+    }
+
+    /// Shows `file` to the member in place of the system's file at `path`.
+    fn mount(&mut self, file: &Path, path: &str) {
+        let script = format!(r#"mount --bind "$0" {path} && exec "$@""#);
         self.add_wrapper(&["unshare", "--mount", "--propagation=private"]);
-        self.add_wrapper(&["sh", "-c", script, &hosts.file().to_string_lossy()]);
-        // Keep lookups short on a machine whose name servers do not respond.
-        self.set_environment("RES_OPTIONS", "timeout:1 attempts:1");
+        self.add_wrapper(&["sh", "-c", &script, &file.to_string_lossy()]);
     }
 
     fn make_clock(&mut self) -> Result<()> {

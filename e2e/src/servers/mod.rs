@@ -3,4 +3,5 @@
 pub mod archiver;
 pub mod buckets;
 pub mod members;
+pub mod names;
 pub mod store_server;

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::host::paths;
+use ballast_e2e::host::pki::Pki;
 use ballast_e2e::host::process::Program;
 use ballast_e2e::kubernetes::addons;
 use ballast_e2e::kubernetes::cluster::{ADDRESS, Cluster, Guard, Options, api_server_name};
 use ballast_e2e::kubernetes::control_plane::{self, ApiServer, store_address, store_url};
-use ballast_e2e::kubernetes::pki::Pki;
 use ballast_e2e::progress::{Progress, say};
 use ballast_e2e::wait::{now, wait_for_blocking};
 use serde_json::json;

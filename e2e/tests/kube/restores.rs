@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use ballast_e2e::host::pki::Pki;
 use ballast_e2e::host::{command, paths};
 use ballast_e2e::kubernetes::loopback::ApiServer;
-use ballast_e2e::kubernetes::pki::Pki;
 use ballast_e2e::servers::store_server::{Program, StoreServer, etcdctl};
 use ballast_e2e::wait::{TIMEOUT, wait_for};
 use futures::{StreamExt as _, TryStreamExt as _};

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::host::command::stdout;
+use ballast_e2e::host::pki::Pki;
 use ballast_e2e::host::{packages, paths, tools};
-use ballast_e2e::kubernetes::pki::Pki;
 use ballast_e2e::progress::Progress;
 use ballast_e2e::servers::store_server::{Program, etcdctl_at, free_port};
 use ballast_e2e::wait::{TIMEOUT, wait_for_blocking};

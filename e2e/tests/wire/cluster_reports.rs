@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb as pb;
 use ballast_e2e::checks::slow_reader::SlowReader;
 use ballast_e2e::faults::network::{Links, Network};
-use ballast_e2e::nemesis::traffic::keep_alive;
+use ballast_e2e::load::service::keep_alive;
 use ballast_e2e::progress::say;
 use ballast_e2e::servers::members::{Members, Setup};
 use ballast_e2e::servers::store_server::{Client, Program};

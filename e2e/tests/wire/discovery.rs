@@ -2,7 +2,7 @@
 //!
 //! The members and the test's DNS server run in a network namespace that has only loopback.
 
-use std::net::{Ipv4Addr, UdpSocket};
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
@@ -10,11 +10,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Result, ensure};
 use ballast_e2e::host::netns::NetworkNamespace;
+use ballast_e2e::servers::names::rdata::SRV;
+use ballast_e2e::servers::names::{NameServer, RData, RecordType, ResponseCode};
 use ballast_e2e::servers::store_server::{Program, etcdctl_at};
 use ballast_testkit::process::{READY, ServerProcess, listen_flags};
-use hickory_resolver::proto::op::{Message, ResponseCode};
-use hickory_resolver::proto::rr::rdata::SRV;
-use hickory_resolver::proto::rr::{RData, Record, RecordType};
 
 /// Member `n` is `mN.store.test`, at 127.0.0.N. Member 3 uses TLS.
 fn records(name: &str, kind: RecordType) -> Option<Vec<RData>> {
@@ -36,30 +35,6 @@ fn records(name: &str, kind: RecordType) -> Option<Vec<RData>> {
                 (kind == RecordType::A).then(|| RData::A(address.into())),
             ))
         }
-    }
-}
-
-/// Until `healthy` is set, the query for members with TLS fails.
-fn serve_dns(socket: &UdpSocket, healthy: &AtomicBool) -> Result<()> {
-    let mut buffer = [0; 4096];
-    loop {
-        let (length, client) = socket.recv_from(&mut buffer)?;
-        let mut response = Message::from_vec(&buffer[..length])?.into_response();
-        response.metadata.recursion_available = true;
-        let query = response.queries[0].clone();
-        let name = query.name.to_lowercase().to_ascii();
-        match records(&name, query.query_type) {
-            _ if name.contains("-ssl") && !healthy.load(Ordering::SeqCst) => {
-                response.metadata.response_code = ResponseCode::ServFail;
-            }
-            None => response.metadata.response_code = ResponseCode::NXDomain,
-            Some(found) => response.answers.extend(
-                found
-                    .into_iter()
-                    .map(|data| Record::from_rdata(query.name.clone(), 60, data)),
-            ),
-        }
-        socket.send_to(&response.to_vec()?, client)?;
     }
 }
 
@@ -103,12 +78,15 @@ fn assert_tools_use_the_records(folder: &Path) -> Result<()> {
 fn found_and_restart() -> Result<()> {
     let folder = tempfile::tempdir()?;
     std::fs::write(folder.path().join("resolv.conf"), "nameserver 127.0.0.1\n")?;
-    let (socket, healthy) = (
-        UdpSocket::bind("127.0.0.1:53")?,
-        Arc::new(AtomicBool::new(false)),
-    );
+    let healthy = Arc::new(AtomicBool::new(false));
     let shared = Arc::clone(&healthy);
-    std::thread::spawn(move || serve_dns(&socket, &shared));
+    // Until `healthy` is set, the query for members with TLS fails.
+    let _server = NameServer::start("127.0.0.1", move |name, kind| {
+        if name.contains("-ssl") && !shared.load(Ordering::SeqCst) {
+            return Err(ResponseCode::ServFail);
+        }
+        records(name, kind).ok_or(ResponseCode::NXDomain)
+    })?;
     let start = |n: u8| {
         let peer = format!(
             "{}://127.0.0.{n}:2380",

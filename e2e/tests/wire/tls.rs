@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use ballast_e2e::kubernetes::pki::Pki;
+use ballast_e2e::host::pki::Pki;
 use ballast_e2e::servers::store_server::{
     Answer, MemberConfig, Program, StoreServer, etcdctl_at, free_port,
 };

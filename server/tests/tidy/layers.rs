@@ -90,7 +90,7 @@ const HARNESS: Layers = Layers {
     folder: "e2e/src/",
     modules: "
         planted suites upstream up
-        load kubernetes images nemesis diff
+        kubernetes images nemesis load diff
         checks servers faults
         host markdown progress",
 };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use ballast_api::etcdserverpb as pb;
-use ballast_e2e::kubernetes::pki::Pki;
+use ballast_e2e::host::pki::Pki;
 use ballast_e2e::servers::members::{Members, Setup};
 use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
 use ballast_e2e::wait;

@@ -266,8 +266,13 @@ impl Filesystem for LossyFs {
         if delay.is_zero() {
             return sync();
         }
+        let waiting = Arc::clone(&self.state);
         std::thread::spawn(move || {
-            std::thread::sleep(delay);
+            // A shorter delay also ends the syncs that wait.
+            let began = crate::wait::now();
+            while let Some(left) = waiting.slow_sync().checked_sub(began.elapsed()) {
+                std::thread::sleep(left.min(Duration::from_millis(50)));
+            }
             sync();
         });
     }

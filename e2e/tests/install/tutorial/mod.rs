@@ -13,10 +13,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use ballast_e2e::host::pki::Pki;
 use ballast_e2e::host::{paths, tools};
 use ballast_e2e::images;
 use ballast_e2e::kubernetes::cluster::{Cluster, Guard, Options, internal_api_url};
-use ballast_e2e::kubernetes::pki::Pki;
 use ballast_e2e::kubernetes::{addons, registry, s3};
 use ballast_e2e::progress::Progress;
 use ballast_e2e::wait::wait_for_blocking;

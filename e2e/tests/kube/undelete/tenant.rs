@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use ballast_e2e::host::pki::Pki;
 use ballast_e2e::host::{command, paths, tools};
 use ballast_e2e::kubernetes::loopback::ApiServer;
-use ballast_e2e::kubernetes::pki::Pki;
 use ballast_e2e::servers::archiver::{Archive, Archiver};
 use ballast_e2e::servers::store_server::{Program, StoreServer, etcdctl};
 use ballast_e2e::wait::{TIMEOUT, wait_for_blocking};

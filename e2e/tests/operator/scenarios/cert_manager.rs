@@ -7,11 +7,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use ballast_e2e::host::pki::Pki;
 use ballast_e2e::host::process::{Process, Program};
 use ballast_e2e::host::{command, paths, tools};
 use ballast_e2e::kubernetes::cluster::ADDRESS;
 use ballast_e2e::kubernetes::control_plane::ApiServer;
-use ballast_e2e::kubernetes::pki::Pki;
 use ballast_e2e::kubernetes::{addons, forward};
 use ballast_e2e::progress::Progress;
 use ballast_e2e::wait::wait_for_blocking;

@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use ballast_e2e::kubernetes::pki::Pki;
+use ballast_e2e::host::pki::Pki;
 use tonic::transport::ClientTlsConfig;
 
 use super::data;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb::{self as pb, kv_client::KvClient};
-use ballast_e2e::kubernetes::pki::Pki;
+use ballast_e2e::host::pki::Pki;
 use ballast_e2e::kubernetes::{addons, forward, operator};
 use serde_json::json;
 

@@ -5,10 +5,10 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use ballast_e2e::host::pki::Pki;
 use ballast_e2e::host::process::Program;
 use ballast_e2e::host::{paths, tools};
 use ballast_e2e::kubernetes::cluster::internal_api_url;
-use ballast_e2e::kubernetes::pki::Pki;
 use ballast_e2e::kubernetes::{addons, forward, operator};
 use ballast_e2e::progress::Progress;
 use serde::Deserialize as _;

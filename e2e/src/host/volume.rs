@@ -18,7 +18,7 @@ const IMAGE_BYTES_MIN: u64 = 300 << 20;
 
 /// Mounts a new file system at `path`. Where the kernel lacks XFS or loop devices, `path` stays a
 /// directory without a size limit.
-pub(super) fn create(path: &Path, bytes: u64) -> Result<()> {
+pub(crate) fn create(path: &Path, bytes: u64) -> Result<()> {
     if device(path).is_some() {
         return Ok(());
     }
@@ -32,7 +32,7 @@ pub(super) fn create(path: &Path, bytes: u64) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn grow(path: &Path, bytes: u64) -> Result<()> {
+pub(crate) fn grow(path: &Path, bytes: u64) -> Result<()> {
     if let Some(device) = device(path) {
         let image = File::options().write(true).open(image(path))?;
         image.set_len(image_size(bytes).max(image.metadata()?.len()))?;
@@ -42,7 +42,7 @@ pub(super) fn grow(path: &Path, bytes: u64) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn remove(path: &Path) -> Result<()> {
+pub(crate) fn remove(path: &Path) -> Result<()> {
     if device(path).is_some() {
         stdout(Command::new("umount").arg("--lazy").arg(path))?;
     }
