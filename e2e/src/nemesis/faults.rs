@@ -15,6 +15,7 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 
+use super::slow::slow_quorum;
 use super::traffic::Shared;
 use super::watching::Watchers;
 use crate::faults::network::Links;
@@ -45,6 +46,8 @@ pub enum Fault {
     Delay,
     /// One member's syncs are slow.
     SlowDisk,
+    /// All disks and links are slow, and then the leader is lost; the others must serve.
+    SlowQuorum,
     /// The leader's syncs take several election timeouts; another member must lead before they end.
     HungDisk,
     /// A sync fails, and its data is lost.
@@ -68,11 +71,11 @@ pub enum Fault {
     Compact,
     /// Each member is defragmented in turn.
     Defragment,
-    /// A rolling restart onto another build.
+    /// A rolling restart onto another build. With `--mixed`, that of one member.
     Upgrade,
 }
 
-pub const ALL: [Fault; 22] = [
+pub const ALL: [Fault; 23] = [
     Fault::Kill,
     Fault::PartitionMajority,
     Fault::PowerCutAll,
@@ -92,6 +95,7 @@ pub const ALL: [Fault; 22] = [
     Fault::ClockJump,
     Fault::FullDisk,
     Fault::Upgrade,
+    Fault::SlowQuorum,
     Fault::HungDisk,
     Fault::FailedSync,
     Fault::EmptyDisk,
@@ -127,6 +131,10 @@ pub struct FaultContext<'a> {
     pub watching: &'a Watchers,
     /// The two builds that an upgrade alternates between.
     pub builds: &'a [Program],
+    /// Whether all members run the server under test, which promises service when it is slow.
+    pub is_service_promised: bool,
+    /// The members must never all run the same build.
+    pub is_mixed: bool,
 }
 
 /// Injects a fault and undoes it. Returns a description for the log.
@@ -160,15 +168,14 @@ pub async fn inject(
         }
         Fault::SlowDisk => {
             let index = pick_member(members, random).await?;
-            let slow = random.random_range(SLOW_SYNC_MS);
-            let disk = members.all[index]
-                .disk
-                .as_ref()
-                .context("the disk takes no faults")?;
-            disk.ask(&format!("slow-sync {slow}"))?;
+            let slow = Duration::from_millis(random.random_range(SLOW_SYNC_MS));
+            members.all[index].set_sync_time(slow)?;
             tokio::time::sleep(hold).await;
-            disk.ask("slow-sync 0")?;
-            Ok(format!("member {index}, {slow} ms a sync for {hold:?}"))
+            members.all[index].set_sync_time(Duration::ZERO)?;
+            Ok(format!("member {index}, {slow:?} a sync for {hold:?}"))
+        }
+        Fault::SlowQuorum => {
+            slow_quorum(members, random, context.shared, context.is_service_promised).await
         }
         Fault::HungDisk => hung_disk(members).await,
         Fault::FailedSync => failed_sync(members, random).await,
@@ -198,7 +205,7 @@ pub async fn inject(
         Fault::MoveLeader => Ok(move_leader(members, random, hold).await),
         Fault::Compact => compact(members, random, context, hold).await,
         Fault::Defragment => defragment(members, hold).await,
-        Fault::Upgrade => upgrade(members, context.builds).await,
+        Fault::Upgrade => upgrade(members, random, context).await,
     }
 }
 
@@ -304,18 +311,14 @@ async fn links(fault: Fault, members: &Members, random: &mut StdRng) -> Result<L
 
 async fn hung_disk(members: &Members) -> Result<String> {
     let index = members.leader().await?;
-    let disk = members.all[index]
-        .disk
-        .as_ref()
-        .context("the disk takes no faults")?;
-    disk.ask(&format!("slow-sync {}", HUNG_SYNC_TIME.as_millis()))?;
+    members.all[index].set_sync_time(HUNG_SYNC_TIME)?;
     let started = wait::now();
     wait::wait_for("another member leads", RESTART_TIMEOUT, || async {
         Ok((members.leader().await? != index).then_some(()))
     })
     .await?;
     let took = started.elapsed();
-    disk.ask("slow-sync 0")?;
+    members.all[index].set_sync_time(Duration::ZERO)?;
     Ok(format!("member {index}, new leader after {took:?}"))
 }
 
@@ -385,13 +388,9 @@ async fn power_cut(
     victims: &[usize],
 ) -> Result<String> {
     // Slow syncs leave more unsynced data at the moment of the cut.
-    let slow = random.random_range(1..30);
+    let slow = Duration::from_millis(random.random_range(1..30));
     for &index in victims {
-        let disk = members.all[index]
-            .disk
-            .as_ref()
-            .context("the disk takes no faults")?;
-        disk.ask(&format!("slow-sync {slow}"))?;
+        members.all[index].set_sync_time(slow)?;
     }
     tokio::time::sleep(Duration::from_millis(random.random_range(100..600))).await;
     for &index in victims {
@@ -410,7 +409,7 @@ async fn power_cut(
         }
         let disk = member.disk.as_ref().context("the disk takes no faults")?;
         cuts.push(format!("member {index}: {}", disk.cut(random.random())?));
-        disk.ask("slow-sync 0")?;
+        member.set_sync_time(Duration::ZERO)?;
     }
     let down = Duration::from_millis(random.random_range(0..1_500));
     tokio::time::sleep(down).await;
@@ -456,19 +455,31 @@ async fn compact(
     Ok(format!("{done} times up to {last}, head {head}"))
 }
 
-async fn upgrade(members: &mut Members, builds: &[Program]) -> Result<String> {
-    let now = members.all[0].server.program().path.clone();
-    let next = builds
-        .iter()
-        .find(|build| build.path != now)
-        .context("no other build")?
-        .clone();
-    for index in members.present() {
+async fn upgrade(
+    members: &mut Members,
+    random: &mut StdRng,
+    context: &FaultContext<'_>,
+) -> Result<String> {
+    let build_of = |index: usize| members.all[index].server.program().path.clone();
+    let mut moved = members.present();
+    if context.is_mixed {
+        let all = moved.clone();
+        let has_twin = |one: &usize| {
+            all.iter()
+                .any(|it| it != one && build_of(*it) == build_of(*one))
+        };
+        moved.retain(has_twin);
+        moved = vec![moved[random.random_range(0..moved.len())]];
+    }
+    let now = build_of(moved[0]);
+    let next = context.builds.iter().find(|build| build.path != now);
+    let next = next.context("no other build")?;
+    for &index in &moved {
         let server = &mut members.all[index].server;
         server.stop().await?;
-        server.set_program(&next);
+        server.set_program(next);
         server.spawn()?;
         members.wait_healthy(RESTART_TIMEOUT).await?;
     }
-    Ok(format!("to {}", next.path.display()))
+    Ok(format!("members {moved:?} to {}", next.path.display()))
 }

@@ -18,6 +18,7 @@ pub mod linearize;
 pub mod record;
 pub mod reference;
 pub mod run;
+mod slow;
 pub mod stale;
 pub mod summary;
 pub mod traffic;

@@ -61,6 +61,12 @@ pub struct Args {
     /// Another build, to upgrade to and back.
     #[arg(long)]
     pub other: Option<PathBuf>,
+    /// Keep members of both builds in the cluster throughout.
+    #[arg(long, requires = "other")]
+    pub mixed: bool,
+    /// Let the peers talk without mutual TLS.
+    #[arg(long)]
+    pub plaintext: bool,
     /// Only these faults.
     #[arg(long, value_delimiter = ',')]
     pub fault: Vec<Fault>,
@@ -100,6 +106,9 @@ pub fn run(args: &Args) -> Result<()> {
     setup.power_cut_fs = true;
     // libfaketime cannot shift the clock of etcd, which is linked statically.
     setup.clocks = !args.etcd;
+    if !args.plaintext {
+        setup.use_peer_tls()?;
+    }
     let outcome = Network::run(|network| async {
         setup.network = Some(network);
         let members = Members::start(setup, args.members).await?;
@@ -191,14 +200,15 @@ impl Nemesis {
         let begun = wait::now();
         let time = Duration::from_secs_f64(args.minutes * 60.0);
         let mut number = 0;
-        let mut remaining = Vec::new();
+        // Popped first, so that the builds are mixed before any other fault.
+        let mut remaining = Vec::from_iter(args.mixed.then_some(Fault::Upgrade));
         while begun.elapsed() < time {
             if remaining.is_empty() {
                 remaining.clone_from(&faults);
                 remaining.shuffle(&mut self.random);
             }
             let fault = remaining.pop().context("no fault to inject")?;
-            let window = self.window(number, fault);
+            let window = self.window(number, fault, args);
             tokio::time::timeout(WINDOW_TIMEOUT, window)
                 .await
                 .with_context(|| format!("timed out after {WINDOW_TIMEOUT:?}"))
@@ -214,7 +224,7 @@ impl Nemesis {
         Ok(std::mem::take(&mut self.summary))
     }
 
-    async fn window(&mut self, number: usize, fault: Fault) -> Result<()> {
+    async fn window(&mut self, number: usize, fault: Fault, args: &Args) -> Result<()> {
         let before = self.reference.head();
         let state: Vec<Kv> = self.reference.state().values().cloned().collect();
         let begun = self.clock.now_ns();
@@ -231,6 +241,8 @@ impl Nemesis {
             shared: &shared,
             watching: &watching,
             builds: &self.builds,
+            is_service_promised: !args.etcd && args.other.is_none(),
+            is_mixed: args.mixed,
         };
         let injected = inject(fault, &mut self.members, &mut self.random, &context).await?;
         let undone = wait::now();

@@ -40,7 +40,7 @@ impl Group {
         match self {
             Group::Sources => Ok(()),
             Group::Wire => {
-                packages::ensure_named(&["iproute2", "libfaketime", "nftables"])?;
+                packages::ensure_named(&["iproute2", "iptables", "libfaketime", "nftables"])?;
                 tools::ensure(&["etcd", "boltcheck", "linearize"], progress)
             }
             Group::Upstream => tools::ensure(&["etcd"], progress),
