@@ -9,13 +9,14 @@ TOGETHER ?=
 SIZE_MIB ?= 8192
 SIZE_KEYS ?= 5000000
 KEYS ?= 1000000
+SLOW_TABLE ?= --write docs/server/slow-machines.md
 LATENCY_TABLE ?= --write docs/benchmarks/latency.md
 
 # The load generator shares the cores with the server, so it is optimised too.
 BENCH = $(CARGO_TARGET_DIR)/release/ballast-bench
 MEASURE = BALLAST_BIN=$(CARGO_TARGET_DIR)/dist/ballast $(BENCH)
 
-.PHONY: bench bench-archive bench-nodes latency shares build-bench build-measure
+.PHONY: bench bench-archive bench-nodes bench-slow latency shares build-bench build-measure
 build-bench: packages
 	cargo build --release --locked -p ballast-bench -p ballast-e2e
 
@@ -41,6 +42,14 @@ NODES_OPTIONS = $(if $(SHORT),--short) $(if $(NODES),--nodes $(NODES)) $(if $(DU
 bench-nodes: needs-node $(if $(BALLAST_BIN),build-bench,build-measure) ## Kubernetes' traffic beside etcd, to docs/benchmarks/nodes.md; takes SHORT=1, ROWS=a,b, ROUNDS, NODES, DURATION, DIVIDE, STRETCH, OTHER
 	$(if $(BALLAST_BIN),$(BENCH),$(MEASURE)) bench-nodes $(if $(ROWS),--rows $(ROWS)) \
 		$(if $(SHORT),,--rounds $(ROUNDS)) $(or $(strip $(NODES_OPTIONS)),--write docs/benchmarks/nodes.md)
+
+# The load is light, so the dev build of the benchmark will do. Only a whole run on three members
+# without TLS writes to the page.
+SLOW_OPTIONS = $(if $(ROWS),--rows $(ROWS)) $(if $(filter-out 1 3,$(MEMBERS)),--members $(MEMBERS)) $(if $(TLS),--tls)
+bench-slow: needs-root needs-go $(if $(BALLAST_BIN),,build-server) ## service on slow disks, links and names beside etcd, to docs/server/slow-machines.md; takes ROWS=a,b, MEMBERS=5, TLS=1
+	$(BUILD_DEV) --bin ballast-bench --bin ballast-e2e
+	BALLAST_BIN=$(or $(BALLAST_BIN),$(CARGO_TARGET_DIR)/release/ballast) $(DEV)/ballast-bench bench-slow \
+		$(or $(strip $(SLOW_OPTIONS)),$(SLOW_TABLE))
 
 latency: needs-go build-measure ## latency during compaction and defrag of KEYS keys, to docs/benchmarks/latency.md
 	$(MEASURE) latency --keys $(KEYS) $(LATENCY_TABLE)

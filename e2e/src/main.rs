@@ -67,7 +67,7 @@ enum Command {
     /// Inject faults into a cluster under load, and check the clients' histories.
     Nemesis(nemesis::Args),
     /// Run the command of this name of `ballast-bench`.
-    #[command(visible_aliases = ["bench-archive", "bench-nodes", "latency", "shares"])]
+    #[command(visible_aliases = ["bench-archive", "bench-nodes", "bench-slow", "latency", "shares"])]
     #[command(disable_help_flag = true)]
     Bench {
         #[arg(allow_hyphen_values = true)]

@@ -15,6 +15,7 @@ mod nodes;
 mod page;
 mod page_cache;
 mod shares;
+mod slow;
 mod table;
 
 use std::process::ExitCode;
@@ -34,6 +35,8 @@ enum Command {
     BenchArchive(archive::Args),
     /// Measure the server against real etcd under the traffic that Kubernetes sends for N nodes.
     BenchNodes(nodes::Args),
+    /// Measure what the server and real etcd serve with slow disks, links and name servers.
+    BenchSlow(slow::Args),
     /// Measure request latency during compaction and defragmentation.
     Latency(latency::Args),
     /// Measure a modest client beside a flood, with and without `--client-share`.
@@ -55,6 +58,7 @@ fn run(command: &Command) -> Result<()> {
         Command::Bench(args) => Runtime::new()?.block_on(compare::run(args)),
         Command::BenchArchive(args) => Runtime::new()?.block_on(Box::pin(archive::run(args))),
         Command::BenchNodes(args) => nodes::run(args),
+        Command::BenchSlow(args) => slow::run(args),
         Command::Latency(args) => Runtime::new()?.block_on(latency::run(args)),
         Command::Shares(args) => Runtime::new()?.block_on(shares::run(args)),
     }

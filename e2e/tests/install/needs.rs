@@ -93,7 +93,7 @@ fn all_that_is_missing_is_named_at_once() -> Result<()> {
 fn a_target_that_needs_root_says_so_before_it_compiles() -> Result<()> {
     let machine = Machine::with("cc pkg-config")?;
     let targets = "up down test-all test-full test-busy test-wire test-peers test-kube \
-                   test-install nemesis soak planted bench-nodes";
+                   test-install nemesis soak planted bench-nodes bench-slow";
     for target in targets.split(' ') {
         let (passed, said) = machine.run(NOBODY, &format!("make {target}"))?;
         let is_refused = !passed && said.starts_with("this target needs root");
