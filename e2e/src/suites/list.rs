@@ -156,6 +156,9 @@ pub(super) const SUITES: &[Suite] = {
     suite(Ci, "fault_clock", Wire, 240, Tests("fault/clock")),
     suite(Ci, "wire_discovery", Wire, 240, Tests("wire/discovery")),
     suite(Ci, "nemesis_short", Wire, 300, Subcommand("nemesis --minutes 1")),
+    suite(Ci, "nemesis_slow", Wire, 300,
+        Subcommand("nemesis --minutes 0.7 --fault=slow-quorum --flag=--leader-lease-reads")),
+    suite(Ci, "fault_slow", Wire, 400, Tests("fault/slow")),
     suite(Ci, "fault_power_cut", Wire, 300, Tests("fault/power_cut")),
     suite(Ci, "fault_flip", Wire, 300, Tests("fault/flip")),
     suite(Ci, "wire_snapshot", Wire, 420, Tests("wire/snapshot")),
@@ -204,6 +207,7 @@ pub(super) const SUITES: &[Suite] = {
     suite(Long, "k8s-storage-138", Upstream, 1_500, Subcommand("peers k8s-storage-138")),
     suite(Long, "etcd-common-long", Upstream, 3_000, Subcommand("peers etcd-common --long")),
     suite(Long, "etcd-e2e-long", Upstream, 3_000, Subcommand("peers etcd-e2e --long")),
+    suite(Long, "slow_machines", Wire, 3_600, Make("bench-slow SLOW_TABLE=")),
     suite(Long, "latency", Wire, 3_600, Make("latency LATENCY_TABLE=")),
     ]
 };

@@ -9,3 +9,4 @@ mod lease_storm;
 mod log_tail;
 mod one_member;
 mod power_cut;
+mod slow;

@@ -17,6 +17,7 @@ pub(crate) mod members;
 mod plugin;
 mod rights;
 mod situations;
+mod slow;
 mod space;
 pub(crate) mod store;
 pub(crate) mod updates;
@@ -107,6 +108,22 @@ const SCENARIOS: &[Scenario] = &[
             ("lose-node", members::lose_node),
         ],
         ..DEFAULT
+    },
+    Scenario {
+        name: "dns",
+        create: |store| members::create_with_own_node(store, 6),
+        steps: &[("lose-leader-and-dns", slow::lose_leader_and_dns)],
+        load: false,
+        operator: Operator::Exclusive,
+        long_only: false,
+    },
+    Scenario {
+        name: "slow",
+        create: archive::create,
+        steps: &[("slow-surroundings", slow::slow_store_and_api_server)],
+        load: false,
+        operator: Operator::Exclusive,
+        long_only: true,
     },
     // The suite `operator_basics` runs this one by its name.
     Scenario {
