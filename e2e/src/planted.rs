@@ -5,7 +5,8 @@
 //! A patch is `e2e/planted/NAME.patch`: a line `Bug: DESCRIPTION`, a line `Caught-by: SUITE, ...`,
 //! then a unified diff. SUITE is `diff`, `nemesis` or a suite of `e2e/tests`, and every named
 //! suite must catch the bug. An optional line `Faults: ...` selects the nemesis's faults. A bug in
-//! the operator's planner names only `operator-sim`, and one in the archiver only `archive-seeds`.
+//! the operator's planner names only `operator-sim`, one in the archiver only `archive-seeds`, and
+//! one that stops slow members only `slow-sim`.
 //!
 //! Promises: the working tree is never patched. The run fails if a patch does not apply or compile,
 //! if a suite misses the bug, or if a suite fails before comparing anything. The copy and its
@@ -31,6 +32,8 @@ const DIFF_SEEDS: &str = "10";
 const DIFF_OPS: &str = "1000";
 /// The archive's seeded test must catch a bug within this many seeds.
 const ARCHIVE_SEEDS: &str = "20";
+/// The simulation of slow members must catch a bug within this many seeds, as many as CI runs.
+const SLOW_SEEDS: &str = "24";
 /// The operator's simulation must catch a bug within this many histories, as CI plays them.
 const HISTORIES: &str = "10000";
 /// A suite that runs longer is killed, and the bug counts as missed.
@@ -234,6 +237,7 @@ fn plant_and_test(root: &Path, folder: &Path, plant: &Patch) -> Result<Found> {
     let seeded = match plant.caught_by.as_str() {
         // Only the random histories: a scripted scenario knows where to look.
         "operator-sim" => Some(["--test=sim", "random_histories", "history "]),
+        "slow-sim" => Some(["--test=sim", "a_slow_majority", "SEED="]),
         "archive-seeds" => Some(["--lib", "archive::tests::", "seed "]),
         _ => None,
     };
@@ -286,6 +290,7 @@ fn by_seeded_test(
             .current_dir(tree)
             .env("CARGO_TARGET_DIR", target)
             .env("BALLAST_HISTORIES", HISTORIES)
+            .env("BALLAST_SIM_SEEDS", SLOW_SEEDS)
             .env("BALLAST_ARCHIVE_SEEDS", ARCHIVE_SEEDS);
         command
     };
