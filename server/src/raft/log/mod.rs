@@ -21,6 +21,7 @@ use ballast_api::etcdserverpb::RequestOp;
 use ballast_storage::mvcc::Store;
 use ballast_storage::wal::{Done, Wal};
 use ballast_storage::{LogPosition, StorageError};
+use futures::Stream;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
@@ -36,7 +37,7 @@ use crate::raft::failure::StopSignal;
 /// The size of the entry cache: enough for the entries between append and apply.
 const RECENT_ENTRIES_MAX: usize = 2048;
 const RECENT_BYTES_MAX: usize = 16 << 20;
-/// The size limit of one read for replication.
+/// The size limit of one read for replication or for apply.
 const READ_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug, Default)]
@@ -181,6 +182,38 @@ impl LogStore {
             .collect()
     }
 
+    /// The entries that the log has of a range of openraft's indexes. They are read as they are
+    /// needed, because a member that returns may have more to apply than it has memory.
+    fn entries<RB: RangeBounds<u64>>(
+        &self,
+        range: &RB,
+    ) -> impl Iterator<Item = io::Result<Entry>> + use<'_, RB> {
+        // openraft's indexes are one less than the WAL's.
+        let mut next = match range.start_bound() {
+            Bound::Included(start) => start + 1,
+            Bound::Excluded(start) => start + 2,
+            Bound::Unbounded => 1,
+        }
+        .max(self.wal.purged().index + 1);
+        let last = match range.end_bound() {
+            Bound::Included(end) => end + 1,
+            Bound::Excluded(end) => *end,
+            Bound::Unbounded => self.wal.last().index,
+        };
+        let mut read = Vec::new().into_iter();
+        std::iter::from_fn(move || {
+            if read.len() == 0 {
+                read = match self.read(next, last, READ_BYTES_MAX) {
+                    Ok(entries) => entries.into_iter(),
+                    Err(error) => return Some(Err(error)),
+                };
+            }
+            let entry = read.next()?;
+            next = position(&entry.log_id).index + 1;
+            Some(Ok(entry))
+        })
+    }
+
     /// The number of completed writes, or None if no write is pending.
     pub(super) fn pending_progress(&self) -> Option<u64> {
         let completed = self.writes.completed.load(Ordering::Relaxed);
@@ -229,31 +262,14 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        // openraft's indexes are one less than the WAL's.
-        let first = match range.start_bound() {
-            Bound::Included(start) => start + 1,
-            Bound::Excluded(start) => start + 2,
-            Bound::Unbounded => 1,
-        }
-        .max(self.wal.purged().index + 1);
-        let last = match range.end_bound() {
-            Bound::Included(end) => end + 1,
-            Bound::Excluded(end) => *end,
-            Bound::Unbounded => self.wal.last().index,
-        };
-        let mut out = self.read(first, last, usize::MAX)?;
-        // A read from disk may end where the cached entries begin.
-        while let Some(next) = out.last().map(|entry| position(&entry.log_id).index + 1) {
-            if next > last {
-                break;
-            }
-            let more = self.read(next, last, usize::MAX)?;
-            if more.is_empty() {
-                break;
-            }
-            out.extend(more);
-        }
-        Ok(out)
+        self.entries(&range).collect()
+    }
+
+    async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = Result<Entry, io::Error>> + OptionalSend {
+        futures::stream::iter(self.entries(&range))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

@@ -13,7 +13,8 @@ use futures::{Stream, StreamExt};
 use openraft::errors::ClientWriteError;
 use openraft::raft::AppendEntriesRequest;
 use pb::refusal::Reason;
-use tokio::sync::mpsc;
+use prost::Message;
+use tokio::sync::{Semaphore, mpsc};
 use tonic::Status;
 
 use crate::raft::ProposeError;
@@ -24,6 +25,9 @@ use crate::raft::peer::wire::{self, WireError};
 
 /// Refusals queued for sending.
 const REFUSALS_MAX: usize = 1024;
+/// The append requests that a follower takes before the first of them is synced. openraft limits
+/// only their number.
+const UNSYNCED_BYTES_MAX: usize = 8 << 20;
 
 fn unreadable(error: &WireError) -> Status {
     tracing::error!(%error, "failed to decode a Raft message from a peer; if the peer runs a newer release, upgrade this member");
@@ -47,9 +51,15 @@ impl RaftNode {
     {
         // The first broken or rejected request ends the stream, and the leader opens a new one.
         let requests = merge_appends(requests.scan((), |(), request| ready(request.ok())));
-        let readable = requests.scan(Arc::clone(&self), |node, request| {
-            let node = Arc::clone(node);
+        let window = Arc::new(Semaphore::new(UNSYNCED_BYTES_MAX));
+        // openraft answers each request in turn, which frees its part of the window.
+        let (taken, mut unanswered) = mpsc::unbounded_channel();
+        let readable = requests.scan(Arc::clone(&self), move |node, request| {
+            let (node, taken) = (Arc::clone(node), taken.clone());
+            let bytes = request.encoded_len().min(UNSYNCED_BYTES_MAX);
+            let room = Arc::clone(&window).acquire_many_owned(bytes as u32);
             async move {
+                taken.send(room.await.ok()?).ok()?;
                 let request = node.decode_append(request).ok()?;
                 node.hear_leader(request.vote.leader_id.term).await;
                 Some(request)
@@ -59,6 +69,7 @@ impl RaftNode {
         // Boxed, because its own type would keep `self` borrowed.
         let answers: BoxStream<'static, _> = self.raft().stream_append(readable).boxed();
         answers.filter_map(move |answer| {
+            drop(unanswered.try_recv());
             let reply = answer.as_ref().map(wire::append_reply_to_pb);
             let is_repeated =
                 matches!(answer, Ok(Ok(matching)) if reported.replace(matching) == Some(matching));
