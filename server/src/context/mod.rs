@@ -98,6 +98,7 @@ impl Context {
         } = replica;
         let budget = Budget::new(limits.response_memory_bytes);
         hub.limit_prev_kvs(budget.response_bytes_max());
+        hub.backlog.limit(limits.response_memory_bytes / 4);
         if let Tokens::Simple(ttl) = auth_settings.tokens {
             auth.set_token_ttl(ttl);
         }

@@ -25,8 +25,6 @@ use super::hub::{Core, Hub, wants};
 use super::mailbox::Events;
 use super::watcher_set::{KeyRange, Target, WatcherId, WatcherSet};
 
-/// Bytes of history read in one round, and so roughly the largest catch-up response.
-const HISTORY_BYTES_MAX: usize = 8 << 20;
 /// Commits taken from the ring in one round.
 const RING_COMMITS_MAX: usize = 4096;
 /// Mailbox entries created in one round for the whole group. Bounds memory when many watchers share
@@ -42,8 +40,8 @@ struct History {
     read_to: i64,
     /// The store's revision at the time of the read, for the response headers.
     current: i64,
-    /// The memory of `commits` if this read allocated it, and 0 if they are the ring's.
-    loaded_bytes: usize,
+    /// Whether this read allocated `commits`. If not, they are the ring's.
+    is_loaded: bool,
 }
 
 /// A watcher of the group, and the (commit, event) indexes that this round found for it.
@@ -122,7 +120,7 @@ impl Hub {
             let state = self.ring.lock();
             let recent = state
                 .ring
-                .commits_from(from, RING_COMMITS_MAX, HISTORY_BYTES_MAX);
+                .commits_from(from, RING_COMMITS_MAX, self.backlog.step_bytes());
             (recent, state.ring.head())
         };
         // An event at the compacted revision is sent without `prev_kv`. The ring's copy may already
@@ -132,7 +130,7 @@ impl Hub {
                 read_to: commits.last().map_or(head.max(from - 1), |c| c.revision),
                 commits,
                 current: head,
-                loaded_bytes: 0,
+                is_loaded: false,
             });
         }
         if from > view.revision() {
@@ -141,14 +139,13 @@ impl Hub {
                 commits: Vec::new(),
                 read_to: from - 1,
                 current: view.revision(),
-                loaded_bytes: 0,
+                is_loaded: false,
             });
         }
-        let (events, next) = view.events(from, HISTORY_BYTES_MAX)?;
-        let commits = Commit::from_history(events);
+        let (events, next) = view.events(from, self.backlog.step_bytes())?;
         Ok(History {
-            loaded_bytes: commits.iter().map(|commit| commit.bytes).sum(),
-            commits,
+            is_loaded: true,
+            commits: Commit::from_history(events),
             read_to: next - 1,
             current: view.revision(),
         })
@@ -207,7 +204,7 @@ impl Hub {
             let rest = self.ring.lock().ring.commits_from(
                 read_to + 1,
                 (core.matched - read_to) as usize,
-                HISTORY_BYTES_MAX,
+                self.backlog.step_bytes(),
             );
             let set = local_set(&group);
             let view = self.store.view();
@@ -255,7 +252,7 @@ impl Hub {
                 }
             }
         }
-        charge(&core, &mut by_stream, history.loaded_bytes);
+        self.count_history(&core, &mut by_stream, history);
         for (stream, events) in by_stream {
             core.mailbox(stream)
                 .put_history(events, history.current.max(read_to), read_to);
@@ -264,6 +261,17 @@ impl Hub {
             core.mailbox(stream).sub_unsynced();
         }
         self.set_changed(&core);
+    }
+
+    /// Counts the memory that a round has allocated, the previous values included.
+    fn count_history(&self, core: &Core, by_stream: &mut HashMap<u32, Events>, history: &History) {
+        let commits = history.commits.iter();
+        if history.is_loaded {
+            charge(core, by_stream, commits.map(|it| it.held_bytes()).sum());
+        } else {
+            let mut state = self.ring.lock();
+            commits.for_each(|commit| state.ring.recount(commit));
+        }
     }
 }
 

@@ -14,6 +14,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{encode_varint, encoded_len_varint};
 
+use super::backlog::{Backlog, Counted};
+
 /// Tag of `WatchResponse.events`: field 11, length-delimited.
 const EVENTS_TAG: u8 = 0x5a;
 /// Tags of `Event`: type (varint), kv and prev_kv (length-delimited).
@@ -32,8 +34,10 @@ pub(crate) struct Commit {
     encoded: OnceLock<Box<[Encoded]>>,
     /// Estimated memory that this commit keeps alive, without previous values.
     pub(crate) bytes: usize,
-    /// The size of the previous values loaded so far.
+    /// The size of all previous values, and of those loaded so far.
+    pub(super) stored_prev_bytes: usize,
     prev_bytes: AtomicU64,
+    queued: OnceLock<Counted>,
 }
 
 #[derive(Debug, Default)]
@@ -50,10 +54,12 @@ impl Commit {
             .sum();
         Self {
             revision,
+            stored_prev_bytes: events.iter().map(|e| e.prev_bytes as usize).sum(),
             events,
             encoded: OnceLock::new(),
             bytes,
             prev_bytes: AtomicU64::new(0),
+            queued: OnceLock::new(),
         }
     }
 
@@ -75,9 +81,14 @@ impl Commit {
         commits
     }
 
-    /// The size of the previous values that its encoded events hold by now.
-    pub(crate) fn prev_bytes(&self) -> usize {
-        self.prev_bytes.load(Ordering::Relaxed) as usize
+    /// The memory that it keeps alive, with the previous values loaded by now.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.bytes + self.prev_bytes.load(Ordering::Relaxed) as usize
+    }
+
+    /// Counts it in the backlog, unless another stream has done that.
+    pub(super) fn count_in(&self, backlog: &Arc<Backlog>) {
+        self.queued.get_or_init(|| backlog.count(self.held_bytes()));
     }
 
     fn slot(&self, event: usize) -> &Encoded {
@@ -93,12 +104,14 @@ impl Commit {
             .get_or_init(|| encode(&self.events[event], None))
     }
 
-    /// The encoded event with `prev_kv`, if [`prepare_prev`](Self::prepare_prev) found one.
+    /// The encoded event with `prev_kv`, if [`prepare_prev`](Self::prepare_prev) found one. The
+    /// result never changes, because a response's length is sent before its events.
     pub(crate) fn with_prev(&self, event: usize) -> &Bytes {
-        self.slot(event)
-            .with_prev
-            .get()
-            .unwrap_or_else(|| self.plain(event))
+        let with_prev = &self.slot(event).with_prev;
+        if self.events[event].prev.is_none() {
+            return self.plain(event);
+        }
+        with_prev.get_or_init(|| self.plain(event).clone())
     }
 
     /// Loads the event's `prev_kv`, once for all watchers. May block on a disk read. Once the
@@ -195,6 +208,7 @@ mod tests {
                 ..KeyValue::default()
             },
             prev: None,
+            prev_bytes: 0,
         }
     }
 

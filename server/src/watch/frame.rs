@@ -5,10 +5,8 @@
 //! Fields are written in order and zeros are omitted, so the bytes equal a protobuf encoder's.
 
 use ballast_api::{ClusterId, MemberId};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, BytesMut};
 use prost::encoding::{encode_varint, encoded_len_varint};
-
-use crate::net::grpc_frames::FRAME_HEADER_BYTES;
 
 /// The ids in every response header. They are constant for the life of the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,21 +29,11 @@ pub(crate) struct Head {
     pub(crate) fragment: bool,
 }
 
-/// Appends one framed response.
-pub(crate) fn write<'a>(
-    out: &mut BytesMut,
-    ids: HeaderIds,
-    head: &Head,
-    events: impl Iterator<Item = &'a Bytes>,
-) {
-    let start = out.len();
-    out.put_bytes(0, FRAME_HEADER_BYTES);
+/// Appends the start of a framed response. Events of `events_bytes` in all must follow.
+pub(crate) fn write_head(out: &mut BytesMut, ids: HeaderIds, head: &Head, events_bytes: usize) {
+    out.put_u8(0);
+    out.put_u32((head_len(ids, head) + events_bytes) as u32);
     put_head(out, ids, head);
-    for event in events {
-        out.extend_from_slice(event);
-    }
-    let len = (out.len() - start - FRAME_HEADER_BYTES) as u32;
-    out[start + 1..start + FRAME_HEADER_BYTES].copy_from_slice(&len.to_be_bytes());
 }
 
 /// The encoded size of the message without its events.
@@ -119,6 +107,7 @@ mod tests {
     use prost::Message;
 
     use super::*;
+    use crate::net::grpc_frames::FRAME_HEADER_BYTES;
 
     #[test]
     fn a_response_has_the_same_bytes_as_with_prost() {
@@ -142,7 +131,7 @@ mod tests {
         ];
         for head in heads {
             let mut out = BytesMut::new();
-            write(&mut out, ids, &head, std::iter::empty());
+            write_head(&mut out, ids, &head, 0);
             let expected = pb::WatchResponse {
                 header: Some(pb::ResponseHeader {
                     cluster_id: ids.cluster_id.0,

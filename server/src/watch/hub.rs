@@ -29,6 +29,7 @@ use ballast_storage::{MvccError, ReadError};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use super::backlog::Backlog;
 use super::commit::Commit;
 use super::mailbox::{Events, Mailbox};
 use super::metrics::WatchMetrics;
@@ -76,6 +77,7 @@ pub struct Hub {
     progress_waiters: Mutex<Vec<Arc<Mailbox>>>,
     read_progress: ReadProgress,
     prev_bytes_max: AtomicU64,
+    pub backlog: Arc<Backlog>,
     pub(super) catch_up: Signal,
     pub(super) stopping: AtomicBool,
     pub(super) metrics: WatchMetrics,
@@ -205,6 +207,7 @@ impl Hub {
             progress_waiters: Mutex::default(),
             read_progress: ReadProgress::default(),
             prev_bytes_max: AtomicU64::new(u64::MAX),
+            backlog: Arc::default(),
             catch_up: Signal::default(),
             stopping: AtomicBool::new(false),
             metrics,
@@ -577,7 +580,8 @@ pub(crate) struct StreamHandle {
 
 impl StreamHandle {
     pub(crate) fn open(hub: &Arc<Hub>, account: Account) -> Self {
-        let mailbox = Arc::new(Mailbox::new(hub.metrics.pending_events.clone(), account));
+        let pending = hub.metrics.pending_events.clone();
+        let mailbox = Arc::new(Mailbox::new(pending, account, Arc::clone(&hub.backlog)));
         let mut core = hub.core.lock();
         let entry = Some(StreamEntry {
             mailbox: mailbox.clone(),

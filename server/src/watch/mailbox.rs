@@ -2,7 +2,8 @@
 //!
 //! Promises: the queue is bounded. At [`PENDING_ENTRIES_MAX`] or [`PENDING_BYTES_MAX`] it is full,
 //! and a watcher with a new event becomes unsynced. Catch-up resumes the watcher once the queue is
-//! less than half full.
+//! less than half full. While all streams together hold too much (`backlog.rs`), a queue is full
+//! much sooner.
 //!
 //! etcd: the channel of 128 responses in mvcc.watchStream, and its victims.
 
@@ -14,6 +15,7 @@ use std::task::{Context, Poll, Waker};
 use parking_lot::Mutex;
 use prometheus::IntGauge;
 
+use super::backlog::Backlog;
 use super::commit::Commit;
 use crate::net::account::{Account, Charge};
 
@@ -21,6 +23,8 @@ use crate::net::account::{Account, Charge};
 const PENDING_ENTRIES_MAX: usize = 64 << 10;
 /// Bytes of commits that one stream's pending entries may keep alive.
 const PENDING_BYTES_MAX: usize = 4 << 20;
+/// The same while the backlog is full.
+const PENDING_BYTES_SCARCE: usize = 64 << 10;
 
 /// An event for a watcher: indexes into the delivery's commits and that commit's events.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +41,8 @@ pub(crate) struct Events {
     pub(crate) entries: Vec<Entry>,
     /// The stream's part of the memory of commits that were read from the store.
     pub(crate) charge: Option<Charge>,
+    /// What the mailbox has counted. The commits may load further previous values meanwhile.
+    counted_bytes: usize,
 }
 
 impl Events {
@@ -56,7 +62,7 @@ impl Events {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.commits.iter().map(|c| c.bytes).sum()
+        self.commits.iter().map(|c| c.held_bytes()).sum()
     }
 }
 
@@ -77,6 +83,7 @@ pub(crate) struct Mailbox {
     pub(crate) account: Account,
     entries: AtomicUsize,
     bytes: AtomicUsize,
+    backlog: Arc<Backlog>,
     /// The gauge of pending events, shared by all streams.
     pending: IntGauge,
     /// An unsynced watcher is waiting for room in this mailbox.
@@ -108,10 +115,11 @@ pub(crate) struct Position {
 }
 
 impl Mailbox {
-    pub(crate) fn new(pending: IntGauge, account: Account) -> Self {
+    pub(crate) fn new(pending: IntGauge, account: Account, backlog: Arc<Backlog>) -> Self {
         Self {
             inner: Mutex::default(),
             account,
+            backlog,
             pending,
             entries: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
@@ -120,37 +128,45 @@ impl Mailbox {
         }
     }
 
+    fn bytes_max(&self) -> usize {
+        if self.backlog.is_full() {
+            PENDING_BYTES_SCARCE
+        } else {
+            PENDING_BYTES_MAX
+        }
+    }
+
     pub(crate) fn is_full(&self) -> bool {
         self.entries.load(Ordering::SeqCst) >= PENDING_ENTRIES_MAX
-            || self.bytes.load(Ordering::SeqCst) >= PENDING_BYTES_MAX
+            || self.bytes.load(Ordering::SeqCst) >= self.bytes_max()
     }
 
     /// Whether catch-up may add events. It resumes below half full, so that it works in large
     /// steps.
     pub(crate) fn has_room(&self) -> bool {
         self.entries.load(Ordering::SeqCst) < PENDING_ENTRIES_MAX / 2
-            && self.bytes.load(Ordering::SeqCst) < PENDING_BYTES_MAX / 2
+            && self.bytes.load(Ordering::SeqCst) < self.bytes_max() / 2
     }
 
     /// Queues events from the dispatcher, which has now queued all of this stream's up to `up_to`.
-    pub(crate) fn put_live(&self, events: Events, up_to: i64) {
+    pub(crate) fn put_live(&self, mut events: Events, up_to: i64) {
         let mut inner = self.inner.lock();
         if self.is_closed() {
             return;
         }
-        self.count(&events);
+        self.count(&mut events);
         inner.up_to = inner.up_to.max(up_to);
         inner.deliveries.push(Delivery::Live(events));
         wake(inner);
     }
 
     /// Queues events from catch-up. None of them is newer than `read_to`.
-    pub(crate) fn put_history(&self, events: Events, revision: i64, read_to: i64) {
+    pub(crate) fn put_history(&self, mut events: Events, revision: i64, read_to: i64) {
         let mut inner = self.inner.lock();
         if self.is_closed() {
             return;
         }
-        self.count(&events);
+        self.count(&mut events);
         inner.floor = inner.floor.max(read_to);
         inner
             .deliveries
@@ -240,11 +256,15 @@ impl Mailbox {
         })
     }
 
-    fn count(&self, events: &Events) {
+    fn count(&self, events: &mut Events) {
+        events.counted_bytes = events.bytes();
+        for commit in &events.commits {
+            commit.count_in(&self.backlog);
+        }
         self.pending.add(events.entries.len() as i64);
         self.entries
             .fetch_add(events.entries.len(), Ordering::SeqCst);
-        self.bytes.fetch_add(events.bytes(), Ordering::SeqCst);
+        self.bytes.fetch_add(events.counted_bytes, Ordering::SeqCst);
     }
 
     /// Frees the room of events that have been written. Returns true if catch-up should resume.
@@ -252,7 +272,7 @@ impl Mailbox {
         self.pending.sub(events.entries.len() as i64);
         self.entries
             .fetch_sub(events.entries.len(), Ordering::SeqCst);
-        self.bytes.fetch_sub(events.bytes(), Ordering::SeqCst);
+        self.bytes.fetch_sub(events.counted_bytes, Ordering::SeqCst);
         self.lagging.load(Ordering::SeqCst)
             && self.has_room()
             && self.lagging.swap(false, Ordering::SeqCst)

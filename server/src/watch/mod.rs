@@ -18,6 +18,7 @@
 //! etcd: server/storage/mvcc/watchable_store.go, which wraps the store. The hub is separate from
 //! it.
 
+mod backlog;
 mod catch_up;
 mod commit;
 pub(crate) mod frame;
@@ -29,6 +30,7 @@ mod read_progress;
 mod ring;
 mod watcher_set;
 
+pub use backlog::Backlog;
 pub(crate) use commit::Commit;
 pub use frame::HeaderIds;
 pub use hub::Hub;

@@ -10,7 +10,7 @@ use super::commit::Commit;
 /// Enough that a watcher reconnecting after a brief network fault finds all the commits it missed.
 const RING_COMMITS_MAX: usize = 8192;
 /// Memory that the ring's commits may keep alive.
-const RING_BYTES_MAX: usize = 16 << 20;
+pub(super) const RING_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct Ring {
@@ -47,7 +47,7 @@ impl Ring {
         let slot = usize::try_from(commit.revision - self.first()).ok();
         if let Some((_, share)) = slot.and_then(|slot| self.commits.get_mut(slot)) {
             self.bytes -= *share;
-            *share = commit.bytes + commit.prev_bytes();
+            *share = commit.held_bytes();
             self.bytes += *share;
             self.evict();
         }
@@ -72,7 +72,7 @@ impl Ring {
     }
 
     /// Returns the commits from `start` on, up to the limits, or `None` if `start` has been
-    /// evicted.
+    /// evicted. Their previous values count, because the caller may load them.
     pub(crate) fn commits_from(
         &self,
         start: i64,
@@ -89,7 +89,7 @@ impl Ring {
             .map(|(commit, _)| commit)
             .take_while(|c| {
                 let before = bytes;
-                bytes += c.bytes;
+                bytes += c.bytes + c.stored_prev_bytes;
                 before < bytes_max
             })
             .cloned()

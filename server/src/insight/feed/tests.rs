@@ -14,6 +14,7 @@ fn record(feed: &Feed, index: u64, keys: usize, value_bytes: usize) {
             ..Default::default()
         },
         prev: None,
+        prev_bytes: 0,
     };
     feed.record(|| Entry {
         index,

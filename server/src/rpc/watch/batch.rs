@@ -4,6 +4,8 @@
 //! events share one up to etcd's 1,000 revisions, whatever their size. A revision is split only for
 //! a watcher that requested fragments.
 //!
+//! Promises: a large response is written a chunk at a time, so no watcher has a copy of it.
+//!
 //! etcd: sendFragments in server/etcdserver/api/v3rpc/watch.go; batches in watcher_group.go.
 
 use std::sync::Arc;
@@ -19,6 +21,8 @@ use crate::watch::{Commit, Delivery, Events};
 /// A response of live events takes no further revision beyond this size, well below the 4 MiB that
 /// gRPC libraries accept by default.
 const LIVE_BYTES_MAX: usize = 1 << 20;
+/// The events of a response are copied until the chunk has this size.
+const COPIED_BYTES_MAX: usize = 256 << 10;
 /// Revisions in one response, as in etcd.
 const REVISIONS_MAX: usize = 1000;
 
@@ -38,8 +42,19 @@ pub(super) struct Batch {
     /// Each watcher's slot and first link, ordered by first event.
     order: Vec<(u32, u32)>,
     at: usize,
-    /// The link at which the current watcher's next response starts.
+    /// The link of the current watcher's next event.
     cursor: u32,
+    unfinished: Option<Response>,
+}
+
+/// A response that has been begun. It is one message, or a message for each fragment.
+#[derive(Debug)]
+struct Response {
+    head: Head,
+    prev_kv: bool,
+    /// The links after the events of the current message, and after all its events.
+    message_end: u32,
+    end: u32,
 }
 
 /// A node in the linked list of one watcher's entries.
@@ -97,6 +112,7 @@ impl Batch {
             order,
             at: 0,
             cursor,
+            unfinished: None,
         }
     }
 
@@ -138,7 +154,7 @@ impl Batch {
         settings: ResponseSettings,
         watchers: &mut Watchers,
     ) -> bool {
-        self.reserve(out, bytes_max);
+        self.reserve(out, bytes_max, watchers);
         while let Some((slot, _)) = self.order.get(self.at) {
             if out.len() >= bytes_max {
                 return false;
@@ -147,24 +163,30 @@ impl Batch {
                 watcher.idle = false;
                 let (watch_id, prev_kv, fragment) =
                     (watcher.watch_id, watcher.prev_kv, watcher.fragment);
-                self.cursor = self.write_response(out, settings, watch_id, prev_kv, fragment);
+                self.begin_response(out, settings, watch_id, prev_kv, fragment);
+                if !self.finish_response(out, settings) {
+                    return false;
+                }
             } else {
                 // The watcher was cancelled between two chunks.
-                self.cursor = NIL;
-            }
-            if self.cursor == NIL {
-                self.at += 1;
-                self.cursor = self.order.get(self.at).map_or(NIL, |(_, link)| *link);
+                self.next_watcher();
             }
         }
         true
     }
 
+    fn next_watcher(&mut self) {
+        self.at += 1;
+        self.cursor = self.order.get(self.at).map_or(NIL, |(_, link)| *link);
+    }
+
     /// Reserves the expected space. The watchers of one stream mostly get events of the same size.
-    fn reserve(&self, out: &mut BytesMut, bytes_max: usize) {
-        if self.cursor != NIL {
+    fn reserve(&self, out: &mut BytesMut, bytes_max: usize, watchers: &mut Watchers) {
+        if let Some((slot, _)) = self.order.get(self.at)
+            && let Some(watcher) = watchers.by_slot_mut(*slot)
+        {
             let watchers = self.order.len() - self.at;
-            let per_watcher = HEAD_BYTES_ESTIMATE + self.bytes(self.cursor, true).len();
+            let per_watcher = HEAD_BYTES_ESTIMATE + self.bytes(self.cursor, watcher.prev_kv).len();
             out.reserve((watchers * per_watcher).min(bytes_max + per_watcher));
         }
     }
@@ -184,41 +206,74 @@ impl Batch {
         }
     }
 
-    /// Writes the response that starts at the cursor. Returns the first link of the next one.
-    fn write_response(
-        &self,
+    /// Begins the response that starts at the cursor.
+    fn begin_response(
+        &mut self,
         out: &mut BytesMut,
         settings: ResponseSettings,
         watch_id: i64,
         prev_kv: bool,
         fragment: bool,
-    ) -> u32 {
+    ) {
         let (end, last_revision, bytes) = self.measure(prev_kv);
-        let mut head = Head {
+        let head = Head {
             revision: self.history.unwrap_or(0).max(last_revision),
             term: settings.term,
             leader: settings.leader,
             watch_id,
             ..Head::default()
         };
+        let mut response = Response {
+            head,
+            prev_kv,
+            message_end: end,
+            end,
+        };
         let single = self.links[self.cursor as usize].next == end;
-        let size = frame::head_len(settings.ids, &head) + bytes;
+        let size = frame::head_len(settings.ids, &response.head) + bytes;
         if !fragment || single || size < settings.fragment_bytes {
-            out.reserve(FRAME_HEADER_BYTES + size);
-            let events = self.chain(self.cursor, end).map(|l| self.bytes(l, prev_kv));
-            frame::write(out, settings.ids, &head, events);
-            return end;
+            out.reserve(FRAME_HEADER_BYTES + size.min(COPIED_BYTES_MAX));
+            frame::write_head(out, settings.ids, &response.head, bytes);
+        } else {
+            self.begin_fragment(out, settings, &mut response);
         }
-        head.fragment = true;
-        let mut start = self.cursor;
-        while start != end {
-            let cut = self.cut(start, end, prev_kv, settings, &head);
-            head.fragment = cut != end;
-            let events = self.chain(start, cut).map(|l| self.bytes(l, prev_kv));
-            frame::write(out, settings.ids, &head, events);
-            start = cut;
+        self.unfinished = Some(response);
+    }
+
+    fn begin_fragment(&self, out: &mut BytesMut, settings: ResponseSettings, of: &mut Response) {
+        of.head.fragment = true;
+        of.message_end = self.cut(self.cursor, of.end, of.prev_kv, settings, &of.head);
+        of.head.fragment = of.message_end != of.end;
+        let events = self.chain(self.cursor, of.message_end);
+        let bytes = events.map(|link| self.bytes(link, of.prev_kv).len()).sum();
+        frame::write_head(out, settings.ids, &of.head, bytes);
+    }
+
+    /// Goes on with a response that has been begun, if there is one. Nothing else may be written
+    /// to the stream until this has returned true.
+    pub(super) fn finish_response(
+        &mut self,
+        out: &mut BytesMut,
+        settings: ResponseSettings,
+    ) -> bool {
+        let Some(mut response) = self.unfinished.take() else {
+            return true;
+        };
+        while self.cursor != response.end {
+            if out.len() >= COPIED_BYTES_MAX {
+                self.unfinished = Some(response);
+                return false;
+            }
+            if self.cursor == response.message_end {
+                self.begin_fragment(out, settings, &mut response);
+            }
+            out.extend_from_slice(self.bytes(self.cursor, response.prev_kv));
+            self.cursor = self.links[self.cursor as usize].next;
         }
-        end
+        if self.cursor == NIL {
+            self.next_watcher();
+        }
+        true
     }
 
     /// Iterates over the links from `start` up to but excluding `end`.

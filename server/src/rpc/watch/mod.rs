@@ -134,7 +134,7 @@ impl WatchService {
     }
 }
 
-/// The response's body: chunks of whole messages, then the status.
+/// The response's body: chunks of messages, then the status.
 struct WatchBody {
     session: Session,
     out: BytesMut,

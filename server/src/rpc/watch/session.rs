@@ -217,6 +217,9 @@ impl Session {
         cx: &mut Context<'_>,
         out: &mut BytesMut,
     ) -> Result<(), Status> {
+        if !self.finish_response(out) {
+            return Ok(());
+        }
         if let Some(lost) = &mut self.leader_lost
             && lost.poll_unpin(cx).is_ready()
         {
@@ -467,6 +470,13 @@ impl Session {
         false
     }
 
+    /// Returns false while a large response is unfinished.
+    fn finish_response(&mut self, out: &mut BytesMut) -> bool {
+        let settings = self.batch.is_some().then(|| self.settings());
+        let unfinished = self.batch.as_mut().zip(settings);
+        unfinished.is_none_or(|(batch, settings)| batch.finish_response(out, settings))
+    }
+
     /// Writes up to one chunk of the deliveries taken from the mailbox.
     fn write_events(&mut self, out: &mut BytesMut) {
         let settings = self.settings();
@@ -602,7 +612,7 @@ impl Session {
             leader: settings.leader,
             ..head
         };
-        frame::write(out, settings.ids, &head, std::iter::empty());
+        frame::write_head(out, settings.ids, &head, 0);
     }
 
     fn settings(&self) -> ResponseSettings {

@@ -195,8 +195,9 @@ impl View {
     }
 
     /// Returns the events from `start` up to this view's revision, and the revision to continue
-    /// from. Stops at a revision boundary after about `bytes_max`. Fails with `Compacted` if
-    /// `start` is below the compact revision; equal is allowed (etcd#18089).
+    /// from. Stops at a revision boundary after about `bytes_max`, in which the previous values
+    /// count too. Fails with `Compacted` if `start` is below the compact revision; equal is allowed
+    /// (etcd#18089).
     pub fn events(&self, start: i64, bytes_max: usize) -> Result<(Vec<Event>, i64), ReadError> {
         let start = start.max(0);
         let compacted = |keyspace: &Keyspace| {
@@ -227,10 +228,7 @@ impl View {
             if bytes >= bytes_max && !out.is_empty() {
                 return (out, *revision);
             }
-            bytes += events
-                .iter()
-                .map(|e| e.kv.key.len() + e.kv.value.len())
-                .sum::<usize>();
+            bytes += events.iter().map(Event::bytes_with_prev).sum::<usize>();
             out.extend(events.iter().cloned());
         }
         (out, self.revision() + 1)
@@ -262,25 +260,17 @@ impl View {
                 .tree
                 .get(&kv.key)
                 .and_then(|index| index.before(Revision::new(revision.main, 0)))
-                .filter(|_| tombstone || kv.create_revision != revision.main)
-                .map(|record| record.revision());
+                .filter(|_| tombstone || kv.create_revision != revision.main);
+            bytes += prev.map_or(0, |record| record.bytes as usize);
             out.push(if tombstone {
                 let kv = KeyValue {
                     key: kv.key,
                     mod_revision: revision.main,
                     ..KeyValue::default()
                 };
-                Event {
-                    kind: EventKind::Delete,
-                    kv,
-                    prev,
-                }
+                Event::new(EventKind::Delete, kv, prev)
             } else {
-                Event {
-                    kind: EventKind::Put,
-                    kv,
-                    prev,
-                }
+                Event::new(EventKind::Put, kv, prev)
             });
         }
         self.check_gap(gaps.see(Revision::new(self.revision() + 1, 0)))?;

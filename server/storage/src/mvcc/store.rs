@@ -35,7 +35,7 @@ use crate::mvcc::compact::CompactQueue;
 use crate::mvcc::cursor::Cursors;
 use crate::mvcc::hash::StoredHashes;
 use crate::mvcc::hold::Holds;
-use crate::mvcc::key_index::KeyIndex;
+use crate::mvcc::key_index::{KeyIndex, Record};
 use crate::mvcc::small::SmallTables;
 use crate::mvcc::sorted::Sorter;
 use crate::mvcc::tree::Tree;
@@ -87,6 +87,24 @@ pub struct Event {
     /// The revision of `prev_kv`, to be read with [`View::record`]. None if the key did not exist
     /// before the transaction, or if this put creates it.
     pub prev: Option<Revision>,
+    /// The encoded size of that record, or 0.
+    pub prev_bytes: u32,
+}
+
+impl Event {
+    pub(super) fn new(kind: EventKind, kv: KeyValue, prev: Option<Record>) -> Self {
+        Self {
+            kind,
+            kv,
+            prev: prev.map(|record| record.revision()),
+            prev_bytes: prev.map_or(0, |record| record.bytes),
+        }
+    }
+
+    /// The size of its key and value, and of the previous ones.
+    pub fn bytes_with_prev(&self) -> usize {
+        self.kv.key.len() + self.kv.value.len() + self.prev_bytes as usize
+    }
 }
 
 /// Bytes on disk, after compression. `allocated` is what etcd calls dbSize, `in_use` dbSizeInUse.

@@ -219,6 +219,7 @@ mod tests {
                 ..KeyValue::default()
             },
             prev: prev.map(|main| Revision::new(main, 0)),
+            prev_bytes: 0,
         }
     }
 

@@ -142,7 +142,7 @@ impl<'a> WriteTxn<'a> {
             *live_bytes += (1 + REVISION_BYTES + bytes) as i64;
             written = Some(kv);
             if let Some(old) = live {
-                prev = Some(old.head().revision());
+                prev = Some(*old.head());
                 old_lease = old.lease();
             }
             let head = Record {
@@ -191,9 +191,8 @@ impl<'a> WriteTxn<'a> {
                 // from before the transaction.
                 prev = if old.head().main == revision.main {
                     old.before(Revision::new(revision.main, 0))
-                        .map(|record| record.revision())
                 } else {
-                    Some(old.head().revision())
+                    Some(*old.head())
                 };
                 old_lease = old.lease();
             }
@@ -225,7 +224,7 @@ impl<'a> WriteTxn<'a> {
         revision: Revision,
         stored: KeyValue,
         event_kv: KeyValue,
-        prev: Option<Revision>,
+        prev: Option<Record>,
     ) {
         self.keyspace.revision = revision.main;
         let tombstone = kind == EventKind::Delete;
@@ -234,11 +233,7 @@ impl<'a> WriteTxn<'a> {
             tombstone,
             kv: Arc::new(stored),
         });
-        self.events.push(Event {
-            kind,
-            kv: event_kv,
-            prev,
-        });
+        self.events.push(Event::new(kind, event_kv, prev));
     }
 
     /// Writes a record of a small table in the same batch.

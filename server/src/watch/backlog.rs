@@ -1,0 +1,63 @@
+//! Sums the memory of the commits that have been queued for any watch stream.
+//!
+//! Streams share commits, so the sum of their mailboxes would count a commit many times. Here it
+//! counts once, from when it is first queued until it is freed.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use super::ring::RING_BYTES_MAX;
+
+/// A step of catching up takes an eighth of the limit, within these bounds.
+const STEP_BYTES_MIN: usize = 1 << 20;
+const STEP_BYTES_MAX: usize = 8 << 20;
+
+#[derive(Debug)]
+pub struct Backlog {
+    bytes: AtomicUsize,
+    bytes_max: AtomicUsize,
+}
+
+/// Counts until it is dropped.
+#[derive(Debug)]
+pub(super) struct Counted(Arc<Backlog>, usize);
+
+impl Default for Backlog {
+    fn default() -> Self {
+        Self {
+            bytes: AtomicUsize::new(0),
+            bytes_max: AtomicUsize::new(usize::MAX),
+        }
+    }
+}
+
+impl Backlog {
+    pub fn limit(&self, bytes_max: u64) {
+        self.bytes_max.store(bytes_max as usize, Relaxed);
+    }
+
+    /// What the streams hold, beyond what the ring might hold anyway.
+    pub fn bytes(&self) -> usize {
+        self.bytes.load(Relaxed).saturating_sub(RING_BYTES_MAX)
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes() > self.bytes_max.load(Relaxed)
+    }
+
+    /// The history to read in one step of catching up.
+    pub(super) fn step_bytes(&self) -> usize {
+        (self.bytes_max.load(Relaxed) / 8).clamp(STEP_BYTES_MIN, STEP_BYTES_MAX)
+    }
+
+    pub(super) fn count(self: &Arc<Self>, bytes: usize) -> Counted {
+        self.bytes.fetch_add(bytes, Relaxed);
+        Counted(Arc::clone(self), bytes)
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.bytes.fetch_sub(self.1, Relaxed);
+    }
+}
