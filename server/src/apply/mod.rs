@@ -14,6 +14,7 @@ mod kv;
 mod lease;
 pub(crate) mod quota;
 pub(crate) mod range;
+pub(crate) mod selection;
 pub(crate) mod txn;
 pub(crate) mod waiters;
 

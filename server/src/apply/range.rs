@@ -145,7 +145,7 @@ pub(crate) fn has_revision_filters(request: &pb::RangeRequest) -> bool {
 
 /// The limit to pass to the store: one more than requested, to learn whether there are more keys. 0
 /// when filtering or sorting needs the whole range.
-fn store_limit(request: &pb::RangeRequest) -> usize {
+pub(super) fn store_limit(request: &pb::RangeRequest) -> usize {
     if request.limit <= 0 || !is_default_order(request) || has_revision_filters(request) {
         return 0;
     }
@@ -154,22 +154,20 @@ fn store_limit(request: &pb::RangeRequest) -> usize {
 }
 
 fn filter(kvs: &mut Vec<KeyValue>, request: &pb::RangeRequest) {
-    if !has_revision_filters(request) {
-        return;
+    if has_revision_filters(request) {
+        kvs.retain(|kv| passes_filters(request, kv.create_revision, kv.mod_revision));
     }
+}
+
+pub(super) fn passes_filters(request: &pb::RangeRequest, created: i64, modified: i64) -> bool {
     let within =
         |value: i64, min: i64, max: i64| (max == 0 || value <= max) && (min == 0 || value >= min);
-    kvs.retain(|kv| {
-        within(
-            kv.mod_revision,
-            request.min_mod_revision,
-            request.max_mod_revision,
-        ) && within(
-            kv.create_revision,
+    within(modified, request.min_mod_revision, request.max_mod_revision)
+        && within(
+            created,
             request.min_create_revision,
             request.max_create_revision,
         )
-    });
 }
 
 fn sort(kvs: &mut [KeyValue], request: &pb::RangeRequest) {

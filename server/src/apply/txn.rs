@@ -17,6 +17,7 @@ use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request;
 use pb::response_op::Response;
 
+use super::selection::{self, Selection};
 use super::waiters::Reads;
 use super::{ApplyError, Failure, kv, range};
 use crate::lease::Lessor;
@@ -89,11 +90,38 @@ impl<'a> Read<'a> {
     }
 
     pub(crate) fn response(&self) -> Result<pb::TxnResponse, Failure> {
+        self.response_by(|range| range::range(self.view, range))
+    }
+
+    /// See [`selection::held_bytes`].
+    pub(crate) fn held_bytes(&self, values_max: u64) -> Result<u64, ReadError> {
+        let held = |range: &&_| selection::held_bytes(self.view, range, values_max);
+        self.ranges.iter().map(held).sum()
+    }
+
+    /// Returns the response without keys, and the keys of each of its ranges.
+    pub(crate) fn select(
+        &self,
+        values_max: u64,
+    ) -> Result<(pb::TxnResponse, Vec<Selection>), Failure> {
+        let mut selections = Vec::new();
+        let response = self.response_by(|range| {
+            let (response, selection) = selection::select(self.view, range, values_max)?;
+            selections.push(selection);
+            Ok(response)
+        })?;
+        Ok((response, selections))
+    }
+
+    fn response_by(
+        &self,
+        mut answer: impl FnMut(&pb::RangeRequest) -> Result<pb::RangeResponse, ReadError>,
+    ) -> Result<pb::TxnResponse, Failure> {
         let mut response = respond(self.request, &self.path, &mut |request| {
             let Request::RequestRange(range) = request else {
                 unreachable!("the transaction is read-only");
             };
-            Ok(Response::ResponseRange(range::range(self.view, range)?))
+            Ok(Response::ResponseRange(answer(range)?))
         })?;
         response.header = Some(super::header_at(self.view.revision()));
         // etcd's metrics count each compare as a range.

@@ -1,20 +1,19 @@
-//! Limits the memory that large responses hold, by making large reads wait for each other.
+//! Limits the memory that large responses hold, by making them wait for each other.
 //!
-//!     large range --> take(bytes) --> read, encode --> send in chunks --> release
+//!     large request --> take(bytes) --> read, encode, send --> release
 //!
-//! Promises: the values and encoded bytes of all large responses fit the budget. A range that
-//! exceeds the whole budget runs alone. A client that stops reading loses its response after a
-//! minute, so it cannot block others for ever.
+//! Promises: all large responses fit the budget, and those of one connection half of it. A client
+//! that stops reading loses its response after a minute, or sooner if others wait.
 //! Not here: small responses, and streams (each holds one part).
 //!
 //! etcd has no such bound.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use ballast_api::error::Error;
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::Frame;
@@ -25,6 +24,7 @@ use tonic::body::Body;
 
 use crate::apply::waiters::Room;
 use crate::clock;
+use crate::net::account::{Account, TURNS};
 
 /// A response up to this size takes no permit.
 pub(crate) const SMALL_RESPONSE_BYTES: u64 = 1 << 20;
@@ -34,6 +34,8 @@ const COPIES: u64 = 2;
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// A client that reads nothing for this long loses its response.
 const STALL_MAX: Duration = Duration::from_secs(60);
+/// The same while other responses wait for memory.
+const STALL_MAX_IN_THE_WAY: Duration = Duration::from_secs(5);
 /// The size of the chunks handed to the connection.
 const CHUNK_BYTES: usize = 256 * 1024;
 /// Bytes per permit, because a semaphore grants fewer than 2^32 permits at once.
@@ -44,18 +46,25 @@ const UNIT_BYTES: u64 = 4096;
 pub struct Budget {
     units: Arc<Semaphore>,
     units_max: u32,
-    wait_max: Duration,
+    waiting: Arc<AtomicUsize>,
+}
+
+/// Counts a response that waits.
+struct Waiting<'a>(&'a AtomicUsize);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
+    }
 }
 
 impl Budget {
     pub fn new(bytes: u64) -> Self {
-        let units_max = u32::try_from(bytes / UNIT_BYTES)
-            .unwrap_or(u32::MAX)
-            .clamp(1, Semaphore::MAX_PERMITS as u32);
+        let units_max = u32::try_from(bytes / UNIT_BYTES).unwrap_or(u32::MAX).max(1);
         Self {
             units: Arc::new(Semaphore::new(units_max as usize)),
             units_max,
-            wait_max: WAIT_MAX,
+            waiting: Arc::default(),
         }
     }
 
@@ -68,16 +77,22 @@ impl Budget {
         (u64::from(self.units_max) * UNIT_BYTES / COPIES).max(SMALL_RESPONSE_BYTES)
     }
 
-    /// Waits until the budget has room for a response of this size.
-    pub async fn take(&self, response_bytes: u64) -> Result<Share, Status> {
-        Ok(Share(Arc::new(self.acquire(response_bytes).await?)))
+    /// Waits until the budget, and the connection's half of it, have room for a response.
+    pub async fn take(&self, response_bytes: u64, account: &Account) -> Result<Share, Status> {
+        let half = self.response_bytes_max() / 2;
+        let turns = response_bytes.min(half) * u64::from(TURNS) / half;
+        let taking = async {
+            let turns = account.wait_for_turns(turns as u32).await;
+            Some(self.share(self.acquire(response_bytes).await?, turns))
+        };
+        in_time(taking).await
     }
 
     /// Like [`Self::take`], for the response to a write, whose size is only an estimate.
     pub async fn reserve(&self, estimate: u64) -> Result<Reservation, Status> {
         let mut state = Reserved::default();
         if estimate > SMALL_RESPONSE_BYTES {
-            state.permit = Some(self.acquire(estimate).await?);
+            state.permit = Some(in_time(self.acquire(estimate)).await?);
         }
         Ok(Reservation {
             budget: self.clone(),
@@ -85,15 +100,30 @@ impl Budget {
         })
     }
 
-    async fn acquire(&self, response_bytes: u64) -> Result<OwnedSemaphorePermit, Status> {
+    async fn acquire(&self, response_bytes: u64) -> Option<OwnedSemaphorePermit> {
         // A response larger than the budget takes all of it.
         let units = units_of(response_bytes).clamp(1, self.units_max);
-        let waiting = Arc::clone(&self.units).acquire_many_owned(units);
-        match tokio::time::timeout(self.wait_max, waiting).await {
-            Ok(Ok(permit)) => Ok(permit),
-            _ => Err(Error::RequestTooManyRequests.into()),
+        self.waiting.fetch_add(1, Relaxed);
+        let _waiting = Waiting(&self.waiting);
+        Arc::clone(&self.units).acquire_many_owned(units).await.ok()
+    }
+
+    fn share(&self, units: OwnedSemaphorePermit, turns: Option<OwnedSemaphorePermit>) -> Share {
+        Share {
+            _permits: Arc::new((units, turns)),
+            waiting: Arc::clone(&self.waiting),
         }
     }
+}
+
+/// The refusal is Unavailable, after which etcd's client tries a read on another member.
+async fn in_time<T>(taking: impl Future<Output = Option<T>>) -> Result<T, Status> {
+    let taken = tokio::time::timeout(WAIT_MAX, taking).await.ok().flatten();
+    taken.ok_or_else(|| {
+        Status::unavailable(format!(
+            "ballast: too many requests: this one waited {WAIT_MAX:?} for memory, and had no effect"
+        ))
+    })
 }
 
 fn units_of(response_bytes: u64) -> u32 {
@@ -123,7 +153,7 @@ impl Reservation {
     /// Passes the room on to the finished response.
     pub fn share(&self) -> Option<Share> {
         let permit = self.state.lock().permit.take()?;
-        Some(Share(Arc::new(permit)))
+        Some(self.budget.share(permit, None))
     }
 }
 
@@ -149,7 +179,39 @@ impl Room for Reservation {
 /// A reservation in the budget, released when its last clone is dropped. It passes from the handler
 /// to the body in the response's extensions.
 #[derive(Clone, Debug)]
-pub struct Share(#[expect(dead_code, reason = "held, not read")] Arc<OwnedSemaphorePermit>);
+pub struct Share {
+    _permits: Arc<(OwnedSemaphorePermit, Option<OwnedSemaphorePermit>)>,
+    waiting: Arc<AtomicUsize>,
+}
+
+impl Share {
+    /// Waits for the client to read. None if it has stalled, and must lose its response.
+    pub(super) async fn wait_for_client<T>(&self, read: impl Future<Output = T>) -> Option<T> {
+        let (mut read, since) = (pin!(read), clock::now());
+        loop {
+            if let Ok(done) = tokio::time::timeout(STALL_MAX_IN_THE_WAY, &mut read).await {
+                return Some(done);
+            }
+            if self.is_lost(since) {
+                return None;
+            }
+        }
+    }
+
+    fn is_lost(&self, last_read: Instant) -> bool {
+        let stalled = clock::now().saturating_duration_since(last_read);
+        let others_wait = self.waiting.load(Relaxed) > 0;
+        let is_lost = stalled >= STALL_MAX || (others_wait && stalled >= STALL_MAX_IN_THE_WAY);
+        if is_lost {
+            tracing::warn!(
+                ?stalled,
+                others_wait,
+                "client stopped reading a large response; dropping the response"
+            );
+        }
+        is_lost
+    }
+}
 
 /// A response body that holds its share until the client has read it.
 #[derive(Debug)]
@@ -171,10 +233,6 @@ struct Held {
 impl HeldBody {
     /// Must be called within a runtime.
     pub(crate) fn new(source: Body, share: Share) -> Self {
-        Self::with_stall_timeout(source, share, STALL_MAX)
-    }
-
-    fn with_stall_timeout(source: Body, share: Share, stall_max: Duration) -> Self {
         let held = Arc::new(Mutex::new(Held {
             source: Some(source),
             data: Bytes::new(),
@@ -183,25 +241,20 @@ impl HeldBody {
             last_read: clock::now(),
             stalled: false,
         }));
-        tokio::spawn(drop_when_stalled(Arc::downgrade(&held), stall_max));
+        tokio::spawn(drop_when_stalled(Arc::downgrade(&held)));
         Self { held }
     }
 }
 
 /// Frees the response of a stalled client. This needs a task, because a stalled body is not polled.
-async fn drop_when_stalled(held: std::sync::Weak<Mutex<Held>>, stall_max: Duration) {
+async fn drop_when_stalled(held: std::sync::Weak<Mutex<Held>>) {
     loop {
-        tokio::time::sleep(stall_max / 4).await;
+        tokio::time::sleep(STALL_MAX_IN_THE_WAY).await;
         let Some(held) = held.upgrade() else {
             return;
         };
         let mut held = held.lock();
-        let now = clock::now();
-        if now.saturating_duration_since(held.last_read) >= stall_max {
-            tracing::warn!(
-                left_bytes = held.data.len(),
-                "client stopped reading a large response; dropping the response"
-            );
+        if (held.share.as_ref()).is_some_and(|share| share.is_lost(held.last_read)) {
             held.stalled = true;
             held.source = None;
             held.data = Bytes::new();
@@ -256,13 +309,20 @@ impl http_body::Body for HeldBody {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::net::account::MemoryAccounts;
     use http_body_util::BodyExt;
+
+    const MIB: u64 = 1 << 20;
+
+    async fn take(budget: &Budget, bytes: u64) -> Result<Share, Status> {
+        budget.take(bytes, &Account::default()).await
+    }
 
     #[tokio::test]
     async fn large_responses_wait_for_each_other_and_one_alone_may_be_larger() {
-        let budget = Budget::new(1 << 20);
-        let huge = budget.take(1 << 30).await.unwrap();
-        let mut next = Box::pin(budget.take(4096));
+        let budget = Budget::new(MIB);
+        let huge = take(&budget, 1 << 30).await.unwrap();
+        let mut next = Box::pin(take(&budget, 4096));
         assert!(futures::poll!(next.as_mut()).is_pending());
         let clone = huge.clone();
         drop(huge);
@@ -271,22 +331,24 @@ mod tests {
         next.await.unwrap();
     }
 
-    #[tokio::test]
-    async fn waiting_ends_in_a_refusal() {
-        let budget = Budget {
-            wait_max: Duration::from_millis(20),
-            ..Budget::new(1 << 20)
-        };
-        let _all = budget.take(1 << 20).await.unwrap();
-        let refused = budget.take(4096).await.unwrap_err();
-        assert_eq!(refused.code(), tonic::Code::Unknown);
-        assert_eq!(refused.message(), "etcdserver: too many requests");
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_gets_half_and_its_wait_ends_in_a_refusal() {
+        let budget = Budget::new(16 * MIB);
+        let accounts = MemoryAccounts::new(usize::MAX, Duration::MAX);
+        let (greedy, other) = (accounts.open(), accounts.open());
+        let _half = [
+            budget.take(2 * MIB, &greedy).await.unwrap(),
+            budget.take(2 * MIB, &greedy).await.unwrap(),
+        ];
+        let refused = budget.take(2 * MIB, &greedy).await.unwrap_err();
+        assert_eq!(refused.code(), tonic::Code::Unavailable);
+        budget.take(4 * MIB, &other).await.unwrap();
     }
 
     #[tokio::test]
     async fn a_body_gives_its_share_back_when_it_was_taken() {
-        let budget = Budget::new(1 << 20);
-        let share = budget.take(1 << 20).await.unwrap();
+        let budget = Budget::new(MIB);
+        let share = take(&budget, MIB).await.unwrap();
         let bytes = Bytes::from(vec![7; 3 * CHUNK_BYTES + 1]);
         let source = Body::new(http_body_util::Full::new(bytes.clone()));
         let mut body = HeldBody::new(source, share);
@@ -297,21 +359,26 @@ mod tests {
         assert_eq!(taken.len(), 4);
         assert_eq!(taken.concat(), bytes);
         drop(body);
-        budget.take(1 << 20).await.unwrap();
+        take(&budget, MIB).await.unwrap();
     }
 
-    #[tokio::test]
-    async fn a_client_that_takes_nothing_loses_its_response() {
-        let budget = Budget::new(1 << 20);
-        let share = budget.take(1 << 20).await.unwrap();
-        let source = Body::new(http_body_util::Full::new(Bytes::from(vec![
-            7;
-            2 * CHUNK_BYTES
-        ])));
-        let mut body = HeldBody::with_stall_timeout(source, share, Duration::from_millis(40));
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_takes_nothing_loses_its_response_sooner_if_another_waits() {
+        let budget = Budget::new(MIB);
+        let share = take(&budget, MIB).await.unwrap();
+        let since = clock::now();
+        assert_eq!(
+            share.wait_for_client(std::future::pending::<()>()).await,
+            None
+        );
+        assert_eq!(clock::now() - since, STALL_MAX);
+
+        let source = http_body_util::Full::new(Bytes::from(vec![7; 2 * CHUNK_BYTES]));
+        let mut body = HeldBody::new(Body::new(source), share);
         body.frame().await.unwrap().unwrap();
         // The share is released although the body is not polled.
-        budget.take(1 << 20).await.unwrap();
+        take(&budget, MIB).await.unwrap();
+        assert_eq!(clock::now() - since, STALL_MAX + STALL_MAX_IN_THE_WAY);
         assert!(body.frame().await.unwrap().is_err());
     }
 }

@@ -86,13 +86,13 @@ impl FollowerLimit {
 
 /// Limits concurrent large ranges. A running read cannot be cancelled, so the others queue here,
 /// where a cancelled request costs nothing.
-#[derive(Debug)]
-pub struct LargeRangeLimit(Semaphore);
+#[derive(Clone, Debug)]
+pub struct LargeRangeLimit(Arc<Semaphore>);
 
 impl Default for LargeRangeLimit {
     fn default() -> Self {
         let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
-        Self(Semaphore::new(cores * LARGE_RANGES_PER_CORE))
+        Self(Arc::new(Semaphore::new(cores * LARGE_RANGES_PER_CORE)))
     }
 }
 

@@ -9,6 +9,7 @@ mod data_limit;
 pub(crate) mod fair_share;
 pub(crate) mod header;
 mod limits;
+pub(crate) mod pieces;
 pub(crate) mod propose;
 pub(crate) mod read;
 mod request_ids;

@@ -17,9 +17,9 @@ use crate::apply::{Answer, Applied, ApplyError};
 use crate::auth::{Need, Principal};
 use crate::caller::Caller;
 use crate::command::{Command, describe};
+use crate::context::budget::Share;
 use crate::context::call::{self, Stats};
 use crate::context::fair_share::{Admission, Work};
-use crate::context::read::Answered;
 use crate::context::{Context, admit, status};
 use crate::metrics::{self, PROPOSALS_PENDING};
 use crate::raft::ProposeError;
@@ -163,7 +163,7 @@ impl Context {
         caller: &Caller,
         user: Principal,
         request: P,
-    ) -> Answered<P::Response> {
+    ) -> Result<(P::Response, Option<Share>), Status> {
         let mut command = self.command(user, request.into_command())?;
         let mut first_refused = None;
         loop {

@@ -6,31 +6,68 @@ use std::time::Instant;
 
 use ballast_api::etcdserverpb as pb;
 use ballast_storage::ReadError;
+use ballast_storage::mvcc::View;
 use prost::Message;
 use tonic::Status;
 
-use crate::apply;
 use crate::apply::demand::{Part, Reach};
 use crate::apply::txn::Read;
+use crate::apply::{self, Failure, selection};
 use crate::command::{Op, describe};
 use crate::context::budget::{SMALL_RESPONSE_BYTES, Share};
 use crate::context::call::{self, Stats};
+use crate::context::pieces::{self, Outline, Pieces};
 use crate::context::{Context, admit, status};
 use crate::metrics::{self, RANGES, timed};
+use crate::net::account::Account;
 use crate::{clock, spans};
 
 /// A range that may return more keys counts as large, and runs as blocking work.
 const INLINE_KEYS_MAX: i64 = 256;
 
-/// A response, with its share of the memory budget if it is large.
-pub(crate) type Answered<T> = Result<(T, Option<Share>), Status>;
+pub(crate) type Answered<T> = Result<Answer<T>, Status>;
+
+/// The response to a read or a write.
+#[derive(Debug)]
+pub enum Answer<T> {
+    /// With its share of the memory budget, if it is large.
+    Whole(T, Option<Share>),
+    InPieces(Pieces),
+}
+
+impl<T: Message + Default> Answer<T> {
+    /// For a caller inside the member, whose request reaches few keys.
+    pub(crate) async fn into_whole(self) -> Result<T, Status> {
+        let mut pieces = match self {
+            Self::Whole(response, _) => return Ok(response),
+            Self::InPieces(pieces) => pieces,
+        };
+        let mut encoded = Vec::new();
+        while let Some(piece) = pieces.next().await? {
+            encoded.extend_from_slice(&piece);
+        }
+        T::decode(&encoded[..]).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    /// The count and the size for the log.
+    fn stats(&self, count: impl FnOnce(&T) -> usize) -> (i64, i64) {
+        match self {
+            Self::Whole(response, _) => (count(response) as i64, response.encoded_len() as i64),
+            Self::InPieces(pieces) => (pieces.keys as i64, pieces.bytes.into()),
+        }
+    }
+}
 
 impl Context {
     /// Serves a range, behind the read barrier unless it is serializable.
-    pub async fn range(&self, request: &pb::RangeRequest) -> Answered<pb::RangeResponse> {
+    pub async fn range(
+        &self,
+        request: &pb::RangeRequest,
+        account: &Account,
+    ) -> Answered<pb::RangeResponse> {
         let started = clock::now();
         let _span = call::child(|| spans::range(request));
-        let answered = self.range_after_barrier(request).await;
+        let answered = self.range_after_barrier(request, account).await;
         self.record_read(Op::Range, started, answered.is_ok(), || {
             let mut stats = Stats {
                 request_count: 0,
@@ -38,16 +75,19 @@ impl Context {
                 content: describe::range(request),
                 ..Stats::default()
             };
-            if let Ok((response, _)) = &answered {
-                stats.response_count = response.kvs.len() as i64;
-                stats.response_bytes = response.encoded_len() as i64;
+            if let Ok(answer) = &answered {
+                (stats.response_count, stats.response_bytes) = answer.stats(|it| it.kvs.len());
             }
             (stats, "read-only range ")
         });
         answered
     }
 
-    async fn range_after_barrier(&self, request: &pb::RangeRequest) -> Answered<pb::RangeResponse> {
+    async fn range_after_barrier(
+        &self,
+        request: &pb::RangeRequest,
+        account: &Account,
+    ) -> Answered<pb::RangeResponse> {
         if !request.serializable {
             self.raft
                 .read_barrier()
@@ -65,32 +105,75 @@ impl Context {
         // A single value needs no budget: it is no larger than the request that wrote it.
         let many = !request.range_end.is_empty() && !request.count_only;
         let bytes_max = if many { SMALL_RESPONSE_BYTES } else { 0 };
-        let mut answer = if is_large(request) {
+        let answer = if is_large(request) {
             let _permit = self.large_ranges.acquire().await?;
             tokio::task::block_in_place(|| read(bytes_max))
         } else {
             read(bytes_max)
         };
-        let mut share = None;
-        if let Err(ReadError::TooLarge { bytes }) = answer {
-            share = Some(self.budget.take(bytes).await?);
-            let _permit = self.large_ranges.acquire().await?;
-            answer = tokio::task::block_in_place(|| read(0));
+        if let Err(ReadError::TooLarge { .. }) = answer {
+            // Boxed, so that small ranges do not carry this future.
+            return Box::pin(self.range_in_pieces(request, account)).await;
         }
         let mut response = answer.map_err(status::from_read)?;
+        self.finish_range(request, &mut response);
+        Ok(Answer::Whole(response, None))
+    }
+
+    fn finish_range(&self, request: &pb::RangeRequest, response: &mut pb::RangeResponse) {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         response.header = Some(self.headers.at(revision));
         if !request.serializable && request.revision == 0 {
             self.hub.key_was_read(&request.key, revision);
         }
         RANGES.inc();
-        Ok((response, share))
     }
 
-    pub async fn read_txn(&self, request: &pb::TxnRequest) -> Answered<pb::TxnResponse> {
+    async fn range_in_pieces(
+        &self,
+        request: &pb::RangeRequest,
+        account: &Account,
+    ) -> Answered<pb::RangeResponse> {
+        let values_max = self.budget.response_bytes_max();
+        let failed = |error: ReadError| select_failed(error.into(), values_max);
+        let held = |view: &View| selection::held_bytes(view, request, values_max).map_err(failed);
+        let select = |view: &View| {
+            let started = clock::now();
+            let selected = selection::select(view, request, values_max);
+            timed::ranged(selected.is_ok(), clock::now() - started);
+            let (mut response, selection) = selected.map_err(failed)?;
+            self.finish_range(request, &mut response);
+            Ok(Outline::of_range(&response, selection))
+        };
+        self.in_pieces(account, held, select).await
+    }
+
+    /// Waits for the memory that `held` estimates, and then outlines the response on a newer view.
+    async fn in_pieces<T>(
+        &self,
+        account: &Account,
+        held: impl FnOnce(&View) -> Result<u64, Status>,
+        outline: impl FnOnce(&View) -> Result<Outline, Status>,
+    ) -> Answered<T> {
+        let permit = self.large_ranges.acquire().await?;
+        let held = tokio::task::block_in_place(|| held(&self.store.view()))?;
+        drop(permit);
+        let share = self.budget.take(pieces::HELD_BYTES + held, account).await?;
+        let _permit = self.large_ranges.acquire().await?;
+        let outline = tokio::task::block_in_place(|| outline(&self.store.view()))?;
+        Ok(Answer::InPieces(
+            self.read_in_pieces(outline, share, account)?,
+        ))
+    }
+
+    pub async fn read_txn(
+        &self,
+        request: &pb::TxnRequest,
+        account: &Account,
+    ) -> Answered<pb::TxnResponse> {
         let started = clock::now();
         let _span = call::child(|| spans::txn(request, true));
-        let answered = self.read_txn_after_barrier(request).await;
+        let answered = self.read_txn_after_barrier(request, account).await;
         self.record_read(Op::ReadonlyTxn, started, answered.is_ok(), || {
             let mut stats = Stats {
                 request_count: 0,
@@ -98,16 +181,20 @@ impl Context {
                 content: describe::txn(request),
                 ..Stats::default()
             };
-            if let Ok((response, _)) = &answered {
-                stats.response_count = response.responses.len() as i64;
-                stats.response_bytes = response.encoded_len() as i64;
+            if let Ok(answer) = &answered {
+                (stats.response_count, stats.response_bytes) =
+                    answer.stats(|it| it.responses.len());
             }
             (stats, "read-only txn ")
         });
         answered
     }
 
-    async fn read_txn_after_barrier(&self, request: &pb::TxnRequest) -> Answered<pb::TxnResponse> {
+    async fn read_txn_after_barrier(
+        &self,
+        request: &pb::TxnRequest,
+        account: &Account,
+    ) -> Answered<pb::TxnResponse> {
         if !apply::txn::is_serializable(request) {
             self.raft
                 .read_barrier()
@@ -116,46 +203,59 @@ impl Context {
         }
         let is_large = Part::Txn(request).reach() == Reach::Many
             && Part::Txn(request).reached_bytes(&self.store.view()) > SMALL_RESPONSE_BYTES;
-        let (mut share, mut bytes_max) = (None, SMALL_RESPONSE_BYTES);
-        loop {
-            let mut permit = None;
-            if is_large || share.is_some() {
-                permit = Some(self.large_ranges.acquire().await?);
-            }
-            match tokio::task::block_in_place(|| self.try_read_txn(request, is_large, bytes_max))? {
-                Ok(response) => return Ok((response, share)),
-                Err(bytes) => {
-                    drop((permit, share.take()));
-                    share = Some(self.budget.take(bytes).await?);
-                    // The keys may change during the wait.
-                    bytes_max = bytes + bytes / 4;
-                }
-            }
+        let mut permit = None;
+        if is_large {
+            permit = Some(self.large_ranges.acquire().await?);
         }
+        if let Some(response) = tokio::task::block_in_place(|| self.small_txn(request, is_large))? {
+            return Ok(Answer::Whole(response, None));
+        }
+        drop(permit);
+        let values_max = self.budget.response_bytes_max();
+        let failed = |error| select_failed(error, values_max);
+        let held = |view: &View| {
+            let held = self.check_txn(view, request)?.0.held_bytes(values_max);
+            held.map_err(|error| failed(error.into()))
+        };
+        let select = |view: &View| {
+            let selected = self.check_txn(view, request)?.0.select(values_max);
+            let (mut response, selections) = selected.map_err(failed)?;
+            response.header = Some(self.headers.at(view.revision()));
+            Ok(Outline::of_txn(&response, &mut selections.into_iter()))
+        };
+        Box::pin(self.in_pieces(account, held, select)).await
     }
 
-    /// Returns the response, or its size if that exceeds `bytes_max`.
-    fn try_read_txn(
+    /// None if the response is large.
+    fn small_txn(
         &self,
         request: &pb::TxnRequest,
         is_large: bool,
-        bytes_max: u64,
-    ) -> Result<Result<pb::TxnResponse, u64>, Status> {
+    ) -> Result<Option<pb::TxnResponse>, Status> {
         let view = self.store.view();
         if is_large {
             admit::check_work(&view, Part::Txn(request))?;
         }
-        let read = Read::new(&view, request).map_err(status::from_failure)?;
-        // One range may exceed the budget, as it may outside a transaction.
-        let limit = self.budget.response_bytes_max();
-        let bytes = read.bytes(limit).map_err(status::from_failure)?;
-        let bytes = bytes.ok_or_else(|| admit::response_too_large(limit))?;
-        if bytes > bytes_max {
-            return Ok(Err(bytes));
+        let (read, bytes) = self.check_txn(&view, request)?;
+        if bytes > SMALL_RESPONSE_BYTES {
+            return Ok(None);
         }
         let mut response = read.response().map_err(status::from_failure)?;
         response.header = Some(self.headers.at(view.revision()));
-        Ok(Ok(response))
+        Ok(Some(response))
+    }
+
+    /// Also returns the size of the response.
+    fn check_txn<'a>(
+        &self,
+        view: &'a View,
+        request: &'a pb::TxnRequest,
+    ) -> Result<(Read<'a>, u64), Status> {
+        let read = Read::new(view, request).map_err(status::from_failure)?;
+        // One range may exceed the budget, as it may outside a transaction.
+        let limit = self.budget.response_bytes_max();
+        let bytes = read.bytes(limit).map_err(status::from_failure)?;
+        Ok((read, bytes.ok_or_else(|| admit::response_too_large(limit))?))
     }
 
     /// Records a read's duration. `describe` is called only if the read was slow enough to be
@@ -191,6 +291,15 @@ impl Context {
             );
         }
         call::with(|call| call.note(now, || stats));
+    }
+}
+
+fn select_failed(failure: Failure, values_max: u64) -> Status {
+    match failure {
+        Failure::TooLarge { .. } => Status::resource_exhausted(format!(
+            "ballast: a sort by value would hold over {values_max} bytes (half of --response-memory-bytes); sort in the client, or narrow the range"
+        )),
+        other => status::from_failure(other),
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! Decoded whole, a list of small keys takes many times its encoded size. So a large message is
 //! split at its fields, and prost-reflect converts only the small messages inside it. The response
-//! then needs its protobuf and one piece, which is what `context/budget.rs` has reserved.
+//! then needs its protobuf and one piece, which is what `context/budget.rs` has reserved. The
+//! protobuf may arrive in pieces too, each of which ends between two fields.
 //!
 //! Output uses the field names of the .proto files and omits defaults.
 
@@ -24,12 +25,14 @@ pub(super) struct Encoder {
     /// The large messages that are being written, outermost first.
     open: Vec<Object>,
     /// The message that is due next.
-    next: Option<(MessageDescriptor, Bytes)>,
+    next: Option<Object>,
 }
 
 struct Object {
     kind: MessageDescriptor,
     unread: Bytes,
+    /// The bytes after `unread` that have not arrived yet.
+    missing: usize,
     /// The encoded fields that are not messages. They are written last.
     scalars: Vec<u8>,
     /// The number of the last field written, and whether it is a list.
@@ -40,7 +43,23 @@ impl Encoder {
     pub(super) fn new(kind: MessageDescriptor, message: Bytes) -> Self {
         Self {
             open: Vec::new(),
-            next: Some((kind, message)),
+            next: Some(Object::new(kind, message, 0)),
+        }
+    }
+
+    /// For a message of `bytes` that is passed to [`Self::feed`] in pieces.
+    pub(super) fn awaiting(kind: MessageDescriptor, bytes: usize) -> Self {
+        Self {
+            open: Vec::new(),
+            next: Some(Object::new(kind, Bytes::new(), bytes)),
+        }
+    }
+
+    /// Takes the next piece of protobuf, once the iterator has run dry.
+    pub(super) fn feed(&mut self, mut piece: Bytes) {
+        for object in self.open.iter_mut().rev() {
+            object.unread = piece.split_to(object.missing.min(piece.len()));
+            object.missing -= object.unread.len();
         }
     }
 
@@ -48,18 +67,14 @@ impl Encoder {
         let mut out = Vec::new();
         while out.len() < PIECE_BYTES {
             match (self.next.take(), self.open.last_mut()) {
-                (Some((kind, message)), _) if message.len() <= PIECE_BYTES => {
-                    write(kind, message, &mut out)?;
+                (Some(next), _) if next.missing == 0 && next.unread.len() <= PIECE_BYTES => {
+                    write(next.kind, next.unread, &mut out)?;
                 }
-                (Some((kind, unread)), _) => {
+                (Some(next), _) => {
                     out.push(b'{');
-                    self.open.push(Object {
-                        kind,
-                        unread,
-                        scalars: Vec::new(),
-                        last: None,
-                    });
+                    self.open.push(next);
                 }
+                (None, Some(object)) if object.unread.is_empty() && object.missing > 0 => break,
                 (None, Some(object)) if object.unread.is_empty() => {
                     object.close(&mut out)?;
                     self.open.pop();
@@ -86,8 +101,18 @@ impl Iterator for Encoder {
 }
 
 impl Object {
+    fn new(kind: MessageDescriptor, unread: Bytes, missing: usize) -> Self {
+        Self {
+            kind,
+            unread,
+            missing,
+            scalars: Vec::new(),
+            last: None,
+        }
+    }
+
     /// Reads one field. If it is a message, writes what precedes its value and returns the message.
-    fn read_field(&mut self, out: &mut Vec<u8>) -> Result<Option<(MessageDescriptor, Bytes)>> {
+    fn read_field(&mut self, out: &mut Vec<u8>) -> Result<Option<Self>> {
         let start = self.unread.clone();
         let (number, wire_type) = encoding::decode_key(&mut self.unread)?;
         let field = self.kind.get_field(number).context("unknown field")?;
@@ -102,13 +127,10 @@ impl Object {
                 .extend_from_slice(&start[..start.len() - self.unread.len()]);
             return Ok(None);
         };
-        let mut message = Bytes::new();
-        encoding::bytes::merge(
-            wire_type,
-            &mut message,
-            &mut self.unread,
-            DecodeContext::default(),
-        )?;
+        let length = encoding::decode_varint(&mut self.unread)? as usize;
+        let message = self.unread.split_to(length.min(self.unread.len()));
+        let missing = length - message.len();
+        self.missing = (self.missing.checked_sub(missing)).context("a field is cut off")?;
         let (name, bracket) = (field.name(), if field.is_list() { "[" } else { "" });
         match self.last.replace((number, field.is_list())) {
             Some((last, true)) if last == number => out.push(b','),
@@ -116,7 +138,7 @@ impl Object {
             Some((_, false)) => write!(out, ",\"{name}\":{bracket}")?,
             None => write!(out, "\"{name}\":{bracket}")?,
         }
-        Ok(Some((kind, message)))
+        Ok(Some(Self::new(kind, message, missing)))
     }
 
     fn close(&mut self, out: &mut Vec<u8>) -> Result<()> {

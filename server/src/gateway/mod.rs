@@ -27,7 +27,7 @@ use futures::{StreamExt, stream};
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body::Frame;
-use http_body_util::{Full, StreamBody};
+use http_body_util::{BodyExt as _, Full, StreamBody};
 use prost_reflect::MethodDescriptor;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -36,6 +36,7 @@ use crate::caller::Caller;
 use crate::context::call::within_budget;
 use crate::rpc::mux::{Mux, RequestBody};
 use crate::rpc::wire::deadline::{self, TIMEOUT};
+use crate::rpc::wire::direct::InPieces;
 use crate::rpc::wire::messages::{Part, Reader, recode};
 use encoder::{Encoder, PIECE_BYTES};
 use objects::Objects;
@@ -90,6 +91,9 @@ impl Gateway {
 
         let Ok(answer) = self.grpc.answer(call, caller).await;
         let (head, body) = answer.into_parts();
+        if let Some(InPieces { bytes }) = head.extensions.get() {
+            return Ok(in_pieces(body, Encoder::awaiting(method.output(), *bytes)));
+        }
         let mut responses = JsonResponses {
             reader: Reader::new(body, usize::MAX),
             method,
@@ -108,6 +112,26 @@ impl Gateway {
         *response.extensions_mut() = head.extensions;
         Ok(within_budget(response))
     }
+}
+
+/// Converts a response as its pieces arrive. If they end early, so does the HTTP response.
+fn in_pieces(body: Body, encoder: Encoder) -> Response<Body> {
+    // The first frame is gRPC's prefix.
+    let pieces = body.into_data_stream().skip(1);
+    let frames = stream::try_unfold((pieces, encoder), |(mut pieces, mut encoder)| async {
+        loop {
+            if let Some(json) = encoder.next() {
+                // Lets other calls run between the pieces.
+                tokio::task::yield_now().await;
+                return Ok::<_, Status>(Some((Frame::data(json?), (pieces, encoder))));
+            }
+            match pieces.next().await {
+                Some(piece) => encoder.feed(piece?),
+                None => return Ok(None),
+            }
+        }
+    });
+    respond(Code::Ok, Body::new(StreamBody::new(frames)))
 }
 
 /// Builds the body of the gRPC call. A stream's requests are read only as the service polls them.

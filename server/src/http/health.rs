@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{Http, Reply, not_found, text};
 use crate::clock;
 use crate::metrics;
+use crate::net::account::Account;
 
 /// The checks of /livez and /readyz, in the order in which they are reported.
 pub(super) const LIVEZ: [Check; 1] = [Check::SerializableRead];
@@ -138,7 +139,8 @@ impl Http {
             return Err("the links to the followers pass heartbeats, but no data".to_owned());
         }
         let deadline = Instant::from_std(clock::now()) + self.request_timeout;
-        let read = timeout_at(deadline, self.context.range(&request)).await;
+        let account = Account::default();
+        let read = timeout_at(deadline, self.context.range(&request, &account)).await;
         read.map_err(|_| "etcdserver: request timed out")?
             .map_err(|status| status.message().to_owned())?;
         // The read uses only connections that this member opened. In etcd it needs the others' too.

@@ -19,12 +19,15 @@ use std::time::Duration;
 
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
 use super::receive::ReceiveTimer;
 
 /// Connections count in whole units. The remainder is part of a connection's fixed cost.
 const UNIT_BYTES: usize = 32 * 1024;
+/// The large responses of one connection hold at most this many turns together.
+pub(crate) const TURNS: u32 = 1024;
 
 /// The accounts of all client connections.
 #[derive(Debug)]
@@ -50,6 +53,7 @@ struct State {
     /// Not a `CancellationToken`, which takes a lock to be read: every response reads this.
     evicted: AtomicBool,
     connection: AtomicWaker,
+    turns: Arc<Semaphore>,
 }
 
 /// Bytes that count against an account until this is dropped.
@@ -78,6 +82,7 @@ impl MemoryAccounts {
             unparsed: AtomicUsize::new(0),
             evicted: AtomicBool::new(false),
             connection: AtomicWaker::new(),
+            turns: Arc::new(Semaphore::new(TURNS as usize)),
         });
         self.open.lock().insert(state.id, Arc::downgrade(&state));
         Account(Some(state))
@@ -166,6 +171,12 @@ impl Account {
                 .as_ref()
                 .map_or(0, |state| bytes.min(state.all.bytes_max / 4)),
         )
+    }
+
+    /// Takes some of the connection's [`TURNS`]. None without a connection.
+    pub async fn wait_for_turns(&self, count: u32) -> Option<OwnedSemaphorePermit> {
+        let turns = Arc::clone(&self.0.as_ref()?.turns);
+        turns.acquire_many_owned(count).await.ok()
     }
 
     /// Fails if the connection holds too much to start another call or watcher.

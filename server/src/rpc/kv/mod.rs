@@ -25,7 +25,7 @@ use crate::apply::{self, quota as cost};
 use crate::auth::{Access, Need, Principal};
 use crate::caller::Caller;
 use crate::context::fair_share::Work;
-use crate::context::read::Answered;
+use crate::context::read::{Answer, Answered};
 use crate::context::{Context, call, status};
 use crate::spans;
 use range_stream::send_parts;
@@ -106,7 +106,7 @@ impl KvService {
         }
         check::range(&request)?;
         let need = Need::Range(Access::Read, &request.key, &request.range_end);
-        let read = || self.context.range(&request);
+        let read = || self.context.range(&request, &caller.account);
         let work = Work::Range(&request);
         self.context.read_as(caller, need, work, read).await
     }
@@ -157,9 +157,9 @@ impl KvService {
             .context
             .authorize(caller, Need::Delete(&request))
             .await?;
-        self.context
-            .propose_within_budget(caller, user, request)
-            .await
+        let proposed = self.context.propose_within_budget(caller, user, request);
+        let (response, share) = proposed.await?;
+        Ok(Answer::Whole(response, share))
     }
 
     pub(super) async fn txn(
@@ -171,16 +171,16 @@ impl KvService {
         let need = Need::Txn(&request);
         if apply::txn::is_read_only(&request) {
             valid?;
-            let read = || self.context.read_txn(&request);
+            let read = || self.context.read_txn(&request, &caller.account);
             let work = Work::Txn(&request);
             return self.context.read_as(caller, need, work, read).await;
         }
         let cost = cost::txn_cost(&request);
         let user = self.admit(caller, need, cost, valid).await?;
         detach_txn(&mut request);
-        self.context
-            .propose_within_budget(caller, user, request)
-            .await
+        let proposed = self.context.propose_within_budget(caller, user, request);
+        let (response, share) = proposed.await?;
+        Ok(Answer::Whole(response, share))
     }
 
     async fn compact(

@@ -1,6 +1,7 @@
 //! Splits the response to a RangeStream call into parts that are all read at one revision.
 
 use ballast_api::etcdserverpb as pb;
+use ballast_storage::ReadError;
 use bytes::Bytes;
 use prost::Message;
 use tokio::sync::mpsc;
@@ -14,6 +15,8 @@ use crate::context::{Context, status};
 
 /// Keys in the first part. Later parts adapt to the size of the previous one.
 const STREAM_FIRST_KEYS: i64 = 10;
+/// A part is read with fewer keys if it would exceed this multiple of `--max-request-bytes`.
+const PART_FACTOR_MAX: u64 = 4;
 
 type Part = Result<pb::RangeStreamResponse, Status>;
 
@@ -78,12 +81,12 @@ struct Parts {
 
 impl Parts {
     fn new(mut request: pb::RangeRequest) -> Self {
-        // As in etcd, a negative limit returns the whole range in one part.
         let total = match request.limit {
-            0 => i64::MAX,
+            ..=0 => i64::MAX,
             limit => limit,
         };
-        if !request.count_only {
+        // As in etcd, a negative limit returns the whole range in one part, here only if it fits.
+        if !request.count_only && request.limit >= 0 {
             request.limit = STREAM_FIRST_KEYS.min(total);
         }
         Self {
@@ -105,8 +108,7 @@ impl Parts {
             return count_part(context, &self.request).map(Some);
         }
         let request = &mut self.request;
-        let answer =
-            apply::range::range(&*context.store.view(), request).map_err(status::from_read)?;
+        let answer = read_part(context, request).map_err(status::from_read)?;
         let head = answer.header.map_or(0, |header| header.revision);
         let revision = *self.revision.get_or_insert(head);
         if request.revision == 0 {
@@ -146,6 +148,27 @@ impl Parts {
             request.limit = request.limit.min(self.total - self.sent);
         }
         Ok(Some(part(response)))
+    }
+}
+
+/// Lowers the request's limit until the part fits. The index has the sizes, so nothing is read for
+/// a part that is too large.
+fn read_part(
+    context: &Context,
+    request: &mut pb::RangeRequest,
+) -> Result<pb::RangeResponse, ReadError> {
+    loop {
+        let bytes_max = match request.limit {
+            1 => 0,
+            _ => PART_FACTOR_MAX * context.limits.request_bytes_max as u64,
+        };
+        match apply::range::range_within(&*context.store.view(), request, bytes_max) {
+            Err(ReadError::TooLarge { .. }) if request.limit < 0 => {
+                request.limit = STREAM_FIRST_KEYS;
+            }
+            Err(ReadError::TooLarge { .. }) => request.limit /= 2,
+            answer => return answer,
+        }
     }
 }
 

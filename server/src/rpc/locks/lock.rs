@@ -50,7 +50,7 @@ impl Lock for LockService {
             context: Arc::clone(&self.context),
         };
         let deleted = kv.delete_range(&caller, delete(request.key)).await;
-        let header = deleted.map_err(etcd_code)?.0.header;
+        let header = deleted.map_err(etcd_code)?.into_whole().await?.header;
         Ok(Response::new(pb::UnlockResponse { header }))
     }
 }

@@ -156,12 +156,12 @@ impl Queue {
 
     pub(super) async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
         let response = self.kv().txn(&self.caller, request).await;
-        Ok(response.map_err(etcd_code)?.0)
+        response.map_err(etcd_code)?.into_whole().await
     }
 
     async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
         let response = self.kv().range(&self.caller, request).await;
-        Ok(response.map_err(etcd_code)?.0)
+        response.map_err(etcd_code)?.into_whole().await
     }
 
     fn kv(&self) -> KvService {

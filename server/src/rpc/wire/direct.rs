@@ -8,12 +8,14 @@
 
 use std::future::ready;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
-use ballast_api::codec::encode_framed;
+use ballast_api::codec::{ENCODED_BYTES, encode_framed};
 use bytes::Bytes;
 use futures::future::{Either, select};
-use futures::{TryFutureExt, stream};
+use futures::{StreamExt, TryFutureExt, stream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
 use http_body::Frame;
@@ -25,28 +27,29 @@ use tonic::metadata::GRPC_CONTENT_TYPE;
 
 use super::messages::{Part, Reader, status_frame};
 use super::{Requests, ResponseFuture};
-use crate::context::read::Answered;
+use crate::context::pieces::Pieces;
+use crate::context::read::{Answer, Answered};
 
 /// Serves a call of one request and one response.
-pub(in crate::rpc) fn unary<Asked: Message + Default, Answer: Message, Handling>(
+pub(in crate::rpc) fn unary<Asked: Message + Default, Sent: Message, Handling>(
     body: impl Requests,
     handle: impl FnOnce(Asked) -> Handling + Send + 'static,
 ) -> ResponseFuture
 where
-    Handling: Future<Output = Result<Answer, Status>> + Send,
+    Handling: Future<Output = Result<Sent, Status>> + Send,
 {
     unary_read(body, |request| {
-        handle(request).map_ok(|answer| (answer, None))
+        handle(request).map_ok(|answer| Answer::Whole(answer, None))
     })
 }
 
-/// Like [`unary`], for a response that may hold a share of the memory budget.
-pub(in crate::rpc) fn unary_read<Asked: Message + Default, Answer: Message, Handling>(
+/// Like [`unary`], for a response that may be large.
+pub(in crate::rpc) fn unary_read<Asked: Message + Default, Sent: Message, Handling>(
     body: impl Requests,
     handle: impl FnOnce(Asked) -> Handling + Send + 'static,
 ) -> ResponseFuture
 where
-    Handling: Future<Output = Answered<Answer>> + Send,
+    Handling: Future<Output = Answered<Sent>> + Send,
 {
     let mut reader = Reader::new(body, usize::MAX);
     Box::pin(async move {
@@ -55,7 +58,11 @@ where
             Err(status) => return Ok(status.into_http()),
         };
         drop(reader);
-        let answered = handle(request).await.and_then(|(answer, share)| {
+        let answered = handle(request).await.and_then(|answer| {
+            let (answer, share) = match answer {
+                Answer::Whole(answer, share) => (answer, share),
+                Answer::InPieces(pieces) => return Ok(in_pieces(pieces)),
+            };
             let mut response = response(Body::new(Reply::Message(encode_framed(&answer)?)));
             if let Some(share) = share {
                 response.extensions_mut().insert(share);
@@ -66,15 +73,50 @@ where
     })
 }
 
+/// In the extensions of a response whose first frame is gRPC's prefix, and whose other frames each
+/// end between two fields of the message.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct InPieces {
+    pub(crate) bytes: usize,
+}
+
+fn in_pieces(pieces: Pieces) -> Response<Body> {
+    let bytes = pieces.bytes as usize;
+    let prefix = [&[0][..], &pieces.bytes.to_be_bytes()].concat();
+    let rest = stream::try_unfold(Some(pieces), |pieces| async {
+        let Some(mut pieces) = pieces else {
+            return Ok::<_, Status>(None);
+        };
+        Ok(Some(match pieces.next().await.map_err(as_reset)? {
+            Some(piece) => {
+                ENCODED_BYTES.fetch_add(piece.len() as u64, Ordering::Relaxed);
+                (Frame::data(piece), Some(pieces))
+            }
+            None => (success(), None),
+        }))
+    });
+    let frames = stream::iter([Ok(Frame::data(prefix.into()))]).chain(rest);
+    let mut response = response(Body::new(StreamBody::new(frames)));
+    response.extensions_mut().insert(InPieces { bytes });
+    response
+}
+
+/// gRPC clients take a status in the middle of a message for a truncated message, and do not retry.
+/// This reset they report as Unavailable.
+fn as_reset(mut status: Status) -> Status {
+    status.set_source(Arc::new(h2::Error::from(h2::Reason::REFUSED_STREAM)));
+    status
+}
+
 /// Serves a stream that gets one response for each request, in turn. The first error ends it, and
 /// so does `interrupt`, even while a request is being handled.
-pub(in crate::rpc) fn one_for_one<Asked: Message + Default, Answer: Message, Handling>(
+pub(in crate::rpc) fn one_for_one<Asked: Message + Default, Sent: Message, Handling>(
     body: impl Requests,
     interrupt: impl Future<Output = Status> + Send + Unpin + 'static,
     handle: impl FnMut(Asked) -> Handling + Send + 'static,
 ) -> ResponseFuture
 where
-    Handling: Future<Output = Result<Answer, Status>> + Send,
+    Handling: Future<Output = Result<Sent, Status>> + Send,
 {
     let open = Some((Reader::new(body, usize::MAX), interrupt, handle));
     let frames = stream::unfold(open, |mut open| async move {
@@ -174,7 +216,6 @@ impl http_body::Body for Reply {
 #[cfg(test)]
 mod tests {
     use ballast_api::etcdserverpb::PutRequest;
-    use futures::StreamExt;
     use http_body_util::BodyExt;
     use tonic::Code;
 

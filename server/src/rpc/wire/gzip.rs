@@ -19,6 +19,7 @@ use http_body_util::StreamBody;
 use tonic::Status;
 use tonic::body::Body;
 
+use super::direct::InPieces;
 use super::messages::{Part, Reader, framed, recode};
 use crate::context::call::within_budget;
 
@@ -65,6 +66,10 @@ pub(in crate::rpc) fn inflate(body: Body, bytes_max: usize) -> Body {
 pub(in crate::rpc) fn compress(mut response: Response<Body>) -> Response<Body> {
     // A trailers-only error must remain a single HEADERS frame that ends the stream.
     if response.body().is_end_stream() {
+        return response;
+    }
+    // Its compressed length would not be known in advance. gRPC allows plain messages here.
+    if response.extensions().get::<InPieces>().is_some() {
         return response;
     }
     response

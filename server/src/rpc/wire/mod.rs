@@ -4,7 +4,7 @@
 //! - `gzip.rs`, `limit.rs`, `deadline.rs` and `require_leader.rs` apply to every client call.
 
 pub(crate) mod deadline;
-pub(super) mod direct;
+pub(crate) mod direct;
 pub(super) mod gzip;
 pub(super) mod limit;
 pub mod messages;

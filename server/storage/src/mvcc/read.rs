@@ -19,7 +19,7 @@ use bytes::Bytes;
 use crate::committer::PendingRecord;
 use crate::error::{MvccError, ReadError, StorageError};
 use crate::mvcc::fetch::StoredRecord;
-use crate::mvcc::key_index::KeyIndex;
+use crate::mvcc::key_index::{KeyIndex, Record};
 use crate::mvcc::store::{Event, EventKind, Keyspace, Shared};
 use crate::mvcc::tree::Tree;
 use crate::mvcc::values::Values;
@@ -168,6 +168,35 @@ impl View {
             }
             keyspace = newest;
         }
+    }
+
+    /// The revision at which a range that asks for `revision` is read.
+    pub fn read_revision(&self, revision: i64) -> Result<i64, MvccError> {
+        revision_of(&self.keyspace, revision)
+    }
+
+    /// Calls `visit` for each key of the span that exists at `at`, ascending, until it returns
+    /// false. Reads the index alone.
+    pub fn visit(&self, span: Span<'_>, at: i64, visit: impl FnMut(&[u8], Record) -> bool) {
+        for_each(&self.keyspace, &span, at, visit);
+    }
+
+    /// Reads records that [`Self::visit`] found at `at`. Fails with `Compacted` if a compaction has
+    /// deleted some since.
+    pub fn values(&self, records: &[Revision], at: i64) -> Result<Vec<KeyValue>, ReadError> {
+        let found = self.shared.fetch(&[], records, at == self.revision())?;
+        let values = records.iter().zip(found).map(|(record, kv)| {
+            let compact_revision = || self.shared.newest.load().compact_revision;
+            match kv {
+                Some(kv) => Ok(Arc::unwrap_or_clone(kv)),
+                None if at >= compact_revision() => Err(self.shared.lost(*record).into()),
+                None => {
+                    let compact_revision = compact_revision();
+                    Err(MvccError::Compacted { compact_revision }.into())
+                }
+            }
+        });
+        values.collect()
     }
 
     /// The keys that exist in a span, ascending, from the index alone.
@@ -412,7 +441,7 @@ fn for_each(
     keyspace: &Keyspace,
     span: &Span<'_>,
     at: i64,
-    mut visit: impl FnMut(&[u8], crate::mvcc::key_index::Record) -> bool,
+    mut visit: impl FnMut(&[u8], Record) -> bool,
 ) {
     if span.single {
         if let Some(record) = keyspace.tree.get(span.start).and_then(|index| index.at(at)) {

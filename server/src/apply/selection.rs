@@ -1,0 +1,337 @@
+//! Chooses the keys of a large range from the index, so that their values can be read in pieces.
+//!
+//! Promises: the pieces add up to what `range.rs` answers on the same view, and their encoded size
+//! is known before any is read. Only a sort by value reads all values first.
+//!
+//! etcd builds every response whole.
+
+use std::cmp::Reverse;
+use std::vec::IntoIter;
+
+use ballast_api::etcdserverpb as pb;
+use ballast_api::mvccpb::KeyValue;
+use ballast_storage::ReadError;
+use ballast_storage::mvcc::key_index::Record;
+use ballast_storage::mvcc::{Span, View};
+use bytes::Bytes;
+use pb::range_request::{SortOrder, SortTarget};
+use prost::Message;
+use prost::encoding::encoded_len_varint;
+
+use super::range;
+
+/// The keys of one range response that have yet to be read.
+#[derive(Debug)]
+pub(crate) struct Selection {
+    view: View,
+    /// The revision at which the keys are read.
+    pub(crate) at: i64,
+    pub(crate) count: usize,
+    /// The size of all keys as fields of the response.
+    pub(crate) bytes: u64,
+    /// Its `key` moves on as an ascending range is read.
+    request: pb::RangeRequest,
+    keys: Keys,
+}
+
+#[derive(Debug)]
+enum Keys {
+    /// So many more, in the order of the index.
+    Ascending(usize),
+    /// Sorted by a field of the index. Their `bytes` are those of the response.
+    Sorted(IntoIter<Record>),
+    Read(IntoIter<KeyValue>),
+}
+
+fn target(request: &pb::RangeRequest) -> SortTarget {
+    SortTarget::try_from(request.sort_target).unwrap_or(SortTarget::Key)
+}
+
+fn descends(request: &pb::RangeRequest) -> bool {
+    request.sort_order == SortOrder::Descend as i32
+}
+
+fn is_ascending(request: &pb::RangeRequest) -> bool {
+    target(request) == SortTarget::Key && !descends(request)
+}
+
+/// What a selection for this request holds until it is read. Fails with `TooLarge` if that is over
+/// `values_max` of values.
+pub(crate) fn held_bytes(
+    view: &View,
+    request: &pb::RangeRequest,
+    values_max: u64,
+) -> Result<u64, ReadError> {
+    if request.count_only || is_ascending(request) {
+        Ok(0)
+    } else if target(request) == SortTarget::Value {
+        match range::bytes(view, request)? {
+            bytes if bytes > values_max => Err(ReadError::TooLarge { bytes }),
+            bytes => Ok(bytes),
+        }
+    } else {
+        let keys = view.usage(&request.key, &request.range_end).all;
+        Ok(u64::from(keys) * size_of::<Record>() as u64)
+    }
+}
+
+/// Returns the response without its keys, and those. Its header holds the revision only.
+pub(crate) fn select(
+    view: &View,
+    request: &pb::RangeRequest,
+    values_max: u64,
+) -> Result<(pb::RangeResponse, Selection), ReadError> {
+    let mut selection = Selection {
+        view: view.clone(),
+        at: view.read_revision(request.revision)?,
+        count: 0,
+        bytes: 0,
+        request: request.clone(),
+        keys: Keys::Ascending(0),
+    };
+    if request.count_only || target(request) == SortTarget::Value {
+        let mut response = range::range_within(view, request, values_max)?;
+        let kvs = std::mem::take(&mut response.kvs);
+        for kv in &kvs {
+            selection.add(kv.encoded_len());
+        }
+        selection.keys = Keys::Read(kvs.into_iter());
+        return Ok((response, selection));
+    }
+    let counting = pb::RangeRequest {
+        count_only: true,
+        ..request.clone()
+    };
+    let mut response = range::range(view, &counting)?;
+    let limit = match usize::try_from(request.limit) {
+        Ok(0) | Err(_) => usize::MAX,
+        Ok(limit) => limit,
+    };
+    if is_ascending(request) {
+        scan(view, request, selection.at, |_, record| {
+            response.more = selection.count == limit;
+            if !response.more {
+                selection.add(record.bytes as usize);
+            }
+            !response.more
+        });
+        selection.keys = Keys::Ascending(selection.count);
+    } else {
+        let mut records = sorted(view, request, selection.at);
+        response.more = records.len() > limit;
+        records.truncate(limit);
+        records.shrink_to_fit();
+        for record in &records {
+            selection.add(record.bytes as usize);
+        }
+        selection.keys = Keys::Sorted(records.into_iter());
+    }
+    Ok((response, selection))
+}
+
+/// Visits the keys that pass the filters. The records' `bytes` are those of the response.
+fn scan(
+    view: &View,
+    request: &pb::RangeRequest,
+    at: i64,
+    mut visit: impl FnMut(&[u8], Record) -> bool,
+) {
+    let span = Span::new(&request.key, &request.range_end);
+    view.visit(span, at, |key, mut record| {
+        if request.keys_only {
+            let numbers = without_value(Bytes::new(), record).encoded_len();
+            record.bytes = (numbers + field_bytes(key.len())) as u32;
+        }
+        !range::passes_filters(request, record.create, record.main) || visit(key, record)
+    });
+}
+
+fn sorted(view: &View, request: &pb::RangeRequest, at: i64) -> Vec<Record> {
+    let (mut records, cut) = (Vec::new(), range::store_limit(request));
+    scan(view, request, at, |_, record| {
+        records.push(record);
+        records.len() != cut
+    });
+    let field: fn(&Record) -> i64 = match target(request) {
+        SortTarget::Version => |record| record.version,
+        SortTarget::Create => |record| record.create,
+        SortTarget::Mod => |record| record.main,
+        SortTarget::Key | SortTarget::Value => {
+            records.reverse();
+            return records;
+        }
+    };
+    if descends(request) {
+        records.sort_by_key(|record| Reverse(field(record)));
+    } else {
+        records.sort_by_key(field);
+    }
+    records
+}
+
+fn without_value(key: Bytes, record: Record) -> KeyValue {
+    KeyValue {
+        key,
+        create_revision: record.create,
+        mod_revision: record.main,
+        version: record.version,
+        ..KeyValue::default()
+    }
+}
+
+/// The size of a field with a length and a tag of one byte.
+fn field_bytes(content: usize) -> usize {
+    1 + encoded_len_varint(content as u64) + content
+}
+
+impl Selection {
+    fn add(&mut self, encoded_bytes: usize) {
+        self.count += 1;
+        self.bytes += field_bytes(encoded_bytes) as u64;
+    }
+
+    /// Reads the next keys, until they have reached `bytes_max`. None are left if it returns none.
+    /// Blocking.
+    pub(crate) fn read(&mut self, bytes_max: usize) -> Result<Vec<KeyValue>, ReadError> {
+        let mut bytes = 0;
+        let mut has_room_after = |more: usize| {
+            bytes += more;
+            bytes < bytes_max
+        };
+        let (mut kvs, mut records) = (Vec::new(), Vec::new());
+        match &mut self.keys {
+            Keys::Ascending(0) => {}
+            Keys::Ascending(left) => {
+                let mut next = Vec::new();
+                scan(&self.view, &self.request, self.at, |key, record| {
+                    if self.request.keys_only {
+                        kvs.push(without_value(Bytes::copy_from_slice(key), record));
+                    } else {
+                        records.push(record.revision());
+                    }
+                    *left -= 1;
+                    let goes_on = *left > 0 && has_room_after(record.bytes as usize);
+                    if !goes_on {
+                        next = [key, b"\0"].concat();
+                    }
+                    goes_on
+                });
+                self.request.key = next.into();
+            }
+            Keys::Sorted(sorted) => {
+                for record in sorted {
+                    records.push(record.revision());
+                    // Keys alone are read from whole records, which may be far larger.
+                    if self.request.keys_only {
+                        let read = self.view.values(&std::mem::take(&mut records), self.at)?;
+                        let key = |kv: KeyValue| Bytes::copy_from_slice(&kv.key);
+                        kvs.extend(read.into_iter().map(|kv| without_value(key(kv), record)));
+                    }
+                    if !has_room_after(record.bytes as usize) {
+                        break;
+                    }
+                }
+            }
+            Keys::Read(read) => {
+                for kv in read {
+                    let has_room = has_room_after(kv.encoded_len());
+                    kvs.push(kv);
+                    if !has_room {
+                        break;
+                    }
+                }
+            }
+        }
+        if records.is_empty() {
+            return Ok(kvs);
+        }
+        self.view.values(&records, self.at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use ballast_storage::LogPosition;
+    use ballast_storage::backend::EngineKind;
+    use ballast_storage::mvcc::{Store, StoreOptions};
+    use rand::rngs::StdRng;
+    use rand::{Rng, SeedableRng};
+
+    use super::*;
+
+    const REVISIONS: i64 = 120;
+
+    fn key(random: &mut StdRng) -> Bytes {
+        let number: usize = random.random_range(0..40);
+        format!("{number:02}{}", "k".repeat(number % 3 * 100)).into()
+    }
+
+    fn request(random: &mut StdRng) -> pb::RangeRequest {
+        let mut revision = |one_in| {
+            i64::from(random.random_ratio(1, one_in)) * random.random_range(1..=REVISIONS / 2)
+        };
+        let [revision, min_mod, max_mod, min_create, max_create] =
+            [2, 6, 6, 6, 6].map(&mut revision);
+        pb::RangeRequest {
+            key: key(random),
+            range_end: [key(random), "".into(), "\0".into(), "\0".into()]
+                [random.random_range(0..4)]
+            .clone(),
+            limit: random.random_range(-1..12),
+            revision,
+            sort_order: random.random_range(0..3),
+            sort_target: random.random_range(0..5),
+            keys_only: random.random_ratio(1, 3),
+            count_only: random.random_ratio(1, 10),
+            min_mod_revision: min_mod,
+            max_mod_revision: max_mod,
+            min_create_revision: min_create,
+            max_create_revision: max_create,
+            serializable: false,
+        }
+    }
+
+    #[test]
+    fn the_pieces_of_any_range_add_up_to_the_whole_response() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(StoreOptions {
+            dir: dir.path().join("db"),
+            engine: EngineKind::Redb,
+            value_cache_bytes: 1 << 20,
+            engine_cache_bytes: 1 << 20,
+            compaction_batch_limit: 1000,
+            compaction_sleep: Duration::ZERO,
+            batch_interval: Duration::ZERO,
+            batch_limit: 1000,
+        });
+        let (store, mut random) = (store.unwrap(), StdRng::seed_from_u64(1));
+        for index in 1..=REVISIONS as u64 {
+            let mut txn = store.begin(LogPosition { term: 1, index });
+            if random.random_ratio(1, 5) {
+                txn.delete_range(&key(&mut random), b"").unwrap();
+            }
+            let value = vec![random.random_range(0..3); random.random_range(0..300)];
+            let lease = random.random_range(0..2);
+            txn.put(key(&mut random), value.into(), lease).unwrap();
+            drop(txn.commit());
+        }
+        let view = store.view();
+        for _ in 0..5000 {
+            let request = request(&mut random);
+            let (mut response, mut selection) = select(&view, &request, 0).unwrap();
+            let bytes = response.encoded_len() as u64 + selection.bytes;
+            while let piece @ [_, ..] = &selection.read(random.random_range(1..900)).unwrap()[..] {
+                response.kvs.extend_from_slice(piece);
+            }
+            assert_eq!(
+                response,
+                range::range(&*view, &request).unwrap(),
+                "{request:?}"
+            );
+            let measured = (response.encoded_len() as u64, response.kvs.len());
+            assert_eq!((bytes, selection.count), measured, "{request:?}");
+        }
+    }
+}
