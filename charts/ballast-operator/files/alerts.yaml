@@ -114,6 +114,12 @@
     summary: >-
       Member {{ $labels.namespace }}/{{ $labels.instance }} holds over 80% of its limit of
       uncompressed data. Raise the quota, compact, or delete keys.
+- alert: BallastMemberLowMemory
+  expr: ballast_index_bytes{job=~"ballast-etcd/.*"} / ballast_index_limit_bytes > 0.8
+  for: 5m
+  labels: {severity: warning}
+  annotations:
+    summary: The keys nearly fill the memory of member {{ $labels.namespace }}/{{ $labels.instance }}.
 - alert: BallastMemberNoLeader
   expr: etcd_server_has_leader{job=~"ballast-etcd/.*"} == 0
   for: 1m

@@ -23,7 +23,7 @@ use crate::cluster::view::Defragmentation;
 use crate::cluster::{cleanup, observe, status};
 use crate::crd::conditions::{
     self, ARCHIVING, BACKUP_VERIFIED, CERTIFICATE_WARNING, CLIENT_RESTART_NEEDED, COMPACTING,
-    DEGRADED, NO_SPACE, READY, SLOW,
+    DEGRADED, LOW_MEMORY, NO_SPACE, READY, SLOW,
 };
 use crate::crd::labels::CLUSTER_FINALIZER;
 use crate::crd::{StoreCluster, StoreClusterStatus};
@@ -257,6 +257,7 @@ async fn publish_condition_changes(
         (DEGRADED, true),
         (CLIENT_RESTART_NEEDED, true),
         (CERTIFICATE_WARNING, true),
+        (LOW_MEMORY, true),
         (SLOW, true),
     ] {
         let was = conditions::is_true(&old.conditions, type_);

@@ -14,6 +14,7 @@ mod generated;
 mod in_place;
 mod labels;
 mod leader;
+mod limits;
 mod members;
 mod neighbours;
 mod plan;

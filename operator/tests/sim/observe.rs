@@ -149,6 +149,7 @@ impl World {
             history: None,
             certificate: tls.then(|| pod.files.serial.to_string()),
             trust: tls.then(|| pod.files.trust.to_string()),
+            index_memory: None,
             slow: Vec::new(),
         })
     }

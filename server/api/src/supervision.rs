@@ -45,6 +45,11 @@ pub mod status {
     pub const CLIENT_COMPACT_SECONDS: &str = "ballast-client-compact-seconds";
     /// The revision of that compaction.
     pub const CLIENT_COMPACT_REVISION: &str = "ballast-client-compact-revision";
+    /// The estimated memory of all keys, their history and the leases, in decimal. This and the
+    /// next are absent in cc67d14 and before.
+    pub const INDEX_BYTES: &str = "ballast-index-bytes";
+    /// The value of [`INDEX_BYTES`] from which new keys are refused.
+    pub const INDEX_LIMIT_BYTES: &str = "ballast-index-limit-bytes";
     /// A `ballast.v1.Timings`. Absent in cc67d14 and before.
     pub const TIMINGS: &str = "ballast-timings-bin";
     /// Hexadecimal SHA-256 of the `--cert-file` that the next handshake will use.

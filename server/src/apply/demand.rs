@@ -74,6 +74,18 @@ impl<'a> Part<'a> {
         compares + branch(&txn.success).max(branch(&txn.failure))
     }
 
+    /// The puts of both branches, at every depth.
+    pub(crate) fn puts(self) -> Vec<&'a pb::PutRequest> {
+        let mut puts = Vec::new();
+        self.sum(&mut |part| {
+            if let Self::Put(put) = part {
+                puts.push(put);
+            }
+            0
+        });
+        puts
+    }
+
     pub(crate) fn reach(self) -> Reach {
         match self.sum(&mut |part| match part.span() {
             Some((_, [])) => 1,

@@ -172,6 +172,7 @@ flags! {
     LEADER_LEASE_READS = flag("leader-lease-reads", "false", Bool, Used);
     DETAILED_EXIT_STATUS = flag("detailed-exit-status", "false", Bool, Used);
     SNAP_DB_PLACEHOLDER = flag("snap-db-placeholder", "false", Bool, Used);
+    MEMORY_BYTES = flag("memory-bytes", AUTO, AutoUint, Used);
     VALUE_CACHE_BYTES = flag("value-cache-bytes", AUTO, AutoUint, Used);
     RESPONSE_MEMORY_BYTES = flag("response-memory-bytes", AUTO, AutoUint, Used);
     WRITE_MEMORY_BYTES = flag("write-memory-bytes", AUTO, AutoUint, Used);
@@ -183,7 +184,7 @@ flags! {
     STORAGE_ENGINE = flag("storage-engine", "redb", Choice(&["redb", "sled"]), Used);
 }
 
-/// The value of a size that is derived from the memory limit (`config/memory.rs`).
+/// The value of a size that is derived from the memory limit (`config/memory_plan.rs`).
 pub const AUTO: &str = "auto";
 
 const LOG_ROTATION_DEFAULT: &str =

@@ -1,4 +1,4 @@
-//! Finds the process's memory limit and derives the `auto` cache and response sizes from it.
+//! Finds the process's memory limit.
 //!
 //! The limit is the smallest of the machine's memory, the limits of the process's cgroup and its
 //! ancestors (cgroup v2 or v1), and half of `ulimit -d` and `-v`.
@@ -12,27 +12,6 @@ const MIB: u64 = 1024 * 1024;
 const LIMIT_UNKNOWN: u64 = 1024 * MIB;
 /// cgroup v1 reports "no limit" as a number near 2^63.
 const NO_LIMIT: u64 = 1 << 60;
-
-/// The default of `--value-cache-bytes`. More than 192 MiB gains little, because misses are served
-/// from the page cache.
-pub(crate) fn value_cache_default(limit: u64) -> u64 {
-    (limit / 8).clamp(64 * MIB, 192 * MIB)
-}
-
-/// The default of `--response-memory-bytes`, the budget for large in-flight responses.
-pub(crate) fn response_budget_default(limit: u64) -> u64 {
-    (limit / 4).clamp(64 * MIB, 4096 * MIB)
-}
-
-/// The default of `--write-memory-bytes`. A member holds one such write at a time.
-pub(crate) fn write_default(limit: u64) -> u64 {
-    (limit / 4).max(32 * MIB)
-}
-
-/// The default of `--connection-memory-bytes`. The floor is high, because exceeding it disconnects.
-pub(crate) fn connection_budget_default(limit: u64) -> u64 {
-    (limit / 4).clamp(256 * MIB, 4096 * MIB)
-}
 
 /// The default of `--max-client-connections`: a quarter of the memory, at 64 KiB each.
 pub(crate) fn connections_default(limit: u64) -> u64 {
@@ -173,15 +152,5 @@ mod tests {
             Root::new(&files("9223372036854771712\n")).limit(),
             16_384_000 * 1024
         );
-    }
-
-    #[test]
-    fn defaults_have_a_floor_and_a_ceiling() {
-        assert_eq!(value_cache_default(100 * MIB), 64 * MIB);
-        assert_eq!(value_cache_default(1024 * MIB), 128 * MIB);
-        assert_eq!(value_cache_default(1 << 50), 192 * MIB);
-        assert_eq!(response_budget_default(1 << 50), 4096 * MIB);
-        assert_eq!(response_budget_default(0), 64 * MIB);
-        assert_eq!(write_default(0), 32 * MIB);
     }
 }

@@ -15,7 +15,8 @@ mod file;
 pub mod flags;
 pub(crate) mod gates;
 pub mod initial_cluster;
-pub(crate) mod memory;
+mod memory;
+pub mod memory_plan;
 pub mod options;
 mod sources;
 mod syntax;
@@ -113,10 +114,8 @@ pub struct Config {
     pub batch_limit: usize,
     pub compaction_batch_limit: usize,
     pub compaction_sleep: Duration,
-    pub value_cache_bytes: u64,
+    pub memory: memory_plan::MemoryPlan,
     pub storage_engine: EngineKind,
-    pub response_memory_bytes: u64,
-    pub write_memory_bytes: u64,
     pub auto_compaction: AutoCompaction,
 
     pub txn_ops_max: usize,

@@ -21,8 +21,6 @@ pub struct WatchConfig {
 #[derive(Clone, Copy, Debug)]
 pub struct ClientLimits {
     pub connections_max: usize,
-    /// What all connections together may hold (`net/account.rs`).
-    pub memory_bytes: usize,
     pub receive_timeout: Duration,
 }
 

@@ -15,7 +15,8 @@ use tracing_subscriber::filter::LevelFilter;
 use super::flags::{self, Flag};
 use super::gates::{self, Gate};
 use super::initial_cluster::InitialCluster;
-use super::memory::{self, response_budget_default, value_cache_default};
+use super::memory;
+use super::memory_plan::MemoryPlan;
 use super::options::{ClientLimits, CorruptionChecks, HttpAccess};
 use super::{
     AutoCompaction, Config, REQUEST_TIMEOUT_BASE, Values, advertise, auto_defrag, client_share,
@@ -91,13 +92,7 @@ fn read_fields(values: &Values, warnings: &mut Vec<String>) -> Result<Config, St
         compaction_batch_limit: values.positive_u64(flags::COMPACTION_BATCH_LIMIT) as usize,
         compaction_sleep: values.positive_duration(flags::COMPACTION_SLEEP_INTERVAL),
         storage_engine: engine(values.text(flags::STORAGE_ENGINE))?,
-        value_cache_bytes: memory_size(values, flags::VALUE_CACHE_BYTES, value_cache_default),
-        response_memory_bytes: memory_size(
-            values,
-            flags::RESPONSE_MEMORY_BYTES,
-            response_budget_default,
-        ),
-        write_memory_bytes: write_memory_bytes(values),
+        memory: MemoryPlan::from_values(values)?,
         auto_compaction: auto_compaction(values, warnings)?,
         txn_ops_max: values.u64(flags::MAX_TXN_OPS) as usize,
         request_bytes_max: request_bytes_max(values, warnings),
@@ -257,29 +252,13 @@ fn bootstrap_defrag_bytes(values: &Values) -> Option<u64> {
     (megabytes > 0).then(|| megabytes.saturating_mul(1024 * 1024))
 }
 
-/// The flag's value, or for "auto" a share of the memory limit.
-fn memory_size(values: &Values, flag: &Flag, share: fn(u64) -> u64) -> u64 {
-    values.bytes(flag).unwrap_or_else(|| share(memory::limit()))
-}
-
-fn write_memory_bytes(values: &Values) -> u64 {
-    match memory_size(values, flags::WRITE_MEMORY_BYTES, memory::write_default) {
-        0 => u64::MAX,
-        bytes => bytes,
-    }
-}
-
 fn client_limits(values: &Values) -> ClientLimits {
-    let limit = |flag, default| match memory_size(values, flag, default) {
-        0 => usize::MAX,
-        limit => limit as usize,
-    };
     ClientLimits {
-        connections_max: limit(flags::MAX_CLIENT_CONNECTIONS, memory::connections_default),
-        memory_bytes: limit(
-            flags::CONNECTION_MEMORY_BYTES,
-            memory::connection_budget_default,
-        ),
+        connections_max: match values.bytes(flags::MAX_CLIENT_CONNECTIONS) {
+            None => memory::connections_default(memory::limit()) as usize,
+            Some(0) => usize::MAX,
+            Some(limit) => limit as usize,
+        },
         receive_timeout: values.positive_duration(flags::REQUEST_RECEIVE_TIMEOUT),
     }
 }

@@ -40,7 +40,7 @@ impl Context {
     fn check_large_write(&self, write: Part<'_>) -> Result<u64, Status> {
         let view = self.store.view();
         check_work(&view, write)?;
-        let limit = self.limits.write_memory_bytes;
+        let limit = self.limits.memory.one_write;
         if write.written_bytes(&view, limit) > limit {
             return Err(Status::resource_exhausted(format!(
                 "ballast: this request would take over {limit} bytes of memory on every member (--write-memory-bytes); delete or rewrite fewer keys at a time"
@@ -56,7 +56,7 @@ impl Context {
     /// Refuses to add a key to a lease that is too large to revoke. A revocation cannot be refused,
     /// because the lease expires.
     pub(super) fn check_leases(&self, write: Part<'_>) -> Result<(), Status> {
-        let limit = self.limits.write_memory_bytes;
+        let limit = self.limits.memory.one_write;
         let mut full = None;
         // Counts the request's earlier keys too, whichever lease they join.
         let mut added = 0;

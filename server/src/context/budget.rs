@@ -45,7 +45,7 @@ const UNIT_BYTES: u64 = 4096;
 #[derive(Clone, Debug)]
 pub struct Budget {
     units: Arc<Semaphore>,
-    units_max: u32,
+    units_max: Arc<Mutex<u32>>,
     waiting: Arc<AtomicUsize>,
 }
 
@@ -60,21 +60,35 @@ impl Drop for Waiting<'_> {
 
 impl Budget {
     pub fn new(bytes: u64) -> Self {
-        let units_max = u32::try_from(bytes / UNIT_BYTES).unwrap_or(u32::MAX).max(1);
-        Self {
-            units: Arc::new(Semaphore::new(units_max as usize)),
-            units_max,
+        let budget = Self {
+            units: Arc::new(Semaphore::new(0)),
+            units_max: Arc::default(),
             waiting: Arc::default(),
+        };
+        budget.resize(bytes);
+        budget
+    }
+
+    /// Shrinks only by what is not in use, so it must be called again later.
+    pub(super) fn resize(&self, bytes: u64) {
+        let wanted = u32::try_from(bytes / UNIT_BYTES).unwrap_or(u32::MAX).max(1);
+        let mut units_max = self.units_max.lock();
+        if wanted > *units_max {
+            self.units.add_permits((wanted - *units_max) as usize);
+            *units_max = wanted;
+        } else {
+            *units_max -= self.units.forget_permits((*units_max - wanted) as usize) as u32;
         }
     }
 
     pub fn used_bytes(&self) -> u64 {
-        (u64::from(self.units_max) - self.units.available_permits() as u64) * UNIT_BYTES
+        let units_max = self.units_max.lock();
+        (u64::from(*units_max) - self.units.available_permits() as u64) * UNIT_BYTES
     }
 
     /// The largest response that fits.
     pub fn response_bytes_max(&self) -> u64 {
-        (u64::from(self.units_max) * UNIT_BYTES / COPIES).max(SMALL_RESPONSE_BYTES)
+        (u64::from(*self.units_max.lock()) * UNIT_BYTES / COPIES).max(SMALL_RESPONSE_BYTES)
     }
 
     /// Waits until the budget, and the connection's half of it, have room for a response.
@@ -102,7 +116,7 @@ impl Budget {
 
     async fn acquire(&self, response_bytes: u64) -> Option<OwnedSemaphorePermit> {
         // A response larger than the budget takes all of it.
-        let units = units_of(response_bytes).clamp(1, self.units_max);
+        let units = units_of(response_bytes).clamp(1, *self.units_max.lock());
         self.waiting.fetch_add(1, Relaxed);
         let _waiting = Waiting(&self.waiting);
         Arc::clone(&self.units).acquire_many_owned(units).await.ok()

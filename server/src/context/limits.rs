@@ -9,6 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tonic::Status;
 
 use crate::config::client_share::ClientShare;
+use crate::config::memory_plan::MemoryPlan;
 
 /// Concurrent scans of the whole database. Each occupies a thread of the shared blocking pool.
 const FULL_SCANS_MAX: usize = 8;
@@ -22,10 +23,9 @@ const FOLLOWERS_MAX: usize = 16;
 pub struct Limits {
     pub txn_ops_max: usize,
     pub request_bytes_max: usize,
-    /// Memory that large responses may hold together.
-    pub response_memory_bytes: u64,
-    /// Memory that one log entry may hold on every member.
-    pub write_memory_bytes: u64,
+    pub memory: MemoryPlan,
+    /// How long a request may take to arrive.
+    pub receive_timeout: Duration,
     /// None when the quota is switched off.
     pub quota_bytes: Option<u64>,
     /// The quota that Status reports. A negative flag value is reported unchanged.

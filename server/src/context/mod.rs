@@ -9,6 +9,7 @@ mod data_limit;
 pub(crate) mod fair_share;
 pub(crate) mod header;
 mod limits;
+mod memory;
 pub(crate) mod pieces;
 pub(crate) mod propose;
 pub(crate) mod read;
@@ -33,10 +34,12 @@ use crate::context::budget::Budget;
 use crate::context::compactions::Compactions;
 use crate::context::fair_share::FairShares;
 use crate::context::header::Headers;
+use crate::context::memory::MemoryUse;
 use crate::context::samples::Samples;
 use crate::defrag::Defragmenter;
 use crate::insight::Insight;
 use crate::lease::Lessor;
+use crate::net::account::MemoryAccounts;
 use crate::raft::{ProposeError, RaftNode};
 use crate::replica::Replica;
 use crate::tls::Tls;
@@ -63,6 +66,8 @@ pub struct Context {
     pub limits: Limits,
     pub rules: MemberRules,
     pub budget: Budget,
+    pub(crate) accounts: Arc<MemoryAccounts>,
+    memory: MemoryUse,
     waiters: Arc<Waiters>,
     pub data_limit: DataLimit,
     pub watch: WatchConfig,
@@ -97,17 +102,17 @@ impl Context {
             insight,
             waiters,
         } = replica;
-        let budget = Budget::new(limits.response_memory_bytes);
-        hub.limit_prev_kvs(budget.response_bytes_max());
-        hub.backlog.limit(limits.response_memory_bytes / 4);
         if let Tokens::Simple(ttl) = auth_settings.tokens {
             auth.set_token_ttl(ttl);
         }
         let defragmenter = Defragmenter::new(Arc::clone(&store), limits.quota_bytes);
-        Arc::new(Self {
+        let context = Arc::new(Self {
             headers: Headers::new(&raft, &cluster),
             ids: Arc::new(RequestIds::new(cluster.member_id)),
-            budget,
+            // These get their sizes below.
+            budget: Budget::new(0),
+            accounts: MemoryAccounts::new(0, limits.receive_timeout),
+            memory: MemoryUse::new(&limits.memory),
             waiters,
             data_limit: DataLimit::default(),
             large_ranges: LargeRangeLimit::default(),
@@ -132,7 +137,9 @@ impl Context {
             rules,
             watch,
             client_tls,
-        })
+        });
+        context.divide_memory();
+        context
     }
 
     /// Waits for the read barrier in a request that etcd would only propose. Without a leader it

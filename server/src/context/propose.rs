@@ -9,6 +9,7 @@ use ballast_api::etcdserverpb as pb;
 use ballast_storage::mvcc::Compaction;
 use futures::TryFutureExt;
 use prost::Message;
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
 use crate::apply::demand::{Part, Reach};
@@ -141,7 +142,7 @@ impl Context {
         request: P,
     ) -> Result<P::Response, Status> {
         let command = self.command(user, request.into_command())?;
-        self.respond::<P>(self.replicate(&command, None).await?)
+        self.respond::<P>(self.replicate(&command, (None, None)).await?)
     }
 
     /// Replicates the request of a caller that `authorize` has admitted as `user`. If a change of
@@ -188,9 +189,11 @@ impl Context {
                     }
                 }
             }
+            let bytes = command.encoded_len();
+            let window = self.wait_to_propose(bytes, &caller.account).await?;
             let _waiter = wanted.map(|wanted| self.waiters.add(&command, wanted));
             self.insight.proposed(caller, name, &command);
-            let applied = self.replicate(&command, admission).await?;
+            let applied = self.replicate(&command, (admission, window)).await?;
             if reservation.as_ref().is_some_and(|it| it.is_exceeded()) {
                 return Err(admit::response_dropped(applied.revision));
             }
@@ -241,16 +244,16 @@ impl Context {
     async fn replicate(
         &self,
         request: &Arc<pb::InternalRaftRequest>,
-        admission: Option<Admission>,
+        held: (Option<Admission>, Option<OwnedSemaphorePermit>),
     ) -> Result<Applied, Status> {
         let started = clock::now();
         let _span = call::child(|| spans::proposal(request));
         let pending = PendingProposal::count();
-        let outcome = if let Some(admission) = admission {
-            // Cancelling does not withdraw a proposal, so it must not free its slots either.
+        let outcome = if held.0.is_some() || held.1.is_some() {
+            // Cancelling does not withdraw a proposal, so it must not free what it holds either.
             let (raft, request) = (Arc::clone(&self.raft), Arc::clone(request));
             let task = tokio::spawn(async move {
-                let _admission = admission;
+                let _held = held;
                 raft.propose(request).await
             });
             task.await.unwrap_or(Err(ProposeError::Stopping))

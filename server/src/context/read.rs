@@ -159,6 +159,7 @@ impl Context {
         let held = tokio::task::block_in_place(|| held(&self.store.view()))?;
         drop(permit);
         let share = self.budget.take(pieces::HELD_BYTES + held, account).await?;
+        self.divide_memory();
         let _permit = self.large_ranges.acquire().await?;
         let outline = tokio::task::block_in_place(|| outline(&self.store.view()))?;
         Ok(Answer::InPieces(

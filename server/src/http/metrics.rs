@@ -28,6 +28,8 @@ struct State {
     size_in_use: Gauge,
     data: Gauge,
     data_limit: Gauge,
+    index: Gauge,
+    index_limit: Gauge,
     revision: Gauge,
     compact_revision: Gauge,
     keys: Gauge,
@@ -93,6 +95,14 @@ impl State {
                 "ballast_data_limit_bytes",
                 "The value of ballast_data_bytes that raises NOSPACE. 0 if there is none.",
             ),
+            index: gauge(
+                "ballast_index_bytes",
+                "Estimated memory of all keys, their history and the leases.",
+            ),
+            index_limit: gauge(
+                "ballast_index_limit_bytes",
+                "The value of ballast_index_bytes from which new keys are refused.",
+            ),
             revision: gauge(
                 "etcd_debugging_mvcc_current_revision",
                 "The current revision of store.",
@@ -126,6 +136,8 @@ pub(super) fn render(context: &Context) -> Vec<u8> {
     STATE.data.set(context.store.data_bytes() as f64);
     let data_limit = context.data_limit.bytes().unwrap_or(0);
     STATE.data_limit.set(data_limit as f64);
+    STATE.index.set(context.index_bytes() as f64);
+    (STATE.index_limit).set(context.limits.memory.index_max() as f64);
     STATE.revision.set(view.revision() as f64);
     STATE.compact_revision.set(view.compact_revision() as f64);
     let all = RangeOptions {

@@ -5,6 +5,9 @@ use std::ops::Deref;
 
 use bytes::Bytes;
 
+/// The memory of a key in the set, besides its own bytes.
+const KEY_BYTES: usize = 64;
+
 #[derive(Debug, Default)]
 pub struct LeaseKeys {
     keys: BTreeSet<Bytes>,
@@ -14,6 +17,10 @@ pub struct LeaseKeys {
 impl LeaseKeys {
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        self.bytes + self.keys.len() * KEY_BYTES
     }
 
     pub(super) fn insert(&mut self, key: Bytes) {

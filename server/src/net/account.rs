@@ -32,7 +32,7 @@ pub(crate) const TURNS: u32 = 1024;
 /// The accounts of all client connections.
 #[derive(Debug)]
 pub(crate) struct MemoryAccounts {
-    bytes_max: usize,
+    bytes_max: AtomicUsize,
     receive_timeout: Duration,
     units: AtomicUsize,
     next_id: AtomicUsize,
@@ -66,7 +66,7 @@ pub struct Charge {
 impl MemoryAccounts {
     pub(crate) fn new(bytes_max: usize, receive_timeout: Duration) -> Arc<Self> {
         Arc::new(Self {
-            bytes_max,
+            bytes_max: bytes_max.into(),
             receive_timeout,
             units: AtomicUsize::new(0),
             next_id: AtomicUsize::new(0),
@@ -86,6 +86,25 @@ impl MemoryAccounts {
         });
         self.open.lock().insert(state.id, Arc::downgrade(&state));
         Account(Some(state))
+    }
+
+    /// Takes effect with the next charge.
+    pub(crate) fn limit(&self, bytes_max: usize) {
+        self.bytes_max.store(bytes_max, Relaxed);
+    }
+
+    fn bytes_max(&self) -> usize {
+        self.bytes_max.load(Relaxed)
+    }
+
+    /// Like [`Self::bytes`], in whole units and without a lock.
+    pub(crate) fn rough_bytes(&self) -> usize {
+        self.units
+            .load(Relaxed)
+            .cast_signed()
+            .max(0)
+            .cast_unsigned()
+            * UNIT_BYTES
     }
 
     /// The sum of all charges.
@@ -110,7 +129,7 @@ impl MemoryAccounts {
         // The memory of an evicted connection is about to be freed.
         states.retain(|state| state.units() > 0 && !state.evicted.load(Relaxed));
         let units: usize = states.iter().map(|state| state.units()).sum();
-        if units > self.bytes_max / UNIT_BYTES
+        if units > self.bytes_max() / UNIT_BYTES
             && let Some(largest) = states.iter().max_by_key(|state| state.units())
         {
             largest.evicted.store(true, Relaxed);
@@ -131,7 +150,7 @@ impl State {
         // is harmless, because eviction counts again.
         if units > 0
             && self.all.units.fetch_add(units, Relaxed).wrapping_add(units)
-                > self.all.bytes_max / UNIT_BYTES
+                > self.all.bytes_max() / UNIT_BYTES
         {
             self.all.evict_largest();
         }
@@ -169,7 +188,7 @@ impl Account {
         self.charge(
             self.0
                 .as_ref()
-                .map_or(0, |state| bytes.min(state.all.bytes_max / 4)),
+                .map_or(0, |state| bytes.min(state.all.bytes_max() / 4)),
         )
     }
 
@@ -181,8 +200,13 @@ impl Account {
 
     /// Fails if the connection holds too much to start another call or watcher.
     pub fn admit(&self) -> Result<(), Status> {
+        self.admit_beside(0)
+    }
+
+    fn admit_beside(&self, own_bytes: usize) -> Result<(), Status> {
+        let others = |state: &State| state.bytes.load(Relaxed).saturating_sub(own_bytes);
         match &self.0 {
-            Some(state) if state.bytes.load(Relaxed) > state.all.bytes_max / 2 => {
+            Some(state) if others(state) > state.all.bytes_max() / 2 => {
                 Err(Status::resource_exhausted(
                     "ballast: this connection's calls, watchers and unread responses hold over half of --connection-memory-bytes",
                 ))
@@ -246,6 +270,15 @@ impl Account {
 impl Charge {
     pub fn account(&self) -> &Account {
         &self.account
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Like [`Account::admit`], counting only the connection's other charges.
+    pub(super) fn admit_beside(&self) -> Result<(), Status> {
+        self.account.admit_beside(self.bytes)
     }
 
     pub fn add(&mut self, bytes: usize) {

@@ -2,7 +2,7 @@
 //!
 //! Promises: the timeout covers a whole request or stream message, so trickling bytes does not
 //! extend it. A stream may be idle between messages for ever. A request that has already arrived
-//! starts no timer.
+//! starts no timer. A connection with too many large requests loses some, and stays open.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -16,6 +16,9 @@ use tonic::Status;
 
 use super::account::{Account, Charge};
 use super::grpc_frames::FrameFollower;
+
+/// A request up to this size never waits for memory, and is not refused once it has begun.
+pub(crate) const SMALL_REQUEST_BYTES: usize = 16 << 10;
 
 /// `--request-receive-timeout`, counted from the first poll.
 #[derive(Debug)]
@@ -76,7 +79,7 @@ impl ReceivedBody {
             .is_some_and(FrameFollower::is_between_messages)
     }
 
-    fn received(&mut self, data: &[u8]) {
+    fn received(&mut self, data: &[u8]) -> Result<(), Status> {
         self.charge.account().clear_unparsed();
         let mut began_message = false;
         if let Some(messages) = &mut self.messages {
@@ -89,6 +92,10 @@ impl ReceivedBody {
         if !self.is_idle() {
             self.charge.add(data.len());
         }
+        if self.messages.is_none() && self.charge.bytes() > SMALL_REQUEST_BYTES {
+            return self.charge.admit_beside();
+        }
+        Ok(())
     }
 }
 
@@ -103,7 +110,7 @@ impl Body for ReceivedBody {
         let polled = Pin::new(&mut self.body).poll_frame(cx);
         match &polled {
             Poll::Ready(Some(Ok(frame))) => {
-                self.received(frame.data_ref().map_or(&[], |data| data));
+                self.received(frame.data_ref().map_or(&[], |data| data))?;
             }
             Poll::Pending if !self.is_idle() => {
                 return self.timer.poll_expired(cx).map(|status| Some(Err(status)));

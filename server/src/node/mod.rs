@@ -110,8 +110,8 @@ impl Node {
 
         let raft = start_raft(&replica, &config, &identity, &security.peer, &data_dir).await?;
         let limits = Limits {
-            response_memory_bytes: config.response_memory_bytes,
-            write_memory_bytes: config.write_memory_bytes,
+            memory: config.memory,
+            receive_timeout: config.client_limits.receive_timeout,
             txn_ops_max: config.txn_ops_max,
             request_bytes_max: config.request_bytes_max,
             quota_bytes: config.quota_bytes,

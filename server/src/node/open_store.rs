@@ -21,7 +21,7 @@ pub(crate) async fn open_store(
     let options = StoreOptions {
         dir: data_dir.db.clone(),
         engine: config.storage_engine,
-        value_cache_bytes: config.value_cache_bytes,
+        value_cache_bytes: config.memory.value_cache,
         engine_cache_bytes: ENGINE_CACHE_BYTES,
         compaction_batch_limit: config.compaction_batch_limit,
         compaction_sleep: config.compaction_sleep,
@@ -38,6 +38,7 @@ pub(crate) async fn open_store(
     })
     .await
     .map_err(|error| StartError::Stopped(error.to_string()))??;
+    store.limit_pending(config.memory.pending_writes());
     store.set_observer(Arc::new(metrics::disk::StoreMetrics));
     Ok(store)
 }

@@ -64,6 +64,7 @@ impl LeaseService {
     ) -> Result<pb::LeaseGrantResponse, Status> {
         let user = self.context.authorize(caller, Need::Login).await?;
         quota::check(&self.context, cost::LEASE_COST_BYTES).await?;
+        self.context.check_index(None)?;
         while request.id == 0 {
             request.id = (self.context.ids.next() & i64::MAX.cast_unsigned()).cast_signed();
         }

@@ -82,10 +82,7 @@ impl Routes {
             limited: config.limited_names.clone(),
             grpc,
             http: Arc::clone(http),
-            accounts: MemoryAccounts::new(
-                config.client_limits.memory_bytes,
-                config.client_limits.receive_timeout,
-            ),
+            accounts: Arc::clone(&context.accounts),
             pprof: config.pprof,
             split,
         })

@@ -12,6 +12,7 @@ use ballast_api::{ClusterId, MemberId};
 use ballast_server::apply::{Applied, Applier, Apply, GroupMember};
 use ballast_server::bootstrap::{self, Identity};
 use ballast_server::config::auth::AuthOptions;
+use ballast_server::config::memory_plan::MemoryPlan;
 use ballast_server::config::options::WatchConfig;
 use ballast_server::context::{AuthSettings, Context, Limits, MemberRules};
 use ballast_server::jobs::lease_expiry::{follow_leadership, revoke_expired};
@@ -341,8 +342,8 @@ fn options(dir: &std::path::Path) -> StoreOptions {
 fn context(raft: &Arc<RaftNode>, replica: Replica, election: Duration) -> Arc<Context> {
     let second = Duration::from_secs(1);
     let limits = Limits {
-        response_memory_bytes: 16 << 20,
-        write_memory_bytes: 16 << 20,
+        memory: MemoryPlan::new(1 << 30),
+        receive_timeout: 30 * second,
         txn_ops_max: 128,
         request_bytes_max: 1 << 20,
         quota_bytes: None,

@@ -190,6 +190,24 @@ tests:
     - {labels: '{alertname="BallastMemberNoLeader", instance="ill"}', value: 1}
     - {labels: '{alertname="BallastMemberSlowDisk", instance="ill"}', value: 1}
     - {labels: '{alertname="BallastMemberDataNearlyFull", instance="ill"}', value: 1}
+- name: members near their limits
+  interval: 1m
+  input_series:
+  - series: up{job="ballast-operator"}
+    values: 1x30
+  - series: ballast_index_bytes{job="ballast-etcd/a/b", instance="well"}
+    values: 79x30
+  - series: ballast_index_limit_bytes{job="ballast-etcd/a/b", instance="well"}
+    values: 100x30
+  - series: ballast_index_bytes{job="ballast-etcd/a/b", instance="ill"}
+    values: 81x30
+  - series: ballast_index_limit_bytes{job="ballast-etcd/a/b", instance="ill"}
+    values: 100x30
+  promql_expr_test:
+  - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+    eval_time: 30m
+    exp_samples:
+    - {labels: '{alertname="BallastMemberLowMemory", instance="ill"}', value: 1}
 - name: slow members
   interval: 1m
   input_series:

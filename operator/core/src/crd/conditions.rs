@@ -29,6 +29,8 @@ pub const CLIENT_RESTART_NEEDED: &str = "ClientRestartNeeded";
 pub const CERTIFICATE_WARNING: &str = "CertificateWarning";
 /// A member's disk, link or name look-up is slow. Present only while true.
 pub const SLOW: &str = "Slow";
+/// The keys nearly fill a member's memory, or do. Present only while true.
+pub const LOW_MEMORY: &str = "LowMemory";
 /// Progressing under the name that Flux and kstatus read. Present only while true.
 pub const RECONCILING: &str = "Reconciling";
 /// Degraded under the name that Flux and kstatus read. Present only while true.
@@ -73,6 +75,8 @@ pub mod reason {
     pub const PROOF_OVERDUE: &str = "ProofOverdue";
     pub const WAITING_FOR_FIRST_PROOF: &str = "WaitingForFirstProof";
     pub const DEFRAGMENTATION_FAILING: &str = "DefragmentationFailing";
+    pub const KEYS_NEAR_LIMIT: &str = "KeysNearLimit";
+    pub const KEYS_REFUSED: &str = "KeysRefused";
     pub const SLOW_DISK: &str = "SlowDisk";
     pub const SLOW_LINK: &str = "SlowLink";
     pub const SLOW_NAME_LOOKUP: &str = "SlowNameLookup";

@@ -18,9 +18,9 @@ pub struct StoreClusterStatus {
     pub observed_generation: Option<i64>,
 
     /// Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; ClientRestartNeeded,
-    /// CertificateWarning, Slow, Reconciling and Stalled while they are true; Archiving and
-    /// BackupVerified if the spec asks for an archive or for proofs; Compacting once members that
-    /// report their compactions have answered.
+    /// CertificateWarning, Slow, LowMemory, Reconciling and Stalled while they are true; Archiving
+    /// and BackupVerified if the spec asks for an archive or for proofs; Compacting once members
+    /// that report their compactions have answered.
     #[serde(default)]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,

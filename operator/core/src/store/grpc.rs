@@ -163,6 +163,7 @@ async fn status(channel: Channel) -> Result<MemberReport, Status> {
         history: History::read(number),
         certificate: extra(metadata::CERT_SHA256),
         trust: extra(metadata::CA_SHA256),
+        index_memory: number(metadata::INDEX_BYTES).zip(number(metadata::INDEX_LIMIT_BYTES)),
         slow: timings.slow,
     })
 }

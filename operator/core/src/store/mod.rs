@@ -107,6 +107,9 @@ pub struct MemberReport {
     pub certificate: Option<String>,
     /// Digest of the authorities that the member trusts.
     pub trust: Option<String>,
+    /// The memory of the member's keys, and the size from which it refuses new ones. Release
+    /// cc67d14 reports neither.
+    pub index_memory: Option<(i64, i64)>,
     /// What the member finds slow. Release cc67d14 reports nothing.
     pub slow: Vec<Slowness>,
 }

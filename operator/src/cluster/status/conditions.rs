@@ -4,7 +4,7 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::backups::backup_ready;
-use super::{archive, certificates, proofs, slow, space};
+use super::{archive, certificates, memory, proofs, slow, space};
 use crate::clock;
 use crate::cluster::desired::names::Holder;
 use crate::cluster::plan::{
@@ -96,6 +96,7 @@ pub(super) fn record(
             certificates::client_restart_needed(view),
         ),
         (conditions::CERTIFICATE_WARNING, certificates::warning(view)),
+        (conditions::LOW_MEMORY, memory::condition(view)),
         (conditions::SLOW, slow::condition(view)),
         (conditions::RECONCILING, reconciling),
         (conditions::STALLED, stalled),
@@ -320,6 +321,8 @@ fn remark(
     } else if let Some(state) = compacting.filter(is_false) {
         let short = format!("ready, but compacted by {}", state.reason.to_lowercase());
         (short, format!("ready, but {}", state.message))
+    } else if let Some(state) = memory::condition(view) {
+        with("ready, but low on memory", format!(": {}", state.message))
     } else if let Some(state) = slow::condition(view) {
         with("ready, but slow", format!(": {}", state.message))
     } else if let Some(backup) = active_backup(view) {

@@ -11,6 +11,7 @@ mod backups;
 mod certificates;
 mod conditions;
 mod members;
+mod memory;
 mod proofs;
 mod restore;
 mod slow;

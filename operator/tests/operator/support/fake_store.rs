@@ -52,6 +52,7 @@ impl StoreReport {
             history: None,
             certificate: None,
             trust: None,
+            index_memory: None,
             slow: Vec::new(),
         }
     }
@@ -88,6 +89,7 @@ pub(crate) struct State {
     pub(crate) usage: Usage,
     /// In place of 1 GiB.
     pub(crate) quota: Option<i64>,
+    pub(crate) index_memory: Option<(i64, i64)>,
     /// What each member finds slow.
     pub(crate) slow: BTreeMap<MemberId, Vec<Slowness>>,
 }
@@ -193,6 +195,7 @@ impl StoreClient for FakeStore {
         let report = report.of_member(member.id, state.leader);
         Ok(MemberReport {
             learner: member.learner,
+            index_memory: state.index_memory,
             slow: state.slow.get(&member.id).cloned().unwrap_or_default(),
             release: state.release.clone(),
             history: state.history.clone(),

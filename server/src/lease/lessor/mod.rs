@@ -33,6 +33,8 @@ pub(crate) const REVOKES_PER_SECOND_MAX: usize = 1000;
 const REVOKE_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// Timers that a heap may hold beyond two per lease before the stale ones are dropped.
 const STALE_TIMERS_MAX: usize = 1024;
+/// The memory of a lease: its entry, timers and row.
+const LEASE_BYTES: usize = 400;
 
 #[derive(Debug)]
 struct Lease {
@@ -80,6 +82,8 @@ type Timers = BinaryHeap<Reverse<(Instant, LeaseId)>>;
 #[derive(Debug, Default)]
 struct Leases {
     by_id: HashMap<LeaseId, Lease>,
+    /// The memory of their keys.
+    keys_memory: usize,
     /// When to check each lease for expiry: no later than its deadline.
     expiries: Timers,
     /// When the next checkpoint of each long lease is due.
@@ -89,6 +93,14 @@ struct Leases {
 }
 
 impl Leases {
+    fn change_keys(&mut self, id: Option<LeaseId>, change: impl FnOnce(&mut LeaseKeys)) {
+        if let Some(lease) = id.and_then(|id| self.by_id.get_mut(&id)) {
+            self.keys_memory -= lease.keys.memory();
+            change(&mut lease.keys);
+            self.keys_memory += lease.keys.memory();
+        }
+    }
+
     /// Schedules the next checkpoint of a lease that has more than `interval` left.
     fn schedule_checkpoint(&mut self, id: LeaseId, now: Instant, interval: Option<Duration>) {
         let (Some(interval), Some(lease)) = (interval, self.by_id.get_mut(&id)) else {
@@ -175,10 +187,9 @@ impl Lessor {
                 )
             })
             .collect();
+        leases.keys_memory = 0;
         for (key, id) in keys {
-            if let Some(lease) = leases.by_id.get_mut(&LeaseId(id)) {
-                lease.keys.insert(key);
-            }
+            leases.change_keys(Some(LeaseId(id)), |keys| keys.insert(key));
         }
         if leases.leader_term.is_some() {
             self.schedule_all(&mut leases, Duration::ZERO);
@@ -232,7 +243,9 @@ impl Lessor {
 
     pub fn remove(&self, id: LeaseId) {
         let mut leases = self.leases.lock();
-        leases.by_id.remove(&id);
+        if let Some(lease) = leases.by_id.remove(&id) {
+            leases.keys_memory -= lease.keys.memory();
+        }
         leases.drop_stale_timers();
         drop(leases);
         self.changed.notify_waiters();
@@ -244,13 +257,15 @@ impl Lessor {
             return;
         }
         let mut leases = self.leases.lock();
-        if let Some(lease) = from.and_then(|id| leases.by_id.get_mut(&id)) {
-            lease.keys.remove(key);
-        }
-        if let Some(lease) = to.and_then(|id| leases.by_id.get_mut(&id)) {
-            // Copy the key: it shares its allocation with the value, which the lease would keep.
-            lease.keys.insert(Bytes::copy_from_slice(key));
-        }
+        leases.change_keys(from, |keys| keys.remove(key));
+        // Copy the key: it shares its allocation with the value, which the lease would keep.
+        leases.change_keys(to, |keys| keys.insert(Bytes::copy_from_slice(key)));
+    }
+
+    /// An estimate of the memory that the leases and their keys take.
+    pub fn memory_bytes(&self) -> u64 {
+        let leases = self.leases.lock();
+        (leases.by_id.len() * LEASE_BYTES + leases.keys_memory) as u64
     }
 
     /// Applies a checkpoint. Returns the record to write, or `None` for an unknown lease.

@@ -21,6 +21,7 @@ use tonic::{Response, Status};
 use super::quota;
 use super::wire::direct::{unary, unary_read};
 use super::wire::{Requests, ResponseFuture, unknown_method};
+use crate::apply::demand::Part;
 use crate::apply::{self, quota as cost};
 use crate::auth::{Access, Need, Principal};
 use crate::caller::Caller;
@@ -85,6 +86,7 @@ impl KvService {
         &self,
         caller: &Caller,
         need: Need<'_>,
+        write: Part<'_>,
         cost: u64,
         valid: Result<(), Error>,
     ) -> Result<Principal, Status> {
@@ -93,7 +95,9 @@ impl KvService {
             quota::check(&self.context, cost).await?;
         }
         valid?;
-        user
+        let user = user?;
+        self.context.check_index(Some(write))?;
+        Ok(user)
     }
 
     pub(super) async fn range(
@@ -142,7 +146,15 @@ impl KvService {
         mut request: pb::PutRequest,
     ) -> Result<pb::PutResponse, Status> {
         let (cost, valid) = (cost::put_cost(&request), check::put(&request));
-        let user = self.admit(caller, Need::Put(&request), cost, valid).await?;
+        let user = self
+            .admit(
+                caller,
+                Need::Put(&request),
+                Part::Put(&request),
+                cost,
+                valid,
+            )
+            .await?;
         detach(&mut request);
         self.context.propose_as(caller, user, request).await
     }
@@ -176,7 +188,9 @@ impl KvService {
             return self.context.read_as(caller, need, work, read).await;
         }
         let cost = cost::txn_cost(&request);
-        let user = self.admit(caller, need, cost, valid).await?;
+        let user = self
+            .admit(caller, need, Part::Txn(&request), cost, valid)
+            .await?;
         detach_txn(&mut request);
         let proposed = self.context.propose_within_budget(caller, user, request);
         let (response, share) = proposed.await?;

@@ -29,6 +29,9 @@ pub(super) async fn status_metadata(context: &Context) -> MetadataMap {
     if let Some(bytes) = context.data_limit.bytes() {
         set(status::DATA_LIMIT_BYTES, &bytes.to_string());
     }
+    set(status::INDEX_BYTES, &context.index_bytes().to_string());
+    let index_max = context.limits.memory.index_max();
+    set(status::INDEX_LIMIT_BYTES, &index_max.to_string());
     let compact_revision = context.store.view().compact_revision().max(0);
     set(status::COMPACT_REVISION, &compact_revision.to_string());
     let ages = context.compactions.ages(clock::now());

@@ -47,8 +47,8 @@ mod tracker;
 pub use encode::{decode_position, encode_position, put_record_key};
 pub use tracker::{ChangeTracker, ChangedKey};
 
-/// Apply blocks when more bytes are pending. This is several batches, so only a slow disk causes
-/// it.
+/// Apply blocks when more bytes are pending, unless a lower limit is set. This is several batches,
+/// so only a slow disk causes it.
 pub const PENDING_BYTES_MAX: usize = 64 << 20;
 /// Apply blocks when more entries are pending: each takes memory and slows overlay searches.
 pub const PENDING_ENTRIES_MAX: usize = 200_000;
@@ -140,6 +140,7 @@ pub struct Committer {
 struct State {
     queue: VecDeque<Arc<Pending>>,
     bytes: usize,
+    bytes_max: usize,
     ops: usize,
     /// Entries pushed and entries written since the start; the queue holds the difference.
     pushed: u64,
@@ -176,6 +177,7 @@ impl Committer {
             engine: RwLock::new(engine),
             state: Mutex::new(State {
                 durable,
+                bytes_max: PENDING_BYTES_MAX,
                 ..State::default()
             }),
             work: Condvar::new(),
@@ -220,6 +222,11 @@ impl Committer {
     /// Bytes on disk as of the last write.
     pub fn size(&self) -> EngineSize {
         **self.size.load()
+    }
+
+    /// Leaves room for at least two batches: one that is written, and one that fills.
+    pub fn limit_pending(&self, bytes: usize) {
+        self.state.lock().bytes_max = bytes.clamp(2 * BATCH_BYTES_MAX, PENDING_BYTES_MAX);
     }
 
     /// Whether [`Self::wait_for_room`] would return at once.
@@ -611,7 +618,7 @@ impl State {
     }
 
     fn has_room(&self) -> bool {
-        (self.bytes <= PENDING_BYTES_MAX && self.queue.len() <= PENDING_ENTRIES_MAX)
+        (self.bytes <= self.bytes_max && self.queue.len() <= PENDING_ENTRIES_MAX)
             || self.is_stopped()
     }
 

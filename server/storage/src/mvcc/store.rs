@@ -51,6 +51,10 @@ pub use crate::mvcc::install::{IncomingSnapshot, InstallOptions};
 pub use crate::mvcc::read::{RangeOptions, RangeResult, Span, View};
 pub use crate::mvcc::write::{Committed, Touched, WriteTxn};
 
+/// The memory of a key besides its own bytes, and of each earlier record of it.
+const INDEX_KEY_BYTES: u64 = 100;
+const INDEX_RECORD_BYTES: u64 = 64;
+
 /// How to open a store.
 #[derive(Clone, Debug)]
 pub struct StoreOptions {
@@ -241,9 +245,28 @@ impl Store {
             .is_some_and(|value| value == auth::ON)
     }
 
+    /// An estimate of the memory that the index takes, with what a compaction or a snapshot adds.
+    pub fn index_bytes(&self) -> u64 {
+        let keyspace = self.shared.newest.load();
+        let (counts, key_bytes) = keyspace.tree.totals();
+        let history = u64::from(counts.records - counts.all);
+        key_bytes + u64::from(counts.all) * INDEX_KEY_BYTES + history * INDEX_RECORD_BYTES
+    }
+
     /// The current size of the value cache.
     pub fn value_cache_bytes(&self) -> u64 {
         self.shared.values.cached_bytes()
+    }
+
+    /// Resizes the value cache, up to the size with which the store was opened.
+    pub fn limit_value_cache(&self, bytes: u64) {
+        let bytes = bytes.min(self.shared.options.value_cache_bytes);
+        self.shared.values.limit(bytes);
+    }
+
+    /// Lowers the bytes that may wait for the engine before [`Self::begin`] blocks.
+    pub fn limit_pending(&self, bytes: u64) {
+        self.shared.committer.limit_pending(bytes as usize);
     }
 
     pub fn sizes(&self) -> Sizes {

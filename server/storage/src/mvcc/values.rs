@@ -8,6 +8,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use ballast_api::mvccpb::KeyValue;
 use parking_lot::RwLock;
@@ -46,6 +47,7 @@ fn weight(kv: &KeyValue) -> usize {
 #[derive(Debug)]
 pub(super) struct Values {
     cache: Cache<Revision, Arc<KeyValue>, ByBytes>,
+    bytes_max: AtomicU64,
     recent: RwLock<Recent>,
     changes: RwLock<Changes>,
 }
@@ -83,6 +85,7 @@ impl Values {
             .clamp(16, 1 << 16);
         Self {
             cache: Cache::with_weighter(items, cache_bytes, ByBytes),
+            bytes_max: cache_bytes.into(),
             recent: RwLock::new(Recent {
                 txns: VecDeque::new(),
                 complete_from: revision + 1,
@@ -103,6 +106,12 @@ impl Values {
 
     pub(super) fn insert(&self, revision: Revision, kv: Arc<KeyValue>) {
         self.cache.insert(revision, kv);
+    }
+
+    pub(super) fn limit(&self, bytes: u64) {
+        if self.bytes_max.swap(bytes, Ordering::Relaxed) != bytes {
+            self.cache.set_capacity(bytes);
+        }
     }
 
     pub(super) fn cached_bytes(&self) -> u64 {

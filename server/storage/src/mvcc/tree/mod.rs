@@ -37,6 +37,7 @@ const KEY_BYTES_MAX: usize = 16 * 1024;
 pub struct Tree<V> {
     root: Arc<Node<V>>,
     counts: Counts,
+    key_bytes: u64,
 }
 
 impl<V> Clone for Tree<V> {
@@ -44,6 +45,7 @@ impl<V> Clone for Tree<V> {
         Self {
             root: Arc::clone(&self.root),
             counts: self.counts,
+            key_bytes: self.key_bytes,
         }
     }
 }
@@ -203,6 +205,7 @@ impl<V> Default for Tree<V> {
                 values: Vec::new(),
             })),
             counts: Counts::default(),
+            key_bytes: 0,
         }
     }
 }
@@ -221,6 +224,11 @@ impl<V: Live + Clone> Tree<V> {
         self.counts.live as usize
     }
 
+    /// The sums over all entries, and the length of their keys.
+    pub fn totals(&self) -> (Counts, u64) {
+        (self.counts, self.key_bytes)
+    }
+
     pub fn get(&self, key: &[u8]) -> Option<&V> {
         let mut node = &*self.root;
         loop {
@@ -236,6 +244,9 @@ impl<V: Live + Clone> Tree<V> {
         let done = upsert(&mut self.root, key, change);
         self.counts += done.added;
         self.counts -= done.removed;
+        if done.removed.all == 0 {
+            self.key_bytes += key.len() as u64;
+        }
         if let Some(split) = done.split {
             let mut left = self.counts;
             left -= split.counts;
@@ -253,6 +264,7 @@ impl<V: Live + Clone> Tree<V> {
         self.get(key)?; // a miss must copy nothing
         let value = remove(&mut self.root, key);
         self.counts -= count_of(&value);
+        self.key_bytes -= key.len() as u64;
         while let Node::Inner(inner) = &*self.root {
             match inner.children.len() {
                 0 => *self = Self::default(),

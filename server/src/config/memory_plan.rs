@@ -1,0 +1,149 @@
+//! Divides `--memory-bytes` among the buffers, the index and the work of a member.
+//!
+//!     |-- buffers --|-- index and leases --|------------------- pool -------------------|
+//!                                          | large responses | connections | watch queues |
+//!
+//! The pool is what the index leaves. The value cache borrows the part of it that is not in use.
+//!
+//! Not here: applying the shares (`context/memory.rs`).
+
+use super::{Values, flags, memory};
+
+const MIB: u64 = 1 << 20;
+/// The program, and the caches that every member has: of the engine, the log and recent events.
+const FIXED_BYTES: u64 = 72 * MIB;
+/// New keys are refused before the index leaves a smaller pool.
+const POOL_MIN: u64 = 32 * MIB;
+/// More than this gains little for any part of the pool.
+const SHARE_MAX: u64 = 4096 * MIB;
+
+#[derive(Clone, Copy, Debug)]
+pub struct MemoryPlan {
+    /// `--memory-bytes`.
+    pub total: u64,
+    /// The most that the value cache may borrow.
+    pub value_cache: u64,
+    /// What one log entry may hold on every member.
+    pub one_write: u64,
+    /// These replace their parts of the pool, if their flags are given.
+    pub responses: Option<u64>,
+    pub connections: Option<u64>,
+}
+
+/// The pool beside an index of some size, and its parts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shares {
+    pub pool: u64,
+    pub responses: u64,
+    pub connections: u64,
+    pub watch_queues: u64,
+}
+
+impl MemoryPlan {
+    pub fn new(total: u64) -> Self {
+        Self {
+            total,
+            // Misses are served from the page cache, so a larger cache gains little.
+            value_cache: (total / 32 * 5).min(192 * MIB),
+            one_write: (total / 16 * 5).max(32 * MIB),
+            responses: None,
+            connections: None,
+        }
+    }
+
+    /// The rest of the memory limit is for the allocator, the stacks and the kernel.
+    pub(super) fn from_values(values: &Values) -> Result<Self, String> {
+        let total = match values.bytes(flags::MEMORY_BYTES) {
+            None => memory::limit() / 5 * 4,
+            Some(0) => u64::MAX,
+            Some(bytes) if bytes < POOL_MIN => {
+                return Err(format!(
+                    "--memory-bytes is {bytes}, but must be auto, 0 or at least {POOL_MIN} bytes"
+                ));
+            }
+            Some(bytes) => bytes,
+        };
+        let limit = |flag| {
+            values
+                .bytes(flag)
+                .map(|it| if it == 0 { u64::MAX } else { it })
+        };
+        let auto = Self::new(total);
+        Ok(Self {
+            total,
+            value_cache: (values.bytes(flags::VALUE_CACHE_BYTES)).unwrap_or(auto.value_cache),
+            one_write: limit(flags::WRITE_MEMORY_BYTES).unwrap_or(auto.one_write),
+            responses: values.bytes(flags::RESPONSE_MEMORY_BYTES),
+            connections: limit(flags::CONNECTION_MEMORY_BYTES),
+        })
+    }
+
+    /// The applied writes that may wait for the database.
+    pub fn pending_writes(&self) -> u64 {
+        (self.total / 16).clamp(16 * MIB, 64 * MIB)
+    }
+
+    /// The large writes that a member may have proposed and not yet applied.
+    pub fn proposed_writes(&self) -> u64 {
+        (self.total / 32).clamp(4 * MIB, 64 * MIB)
+    }
+
+    fn beside_buffers(&self) -> u64 {
+        // A proposed write is in memory as a request and as an entry.
+        let buffers = FIXED_BYTES + self.pending_writes() + 2 * self.proposed_writes();
+        self.total.saturating_sub(buffers)
+    }
+
+    /// The size of the index from which new keys are refused. A very small member seldom fills all
+    /// its buffers at once, and so gets some keys anyway.
+    pub fn index_max(&self) -> u64 {
+        (self.beside_buffers().saturating_sub(POOL_MIN)).max(self.total / 4)
+    }
+
+    /// The size from which updates are refused too.
+    pub fn index_max_for_updates(&self) -> u64 {
+        self.index_max().saturating_add(POOL_MIN / 2)
+    }
+
+    pub fn shares(&self, index_bytes: u64) -> Shares {
+        let pool = (self.beside_buffers().saturating_sub(index_bytes)).max(POOL_MIN);
+        Shares {
+            pool,
+            responses: self.responses.unwrap_or((pool / 2).min(SHARE_MAX)),
+            // Its floor is high, because exceeding it disconnects a client.
+            connections: (self.connections).unwrap_or((pool / 8 * 3).clamp(POOL_MIN, SHARE_MAX)),
+            watch_queues: (pool / 8).min(SHARE_MAX),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn within(limit: u64) -> MemoryPlan {
+        MemoryPlan::new(limit / 5 * 4)
+    }
+
+    #[test]
+    fn from_256_mib_on_all_parts_fit_the_limit_beside_any_index() {
+        for limit in (256..20_000).step_by(7).map(|mib| mib * MIB) {
+            let plan = within(limit);
+            for index in [0, plan.index_max() / 2, plan.index_max_for_updates()] {
+                let it = plan.shares(index);
+                let work = it.responses + it.connections + it.watch_queues;
+                let buffers = plan.total - plan.beside_buffers();
+                assert!(buffers + index + work <= limit, "{limit} {index} {it:?}");
+            }
+        }
+    }
+
+    /// Release cc67d14 advised twice the sum of 400 MiB, 150 bytes a key and 50 bytes a record. The
+    /// estimate here is at most a third higher, for a store that is all history.
+    #[test]
+    fn a_store_that_was_sized_by_the_earlier_rule_is_not_refused() {
+        for index in (0..50_000).step_by(97).map(|mib| mib * MIB) {
+            assert!(within(2 * (400 * MIB + index)).index_max() > index / 3 * 4);
+        }
+    }
+}
