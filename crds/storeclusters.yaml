@@ -2288,6 +2288,37 @@ spec:
                 default: false
                 description: While true the operator observes and reports but changes nothing.
                 type: boolean
+              prefixQuotas:
+                description: |-
+                  Quotas for prefixes of keys. One that is over its quota has its growing writes refused, and
+                  all others go on. They need members of 0.3.0, and a change restarts the members.
+                items:
+                  description: A quota for the keys with one prefix.
+                  properties:
+                    prefix:
+                      description: Such as `/registry/events/`. A `*` stands for one segment, and gives each its own quota.
+                      maxLength: 256
+                      minLength: 1
+                      type: string
+                      x-kubernetes-validations:
+                      - message: must be a prefix such as /registry/events/ or /*/, with * only as a whole segment, and without commas, quotes, spaces or =
+                        rule: self.matches(r'^(([*]|[^*,=/[:space:]\x22\x27]*)/)*[^*,=/[:space:]\x22\x27]*$')
+                    size:
+                      description: Size of the current keys and values. Their history may take three times as much.
+                      maxLength: 32
+                      x-kubernetes-int-or-string: true
+                      x-kubernetes-validations:
+                      - message: must be a positive size such as 8Gi, 0.5Gi or 500M, without a B or a space
+                        rule: isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('0')) > 0
+                  required:
+                  - prefix
+                  - size
+                  type: object
+                maxItems: 64
+                type: array
+                x-kubernetes-list-map-keys:
+                - prefix
+                x-kubernetes-list-type: map
               priorityClassName:
                 description: PriorityClass of all pods of this store. Defaults to the cluster's default class.
                 maxLength: 253
@@ -2864,9 +2895,9 @@ spec:
                 default: []
                 description: |-
                   Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; ClientRestartNeeded,
-                  CertificateWarning, Slow, Reconciling and Stalled while they are true; Archiving and
-                  BackupVerified if the spec asks for an archive or for proofs; Compacting once members that
-                  report their compactions have answered.
+                  CertificateWarning, Slow, LowMemory, Reconciling and Stalled while they are true; Archiving
+                  and BackupVerified if the spec asks for an archive or for proofs; Compacting once members
+                  that report their compactions have answered.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
@@ -3085,6 +3116,23 @@ spec:
                   required:
                   - message
                   - reason
+                  type: object
+                type: array
+              prefixQuotas:
+                description: The use of each of `spec.prefixQuotas`, fullest first.
+                items:
+                  description: The use of a prefix's quota.
+                  properties:
+                    prefix:
+                      description: As in the spec. With a `*`, the figure is that of the fullest prefix.
+                      type: string
+                    usedPercent:
+                      description: Of the quota or of the bound on history, whichever is nearer.
+                      format: int64
+                      type: integer
+                  required:
+                  - prefix
+                  - usedPercent
                   type: object
                 type: array
               readyReplicas:

@@ -120,6 +120,12 @@
   labels: {severity: warning}
   annotations:
     summary: The keys nearly fill the memory of member {{ $labels.namespace }}/{{ $labels.instance }}.
+- alert: BallastPrefixQuotaNearlyFull
+  expr: max without (instance, pod) (ballast_prefix_quota_used_ratio{job=~"ballast-etcd/.*"}) > 0.8
+  for: 5m
+  labels: {severity: warning}
+  annotations:
+    summary: A prefix {{ $labels.rule }} of {{ $labels.job }} is near its quota.
 - alert: BallastMemberNoLeader
   expr: etcd_server_has_leader{job=~"ballast-etcd/.*"} == 0
   for: 1m

@@ -6,7 +6,8 @@ use anyhow::Result;
 use ballast_operator_core::cluster::build::backup_file::BackupFile;
 use ballast_operator_core::crd::conditions::{self, BACKUP_READY, ENCRYPTED, READY};
 use ballast_operator_core::crd::{
-    LastBackup, MemberStatus, StoreBackup, StoreClusterStatus, StoreSizes, UsageStatus,
+    LastBackup, MemberStatus, PrefixQuotaStatus, StoreBackup, StoreClusterStatus, StoreSizes,
+    UsageStatus,
 };
 use ballast_operator_core::quantity::human;
 use ballast_operator_core::store::MemberReport;
@@ -195,8 +196,20 @@ fn store_rows(namespace: &str, store: &Store, live: &Live) -> Vec<Row> {
             status.compaction.as_ref().map(|it| it.owner.clone()),
         ),
         ("Largest:", status.usage.as_ref().map(largest_prefixes)),
+        (
+            "Prefix quotas:",
+            status.prefix_quotas.as_deref().map(prefix_quotas),
+        ),
         ("Alarms:", Some(list(status.alarms.iter().cloned()))),
     ]
+}
+
+fn prefix_quotas(quotas: &[PrefixQuotaStatus]) -> String {
+    list(
+        quotas
+            .iter()
+            .map(|it| format!("{} ({}% used)", it.prefix, it.used_percent)),
+    )
 }
 
 fn largest_prefixes(usage: &UsageStatus) -> String {

@@ -11,7 +11,7 @@ use ballast_api::ballast::v1::insight_client::InsightClient;
 use ballast_api::ballast::v1::{UsageRequest, UsageResponse, WritersRequest, WritersResponse};
 use ballast_operator_core::quantity::human;
 use ballast_operator_core::store::{endpoint, root_cause};
-use ballast_text::top::{Prefix, Sort, Writer};
+use ballast_text::top::{Key, Prefix, Quota, Sort, Writer};
 use clap::Args;
 use futures::future::join_all;
 use serde_json::json;
@@ -38,6 +38,9 @@ pub(super) struct TopArgs {
     /// The column to sort by.
     #[arg(long, value_enum, default_value = "size")]
     sort: Sort,
+    /// Also list the largest keys; with `--sort revisions`, the most rewritten.
+    #[arg(long)]
+    keys: bool,
     /// The most rows in each table.
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u32).range(1..=5000))]
     limit: u32,
@@ -82,10 +85,23 @@ pub(super) async fn top(session: &Session<'_>, args: &TopArgs) -> Result<Output>
     }
     let prefixes = Prefix::rows(usage);
     let writers = writers(answered.iter().map(|(_, writers)| writers), args);
-    Ok(Output::new(
-        format!("{}\n\n{}", prefix_table(&prefixes), writer_table(&writers)),
-        json!({ "prefixes": prefixes, "writers": writers }),
-    ))
+    let mut tables = vec![prefix_table(&prefixes)];
+    let mut data = json!({ "prefixes": prefixes, "writers": writers });
+    let quotas = Quota::rows(usage);
+    if !quotas.is_empty() {
+        tables.push(table(
+            Quota::HEADER,
+            quotas.iter().map(|row| row.cells(size)),
+        ));
+        data["quotas"] = json!(quotas);
+    }
+    if args.keys {
+        let keys = Key::rows(usage).map_err(|why| anyhow!(why))?;
+        tables.push(table(Key::HEADER, keys.iter().map(|row| row.cells(size))));
+        data["keys"] = json!(keys);
+    }
+    tables.push(writer_table(&writers));
+    Ok(Output::new(tables.join("\n\n"), data))
 }
 
 async fn ask(tunnel: &Tunnel, args: &TopArgs) -> Result<(UsageResponse, WritersResponse)> {
@@ -95,6 +111,7 @@ async fn ask(tunnel: &Tunnel, args: &TopArgs) -> Result<(UsageResponse, WritersR
         prefix: args.prefix.clone().into(),
         depth: args.depth,
         by_resource: false,
+        keys: args.keys,
         order: args.sort.order().into(),
         limit: args.limit,
         window_ms,

@@ -1,5 +1,6 @@
-//! Tests what the operator says about keys that fill a member's memory.
+//! Tests what the operator says about keys that fill a member's memory or a prefix's quota.
 
+use ballast_operator::crd::PrefixQuotaStatus;
 use serde_json::json;
 
 use crate::support::world::World;
@@ -22,4 +23,32 @@ async fn keys_that_fill_the_memory_are_reported_before_they_are_refused() {
     world.store.state().index_memory = Some((79 << 20, 100 << 20));
     world.settle().await;
     assert!(!world.cluster()["status"].to_string().contains("LowMemory"));
+}
+
+#[tokio::test]
+async fn quotas_for_prefixes_reach_the_members_and_their_use_the_status() {
+    let quotas = json!([
+        { "prefix": "/registry/events/", "size": "0.5Gi" },
+        { "prefix": "/*/", "size": 4096 },
+    ]);
+    let world = World::running(json!({ "prefixQuotas": quotas })).await;
+    let args = world.pod("sample-0")["spec"]["containers"][0]["args"].to_string();
+    let flag = "--prefix-quota=/*/=4096,/registry/events/=536870912";
+    assert!(args.contains(flag), "{args}");
+    world.store.state().history.get_or_insert_default();
+    world.store.state().usage.quotas = vec![PrefixQuotaStatus {
+        prefix: "/*/".to_owned(),
+        used_percent: 97,
+    }];
+    world.settle().await;
+    let status = &world.cluster()["status"];
+    assert_eq!(
+        status["prefixQuotas"],
+        json!([{ "prefix": "/*/", "usedPercent": 97 }])
+    );
+    assert_eq!(
+        status["usage"],
+        json!(null),
+        "the store itself is not nearly full"
+    );
 }

@@ -8,7 +8,7 @@ use ballast_api::ballast::v1;
 use ballast_api::ballast::v1::insight_client::InsightClient;
 use ballast_api::ballast::v1::running_defragment::Phase;
 use ballast_api::error::Error;
-use ballast_text::top::{Prefix, Sort, Writer};
+use ballast_text::top::{Key, Prefix, Quota, Sort, Writer};
 
 use super::args::duration;
 use super::connect::ClientArgs;
@@ -33,6 +33,9 @@ pub(super) struct Args {
     /// The column to sort by.
     #[arg(long, value_enum, default_value = "size")]
     sort: Sort,
+    /// Also list the largest keys; with `--sort revisions`, the most rewritten.
+    #[arg(long)]
+    keys: bool,
     /// The most rows in each table.
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
@@ -75,6 +78,7 @@ async fn screen(connection: &Connection, args: &Args) -> Result<String, ClientEr
         prefix: args.prefix.clone().into(),
         depth: args.depth,
         by_resource: false,
+        keys: args.keys,
         order: args.sort.order().into(),
         limit: args.limit,
         window_ms: args.interval,
@@ -92,7 +96,7 @@ async fn screen(connection: &Connection, args: &Args) -> Result<String, ClientEr
     let prefixes = match usage {
         // A maintenance certificate may see everything else.
         Err(error) if error.is(Error::PermissionDenied) => "Prefixes: permission denied\n".into(),
-        usage => prefix_table(&usage?),
+        usage => usage_tables(&usage?, args.keys),
     };
     let status = connection.call(async |channel| {
         let request = v1::DefragmentStatusRequest {};
@@ -139,12 +143,26 @@ fn summary(status: &v1::DefragmentStatusResponse) -> String {
     )
 }
 
-fn prefix_table(usage: &v1::UsageResponse) -> String {
+fn usage_tables(usage: &v1::UsageResponse, with_keys: bool) -> String {
     let rows = Prefix::rows(usage);
-    table(
+    let mut tables = vec![table(
         Prefix::HEADER,
         rows.iter().map(|row| row.cells(human_bytes)),
-    )
+    )];
+    let quotas = Quota::rows(usage);
+    if !quotas.is_empty() {
+        tables.push(table(
+            Quota::HEADER,
+            quotas.iter().map(|row| row.cells(human_bytes)),
+        ));
+    }
+    if with_keys {
+        tables.push(match Key::rows(usage) {
+            Ok(keys) => table(Key::HEADER, keys.iter().map(|row| row.cells(human_bytes))),
+            Err(why) => format!("Keys: {why}\n"),
+        });
+    }
+    tables.join("\n")
 }
 
 fn writer_table(response: &v1::WritersResponse) -> String {

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use ballast_text::duration;
 
+use super::syntax::parse_bytes;
+
 /// A member defragments when its database reaches both the size and the free percentage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AutoDefrag {
@@ -60,27 +62,6 @@ pub(crate) fn parse(text: &str) -> Result<Option<AutoDefrag>, String> {
         }
     }
     Ok(Some(rule))
-}
-
-/// `1048576`, `100MiB`, `100Mi` or `100MB`.
-fn parse_bytes(text: &str) -> Option<u64> {
-    let digits = text
-        .find(|c: char| !c.is_ascii_digit())
-        .unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let unit: u64 = match unit.strip_suffix('B').unwrap_or(unit) {
-        "" => 1,
-        "Ki" => 1 << 10,
-        "Mi" => 1 << 20,
-        "Gi" => 1 << 30,
-        "Ti" => 1 << 40,
-        "k" | "K" => 1_000,
-        "M" => 1_000_000,
-        "G" => 1_000_000_000,
-        "T" => 1_000_000_000_000,
-        _ => return None,
-    };
-    number.parse::<u64>().ok()?.checked_mul(unit)
 }
 
 #[cfg(test)]

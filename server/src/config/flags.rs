@@ -8,7 +8,8 @@
 
 use Effect::{Ignored, Used};
 use Form::{
-    AutoDefrag, AutoUint, Bool, Choice, ClientShare, Duration, Gates, Int, Text, Uint, Uint32, Urls,
+    AutoDefrag, AutoUint, Bool, Choice, ClientShare, Duration, Gates, Int, PrefixQuotas, Text,
+    Uint, Uint32, Urls,
 };
 
 /// Declares a constant for each row and lists them in [`FLAGS`]. Code refers to a flag by its
@@ -181,6 +182,7 @@ flags! {
     REQUEST_RECEIVE_TIMEOUT = flag("request-receive-timeout", "30s", Duration, Used);
     AUTO_DEFRAG = flag("auto-defrag", "size=100MiB,free=45%,interval=10m", AutoDefrag, Used);
     CLIENT_SHARE = flag("client-share", "off", ClientShare, Used);
+    PREFIX_QUOTA = flag("prefix-quota", "", PrefixQuotas, Used);
     STORAGE_ENGINE = flag("storage-engine", "redb", Choice(&["redb", "sled"]), Used);
 }
 
@@ -242,6 +244,8 @@ pub enum Form {
     AutoDefrag,
     /// See `config/client_share.rs`.
     ClientShare,
+    /// `PREFIX=SIZE`, separated by commas. Repeating the flag adds to them.
+    PrefixQuotas,
 }
 
 /// How the server treats a flag.

@@ -18,6 +18,7 @@ pub mod initial_cluster;
 mod memory;
 pub mod memory_plan;
 pub mod options;
+pub mod prefix_quota;
 mod sources;
 mod syntax;
 pub(crate) mod tls;
@@ -107,6 +108,7 @@ pub struct Config {
     pub quota_bytes: Option<u64>,
     /// The quota that Status and the metrics report. Negative when it is switched off.
     pub quota_reported: i64,
+    pub prefix_quotas: Vec<prefix_quota::PrefixQuota>,
     /// None disables automatic defragmentation.
     pub auto_defrag: Option<AutoDefrag>,
     pub client_share: Option<client_share::ClientShare>,

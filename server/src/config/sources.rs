@@ -71,6 +71,10 @@ impl Values {
                     .ok_or_else(|| Stop::BadFlag(format!("flag needs an argument: -{name}")))?,
             };
             match flag {
+                Some(flag) if flag.form == Form::PrefixQuotas && values.is_given(flag) => {
+                    let all = format!("{},{value}", values.text(flag));
+                    values.set(flag, &all).map_err(Stop::BadFlag)?;
+                }
                 Some(flag) => values.set(flag, &value).map_err(Stop::BadFlag)?,
                 None if name == "config-file" => file = Some(value),
                 None => values.warnings.push(format!("flag --{name} is ignored")),
@@ -259,6 +263,7 @@ mod tests {
             Form::Choice(choices) => (other(choices), Some("neither")),
             Form::Gates => ("LeaseCheckpoint=true".to_owned(), Some("Nope=true")),
             Form::ClientShare => ("slots=7,by=prefix:2".to_owned(), Some("slots=0")),
+            Form::PrefixQuotas => ("/a/=1Mi,/*/=2Gi".to_owned(), Some("/a/=lots")),
             Form::AutoDefrag => ("size=1GiB,free=50%".to_owned(), Some("size=lots")),
         }
     }

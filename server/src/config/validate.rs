@@ -85,6 +85,7 @@ fn read_fields(values: &Values, warnings: &mut Vec<String>) -> Result<Config, St
         bootstrap_defrag_bytes: bootstrap_defrag_bytes(values),
         quota_bytes: u64::try_from(quota).ok(),
         quota_reported: quota,
+        prefix_quotas: super::prefix_quota::parse(values.text(flags::PREFIX_QUOTA))?,
         auto_defrag: auto_defrag::parse(values.text(flags::AUTO_DEFRAG))?,
         client_share: client_share::parse(values.text(flags::CLIENT_SHARE))?,
         batch_interval: values.positive_duration(flags::BACKEND_BATCH_INTERVAL),

@@ -163,6 +163,7 @@ pub(crate) fn check(flag: &Flag, value: &str) -> Result<(), String> {
         }
         Form::Gates => super::gates::parse(value).map(|_| ()),
         Form::ClientShare => super::client_share::parse(value).map(|_| ()),
+        Form::PrefixQuotas => super::prefix_quota::parse(value).map(|_| ()),
         Form::AutoDefrag => super::auto_defrag::parse(value).map(|_| ()),
     }
 }

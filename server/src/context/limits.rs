@@ -10,6 +10,7 @@ use tonic::Status;
 
 use crate::config::client_share::ClientShare;
 use crate::config::memory_plan::MemoryPlan;
+use crate::config::prefix_quota::PrefixQuota;
 
 /// Concurrent scans of the whole database. Each occupies a thread of the shared blocking pool.
 const FULL_SCANS_MAX: usize = 8;
@@ -19,7 +20,7 @@ const LARGE_RANGES_PER_CORE: usize = 4;
 const FOLLOWERS_MAX: usize = 16;
 
 /// Bounds on requests, from the flags.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Limits {
     pub txn_ops_max: usize,
     pub request_bytes_max: usize,
@@ -30,6 +31,7 @@ pub struct Limits {
     pub quota_bytes: Option<u64>,
     /// The quota that Status reports. A negative flag value is reported unchanged.
     pub quota_reported: i64,
+    pub prefix_quotas: Vec<PrefixQuota>,
     /// How long a request may wait for its answer.
     pub request_timeout: Duration,
     pub lease_ttl_secs_min: i64,

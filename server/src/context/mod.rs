@@ -11,6 +11,7 @@ pub(crate) mod header;
 mod limits;
 mod memory;
 pub(crate) mod pieces;
+pub(crate) mod prefix_quota;
 pub(crate) mod propose;
 pub(crate) mod read;
 mod request_ids;
@@ -68,6 +69,7 @@ pub struct Context {
     pub budget: Budget,
     pub(crate) accounts: Arc<MemoryAccounts>,
     memory: MemoryUse,
+    growing: prefix_quota::InFlight,
     waiters: Arc<Waiters>,
     pub data_limit: DataLimit,
     pub watch: WatchConfig,
@@ -113,6 +115,7 @@ impl Context {
             budget: Budget::new(0),
             accounts: MemoryAccounts::new(0, limits.receive_timeout),
             memory: MemoryUse::new(&limits.memory),
+            growing: prefix_quota::InFlight::default(),
             waiters,
             data_limit: DataLimit::default(),
             large_ranges: LargeRangeLimit::default(),

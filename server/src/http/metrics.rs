@@ -35,15 +35,17 @@ struct State {
     keys: Gauge,
     alarms: GaugeVec,
     slow: GaugeVec,
+    prefix_quotas: GaugeVec,
+}
+
+fn gauge(name: &str, help: &str) -> Gauge {
+    let gauge = Gauge::new(name, help).expect("names are constants");
+    add(gauge.clone());
+    gauge
 }
 
 impl State {
     fn new() -> Self {
-        let gauge = |name: &str, help: &str| {
-            let gauge = Gauge::new(name, help).expect("names are constants");
-            add(gauge.clone());
-            gauge
-        };
         Self {
             alarms: gauges_of(
                 "etcd_debugging_server_alarms",
@@ -54,6 +56,11 @@ impl State {
                 "ballast_slow",
                 "1 while this member's disk, its link to a peer or its look-up of a peer's name is slow.",
                 &["member", "cause", "peer"],
+            ),
+            prefix_quotas: gauges_of(
+                "ballast_prefix_quota_used_ratio",
+                "How much of its quota, or of its bound on history, the fullest prefix of a rule uses.",
+                &["rule"],
             ),
             has_leader: gauge(
                 "etcd_server_has_leader",
@@ -162,6 +169,15 @@ pub(super) fn render(context: &Context) -> Vec<u8> {
         &members,
         &context.cluster.removed(),
     );
+    // The label is the rule, because a prefix may name a tenant.
+    for fullest in context
+        .quota_usage(&view)
+        .iter()
+        .filter_map(|rows| rows.first())
+    {
+        let gauge = STATE.prefix_quotas.with_label_values(&[&fullest.rule]);
+        gauge.set(fullest.used_percent as f64 / 100.0);
+    }
     set_slow(&context.timings());
     count_files();
     metrics::encode()

@@ -102,6 +102,7 @@ counters! {
     READ_INDEXES_FAILED = "etcd_server_read_indexes_failed_total", "The total number of failed read indexes seen.";
     SHARE_DELAYED = "ballast_client_share_delayed_total", "Requests that waited for room in their --client-share.";
     SHARE_REFUSED = "ballast_client_share_refused_total", "Requests refused because their --client-share stayed full.";
+    PREFIX_REFUSED = "ballast_prefix_quota_refused_total", "Writes refused because of a --prefix-quota.";
     HEALTH_SUCCESS = "etcd_server_health_success", "The total number of successful health checks.";
     HEALTH_FAILURES = "etcd_server_health_failures", "The total number of failed health checks.";
 }

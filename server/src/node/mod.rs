@@ -116,6 +116,7 @@ impl Node {
             request_bytes_max: config.request_bytes_max,
             quota_bytes: config.quota_bytes,
             quota_reported: config.quota_reported,
+            prefix_quotas: config.prefix_quotas.clone(),
             request_timeout: config.request_timeout(),
             lease_ttl_secs_min: config.lease_ttl_secs_min(),
             slow_request: config.warn_request_after,

@@ -348,6 +348,7 @@ fn context(raft: &Arc<RaftNode>, replica: Replica, election: Duration) -> Arc<Co
         request_bytes_max: 1 << 20,
         quota_bytes: None,
         quota_reported: 0,
+        prefix_quotas: Vec::new(),
         request_timeout: 5 * second + 2 * election,
         lease_ttl_secs_min: 2,
         slow_request: second,

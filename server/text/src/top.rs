@@ -88,6 +88,79 @@ impl Prefix {
     }
 }
 
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Key {
+    #[serde(rename = "key")]
+    name: String,
+    bytes: u64,
+    live_bytes: u64,
+    revisions: u64,
+}
+
+impl Key {
+    pub const HEADER: [&str; 4] = ["SIZE", "LIVE", "REVISIONS", "KEY"];
+
+    /// The largest keys, for a request that has asked for them.
+    pub fn rows(usage: &v1::UsageResponse) -> Result<Vec<Self>, &'static str> {
+        let has_keys = usage.total.as_ref().is_some_and(|it| it.revisions > 0);
+        if has_keys && usage.largest_keys.is_empty() {
+            return Err("--keys needs a member of release 0.3.0 or later");
+        }
+        let rows = usage.largest_keys.iter().map(|row| Self {
+            name: literal(&row.prefix),
+            bytes: row.bytes,
+            live_bytes: row.live_bytes,
+            revisions: row.revisions,
+        });
+        Ok(rows.collect())
+    }
+
+    pub fn cells(&self, size: fn(u64) -> String) -> [String; 4] {
+        let (revisions, name) = (self.revisions.to_string(), self.name.clone());
+        [size(self.bytes), size(self.live_bytes), revisions, name]
+    }
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Quota {
+    prefix: String,
+    used_percent: u64,
+    #[serde(rename = "quotaBytes")]
+    bytes: u64,
+    live_bytes: u64,
+    history_bytes: u64,
+}
+
+impl Quota {
+    pub const HEADER: [&str; 5] = ["USED", "QUOTA", "LIVE", "HISTORY", "PREFIX"];
+
+    pub fn rows(usage: &v1::UsageResponse) -> Vec<Self> {
+        let rows = usage.quotas.iter().map(|row| Self {
+            prefix: match &row.prefix[..] {
+                [] => literal(row.rule.as_bytes()),
+                prefix => literal(prefix),
+            },
+            used_percent: row.used_percent,
+            bytes: row.quota_bytes,
+            live_bytes: row.live_bytes,
+            history_bytes: row.history_bytes,
+        });
+        rows.collect()
+    }
+
+    pub fn cells(&self, size: fn(u64) -> String) -> [String; 5] {
+        [
+            format!("{}%", self.used_percent),
+            size(self.bytes),
+            size(self.live_bytes),
+            size(self.history_bytes),
+            self.prefix.clone(),
+        ]
+    }
+}
+
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Writer {

@@ -203,11 +203,18 @@ tests:
     values: 81x30
   - series: ballast_index_limit_bytes{job="ballast-etcd/a/b", instance="ill"}
     values: 100x30
+  - series: ballast_prefix_quota_used_ratio{job="ballast-etcd/a/b", instance="well", rule="/a/"}
+    values: 0.8x30
+  - series: ballast_prefix_quota_used_ratio{job="ballast-etcd/a/b", instance="well", rule="/*/"}
+    values: 0.9x30
+  - series: ballast_prefix_quota_used_ratio{job="ballast-etcd/a/b", instance="ill", rule="/*/"}
+    values: 0.9x30
   promql_expr_test:
   - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
     eval_time: 30m
     exp_samples:
     - {labels: '{alertname="BallastMemberLowMemory", instance="ill"}', value: 1}
+    - {labels: '{alertname="BallastPrefixQuotaNearlyFull"}', value: 1}
 - name: slow members
   interval: 1m
   input_series:

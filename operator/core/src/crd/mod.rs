@@ -25,7 +25,10 @@ pub use backup_spec::{
 pub use bucket_spec::{AzureTarget, BucketStorage, BucketTarget, GcsTarget, ProxySpec, S3Target};
 pub use lifecycle_spec::{RepairMode, RepairSpec, UpdateSpec, UpdateStrategy};
 pub use restore_spec::{ArchiveSource, BackupRef, BootstrapSpec, RestoreSpec};
-pub use space::{AutoGrowSpec, CompactionStatus, PrefixUsage, UsageStatus, owner};
+pub use space::{
+    AutoGrowSpec, CompactionStatus, PrefixQuotaSpec, PrefixQuotaStatus, PrefixUsage, UsageStatus,
+    owner,
+};
 pub use store_backup::{
     BackupArtifact, BackupLocation, BackupProof, ClusterRef, ProofOutcome, StoreBackup,
     StoreBackupSpec, StoreBackupStatus,

@@ -1,4 +1,4 @@
-//! Defines the fields of a StoreCluster that concern its space: growth, compaction and usage.
+//! Defines the fields of a StoreCluster that concern its space: growth, quotas, compaction, usage.
 #![expect(
     unreachable_pub,
     reason = "KubeSchema copies each struct into a function's body"
@@ -30,6 +30,39 @@ pub struct AutoGrowSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 604_800))]
     pub min_interval_seconds: Option<i32>,
+}
+
+fn prefix_rule() -> kube::core::Rule {
+    let plain = "[^*,=/[:space:]\\x22\\x27]*";
+    kube::core::Rule::new(format!("self.matches(r'^(([*]|{plain})/)*{plain}$')")).message(
+        "must be a prefix such as /registry/events/ or /*/, with * only as a whole segment, and \
+         without commas, quotes, spaces or =",
+    )
+}
+
+/// A quota for the keys with one prefix.
+#[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PrefixQuotaSpec {
+    /// Such as `/registry/events/`. A `*` stands for one segment, and gives each its own quota.
+    #[schemars(length(min = 1, max = 256))]
+    #[x_kube(validation = prefix_rule())]
+    pub prefix: String,
+
+    /// Size of the current keys and values. Their history may take three times as much.
+    #[schemars(schema_with = "size_schema")]
+    #[x_kube(validation = size_rule(">"))]
+    pub size: Quantity,
+}
+
+/// The use of a prefix's quota.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PrefixQuotaStatus {
+    /// As in the spec. With a `*`, the figure is that of the fullest prefix.
+    pub prefix: String,
+    /// Of the quota or of the bound on history, whichever is nearer.
+    pub used_percent: i64,
 }
 
 /// Who compacts a store.

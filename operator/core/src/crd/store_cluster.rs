@@ -18,8 +18,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AutoGrowSpec, BackupSpec, BootstrapSpec, ClientSpec, RepairSpec, StoreClusterStatus, TlsSpec,
-    UpdateSpec, quantities_schema, size_rule, size_schema,
+    AutoGrowSpec, BackupSpec, BootstrapSpec, ClientSpec, PrefixQuotaSpec, RepairSpec,
+    StoreClusterStatus, TlsSpec, UpdateSpec, quantities_schema, size_rule, size_schema,
 };
 
 /// The default of `spec.quota`.
@@ -169,6 +169,12 @@ pub struct StoreClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub priority_class_name: Option<String>,
+
+    /// Quotas for prefixes of keys. One that is over its quota has its growing writes refused, and
+    /// all others go on. They need members of 0.3.0, and a change restarts the members.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 64), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["prefix"]))]
+    pub prefix_quotas: Option<Vec<PrefixQuotaSpec>>,
 
     /// Automatic compaction. Omit it under a kube-apiserver, which compacts the store itself.
     /// Defaults to no automatic compaction.

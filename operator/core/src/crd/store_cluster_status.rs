@@ -100,6 +100,10 @@ pub struct StoreClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage: Option<UsageStatus>,
 
+    /// The use of each of `spec.prefixQuotas`, fullest first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prefix_quotas: Option<Vec<super::PrefixQuotaStatus>>,
+
     /// Size of the data volumes, once `storage.autoGrow` has taken it beyond `storage.size`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grown_volume_bytes: Option<i64>,

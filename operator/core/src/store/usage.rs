@@ -7,7 +7,7 @@ use ballast_text::escape_controls;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::crd::PrefixUsage;
+use crate::crd::{PrefixQuotaStatus, PrefixUsage};
 
 const PREFIXES_MAX: u32 = 5;
 /// A longer prefix is cut, because it ends up in conditions and events.
@@ -50,6 +50,7 @@ pub struct Usage {
     pub live_bytes: i64,
     /// The largest, largest first.
     pub prefixes: Vec<PrefixUsage>,
+    pub quotas: Vec<PrefixQuotaStatus>,
 }
 
 pub(super) async fn read(channel: Channel) -> Result<Usage, Status> {
@@ -70,10 +71,15 @@ pub(super) async fn read(channel: Channel) -> Result<Usage, Status> {
             live_bytes: row.live_bytes as i64,
         }
     });
+    let quotas = usage.quotas.iter().map(|row| PrefixQuotaStatus {
+        prefix: escape_controls(row.rule.clone()),
+        used_percent: row.used_percent as i64,
+    });
     let total = usage.total.clone().unwrap_or_default();
     Ok(Usage {
         bytes: total.bytes as i64,
         live_bytes: total.live_bytes as i64,
         prefixes: prefixes.collect(),
+        quotas: quotas.collect(),
     })
 }

@@ -8,10 +8,11 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::{Live, complete};
 use crate::cluster::build::secret::credentials;
+use crate::cluster::desired::PREFIX_QUOTA;
 use crate::cluster::desired::names::{CLIENT_PORT, Holder, METRICS_PORT};
 use crate::cluster::ownership::is_ours;
 use crate::cluster::plan::usage_source;
-use crate::cluster::view::{Response, View};
+use crate::cluster::view::{Response, Slot, View};
 use crate::objects::{Objects, RequestError};
 use crate::pod_state;
 use crate::store::{Group, StoreClient, Target};
@@ -62,9 +63,7 @@ pub(super) async fn observe(
     }
     let group = group(store, view, live).await;
     view.set_group(group);
-    if let Some(target) = usage_source(view).and_then(|ordinal| live.targets.get(&ordinal)) {
-        view.chores.usage = store.usage(target).await.ok();
-    }
+    read_usage(store, view, live).await;
     for slot in view.slots.values_mut().filter(|slot| slot.is_catching_up()) {
         if let Some(target) = live.targets.get(&slot.ordinal) {
             let metrics = SocketAddr::new(target.address.ip(), METRICS_PORT);
@@ -72,6 +71,20 @@ pub(super) async fn observe(
         }
     }
     Ok(())
+}
+
+async fn read_usage(store: &dyn StoreClient, view: &mut View, live: &Live) {
+    let for_space = usage_source(view);
+    let has_quotas = view.desired.options.contains_key(PREFIX_QUOTA);
+    let able = |slot: &&Slot| slot.healthy && slot.report().is_some_and(|it| it.history.is_some());
+    let for_quotas = view.voters().filter(|_| has_quotas).find(able);
+    let source = for_space.or(for_quotas.map(|slot| slot.ordinal));
+    if let Some(target) = source.and_then(|ordinal| live.targets.get(&ordinal))
+        && let Ok(usage) = store.usage(target).await
+    {
+        view.chores.prefix_quotas = Some(usage.quotas.clone());
+        view.chores.usage = for_space.map(|_| usage);
+    }
 }
 
 async fn group(store: &dyn StoreClient, view: &mut View, live: &Live) -> Option<Group> {

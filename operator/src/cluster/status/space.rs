@@ -1,8 +1,9 @@
-//! Computes `status.compaction`, the condition Compacting, and `status.usage`.
+//! Computes `status.compaction`, the condition Compacting, `status.usage` and the use of quotas.
 //!
 //! The operator only reports who compacts. It never changes that.
 
 use crate::clock;
+use crate::cluster::desired::PREFIX_QUOTA;
 use crate::cluster::plan::{grown_size, is_nearly_full};
 use crate::cluster::view::View;
 use crate::crd::conditions::{self, ConditionState, Status, reason};
@@ -24,6 +25,11 @@ pub(super) fn record(status: &mut StoreClusterStatus, view: &View) {
     }
     if view.group.is_some() {
         status.grown_volume_bytes = grown_size(view).filter(|it| *it > view.desired.storage_bytes);
+    }
+    if !view.desired.options.contains_key(PREFIX_QUOTA) {
+        status.prefix_quotas = None;
+    } else if let Some(quotas) = &view.chores.prefix_quotas {
+        status.prefix_quotas = Some(quotas.clone());
     }
     record_usage(status, view);
 }

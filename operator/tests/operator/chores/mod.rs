@@ -29,6 +29,7 @@ fn usage(mib: i64, live_mib: i64) -> Usage {
         live_bytes: live_mib * MIB,
     };
     Usage {
+        quotas: Vec::new(),
         bytes: (mib + 1) * MIB,
         live_bytes: (live_mib + 1) * MIB,
         prefixes: vec![row(RUNAWAY, mib, live_mib), row("/registry/pods/", 1, 1)],

@@ -111,8 +111,8 @@ async fn answer(header: ResponseHeader, request: Request) -> axum::response::Res
                     header,
                     total,
                     prefixes,
-                    omitted: 0,
                     window_seconds,
+                    ..UsageResponse::default()
                 },
             )
             .await

@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 
 use ballast_api::ballast::v1::usage_request::Order;
-use ballast_api::ballast::v1::{PrefixUsage, UsageRequest, UsageResponse};
+use ballast_api::ballast::v1::{PrefixUsage, QuotaUsage, UsageRequest, UsageResponse};
 use ballast_storage::mvcc::View;
-use ballast_storage::mvcc::usage::PREFIX_BYTES_MAX;
+use ballast_storage::mvcc::usage::{self, PREFIX_BYTES_MAX};
 use tonic::Status;
 
 use super::{at_most, known, measure, resources, row_limit};
@@ -27,9 +27,9 @@ pub(super) async fn report(
     let depth = match request.depth {
         depth if !request.by_resource => depth as usize,
         // With a prefix, the total would tell whether a name exists.
-        0 if request.prefix.is_empty() => resources::DEPTH,
+        0 if request.prefix.is_empty() && !request.keys => resources::DEPTH,
         _ => {
-            let text = "ballast: by_resource excludes prefix and depth";
+            let text = "ballast: by_resource excludes prefix, depth and keys";
             return Err(Status::invalid_argument(text));
         }
     };
@@ -68,6 +68,15 @@ pub(super) async fn report(
         };
         Reverse((size, row.bytes))
     });
+    let (quotas, largest_keys) = tokio::task::block_in_place(|| {
+        let keys = request
+            .keys
+            .then(|| largest_keys(&view, &request.prefix, order, limit));
+        (
+            quotas(context, &view, request, limit),
+            keys.unwrap_or_default(),
+        )
+    });
     let omitted = rows.len().saturating_sub(limit) as u32;
     rows.truncate(limit);
     Ok(UsageResponse {
@@ -76,13 +85,41 @@ pub(super) async fn report(
         prefixes: rows,
         omitted,
         window_seconds,
+        quotas,
+        largest_keys,
     })
 }
 
-/// The rows that have records or writes, ascending by prefix.
-fn rows(view: &View, grouping: &Grouping, tally: Tally<Vec<u8>>) -> Vec<PrefixUsage> {
-    let listed = view.usage_by_prefix(&grouping.prefix, grouping.depth);
-    let rows = listed.into_iter().map(|row| PrefixUsage {
+fn quotas(context: &Context, view: &View, request: &UsageRequest, limit: usize) -> Vec<QuotaUsage> {
+    let mut rows = Vec::new();
+    for mut of_rule in context.quota_usage(view) {
+        if request.by_resource {
+            of_rule.truncate(1);
+            for row in &mut of_rule {
+                row.prefix.clear();
+            }
+        }
+        rows.append(&mut of_rule);
+    }
+    let asked = &request.prefix;
+    rows.retain(|row| row.prefix.starts_with(asked) || asked.starts_with(&row.prefix));
+    rows.sort_by_key(|row| Reverse(row.used_percent));
+    if !request.by_resource {
+        rows.truncate(limit);
+    }
+    rows
+}
+
+fn largest_keys(view: &View, prefix: &[u8], order: Order, limit: usize) -> Vec<PrefixUsage> {
+    let largest = view.largest_keys(prefix, limit, |counts| match order {
+        Order::Revisions => counts.records.into(),
+        _ => counts.bytes,
+    });
+    largest.into_iter().map(sizes).collect()
+}
+
+fn sizes(row: usage::PrefixUsage) -> PrefixUsage {
+    PrefixUsage {
         prefix: row.prefix.into(),
         keys: row.counts.live.into(),
         revisions: row.counts.records.into(),
@@ -90,8 +127,13 @@ fn rows(view: &View, grouping: &Grouping, tally: Tally<Vec<u8>>) -> Vec<PrefixUs
         live_bytes: row.counts.live_bytes,
         merged: row.merged,
         ..Default::default()
-    });
-    let mut rows: Vec<_> = rows.collect();
+    }
+}
+
+/// The rows that have records or writes, ascending by prefix.
+fn rows(view: &View, grouping: &Grouping, tally: Tally<Vec<u8>>) -> Vec<PrefixUsage> {
+    let listed = view.usage_by_prefix(&grouping.prefix, grouping.depth);
+    let mut rows: Vec<_> = listed.into_iter().map(sizes).collect();
     rows[0].merged |= tally.unnamed.count > 0;
     for (prefix, writes) in tally.named.into_iter().chain([(Vec::new(), tally.unnamed)]) {
         // A prefix has no row if the listing merged it, or if its keys are already compacted.

@@ -26,6 +26,7 @@ use crate::apply::{self, quota as cost};
 use crate::auth::{Access, Need, Principal};
 use crate::caller::Caller;
 use crate::context::fair_share::Work;
+use crate::context::prefix_quota::Growth;
 use crate::context::read::{Answer, Answered};
 use crate::context::{Context, call, status};
 use crate::spans;
@@ -81,7 +82,8 @@ impl KvService {
     }
 
     /// Admits a write, with etcd's order of errors: quota, validity, permissions. The quota is not
-    /// checked for a caller without permission, which must not be able to raise the alarm.
+    /// checked for a caller without permission, which must not be able to raise the alarm. Nor can
+    /// a prefix that is over its own quota.
     async fn admit(
         &self,
         caller: &Caller,
@@ -89,15 +91,19 @@ impl KvService {
         write: Part<'_>,
         cost: u64,
         valid: Result<(), Error>,
-    ) -> Result<Principal, Status> {
+    ) -> Result<(Principal, Option<Growth<'_>>), Status> {
         let user = self.context.authorize(caller, need).await;
+        let mut growth = None;
         if user.is_ok() {
+            if valid.is_ok() {
+                growth = self.context.check_prefixes(write).await?;
+            }
             quota::check(&self.context, cost).await?;
         }
         valid?;
         let user = user?;
         self.context.check_index(Some(write))?;
-        Ok(user)
+        Ok((user, growth))
     }
 
     pub(super) async fn range(
@@ -146,7 +152,7 @@ impl KvService {
         mut request: pb::PutRequest,
     ) -> Result<pb::PutResponse, Status> {
         let (cost, valid) = (cost::put_cost(&request), check::put(&request));
-        let user = self
+        let (user, _growth) = self
             .admit(
                 caller,
                 Need::Put(&request),
@@ -188,7 +194,7 @@ impl KvService {
             return self.context.read_as(caller, need, work, read).await;
         }
         let cost = cost::txn_cost(&request);
-        let user = self
+        let (user, _growth) = self
             .admit(caller, need, Part::Txn(&request), cost, valid)
             .await?;
         detach_txn(&mut request);

@@ -20,6 +20,9 @@ use crate::crd::{
 };
 use crate::schedule::Schedule;
 
+/// The flag in `Desired::options` that has `spec.prefixQuotas`.
+pub const PREFIX_QUOTA: &str = "prefix-quota";
+
 /// The operator's flags that affect the objects it builds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {

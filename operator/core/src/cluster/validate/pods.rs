@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::LocalObjectReference;
 
-use super::requirements;
-use crate::cluster::desired::Settings;
+use super::{requirements, size};
 use crate::cluster::desired::names::{Ordinal, ordinal_of};
 use crate::cluster::desired::pod_settings::PodSettings;
+use crate::cluster::desired::{PREFIX_QUOTA, Settings};
 use crate::crd::{ExtraMetadata, StoreClusterSpec};
 
 /// Prefixes of the flags that the operator sets, or that would undo its work.
@@ -78,6 +78,22 @@ pub(super) fn options(
         } else {
             options.insert(flag.to_owned(), value.clone());
         }
+    }
+    let quotas = spec.prefix_quotas.iter().flatten().filter_map(|quota| {
+        let bytes = size("prefixQuotas.size", &quota.size, invalid)?;
+        Some(format!("{}={bytes}", quota.prefix))
+    });
+    let mut quotas: Vec<String> = quotas.collect();
+    // Their order means nothing, and must not restart the members.
+    quotas.sort();
+    if !quotas.is_empty()
+        && options
+            .insert(PREFIX_QUOTA.to_owned(), quotas.join(","))
+            .is_some()
+    {
+        invalid.push(format!(
+            "options: {PREFIX_QUOTA} is ignored beside prefixQuotas"
+        ));
     }
     options
 }

@@ -1,6 +1,7 @@
 //! What the routine work on a store depends on, beyond its members' reports.
 
 use super::View;
+use crate::crd::PrefixQuotaStatus;
 use crate::store::{History, Usage};
 
 /// Routine work that loads a store and its disks, and that only so many stores do at a time.
@@ -16,6 +17,8 @@ pub enum Chore {
 pub struct Chores {
     /// Read only while the store is nearly full, and only from members that report their history.
     pub usage: Option<Usage>,
+    /// Read while the spec has quotas for prefixes. None if no member answered.
+    pub prefix_quotas: Option<Vec<PrefixQuotaStatus>>,
     /// Since when NOSPACE has been raised.
     pub no_space_since: Option<i64>,
     /// Since when live data has called for larger volumes.

@@ -10,6 +10,9 @@
 //!
 //! etcd: none.
 
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
 use crate::mvcc::key_index::KeyIndex;
 use crate::mvcc::read::{Span, View};
 use crate::mvcc::tree::{Counts, Tree, count_of};
@@ -57,6 +60,36 @@ impl View {
         self.tree().counts(key, span.end)
     }
 
+    /// The sums over the keys with this prefix. O(log n).
+    pub fn usage_under(&self, prefix: &[u8]) -> Counts {
+        self.tree().counts(prefix, prefix_end(prefix).as_deref())
+    }
+
+    /// The `count` keys under `prefix` of the greatest `size`, each as a row, largest first. Visits
+    /// them all.
+    pub fn largest_keys(
+        &self,
+        prefix: &[u8],
+        count: usize,
+        size: impl Fn(&Counts) -> u64,
+    ) -> Vec<PrefixUsage> {
+        let mut largest = BinaryHeap::new();
+        let keys = self.tree().from(prefix);
+        for (key, index) in keys.take_while(|(key, _)| key.starts_with(prefix)) {
+            largest.push((Reverse(size(&count_of(index))), key));
+            if largest.len() > count {
+                largest.pop();
+            }
+        }
+        let rows = largest.into_sorted_vec().into_iter();
+        rows.map(|(_, key)| PrefixUsage {
+            prefix: key[..key.len().min(PREFIX_BYTES_MAX)].to_vec(),
+            counts: self.usage(key, b""),
+            merged: false,
+        })
+        .collect()
+    }
+
     /// Splits the keys under `prefix` by up to `depth` further segments. The rows are ascending, so
     /// the first is that of `prefix`. A row is empty if all its keys are in longer prefixes.
     pub fn usage_by_prefix(&self, prefix: &[u8], depth: usize) -> Vec<PrefixUsage> {
@@ -69,7 +102,7 @@ impl View {
         let mut level = 0..1;
         for _ in 0..depth.min(PREFIX_BYTES_MAX) {
             // The largest go first, in case the limits do not suffice for all.
-            listing.rows[level.clone()].sort_by_key(|row| std::cmp::Reverse(row.counts.bytes));
+            listing.rows[level.clone()].sort_by_key(|row| Reverse(row.counts.bytes));
             for row in level.clone() {
                 listing.rows[row].merged = !listing.split(row);
             }
