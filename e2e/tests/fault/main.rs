@@ -8,5 +8,6 @@ mod kill;
 mod lease_storm;
 mod log_tail;
 mod one_member;
+mod overload;
 mod power_cut;
 mod slow;

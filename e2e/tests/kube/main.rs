@@ -10,5 +10,6 @@ mod leader_kill;
 mod migration;
 mod objects;
 mod pods;
+mod prefix_quota;
 mod restores;
 mod undelete;

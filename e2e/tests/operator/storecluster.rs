@@ -540,6 +540,11 @@ fn a_refused_spec_says_why(world: &World) -> Result<()> {
     for (spec, fragment) in [
         ("replicas: 10", "less than or equal to 9"),
         ("quota: 512MB", "such as 8Gi"),
+        (
+            "prefixQuotas: [{prefix: /a/*, size: 1Gi}]",
+            "a whole segment",
+        ),
+        ("prefixQuotas: [{prefix: /*/, size: 1GB}]", "such as 8Gi"),
         ("security: {runAsUser: 7}", "must not change"),
         (
             "compaction: {mode: Revision, retention: 1h}",

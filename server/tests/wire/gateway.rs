@@ -42,7 +42,7 @@ async fn open(
 }
 
 /// Returns the HTTP status and the JSON objects of the body.
-async fn post(server: &Server, path: &str, body: &str) -> (u16, Vec<Value>) {
+pub(crate) async fn post(server: &Server, path: &str, body: &str) -> (u16, Vec<Value>) {
     let (head, body) = open(server.port, path, &[], body).await.into_parts();
     let body = body.collect().await.unwrap().to_bytes();
     let objects = serde_json::Deserializer::from_slice(&body).into_iter();

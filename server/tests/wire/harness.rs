@@ -228,6 +228,36 @@ pub(crate) fn prefix(prefix: &str) -> pb::RangeRequest {
     }
 }
 
+/// A transaction without compares.
+pub(crate) fn txn(requests: impl IntoIterator<Item = pb::request_op::Request>) -> pb::TxnRequest {
+    let op = |request| pb::RequestOp {
+        request: Some(request),
+    };
+    pb::TxnRequest {
+        success: requests.into_iter().map(op).collect(),
+        ..Default::default()
+    }
+}
+
+/// Deletes all keys that begin with `keys`.
+pub(crate) fn delete_prefix(keys: &str) -> pb::DeleteRangeRequest {
+    let pb::RangeRequest { key, range_end, .. } = prefix(keys);
+    pb::DeleteRangeRequest {
+        key,
+        range_end,
+        prev_kv: false,
+    }
+}
+
+/// Compacts all history, and waits until it is gone.
+pub(crate) async fn compact_all(server: &Server) {
+    let mut kv = server.kv().await;
+    let header = kv.range(get("any")).await.unwrap().into_inner().header;
+    let (revision, physical) = (header.unwrap().revision, true);
+    let compaction = pb::CompactionRequest { revision, physical };
+    kv.compact(compaction).await.unwrap();
+}
+
 pub(crate) fn keys(response: &pb::RangeResponse) -> Vec<String> {
     response
         .kvs

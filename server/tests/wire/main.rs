@@ -30,6 +30,8 @@ mod maintenance;
 mod memory;
 mod observe;
 mod offline;
+mod pieces;
+mod prefix_quota;
 mod process;
 mod progress;
 mod quota;

@@ -1,8 +1,9 @@
-//! Checks that concurrent large ranges stay within `--response-memory-bytes`.
+//! Checks that concurrent large ranges, and the keys themselves, stay within the memory budget.
 
 use ballast_api::etcdserverpb as pb;
 
-use crate::harness::{Server, prefix, put};
+use crate::harness::{Server, compact_all, delete_prefix, prefix, put};
+use crate::http::http_get;
 
 const VALUE_BYTES: usize = 1 << 20;
 const VALUES: usize = 24;
@@ -60,4 +61,41 @@ async fn many_large_lists_at_once_are_bounded() {
     // the allocator retains some more.
     let peak = peak_mib(&server);
     assert!(peak < before + 300, "from {before} to {peak} MiB");
+}
+
+#[tokio::test]
+async fn keys_that_would_not_fit_are_refused_until_some_are_deleted_and_compacted() {
+    // A quarter of this is for the index.
+    let mut server = Server::start_with(&["--memory-bytes=33554432"]);
+    let mut kv = server.kv().await;
+    let long = |n: usize| put(format!("long/{n:03}{}", "k".repeat(200_000)), "v");
+    let mut count = 0;
+    let refusal = loop {
+        match kv.put(long(count)).await {
+            Ok(_) => count += 1,
+            Err(status) => break status,
+        }
+        assert!(count < 100, "no key was refused");
+    };
+    assert_eq!(
+        (count, refusal.code()),
+        (42, tonic::Code::ResourceExhausted)
+    );
+    for part in ["database space exceeded", "raise the members' memory limit"] {
+        assert!(refusal.message().contains(part), "{refusal}");
+    }
+    let (_, metrics) = http_get(&server, "/metrics").await;
+    assert!(metrics.contains("\nballast_index_limit_bytes 8388608\n"));
+
+    server.kill_and_restart();
+    let mut kv = server.kv().await;
+    kv.put(long(0)).await.unwrap();
+    kv.put(put("compact_rev_key", "1")).await.unwrap();
+    kv.put(put("new", "v")).await.unwrap_err();
+    let lease = pb::LeaseGrantRequest { ttl: 60, id: 0 };
+    server.leases().await.lease_grant(lease).await.unwrap_err();
+    kv.delete_range(delete_prefix("long/00")).await.unwrap();
+    kv.delete_range(delete_prefix("long/010")).await.unwrap();
+    compact_all(&server).await;
+    kv.put(put("new", "v")).await.unwrap();
 }

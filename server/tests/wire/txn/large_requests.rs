@@ -12,22 +12,12 @@ use pb::response_op::Response;
 use tonic::{Code, Status};
 
 use crate::binary::ballast;
-use crate::harness::{Server, WatchStream, get, prefix, put, spawn_ready};
+use crate::harness::{Server, WatchStream, get, prefix, put, spawn_ready, txn};
 
 /// Allows responses of 2 MiB.
 const SMALL_BUDGET: &str = "--response-memory-bytes=4194304";
 const SMALL_WRITES: &str = "--write-memory-bytes=2097152";
 const LARGE_BYTES: usize = 512 << 10;
-
-fn txn(requests: impl IntoIterator<Item = Request>) -> pb::TxnRequest {
-    let op = |request| pb::RequestOp {
-        request: Some(request),
-    };
-    pb::TxnRequest {
-        success: requests.into_iter().map(op).collect(),
-        ..Default::default()
-    }
-}
 
 fn nested(requests: impl IntoIterator<Item = Request>) -> Request {
     Request::RequestTxn(txn(requests))
@@ -38,11 +28,9 @@ fn write() -> Request {
 }
 
 fn delete(keys: &str, prev_kv: bool) -> pb::DeleteRangeRequest {
-    let pb::RangeRequest { key, range_end, .. } = prefix(keys);
     pb::DeleteRangeRequest {
-        key,
-        range_end,
         prev_kv,
+        ..crate::harness::delete_prefix(keys)
     }
 }
 
