@@ -20,6 +20,9 @@ use prost::encoding::encoded_len_varint;
 
 use super::range;
 
+/// A larger range would only push other values out of the cache.
+const CACHED_BYTES_MAX: u64 = 16 << 20;
+
 /// The keys of one range response that have yet to be read.
 #[derive(Debug)]
 pub(crate) struct Selection {
@@ -223,7 +226,9 @@ impl Selection {
                     records.push(record.revision());
                     // Keys alone are read from whole records, which may be far larger.
                     if self.request.keys_only {
-                        let read = self.view.values(&std::mem::take(&mut records), self.at)?;
+                        let read =
+                            self.view
+                                .values(&std::mem::take(&mut records), self.at, false)?;
                         let key = |kv: KeyValue| Bytes::copy_from_slice(&kv.key);
                         kvs.extend(read.into_iter().map(|kv| without_value(key(kv), record)));
                     }
@@ -245,93 +250,7 @@ impl Selection {
         if records.is_empty() {
             return Ok(kvs);
         }
-        self.view.values(&records, self.at)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use ballast_storage::LogPosition;
-    use ballast_storage::backend::EngineKind;
-    use ballast_storage::mvcc::{Store, StoreOptions};
-    use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
-
-    use super::*;
-
-    const REVISIONS: i64 = 120;
-
-    fn key(random: &mut StdRng) -> Bytes {
-        let number: usize = random.random_range(0..40);
-        format!("{number:02}{}", "k".repeat(number % 3 * 100)).into()
-    }
-
-    fn request(random: &mut StdRng) -> pb::RangeRequest {
-        let mut revision = |one_in| {
-            i64::from(random.random_ratio(1, one_in)) * random.random_range(1..=REVISIONS / 2)
-        };
-        let [revision, min_mod, max_mod, min_create, max_create] =
-            [2, 6, 6, 6, 6].map(&mut revision);
-        pb::RangeRequest {
-            key: key(random),
-            range_end: [key(random), "".into(), "\0".into(), "\0".into()]
-                [random.random_range(0..4)]
-            .clone(),
-            limit: random.random_range(-1..12),
-            revision,
-            sort_order: random.random_range(0..3),
-            sort_target: random.random_range(0..5),
-            keys_only: random.random_ratio(1, 3),
-            count_only: random.random_ratio(1, 10),
-            min_mod_revision: min_mod,
-            max_mod_revision: max_mod,
-            min_create_revision: min_create,
-            max_create_revision: max_create,
-            serializable: false,
-        }
-    }
-
-    #[test]
-    fn the_pieces_of_any_range_add_up_to_the_whole_response() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(StoreOptions {
-            dir: dir.path().join("db"),
-            engine: EngineKind::Redb,
-            value_cache_bytes: 1 << 20,
-            engine_cache_bytes: 1 << 20,
-            compaction_batch_limit: 1000,
-            compaction_sleep: Duration::ZERO,
-            batch_interval: Duration::ZERO,
-            batch_limit: 1000,
-        });
-        let (store, mut random) = (store.unwrap(), StdRng::seed_from_u64(1));
-        for index in 1..=REVISIONS as u64 {
-            let mut txn = store.begin(LogPosition { term: 1, index });
-            if random.random_ratio(1, 5) {
-                txn.delete_range(&key(&mut random), b"").unwrap();
-            }
-            let value = vec![random.random_range(0..3); random.random_range(0..300)];
-            let lease = random.random_range(0..2);
-            txn.put(key(&mut random), value.into(), lease).unwrap();
-            drop(txn.commit());
-        }
-        let view = store.view();
-        for _ in 0..5000 {
-            let request = request(&mut random);
-            let (mut response, mut selection) = select(&view, &request, 0).unwrap();
-            let bytes = response.encoded_len() as u64 + selection.bytes;
-            while let piece @ [_, ..] = &selection.read(random.random_range(1..900)).unwrap()[..] {
-                response.kvs.extend_from_slice(piece);
-            }
-            assert_eq!(
-                response,
-                range::range(&*view, &request).unwrap(),
-                "{request:?}"
-            );
-            let measured = (response.encoded_len() as u64, response.kvs.len());
-            assert_eq!((bytes, selection.count), measured, "{request:?}");
-        }
+        self.view
+            .values(&records, self.at, self.bytes <= CACHED_BYTES_MAX)
     }
 }

@@ -26,8 +26,10 @@ use crate::apply::waiters::Room;
 use crate::clock;
 use crate::net::account::{Account, TURNS};
 
-/// A response up to this size takes no permit.
+/// A response up to this size is built without a permit.
 pub(crate) const SMALL_RESPONSE_BYTES: u64 = 1 << 20;
+/// A list of over this size needs one to be sent.
+pub(super) const TINY_RESPONSE_BYTES: u64 = 64 << 10;
 /// A response is in memory twice: as values and as encoded bytes.
 const COPIES: u64 = 2;
 /// How long a read waits for its turn before it is refused.
@@ -37,7 +39,7 @@ const STALL_MAX: Duration = Duration::from_secs(60);
 /// The same while other responses wait for memory.
 const STALL_MAX_IN_THE_WAY: Duration = Duration::from_secs(5);
 /// The size of the chunks handed to the connection.
-const CHUNK_BYTES: usize = 256 * 1024;
+const CHUNK_BYTES: usize = SMALL_RESPONSE_BYTES as usize;
 /// Bytes per permit, because a semaphore grants fewer than 2^32 permits at once.
 const UNIT_BYTES: u64 = 4096;
 
@@ -93,13 +95,33 @@ impl Budget {
 
     /// Waits until the budget, and the connection's half of it, have room for a response.
     pub async fn take(&self, response_bytes: u64, account: &Account) -> Result<Share, Status> {
-        let half = self.response_bytes_max() / 2;
-        let turns = response_bytes.min(half) * u64::from(TURNS) / half;
         let taking = async {
-            let turns = account.wait_for_turns(turns as u32).await;
+            let mut turns = None;
+            if let Some(all) = account.turns() {
+                turns = all
+                    .acquire_many_owned(self.turns(response_bytes))
+                    .await
+                    .ok();
+            }
             Some(self.share(self.acquire(response_bytes).await?, turns))
         };
         in_time(taking).await
+    }
+
+    /// Like [`Self::take`], but None in place of a wait.
+    pub(super) fn try_take(&self, response_bytes: u64, account: &Account) -> Option<Share> {
+        let turns = account
+            .turns()
+            .map(|all| all.try_acquire_many_owned(self.turns(response_bytes)));
+        let turns = turns.transpose().ok()?;
+        let units = Arc::clone(&self.units).try_acquire_many_owned(units_of(response_bytes));
+        Some(self.share(units.ok()?, turns))
+    }
+
+    /// All turns of a connection stand for half of the budget.
+    fn turns(&self, response_bytes: u64) -> u32 {
+        let half = self.response_bytes_max() / 2;
+        (response_bytes.min(half) * u64::from(TURNS)).div_ceil(half) as u32
     }
 
     /// Like [`Self::take`], for the response to a write, whose size is only an estimate.
@@ -227,7 +249,20 @@ impl Share {
     }
 }
 
-/// A response body that holds its share until the client has read it.
+/// Makes `bytes` keep `held` alive until the connection has written them.
+pub(super) fn holding(bytes: Bytes, held: impl Send + 'static) -> Bytes {
+    struct Both<T>(Bytes, T);
+
+    impl<T> AsRef<[u8]> for Both<T> {
+        fn as_ref(&self) -> &[u8] {
+            &self.0
+        }
+    }
+
+    Bytes::from_owner(Both(bytes, held))
+}
+
+/// A response body that holds its share until the connection has written it.
 #[derive(Debug)]
 pub(crate) struct HeldBody {
     held: Arc<Mutex<Held>>,
@@ -286,6 +321,8 @@ impl http_body::Body for HeldBody {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let frame =
+            |data| Poll::Ready(Some(Ok(Frame::data(holding(data, Arc::clone(&self.held))))));
         let mut held = self.held.lock();
         loop {
             if held.stalled {
@@ -298,10 +335,9 @@ impl http_body::Body for HeldBody {
                 let length = held.data.len().min(CHUNK_BYTES);
                 // A slice queued for a stalled client would keep the whole response alive.
                 let chunk = Bytes::copy_from_slice(&held.data.split_to(length));
-                return Poll::Ready(Some(Ok(Frame::data(chunk))));
+                return frame(chunk);
             }
             if let Some(trailers) = held.trailers.take() {
-                held.share = None;
                 return Poll::Ready(Some(Ok(Frame::trailers(trailers))));
             }
             let Some(source) = &mut held.source else {
@@ -311,9 +347,10 @@ impl http_body::Body for HeldBody {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(None) => held.source = None,
                 Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
-                Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
+                Poll::Ready(Some(Ok(next))) => match next.into_data() {
+                    Ok(data) if data.len() <= CHUNK_BYTES => return frame(data),
                     Ok(data) => held.data = data,
-                    Err(frame) => held.trailers = frame.into_trailers().ok(),
+                    Err(next) => held.trailers = next.into_trailers().ok(),
                 },
             }
         }
@@ -360,7 +397,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_gives_its_share_back_when_it_was_taken() {
+    async fn a_body_gives_its_share_back_when_it_was_written() {
         let budget = Budget::new(MIB);
         let share = take(&budget, MIB).await.unwrap();
         let bytes = Bytes::from(vec![7; 3 * CHUNK_BYTES + 1]);
@@ -373,6 +410,8 @@ mod tests {
         assert_eq!(taken.len(), 4);
         assert_eq!(taken.concat(), bytes);
         drop(body);
+        assert_eq!(budget.used_bytes(), MIB, "the chunks are not written yet");
+        drop(taken);
         take(&budget, MIB).await.unwrap();
     }
 

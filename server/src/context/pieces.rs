@@ -17,13 +17,14 @@ use prost::encoding::{WireType, encode_key, encode_varint, message};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::budget::Share;
+use super::budget::{Share, holding};
 use super::{Context, status};
 use crate::apply::selection::Selection;
 use crate::net::account::{Account, Charge};
 
-/// A piece ends after the key that brings it to this size.
-const PIECE_BYTES: usize = 256 << 10;
+/// A piece ends after the key that brings it to this size. mimalloc shares larger blocks among all
+/// threads, whereas for smaller ones each thread would keep pages of 4 MiB.
+const PIECE_BYTES: usize = 520 << 10;
 /// What the budget counts for a response: a piece with a large value, and the stream's send buffer.
 pub(super) const HELD_BYTES: u64 = 2 << 20;
 
@@ -166,7 +167,7 @@ impl Pieces {
 }
 
 impl Context {
-    /// Starts the task that reads the pieces. It holds `share` until the client has taken the last.
+    /// Starts the task that reads the pieces. It holds `share` until the last is written.
     pub(super) fn read_in_pieces(
         &self,
         mut outline: Outline,
@@ -184,19 +185,22 @@ impl Context {
         let (large_ranges, account) = (self.large_ranges.clone(), account.clone());
         let (pieces, read) = mpsc::channel(1);
         tokio::spawn(async move {
-            let _cursor = cursor;
-            while let Some(Ok(slot)) = share.wait_for_client(pieces.reserve()).await
-                && !outline.segments.is_empty()
-                && let Ok(_permit) = large_ranges.acquire().await
-            {
+            let (unwritten, mut written) = mpsc::channel::<()>(1);
+            while !outline.segments.is_empty() {
+                let Some(Ok(slot)) = share.wait_for_client(pieces.reserve()).await else {
+                    return;
+                };
+                let _permit = large_ranges.acquire().await;
                 match tokio::task::block_in_place(|| outline.read_piece()) {
                     Ok(piece) => {
                         let charge = account.charge_response(piece.len());
-                        slot.send((piece, charge));
+                        slot.send((holding(piece, unwritten.clone()), charge));
                     }
                     Err(error) => return report(error),
                 }
             }
+            drop((cursor, unwritten));
+            share.wait_for_client(written.recv()).await;
         });
         Ok(Pieces {
             bytes,
@@ -216,5 +220,98 @@ fn report(error: ReadError) {
     } else {
         // Stops the member if its data is damaged.
         drop(status::from_read(error));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use ballast_storage::LogPosition;
+    use ballast_storage::backend::EngineKind;
+    use ballast_storage::mvcc::{Store, StoreOptions};
+    use rand::rngs::StdRng;
+    use rand::{Rng, SeedableRng};
+
+    use super::*;
+    use crate::apply::range;
+    use crate::apply::selection::select;
+
+    const REVISIONS: i64 = 120;
+
+    fn key(random: &mut StdRng) -> Bytes {
+        let number: usize = random.random_range(0..40);
+        format!("{number:02}{}", "k".repeat(number % 3 * 100)).into()
+    }
+
+    fn request(random: &mut StdRng) -> pb::RangeRequest {
+        let mut revision = |one_in| {
+            i64::from(random.random_ratio(1, one_in)) * random.random_range(1..=REVISIONS / 2)
+        };
+        let [revision, min_mod, max_mod, min_create, max_create] =
+            [2, 6, 6, 6, 6].map(&mut revision);
+        pb::RangeRequest {
+            key: key(random),
+            range_end: [key(random), "".into(), "\0".into(), "\0".into()]
+                [random.random_range(0..4)]
+            .clone(),
+            limit: random.random_range(-1..12),
+            revision,
+            sort_order: random.random_range(0..3),
+            sort_target: random.random_range(0..5),
+            keys_only: random.random_ratio(1, 3),
+            count_only: random.random_ratio(1, 10),
+            min_mod_revision: min_mod,
+            max_mod_revision: max_mod,
+            min_create_revision: min_create,
+            max_create_revision: max_create,
+            serializable: false,
+        }
+    }
+
+    #[test]
+    fn the_pieces_of_any_range_add_up_to_the_whole_response() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(StoreOptions {
+            dir: dir.path().join("db"),
+            engine: EngineKind::Redb,
+            value_cache_bytes: 1 << 20,
+            engine_cache_bytes: 1 << 20,
+            compaction_batch_limit: 1000,
+            compaction_sleep: Duration::ZERO,
+            batch_interval: Duration::ZERO,
+            batch_limit: 1000,
+        });
+        let (store, mut random) = (store.unwrap(), StdRng::seed_from_u64(1));
+        for index in 1..=REVISIONS as u64 {
+            let mut txn = store.begin(LogPosition { term: 1, index });
+            if random.random_ratio(1, 5) {
+                txn.delete_range(&key(&mut random), b"").unwrap();
+            }
+            let value = vec![random.random_range(0..3); random.random_range(0..300)];
+            let lease = random.random_range(0..2);
+            txn.put(key(&mut random), value.into(), lease).unwrap();
+            drop(txn.commit());
+        }
+        let view = store.view();
+        for _ in 0..5000 {
+            let request = request(&mut random);
+            let (mut response, mut selection) = select(&view, &request, 0).unwrap();
+            let bytes = response.encoded_len() as u64 + selection.bytes;
+            while let piece @ [_, ..] = &selection.read(random.random_range(1..900)).unwrap()[..] {
+                response.kvs.extend_from_slice(piece);
+            }
+            assert_eq!(
+                response,
+                range::range(&*view, &request).unwrap(),
+                "{request:?}"
+            );
+            let measured = (response.encoded_len() as u64, response.kvs.len());
+            assert_eq!((bytes, selection.count), measured, "{request:?}");
+
+            let (without_keys, selection) = select(&view, &request, 0).unwrap();
+            let encoded = Outline::of_range(&without_keys, selection).read_piece();
+            assert_eq!(encoded.unwrap(), response.encode_to_vec(), "{request:?}");
+        }
     }
 }

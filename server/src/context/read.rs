@@ -14,7 +14,7 @@ use crate::apply::demand::{Part, Reach};
 use crate::apply::txn::Read;
 use crate::apply::{self, Failure, selection};
 use crate::command::{Op, describe};
-use crate::context::budget::{SMALL_RESPONSE_BYTES, Share};
+use crate::context::budget::{SMALL_RESPONSE_BYTES, Share, TINY_RESPONSE_BYTES};
 use crate::context::call::{self, Stats};
 use crate::context::pieces::{self, Outline, Pieces};
 use crate::context::{Context, admit, status};
@@ -111,13 +111,19 @@ impl Context {
         } else {
             read(bytes_max)
         };
-        if let Err(ReadError::TooLarge { .. }) = answer {
-            // Boxed, so that small ranges do not carry this future.
-            return Box::pin(self.range_in_pieces(request, account)).await;
+        if !matches!(answer, Err(ReadError::TooLarge { .. })) {
+            let mut response = answer.map_err(status::from_read)?;
+            let sizes = response.kvs.iter().map(|kv| kv.key.len() + kv.value.len());
+            let bytes = if many { sizes.sum::<usize>() as u64 } else { 0 };
+            let share = (bytes > TINY_RESPONSE_BYTES).then(|| self.budget.try_take(bytes, account));
+            // Without room it is dropped, and read again after a wait.
+            if !matches!(share, Some(None)) {
+                self.finish_range(request, &mut response);
+                return Ok(Answer::Whole(response, share.flatten()));
+            }
         }
-        let mut response = answer.map_err(status::from_read)?;
-        self.finish_range(request, &mut response);
-        Ok(Answer::Whole(response, None))
+        // Boxed, so that small ranges do not carry this future.
+        Box::pin(self.range_in_pieces(request, account)).await
     }
 
     fn finish_range(&self, request: &pb::RangeRequest, response: &mut pb::RangeResponse) {

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tonic::Status;
 
 use super::receive::ReceiveTimer;
@@ -192,10 +192,9 @@ impl Account {
         )
     }
 
-    /// Takes some of the connection's [`TURNS`]. None without a connection.
-    pub async fn wait_for_turns(&self, count: u32) -> Option<OwnedSemaphorePermit> {
-        let turns = Arc::clone(&self.0.as_ref()?.turns);
-        turns.acquire_many_owned(count).await.ok()
+    /// The connection's [`TURNS`]. None without a connection.
+    pub fn turns(&self) -> Option<Arc<Semaphore>> {
+        Some(Arc::clone(&self.0.as_ref()?.turns))
     }
 
     /// Fails if the connection holds too much to start another call or watcher.

@@ -182,9 +182,16 @@ impl View {
     }
 
     /// Reads records that [`Self::visit`] found at `at`. Fails with `Compacted` if a compaction has
-    /// deleted some since.
-    pub fn values(&self, records: &[Revision], at: i64) -> Result<Vec<KeyValue>, ReadError> {
-        let found = self.shared.fetch(&[], records, at == self.revision())?;
+    /// deleted some since. With `keep`, current values are cached.
+    pub fn values(
+        &self,
+        records: &[Revision],
+        at: i64,
+        keep: bool,
+    ) -> Result<Vec<KeyValue>, ReadError> {
+        let found = self
+            .shared
+            .fetch(&[], records, keep && at == self.revision())?;
         let values = records.iter().zip(found).map(|(record, kv)| {
             let compact_revision = || self.shared.newest.load().compact_revision;
             match kv {
