@@ -41,8 +41,11 @@ impl RaftNode {
     ) -> Answer {
         self.vote_delay.wait().await;
         let _deciding = self.elections.stood_in.lock().await;
-        // Waits while openraft syncs a vote, which may be that of a new leader.
-        self.raft().with_raft_state(|_| ()).await?;
+        // Waits while openraft syncs a vote, which may be that of a new leader. `with_raft_state`
+        // would log an error if the candidate stopped waiting.
+        let (running, has_run) = tokio::sync::oneshot::channel::<()>();
+        self.raft().external_request(|_| drop(running)).await?;
+        drop(has_run.await);
         let (candidate, own_log) = (request.vote.leader_id, log_id(self.wal.last()));
         let granted = self.wants_election()
             && candidate.term > self.stored_term()
