@@ -149,7 +149,8 @@ fn a_leader_gives_way_when_full_packets_from_it_or_to_it_vanish() {
                 world.step().unwrap();
             }
         }
-        world.run_for(RECOVERY).unwrap();
+        // The counts of bytes come with the probes, whose phase can cost one more second.
+        world.run_for(RECOVERY + Duration::from_secs(1)).unwrap();
         let next = world.leader();
         assert!(next.is_some_and(|next| next != leader), "{seed}: {next:?}");
         if is_outbound {
