@@ -100,6 +100,8 @@ impl Disk {
         let was_syncing = std::mem::take(&mut scheduled.is_syncing);
         let sync = self.speed.lock().sync;
         let Some(sync) = sync else {
+            // The pause stands for a sync. If `sync` is set meanwhile, it must not add to it.
+            scheduled.is_syncing = true;
             scheduled.next = now + self.pause(scheduled.interval_millis.clone());
             return scheduled.worker.step(Wait::No);
         };
