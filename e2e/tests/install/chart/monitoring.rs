@@ -170,7 +170,8 @@ async fn alerts_and_dashboards_select_only_series_that_are_exported() -> Result<
         assert!(defined.contains(&format!("{name:?}")), "{name}");
     }
 
-    let setup = Setup::new(Program::under_test()?, &["--metrics=extensive"]);
+    let flags = ["--metrics=extensive", "--prefix-quota=/*/=1Gi"];
+    let setup = Setup::new(Program::under_test()?, &flags);
     let members = Members::start(setup, 2).await?;
     let leader = &members.all[members.leader().await?].server;
     etcdctl(leader, &["put", "key", "value"], "")?.ok()?;
