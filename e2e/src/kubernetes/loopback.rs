@@ -1,5 +1,6 @@
 //! Runs a kube-apiserver by itself on loopback, for tests that manage its store themselves.
 
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
@@ -11,16 +12,24 @@ use crate::host::tools;
 use crate::servers::store_server::free_port;
 use crate::wait::{TIMEOUT, wait_for};
 
+/// Creates the certificates and keys that [`ApiServer::start`] needs.
+pub fn create_pki(folder: &Path) -> Result<Pki> {
+    let pki = Pki::create(folder)?;
+    pki.api_server_extras()?;
+    pki.server("server", &["127.0.0.1"])?;
+    pki.client("admin", "admin", &["system:masters"])?;
+    Ok(pki)
+}
+
 /// A kube-apiserver, killed when dropped.
 pub struct ApiServer {
-    process: ServerProcess,
+    pub process: ServerProcess,
     pub url: String,
     pub client: kube::Client,
 }
 
 impl ApiServer {
-    /// Returns when it is ready. `pki` must have the API server's extras, and the certificates
-    /// `server` and `admin`.
+    /// Returns when it is ready. Until then it exits if its store refuses a write for long.
     pub async fn start(pki: &Pki, store_flags: &[String]) -> Result<Self> {
         let port = free_port();
         let file = |flag: &str, name: &str| format!("--{flag}={}", pki.file(name).display());

@@ -235,11 +235,8 @@ impl ApiServer {
 #[tokio::test]
 async fn a_tenant_outlives_every_member_and_moves_to_another_store() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let pki = Pki::create(folder.path())?;
-    pki.api_server_extras()?;
-    pki.server("server", &["127.0.0.1"])?;
+    let pki = loopback::create_pki(folder.path())?;
     pki.client("root", "root", &[])?;
-    pki.client("admin", "admin", &["system:masters"])?;
     let mut store = Store::start(&pki, 3).await?;
     let root = store.session(0, "root")?;
     root.enable_auth().await?;

@@ -2,8 +2,7 @@
 //! updating. Only it may be refused, and a delete or the API server's compaction must end that.
 
 use anyhow::{Result, bail, ensure};
-use ballast_e2e::host::pki::Pki;
-use ballast_e2e::kubernetes::loopback::ApiServer;
+use ballast_e2e::kubernetes::loopback::{self, ApiServer};
 use ballast_e2e::servers::store_server::{Program, StoreServer};
 use ballast_e2e::wait::{TIMEOUT, wait_for};
 use serde_json::{Value, json};
@@ -89,10 +88,7 @@ fn definition() -> Value {
 #[tokio::test]
 async fn a_runaway_resource_is_refused_alone_until_a_delete_or_a_compaction() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let pki = Pki::create(folder.path())?;
-    pki.api_server_extras()?;
-    pki.server("server", &["127.0.0.1"])?;
-    pki.client("admin", "admin", &["system:masters"])?;
+    let pki = loopback::create_pki(folder.path())?;
     let quotas = [
         "--prefix-quota=/registry/*/=1Mi",
         "--quota-backend-bytes=67108864",

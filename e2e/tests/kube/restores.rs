@@ -9,9 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use ballast_e2e::host::pki::Pki;
 use ballast_e2e::host::{command, paths};
-use ballast_e2e::kubernetes::loopback::ApiServer;
+use ballast_e2e::kubernetes::loopback::{self, ApiServer};
 use ballast_e2e::servers::store_server::{Program, StoreServer, etcdctl};
 use ballast_e2e::wait::{TIMEOUT, wait_for};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -131,10 +130,7 @@ async fn ensure_expired(maps: &Api<ConfigMap>, version: &str) -> Result<()> {
 #[tokio::test]
 async fn a_running_api_server_lists_what_each_of_three_restores_of_one_file_holds() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let pki = Pki::create(folder.path())?;
-    pki.api_server_extras()?;
-    pki.server("server", &["127.0.0.1"])?;
-    pki.client("admin", "admin", &["system:masters"])?;
+    let pki = loopback::create_pki(folder.path())?;
     let mut store = StoreServer::start(&Program::under_test()?, &[]).await?;
     let servers = format!("--etcd-servers=http://{}", store.endpoint());
     let api = ApiServer::start(&pki, &[servers]).await?;

@@ -2,23 +2,19 @@
 //!
 //! `BALLAST_ROUNDS` is the live data in MB; eleven times as much is written.
 
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::error::Error as EtcdError;
 use ballast_e2e::checks::crash_rounds::hash;
 use ballast_e2e::host::command::stdout;
-use ballast_e2e::host::pki::Pki;
-use ballast_e2e::host::tools;
+use ballast_e2e::kubernetes::loopback;
 use ballast_e2e::progress::say;
-use ballast_e2e::servers::store_server::{Client, Program, StoreServer, free_port};
+use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
 use ballast_e2e::suites::rounds;
 use ballast_e2e::wait::{TIMEOUT, now, wait_for};
-use ballast_testkit::process::ServerProcess;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use kube::config::{KubeConfigOptions, Kubeconfig};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use rustix::process::Signal;
@@ -139,8 +135,7 @@ async fn write_until_refused(client: Client) -> Result<usize> {
 
 /// A kube-apiserver on loopback, and the objects that it has acknowledged.
 struct ApiServer {
-    process: ServerProcess,
-    client: kube::Client,
+    server: loopback::ApiServer,
     objects: Vec<Value>,
     revision: i64,
     _folder: tempfile::TempDir,
@@ -148,31 +143,14 @@ struct ApiServer {
 
 impl ApiServer {
     async fn start(store: &StoreServer) -> Result<Self> {
-        let (folder, port) = (tempfile::tempdir()?, free_port());
-        let pki = Pki::create(folder.path())?;
-        pki.api_server_extras()?;
-        pki.server("server", &["127.0.0.1"])?;
-        pki.client("admin", "admin", &["system:masters"])?;
-        let flags = format!(
-            "--etcd-servers=http://{} --etcd-compaction-interval=0 --secure-port={port}
-            --bind-address=127.0.0.1 --advertise-address=127.0.0.1 --endpoint-reconciler-type=none
-            --tls-cert-file=server.crt --tls-private-key-file=server.key --client-ca-file=ca.crt
-            --service-account-key-file=sa.pub --service-account-signing-key-file=sa.key
-            --service-account-issuer=https://127.0.0.1:{port}",
-            store.endpoint()
-        );
-        let mut command = Command::new(tools::path("kube-apiserver")?);
-        command.args(flags.split_whitespace()).current_dir(&folder);
-        let config = pki.kubeconfig("admin", &format!("https://127.0.0.1:{port}"))?;
-        let (config, options) = (
-            Kubeconfig::from_yaml(&config)?,
-            KubeConfigOptions::default(),
-        );
+        let folder = tempfile::tempdir()?;
+        let flags = [
+            format!("--etcd-servers=http://{}", store.endpoint()),
+            "--etcd-compaction-interval=0".to_owned(),
+        ];
+        let pki = loopback::create_pki(folder.path())?;
         Ok(Self {
-            process: ServerProcess::spawn(&mut command)?,
-            client: kube::Config::from_custom_kubeconfig(config, &options)
-                .await?
-                .try_into()?,
+            server: loopback::ApiServer::start(&pki, &flags).await?,
             objects: Vec::new(),
             revision: 0,
             _folder: folder,
@@ -186,10 +164,10 @@ impl ApiServer {
             let request = http::Request::post(CONFIG_MAPS)
                 .header(http::header::CONTENT_TYPE, "application/json")
                 .body(serde_json::to_vec(&object)?)?;
-            Ok(Some(self.client.request::<Value>(request).await?))
+            Ok(Some(self.server.client.request::<Value>(request).await?))
         };
         let created = wait_for("a write through the API server", TIMEOUT, create).await;
-        let metadata = created.with_context(|| self.process.log())?["metadata"].take();
+        let metadata = created.with_context(|| self.server.process.log())?["metadata"].take();
         let revision: i64 = metadata["resourceVersion"]
             .as_str()
             .context("no version")?
@@ -203,7 +181,7 @@ impl ApiServer {
         self.objects.push(metadata);
         let list = || async {
             let request = http::Request::get(CONFIG_MAPS).body(Vec::new())?;
-            Ok(Some(self.client.request::<Value>(request).await?))
+            Ok(Some(self.server.client.request::<Value>(request).await?))
         };
         let listed = wait_for("a list through the API server", TIMEOUT, list).await?;
         let items = listed["items"].as_array().context("no items")?;

@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result, bail, ensure};
 use ballast_e2e::host::pki::Pki;
 use ballast_e2e::host::{command, paths, tools};
-use ballast_e2e::kubernetes::loopback::ApiServer;
+use ballast_e2e::kubernetes::loopback::{self, ApiServer};
 use ballast_e2e::servers::archiver::{Archive, Archiver};
 use ballast_e2e::servers::store_server::{Program, StoreServer, etcdctl};
 use ballast_e2e::wait::{TIMEOUT, wait_for_blocking};
@@ -39,10 +39,7 @@ pub(super) struct Tenant {
 impl Tenant {
     pub(super) async fn start() -> Result<Self> {
         let folder = tempfile::tempdir()?;
-        let pki = Pki::create(folder.path())?;
-        pki.api_server_extras()?;
-        pki.server("server", &["127.0.0.1"])?;
-        pki.client("admin", "admin", &["system:masters"])?;
+        let pki = loopback::create_pki(folder.path())?;
         let store = StoreServer::start(&Program::under_test()?, &[]).await?;
         fs::create_dir(folder.path().join("archive"))?;
         let archive = Archive::in_directory(&folder.path().join("archive"))?;
