@@ -198,6 +198,8 @@ impl Writer {
 /// A key or value: its length in the first pass, its bytes in the second.
 trait Piece: Clone {
     fn len(&self) -> usize;
+    /// A copy that does not keep the buffer alive from which the original was cut.
+    fn detached(&self) -> Self;
     /// The value of a bucket's element.
     fn bucket(root: u64, inline: &[Leaf<Self>]) -> Self;
 }
@@ -209,6 +211,9 @@ impl Piece for Len {
     fn len(&self) -> usize {
         self.0
     }
+    fn detached(&self) -> Self {
+        *self
+    }
     fn bucket(root: u64, inline: &[Leaf<Self>]) -> Self {
         Self(BUCKET_HEADER + if root == 0 { leaf_bytes(inline) } else { 0 })
     }
@@ -217,6 +222,9 @@ impl Piece for Len {
 impl Piece for Bytes {
     fn len(&self) -> usize {
         self.as_ref().len()
+    }
+    fn detached(&self) -> Self {
+        Self::copy_from_slice(self)
     }
     fn bucket(root: u64, inline: &[Leaf<Self>]) -> Self {
         let mut value = BytesMut::with_capacity(BUCKET_HEADER + leaf_bytes(inline));
@@ -494,7 +502,7 @@ impl<T: Piece> Tree<T> {
     /// children.
     fn flush_leaf(&mut self, out: &mut impl Pages<T>) -> Result<(), WriteError> {
         let child = out.leaf(&self.leaf);
-        let key = self.leaf[0].key.clone();
+        let key = self.leaf[0].key.detached();
         self.leaf.clear();
         self.leaf_bytes = PAGE_HEADER;
         self.add_branch(0, Branch { key, child }, out)

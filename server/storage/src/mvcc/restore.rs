@@ -38,8 +38,8 @@ use crate::schema::{Table, declared_format, meta};
 const BATCH_BYTES: usize = 8 << 20;
 /// The batch size in a running member, where other syncs queue behind each batch.
 pub(super) const SMALL_BATCH_BYTES: usize = 512 << 10;
-/// The engine's cache size during the load.
-const CACHE_BYTES: u64 = 64 << 20;
+/// The engine's cache during the load holds so many batches.
+const CACHED_BATCHES: u64 = 8;
 
 /// The identity and settings of the restored member.
 #[derive(Clone, Debug, Default)]
@@ -130,7 +130,7 @@ impl BulkLoader {
         batch_bytes_max: usize,
     ) -> Result<Self, StorageError> {
         Ok(Self {
-            engine: kind.create_for_bulk_load(path, CACHE_BYTES)?,
+            engine: kind.create_for_bulk_load(path, CACHED_BATCHES * batch_bytes_max as u64)?,
             format: kind.format(),
             batch: Batch::default(),
             batch_bytes: 0,
