@@ -10,8 +10,6 @@ use std::sync::Arc;
 use ballast_api::codec::Codec;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
-use ballast_storage::mvcc::VALUE_COPIED_MAX;
-use bytes::{BufMut, BytesMut};
 use http::Request;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -149,7 +147,7 @@ impl KvService {
     async fn put(
         &self,
         caller: &Caller,
-        mut request: pb::PutRequest,
+        request: pb::PutRequest,
     ) -> Result<pb::PutResponse, Status> {
         let (cost, valid) = (cost::put_cost(&request), check::put(&request));
         let (user, _growth) = self
@@ -161,7 +159,6 @@ impl KvService {
                 valid,
             )
             .await?;
-        detach(&mut request);
         self.context.propose_as(caller, user, request).await
     }
 
@@ -183,7 +180,7 @@ impl KvService {
     pub(super) async fn txn(
         &self,
         caller: &Caller,
-        mut request: pb::TxnRequest,
+        request: pb::TxnRequest,
     ) -> Answered<pb::TxnResponse> {
         let valid = check::txn(&request, self.context.limits.txn_ops_max);
         let need = Need::Txn(&request);
@@ -197,7 +194,6 @@ impl KvService {
         let (user, _growth) = self
             .admit(caller, need, Part::Txn(&request), cost, valid)
             .await?;
-        detach_txn(&mut request);
         let proposed = self.context.propose_within_budget(caller, user, request);
         let (response, share) = proposed.await?;
         Ok(Answer::Whole(response, share))
@@ -223,30 +219,5 @@ impl KvService {
                 .map_err(|_| Error::Stopped)?;
         }
         Ok(response)
-    }
-}
-
-/// Copies a large value and its key into a buffer of their own. As slices they would keep the whole
-/// request alive for as long as the value is in memory.
-fn detach(put: &mut pb::PutRequest) {
-    // The store copies the others itself.
-    if put.value.len() <= VALUE_COPIED_MAX {
-        return;
-    }
-    let mut buffer = BytesMut::with_capacity(put.key.len() + put.value.len());
-    buffer.put_slice(&put.key);
-    buffer.put_slice(&put.value);
-    let mut both = buffer.freeze();
-    put.key = both.split_to(put.key.len());
-    put.value = both;
-}
-
-fn detach_txn(txn: &mut pb::TxnRequest) {
-    for op in txn.success.iter_mut().chain(&mut txn.failure) {
-        match &mut op.request {
-            Some(pb::request_op::Request::RequestPut(put)) => detach(put),
-            Some(pb::request_op::Request::RequestTxn(txn)) => detach_txn(txn),
-            _ => {}
-        }
     }
 }

@@ -42,4 +42,3 @@ pub use store::{
     IncomingSnapshot, InstallOptions, Pace, RangeOptions, RangeResult, Sizes, Span, Store,
     StoreOptions, Touched, View, WriteTxn,
 };
-pub use write::VALUE_COPIED_MAX;

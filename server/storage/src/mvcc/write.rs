@@ -25,10 +25,6 @@ use crate::mvcc::store::{Event, EventKind, Keyspace, Shared};
 use crate::revision::{REVISION_BYTES, Revision};
 use crate::schema::{FORMAT_VERSION, Table, auth, declared_format, meta};
 
-/// Values up to this size are copied out of their network frame, so that a small value cannot keep
-/// a large frame alive.
-pub const VALUE_COPIED_MAX: usize = 256 << 10;
-
 /// The writes of one log entry. Nothing changes without [`Self::commit`]. A failed request must
 /// still commit an empty transaction, to advance the applied position.
 #[derive(Debug)]
@@ -119,7 +115,7 @@ impl<'a> WriteTxn<'a> {
         reason = "the copy of a key is made here, so that no caller has to know"
     )]
     pub fn put(&mut self, key: Bytes, value: Bytes, lease: i64) -> Result<Touched, StorageError> {
-        let (key, value) = compact_copy(&key, value);
+        let (key, value) = compact_copy(&key, &value);
         let revision = self.next_revision();
         let mut prev = None;
         let mut old_lease = 0;
@@ -341,15 +337,12 @@ fn successor(old: Option<&KeyIndex>, head: Record, lease: i64) -> KeyIndex {
     }
 }
 
-/// Copies key and value into one new allocation. A large value is most of its frame and is not
-/// copied.
-fn compact_copy(key: &[u8], value: Bytes) -> (Bytes, Bytes) {
-    if value.len() > VALUE_COPIED_MAX {
-        return (Bytes::copy_from_slice(key), value);
-    }
+/// Copies key and value into one new allocation. As slices they would keep a whole request alive,
+/// or on a follower a whole message of entries, which no cache would count.
+fn compact_copy(key: &[u8], value: &[u8]) -> (Bytes, Bytes) {
     let mut both = BytesMut::with_capacity(key.len() + value.len());
     both.extend_from_slice(key);
-    both.extend_from_slice(&value);
+    both.extend_from_slice(value);
     let mut both = both.freeze();
     let copied = both.split_to(key.len());
     (copied, both)
