@@ -134,7 +134,10 @@ impl Checker<'_> {
                 self.check(Need::Login)?;
                 ids.iter().try_for_each(|id| self.lease(access, *id))
             }
-            Need::Keys(keys) => self.lease_keys(Access::Read, keys.iter()),
+            Need::Keys(keys) => {
+                let last = keys.last().map(|key| &key[..]);
+                self.lease_keys(Access::Read, keys.iter().map(|key| &key[..]), last)
+            }
         }
     }
 
@@ -167,22 +170,25 @@ impl Checker<'_> {
     }
 
     fn lease(&self, access: Access, id: LeaseId) -> Result<(), Error> {
-        let checked = self
-            .lessor
-            .with_keys(id, |keys| self.lease_keys(access, keys.iter()));
+        let checked = self.lessor.with_keys(id, |keys| {
+            self.lease_keys(access, keys.ascending(), keys.last())
+        });
         checked.unwrap_or(Ok(()))
     }
 
     fn lease_keys<'k>(
         &self,
         access: Access,
-        keys: impl DoubleEndedIterator<Item = &'k Bytes> + Clone,
+        keys: impl Iterator<Item = &'k [u8]>,
+        last: Option<&[u8]>,
     ) -> Result<(), Error> {
-        // As in etcd, these two cases pass at any auth revision.
-        if keys.clone().next().is_none() || self.role(ROOT).is_ok() {
-            return Ok(());
+        // As in etcd, a lease without keys and the role root pass at any auth revision.
+        match last {
+            Some(last) if self.role(ROOT).is_err() => {
+                self.keys(access, |set| set.covers_all(keys, last))
+            }
+            _ => Ok(()),
         }
-        self.keys(access, |set| set.covers_all(keys))
     }
 
     fn txn(&self, txn: &pb::TxnRequest) -> Result<(), Error> {

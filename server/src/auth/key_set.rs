@@ -64,16 +64,14 @@ impl KeySet {
         })
     }
 
-    /// Whether the set holds all of `keys`, which ascend. Takes one step if a single range does.
-    pub(super) fn covers_all<'a>(
-        &self,
-        mut keys: impl DoubleEndedIterator<Item = &'a Bytes> + Clone,
-    ) -> bool {
-        let (Some(first), Some(last)) = (keys.clone().next(), keys.clone().next_back()) else {
-            return true;
-        };
-        self.end_of(first).is_some_and(|end| end.is_after(last))
-            || keys.all(|key| self.end_of(key).is_some())
+    /// Whether the set holds all of `keys`, which ascend to `last`. Takes one step if a single
+    /// range does.
+    pub(super) fn covers_all<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, last: &[u8]) -> bool {
+        let mut ends = keys.map(|key| self.end_of(key));
+        match ends.next() {
+            Some(Some(end)) => end.is_after(last) || ends.all(|end| end.is_some()),
+            first => first.is_none(),
+        }
     }
 
     /// The end of the range that holds `key`.
@@ -121,7 +119,10 @@ mod tests {
                     .all(|key| granted.iter().any(|it| holds(it, key)));
                 let found = (
                     set.covers(&asked.key, &asked.range_end),
-                    set.covers_all(keys.iter()),
+                    set.covers_all(
+                        keys.iter().map(|key| &key[..]),
+                        keys.last().map_or(&[], |key| key),
+                    ),
                 );
                 assert_eq!(found, (expected, expected), "{asked:?} in {granted:?}");
             }

@@ -66,7 +66,7 @@ impl Context {
             {
                 added += deletion_bytes(1, put.key.len());
                 let is_full = self.lessor.with_keys(lease, |keys| {
-                    deletion_bytes(keys.len(), keys.bytes()) + added > limit
+                    deletion_bytes(keys.count(), keys.bytes()) + added > limit
                         && !keys.contains(&put.key)
                 });
                 full = full.or((is_full == Some(true)).then_some(lease));

@@ -189,7 +189,7 @@ impl Lessor {
             .collect();
         leases.keys_memory = 0;
         for (key, id) in keys {
-            leases.change_keys(Some(LeaseId(id)), |keys| keys.insert(key));
+            leases.change_keys(Some(LeaseId(id)), |keys| keys.insert(&key));
         }
         if leases.leader_term.is_some() {
             self.schedule_all(&mut leases, Duration::ZERO);
@@ -233,7 +233,9 @@ impl Lessor {
     /// Returns the lease's keys in ascending order, in which every replica deletes them, or `None`
     /// for an unknown lease.
     pub fn keys(&self, id: LeaseId) -> Option<Vec<Bytes>> {
-        self.with_keys(id, |keys| keys.iter().cloned().collect())
+        self.with_keys(id, |keys| {
+            keys.ascending().map(Bytes::copy_from_slice).collect()
+        })
     }
 
     /// Calls `read` with a lease's keys, under the lock. `None` if the lease does not exist.
@@ -258,8 +260,7 @@ impl Lessor {
         }
         let mut leases = self.leases.lock();
         leases.change_keys(from, |keys| keys.remove(key));
-        // Copy the key: it shares its allocation with the value, which the lease would keep.
-        leases.change_keys(to, |keys| keys.insert(Bytes::copy_from_slice(key)));
+        leases.change_keys(to, |keys| keys.insert(key));
     }
 
     /// An estimate of the memory that the leases and their keys take.
@@ -402,7 +403,7 @@ impl Lessor {
             remaining_secs,
             granted_secs: lease.ttl_secs,
             keys: if with_keys {
-                lease.keys.iter().cloned().collect()
+                lease.keys.ascending().map(Bytes::copy_from_slice).collect()
             } else {
                 Vec::new()
             },

@@ -239,6 +239,16 @@ impl<V: Live + Clone> Tree<V> {
         }
     }
 
+    pub fn last_key(&self) -> Option<&[u8]> {
+        let mut node = &*self.root;
+        loop {
+            match node {
+                Node::Leaf(leaf) => return Some(leaf.keys.get(leaf.keys.len().checked_sub(1)?)),
+                Node::Inner(inner) => node = inner.children.last()?,
+            }
+        }
+    }
+
     /// Sets `key` to the result of `change`, which receives the old value, in one descent.
     pub fn upsert(&mut self, key: &[u8], change: impl FnOnce(Option<&V>) -> V) {
         let done = upsert(&mut self.root, key, change);
