@@ -1,5 +1,5 @@
 //! Notes this member's revision once a second, for archivers that fall behind and for the
-//! ages in the Status metadata. The same tick divides its memory anew.
+//! ages in the Status metadata. The same job divides the member's memory anew.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +31,7 @@ pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
             revision,
             compact_revision,
         });
+        context.store.age_value_cache();
         context.divide_memory();
         let slept = stop.run_until_cancelled(tokio::time::sleep(INTERVAL));
         if slept.await.is_none() {

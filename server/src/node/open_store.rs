@@ -11,8 +11,8 @@ use crate::data_dir::DataDir;
 use crate::metrics;
 
 /// The engine's page cache; current values have a separate cache. Half of it is for dirty pages,
-/// enough for one batch of the committer (`BATCH_BYTES_MAX`).
-const ENGINE_CACHE_BYTES: u64 = 16 * 1024 * 1024;
+/// enough for all but the committer's largest batches. A miss is served by the kernel's cache.
+const ENGINE_CACHE_BYTES: u64 = 8 << 20;
 
 pub(crate) async fn open_store(
     config: &Config,

@@ -10,7 +10,7 @@ use super::commit::Commit;
 /// Enough that a watcher reconnecting after a brief network fault finds all the commits it missed.
 const RING_COMMITS_MAX: usize = 8192;
 /// Memory that the ring's commits may keep alive.
-pub(super) const RING_BYTES_MAX: usize = 16 << 20;
+pub(super) const RING_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct Ring {

@@ -16,6 +16,7 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use ballast_api::etcdserverpb::RequestOp;
 use ballast_storage::mvcc::Store;
@@ -28,6 +29,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use crate::apply::txn;
+use crate::clock;
 use crate::raft::entry::{
     Entry, LogId, TypeConfig, Vote, decode_entry, decode_vote, encode_entry, encode_vote, log_id,
     position,
@@ -37,63 +39,67 @@ use crate::raft::failure::StopSignal;
 /// The size of the entry cache: enough for the entries between append and apply.
 const RECENT_ENTRIES_MAX: usize = 2048;
 const RECENT_BYTES_MAX: usize = 16 << 20;
+/// An entry keeps its request's buffers alive, so at an ordinary rate it leaves much sooner.
+const RECENT_AGE_MAX: Duration = Duration::from_secs(2);
 /// The size limit of one read for replication or for apply.
 const READ_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug, Default)]
 struct EntryCache {
-    entries: VecDeque<(Entry, usize)>,
+    entries: VecDeque<Cached>,
     bytes: usize,
 }
 
+#[derive(Debug)]
+struct Cached {
+    entry: Entry,
+    bytes: usize,
+    at: Instant,
+}
+
+impl Cached {
+    fn index(&self) -> u64 {
+        position(&self.entry.log_id).index
+    }
+}
+
 impl EntryCache {
-    fn push(&mut self, entry: Entry, bytes: usize) {
-        self.entries.push_back((entry, bytes));
+    fn push(&mut self, entry: Entry, bytes: usize, at: Instant) {
+        self.entries.push_back(Cached { entry, bytes, at });
         self.bytes += bytes;
-        while self.entries.len() > RECENT_ENTRIES_MAX || self.bytes > RECENT_BYTES_MAX {
-            let Some((_, bytes)) = self.entries.pop_front() else {
+        loop {
+            let is_full = self.entries.len() > RECENT_ENTRIES_MAX || self.bytes > RECENT_BYTES_MAX;
+            let must_go = |it: &mut Cached| is_full || it.at + RECENT_AGE_MAX < at;
+            let Some(gone) = self.entries.pop_front_if(must_go) else {
                 return;
             };
-            self.bytes -= bytes;
+            self.bytes -= gone.bytes;
         }
     }
 
     fn truncate_after(&mut self, index: u64) {
-        while self
-            .entries
-            .back()
-            .is_some_and(|(entry, _)| position(&entry.log_id).index > index)
-        {
-            if let Some((_, bytes)) = self.entries.pop_back() {
-                self.bytes -= bytes;
-            }
+        while let Some(gone) = self.entries.pop_back_if(|it| it.index() > index) {
+            self.bytes -= gone.bytes;
         }
     }
 
     fn purge(&mut self, upto: u64) {
-        while self
-            .entries
-            .front()
-            .is_some_and(|(entry, _)| position(&entry.log_id).index <= upto)
-        {
-            if let Some((_, bytes)) = self.entries.pop_front() {
-                self.bytes -= bytes;
-            }
+        while let Some(gone) = self.entries.pop_front_if(|it| it.index() <= upto) {
+            self.bytes -= gone.bytes;
         }
     }
 
     /// Returns entry `first` and as many more as fit into `bytes_max`. None if `first` is not
     /// cached.
     fn from(&self, first: u64, last: u64, bytes_max: usize) -> Option<Vec<Entry>> {
-        let (front, _) = self.entries.front()?;
-        let slot = first.checked_sub(position(&front.log_id).index)? as usize;
+        let slot = first.checked_sub(self.entries.front()?.index())? as usize;
         if slot >= self.entries.len() {
             return None;
         }
         let count = (last - first + 1) as usize;
         let mut found = Vec::new();
         let mut left = bytes_max;
-        for (entry, bytes) in self.entries.range(slot..).take(count) {
+        for Cached { entry, bytes, .. } in self.entries.range(slot..).take(count) {
             if *bytes > left && !found.is_empty() {
                 break;
             }
@@ -329,11 +335,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let mut encoded = Vec::new();
         {
-            let mut recent = self.recent.lock();
+            let (mut recent, now) = (self.recent.lock(), clock::now());
             for entry in entries {
                 let bytes = encode_entry(&entry);
                 let decoded = operations_bytes(&entry);
-                recent.push(entry, bytes.payload.len() + decoded);
+                recent.push(entry, bytes.payload.len() + decoded, now);
                 encoded.push(bytes);
             }
         }
@@ -396,7 +402,7 @@ mod tests {
     fn a_cached_read_is_limited_by_bytes_but_returns_at_least_one_entry() {
         let mut recent = EntryCache::default();
         for index in 1..=10 {
-            recent.push(blank(1, index), 100);
+            recent.push(blank(1, index), 100, clock::now());
         }
         let count = |first, bytes_max| recent.from(first, 10, bytes_max).map(|found| found.len());
         assert_eq!(count(1, usize::MAX), Some(10));

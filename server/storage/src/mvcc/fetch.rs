@@ -82,6 +82,7 @@ impl Shared {
         if keys.is_empty() {
             return Ok(out);
         }
+        let mut kept = Vec::new();
         for (i, value) in in_engine
             .into_iter()
             .zip(self.committer.engine().get_many(&keys)?)
@@ -89,10 +90,13 @@ impl Shared {
             if let Some(value) = value {
                 let kv = Arc::new(self.decode(revisions[i], value)?);
                 if keep {
-                    self.values.insert(revisions[i], Arc::clone(&kv));
+                    kept.push((revisions[i], Arc::clone(&kv)));
                 }
                 out[i] = Some(kv);
             }
+        }
+        if keep {
+            self.values.insert_missed(kept);
         }
         Ok(out)
     }

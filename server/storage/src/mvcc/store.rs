@@ -258,10 +258,15 @@ impl Store {
         self.shared.values.cached_bytes()
     }
 
-    /// Resizes the value cache, up to the size with which the store was opened.
+    /// Limits the value cache, to at most the size with which the store was opened.
     pub fn limit_value_cache(&self, bytes: u64) {
         let bytes = bytes.min(self.shared.options.value_cache_bytes);
         self.shared.values.limit(bytes);
+    }
+
+    /// Shrinks the value cache, unless reads keep missing it. To be called once a second.
+    pub fn age_value_cache(&self) {
+        self.shared.values.age();
     }
 
     /// Lowers the bytes that may wait for the engine before [`Self::begin`] blocks.

@@ -4,22 +4,32 @@
 //! current record. The one before it stays for prev_kv only while its successor is a recent event,
 //! so history that nobody reads takes no memory.
 //!
+//! The cache is small, and grows only by the reads that miss it. So a store that is mostly written,
+//! as under Kubernetes, does not keep a copy of all that it wrote.
+//!
 //! etcd reads the engine's mapped pages for every value.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use ballast_api::mvccpb::KeyValue;
-use parking_lot::RwLock;
-use quick_cache::Weighter;
+use parking_lot::{Mutex, RwLock};
 use quick_cache::sync::Cache;
+use quick_cache::{OptionsBuilder, Weighter};
 
 use crate::mvcc::store::{Event, EventKind};
 use crate::revision::Revision;
 
 /// Memory per cached record besides key and value: the message, its Arc and the cache entry.
 const RECORD_OVERHEAD_BYTES: usize = 192;
+/// The cache's size without reads. It serves the `prev_kv` of keys that change often.
+const CACHE_BYTES_MIN: u64 = 8 << 20;
+/// Few enough that each has room for a large value, also on a machine with many cores.
+const CACHE_SHARDS: usize = 4;
+/// The cache is resized in steps of this size, because that locks all its shards.
+const CACHE_STEP_BYTES: u64 = 1 << 20;
+/// A missed read enlarges the cache for about so many calls of [`Values::age`].
+const MISS_LIFE: u64 = 32;
 /// Events kept for watches that are a little behind.
 const RECENT_EVENTS_MAX: usize = 8192;
 /// The limit on the bytes that those events keep alive.
@@ -47,9 +57,22 @@ fn weight(kv: &KeyValue) -> usize {
 #[derive(Debug)]
 pub(super) struct Values {
     cache: Cache<Revision, Arc<KeyValue>, ByBytes>,
-    bytes_max: AtomicU64,
+    size: Mutex<CacheSize>,
     recent: RwLock<Recent>,
     changes: RwLock<Changes>,
+}
+
+#[derive(Debug)]
+struct CacheSize {
+    bytes_max: u64,
+    /// The bytes of recent reads that missed.
+    missed: u64,
+}
+
+impl CacheSize {
+    fn bytes(&self) -> u64 {
+        (CACHE_BYTES_MIN + self.missed - self.missed % CACHE_STEP_BYTES).min(self.bytes_max)
+    }
 }
 
 /// Key creations and deletions in revision order, complete from `complete_from` on.
@@ -79,13 +102,19 @@ struct Recent {
 impl Values {
     /// Creates an empty cache for a store at `revision`.
     pub(super) fn new(cache_bytes: u64, revision: i64) -> Self {
-        // An estimate for the cache's first allocation only.
-        let items = usize::try_from(cache_bytes / 1024)
-            .unwrap_or(usize::MAX)
-            .clamp(16, 1 << 16);
+        let size = CacheSize {
+            bytes_max: cache_bytes,
+            missed: 0,
+        };
+        let options = OptionsBuilder::new()
+            .shards(CACHE_SHARDS)
+            .estimated_items_capacity((cache_bytes / 1024).clamp(16, 1 << 16) as usize)
+            .weight_capacity(size.bytes())
+            .build()
+            .expect("both capacities are set");
         Self {
-            cache: Cache::with_weighter(items, cache_bytes, ByBytes),
-            bytes_max: cache_bytes.into(),
+            cache: Cache::with_options(options, ByBytes, <_>::default(), <_>::default()),
+            size: Mutex::new(size),
             recent: RwLock::new(Recent {
                 txns: VecDeque::new(),
                 complete_from: revision + 1,
@@ -108,9 +137,29 @@ impl Values {
         self.cache.insert(revision, kv);
     }
 
+    /// Caches records that a read had to fetch from the engine, and makes room for them.
+    pub(super) fn insert_missed(&self, records: Vec<(Revision, Arc<KeyValue>)>) {
+        let bytes: usize = records.iter().map(|(_, kv)| weight(kv)).sum();
+        self.resize(|size| size.missed = (size.missed + bytes as u64).min(size.bytes_max));
+        for (revision, kv) in records {
+            self.insert(revision, kv);
+        }
+    }
+
     pub(super) fn limit(&self, bytes: u64) {
-        if self.bytes_max.swap(bytes, Ordering::Relaxed) != bytes {
-            self.cache.set_capacity(bytes);
+        self.resize(|size| size.bytes_max = bytes);
+    }
+
+    pub(super) fn age(&self) {
+        self.resize(|size| size.missed -= size.missed / MISS_LIFE);
+    }
+
+    fn resize(&self, change: impl FnOnce(&mut CacheSize)) {
+        let mut size = self.size.lock();
+        let before = size.bytes();
+        change(&mut size);
+        if size.bytes() != before {
+            self.cache.set_capacity(size.bytes());
         }
     }
 
@@ -249,6 +298,28 @@ mod tests {
         }
         assert_eq!(values.cache.len(), RECENT_EVENTS_MAX / 2);
         assert!(values.weight_of(Revision::new(last - 1, 0)).is_some());
+    }
+
+    #[test]
+    fn the_cache_grows_by_missed_reads_and_not_by_writes_and_shrinks_again() {
+        let values = Values::new(64 << 20, 1);
+        let kv = Arc::new(KeyValue {
+            value: vec![0; 100_000].into(),
+            ..KeyValue::default()
+        });
+        let record = |main| (Revision::new(main, 0), Arc::clone(&kv));
+        for (revision, kv) in (0..1000).map(record) {
+            values.insert(revision, kv);
+        }
+        assert!(values.cached_bytes() <= CACHE_BYTES_MIN);
+        values.insert_missed((1000..1300).map(record).collect());
+        assert!(values.cached_bytes() > 3 * CACHE_BYTES_MIN);
+        values.insert_missed((2000..3000).map(record).collect());
+        assert!(values.cached_bytes() <= 64 << 20);
+        for _ in 0..5 * MISS_LIFE {
+            values.age();
+        }
+        assert!(values.cached_bytes() <= CACHE_BYTES_MIN);
     }
 
     #[test]
