@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 /// The workload is small allocations on many threads, where the system allocator is slower.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: ballast_allocator::Allocator = ballast_allocator::Allocator;
 
 fn main() -> ExitCode {
     ballast_server::cli::run(std::env::args_os().skip(1))

@@ -23,9 +23,6 @@ use crate::{data_dir, logging};
 
 /// Set when the process has re-executed itself: one-time start options must not apply again.
 const REEXECED: &str = "BALLAST_REEXECED";
-/// mimalloc keeps freed memory for a second unless this is 0. In a burst of large requests that can
-/// be more than the rest of a small member's memory. It reads the variable before `main`.
-const PURGE_DELAY: &str = "MIMALLOC_PURGE_DELAY";
 /// Up to this `--memory-bytes`, freed memory is returned at once, which costs some CPU.
 const SMALL_BUDGET_BYTES: u64 = 512 << 20;
 /// How long the exit waits for blocking tasks that are still running.
@@ -38,14 +35,8 @@ pub(super) fn run(mut config: Config) -> ExitCode {
     if std::env::var_os(REEXECED).is_some() {
         config.force_new_cluster = false;
     }
-    if config.memory.total <= SMALL_BUDGET_BYTES && std::env::var_os(PURGE_DELAY).is_none() {
-        let why = if config.is_from_pipe {
-            "the configuration comes from a pipe".to_owned()
-        } else {
-            same_process().env(PURGE_DELAY, "0").exec().to_string()
-        };
-        let warning = format!("cannot restart with {PURGE_DELAY}=0 ({why}); set it yourself");
-        config.warnings.push(warning);
+    if config.memory.total <= SMALL_BUDGET_BYTES {
+        ballast_allocator::be_frugal();
     }
     restore_process_name();
     if let Err(code) = prepare(&config) {
@@ -158,23 +149,17 @@ async fn serve(config: Config) -> anyhow::Result<Option<SignalKind>> {
 /// made the state in memory obsolete.
 fn re_exec() -> ! {
     tracing::info!("restarting to open the installed snapshot");
-    let mut command = same_process();
-    command.env(REEXECED, "1");
+    let mut args = std::env::args_os();
+    let name = args.next().unwrap_or_default();
+    // This is always the running binary, even if an upgrade has replaced its file.
+    let mut command = std::process::Command::new("/proc/self/exe");
+    command.arg0(name).args(args).env(REEXECED, "1");
     let error = crate::http::pprof::without_sampler(|| command.exec());
     tracing::error!(%error, "failed to restart after installing a snapshot; start this member again");
     std::process::exit(1)
 }
 
-fn same_process() -> std::process::Command {
-    let mut args = std::env::args_os();
-    let name = args.next().unwrap_or_default();
-    // This is always the running binary, even if an upgrade has replaced its file.
-    let mut command = std::process::Command::new("/proc/self/exe");
-    command.arg0(name).args(args);
-    command
-}
-
-/// The kernel calls a [`same_process`] "exe", which `pgrep ballast` would miss.
+/// The kernel calls a re-executed process "exe", which `pgrep ballast` would miss.
 fn restore_process_name() {
     if !std::fs::read("/proc/self/comm").is_ok_and(|name| name == b"exe\n") {
         return;

@@ -160,8 +160,6 @@ pub struct Config {
     /// Create an empty `member/snap/db`.
     pub snap_db_placeholder: bool,
     pub pprof: bool,
-    /// The configuration came from a pipe, which a new process could not read again.
-    pub is_from_pipe: bool,
     /// To be logged once logging works.
     pub warnings: Vec<String>,
 }

@@ -119,13 +119,8 @@ fn read_fields(values: &Values, warnings: &mut Vec<String>) -> Result<Config, St
         http_access: HttpAccess::new(values.text(flags::CORS), values.text(flags::HOST_WHITELIST)),
         grpc_gateway: values.bool(flags::ENABLE_GRPC_GATEWAY),
         pprof: values.bool(flags::ENABLE_PPROF),
-        is_from_pipe: values.from_file.as_deref().is_some_and(is_pipe),
         warnings: Vec::new(),
     })
-}
-
-fn is_pipe(path: &str) -> bool {
-    !std::path::Path::new(path).is_file()
 }
 
 fn initial_warnings(values: &Values) -> Vec<String> {

@@ -13,10 +13,11 @@ use crate::context::compactions::API_SERVER_KEY;
 use crate::context::samples::Sample;
 
 const INTERVAL: Duration = Duration::from_secs(1);
+const TICKS_PER_TRIM: u64 = 10;
 
 /// Runs until `stop`.
 pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
-    loop {
+    for tick in 1_u64.. {
         let (revision, compact_revision, key_revision) = {
             let view = context.store.view();
             let key = view.live_keys(Span::new(API_SERVER_KEY, b"")).next();
@@ -33,6 +34,9 @@ pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
         });
         context.store.age_value_cache();
         context.divide_memory();
+        if tick.is_multiple_of(TICKS_PER_TRIM) {
+            ballast_allocator::trim();
+        }
         let slept = stop.run_until_cancelled(tokio::time::sleep(INTERVAL));
         if slept.await.is_none() {
             return;

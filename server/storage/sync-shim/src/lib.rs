@@ -12,7 +12,7 @@
 //! For tests: `BALLAST_UNSAFE_SLED_AS_PUBLISHED=1` restores the C library's behaviour, so that the
 //! power-cut suite can show the loss. [`fail_from`] makes syncs fail.
 //!
-//! This is the server's only unsafe code: a C symbol cannot be defined without it.
+//! A C symbol cannot be defined without unsafe code.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,0 +1,146 @@
+//! The server's allocator: mimalloc, with a frugal mode for members that have little memory.
+//!
+//! mimalloc keeps freed memory for a second. It also puts blocks of 84 to 512 KiB into pages of
+//! 4 MiB, one or more for each size and thread, which a single block keeps resident. With large
+//! values either can hold 100 MiB. In the frugal mode such a block is enlarged until it gets a page
+//! of its own. The added bytes are never touched, and so take address space but no memory.
+
+use std::alloc::{GlobalAlloc, Layout};
+use std::ffi::{c_int, c_long};
+use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use mimalloc::MiMalloc;
+use rustix::process::{Resource, getrlimit};
+
+/// The sizes that share large pages, by mimalloc's `MI_MEDIUM_MAX_OBJ_SIZE` and
+/// `MI_LARGE_MAX_OBJ_SIZE`. The first is rounded down to a size class.
+const SHARING_SIZES: RangeInclusive<usize> = (80 << 10) + 1..=512 << 10;
+/// `mi_option_purge_delay`, which the bindings do not name.
+const PURGE_DELAY: c_int = 15;
+
+static ENLARGES: AtomicBool = AtomicBool::new(false);
+
+unsafe extern "C" {
+    fn mi_option_set(option: c_int, value: c_long);
+}
+
+/// From now on, returns freed memory at once. That costs page faults for each large block. Call it
+/// before other threads allocate.
+pub fn be_frugal() {
+    if std::env::var_os("MIMALLOC_PURGE_DELAY").is_none() {
+        // SAFETY: it stores a number in mimalloc's table of options, after a check of the index.
+        unsafe { mi_option_set(PURGE_DELAY, 0) };
+    }
+    // These limits count address space.
+    let is_unlimited = |resource| getrlimit(resource).current.is_none();
+    ENLARGES.store(
+        is_unlimited(Resource::Data) && is_unlimited(Resource::As),
+        Relaxed,
+    );
+}
+
+/// Returns what C libraries have freed. glibc would keep 10 MiB of zstd's training.
+pub fn trim() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: it takes no pointer, and locks each of glibc's arenas while it works on that.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
+/// None if the block is allocated as it is.
+#[inline]
+fn enlarged(size: usize, align: usize) -> Option<Layout> {
+    if SHARING_SIZES.contains(&size) && ENLARGES.load(Relaxed) {
+        return Layout::from_size_align(SHARING_SIZES.end() + 1, align).ok();
+    }
+    None
+}
+
+#[derive(Debug)]
+pub struct Allocator;
+
+// SAFETY: every block comes from mimalloc, with its alignment and at least its size. mimalloc frees
+// and resizes a block by its address alone, so it does not matter whether that one was enlarged.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        let layout = enlarged(layout.size(), layout.align()).unwrap_or(layout);
+        // SAFETY: the size is the caller's or larger, so it is not zero.
+        unsafe { MiMalloc.alloc(layout) }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: as in `alloc`. Only the caller's bytes are written, and only to a block.
+        unsafe {
+            let Some(enlarged) = enlarged(layout.size(), layout.align()) else {
+                return MiMalloc.alloc_zeroed(layout);
+            };
+            let block = MiMalloc.alloc(enlarged);
+            if !block.is_null() {
+                block.write_bytes(0, layout.size());
+            }
+            block
+        }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        // SAFETY: the caller has the block from this allocator.
+        unsafe { MiMalloc.dealloc(block, layout) }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // SAFETY: as above. The copy is between two blocks, and fits the smaller one.
+        unsafe {
+            let Some(enlarged) = enlarged(size, layout.align()) else {
+                return MiMalloc.realloc(block, layout, size);
+            };
+            // mimalloc would copy the old block's added bytes too, which makes them resident.
+            let moved = MiMalloc.alloc(enlarged);
+            if !moved.is_null() {
+                moved.copy_from_nonoverlapping(block, layout.size().min(size));
+                MiMalloc.dealloc(block, layout);
+            }
+            moved
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[global_allocator]
+    static ALLOCATOR: super::Allocator = super::Allocator;
+
+    fn anonymous_kib() -> usize {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        let mut words = status.split_whitespace().skip_while(|it| *it != "RssAnon:");
+        words.nth(1).unwrap().parse().unwrap()
+    }
+
+    /// Also fails if a new mimalloc has other sizes, or another number for its option.
+    #[test]
+    fn blocks_keep_their_bytes_and_a_few_survivors_keep_no_other_memory() {
+        super::be_frugal();
+        rustix::thread::disable_transparent_huge_pages(true).unwrap();
+        let before = anonymous_kib();
+        let sizes = (0..400).map(|number| (81 + number) << 10);
+        let mut blocks: Vec<_> = sizes.map(|size| vec![0_u8; size]).collect();
+        for (number, block) in blocks.iter_mut().enumerate() {
+            let size = block.len();
+            assert!(*block == vec![0; size]);
+            block.fill(number as u8);
+            block.resize(2 * size, 1);
+            block.truncate(size);
+            block.shrink_to_fit();
+            assert!(*block == vec![number as u8; size]);
+        }
+        let survivors: Vec<_> = blocks.into_iter().step_by(8).collect();
+        let live = survivors.iter().map(Vec::len).sum::<usize>() >> 10;
+        let held = anonymous_kib() - before;
+        assert!(held < 2 * live, "{held} KiB are held for {live} KiB");
+    }
+}
