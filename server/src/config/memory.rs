@@ -1,4 +1,4 @@
-//! Finds the process's memory limit.
+//! Finds the process's memory limit, and its use of it.
 //!
 //! The limit is the smallest of the machine's memory, the limits of the process's cgroup and its
 //! ancestors (cgroup v2 or v1), and half of `ulimit -d` and `-v`.
@@ -27,21 +27,26 @@ pub(crate) fn limit() -> u64 {
     ulimits.fold(limit_below(Path::new("/")), u64::min)
 }
 
+/// A size from `/proc/self/status`. `RssAnon:` is the memory that the kernel cannot take back.
+pub(crate) fn own_bytes(field: &str) -> Option<u64> {
+    bytes_in(Path::new("/proc/self/status"), field)
+}
+
+fn bytes_in(file: &Path, field: &str) -> Option<u64> {
+    let text = std::fs::read_to_string(file).ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix(field))?;
+    let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
+    Some(kib * 1024)
+}
+
 fn limit_below(root: &Path) -> u64 {
-    let machine = machine_memory(root);
+    let machine = bytes_in(&root.join("proc/meminfo"), "MemTotal:");
     let group = cgroup_limit(root);
     match (machine, group) {
         (Some(machine), Some(group)) => machine.min(group),
         (Some(limit), None) | (None, Some(limit)) => limit,
         (None, None) => LIMIT_UNKNOWN,
     }
-}
-
-fn machine_memory(root: &Path) -> Option<u64> {
-    let text = std::fs::read_to_string(root.join("proc/meminfo")).ok()?;
-    let line = text.lines().find(|line| line.starts_with("MemTotal:"))?;
-    let kib: u64 = line.split_whitespace().nth(1)?.parse().ok()?;
-    Some(kib * 1024)
 }
 
 /// The smallest limit from the process's cgroup up to the root. A container mounts its own cgroup

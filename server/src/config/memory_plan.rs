@@ -7,6 +7,8 @@
 //!
 //! Not here: applying the shares (`context/memory.rs`).
 
+use std::num::NonZero;
+
 use super::{Values, flags, memory};
 
 const MIB: u64 = 1 << 20;
@@ -16,6 +18,11 @@ const FIXED_BYTES: u64 = 72 * MIB;
 const POOL_MIN: u64 = 32 * MIB;
 /// More than this gains little for any part of the pool.
 const SHARE_MAX: u64 = 4096 * MIB;
+/// The allocator keeps memory for each thread, so a core is used only with this much of the budget.
+const BYTES_PER_CORE: u64 = 64 * MIB;
+/// Further threads for connections cost memory all the time. Large work gets threads of its own,
+/// which end when it is done.
+const WORKER_THREADS_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug)]
 pub struct MemoryPlan {
@@ -78,6 +85,16 @@ impl MemoryPlan {
         })
     }
 
+    /// The cores that the budget has room for.
+    pub fn cores(&self) -> usize {
+        let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+        cores.min((self.total / BYTES_PER_CORE).max(2) as usize)
+    }
+
+    pub fn worker_threads(&self) -> usize {
+        self.cores().min(WORKER_THREADS_MAX)
+    }
+
     /// The applied writes that may wait for the database.
     pub fn pending_writes(&self) -> u64 {
         (self.total / 16).clamp(16 * MIB, 64 * MIB)
@@ -105,8 +122,13 @@ impl MemoryPlan {
         self.index_max().saturating_add(POOL_MIN / 2)
     }
 
-    pub fn shares(&self, index_bytes: u64) -> Shares {
-        let pool = (self.beside_buffers().saturating_sub(index_bytes)).max(POOL_MIN);
+    /// `resident_bytes` is what the process really holds. Above the budget it shrinks the pool, to
+    /// its minimum at an eighth more, which by default is 90% of the memory limit.
+    pub fn shares(&self, index_bytes: u64, resident_bytes: u64) -> Shares {
+        let margin = self.total / 8;
+        let left = margin.saturating_sub(resident_bytes.saturating_sub(self.total));
+        let planned = self.beside_buffers().saturating_sub(index_bytes);
+        let pool = (planned / 100 * (left / (margin / 100))).max(POOL_MIN);
         Shares {
             pool,
             responses: self.responses.unwrap_or((pool / 2).min(SHARE_MAX)),
@@ -130,12 +152,23 @@ mod tests {
         for limit in (256..20_000).step_by(7).map(|mib| mib * MIB) {
             let plan = within(limit);
             for index in [0, plan.index_max() / 2, plan.index_max_for_updates()] {
-                let it = plan.shares(index);
+                let it = plan.shares(index, 0);
                 let work = it.responses + it.connections + it.watch_queues;
                 let buffers = plan.total - plan.beside_buffers();
                 assert!(buffers + index + work <= limit, "{limit} {index} {it:?}");
             }
         }
+    }
+
+    #[test]
+    fn the_pool_shrinks_as_the_process_outgrows_the_budget() {
+        let plan = within(1000 * MIB);
+        let pool = |resident| plan.shares(0, resident * MIB).pool;
+        assert_eq!(pool(800), pool(0));
+        assert_eq!(pool(850), pool(0) / 2);
+        assert_eq!((pool(900), pool(2000)), (POOL_MIN, POOL_MIN));
+        let unlimited = MemoryPlan::new(u64::MAX).shares(0, u64::MAX);
+        assert_eq!(unlimited.responses, SHARE_MAX);
     }
 
     /// Release cc67d14 advised twice the sum of 400 MiB, 150 bytes a key and 50 bytes a record. The

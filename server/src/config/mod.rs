@@ -15,7 +15,7 @@ mod file;
 pub mod flags;
 pub(crate) mod gates;
 pub mod initial_cluster;
-mod memory;
+pub(crate) mod memory;
 pub mod memory_plan;
 pub mod options;
 pub mod prefix_quota;

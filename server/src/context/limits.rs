@@ -1,6 +1,5 @@
 //! The bounds on requests: those set by flags, and those on concurrent large reads.
 
-use std::num::NonZero;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -91,14 +90,11 @@ impl FollowerLimit {
 #[derive(Clone, Debug)]
 pub struct LargeRangeLimit(Arc<Semaphore>);
 
-impl Default for LargeRangeLimit {
-    fn default() -> Self {
-        let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+impl LargeRangeLimit {
+    pub(super) fn new(cores: usize) -> Self {
         Self(Arc::new(Semaphore::new(cores * LARGE_RANGES_PER_CORE)))
     }
-}
 
-impl LargeRangeLimit {
     pub async fn acquire(&self) -> Result<SemaphorePermit<'_>, Status> {
         self.0.acquire().await.map_err(|_| Error::Stopped.into())
     }

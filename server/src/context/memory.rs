@@ -1,8 +1,7 @@
 //! Keeps a member within `--memory-bytes`: resizes the shares, and refuses keys that would not fit.
 //!
-//! Promises: the value cache shrinks before large work waits. Only a request that has not been
-//! proposed is refused, so no member's memory affects what is applied. Deletes and compactions
-//! always pass.
+//! Promises: the value cache gives way to large work. Only a request that has not been proposed is
+//! refused, so no member's memory affects what is applied. Deletes and compactions always pass.
 //!
 //! Not here: the sizes (`config/memory_plan.rs`).
 //!
@@ -18,6 +17,7 @@ use tonic::Status;
 use super::Context;
 use super::compactions::API_SERVER_KEY;
 use crate::apply::demand::Part;
+use crate::config::memory;
 use crate::config::memory_plan::MemoryPlan;
 use crate::net::account::Account;
 use crate::net::receive::SMALL_REQUEST_BYTES;
@@ -50,12 +50,12 @@ impl Context {
         self.store.index_bytes() + self.memory.lease_bytes.load(Relaxed)
     }
 
-    /// Fits the shares to the index, and the cache to their use. Called once a second, and before a
-    /// large response is read.
+    /// Fits the shares to the index and the process's size, and the cache to their use. Called once
+    /// a second, before a large response is read, and when large writes queue.
     pub(crate) fn divide_memory(&self) {
         (self.memory.lease_bytes).store(self.lessor.memory_bytes(), Relaxed);
         let (plan, index_bytes) = (&self.limits.memory, self.index_bytes());
-        let shares = plan.shares(index_bytes);
+        let shares = plan.shares(index_bytes, memory::own_bytes("RssAnon:").unwrap_or(0));
         self.budget.resize(shares.responses);
         self.accounts.limit(shares.connections as usize);
         self.hub.backlog.limit(shares.watch_queues);
@@ -114,6 +114,7 @@ impl Context {
         if let Ok(permit) = window().try_acquire_many_owned(permits) {
             return Ok(Some(permit));
         }
+        self.divide_memory();
         account.admit()?;
         let _charge = account.charge_response(bytes);
         let waiting = window().acquire_many_owned(permits);

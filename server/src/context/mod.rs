@@ -118,7 +118,7 @@ impl Context {
             growing: prefix_quota::InFlight::default(),
             waiters,
             data_limit: DataLimit::default(),
-            large_ranges: LargeRangeLimit::default(),
+            large_ranges: LargeRangeLimit::new(limits.memory.cores()),
             full_scans: FullScanLimit::default(),
             followers: FollowerLimit::default(),
             samples: Samples::default(),

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use pprof::{ProfilerGuard, ProfilerGuardBuilder, Report};
 
 use super::{Http, Reply, reply, text};
+use crate::config::memory::own_bytes;
 use format::{Builder, Frame};
 
 pub(crate) const PATH: &str = "/debug/pprof";
@@ -72,13 +73,8 @@ impl Http {
     /// Splits the kernel's count of resident memory by the member's own accounts. Allocations are
     /// not traced, because that would slow every request.
     fn heap(&self, connection_bytes: u64, as_text: bool) -> Result<Reply> {
-        let status = std::fs::read_to_string("/proc/self/status").context("/proc/self/status")?;
-        let bytes = |name: &str| {
-            let value = status.lines().find_map(|line| line.strip_prefix(name));
-            let kib = value.and_then(|value| value.split_whitespace().next()?.parse::<u64>().ok());
-            kib.map(|kib| kib * 1024)
-                .with_context(|| format!("/proc/self/status lacks {name}"))
-        };
+        let bytes =
+            |name| own_bytes(name).with_context(|| format!("/proc/self/status lacks {name}"));
         let mut parts = vec![
             ("value cache", self.context.store.value_cache_bytes()),
             ("large responses", self.context.budget.used_bytes()),
