@@ -4,7 +4,7 @@
 //!
 //! Promises: all large responses fit the budget, and those of one connection half of it. A client
 //! that stops reading loses its response after a minute, or sooner if others wait.
-//! Not here: small responses, and streams (each holds one part).
+//! Not here: small responses, and watches.
 //!
 //! etcd has no such bound.
 
@@ -29,7 +29,7 @@ use crate::net::account::{Account, TURNS};
 /// A response up to this size is built without a permit.
 pub(crate) const SMALL_RESPONSE_BYTES: u64 = 1 << 20;
 /// A list of over this size needs one to be sent.
-pub(super) const TINY_RESPONSE_BYTES: u64 = 64 << 10;
+pub(crate) const TINY_RESPONSE_BYTES: u64 = 64 << 10;
 /// A response is in memory twice: as values and as encoded bytes.
 const COPIES: u64 = 2;
 /// How long a read waits for its turn before it is refused.
@@ -275,7 +275,8 @@ struct Held {
     data: Bytes,
     trailers: Option<HeaderMap>,
     share: Option<Share>,
-    last_read: Instant,
+    /// None while the client waits for the source.
+    last_read: Option<Instant>,
     stalled: bool,
 }
 
@@ -287,7 +288,7 @@ impl HeldBody {
             data: Bytes::new(),
             trailers: None,
             share: Some(share),
-            last_read: clock::now(),
+            last_read: Some(clock::now()),
             stalled: false,
         }));
         tokio::spawn(drop_when_stalled(Arc::downgrade(&held)));
@@ -303,7 +304,9 @@ async fn drop_when_stalled(held: std::sync::Weak<Mutex<Held>>) {
             return;
         };
         let mut held = held.lock();
-        if (held.share.as_ref()).is_some_and(|share| share.is_lost(held.last_read)) {
+        if let (Some(share), Some(last_read)) = (&held.share, held.last_read)
+            && share.is_lost(last_read)
+        {
             held.stalled = true;
             held.source = None;
             held.data = Bytes::new();
@@ -330,7 +333,7 @@ impl http_body::Body for HeldBody {
                     "ballast: the client did not read the response in time",
                 ))));
             }
-            held.last_read = clock::now();
+            held.last_read = Some(clock::now());
             if !held.data.is_empty() {
                 let length = held.data.len().min(CHUNK_BYTES);
                 // A slice queued for a stalled client would keep the whole response alive.
@@ -344,7 +347,10 @@ impl http_body::Body for HeldBody {
                 return Poll::Ready(None);
             };
             match Pin::new(source).poll_frame(context) {
-                Poll::Pending => return Poll::Pending,
+                Poll::Pending => {
+                    held.last_read = None;
+                    return Poll::Pending;
+                }
                 Poll::Ready(None) => held.source = None,
                 Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
                 Poll::Ready(Some(Ok(next))) => match next.into_data() {

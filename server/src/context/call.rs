@@ -227,7 +227,7 @@ impl Future for Handling {
             return Poll::Ready(Ok(within_budget(response)));
         }
         let method = call.method;
-        Poll::Ready(Ok(response.map(|body| {
+        Poll::Ready(Ok(within_budget(response).map(|body| {
             Body::new(CountedBody::new(body, method, move |code| {
                 call.handled(code);
             }))

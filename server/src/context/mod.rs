@@ -6,6 +6,7 @@ pub(crate) mod budget;
 pub(crate) mod call;
 pub(crate) mod compactions;
 mod data_limit;
+mod delete;
 pub(crate) mod fair_share;
 pub(crate) mod header;
 mod limits;

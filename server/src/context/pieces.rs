@@ -4,7 +4,7 @@
 //!
 //! Promises: the pieces are the bytes of the whole response, all from one view, and each ends
 //! between two fields. A compaction waits for them as it does for an archiver. If it overtakes
-//! them, or if the client stalls, they end early, which the client must be told to retry.
+//! them, or if the client stalls, they end early, with an error.
 
 use std::collections::VecDeque;
 
@@ -28,8 +28,10 @@ const PIECE_BYTES: usize = 520 << 10;
 /// What the budget counts for a response: a piece with a large value, and the stream's send buffer.
 pub(super) const HELD_BYTES: u64 = 2 << 20;
 
-/// Field numbers: `RangeResponse.kvs`, `TxnResponse.responses`, and two of `ResponseOp`.
+/// Field numbers: of `RangeResponse`, `DeleteRangeResponse` and `TxnResponse`, and two of
+/// `ResponseOp`.
 const KVS: u32 = 2;
+const PREV_KVS: u32 = 3;
 const RESPONSES: u32 = 3;
 const RESPONSE_RANGE: u32 = 1;
 const RESPONSE_TXN: u32 = 4;
@@ -45,7 +47,8 @@ pub(super) struct Outline {
 #[derive(Debug)]
 enum Segment {
     Encoded(Vec<u8>),
-    Keys(Box<Selection>),
+    /// With the number of their field.
+    Keys(u32, Box<Selection>),
 }
 
 impl Outline {
@@ -54,15 +57,26 @@ impl Outline {
             header: response.header,
             ..Default::default()
         });
-        (outline.bytes, outline.keys) = (outline.bytes + selection.bytes, selection.count);
-        outline
-            .segments
-            .push_back(Segment::Keys(Box::new(selection)));
+        outline.append(Self::of_keys(KVS, selection));
         outline.append(Self::of(&pb::RangeResponse {
             header: None,
             ..response.clone()
         }));
         outline
+    }
+
+    pub(super) fn of_delete(response: &pb::DeleteRangeResponse, previous: Selection) -> Self {
+        let mut outline = Self::of(response);
+        outline.append(Self::of_keys(PREV_KVS, previous));
+        outline
+    }
+
+    fn of_keys(field: u32, selection: Selection) -> Self {
+        Self {
+            bytes: selection.bytes,
+            keys: selection.count,
+            segments: [Segment::Keys(field, Box::new(selection))].into(),
+        }
     }
 
     /// `selections` has those of the ranges at every depth, in order.
@@ -116,7 +130,7 @@ impl Outline {
 
     fn oldest_revision(&self) -> Option<i64> {
         let revision = |segment: &Segment| match segment {
-            Segment::Keys(selection) => Some(selection.at),
+            Segment::Keys(_, selection) => Some(selection.at),
             Segment::Encoded(_) => None,
         };
         self.segments.iter().filter_map(revision).min()
@@ -130,12 +144,12 @@ impl Outline {
         {
             match segment {
                 Segment::Encoded(encoded) => piece.extend_from_slice(&encoded),
-                Segment::Keys(mut selection) => {
+                Segment::Keys(field, mut selection) => {
                     let kvs = selection.read(PIECE_BYTES - piece.len())?;
-                    piece.reserve_exact(message::encoded_len_repeated(KVS, &kvs));
-                    message::encode_repeated(KVS, &kvs, &mut piece);
+                    piece.reserve_exact(message::encoded_len_repeated(field, &kvs));
+                    message::encode_repeated(field, &kvs, &mut piece);
                     if !kvs.is_empty() {
-                        self.segments.push_front(Segment::Keys(selection));
+                        self.segments.push_front(Segment::Keys(field, selection));
                     }
                 }
             }
@@ -151,6 +165,8 @@ pub struct Pieces {
     pub(super) keys: usize,
     left: u64,
     read: mpsc::Receiver<(Bytes, Charge)>,
+    /// The error if they end early.
+    cut_off: Status,
 }
 
 impl Pieces {
@@ -159,7 +175,7 @@ impl Pieces {
         if self.left == 0 {
             return Ok(None);
         }
-        let cut_off = || Status::unavailable("ballast: the response was cut off; read it again");
+        let cut_off = || self.cut_off.clone();
         let (piece, _charge) = self.read.recv().await.ok_or_else(cut_off)?;
         self.left = (self.left.checked_sub(piece.len() as u64)).ok_or_else(cut_off)?;
         Ok(Some(piece))
@@ -173,6 +189,7 @@ impl Context {
         mut outline: Outline,
         share: Share,
         account: &Account,
+        cut_off: Status,
     ) -> Result<Pieces, Status> {
         let (left, keys) = (outline.bytes, outline.keys);
         let bytes = u32::try_from(left).map_err(|_| {
@@ -207,6 +224,7 @@ impl Context {
             keys,
             left,
             read,
+            cut_off,
         })
     }
 }

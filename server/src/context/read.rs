@@ -168,9 +168,8 @@ impl Context {
         self.divide_memory();
         let _permit = self.large_ranges.acquire().await?;
         let outline = tokio::task::block_in_place(|| outline(&self.store.view()))?;
-        Ok(Answer::InPieces(
-            self.read_in_pieces(outline, share, account)?,
-        ))
+        let pieces = self.read_in_pieces(outline, share, account, status::cut_off())?;
+        Ok(Answer::InPieces(pieces))
     }
 
     pub async fn read_txn(

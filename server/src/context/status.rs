@@ -2,6 +2,8 @@
 //!
 //! etcd: server/etcdserver/api/v3rpc/util.go.
 
+use std::sync::Arc;
+
 use ballast_api::error::Error;
 use ballast_storage::{MvccError, ReadError};
 use tonic::Status;
@@ -23,6 +25,14 @@ pub(crate) fn from_propose(error: ProposeError) -> Status {
         ProposeError::Unreadable => Status::failed_precondition(format!("ballast: {error}")),
         ProposeError::Stopping => Error::Stopped.into(),
     }
+}
+
+/// The error of a body that ends in the middle of a message, which the client may read again. gRPC
+/// would take a status there for a truncated message. This reset it reports as Unavailable.
+pub(crate) fn cut_off() -> Status {
+    let mut status = Status::unavailable("ballast: the response was cut off; read it again");
+    status.set_source(Arc::new(h2::Error::from(h2::Reason::REFUSED_STREAM)));
+    status
 }
 
 /// The error for a request that timed out waiting for the leader (etcd: waitLeader).

@@ -32,7 +32,7 @@ use super::maintenance::MaintenanceService;
 use super::reflection;
 use super::watch::WatchService;
 use super::wire::limit::LimitedBody;
-use super::wire::{ResponseFuture, deadline, gzip, refuse, require_leader};
+use super::wire::{Recoded, ResponseFuture, deadline, gzip, refuse, require_leader};
 use crate::caller::Caller;
 use crate::config::options::GRPC_OVERHEAD_BYTES;
 use crate::context::Context;
@@ -126,7 +126,7 @@ impl Mux {
         }
     }
 
-    fn answer_plain(&self, request: Request<RequestBody>, caller: &Caller) -> Handling {
+    fn answer_plain(&self, mut request: Request<RequestBody>, caller: &Caller) -> Handling {
         test_seams::print_authority(request.uri());
         let path = request.uri().path();
         let Some((service, method)) = path.strip_prefix('/').and_then(|path| path.split_once('/'))
@@ -144,6 +144,9 @@ impl Mux {
             return Handling::new(refuse(request, status), call);
         }
         let caller = caller.for_call(name.unwrap_or_default(), request.headers());
+        if matches!(request.body(), RequestBody::Right(_)) {
+            request.extensions_mut().insert(Recoded);
+        }
         let limit = self.message_bytes_max;
         let request = request.map(|body| LimitedBody::new(body, limit, method));
         let timeout = request

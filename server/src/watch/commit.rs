@@ -5,7 +5,7 @@
 //!
 //! Not here: the response around them (`frame.rs`).
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use ballast_api::mvccpb::KeyValue;
@@ -37,12 +37,14 @@ pub(crate) struct Commit {
     /// The size of all previous values, and of those loaded so far.
     pub(super) stored_prev_bytes: usize,
     prev_bytes: AtomicU64,
+    has_deferred: AtomicBool,
     queued: OnceLock<Counted>,
 }
 
 #[derive(Debug, Default)]
 struct Encoded {
     plain: OnceLock<Bytes>,
+    /// Empty if the previous value is deferred: left for each stream to read.
     with_prev: OnceLock<Bytes>,
 }
 
@@ -59,6 +61,7 @@ impl Commit {
             encoded: OnceLock::new(),
             bytes,
             prev_bytes: AtomicU64::new(0),
+            has_deferred: AtomicBool::new(false),
             queued: OnceLock::new(),
         }
     }
@@ -104,22 +107,46 @@ impl Commit {
             .get_or_init(|| encode(&self.events[event], None))
     }
 
-    /// The encoded event with `prev_kv`, if [`prepare_prev`](Self::prepare_prev) found one. The
-    /// result never changes, because a response's length is sent before its events.
-    pub(crate) fn with_prev(&self, event: usize) -> &Bytes {
+    /// The encoded event with `prev_kv`, if [`prepare_prev`](Self::prepare_prev) found one. None if
+    /// it deferred that. The result never changes, because a response's length is sent before its
+    /// events.
+    pub(crate) fn with_prev(&self, event: usize) -> Option<&Bytes> {
         let with_prev = &self.slot(event).with_prev;
         if self.events[event].prev.is_none() {
-            return self.plain(event);
+            return Some(self.plain(event));
         }
-        with_prev.get_or_init(|| self.plain(event).clone())
+        Some(with_prev.get_or_init(|| self.plain(event).clone())).filter(|it| !it.is_empty())
+    }
+
+    pub(crate) fn has_deferred(&self) -> bool {
+        self.has_deferred.load(Ordering::Acquire)
+    }
+
+    /// The size of what [`Self::read_with_prev`] returns.
+    pub(crate) fn len_with_prev(&self, event: usize) -> usize {
+        let event = &self.events[event];
+        delimited(content_len(event, Some(event.prev_bytes as usize)))
+    }
+
+    /// Reads the previous value, and encodes the event with it. None if it is compacted. May block.
+    pub(crate) fn read_with_prev(&self, event: usize, view: &View) -> Option<Bytes> {
+        let event = &self.events[event];
+        match view.record(event.prev?) {
+            Ok(record) => Some(encode(event, Some(&*record?))),
+            Err(error) => {
+                tracing::error!(%error, prev = ?event.prev, "failed to read prev_kv of a watch event");
+                crate::fatal::stop_on_storage_error(&error);
+                None
+            }
+        }
     }
 
     /// Loads the event's `prev_kv`, once for all watchers. May block on a disk read. Once the
-    /// revision's previous values have reached `bytes_max`, its other events go without them.
+    /// revision's previous values have reached `bytes_max`, the others are deferred.
     pub(crate) fn prepare_prev(&self, event: usize, view: &View, bytes_max: u64) {
-        let Some(prev) = self.events[event].prev else {
+        if self.events[event].prev.is_none() {
             return;
-        };
+        }
         // etcd reads the key one revision earlier, which fails for an event at the compacted
         // revision even if the record still exists. Kubernetes takes the missing `prev_kv` to mean
         // that its watch is too old.
@@ -127,55 +154,44 @@ impl Commit {
             return;
         }
         let slot = self.slot(event);
-        if slot.with_prev.get().is_some() || self.prev_bytes.load(Ordering::Relaxed) >= bytes_max {
+        if slot.with_prev.get().is_some() {
             return;
         }
-        match view.record(prev) {
-            Ok(Some(record)) => {
-                let bytes = encode(&self.events[event], Some(&record));
-                // The dispatcher and catch-up may race here. Both produce the same bytes.
-                if slot.with_prev.set(bytes).is_ok() {
-                    self.count_prev(record.encoded_len() as u64, bytes_max);
-                }
-            }
-            // Compacted in the meantime. etcd also sends the event without `prev_kv`.
-            Ok(None) => {}
-            Err(error) => {
-                tracing::error!(%error, ?prev, "failed to read prev_kv of a watch event");
-                crate::fatal::stop_on_storage_error(&error);
-            }
+        if self.prev_bytes.load(Ordering::Relaxed) >= bytes_max {
+            self.has_deferred.store(true, Ordering::Release);
+            slot.with_prev.get_or_init(Bytes::new);
+            return;
+        }
+        // If it was compacted in the meantime, etcd also sends the event without `prev_kv`. The
+        // dispatcher and catch-up may race here, and either result will do.
+        if let Some(bytes) = self.read_with_prev(event, view)
+            && slot.with_prev.set(bytes).is_ok()
+        {
+            self.count_prev(self.events[event].prev_bytes.into());
         }
     }
 
-    pub(super) fn count_prev(&self, bytes: u64, bytes_max: u64) {
-        let total = self.prev_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        if total >= bytes_max && self.events.len() > 1 {
-            tracing::warn!(
-                revision = self.revision,
-                "previous values of one revision exceed half of --response-memory-bytes; its other watch events have no prev_kv"
-            );
-        }
+    pub(super) fn count_prev(&self, bytes: u64) {
+        self.prev_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 }
 
+fn content_len(event: &Event, prev_len: Option<usize>) -> usize {
+    let type_len = 2 * usize::from(event.kind == EventKind::Delete);
+    type_len + delimited(event.kv.encoded_len()) + prev_len.map_or(0, delimited)
+}
+
 fn encode(event: &Event, prev: Option<&KeyValue>) -> Bytes {
-    let kv_len = event.kv.encoded_len();
-    let prev_len = prev.map(Message::encoded_len);
-    let type_len = if event.kind == EventKind::Delete {
-        2
-    } else {
-        0
-    };
-    let len = type_len + delimited(kv_len) + prev_len.map_or(0, delimited);
+    let len = content_len(event, prev.map(Message::encoded_len));
     let mut out = BytesMut::with_capacity(delimited(len));
     out.put_u8(EVENTS_TAG);
     encode_varint(len as u64, &mut out);
     if event.kind == EventKind::Delete {
         out.put_slice(&[TYPE_TAG, 1]);
     }
-    put_kv(KV_TAG, &event.kv, kv_len, &mut out);
-    if let (Some(prev), Some(prev_len)) = (prev, prev_len) {
-        put_kv(PREV_KV_TAG, prev, prev_len, &mut out);
+    put_kv(KV_TAG, &event.kv, &mut out);
+    if let Some(prev) = prev {
+        put_kv(PREV_KV_TAG, prev, &mut out);
     }
     out.freeze()
 }
@@ -185,9 +201,9 @@ fn delimited(len: usize) -> usize {
     1 + encoded_len_varint(len as u64) + len
 }
 
-fn put_kv(tag: u8, kv: &KeyValue, len: usize, out: &mut BytesMut) {
+fn put_kv(tag: u8, kv: &KeyValue, out: &mut BytesMut) {
     out.put_u8(tag);
-    encode_varint(len as u64, out);
+    encode_varint(kv.encoded_len() as u64, out);
     kv.encode_raw(out);
 }
 
@@ -249,7 +265,7 @@ mod tests {
         });
         assert!(pointers.iter().all(|at| *at == pointers[0]), "{pointers:?}");
         // With no previous record, both forms are the same buffer.
-        assert_eq!(commit.with_prev(0).as_ptr() as usize, pointers[0]);
+        assert_eq!(commit.with_prev(0).unwrap().as_ptr() as usize, pointers[0]);
     }
 
     #[test]

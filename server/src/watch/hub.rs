@@ -63,7 +63,7 @@ pub(crate) struct CreateWatch {
 /// All watchers of this member.
 #[derive(Debug)]
 pub struct Hub {
-    pub(super) store: Arc<Store>,
+    pub(crate) store: Arc<Store>,
     pub(super) ring: Mutex<RingState>,
     ring_changed: Condvar,
     /// Held for a whole step, so that mailboxes are filled in revision order.

@@ -139,7 +139,7 @@ mod tests {
         for revision in 2..=101 {
             let deletion = commit(revision);
             ring.push(Arc::clone(&deletion));
-            deletion.count_prev(RING_BYTES_MAX as u64 / 10, u64::MAX);
+            deletion.count_prev(RING_BYTES_MAX as u64 / 10);
             ring.recount(&deletion);
             ring.recount(&deletion);
         }

@@ -259,7 +259,8 @@ async fn a_streamed_range_is_the_range_in_parts() {
 /// handshakes.
 #[tokio::test(flavor = "multi_thread")]
 async fn unread_range_streams_do_not_block_other_clients() {
-    let server = Server::start();
+    // Room for all of them.
+    let server = Server::start_with(&["--response-memory-bytes=8589934592"]);
     let mut kv = server.kv().await;
     for i in 0..300 {
         kv.put(put(format!("s/{i:03}"), vec![b'v'; 4096]))

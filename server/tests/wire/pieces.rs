@@ -33,11 +33,18 @@ async fn filled(server: &Server) -> Vec<KeyValue> {
 
 /// Begins a list whose client reads nothing until it is asked to.
 async fn frozen_list(server: &Server) -> Streaming<pb::RangeResponse> {
+    frozen(server, "/etcdserverpb.KV/Range").await
+}
+
+async fn frozen<T: prost::Message + Default + 'static>(
+    server: &Server,
+    path: &str,
+) -> Streaming<T> {
     let endpoint = Endpoint::new(server.url()).unwrap();
     let channel = endpoint.initial_stream_window_size(1 << 16).connect().await;
     let mut grpc = tonic::client::Grpc::new(channel.unwrap()).max_decoding_message_size(usize::MAX);
     grpc.ready().await.unwrap();
-    let path = "/etcdserverpb.KV/Range".parse().unwrap();
+    let path = path.parse().unwrap();
     let (request, codec) = (
         tonic::Request::new(prefix("p/")),
         tonic_prost::ProstCodec::default(),
@@ -162,6 +169,59 @@ async fn a_frozen_reader_makes_way_for_another_and_is_told_to_retry() {
         frozen.message().await.unwrap_err().code(),
         Code::Unavailable
     );
+}
+
+#[tokio::test]
+async fn a_frozen_range_stream_holds_a_share_of_the_budget_and_makes_way() {
+    let server = Server::start_with(&["--response-memory-bytes=4194304"]);
+    let all = filled(&server).await;
+    let mut parts: Streaming<pb::RangeStreamResponse> =
+        frozen(&server, "/etcdserverpb.KV/RangeStream").await;
+    let mut kv = server.kv().await.max_decoding_message_size(usize::MAX);
+    assert!(kv.range(prefix("p/")).await.unwrap().into_inner().kvs == all);
+    while let Ok(part) = parts.message().await {
+        assert!(part.is_some(), "the frozen stream was kept to its end");
+    }
+}
+
+#[tokio::test]
+async fn a_delete_beyond_the_budget_gives_all_previous_values_to_its_caller_and_to_watchers() {
+    let server = Server::start_with(&["--response-memory-bytes=2097152"]);
+    let all = filled(&server).await;
+    let watch_from = async |start_revision, fragment| {
+        let mut watch = WatchStream::open_limited(&server, usize::MAX).await;
+        let pb::RangeRequest { key, range_end, .. } = prefix("p/");
+        let request = pb::WatchCreateRequest {
+            key,
+            range_end,
+            start_revision,
+            fragment,
+            prev_kv: true,
+            ..Default::default()
+        };
+        watch.create(request).await;
+        watch
+    };
+    let live = [watch_from(0, false).await, watch_from(0, true).await];
+    let mut kv = server.kv().await.max_decoding_message_size(usize::MAX);
+    let request = pb::DeleteRangeRequest {
+        prev_kv: true,
+        ..delete_prefix("p/")
+    };
+    let deleted = kv.delete_range(request.clone()).await.unwrap().into_inner();
+    assert!(deleted.prev_kvs == all && deleted.deleted == all.len() as i64);
+    let again = kv.delete_range(request).await.unwrap().into_inner();
+    assert_eq!((again.deleted, again.prev_kvs.len()), (0, 0));
+
+    let resumed = watch_from(deleted.header.unwrap().revision, false).await;
+    for mut watch in live.into_iter().chain([resumed]) {
+        let mut previous = Vec::new();
+        while previous.len() < all.len() {
+            let events = watch.next().await.events.into_iter();
+            previous.extend(events.map(|event| event.prev_kv.unwrap()));
+        }
+        assert!(previous == all);
+    }
 }
 
 #[tokio::test]

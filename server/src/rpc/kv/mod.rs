@@ -28,7 +28,7 @@ use crate::context::prefix_quota::Growth;
 use crate::context::read::{Answer, Answered};
 use crate::context::{Context, call, status};
 use crate::spans;
-use range_stream::send_parts;
+use range_stream::{send_parts, take_share};
 
 type Parts = ReceiverStream<Result<pb::RangeStreamResponse, Status>>;
 
@@ -70,10 +70,8 @@ impl KvService {
 
     fn serve_range_stream(self, call: Request<impl Requests>, caller: Caller) -> ResponseFuture {
         let handler = tower::service_fn(move |request: tonic::Request<pb::RangeRequest>| {
-            let parts = self
-                .clone()
-                .range_stream(caller.clone(), request.into_inner());
-            async { parts.await.map(Response::new) }
+            self.clone()
+                .range_stream(caller.clone(), request.into_inner())
         });
         let mut grpc = Grpc::new(Codec::default()).max_decoding_message_size(usize::MAX);
         Box::pin(async move { Ok(grpc.server_streaming(handler, call).await) })
@@ -123,7 +121,7 @@ impl KvService {
         self,
         caller: Caller,
         request: pb::RangeRequest,
-    ) -> Result<Parts, Status> {
+    ) -> Result<Response<Parts>, Status> {
         check::range_stream(&request)?;
         let span = call::child(|| spans::range_stream(&request));
         if !request.serializable {
@@ -135,13 +133,18 @@ impl KvService {
         }
         let need = Need::Range(Access::Read, &request.key, &request.range_end);
         let user = self.context.authorize(&caller, need).await?;
+        let share = take_share(&self.context, &caller, &request).await?;
         // Buffer one part, so that the next is read while this one is sent.
         let (parts, stream) = mpsc::channel(1);
         tokio::spawn(async move {
             let _span = span;
             send_parts(&self.context, &caller, user.name(), request, &parts).await;
         });
-        Ok(ReceiverStream::new(stream))
+        let mut response = Response::new(ReceiverStream::new(stream));
+        if let Some(share) = share {
+            response.extensions_mut().insert(share);
+        }
+        Ok(response)
     }
 
     async fn put(
@@ -172,9 +175,7 @@ impl KvService {
             .context
             .authorize(caller, Need::Delete(&request))
             .await?;
-        let proposed = self.context.propose_within_budget(caller, user, request);
-        let (response, share) = proposed.await?;
-        Ok(Answer::Whole(response, share))
+        self.context.delete_range(caller, user, request).await
     }
 
     pub(super) async fn txn(

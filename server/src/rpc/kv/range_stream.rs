@@ -7,9 +7,10 @@ use prost::Message;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::apply;
+use crate::apply::{self, demand};
 use crate::auth::{Access, Need};
 use crate::caller::Caller;
+use crate::context::budget::{Share, TINY_RESPONSE_BYTES};
 use crate::context::fair_share::Work;
 use crate::context::{Context, status};
 
@@ -19,6 +20,26 @@ const STREAM_FIRST_KEYS: i64 = 10;
 const PART_FACTOR_MAX: u64 = 4;
 
 type Part = Result<pb::RangeStreamResponse, Status>;
+
+/// Waits until the budget has room for the stream's largest part. None if all parts are small.
+pub(super) async fn take_share(
+    context: &Context,
+    caller: &Caller,
+    request: &pb::RangeRequest,
+) -> Result<Option<Share>, Status> {
+    let reached = demand::Part::Range(request).reached_bytes(&context.store.view());
+    if request.count_only || reached <= TINY_RESPONSE_BYTES {
+        return Ok(None);
+    }
+    let bytes = reached.min(part_bytes_max(context));
+    let share = context.budget.take(bytes, &caller.account).await?;
+    context.divide_memory();
+    Ok(Some(share))
+}
+
+fn part_bytes_max(context: &Context) -> u64 {
+    PART_FACTOR_MAX * context.limits.request_bytes_max as u64
+}
 
 /// Reads and sends the parts. A client that stops reading holds at most two parts and no thread.
 pub(super) async fn send_parts(
@@ -32,7 +53,7 @@ pub(super) async fn send_parts(
     let need = Need::Range(Access::Read, &key, &range_end);
     let mut checked = None;
     let mut reading = Parts::new(request);
-    loop {
+    while let Ok(slot) = parts.reserve().await {
         let part = async {
             let work = Work::Range(&reading.request);
             let _admission = context.wait_for_share(caller, user, work).await?;
@@ -47,7 +68,8 @@ pub(super) async fn send_parts(
             part = context.authorize(caller, need).await.and(part);
         }
         let is_error = part.is_err();
-        if parts.send(part).await.is_err() || is_error || reading.done {
+        slot.send(part);
+        if is_error || reading.done {
             return;
         }
     }
@@ -160,7 +182,7 @@ fn read_part(
     loop {
         let bytes_max = match request.limit {
             1 => 0,
-            _ => PART_FACTOR_MAX * context.limits.request_bytes_max as u64,
+            _ => part_bytes_max(context),
         };
         match apply::range::range_within(&*context.store.view(), request, bytes_max) {
             Err(ReadError::TooLarge { .. }) if request.limit < 0 => {

@@ -12,8 +12,11 @@ use std::sync::Arc;
 
 use ballast_api::MemberId;
 use bytes::{Bytes, BytesMut};
+use tonic::Status;
 
+use super::deferred::Deferred;
 use super::session::Watchers;
+use crate::context::status;
 use crate::net::grpc_frames::FRAME_HEADER_BYTES;
 use crate::watch::frame::{self, Head, HeaderIds};
 use crate::watch::{Commit, Delivery, Events};
@@ -45,6 +48,7 @@ pub(super) struct Batch {
     /// The link of the current watcher's next event.
     cursor: u32,
     unfinished: Option<Response>,
+    pub(super) deferred: Option<Deferred>,
 }
 
 /// A response that has been begun. It is one message, or a message for each fragment.
@@ -55,6 +59,12 @@ struct Response {
     /// The links after the events of the current message, and after all its events.
     message_end: u32,
     end: u32,
+}
+
+/// An event as a watcher gets it.
+enum Found<'a> {
+    Encoded(&'a Bytes),
+    Unread(&'a Deferred, &'a Commit, usize),
 }
 
 /// A node in the linked list of one watcher's entries.
@@ -113,6 +123,7 @@ impl Batch {
             at: 0,
             cursor,
             unfinished: None,
+            deferred: None,
         }
     }
 
@@ -153,26 +164,30 @@ impl Batch {
         bytes_max: usize,
         settings: ResponseSettings,
         watchers: &mut Watchers,
-    ) -> bool {
+    ) -> Result<bool, Status> {
         self.reserve(out, bytes_max, watchers);
         while let Some((slot, _)) = self.order.get(self.at) {
             if out.len() >= bytes_max {
-                return false;
+                return Ok(false);
             }
             if let Some(watcher) = watchers.by_slot_mut(*slot) {
                 watcher.idle = false;
                 let (watch_id, prev_kv, fragment) =
                     (watcher.watch_id, watcher.prev_kv, watcher.fragment);
                 self.begin_response(out, settings, watch_id, prev_kv, fragment);
-                if !self.finish_response(out, settings) {
-                    return false;
+                if !self.finish_response(out, settings)? {
+                    return Ok(false);
                 }
             } else {
                 // The watcher was cancelled between two chunks.
                 self.next_watcher();
             }
         }
-        true
+        Ok(true)
+    }
+
+    pub(super) fn is_within_response(&self) -> bool {
+        self.unfinished.is_some()
     }
 
     fn next_watcher(&mut self) {
@@ -186,7 +201,7 @@ impl Batch {
             && let Some(watcher) = watchers.by_slot_mut(*slot)
         {
             let watchers = self.order.len() - self.at;
-            let per_watcher = HEAD_BYTES_ESTIMATE + self.bytes(self.cursor, watcher.prev_kv).len();
+            let per_watcher = HEAD_BYTES_ESTIMATE + self.len(self.cursor, watcher.prev_kv);
             out.reserve((watchers * per_watcher).min(bytes_max + per_watcher));
         }
     }
@@ -197,12 +212,24 @@ impl Batch {
         (&source.commits[entry.commit as usize], entry.event as usize)
     }
 
-    fn bytes(&self, link: u32, prev_kv: bool) -> &Bytes {
+    fn find(&self, link: u32, prev_kv: bool) -> Found<'_> {
         let (commit, event) = self.resolve(&self.links[link as usize]);
-        if prev_kv {
-            commit.with_prev(event)
-        } else {
-            commit.plain(event)
+        if !prev_kv {
+            return Found::Encoded(commit.plain(event));
+        }
+        match (commit.with_prev(event), &self.deferred) {
+            (Some(bytes), _) => Found::Encoded(bytes),
+            (None, Some(deferred)) if deferred.covers(commit) => {
+                Found::Unread(deferred, commit, event)
+            }
+            (None, _) => Found::Encoded(commit.plain(event)),
+        }
+    }
+
+    fn len(&self, link: u32, prev_kv: bool) -> usize {
+        match self.find(link, prev_kv) {
+            Found::Encoded(bytes) => bytes.len(),
+            Found::Unread(_, commit, event) => commit.len_with_prev(event),
         }
     }
 
@@ -245,35 +272,44 @@ impl Batch {
         of.message_end = self.cut(self.cursor, of.end, of.prev_kv, settings, &of.head);
         of.head.fragment = of.message_end != of.end;
         let events = self.chain(self.cursor, of.message_end);
-        let bytes = events.map(|link| self.bytes(link, of.prev_kv).len()).sum();
+        let bytes = events.map(|link| self.len(link, of.prev_kv)).sum();
         frame::write_head(out, settings.ids, &of.head, bytes);
     }
 
     /// Goes on with a response that has been begun, if there is one. Nothing else may be written
-    /// to the stream until this has returned true.
+    /// to the stream until this has returned true. After an error the stream must be reset.
     pub(super) fn finish_response(
         &mut self,
         out: &mut BytesMut,
         settings: ResponseSettings,
-    ) -> bool {
+    ) -> Result<bool, Status> {
         let Some(mut response) = self.unfinished.take() else {
-            return true;
+            return Ok(true);
         };
         while self.cursor != response.end {
             if out.len() >= COPIED_BYTES_MAX {
                 self.unfinished = Some(response);
-                return false;
+                return Ok(false);
             }
             if self.cursor == response.message_end {
                 self.begin_fragment(out, settings, &mut response);
             }
-            out.extend_from_slice(self.bytes(self.cursor, response.prev_kv));
+            match self.find(self.cursor, response.prev_kv) {
+                Found::Encoded(bytes) => out.extend_from_slice(bytes),
+                Found::Unread(deferred, commit, event) => {
+                    let Some(bytes) = deferred.read(commit, event) else {
+                        self.unfinished = Some(response);
+                        return Err(status::cut_off());
+                    };
+                    out.extend_from_slice(&bytes);
+                }
+            }
             self.cursor = self.links[self.cursor as usize].next;
         }
         if self.cursor == NIL {
             self.next_watcher();
         }
-        true
+        Ok(true)
     }
 
     /// Iterates over the links from `start` up to but excluding `end`.
@@ -307,7 +343,7 @@ impl Batch {
                 revisions += 1;
                 last_revision = revision;
             }
-            bytes += self.bytes(at, prev_kv).len();
+            bytes += self.len(at, prev_kv);
             at = link.next;
         }
         (at, last_revision, bytes)
@@ -325,7 +361,7 @@ impl Batch {
     ) -> u32 {
         let mut size = frame::head_len(settings.ids, head);
         for link in self.chain(start, end) {
-            size += self.bytes(link, prev_kv).len();
+            size += self.len(link, prev_kv);
             if link != start && size >= settings.fragment_bytes {
                 return link;
             }

@@ -12,6 +12,7 @@
 //! etcd: server/etcdserver/api/v3rpc/watch.go.
 
 mod batch;
+mod deferred;
 mod session;
 
 use std::future::ready;
@@ -31,6 +32,7 @@ use tonic::body::Body;
 use tonic::codec::{DecodeBuf, Decoder};
 use tonic::{Status, Streaming};
 
+use super::wire::Recoded;
 use super::wire::messages::status_frame;
 use super::wire::{Requests, ResponseFuture, require_leader, unknown_method};
 use crate::caller::Caller;
@@ -123,10 +125,17 @@ impl WatchService {
         if needs_leader && status.leader.is_none() {
             return Err(Error::NoLeader.into());
         }
+        let is_recoded = parts.extensions.get::<Recoded>().is_some();
         // `wire/limit.rs` has already enforced the size limit, with etcd's error.
         let inbound = Streaming::new_request(RequestDecoder, body, None, Some(usize::MAX));
         Ok(WatchBody {
-            session: Session::new(self.shared.clone(), caller, inbound, needs_leader),
+            session: Session::new(
+                self.shared.clone(),
+                caller,
+                inbound,
+                needs_leader,
+                is_recoded,
+            ),
             out: BytesMut::new(),
             end: None,
             finished: false,
@@ -167,6 +176,9 @@ impl http_body::Body for WatchBody {
             return Poll::Pending;
         };
         this.finished = true;
+        if this.session.is_within_response() {
+            return Poll::Ready(Some(Err(status)));
+        }
         Poll::Ready(Some(status_frame(&status)))
     }
 }

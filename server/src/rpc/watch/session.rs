@@ -26,6 +26,7 @@ use tonic::{Status, Streaming};
 
 use super::Shared;
 use super::batch::{Batch, ResponseSettings};
+use super::deferred::Deferred;
 use crate::auth::{Access, Epoch, Need, Principal};
 use crate::caller::Caller;
 use crate::net::account::Charge;
@@ -154,6 +155,8 @@ pub(super) struct Session {
     taken: Vec<Delivery>,
     inbox: VecDeque<Delivery>,
     batch: Option<Batch>,
+    /// Each response is held whole, to be compressed or converted to JSON.
+    is_recoded: bool,
     pause: Option<Pin<Box<Sleep>>>,
     /// The number of pending progress requests, and the revision that their responses must reach.
     progress_requests: u32,
@@ -183,6 +186,7 @@ impl Session {
         caller: Caller,
         inbound: Streaming<pb::WatchRequest>,
         needs_leader: bool,
+        is_recoded: bool,
     ) -> Self {
         Self {
             stream: StreamHandle::open(&shared.hub, caller.account.clone()),
@@ -201,6 +205,7 @@ impl Session {
             taken: Vec::new(),
             inbox: VecDeque::new(),
             batch: None,
+            is_recoded,
             pause: None,
             progress_requests: 0,
             progress_target: 0,
@@ -217,7 +222,7 @@ impl Session {
         cx: &mut Context<'_>,
         out: &mut BytesMut,
     ) -> Result<(), Status> {
-        if !self.finish_response(out) {
+        if !self.finish_response(out)? {
             return Ok(());
         }
         if let Some(lost) = &mut self.leader_lost
@@ -232,7 +237,7 @@ impl Session {
             if self.is_paused(cx) {
                 return Ok(());
             }
-            self.write_events(out);
+            self.write_events(out)?;
             if out.len() >= CHUNK_BYTES || self.is_paused(cx) {
                 return Ok(());
             }
@@ -471,22 +476,39 @@ impl Session {
     }
 
     /// Returns false while a large response is unfinished.
-    fn finish_response(&mut self, out: &mut BytesMut) -> bool {
+    fn finish_response(&mut self, out: &mut BytesMut) -> Result<bool, Status> {
         let settings = self.batch.is_some().then(|| self.settings());
         let unfinished = self.batch.as_mut().zip(settings);
-        unfinished.is_none_or(|(batch, settings)| batch.finish_response(out, settings))
+        unfinished.map_or(Ok(true), |(batch, settings)| {
+            batch.finish_response(out, settings)
+        })
+    }
+
+    pub(super) fn is_within_response(&self) -> bool {
+        self.batch.as_ref().is_some_and(Batch::is_within_response)
+    }
+
+    fn take_batch(&mut self) -> Option<Batch> {
+        let mut batch = Batch::take(&mut self.inbox, &mut self.watchers)?;
+        batch.deferred = Deferred::open(&self.shared.hub.store, &batch.sources);
+        if self.is_recoded && batch.deferred.take().is_some() {
+            tracing::warn!(
+                "previous values of one revision exceed half of --response-memory-bytes; its other watch events have no prev_kv"
+            );
+        }
+        Some(batch)
     }
 
     /// Writes up to one chunk of the deliveries taken from the mailbox.
-    fn write_events(&mut self, out: &mut BytesMut) {
+    fn write_events(&mut self, out: &mut BytesMut) -> Result<(), Status> {
         let settings = self.settings();
         while out.len() < CHUNK_BYTES {
             if self.batch.is_none() {
-                self.batch = Batch::take(&mut self.inbox, &mut self.watchers);
+                self.batch = self.take_batch();
             }
             if let Some(batch) = &mut self.batch {
-                if !batch.write(out, CHUNK_BYTES, settings, &mut self.watchers) {
-                    return;
+                if !batch.write(out, CHUNK_BYTES, settings, &mut self.watchers)? {
+                    break;
                 }
                 for events in &batch.sources {
                     self.stream.sent(events);
@@ -496,7 +518,7 @@ impl Session {
                 if responses >= PAUSE_RESPONSES_MIN {
                     let pause = (PAUSE_PER_RESPONSE * responses as u32).min(PAUSE_MAX);
                     self.pause = Some(Box::pin(tokio::time::sleep(pause)));
-                    return;
+                    break;
                 }
                 continue;
             }
@@ -506,9 +528,10 @@ impl Session {
                     compact_revision,
                 }) => self.write_compacted(out, slot, compact_revision),
                 Some(other) => self.inbox.push_front(other),
-                None => return,
+                None => break,
             }
         }
+        Ok(())
     }
 
     fn write_compacted(&mut self, out: &mut BytesMut, slot: u32, compact_revision: i64) {

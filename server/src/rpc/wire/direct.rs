@@ -8,7 +8,6 @@
 
 use std::future::ready;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
@@ -87,7 +86,7 @@ fn in_pieces(pieces: Pieces) -> Response<Body> {
         let Some(mut pieces) = pieces else {
             return Ok::<_, Status>(None);
         };
-        Ok(Some(match pieces.next().await.map_err(as_reset)? {
+        Ok(Some(match pieces.next().await? {
             Some(piece) => {
                 ENCODED_BYTES.fetch_add(piece.len() as u64, Ordering::Relaxed);
                 (Frame::data(piece), Some(pieces))
@@ -99,13 +98,6 @@ fn in_pieces(pieces: Pieces) -> Response<Body> {
     let mut response = response(Body::new(StreamBody::new(frames)));
     response.extensions_mut().insert(InPieces { bytes });
     response
-}
-
-/// gRPC clients take a status in the middle of a message for a truncated message, and do not retry.
-/// This reset they report as Unavailable.
-fn as_reset(mut status: Status) -> Status {
-    status.set_source(Arc::new(h2::Error::from(h2::Reason::REFUSED_STREAM)));
-    status
 }
 
 /// Serves a stream that gets one response for each request, in turn. The first error ends it, and

@@ -29,6 +29,10 @@ pub trait Requests: http_body::Body<Data = Bytes, Error = Status> + Send + Unpin
 
 impl<B: http_body::Body<Data = Bytes, Error = Status> + Send + Unpin + 'static> Requests for B {}
 
+/// In the extensions of a call whose messages are converted from and to gzip or JSON.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Recoded;
+
 /// Refuses a call to a known service.
 pub(super) fn unknown_method(request: Request<impl Requests>) -> ResponseFuture {
     let path = &request.uri().path()[1..];

@@ -9,10 +9,12 @@ use ballast_testkit::process::listen_flags;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request;
 use pb::response_op::Response;
+use pb::watch_request::RequestUnion;
+use tonic::codec::CompressionEncoding;
 use tonic::{Code, Status};
 
 use crate::binary::ballast;
-use crate::harness::{Server, WatchStream, get, prefix, put, spawn_ready, txn};
+use crate::harness::{Server, get, prefix, put, spawn_ready, txn};
 
 /// Allows responses of 2 MiB.
 const SMALL_BUDGET: &str = "--response-memory-bytes=4194304";
@@ -129,8 +131,8 @@ async fn a_response_beyond_the_budget_is_refused_before_anything_changes() {
         ..Default::default()
     });
     assert_exhausted(kv.txn(txn(replace)).await, "--response-memory-bytes");
-    let deleted = kv.delete_range(delete("large/", true)).await;
-    assert_exhausted(deleted, "--response-memory-bytes");
+    let deleted = txn([Request::RequestDeleteRange(delete("large/", true))]);
+    assert_exhausted(kv.txn(deleted).await, "--response-memory-bytes");
     assert_eq!(last_index(&server).await, before);
 
     // One range alone may exceed the budget, as it may outside a transaction.
@@ -271,30 +273,25 @@ async fn a_transaction_that_would_occupy_every_member_for_long_is_refused() {
 }
 
 #[tokio::test]
-async fn watchers_get_previous_values_of_one_revision_only_within_the_budget() {
+async fn a_watcher_with_gzip_gets_previous_values_of_one_revision_only_within_the_budget() {
     let server = Server::start_with(&[SMALL_BUDGET]);
     fill_large(&server).await;
+    let mut client = server.client().await;
+    let deleted = client.kv.delete_range(delete("large/", false)).await;
     let pb::RangeRequest { key, range_end, .. } = prefix("large/");
-    let from = |start_revision| pb::WatchCreateRequest {
-        key: key.clone(),
-        range_end: range_end.clone(),
+    let request_union = Some(RequestUnion::CreateRequest(pb::WatchCreateRequest {
+        key,
+        range_end,
         prev_kv: true,
-        start_revision,
+        start_revision: deleted.unwrap().into_inner().header.unwrap().revision,
         ..Default::default()
-    };
-    let mut live = WatchStream::open(&server).await;
-    live.create(from(0)).await;
-    let deleted = server
-        .kv()
-        .await
-        .delete_range(delete("large/", false))
-        .await;
-    let mut late = WatchStream::open(&server).await;
-    late.create(from(deleted.unwrap().into_inner().header.unwrap().revision))
-        .await;
-    for mut stream in [live, late] {
-        let events = stream.next().await.events;
-        let with_previous = events.iter().filter(|event| event.prev_kv.is_some());
-        assert_eq!((events.len(), with_previous.count()), (8, 4));
-    }
+    }));
+    let gzip = client.watch.send_compressed(CompressionEncoding::Gzip);
+    let mut gzip = gzip.accept_compressed(CompressionEncoding::Gzip);
+    let requests = futures::stream::iter([pb::WatchRequest { request_union }]);
+    let mut stream = gzip.watch(requests).await.unwrap().into_inner();
+    assert!(stream.message().await.unwrap().unwrap().created);
+    let events = stream.message().await.unwrap().unwrap().events;
+    let with_previous = events.iter().filter(|event| event.prev_kv.is_some());
+    assert_eq!((events.len(), with_previous.count()), (8, 4));
 }
