@@ -3,3 +3,4 @@
 pub mod crash_rounds;
 pub mod kill_history;
 pub mod slow_reader;
+pub mod small_members;

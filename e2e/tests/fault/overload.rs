@@ -1,54 +1,108 @@
-//! Sends a seeded mix of large calls, stalled readers and restarts to three members with little
-//! memory. None may exceed its limit, and a small client must be served all along.
+//! Sends a seeded mix of large calls, stalled readers, restarts and snapshots to three members with
+//! little memory. None may exceed its limit, and a small client must be served all along.
 //!
 //! The large calls may wait, fail or be refused. `BALLAST_SEED=n` draws the same calls again, and
-//! `BALLAST_ROUNDS` gives the number of seconds.
+//! `BALLAST_ROUNDS` gives the number of rounds.
 
 use std::any::Any;
 use std::collections::VecDeque;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use ballast_api::etcdserverpb as pb;
+use ballast_e2e::checks::small_members::{self, check_memory, small_client};
 use ballast_e2e::progress::say;
-use ballast_e2e::servers::members::{Members, Setup};
-use ballast_e2e::servers::store_server::{Client, Program};
+use ballast_e2e::servers::members::Members;
+use ballast_e2e::servers::store_server::Client;
 use ballast_e2e::suites::rounds;
 use ballast_e2e::wait::{TIMEOUT, now};
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
+use pb::request_op::Request;
 use pb::watch_request::RequestUnion;
 use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, RngCore as _, SeedableRng as _};
 
-const LIMIT_MIB: u64 = 256;
 const CLIENTS: u64 = 6;
 /// With values of up to a megabyte, the store outgrows a member's memory.
 const KEYS: u32 = 1500;
+/// The revisions that a compaction keeps.
+const HISTORY: i64 = 1000;
 /// The unread responses that each client keeps open.
 const STALLED_MAX: usize = 6;
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// The small client's lease lives this long without a renewal.
-const GAP_MAX: Duration = Duration::from_secs(10);
-const RESTART_INTERVAL: Duration = Duration::from_secs(20);
+/// Each round begins with the kill of a member, which stays down for half of it or not at all.
+const ROUND: Duration = Duration::from_secs(15);
+
+/// In each phase about half of the kinds of calls rest. Some faults need a run of one kind, which
+/// a steady mix would interrupt.
+const PHASE_SECS: u64 = 5;
+/// The first phases have all kinds, and fill the store.
+const FULL_PHASES: u64 = 3;
+/// Each kind with its weight.
+const KINDS: [(Kind, u32); 10] = [
+    (Kind::Puts, 7),
+    (Kind::SingleDeletes, 2),
+    (Kind::Delete, 1),
+    (Kind::Txn, 1),
+    (Kind::Range, 2),
+    (Kind::UnreadRange, 1),
+    (Kind::RangeStream, 2),
+    (Kind::Watch, 3),
+    (Kind::Compaction, 1),
+    (Kind::Maintenance, 1),
+];
+
+#[derive(Clone, Copy)]
+enum Kind {
+    Puts,
+    SingleDeletes,
+    Delete,
+    Txn,
+    Range,
+    UnreadRange,
+    RangeStream,
+    Watch,
+    Compaction,
+    Maintenance,
+}
 
 type Stalled = Option<Box<dyn Any + Send>>;
 
 struct Heavy {
+    /// All clients share these, and so are in the same phase.
+    seed: u64,
+    started: Instant,
     random: StdRng,
     endpoints: Vec<String>,
     noise: Bytes,
 }
 
 impl Heavy {
+    fn kind(&mut self) -> Kind {
+        let phase = self.started.elapsed().as_secs() / PHASE_SECS;
+        let mut of_phase = StdRng::seed_from_u64(self.seed ^ (phase << 32));
+        let mut kinds = KINDS.to_vec();
+        kinds.retain(|_| phase < FULL_PHASES || of_phase.random());
+        let chosen = kinds.choose_weighted(&mut self.random, |(_, weight)| *weight);
+        chosen.map_or(Kind::Puts, |(kind, _)| *kind)
+    }
+
     fn key(&mut self) -> Bytes {
         format!("/k/{:04}", self.random.random_range(0..KEYS)).into()
     }
 
     fn put(&mut self) -> pb::PutRequest {
-        let bytes_max = [1_000, 300_000, 1_000_000, 1_000_000][self.random.random_range(0..4)];
+        // A run of small values misleads whatever adapts to the sizes that it has seen.
+        let key = self.key();
+        let bytes_max = if &key[..] < b"/k/0500".as_slice() {
+            1_000
+        } else {
+            [300_000, 1_000_000][self.random.random_range(0..2)]
+        };
         pb::PutRequest {
-            key: self.key(),
+            key,
             value: self.noise.slice(..self.random.random_range(0..bytes_max)),
             prev_kv: self.random.random(),
             ..Default::default()
@@ -59,7 +113,7 @@ impl Heavy {
         pb::RangeRequest {
             key: self.key(),
             range_end: "/l".into(),
-            limit: [0, 3, 100, 10_000][self.random.random_range(0..4)],
+            limit: [-1, 0, 3, 100, 10_000][self.random.random_range(0..5)],
             keys_only: self.random.random_ratio(1, 5),
             ..Default::default()
         }
@@ -87,12 +141,35 @@ impl Heavy {
         join_all(puts.map(|(put, mut kv)| async move { kv.put(put).await })).await;
     }
 
+    fn delete(&mut self) -> pb::DeleteRangeRequest {
+        let (key, range_end, prev_kv) = (self.key(), self.key(), self.random.random());
+        let range_end = range_end.min([&key[..5], b"99"].concat().into());
+        pb::DeleteRangeRequest {
+            key,
+            range_end,
+            prev_kv,
+        }
+    }
+
+    fn txn(&mut self) -> pb::TxnRequest {
+        let request = |_| match self.random.random_range(0..8) {
+            0 => Request::RequestPut(self.put()),
+            1 => Request::RequestDeleteRange(self.delete()),
+            _ => Request::RequestRange(self.range()),
+        };
+        let ops = (0..3).map(request).map(Some);
+        pb::TxnRequest {
+            success: ops.map(|request| pb::RequestOp { request }).collect(),
+            ..Default::default()
+        }
+    }
+
     async fn call(&mut self, mut client: Client) -> Result<Stalled> {
         let revision = client.status().await?.header.unwrap_or_default().revision;
-        match self.random.random_range(0..20) {
-            0..7 => self.put_many(&client).await,
-            7..9 => {
-                for _ in 0..self.random.random_range(1..40) {
+        match self.kind() {
+            Kind::Puts => self.put_many(&client).await,
+            Kind::SingleDeletes => {
+                for _ in 0..self.random.random_range(1..200) {
                     let request = pb::DeleteRangeRequest {
                         key: self.key(),
                         ..Default::default()
@@ -100,29 +177,16 @@ impl Heavy {
                     client.kv.delete_range(request).await?;
                 }
             }
-            9 => {
-                let (key, range_end, prev_kv) = (self.key(), self.key(), self.random.random());
-                let range_end = range_end.min([&key[..5], b"99"].concat().into());
-                client
-                    .kv
-                    .delete_range(pb::DeleteRangeRequest {
-                        key,
-                        range_end,
-                        prev_kv,
-                    })
-                    .await?;
+            Kind::Delete => drop(client.kv.delete_range(self.delete()).await?),
+            Kind::Txn => drop(client.kv.txn(self.txn()).await?),
+            Kind::Range => {
+                let request = pb::RangeRequest {
+                    sort_target: self.random.random_range(0..5),
+                    ..self.range()
+                };
+                client.kv.range(request).await?;
             }
-            10..12 => {
-                let sort_target = self.random.random_range(0..5);
-                client
-                    .kv
-                    .range(pb::RangeRequest {
-                        sort_target,
-                        ..self.range()
-                    })
-                    .await?;
-            }
-            12 => {
+            Kind::UnreadRange => {
                 let mut grpc = tonic::client::Grpc::new(client.channel);
                 grpc.ready().await?;
                 let codec = ballast_api::codec::Codec::<_, pb::RangeResponse>::default();
@@ -130,15 +194,15 @@ impl Heavy {
                 let unread = grpc.server_streaming(request, path.parse()?, codec).await?;
                 return Ok(Some(Box::new((grpc, unread))));
             }
-            13..15 => {
+            Kind::RangeStream => {
                 let parts = client.kv.range_stream(self.range()).await?;
                 return self.read_some(parts.into_inner(), client).await;
             }
-            15..18 => {
+            Kind::Watch => {
                 let request_union = Some(RequestUnion::CreateRequest(pb::WatchCreateRequest {
                     key: self.key(),
                     range_end: "/l".into(),
-                    start_revision: (revision - self.random.random_range(0..1000)).max(1),
+                    start_revision: (revision - self.random.random_range(0..HISTORY)).max(1),
                     prev_kv: true,
                     ..Default::default()
                 }));
@@ -146,16 +210,24 @@ impl Heavy {
                 let events = client.watch.watch(requests).await?;
                 return self.read_some(events.into_inner(), client).await;
             }
-            18 => {
-                let chunks = client.maintenance.snapshot(pb::SnapshotRequest {}).await?;
-                return self.read_some(chunks.into_inner(), client).await;
+            Kind::Compaction => {
+                let (revision, physical) = (revision - HISTORY, false);
+                let request = pb::CompactionRequest { revision, physical };
+                client.kv.compact(request).await?;
             }
+            Kind::Maintenance => return self.maintain(client).await,
+        }
+        Ok(None)
+    }
+
+    async fn maintain(&mut self, mut client: Client) -> Result<Stalled> {
+        let maintenance = &mut client.maintenance;
+        match self.random.random_range(0..4) {
+            0 => drop(maintenance.defragment(pb::DefragmentRequest {}).await?),
+            1 => drop(maintenance.hash_kv(pb::HashKvRequest::default()).await?),
             _ => {
-                let (revision, physical) = (revision - 1000, false);
-                client
-                    .kv
-                    .compact(pb::CompactionRequest { revision, physical })
-                    .await?;
+                let chunks = maintenance.snapshot(pb::SnapshotRequest {}).await?;
+                return self.read_some(chunks.into_inner(), client).await;
             }
         }
         Ok(None)
@@ -176,74 +248,46 @@ impl Heavy {
     }
 }
 
-/// Writes a key of its lease and renews that, through each member in turn.
-async fn small_client(endpoints: Vec<String>) -> Result<()> {
-    let timeout = GAP_MAX / 4;
-    let clients = endpoints.iter().map(|it| Client::with_timeout(it, timeout));
-    let mut clients = clients.collect::<Result<Vec<_>>>()?;
-    let (id, ttl) = (1, GAP_MAX.as_secs() as i64);
-    clients[0]
-        .lease
-        .lease_grant(pb::LeaseGrantRequest { ttl, id })
-        .await?;
-    let mut served = now();
-    for mut client in clients.into_iter().cycle() {
-        let round = async {
-            let renewals = futures::stream::iter([pb::LeaseKeepAliveRequest { id }]);
-            let mut renewed = client.lease.lease_keep_alive(renewals).await?.into_inner();
-            renewed.message().await?;
-            let put = pb::PutRequest {
-                key: "small".into(),
-                lease: id,
-                ..Default::default()
-            };
-            client.kv.put(put).await
-        };
-        let result = tokio::time::timeout(timeout, round).await;
-        if matches!(result, Ok(Ok(_))) {
-            served = now();
-        }
-        ensure!(
-            served.elapsed() < GAP_MAX,
-            "the small client is not served: {result:?}"
-        );
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    Ok(())
-}
-
-/// What a cgroup's limit counts and cannot reclaim.
-fn anonymous_mib(pid: u32) -> Result<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix("RssAnon:"));
-    let kib = line.and_then(|line| line.split_whitespace().next());
-    Ok(kib.context("the member has ended")?.parse::<u64>()? / 1024)
-}
-
-/// Kills a member now and then, and returns the highest memory that any has had.
-async fn supervise(members: &mut Members, mut random: StdRng, time: Duration) -> Result<u64> {
-    let (started, mut restarted, mut peak) = (now(), now(), 0);
+/// Returns the highest memory that a member has had in this time.
+async fn watch_memory(members: &Members, time: Duration) -> Result<u64> {
+    let (started, mut peak) = (now(), 0);
     while started.elapsed() < time {
-        for member in members.iter() {
-            let mib = anonymous_mib(member.pid()?).with_context(|| member.log_tail())?;
-            ensure!(
-                mib <= LIMIT_MIB,
-                "a member holds {mib} MiB after {:?}",
-                started.elapsed()
-            );
-            peak = peak.max(mib);
-        }
-        if restarted.elapsed() > RESTART_INTERVAL {
-            let member = &mut members.all[random.random_range(0..3)];
-            member.kill()?;
-            member.spawn()?;
-            restarted = now();
-        }
+        peak = peak.max(check_memory(members)?);
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     Ok(peak)
+}
+
+/// Whether all members have applied what the leader had a moment before.
+async fn are_in_step(members: &Members) -> bool {
+    let reads = members.iter().map(|member| async {
+        let client = Client::with_timeout(&member.endpoint(), Duration::from_secs(1))?;
+        anyhow::Ok(client.check_health().await?)
+    });
+    try_join_all(reads).await.is_ok()
+}
+
+/// Returns the peak. A member is killed only while the other two can carry on.
+async fn round(members: &mut Members, random: &mut StdRng) -> Result<u64> {
+    let (victim, stays_down) = (random.random_range(0..3), random.random());
+    let mut peak = 0;
+    let in_step = tokio::select! {
+        in_step = are_in_step(members) => in_step,
+        failed = watch_memory(members, Duration::MAX) => return failed,
+    };
+    if in_step {
+        members.all[victim].kill()?;
+        if stays_down {
+            peak = watch_memory(members, ROUND / 2).await?;
+        }
+        members.all[victim].spawn()?;
+    }
+    let left = if in_step && stays_down {
+        ROUND / 2
+    } else {
+        ROUND
+    };
+    Ok(peak.max(watch_memory(members, left).await?))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -253,39 +297,50 @@ async fn no_mix_of_large_calls_exceeds_the_memory_or_stops_a_small_client() -> R
         .transpose()?
         .unwrap_or_else(|| rand::random::<u32>().into());
     say(&format!("seed {seed}"));
-    let budget = format!("--memory-bytes={}", (LIMIT_MIB << 20) / 5 * 4);
-    let flags = [
-        &budget,
-        "--election-timeout=3000",
-        "--quota-backend-bytes=8000000000",
-    ];
-    let mut members = Members::start(Setup::new(Program::under_test()?, &flags), 3).await?;
+    let mut members = small_members::start().await?;
     let endpoints: Vec<_> = members.iter().map(|member| member.endpoint()).collect();
     let mut noise = vec![0; 1_000_000];
     rand::rng().fill_bytes(&mut noise);
     let noise = Bytes::from(noise);
+    let started = now();
     let heavy = (1..=CLIENTS).map(|number| Heavy {
+        seed,
+        started,
         random: StdRng::seed_from_u64(seed + number),
         endpoints: endpoints.clone(),
         noise: noise.clone(),
     });
     let mut small = tokio::spawn(small_client(endpoints.clone()));
-    let time = Duration::from_secs(rounds(45, 1800) as u64);
+    let supervise = async {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut peak = watch_memory(&members, ROUND)
+            .await
+            .with_context(|| format!("seed {seed}, round 1"))?;
+        for number in 2..=rounds(3, 120) {
+            let played = round(&mut members, &mut random).await;
+            peak = peak.max(played.with_context(|| format!("seed {seed}, round {number}"))?);
+        }
+        Ok(peak)
+    };
     let peak = tokio::select! {
         failed = try_join_all(heavy.map(Heavy::run)) => failed.map(|_| 0),
         failed = &mut small => failed?.map(|()| 0),
-        peak = supervise(&mut members, StdRng::seed_from_u64(seed), time) => peak,
+        peak = supervise => peak,
     };
     small.abort();
-    let peak = peak.with_context(|| format!("seed {seed}"))?;
+    let peak = peak?;
     members.wait_healthy(TIMEOUT).await?;
     let status = members.status(0).await?;
     let (revision, mib) = (
         status.header.unwrap_or_default().revision,
         status.db_size >> 20,
     );
+    let logs: String = members.iter().map(|member| member.log()).collect();
+    let snapshots = logs
+        .matches("restarting to open the installed snapshot")
+        .count();
     say(&format!(
-        "peak {peak} MiB; revision {revision}, database {mib} MiB"
+        "peak {peak} MiB; revision {revision}, database {mib} MiB, {snapshots} snapshots installed"
     ));
     Ok(())
 }

@@ -12,4 +12,5 @@ mod objects;
 mod pods;
 mod prefix_quota;
 mod restores;
+mod small_members;
 mod undelete;
