@@ -52,7 +52,7 @@ impl MemoryPlan {
             total,
             // Misses are served from the page cache, so a larger cache gains little.
             value_cache: (total / 32 * 5).min(192 * MIB),
-            one_write: (total / 16 * 5).max(32 * MIB),
+            one_write: (total / 8 * 3).max(32 * MIB),
             responses: None,
             connections: None,
         }
