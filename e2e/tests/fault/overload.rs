@@ -18,6 +18,7 @@ use ballast_e2e::suites::rounds;
 use ballast_e2e::wait::{TIMEOUT, now};
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
+use futures::{StreamExt as _, TryStreamExt as _};
 use pb::request_op::Request;
 use pb::watch_request::RequestUnion;
 use rand::rngs::StdRng;
@@ -25,8 +26,10 @@ use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, RngCore as _, SeedableRng as _};
 
 const CLIENTS: u64 = 6;
-/// With values of up to a megabyte, the store outgrows a member's memory.
-const KEYS: u32 = 1500;
+const KEYS: u32 = 1200;
+/// The others have values of up to a megabyte, and together outgrow a member's memory. A run of
+/// small values misleads whatever adapts to the sizes that it has seen.
+const SMALL_KEYS: u32 = 500;
 /// The revisions that a compaction keeps.
 const HISTORY: i64 = 1000;
 /// The unread responses that each client keeps open.
@@ -35,23 +38,21 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Each round begins with the kill of a member, which stays down for half of it or not at all.
 const ROUND: Duration = Duration::from_secs(15);
 
-/// In each phase about half of the kinds of calls rest. Some faults need a run of one kind, which
-/// a steady mix would interrupt.
+/// In each phase some kinds of calls rest. Some faults need a run of one kind, which a steady mix
+/// would interrupt.
 const PHASE_SECS: u64 = 5;
-/// The first phases have all kinds, and fill the store.
-const FULL_PHASES: u64 = 3;
-/// Each kind with its weight.
-const KINDS: [(Kind, u32); 10] = [
-    (Kind::Puts, 7),
-    (Kind::SingleDeletes, 2),
-    (Kind::Delete, 1),
-    (Kind::Txn, 1),
-    (Kind::Range, 2),
-    (Kind::UnreadRange, 1),
-    (Kind::RangeStream, 2),
-    (Kind::Watch, 3),
-    (Kind::Compaction, 1),
-    (Kind::Maintenance, 1),
+/// Each kind with its weight, and the percentage of the phases that have it.
+const KINDS: [(Kind, u32, u32); 10] = [
+    (Kind::Puts, 7, 60),
+    (Kind::SingleDeletes, 2, 25),
+    (Kind::Delete, 1, 10),
+    (Kind::Txn, 1, 50),
+    (Kind::Range, 2, 60),
+    (Kind::UnreadRange, 1, 50),
+    (Kind::RangeStream, 2, 60),
+    (Kind::Watch, 3, 50),
+    (Kind::Compaction, 1, 50),
+    (Kind::Maintenance, 1, 50),
 ];
 
 #[derive(Clone, Copy)]
@@ -79,34 +80,51 @@ struct Heavy {
     noise: Bytes,
 }
 
+fn key(number: u32) -> Bytes {
+    format!("/k/{number:04}").into()
+}
+
 impl Heavy {
     fn kind(&mut self) -> Kind {
         let phase = self.started.elapsed().as_secs() / PHASE_SECS;
         let mut of_phase = StdRng::seed_from_u64(self.seed ^ (phase << 32));
         let mut kinds = KINDS.to_vec();
-        kinds.retain(|_| phase < FULL_PHASES || of_phase.random());
-        let chosen = kinds.choose_weighted(&mut self.random, |(_, weight)| *weight);
-        chosen.map_or(Kind::Puts, |(kind, _)| *kind)
+        kinds.retain(|(.., percent)| of_phase.random_ratio(*percent, 100));
+        let chosen = kinds.choose_weighted(&mut self.random, |(_, weight, _)| *weight);
+        chosen.map_or(Kind::Puts, |(kind, ..)| *kind)
     }
 
     fn key(&mut self) -> Bytes {
-        format!("/k/{:04}", self.random.random_range(0..KEYS)).into()
+        key(self.random.random_range(0..KEYS))
     }
 
     fn put(&mut self) -> pb::PutRequest {
-        // A run of small values misleads whatever adapts to the sizes that it has seen.
-        let key = self.key();
-        let bytes_max = if &key[..] < b"/k/0500".as_slice() {
-            1_000
+        let number = self.random.random_range(0..KEYS);
+        self.put_of(number)
+    }
+
+    fn put_of(&mut self, number: u32) -> pb::PutRequest {
+        let sizes = if number < SMALL_KEYS {
+            0..1_000
         } else {
-            [300_000, 1_000_000][self.random.random_range(0..2)]
+            50_000..self.noise.len()
         };
         pb::PutRequest {
-            key,
-            value: self.noise.slice(..self.random.random_range(0..bytes_max)),
+            key: key(number),
+            value: self.noise.slice(..self.random.random_range(sizes)),
             prev_kv: self.random.random(),
             ..Default::default()
         }
+    }
+
+    async fn fill(&mut self) -> Result<()> {
+        let kv = Client::at(&self.endpoints[0])?.kv;
+        let puts = (0..KEYS).map(|number| (self.put_of(number), kv.clone()));
+        let puts = puts.map(|(put, mut kv)| async move { kv.put(put).await.map(drop) });
+        Ok(futures::stream::iter(puts)
+            .buffered(4)
+            .try_collect()
+            .await?)
     }
 
     fn range(&mut self) -> pb::RangeRequest {
@@ -154,7 +172,10 @@ impl Heavy {
     fn txn(&mut self) -> pb::TxnRequest {
         let request = |_| match self.random.random_range(0..8) {
             0 => Request::RequestPut(self.put()),
-            1 => Request::RequestDeleteRange(self.delete()),
+            1 => Request::RequestDeleteRange(pb::DeleteRangeRequest {
+                range_end: Bytes::new(),
+                ..self.delete()
+            }),
             _ => Request::RequestRange(self.range()),
         };
         let ops = (0..3).map(request).map(Some);
@@ -168,14 +189,17 @@ impl Heavy {
         let revision = client.status().await?.header.unwrap_or_default().revision;
         match self.kind() {
             Kind::Puts => self.put_many(&client).await,
+            // As when a namespace is deleted while an API server is away.
             Kind::SingleDeletes => {
-                for _ in 0..self.random.random_range(1..200) {
+                let first = self.random.random_range(0..KEYS);
+                for number in first..KEYS {
                     let request = pb::DeleteRangeRequest {
-                        key: self.key(),
+                        key: key(number),
                         ..Default::default()
                     };
                     client.kv.delete_range(request).await?;
                 }
+                return self.watch(client, key(first), revision).await;
             }
             Kind::Delete => drop(client.kv.delete_range(self.delete()).await?),
             Kind::Txn => drop(client.kv.txn(self.txn()).await?),
@@ -199,16 +223,8 @@ impl Heavy {
                 return self.read_some(parts.into_inner(), client).await;
             }
             Kind::Watch => {
-                let request_union = Some(RequestUnion::CreateRequest(pb::WatchCreateRequest {
-                    key: self.key(),
-                    range_end: "/l".into(),
-                    start_revision: (revision - self.random.random_range(0..HISTORY)).max(1),
-                    prev_kv: true,
-                    ..Default::default()
-                }));
-                let requests = futures::stream::iter([pb::WatchRequest { request_union }]);
-                let events = client.watch.watch(requests).await?;
-                return self.read_some(events.into_inner(), client).await;
+                let (first, behind) = (self.key(), self.random.random_range(0..HISTORY));
+                return self.watch(client, first, (revision - behind).max(1)).await;
             }
             Kind::Compaction => {
                 let (revision, physical) = (revision - HISTORY, false);
@@ -218,6 +234,19 @@ impl Heavy {
             Kind::Maintenance => return self.maintain(client).await,
         }
         Ok(None)
+    }
+
+    async fn watch(&mut self, mut client: Client, first: Bytes, from: i64) -> Result<Stalled> {
+        let request_union = Some(RequestUnion::CreateRequest(pb::WatchCreateRequest {
+            key: first,
+            range_end: "/l".into(),
+            start_revision: from,
+            prev_kv: true,
+            ..Default::default()
+        }));
+        let requests = futures::stream::iter([pb::WatchRequest { request_union }]);
+        let events = client.watch.watch(requests).await?;
+        self.read_some(events.into_inner(), client).await
     }
 
     async fn maintain(&mut self, mut client: Client) -> Result<Stalled> {
@@ -302,14 +331,16 @@ async fn no_mix_of_large_calls_exceeds_the_memory_or_stops_a_small_client() -> R
     let mut noise = vec![0; 1_000_000];
     rand::rng().fill_bytes(&mut noise);
     let noise = Bytes::from(noise);
-    let started = now();
-    let heavy = (1..=CLIENTS).map(|number| Heavy {
+    let heavy = |number, started| Heavy {
         seed,
         started,
         random: StdRng::seed_from_u64(seed + number),
         endpoints: endpoints.clone(),
         noise: noise.clone(),
-    });
+    };
+    heavy(0, now()).fill().await?;
+    let started = now();
+    let heavy = (1..=CLIENTS).map(|number| heavy(number, started));
     let mut small = tokio::spawn(small_client(endpoints.clone()));
     let supervise = async {
         let mut random = StdRng::seed_from_u64(seed);
