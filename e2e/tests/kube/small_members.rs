@@ -120,7 +120,7 @@ async fn an_api_server_lists_a_gibibyte_of_secrets_while_a_member_joins() -> Res
         Ok((count == SECRETS as i64).then_some(()))
     });
     let both = async { tokio::try_join!(list_all(&endpoints), joined).map(drop) };
-    within_memory(&members, &mut peak, both).await?;
+    within_memory(&members, &mut peak, Box::pin(both)).await?;
     let log = members.all[fourth].log();
     ensure!(
         log.contains("restarting to open the installed snapshot"),
