@@ -125,7 +125,8 @@ impl Commit {
     /// The size of what [`Self::read_with_prev`] returns.
     pub(crate) fn len_with_prev(&self, event: usize) -> usize {
         let event = &self.events[event];
-        delimited(content_len(event, Some(event.prev_bytes as usize)))
+        let prev_len = Some(event.prev_bytes as usize);
+        delimited(content_len(event.kind, event.kv.encoded_len(), prev_len))
     }
 
     /// Reads the previous value, and encodes the event with it. None if it is compacted. May block.
@@ -176,22 +177,24 @@ impl Commit {
     }
 }
 
-fn content_len(event: &Event, prev_len: Option<usize>) -> usize {
-    let type_len = 2 * usize::from(event.kind == EventKind::Delete);
-    type_len + delimited(event.kv.encoded_len()) + prev_len.map_or(0, delimited)
+fn content_len(kind: EventKind, kv_len: usize, prev_len: Option<usize>) -> usize {
+    let type_len = 2 * usize::from(kind == EventKind::Delete);
+    type_len + delimited(kv_len) + prev_len.map_or(0, delimited)
 }
 
 fn encode(event: &Event, prev: Option<&KeyValue>) -> Bytes {
-    let len = content_len(event, prev.map(Message::encoded_len));
+    let kv_len = event.kv.encoded_len();
+    let prev_len = prev.map(Message::encoded_len);
+    let len = content_len(event.kind, kv_len, prev_len);
     let mut out = BytesMut::with_capacity(delimited(len));
     out.put_u8(EVENTS_TAG);
     encode_varint(len as u64, &mut out);
     if event.kind == EventKind::Delete {
         out.put_slice(&[TYPE_TAG, 1]);
     }
-    put_kv(KV_TAG, &event.kv, &mut out);
-    if let Some(prev) = prev {
-        put_kv(PREV_KV_TAG, prev, &mut out);
+    put_kv(KV_TAG, &event.kv, kv_len, &mut out);
+    if let (Some(prev), Some(prev_len)) = (prev, prev_len) {
+        put_kv(PREV_KV_TAG, prev, prev_len, &mut out);
     }
     out.freeze()
 }
@@ -201,9 +204,9 @@ fn delimited(len: usize) -> usize {
     1 + encoded_len_varint(len as u64) + len
 }
 
-fn put_kv(tag: u8, kv: &KeyValue, out: &mut BytesMut) {
+fn put_kv(tag: u8, kv: &KeyValue, len: usize, out: &mut BytesMut) {
     out.put_u8(tag);
-    encode_varint(kv.encoded_len() as u64, out);
+    encode_varint(len as u64, out);
     kv.encode_raw(out);
 }
 
