@@ -1,5 +1,5 @@
 //! Notes this member's revision once a second, for archivers that fall behind and for the
-//! ages in the Status metadata. The same job divides the member's memory anew.
+//! ages in the Status metadata. The sampler also resizes the value cache and the pool's shares.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -60,8 +60,8 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    /// The multiplier for this connection's ping timeout. That for entries and snapshots waits
-    /// longer, because an interrupted one must start over. The others detect a dead member.
+    /// The multiplier for this connection's ping timeout. An interrupted entry or snapshot must
+    /// start over, so their connections wait longer. The control connection detects a dead member.
     pub const fn ping_timeout_factor(self) -> u32 {
         match self {
             Self::Control => 1,
