@@ -7,8 +7,8 @@
 //! stored under the key and offset of its last piece, so a value begins in the first block at or
 //! after `(key, 0)`.
 //!
-//! Promises: a change rewrites only the blocks that hold its keys. When adjacent blocks are
-//! rewritten together, all but the last are full.
+//! Promises: a change rewrites only the blocks that hold its keys, and has about a megabyte and one
+//! value of them in memory. When adjacent blocks are rewritten together, all but the last are full.
 //!
 //! Not here: checksums and compression (records.rs).
 //!
@@ -33,6 +33,8 @@ const PAGE_BYTES_MIN: usize = 4 << 10;
 const PAGE_BYTES_MAX: usize = 64 << 10;
 /// The page size is chosen so that a value takes at most this share, up to the largest size.
 const VALUE_PERCENT_MAX: usize = 28;
+/// A run of blocks that are rewritten together ends with the value that takes it past this size.
+const RUN_BYTES_MAX: usize = 1 << 20;
 /// redb's overhead per leaf, excluding block and key: header, two lengths, the rest of the id.
 const LEAF_BYTES: usize = 4 + 8 + 5;
 
@@ -269,14 +271,14 @@ impl OwnedBlock {
     }
 }
 
-/// Removes the first item's block, and following blocks while each contains an item. Returns them
-/// with the number of items they cover.
+/// Removes the first item's block, and following blocks while each contains an item and the run is
+/// short. Returns them with the number of items they cover.
 fn take_neighbours<T>(
     table: &mut Table<'_, Id, Block>,
     items: &[(&[u8], T)],
 ) -> Result<(Vec<OwnedBlock>, usize), Fault> {
     let mut blocks = Vec::new();
-    let mut covered = 0;
+    let (mut covered, mut bytes) = (0, 0);
     let mut following = table.range((items[0].0, 0)..)?;
     while let Some((next, _)) = items.get(covered) {
         let Some((id, block)) = following.next().transpose()? else {
@@ -289,8 +291,13 @@ fn take_neighbours<T>(
         }
         let continues =
             pieces(block.value(), last).try_fold(false, |_, piece| piece.map(|it| it.continues))?;
+        let before = covered;
         covered = items.partition_point(|(key, _)| *key < last || (*key == last && !continues));
         blocks.push(OwnedBlock::new(id.value(), block.value()));
+        bytes += block.value().len();
+        if bytes >= RUN_BYTES_MAX && covered > before {
+            break;
+        }
     }
     drop(following);
     if covered == 0 {
@@ -383,5 +390,34 @@ impl<'a> Packer<'a> {
     fn finish(mut self) -> Result<(), Fault> {
         self.end_block()?;
         Ok(self.cursor.close()?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use redb::backends::InMemoryBackend;
+
+    use super::*;
+
+    /// A compaction removes a thousand adjacent records at once, however large they are.
+    #[test]
+    fn adjacent_large_values_are_changed_in_short_runs() {
+        let database = redb::Database::builder().create_with_backend(InMemoryBackend::new());
+        let txn = database.unwrap().begin_write().unwrap();
+        let mut table = txn.open_table(TABLE).unwrap();
+        let keys: Vec<[u8; 1]> = (0..40).map(|key| [key]).collect();
+        let items: Vec<_> = keys.iter().map(|key| (&key[..], ())).collect();
+        let value_of = |key: &[u8], round: u8| vec![key[0] + round; 300_000];
+        for round in 0..3 {
+            let changed = change(&mut table, &items, |(key, ()), old, new| {
+                assert!(old.map(<[u8]>::to_vec) == (round > 0).then(|| value_of(key, round - 1)));
+                *new = value_of(key, round);
+                Ok(())
+            });
+            changed.unwrap();
+        }
+        let (blocks, covered) = take_neighbours(&mut table, &items).unwrap();
+        let bytes: usize = blocks.iter().map(|block| block.bytes.len()).sum();
+        assert!(covered == 4 && bytes < 2 * RUN_BYTES_MAX, "{covered} {bytes}");
     }
 }
