@@ -45,3 +45,22 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: A member's clock is over a minute ahead of the archiver of {{ $labels.job }}.
+  - alert: BallastArchiveClockBehind
+    expr: max by (job) (ballast_archive_clock_behind_seconds) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: A member's clock is over a minute behind the archiver of {{ $labels.job }}.
+  - alert: BallastArchiveHoldsLastCopy
+    expr: max by (job) (ballast_archive_held) > 0
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: >-
+        The store of {{ $labels.job }} may have lost its data, or its archiver a key. The archiver's
+        /state says what it keeps.
+  - alert: BallastArchivePruneFailing
+    expr: sum by (job) (increase(ballast_archive_failures_total{part="prune"}[3h])) >= 2
+    labels: {severity: warning}
+    annotations:
+      summary: The archiver of {{ $labels.job }} cannot delete what has expired.

@@ -88,6 +88,14 @@
     summary: >-
       A member's clock is over a minute ahead of that of archiver
       {{ $labels.namespace }}/{{ $labels.instance }}.
+- alert: BallastStoreArchiveHoldsLastCopy
+  expr: ballast_archive_held{job=~"ballast-archiver/.*"} > 0
+  for: 5m
+  labels: {severity: critical}
+  annotations:
+    summary: >-
+      Archiver {{ $labels.namespace }}/{{ $labels.instance }} lacks an earlier key, or has found
+      another history. The condition Archiving says what it keeps.
 - alert: BallastCertificateExpiring
   expr: |-
     min by (namespace, name) (ballast_operator_cluster_certificate_expiry_timestamp_seconds > 0)

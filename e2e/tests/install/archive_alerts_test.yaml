@@ -53,3 +53,19 @@ tests:
     exp_samples:
     - {labels: '{alertname="BallastArchiveGap", job="new"}', value: 1}
     - {labels: '{alertname="BallastArchiveClockAhead", job="ahead"}', value: 1}
+- name: what needs a person
+  interval: 1m
+  input_series:
+  - {series: 'ballast_archive_held{job="confirmed"}', values: 0x80 1x2 0x6}
+  - {series: 'ballast_archive_held{job="wiped"}', values: 0x60 1x29}
+  - {series: 'ballast_archive_clock_behind_seconds{job="set"}', values: 90x60 0x29}
+  - {series: 'ballast_archive_clock_behind_seconds{job="slow"}', values: 90x90}
+  - {series: 'ballast_archive_failures_total{job="once", part="prune"}', values: 0x9 1x80}
+  - {series: 'ballast_archive_failures_total{job="forbidden", part="prune"}', values: 0x9 1x59 2x20}
+  promql_expr_test:
+  - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+    eval_time: 90m
+    exp_samples:
+    - {labels: '{alertname="BallastArchiveHoldsLastCopy", job="wiped"}', value: 1}
+    - {labels: '{alertname="BallastArchiveClockBehind", job="slow"}', value: 1}
+    - {labels: '{alertname="BallastArchivePruneFailing", job="forbidden"}', value: 1}

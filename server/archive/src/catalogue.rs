@@ -1,9 +1,9 @@
-//! Loads what an archive holds from its listing and its documents, and sums it up.
+//! Loads what an archive holds from its listing and its documents.
 //!
 //! Promises: a damaged document costs only what it describes. Anything of a newer release fails the
 //! whole load, so that nothing is written or deleted on a wrong picture.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
@@ -11,13 +11,15 @@ use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 
 use crate::bucket::{Bucket, Listed};
-use crate::documents::{self, ArchiveDocument, BaseDocument, Lineage, TimelineDocument};
+use crate::documents::{
+    self, ArchiveDocument, BaseDocument, Lineage, ProofDocument, TimelineDocument,
+};
 use crate::layout::{self, ARCHIVE_DOCUMENT, Name, Object, SegmentName};
-use crate::report::{Gap, Outcome, Proof, Summary, TimelineSummary};
-use crate::timeline::{Stretch, Timeline};
+use crate::records::Records;
+use crate::timeline::Timeline;
 use crate::{Error, clock};
 
-const CONCURRENT_READS: usize = 16;
+pub(crate) const CONCURRENT_READS: usize = 16;
 /// More stray objects than this are not named one by one.
 const STRAYS_MAX: usize = 10;
 /// How long before a base a segment can have ended that the base still needs, as when the two came
@@ -38,9 +40,10 @@ pub struct Catalogue {
     pub uri: String,
     /// None if `archive.json` is missing or damaged.
     pub store: Option<String>,
-    /// In the order in which they began.
+    /// By name, and so by clocks that may have been wrong.
     pub timelines: Vec<Timeline>,
-    /// Problems outside the timelines' own `damage`.
+    pub records: Records,
+    /// Problems outside the timelines and the records.
     problems: Vec<String>,
 }
 
@@ -58,19 +61,20 @@ impl Catalogue {
             Err(error) => return Err(error),
         }
         for name in names {
-            let (timeline, strays) = load_timeline(bucket, name, depth).await?;
+            let timeline = load_timeline(bucket, name, depth).await?;
             catalogue.timelines.extend(timeline);
-            let strays = strays.iter().take(STRAYS_MAX).map(|key| bucket.uri(key));
-            let ignored = strays.map(|uri| format!("{uri} is no part of the archive"));
-            catalogue.problems.extend(ignored);
         }
+        // Last: a confirmation is written before the timeline that it concerns.
+        catalogue.records = Records::load(bucket).await?;
         Ok(catalogue)
     }
 
-    /// One sentence for each damaged or stray object.
+    /// One sentence for each damaged, unreadable or stray object.
     pub fn problems(&self) -> Vec<String> {
         let damage = self.timelines.iter().flat_map(|it| &it.damage);
+        let warnings = self.timelines.iter().flat_map(|it| &it.warnings);
         let all = damage.map(|(_, problem)| problem).chain(&self.problems);
+        let all = all.chain(&self.records.problems).chain(warnings);
         all.cloned().collect()
     }
 
@@ -87,110 +91,6 @@ impl Catalogue {
             timeline.segments.retain(|it| stays(Object::Segment(*it)));
         }
     }
-
-    /// The timeline that was written last, of those that `counts`. Times decide, except that a
-    /// timeline loses to its successor, which may have begun because a clock stepped back.
-    pub fn newest(&self, counts: impl Fn(&Timeline) -> bool) -> Option<&Timeline> {
-        let counted = self.timelines.iter().filter(|it| counts(it));
-        let ends: Vec<_> = counted
-            .filter_map(|it| Some((it.end()?.time, it)))
-            .collect();
-        let has_successor = |ended: (Name, Timestamp)| {
-            let mut later = ends.iter();
-            later.any(|(_, it)| it.about.previous == Some(ended))
-        };
-        let open = ends
-            .iter()
-            .filter(|(end, it)| !has_successor((it.name(), *end)));
-        open.max_by_key(|(end, _)| *end).map(|(_, it)| *it)
-    }
-
-    /// The clusters that `cluster` has replaced, directly or through others, and those of `more`.
-    pub fn replaced_by(&self, cluster: &str, more: &[String]) -> BTreeSet<String> {
-        let mut replaced: BTreeSet<String> = more.iter().cloned().collect();
-        for about in self.timelines.iter().rev().map(|it| &it.about) {
-            let own = &about.lineage.cluster_id;
-            if own == cluster || replaced.contains(own) {
-                replaced.extend(about.replaces.iter().cloned());
-            }
-        }
-        replaced.remove(cluster);
-        replaced
-    }
-
-    /// The clusters whose timelines the retention of `cluster` may delete.
-    pub fn pruned_by(&self, cluster: &str, replaces: &[String]) -> BTreeSet<String> {
-        let mut clusters = self.replaced_by(cluster, replaces);
-        clusters.insert(cluster.to_owned());
-        clusters
-    }
-
-    /// The newest proof with an outcome that `counts`.
-    pub fn last_proof(&self, counts: impl Fn(Outcome) -> bool) -> Option<&Proof> {
-        let proofs = self.timelines.iter().flat_map(|it| &it.proofs);
-        let counted = proofs
-            .map(|(_, it)| &it.proof)
-            .filter(|it| counts(it.outcome));
-        counted.max_by_key(|proof| proof.time)
-    }
-
-    /// What failed a proof does not count as restorable here.
-    pub fn summary(&self, now: Timestamp) -> Summary {
-        let mut summary = Summary {
-            uri: self.uri.clone(),
-            store: self.store.clone().unwrap_or_default(),
-            last_proof: self.last_proof(|_| true).cloned(),
-            problems: self.problems(),
-            ..Summary::default()
-        };
-        let (mut stretches, mut keys) = (Vec::new(), BTreeSet::new());
-        for timeline in &self.timelines {
-            let own = timeline.without_failed().stretches();
-            summary.timelines.push(TimelineSummary {
-                name: timeline.name().to_string(),
-                cluster_id: timeline.about.lineage.cluster_id.clone(),
-                reason: timeline.about.reason.clone(),
-                bases: timeline.bases.len(),
-                intervals: own.iter().map(Stretch::interval).collect(),
-                note: timeline.bases.last().and_then(|base| base.note.clone()),
-            });
-            stretches.extend(own);
-            keys.extend(timeline.bases.iter().flat_map(|base| base.keys.clone()));
-            summary.bytes += timeline.bytes;
-            let silence = timeline.advancing_for(now).as_secs_f64().ceil() as u64;
-            summary.advancing_for_seconds = summary.advancing_for_seconds.max(silence);
-        }
-        match self.latest() {
-            Ok(latest) => {
-                summary.latest = Some(latest.name().to_string());
-                let reached = latest.stretches().pop().map(|last| last.end);
-                let hole = reached.and_then(|reached| latest.hole_after(reached));
-                summary.problems.extend(hole);
-            }
-            Err(error) => summary.problems.push(error.to_string()),
-        }
-        stretches.sort_by_key(|stretch| stretch.start.time);
-        let intervals = || stretches.iter().map(Stretch::interval);
-        summary.restorable_from = intervals().map(|it| it.from).min();
-        summary.restorable_to = intervals().map(|it| it.to).max();
-        summary.gaps = gaps(&stretches);
-        summary.keys = keys.into_iter().collect();
-        summary
-    }
-}
-
-/// The times between stretches. Daily and weekly bases come first, and are meant to stand alone.
-fn gaps(stretches: &[Stretch]) -> Vec<Gap> {
-    let (mut gaps, mut covered) = (Vec::new(), None::<Timestamp>);
-    for stretch in stretches.iter().skip_while(|it| it.start == it.end) {
-        let interval = stretch.interval();
-        if let Some(from) = covered.filter(|covered| *covered < interval.from) {
-            let to = interval.from;
-            gaps.push(Gap { from, to });
-        }
-        covered = covered.max(Some(interval.to));
-    }
-    gaps
 }
 
 pub async fn timeline_names(bucket: &Bucket) -> Result<Vec<Name>, Error> {
@@ -226,16 +126,23 @@ pub async fn recent_segments(
 /// An object's name, or its key if it has none that is ours; its size; and when it was written.
 type Entry = (Result<Object, String>, u64, Timestamp);
 
-async fn list_timeline(bucket: &Bucket, name: Name, depth: Depth) -> Result<Vec<Entry>, Error> {
-    let entry =
-        move |Listed {
-                  key,
-                  bytes,
-                  modified,
-              }| { Some((Object::parse(name, &key).ok_or(key), bytes, modified)) };
+/// Returns the failure too, if the proofs may not be listed.
+async fn list_timeline(
+    bucket: &Bucket,
+    name: Name,
+    depth: Depth,
+) -> Result<(Vec<Entry>, Option<String>), Error> {
+    let entry = move |it: Listed| {
+        let object = Object::parse(name, &it.key).ok_or(it.key);
+        Some((object, it.bytes, it.modified))
+    };
     // Bases first: a base's document is written after the segments that lead to it.
     let mut entries = bucket.list(&format!("{name}/base"), None, entry).await?;
-    entries.extend(bucket.list(&format!("{name}/proof"), None, entry).await?);
+    let mut refusal = None;
+    match bucket.list(&format!("{name}/proof"), None, entry).await {
+        Err(error) if error.is_refusal() => refusal = Some(error.to_string()),
+        proofs => entries.extend(proofs?),
+    }
     let bases = entries.iter().filter_map(|entry| match entry.0 {
         Ok(Object::Base(base)) => Some(base.time),
         _ => None,
@@ -257,16 +164,18 @@ async fn list_timeline(bucket: &Bucket, name: Name, depth: Depth) -> Result<Vec<
     let log = format!("{name}/log");
     let mut segments = bucket.list(&log, after.as_deref(), entry).await?;
     segments.append(&mut entries);
-    Ok(segments)
+    Ok((segments, refusal))
 }
 
-/// Returns None for a folder with nothing in it, and the keys of stray objects.
-async fn load_timeline(
+/// Returns None for a folder with nothing in it.
+pub async fn load_timeline(
     bucket: &Bucket,
     name: Name,
     depth: Depth,
-) -> Result<(Option<Timeline>, Vec<String>), Error> {
-    let entries = list_timeline(bucket, name, depth).await?;
+) -> Result<Option<Timeline>, Error> {
+    let (entries, refusal) = list_timeline(bucket, name, depth).await?;
+    let strays = entries.iter().filter_map(|entry| entry.0.as_ref().err());
+    let stray = |key: &String| format!("{} is no part of the archive", bucket.uri(key));
     let mut timeline = Timeline {
         about: unknown_timeline(name),
         bases: Vec::new(),
@@ -274,6 +183,7 @@ async fn load_timeline(
         proofs: Vec::new(),
         leftovers: Vec::new(),
         damage: Vec::new(),
+        warnings: strays.take(STRAYS_MAX).map(stray).chain(refusal).collect(),
         bytes: entries.iter().map(|entry| entry.1).sum(),
         bytes_since_base: 0,
         written: entries
@@ -291,13 +201,7 @@ async fn load_timeline(
         .filter(|it| !matches!(it.0, Object::Segment(_)))
         .collect();
     load_bases(bucket, &mut timeline, &parts).await?;
-    let proofs = parts.iter().filter(|it| matches!(it.0, Object::Proof(_)));
-    for (object, proof) in read_all(bucket, &mut timeline, proofs.map(|it| it.0).collect()).await? {
-        if let Object::Proof(name) = object {
-            timeline.proofs.push((name, proof));
-        }
-    }
-    timeline.proofs.sort_by_key(|(name, _)| *name);
+    load_proofs(bucket, &mut timeline, &entries).await?;
     let based = timeline.bases.last().map(|base| base.name.time);
     for (object, bytes) in objects() {
         if let Object::Segment(segment) = object {
@@ -311,21 +215,45 @@ async fn load_timeline(
     match (about.into_iter().next(), timeline.bases.first()) {
         (Some((_, about)), _) if about.name == name => timeline.about = about,
         (_, Some(base)) => timeline.about.lineage = base.lineage.clone(),
-        (_, None) if entries.is_empty() => return Ok((None, Vec::new())),
+        (_, None) if entries.is_empty() => return Ok(None),
         (_, None) => {}
     }
-    let strays = entries.into_iter().filter_map(|entry| entry.0.err());
-    Ok((Some(timeline), strays.collect()))
+    Ok(Some(timeline))
+}
+
+/// A proof that is dated well after the bucket received it gets the bucket's time. It would
+/// otherwise hide all later ones.
+async fn load_proofs(
+    bucket: &Bucket,
+    timeline: &mut Timeline,
+    entries: &[Entry],
+) -> Result<(), Error> {
+    let received: BTreeMap<Name, Timestamp> = (entries.iter())
+        .filter_map(|entry| match entry.0 {
+            Ok(Object::Proof(name)) => Some((name, entry.2)),
+            _ => None,
+        })
+        .collect();
+    let objects = received.keys().copied().map(Object::Proof).collect();
+    for (object, mut document) in read_all::<ProofDocument>(bucket, timeline, objects).await? {
+        if let Object::Proof(name) = object {
+            if clock::between(received[&name], name.time) > OVERLAP {
+                document.proof.time = clock::at(received[&name].as_millisecond());
+            }
+            timeline.proofs.push((name, document));
+        }
+    }
+    timeline
+        .proofs
+        .sort_by_key(|(name, it)| (it.proof.time, *name));
+    Ok(())
 }
 
 /// Stands in for a lost `timeline.json`, without which the bases and segments still restore.
 fn unknown_timeline(name: Name) -> TimelineDocument {
     TimelineDocument {
         name,
-        lineage: Lineage {
-            cluster_id: "unknown".to_owned(),
-            generation: 0,
-        },
+        lineage: Lineage::unknown(),
         release: String::new(),
         reason: "unknown: its timeline.json is missing or damaged".to_owned(),
         previous: None,
@@ -404,6 +332,10 @@ async fn read_all<T: DeserializeOwned>(
             Ok(document) => found.extend(document.map(|document| (object, document))),
             Err(error @ Error::Damaged { .. }) => {
                 timeline.damage.push((object.key(name), error.to_string()));
+                timeline.leftovers.push(object);
+            }
+            Err(error) if error.is_refusal() && matches!(object, Object::Proof(_)) => {
+                timeline.warnings.push(error.to_string());
                 timeline.leftovers.push(object);
             }
             Err(error) => return Err(error),

@@ -23,9 +23,8 @@ const BACKUP_ENDINGS: [&str; 6] = [
 
 /// An archive that cannot be read is listed with the reason.
 pub async fn discover(bucket: &Bucket, now: Timestamp) -> Result<Listing, Error> {
-    let (folders, backups) = search(bucket).await?;
-    let mut archives = Vec::new();
-    for folder in folders {
+    let (found, mut archives) = (search(bucket).await?, Vec::new());
+    for folder in found.archives {
         let bucket = bucket.folder(&folder);
         archives.push(match Catalogue::load(&bucket, Depth::Whole).await {
             Ok(catalogue) => catalogue.summary(now),
@@ -37,7 +36,11 @@ pub async fn discover(bucket: &Bucket, now: Timestamp) -> Result<Listing, Error>
             Err(error) => return Err(error),
         });
     }
-    Ok(Listing { archives, backups })
+    Ok(Listing {
+        archives,
+        backups: found.backups,
+        unreadable: found.unreadable,
+    })
 }
 
 /// Loads the archive in exactly this folder. If there is none, names those below it.
@@ -48,19 +51,27 @@ pub async fn load_existing(bucket: &Bucket) -> Result<Catalogue, Error> {
     }
     let mut text = format!("{} holds no archive", catalogue.uri);
     // The search only improves the message.
-    let (folders, backups) = search(bucket).await.unwrap_or_default();
-    for folder in folders.iter().take(10) {
+    let found = search(bucket).await.unwrap_or_default();
+    for folder in found.archives.iter().take(10) {
         text += &format!("\nThere is one in {}", bucket.folder(folder).uri(""));
     }
-    if !backups.is_empty() {
-        text += "\nIt holds snapshot files, which `ballast snapshot restore` restores";
+    if let Some(newest) = found.backups.iter().max_by_key(|it| it.time) {
+        text += &format!("\nIt holds snapshot files; the newest is {}", newest.uri);
     }
     Err(Error::Refused(text))
 }
 
-/// Returns the folders of archives, and the backups.
-async fn search(bucket: &Bucket) -> Result<(Vec<String>, Vec<PlainBackup>), Error> {
-    let (mut archives, mut backups) = (Vec::new(), Vec::new());
+#[derive(Default)]
+struct Found {
+    /// Their folders.
+    archives: Vec<String>,
+    backups: Vec<PlainBackup>,
+    /// Why a folder was left out.
+    unreadable: Vec<String>,
+}
+
+async fn search(bucket: &Bucket) -> Result<Found, Error> {
+    let (mut archives, mut backups, mut unreadable) = (Vec::new(), Vec::new(), Vec::new());
     let (mut level, mut seen) = (vec![String::new()], 0);
     while !level.is_empty() {
         seen += level.len();
@@ -73,7 +84,14 @@ async fn search(bucket: &Bucket) -> Result<(Vec<String>, Vec<PlainBackup>), Erro
             .map(|folder| async move { (bucket.children(&folder).await, folder) });
         let mut lists = lists.buffered(CONCURRENT_LISTS);
         while let Some((children, folder)) = lists.next().await {
-            let (names, objects) = children?;
+            let (names, objects) = match children {
+                // Such as `lost+found`.
+                Err(error) if error.is_refusal() && !folder.is_empty() => {
+                    unreadable.push(error.to_string());
+                    continue;
+                }
+                children => children?,
+            };
             let (timelines, others): (Vec<_>, Vec<_>) =
                 names.iter().partition(|name| name.parse::<Name>().is_ok());
             let within = |name: &str| format!("{folder}/{name}").trim_matches('/').to_owned();
@@ -93,5 +111,9 @@ async fn search(bucket: &Bucket) -> Result<(Vec<String>, Vec<PlainBackup>), Erro
     }
     archives.sort();
     backups.sort_by(|a, b| a.uri.cmp(&b.uri));
-    Ok((archives, backups))
+    Ok(Found {
+        archives,
+        backups,
+        unreadable,
+    })
 }

@@ -27,13 +27,27 @@ pub struct ArchiveDocument {
 }
 
 /// Timelines with the same lineage are parts of one history.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Lineage {
     /// Hexadecimal.
     pub cluster_id: String,
     /// How often that cluster has come back with another history, as after a restore.
     pub generation: u32,
+}
+
+impl Lineage {
+    pub fn first(cluster_id: &str) -> Self {
+        Self {
+            cluster_id: cluster_id.to_owned(),
+            generation: 0,
+        }
+    }
+
+    /// Of a timeline that has lost its `timeline.json` and its bases.
+    pub fn unknown() -> Self {
+        Self::first("unknown")
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -44,9 +58,9 @@ pub struct TimelineDocument {
     pub release: String,
     /// Why the timeline began.
     pub reason: String,
-    /// The newest timeline at that moment, and its end.
+    /// The timeline that this one follows, and its end at that moment.
     pub previous: Option<(Name, Timestamp)>,
-    /// Other clusters whose timelines this one's retention may delete.
+    /// The clusters that this one replaces. Only release cc67d14 fills it; see `records.rs`.
     pub replaces: Vec<String>,
 }
 

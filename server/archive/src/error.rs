@@ -1,6 +1,7 @@
 //! Says why an archive cannot be read or written.
 
 use crate::bucket::BucketError;
+use crate::choice::Choice;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -20,4 +21,13 @@ pub enum Error {
     /// The archive does not hold what was asked for, or holds it twice.
     #[error("{0}")]
     Refused(String),
+    #[error("{0}")]
+    Choice(Choice),
+}
+
+impl Error {
+    /// Whether a permission forbade a request.
+    pub fn is_refusal(&self) -> bool {
+        matches!(self, Self::Bucket(error) if error.is_refusal())
+    }
 }

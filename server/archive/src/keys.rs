@@ -82,6 +82,12 @@ impl Keys {
         names.collect()
     }
 
+    /// Names the keys that decrypt.
+    pub fn identity_fingerprints(&self) -> Vec<String> {
+        let names = self.identities.iter().map(|(name, _)| name.clone());
+        names.collect()
+    }
+
     /// Whether these keys can read an object that is encrypted to `fingerprints`, if to any.
     pub fn can_open(&self, fingerprints: &[String]) -> bool {
         let is_among = |(name, _): &(String, Identity)| fingerprints.contains(name);

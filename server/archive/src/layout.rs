@@ -1,6 +1,7 @@
 //! Names the objects of an archive. The names say enough to plan a restore from a listing.
 //!
 //!     archive.json
+//!     records/<number>-<writer>.json
 //!     <timeline>/timeline.json
 //!     <timeline>/base/<time>-<writer>.db.zst[.age]   and .json, which is written last
 //!     <timeline>/log/<hour>/<time>-<from>-<to>-<writer>.seg
@@ -15,6 +16,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 pub const ARCHIVE_DOCUMENT: &str = "archive.json";
+pub const RECORDS_FOLDER: &str = "records";
 /// The characters of a time in a name that make its hour.
 const HOUR_CHARS: usize = "20270105T14".len();
 

@@ -1,7 +1,10 @@
 //! The archive of a store: bases and segments in a bucket, from which any second can be restored.
 //!
-//!     catalogue, route, retention   what the bucket holds; what a point needs; what may go
+//!     succession, covering, route   whose history counts; which timeline, and which objects
+//!     retention, window, held       what may go; how old it is; what waits for a person
+//!     catalogue, records            what the bucket holds; what people have decided
 //!     segment, documents, tables    the contents of objects
+//!     unpack                        snapshot files, as other tools pack them too
 //!     layout                        their names
 //!     pack, keys, bucket            compression and encryption; S3, GCS, Azure or a directory
 //!
@@ -13,24 +16,32 @@
 
 pub mod bucket;
 pub mod catalogue;
+pub mod choice;
 pub mod clock;
+mod covering;
 pub mod discover;
 pub mod documents;
 mod error;
 pub mod floor;
+mod held;
 pub mod keys;
 pub mod layout;
 pub mod pack;
 pub mod point;
+pub mod records;
 pub mod report;
 pub mod retention;
 pub mod route;
 pub mod segment;
+mod succession;
+mod summary;
 pub mod tables;
 #[cfg(test)]
 mod testing;
 pub mod text_file;
 pub mod timeline;
+pub mod unpack;
+mod window;
 
 pub use error::Error;
 

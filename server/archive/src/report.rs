@@ -43,6 +43,9 @@ pub struct Proof {
     pub hash: Option<u32>,
     /// The member whose hash was compared. Absent if no member could give one.
     pub witness: Option<String>,
+    /// The keys at the end of the segments that were there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keys: Option<u64>,
     /// The duration of the slowest restore, with its download.
     pub restore_seconds: f64,
     /// The cause, unless the proof passed.
@@ -55,6 +58,9 @@ pub struct Listing {
     pub archives: Vec<Summary>,
     /// Snapshot files outside any archive.
     pub backups: Vec<PlainBackup>,
+    /// One sentence for each folder that may not be read.
+    #[serde(default)]
+    pub unreadable: Vec<String>,
 }
 
 /// One archive.
@@ -83,7 +89,7 @@ pub struct Summary {
 }
 
 /// One unbroken history of an archive.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TimelineSummary {
     pub name: String,
@@ -94,6 +100,21 @@ pub struct TimelineSummary {
     pub intervals: Vec<Interval>,
     /// `--note` of the archiver that took the newest base.
     pub note: Option<String>,
+    /// The timeline that it has recorded as the one before it.
+    pub follows: Option<String>,
+    #[serde(default)]
+    pub standing: Standing,
+}
+
+/// What people have said of a history.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Standing {
+    /// It may be the store's, so its last state never expires.
+    #[default]
+    Open,
+    /// A successor was confirmed.
+    Replaced,
+    Released,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,7 +143,7 @@ pub struct State {
     pub role: Role,
     /// Whether the newest point in the bucket is recent. `/health` answers with this.
     pub healthy: bool,
-    /// The last failure, until the work that it stopped succeeds.
+    /// The last failure, until the work that it stopped succeeds. Or else what needs a person.
     pub problem: Option<String>,
     pub timeline: Option<String>,
     /// Hexadecimal.
@@ -138,6 +159,9 @@ pub struct State {
     /// The newest proof, whatever its outcome.
     pub last_proof: Option<Proof>,
     pub last_passed_proof: Option<Timestamp>,
+    /// The histories and keys whose last state is kept until a person releases it.
+    #[serde(default)]
+    pub held: u64,
 }
 
 /// Where restored data came from.
@@ -148,17 +172,19 @@ pub enum Source {
     Archive,
     /// The data directory of a stopped member.
     Directory,
+    /// A snapshot file.
+    Snapshot,
 }
 
 /// `ballast restore` and `ballast archive export`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Restored {
-    /// Empty for a directory.
+    /// Empty for a directory or a snapshot.
     pub timeline: String,
-    /// The archived cluster, hexadecimal.
+    /// The archived cluster, hexadecimal. Empty for a snapshot.
     pub cluster_id: String,
-    /// Of the last mark at or before the restored point, or of the last write to a directory's log.
+    /// Of the last mark at or before the restored point, or of the last write to a log or a file.
     pub time: Timestamp,
     /// The archived revision.
     pub revision: i64,
@@ -174,4 +200,13 @@ pub struct Restored {
     /// If a directory and an archive competed, the revision of the one that lost.
     #[serde(default)]
     pub other_revision: Option<i64>,
+    /// Of the restored store, hexadecimal. Empty for an export.
+    #[serde(default)]
+    pub new_cluster_id: String,
+    /// The cluster IDs that confirm this store as the archived one's successor, as `--replaces`.
+    #[serde(default)]
+    pub replaces: Vec<String>,
+    /// Whether `--take-over` has recorded that confirmation already.
+    #[serde(default)]
+    pub is_confirmed: bool,
 }

@@ -1,31 +1,32 @@
 //! Decides which objects of an archive have expired, and deletes them.
 //!
 //! Promises: the window, the base before it, and the newest proved base with all that follows it
-//! stay. Only the timelines of the given clusters are touched, and never an unknown object.
-//! Whenever deleting stops, every point that the listing still shows can be restored.
+//! stay. An object goes only for a proved base of its own history or of a confirmed successor, or
+//! because a person has released it. The last base of a key that the archiver lacks stays. Whenever
+//! deleting stops, every point that the listing still shows can be restored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
 use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
 
 use crate::bucket::{Bucket, BucketError};
 use crate::catalogue::Catalogue;
-use crate::clock;
-use crate::documents::BaseDocument;
+use crate::documents::{BaseDocument, Lineage};
 use crate::layout::{Name, Object};
 use crate::report::Outcome;
 use crate::timeline::{Moment, Timeline};
+use crate::window::{self, Dated};
 
-/// An object stays this long after it has expired, so that a restore that reads it can finish.
-const GRACE_MAX: Duration = Duration::from_hours(1);
 const CONCURRENT_DELETES: usize = 8;
 /// After this many refusals the rest is taken to be locked too.
 const REFUSALS_MAX: usize = 100;
 const DAY_SECONDS: i64 = 86_400;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Policy {
     pub keep: Duration,
     /// One base stays for each of this many of the last days and weeks that have one.
@@ -47,53 +48,88 @@ pub enum Suspended {
 /// Keys to delete in order. A key stays if one before it in its group does.
 pub type Group = Vec<String>;
 
-/// What has expired in the timelines of `clusters`: bases first, and the oldest of a kind first.
+/// A base that has not failed a proof.
+struct Sound<'a> {
+    base: &'a BaseDocument,
+    date: Timestamp,
+    has_passed: bool,
+}
+
+/// The sound bases of these timelines, in their order.
+fn sound_bases<'a>(timelines: &[Dated<'a>]) -> Vec<Sound<'a>> {
+    let mut sound = Vec::new();
+    for dated in timelines {
+        sound.extend(dated.timeline.sound_bases().map(|base| Sound {
+            base,
+            date: dated.date(base.name.time),
+            has_passed: dated.timeline.outcome_of(base.name).is_some(),
+        }));
+    }
+    sound
+}
+
+/// The timelines that the history `own` may prune besides its own.
+fn giving_way<'a>(catalogue: &'a Catalogue, own: &Lineage, until: Timestamp) -> Vec<Dated<'a>> {
+    let closed = catalogue.giving_way_to(&[own.clone()].into());
+    let mut histories: Vec<_> = closed.iter().map(|it| catalogue.history(it)).collect();
+    // Segments that were written into a folder which had just been emptied.
+    let mut orphans = catalogue.history(&Lineage::unknown());
+    orphans.retain(|it| it.leftovers.is_empty());
+    histories.push(orphans);
+    let dated = histories.into_iter().map(|it| Dated::all(it, until));
+    dated.flatten().collect()
+}
+
+/// What has expired for the history `own`: bases first, and the oldest of a kind first.
 pub fn expired(
     catalogue: &Catalogue,
-    clusters: &BTreeSet<String>,
+    own: &Lineage,
     policy: Policy,
 ) -> Result<Vec<Group>, Suspended> {
-    let own = catalogue.timelines.iter();
-    let own: Vec<_> = own
-        .filter(|it| clusters.contains(&it.about.lineage.cluster_id))
-        .collect();
-    let last_proof = own.iter().flat_map(|it| &it.proofs).max_by_key(|it| it.0);
+    if catalogue.closed().contains(own) {
+        return Ok(Vec::new());
+    }
+    let history = catalogue.history(own);
+    let last_proof = history.iter().rev().find_map(|it| it.proofs.last());
     if policy.needs_proof && last_proof.is_some_and(|it| it.1.proof.outcome == Outcome::Failed) {
         return Err(Suspended::ProofFailed);
     }
-    let mut sound: Vec<(Name, bool)> = Vec::new();
-    for timeline in &own {
-        let outcomes = timeline
-            .bases
-            .iter()
-            .map(|it| (it.name, timeline.outcome_of(it.name)));
-        let outcomes = outcomes.filter(|it| it.1 != Some(Outcome::Failed));
-        sound.extend(outcomes.map(|(name, outcome)| (name, outcome.is_some())));
-    }
-    sound.sort();
-    let proved = sound
-        .iter()
-        .rfind(|(_, passed)| *passed || !policy.needs_proof);
-    let proved = proved.ok_or(Suspended::NothingProved)?.0;
-    let limit = window_start(&own, policy.keep).min(proved.time);
-    let Some((before_window, _)) = sound.iter().rfind(|(name, _)| name.time <= limit) else {
+    let until = history.last().and_then(|it| it.end()).map(|end| end.time);
+    let until = until.unwrap_or_default();
+    let (history, mut timelines) = (
+        Dated::all(history, until),
+        giving_way(catalogue, own, until),
+    );
+    let mut own_bases = sound_bases(&history);
+    let proved = (own_bases.iter()).rposition(|it| it.has_passed || !policy.needs_proof);
+    let proved = proved.ok_or(Suspended::NothingProved)?;
+    let (proved_at, unproved) = (own_bases[proved].date, own_bases.split_off(proved + 1));
+    let mut sound = sound_bases(&timelines);
+    sound.append(&mut own_bases);
+    sound.sort_by_key(|it| it.date);
+    timelines.extend(history);
+    let Some(limit) = window::start(&timelines, policy.keep).map(|it| it.min(proved_at)) else {
         return Ok(Vec::new());
     };
-    let day = |time: Timestamp| time.as_second().div_euclid(DAY_SECONDS);
-    // 1970 began on a Thursday, and a week begins on Monday.
-    let week = |time| (day(time) + 3).div_euclid(7);
-    let mut spared = one_of_each(&sound, policy.daily, day);
-    spared.extend(one_of_each(&sound, policy.weekly, week));
+    let older = &sound[..sound.partition_point(|it| it.date <= limit)];
+    let Some(before_window) = older.last() else {
+        return Ok(Vec::new());
+    };
+    let locked = catalogue.locked_bases(own);
+    let mut spared = daily_and_weekly(&Vec::from_iter(sound.iter().chain(&unproved)), policy);
+    spared.extend(locked.iter().map(|base| base.name));
 
     let (mut bases, mut rest) = (Vec::new(), Vec::new());
-    for timeline in own {
-        let has = |name: Name| timeline.bases.iter().find(|base| base.name == name);
-        let ended = timeline.end().map_or(timeline.name().time, |end| end.time);
-        let kept = if ended < limit && has(*before_window).is_none() {
+    for dated in &timelines {
+        let (timeline, name) = (dated.timeline, dated.timeline.name());
+        // The segments after a locked base lead to the last state that its key opens.
+        let last = timeline.sound_bases().last();
+        let is_locked = last.is_some_and(|last| locked.iter().any(|it| it.name == last.name));
+        let kept = if dated.end() < limit && before_window.base.timeline != name && !is_locked {
             Kept::Nothing
         } else {
-            let mut older = sound.iter().rev().filter(|(name, _)| name.time <= limit);
-            older.find_map(|it| has(it.0)).map_or(Kept::All, Kept::From)
+            let first = older.iter().rfind(|it| it.base.timeline == name);
+            first.map_or(Kept::All, |first| Kept::From(first.base))
         };
         let (own_bases, own_rest) = expired_in(timeline, kept, &spared);
         bases.extend(own_bases);
@@ -153,43 +189,22 @@ fn expired_in(
     (bases, rest)
 }
 
-/// Counts `keep` and the grace back from the newest mark, or from the bucket's own time if that is
-/// earlier. A pause counts for at most a quarter of the window, so that neither an archiver that
-/// returns after weeks nor a clock that jumps makes everything expire at once.
-fn window_start(timelines: &[&Timeline], keep: Duration) -> Timestamp {
-    let written = timelines.iter().map(|it| it.written).max();
-    let mut times: Vec<Timestamp> = Vec::new();
-    for timeline in timelines {
-        times.extend(timeline.bases.iter().map(|base| base.name.time));
-        times.extend(timeline.segments.iter().map(|segment| segment.time));
-    }
-    times.retain(|time| Some(*time) <= written);
-    times.sort_unstable();
-    let mut left = keep + GRACE_MAX.min(keep / 4);
-    for pair in times.windows(2).rev() {
-        let step = clock::between(pair[0], pair[1]).min(keep / 4);
-        if step >= left {
-            return clock::minus(pair[1], left);
+/// The first proved base, or else the first base, of each of the last days and weeks.
+fn daily_and_weekly(bases: &[&Sound<'_>], policy: Policy) -> BTreeSet<Name> {
+    let mut spared = BTreeSet::new();
+    for (count, days) in [(policy.daily, 1), (policy.weekly, 7)] {
+        let mut chosen = BTreeMap::new();
+        for base in bases {
+            // 1970 began on a Thursday, and a week begins on Monday.
+            let period = (base.date.as_second().div_euclid(DAY_SECONDS) + 3).div_euclid(days);
+            let first = chosen.entry(period).or_insert(base);
+            if base.has_passed && !first.has_passed {
+                *first = base;
+            }
         }
-        left -= step;
+        spared.extend(chosen.values().rev().take(count).map(|it| it.base.name));
     }
-    Timestamp::default()
-}
-
-/// The first proved base, or else the first base, of each of the last `count` periods.
-fn one_of_each(
-    bases: &[(Name, bool)],
-    count: usize,
-    period: impl Fn(Timestamp) -> i64,
-) -> BTreeSet<Name> {
-    let mut chosen = BTreeMap::new();
-    for &(name, passed) in bases {
-        let first = chosen.entry(period(name.time)).or_insert((name, passed));
-        if passed && !first.1 {
-            *first = (name, passed);
-        }
-    }
-    chosen.values().rev().take(count).map(|it| it.0).collect()
+    spared
 }
 
 #[derive(Clone, Debug, Default)]
@@ -230,7 +245,8 @@ pub async fn delete(bucket: &Bucket, groups: &[Group]) -> Result<Pruned, BucketE
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{catalogue, name, prove, timeline};
+    use crate::records::Record;
+    use crate::testing::{catalogue, confirm, lineage, name, of, prove, timeline};
 
     const POLICY: Policy = Policy {
         keep: Duration::from_secs(400),
@@ -241,10 +257,13 @@ mod tests {
 
     /// The restorable revisions of each timeline after retention.
     fn left(timelines: &[Timeline], policy: Policy) -> Result<Vec<(i64, i64)>, Suspended> {
-        let archive = catalogue(timelines.to_vec());
-        let keys = expired(&archive, &["a".to_owned()].into(), policy)?.concat();
+        left_in(&catalogue(timelines.to_vec()), policy)
+    }
+
+    fn left_in(archive: &Catalogue, policy: Policy) -> Result<Vec<(i64, i64)>, Suspended> {
+        let keys = expired(archive, &lineage("a0"), policy)?.concat();
         let mut left = Vec::new();
-        for mut timeline in archive.timelines {
+        for mut timeline in archive.timelines.clone() {
             for key in &keys {
                 timeline.forget(key);
             }
@@ -299,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expired_timeline_goes_unless_it_is_another_clusters_or_a_daily_base() {
+    fn an_expired_timeline_goes_unless_it_has_a_daily_base() {
         let (mut old, new) = (
             timeline(0, 100, &[1, 50]),
             timeline(86_400, 87_400, &[86_401]),
@@ -308,11 +327,53 @@ mod tests {
         let (new, kept) = (proved(new), (86_401, 87_400));
         assert_eq!(left(&[old.clone(), new.clone()], POLICY), Ok(vec![kept]));
         let daily = Policy { daily: 2, ..POLICY };
-        assert_eq!(
-            left(&[old.clone(), new.clone()], daily),
-            Ok(vec![(50, 50), kept])
-        );
-        old.about.lineage.cluster_id = "b".to_owned();
-        assert_eq!(left(&[old, new], POLICY), Ok(vec![(1, 100), kept]));
+        assert_eq!(left(&[old, new], daily), Ok(vec![(50, 50), kept]));
+    }
+
+    #[test]
+    fn another_history_stays_until_it_is_replaced_or_released() {
+        let (new, kept) = (proved(timeline(2000, 3000, &[2001])), (2001, 3000));
+        for other in ["a1", "b0"] {
+            let mut archive = catalogue([of(other, timeline(0, 100, &[1])), new.clone()]);
+            assert_eq!(left_in(&archive, POLICY), Ok(vec![(1, 100), kept]));
+            assert_eq!(archive.held(&lineage("a0")).len(), 1);
+            if other == "b0" {
+                confirm(&mut archive, "a0", "b");
+            } else {
+                archive.records.all.push(Record::Released(lineage(other)));
+            }
+            assert_eq!(left_in(&archive, POLICY), Ok(vec![kept]));
+            assert_eq!(archive.held(&lineage("a0")), [""; 0]);
+        }
+    }
+
+    #[test]
+    fn the_last_state_of_a_key_that_is_gone_stays_until_it_is_released() {
+        let mut old = timeline(0, 100, &[1, 50]);
+        let mut new = proved(timeline(2000, 3000, &[2001]));
+        for base in &mut old.bases {
+            base.keys = vec!["old".to_owned()];
+        }
+        new.bases[0].keys = vec!["new".to_owned()];
+        let mut archive = catalogue([old, new]);
+        assert_eq!(left_in(&archive, POLICY), Ok(vec![(50, 100), (2001, 3000)]));
+        assert!(archive.held(&lineage("a0"))[0].contains("--key=old"));
+        archive.records.all.push(Record::KeyReleased("old".into()));
+        assert_eq!(left_in(&archive, POLICY), Ok(vec![(2001, 3000)]));
+    }
+
+    #[test]
+    fn a_clock_that_was_behind_makes_nothing_old_and_one_that_was_ahead_keeps_nothing() {
+        let (first, mut behind) = (timeline(1000, 1900, &[1001]), timeline(1900, 2000, &[1900]));
+        behind.bases[0].name = name(1);
+        prove(&mut behind, 1, Outcome::Passed);
+        let both = Ok(vec![(1001, 1900), (1900, 2000)]);
+        assert_eq!(left(&[proved(first), behind], POLICY), both);
+
+        let mut ahead = timeline(0, 100, &[1]);
+        ahead.segments.last_mut().unwrap().time = name(900_000).time;
+        ahead.written = name(900_000).time;
+        let later = proved(timeline(200, 1000, &[201]));
+        assert_eq!(left(&[ahead, later], POLICY), Ok(vec![(201, 1000)]));
     }
 }

@@ -31,7 +31,7 @@ pub enum Goal {
 }
 
 impl Goal {
-    fn is_within(self, Stretch { start, end }: Stretch) -> bool {
+    pub(crate) fn is_within(self, Stretch { start, end }: Stretch) -> bool {
         match self {
             Self::Time(time) => (start.time..=clock::round_up(end.time)).contains(&time),
             Self::Revision(it) => (start.position.revision..=end.position.revision).contains(&it),
@@ -76,48 +76,10 @@ impl Route {
 }
 
 impl Catalogue {
-    /// The timeline that `latest` means.
-    pub fn latest(&self) -> Result<&Timeline, Error> {
-        let has_base = |timeline: &Timeline| {
-            // A damaged base must be reported, not passed over for an older timeline.
-            !timeline.bases.is_empty() || !timeline.damage.is_empty()
-        };
-        let Some(newest) = self.newest(has_base) else {
-            let why = format!("{} has no complete base", self.uri);
-            return Err(Error::Refused(
-                [vec![why], self.problems()].concat().join("; "),
-            ));
-        };
-        let lineage = &newest.about.lineage;
-        let replaced = self.replaced_by(&lineage.cluster_id, &[]);
-        let others = self.timelines.iter().rev().filter(|it| {
-            let other = &it.about.lineage;
-            other != lineage && !it.bases.is_empty() && !replaced.contains(&other.cluster_id)
-        });
-        for other in others {
-            let Some((ours, theirs)) = newest.end().zip(other.end()) else {
-                continue;
-            };
-            let is_predecessor = newest.about.previous == Some((other.name(), theirs.time));
-            // A restored store starts above every earlier revision. One that is below has lost its
-            // data and started empty, and is hardly what a restore is meant to bring back.
-            let why = if theirs.position.revision > ours.position.revision {
-                "the store that wrote last is behind an earlier one, as if it had started empty"
-            } else if theirs.time > newest.name().time && !is_predecessor {
-                "two stores wrote to it at the same time"
-            } else {
-                continue;
-            };
-            return Err(self.ambiguous(why, &[other, newest]));
-        }
-        Ok(newest)
-    }
-
     /// Returns the part of the archive that a wish concerns, and the goal in it.
     pub fn aim(&self, wish: Wish) -> Result<(Timeline, Goal), Error> {
         let named = wish.timeline.map(|name| {
-            let missing =
-                || self.refusal(&format!("has no timeline {name}"), self.timelines.iter());
+            let missing = || self.question(&format!("has no timeline {name}"), &self.in_order());
             self.timeline(name).ok_or_else(missing)
         });
         let goal = match wish.point {
@@ -128,7 +90,10 @@ impl Catalogue {
         let mut timeline = match (named.transpose()?, goal) {
             (Some(named), _) => named,
             (None, None) => self.latest()?,
-            (None, Some(goal)) => self.covering(goal)?,
+            (None, Some(goal)) => {
+                let unreachable = || self.unreachable(goal, None, &Keys::default(), None);
+                self.covering(goal)?.ok_or_else(unreachable)?
+            }
         }
         .clone();
         let name = timeline.name();
@@ -139,46 +104,6 @@ impl Catalogue {
         let goal = goal.or_else(|| timeline.end().map(Goal::Moment));
         let goal = goal.ok_or_else(|| Error::Refused(format!("timeline {name} is empty")))?;
         Ok((timeline, goal))
-    }
-
-    fn covering(&self, goal: Goal) -> Result<&Timeline, Error> {
-        let covers = |it: &&Timeline| it.stretches().into_iter().any(|it| goal.is_within(it));
-        let found: Vec<_> = self.timelines.iter().filter(covers).collect();
-        match found[..] {
-            [] => Err(self.unreachable(goal, None, &Keys::default(), None)),
-            [ref others @ .., last] => {
-                if others
-                    .iter()
-                    .all(|it| it.about.lineage == last.about.lineage)
-                {
-                    return Ok(last);
-                }
-                Err(self.ambiguous("several histories have that point", &found))
-            }
-        }
-    }
-
-    fn ambiguous(&self, why: &str, timelines: &[&Timeline]) -> Error {
-        self.refusal(
-            &format!("needs a choice, because {why}"),
-            timelines.iter().copied(),
-        )
-    }
-
-    fn refusal<'a>(&self, why: &str, choices: impl Iterator<Item = &'a Timeline>) -> Error {
-        let mut text = format!("{} {why}. Add one of:", self.uri);
-        for timeline in choices {
-            if let Some(end) = timeline.end() {
-                text += &format!(
-                    "\n  --timeline={}    cluster {}, up to revision {} at {}",
-                    timeline.name(),
-                    timeline.about.lineage.cluster_id,
-                    end.position.revision,
-                    clock::round_up(end.time),
-                );
-            }
-        }
-        Error::Refused(text)
     }
 
     /// Explains why no route leads to `goal`. `searched` is what is left of the chosen timeline,
@@ -254,9 +179,23 @@ impl Catalogue {
             "it is encrypted, and no key was given"
         };
         let needed = base.keys.join(" or ");
+        let history = self.history(&base.lineage);
+        let opened = history.iter().rev().find_map(|timeline| {
+            let base = timeline.bases.iter().rfind(|it| keys.can_open(&it.keys))?;
+            let is_last = timeline.bases.last()?.name == base.name;
+            let last = timeline.follow(base, |_| ()).end;
+            let end = if is_last { last } else { Moment::of(base) };
+            Some(format!(
+                ".\nThe newest point that opens without it: --timeline={} --at=revision:{} ({})",
+                timeline.name(),
+                end.position.revision,
+                clock::round_up(end.time)
+            ))
+        });
+        let opened = opened.unwrap_or_default();
         Error::Key {
             uri: format!("base {} of {}", base.name, self.uri),
-            why: format!("{given}; --identity must hold the secret key of {needed}"),
+            why: format!("{given}; --identity must hold the secret key of {needed}{opened}"),
         }
     }
 }
@@ -323,43 +262,6 @@ mod tests {
         broken.forget(&segment(70, 75, 0).key(name(0)));
         let parts = ["missing", "revisions 71 to 75", "(revision 70)"];
         refused(&catalogue([broken]), Point::Latest, &parts);
-    }
-
-    #[test]
-    fn latest_asks_if_the_last_store_started_empty_or_ran_beside_another() {
-        let original = timeline(0, 100, &[10]);
-        let mut emptied = timeline(200, 300, &[201]);
-        emptied.about.lineage.generation = 1;
-        assert_eq!(
-            plan(
-                &catalogue([original.clone(), emptied.clone()]),
-                Point::Latest
-            ),
-            Ok(201)
-        );
-        emptied.segments.clear();
-        emptied.bases[0].position.revision = 1;
-        let choice = format!("--timeline={}", name(0));
-        refused(
-            &catalogue([original.clone(), emptied]),
-            Point::Latest,
-            &["empty", &choice],
-        );
-
-        let mut drill = timeline(50, 150, &[51]);
-        drill.about.lineage.cluster_id = "b".to_owned();
-        let both = catalogue([original.clone(), drill.clone()]);
-        refused(&both, Point::Latest, &["at the same time", &choice]);
-        refused(&both, Point::Time(name(60).time), &["several histories"]);
-        drill.about.replaces = vec![original.about.lineage.cluster_id.clone()];
-        assert_eq!(plan(&catalogue([original, drill]), Point::Latest), Ok(51));
-    }
-
-    #[test]
-    fn a_timeline_from_the_future_loses_to_its_successor() {
-        let (mut successor, future) = (timeline(0, 100, &[10]), timeline(900, 1000, &[901]));
-        successor.about.previous = Some((future.name(), name(1000).time));
-        assert_eq!(plan(&catalogue([successor, future]), Point::Latest), Ok(10));
     }
 
     #[test]

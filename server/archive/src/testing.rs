@@ -45,10 +45,7 @@ pub(crate) fn segment(from: i64, to: i64, writer: u64) -> SegmentName {
 
 /// A timeline of cluster `a`, with a segment every five seconds.
 pub(crate) fn timeline(from: i64, to: i64, bases: &[i64]) -> Timeline {
-    let lineage = Lineage {
-        cluster_id: "a".to_owned(),
-        generation: 0,
-    };
+    let lineage = lineage("a0");
     let base = |&revision: &i64| BaseDocument {
         timeline: name(from),
         name: name(revision),
@@ -82,6 +79,7 @@ pub(crate) fn timeline(from: i64, to: i64, bases: &[i64]) -> Timeline {
         proofs: Vec::new(),
         leftovers: Vec::new(),
         damage: Vec::new(),
+        warnings: Vec::new(),
         bytes: 0,
         bytes_since_base: 0,
         written: name(to).time,
@@ -96,6 +94,7 @@ pub(crate) fn prove(timeline: &mut Timeline, revision: i64, outcome: Outcome) {
         revision,
         hash: None,
         witness: None,
+        keys: None,
         restore_seconds: 0.0,
         message: None,
     };
@@ -112,4 +111,27 @@ pub(crate) fn catalogue(timelines: impl IntoIterator<Item = Timeline>) -> Catalo
     let mut catalogue = Catalogue::default();
     catalogue.timelines.extend(timelines);
     catalogue
+}
+
+/// A letter for the cluster, and the generation: `b1`.
+pub(crate) fn lineage(text: &str) -> Lineage {
+    Lineage {
+        cluster_id: text[..1].to_owned(),
+        generation: text[1..].parse().unwrap(),
+    }
+}
+
+/// Moves a timeline to another history.
+pub(crate) fn of(history: &str, mut timeline: Timeline) -> Timeline {
+    timeline.about.lineage = lineage(history);
+    for base in &mut timeline.bases {
+        base.lineage = lineage(history);
+    }
+    timeline
+}
+
+/// Records what the archiver of `successor` would with `--replaces=cluster`.
+pub(crate) fn confirm(archive: &mut Catalogue, successor: &str, cluster: &str) {
+    let records = archive.confirmations(&lineage(successor), &[cluster.to_owned()]);
+    archive.records.all.extend(records);
 }

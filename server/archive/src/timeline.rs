@@ -26,6 +26,8 @@ pub struct Timeline {
     pub leftovers: Vec<Object>,
     /// The key of each object that the listing shows to be damaged, and a sentence about it.
     pub damage: Vec<(String, String)>,
+    /// Stray objects, and proofs that may not be read. No restore needs them.
+    pub warnings: Vec<String>,
     pub bytes: u64,
     /// Of the segments after the newest base.
     pub bytes_since_base: u64,
@@ -92,11 +94,15 @@ impl Timeline {
         self.about.name
     }
 
+    /// Those of the bases, and then those at which the segments end.
+    pub fn moments(&self) -> impl Iterator<Item = Moment> {
+        let bases = self.bases.iter().map(Moment::of);
+        bases.chain(self.segments.iter().map(Moment::after))
+    }
+
     /// The newest moment in any base or segment, restorable or not.
     pub fn end(&self) -> Option<Moment> {
-        let bases = self.bases.iter().map(Moment::of);
-        let all = bases.chain(self.segments.iter().map(Moment::after));
-        all.reduce(Moment::join)
+        self.moments().reduce(Moment::join)
     }
 
     /// Follows the segments from `base`, and passes each that goes beyond it to `take`.
@@ -160,6 +166,12 @@ impl Timeline {
 
     pub fn outcome_of(&self, base: Name) -> Option<Outcome> {
         self.proof_of(base).map(|it| it.proof.outcome)
+    }
+
+    /// The bases that have not failed a proof.
+    pub fn sound_bases(&self) -> impl Iterator<Item = &BaseDocument> {
+        let all = self.bases.iter();
+        all.filter(|it| self.outcome_of(it.name) != Some(Outcome::Failed))
     }
 
     /// Leaves out the base or the segment with this key. Returns false if there is none.

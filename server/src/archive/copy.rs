@@ -13,7 +13,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result};
 use ballast_api::mvccpb::Event;
 use ballast_api::mvccpb::event::EventType;
-use ballast_archive::report::{Restored, Source};
+use ballast_archive::report::Restored;
 use ballast_archive::tables::Tables;
 use ballast_storage::mvcc::{
     Compaction, DATA_TABLES, RestoreOptions, RestoreReport, Store, restore_with_progress,
@@ -81,23 +81,24 @@ impl StoreCopy {
         self.store.view().compact_revision()
     }
 
+    pub(super) fn keys(&self) -> u64 {
+        self.store.view().usage(b"\0", b"\0").live.into()
+    }
+
     /// What the copy holds, as if it came from no timeline and kept its revision.
     pub(super) fn describe(&self, cluster_id: String, time: Timestamp) -> Restored {
         let rows = |table: Table| self.tables.table(table.prefix());
         Restored {
-            timeline: String::new(),
             cluster_id,
             time,
             revision: self.revision(),
             start_revision: self.revision(),
-            keys: self.store.view().usage(b"\0", b"\0").live.into(),
+            keys: self.keys(),
             leases: rows(Table::Lease).count() as u64,
             users: rows(Table::AuthUser).count() as u64,
             auth_enabled: rows(Table::Auth)
                 .any(|(key, value)| key == auth::ENABLED && value == auth::ON),
-            warnings: Vec::new(),
-            source: Source::Archive,
-            other_revision: None,
+            ..Restored::default()
         }
     }
 

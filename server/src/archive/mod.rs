@@ -4,6 +4,7 @@
 //!     proof     restores a base and the changes around it, and compares with a witness
 //!     restore   creates a data directory or a snapshot at a point
 //!     recover   does so from a stopped member, or from the archive if that is newer
+//!     snapshot  does so from a snapshot file
 //!     history   reads the versions of keys, from the archive and from a running store
 //!     target, replay, copy   find that point in the segments; read up to it; apply what is read
 //!
@@ -22,6 +23,7 @@ mod replay;
 pub(crate) mod restore;
 pub(crate) mod run;
 pub(crate) mod scratch;
+pub(crate) mod snapshot;
 pub(crate) mod source;
 mod target;
 #[cfg(test)]

@@ -37,7 +37,7 @@ use crate::offline::snapshot_file;
 #[error("{0}")]
 struct Differs(String);
 
-/// Proves a base, by default the newest of the newest timeline, and records the result in the
+/// Proves a base, by default the newest of the latest timeline, and records the result in the
 /// archive. Fails only if there is no such base, or the archive is of a newer release.
 pub(crate) async fn prove(
     archive: &Archive,
@@ -101,8 +101,12 @@ fn choose(
         };
         has_base && timeline.is_none_or(|name| name == it.name())
     };
-    let only_damage = || catalogue.timelines.iter().rfind(|it| is_meant(it));
-    let Some(found) = catalogue.newest(is_meant).or_else(only_damage) else {
+    let found = if timeline.or(base).is_none() && !catalogue.candidates().is_empty() {
+        Some(catalogue.latest()?)
+    } else {
+        catalogue.timelines.iter().rfind(|it| is_meant(it))
+    };
+    let Some(found) = found else {
         let such = if timeline.or(base).is_some() {
             "such"
         } else {
@@ -167,6 +171,7 @@ async fn prove_base(
     replay
         .advance_to(&Target::at(end.position, i64::MAX, end.time))
         .await?;
+    proof.keys = Some(replay.copy.keys());
     proof.restore_seconds = finish(replay.copy, scratch, started)?.as_secs_f64();
 
     // Retention deletes all segments before a base or none, and a timeline may have bases only.
@@ -259,6 +264,7 @@ fn blank(time: Timestamp) -> Proof {
         revision: 0,
         hash: None,
         witness: None,
+        keys: None,
         restore_seconds: 0.0,
         message: None,
     }

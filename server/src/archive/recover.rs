@@ -13,26 +13,22 @@ use ballast_api::etcdserverpb::AlarmMember;
 use ballast_api::{ClusterId, MemberId};
 use ballast_archive::catalogue::{Catalogue, Depth};
 use ballast_archive::clock;
-use ballast_archive::layout::Writer;
-use ballast_archive::point::Point;
 use ballast_archive::report::{Restored, Source};
 use ballast_archive::route::Wish;
 use ballast_archive::timeline::Timeline;
 use ballast_storage::LogPosition;
-use ballast_storage::mvcc::RestoreOptions;
 use ballast_storage::schema::Table;
 use jiff::Timestamp;
 use prost::Message as _;
 
 use super::Archive;
 use super::copy::StoreCopy;
-use super::restore::{Start, highest_revision, publish, rebuild};
+use super::restore::{Plan, Start, highest_revision, publish, rebuild, succeed, with_contents};
 use super::scratch::Scratch;
 use super::target::scan;
 use crate::offline::database;
 use crate::offline::staging::Staging;
 use crate::offline::stopped::Stopped;
-use crate::offline::target::Target as NewMember;
 
 const UNREADABLE: &str = "the archive may be newer than the member, but cannot be read; retry, or \
                           leave out --or-archive to restore the member alone";
@@ -41,7 +37,7 @@ const UNRESTORABLE: &str = "the archive is newer than the member, but cannot be 
 
 /// The archive that competes with a survivor.
 #[derive(Debug)]
-pub(crate) struct Rival {
+pub(crate) struct CandidateArchive {
     archive: Archive,
     catalogue: Catalogue,
     /// None if it holds nothing of the survivor's cluster.
@@ -56,32 +52,44 @@ struct End {
     revision: i64,
 }
 
-impl Rival {
+impl CandidateArchive {
     /// Takes the failure to open the archive too, which gets the same advice.
     pub(crate) async fn load(
         archive: Result<Archive>,
         survivor: &Stopped,
-        writer: Option<Writer>,
+        mut wish: Wish,
+        scratch: &Path,
     ) -> Result<Self> {
-        let loaded = async {
-            let (archive, cluster) = (archive?, cluster_of(survivor));
-            let catalogue = Catalogue::load(&archive.bucket, Depth::Whole).await?;
-            let mut end = None;
-            if let Some(newest) = catalogue.newest(|it| it.about.lineage.cluster_id == cluster) {
-                let wish = Wish {
-                    point: Point::Latest,
-                    timeline: Some(newest.name()),
-                    writer,
-                };
-                end = Some(End::of(&archive, &catalogue.aim(wish)?.0, wish).await?);
-            }
-            anyhow::Ok(Self {
-                archive,
-                catalogue,
-                end,
-            })
-        };
-        loaded.await.context(UNREADABLE)
+        let archive = archive.context(UNREADABLE)?;
+        let catalogue = Catalogue::load(&archive.bucket, Depth::Whole).await;
+        let (catalogue, cluster) = (catalogue.context(UNREADABLE)?, cluster_of(survivor));
+        let heads = catalogue.heads(|it| {
+            it.about.lineage.cluster_id == cluster
+                && wish.timeline.is_none_or(|name| name == it.name())
+        });
+        if heads.len() > 1 {
+            let why = "it holds several histories of the member's cluster, and one may have started \
+                       empty. Without --or-archive, the member alone is restored";
+            let choice = catalogue.choice(why, &heads);
+            bail!(with_contents(&archive, &catalogue, choice, scratch).await);
+        }
+        if let (Some(name), []) = (wish.timeline, &heads[..]) {
+            bail!(
+                "{} has no timeline {name} of cluster {cluster}",
+                catalogue.uri
+            );
+        }
+        let mut end = None;
+        if let Some(head) = heads.first() {
+            wish.timeline = Some(head.name());
+            let found = async { End::of(&archive, &catalogue.aim(wish)?.0, wish).await };
+            end = Some(found.await.context(UNREADABLE)?);
+        }
+        Ok(Self {
+            archive,
+            catalogue,
+            end,
+        })
     }
 
     /// Returns the newer of the archive and `own`, which is what the survivor holds.
@@ -152,34 +160,45 @@ impl End {
     }
 }
 
-/// Creates the new member's data directory. Intermediate files go to `scratch`, or else beside the
-/// data.
+/// Creates the new member's data directory.
 pub(crate) async fn recover(
     survivor: &Stopped,
-    rival: Option<Rival>,
-    mut start: Start,
-    member: &NewMember,
-    options: RestoreOptions,
-    scratch: Option<&Path>,
+    candidate: Option<CandidateArchive>,
+    mut plan: Plan<'_>,
 ) -> Result<Restored> {
-    let staging = Staging::temporary(&member.data_dir)?;
+    let staging = Staging::temporary(&plan.member.data_dir)?;
     let beside = staging.scratch()?;
-    let scratch = scratch.unwrap_or(&beside);
-    let mut best = replay(survivor, scratch)?;
-    if let Some(rival) = rival {
-        start = start.above(best.1.revision.max(highest_revision(&rival.catalogue)));
-        best = rival.compete(survivor, best, scratch).await?;
-    }
-    publish(best.0, best.1, start, member, options, staging)
+    let scratch = plan.scratch.unwrap_or(&beside);
+    let own = replay(survivor, scratch)?;
+    let Some(candidate) = candidate else {
+        let (copy, mut restored) = own;
+        publish(copy, &mut restored, plan, staging)?;
+        restored.replaces = vec![cluster_of(survivor)];
+        return Ok(restored);
+    };
+    let CandidateArchive {
+        archive,
+        catalogue,
+        end,
+    } = &candidate;
+    plan.start = plan
+        .start
+        .above(own.1.revision.max(highest_revision(catalogue)));
+    let (copy, mut restored) = candidate.compete(survivor, own, scratch).await?;
+    publish(copy, &mut restored, plan, staging)?;
+    let source = end.and_then(|end| catalogue.timeline(end.wish.timeline?));
+    let source = source.map(|it| &it.about.lineage);
+    succeed(archive, catalogue, source, plan.takes_over, &mut restored).await;
+    Ok(restored)
 }
 
 /// The flag that makes several hosts start at the same revision.
 pub(crate) fn flag_for_all_hosts(
     survivor: &Stopped,
-    rival: Option<&Rival>,
+    candidate: Option<&CandidateArchive>,
     start: Start,
 ) -> String {
-    let archived = rival.map_or(0, |rival| highest_revision(&rival.catalogue));
+    let archived = candidate.map_or(0, |candidate| highest_revision(&candidate.catalogue));
     start
         .above(archived.max(committed_revision(survivor)))
         .flag()

@@ -8,8 +8,10 @@ use std::path::Path;
 
 use anyhow::{Result, bail, ensure};
 use ballast_archive::catalogue::Catalogue;
+use ballast_archive::documents::Lineage;
 use ballast_archive::floor::{AHEAD_BUMP_MIN, revision_floor};
 use ballast_archive::point::Point;
+use ballast_archive::records::Record;
 use ballast_archive::report::{Outcome, Restored, Source};
 use ballast_archive::route::{Goal, Route, Wish};
 use ballast_archive::timeline::Timeline;
@@ -26,6 +28,9 @@ use crate::offline::target::Target as NewMember;
 
 /// Each attempt starts over, without the object that the one before found damaged.
 const ATTEMPTS_MAX: usize = 4;
+/// The timelines of a choice whose keys are counted, and the size of a base that is quick to load.
+const COUNTED_MAX: usize = 4;
+const COUNTED_BYTES_MAX: u64 = 64 << 20;
 
 /// The revision at which a restored store starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +55,18 @@ impl Start {
         }
     }
 
+    /// Sets the revision at which the restored store starts.
+    pub(super) fn apply(self, restored: &mut Restored) -> Result<()> {
+        let revision = restored.revision;
+        restored.start_revision = match self {
+            Self::Floor { above } => floor(above.max(revision), &mut restored.warnings),
+            Self::At(at) if at > revision => at,
+            Self::At(_) => bail!("--revision must be above the restored revision {revision}"),
+            Self::Kept => revision,
+        };
+        Ok(())
+    }
+
     /// The flag that gives every host the same revision.
     pub(super) fn flag(self) -> String {
         match self {
@@ -60,71 +77,120 @@ impl Start {
     }
 }
 
-/// Creates the member's data directory. Intermediate files go to `scratch`, or else beside the
-/// data.
-pub(crate) async fn restore(
-    archive: &Archive,
-    wish: Wish,
-    start: Start,
-    member: &NewMember,
-    options: RestoreOptions,
-    scratch: Option<&Path>,
-) -> Result<Restored> {
-    staging::check_free(&member.data_dir)?;
+/// The member that a restore creates, and how.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Plan<'a> {
+    pub(crate) member: &'a NewMember,
+    pub(crate) start: Start,
+    pub(crate) options: &'a RestoreOptions,
+    /// For intermediate files, which otherwise lie beside the data.
+    pub(crate) scratch: Option<&'a Path>,
+    /// Record in the archive that the new store replaces the archived one.
+    pub(crate) takes_over: bool,
+}
+
+impl Plan<'_> {
+    /// `contents` describe the data, so that members with different data refuse each other.
+    pub(super) fn options_for(&self, restored: &mut Restored, contents: &[i64]) -> RestoreOptions {
+        let revisions = [restored.start_revision, restored.revision];
+        let contents = revisions
+            .iter()
+            .chain(contents)
+            .map(|it| it.cast_unsigned());
+        let cluster_id = self.member.cluster_id(&contents.collect::<Vec<_>>());
+        restored.new_cluster_id = cluster_id.to_string();
+        RestoreOptions {
+            cluster_id: cluster_id.0,
+            member_id: self.member.member_id.0,
+            members: self.member.members.clone(),
+            revision_bump: (restored.start_revision - restored.revision).cast_unsigned(),
+            ..self.options.clone()
+        }
+    }
+}
+
+/// Creates the member's data directory.
+pub(crate) async fn restore(archive: &Archive, wish: Wish, mut plan: Plan<'_>) -> Result<Restored> {
+    staging::check_free(&plan.member.data_dir)?;
     let catalogue = discover::load_existing(&archive.bucket).await?;
-    let staging = Staging::temporary(&member.data_dir)?;
+    let staging = Staging::temporary(&plan.member.data_dir)?;
     let beside = staging.scratch()?;
-    let (copy, restored) = rebuild(archive, &catalogue, wish, scratch.unwrap_or(&beside)).await?;
-    let start = start.above(highest_revision(&catalogue));
-    publish(copy, restored, start, member, options, staging)
+    let scratch = plan.scratch.unwrap_or(&beside);
+    let (copy, mut restored) = rebuild(archive, &catalogue, wish, scratch).await?;
+    plan.start = plan.start.above(highest_revision(&catalogue));
+    publish(copy, &mut restored, plan, staging)?;
+    let source = restored
+        .timeline
+        .parse()
+        .ok()
+        .and_then(|it| catalogue.timeline(it));
+    let source = source.map(|it| &it.about.lineage);
+    succeed(archive, &catalogue, source, plan.takes_over, &mut restored).await;
+    Ok(restored)
+}
+
+/// Says which clusters the restored store replaces, and records that if it `takes_over`. The
+/// data directory exists by now, so a failure is only a warning.
+pub(super) async fn succeed(
+    archive: &Archive,
+    catalogue: &Catalogue,
+    source: Option<&Lineage>,
+    takes_over: bool,
+    restored: &mut Restored,
+) {
+    let replaced = source.map(|it| catalogue.replaced_by_restore(it));
+    let replaced = replaced.unwrap_or_default();
+    let clusters = replaced.iter().map(|it| it.cluster_id.clone());
+    restored.replaces = clusters.filter(|it| !catalogue.is_spent(it)).collect();
+    restored.replaces.dedup();
+    let successor = catalogue.new_lineage(&restored.new_cluster_id);
+    // An equal restore is in the archive already, as when another host was quicker.
+    if !takes_over || successor.generation > 0 {
+        return;
+    }
+    for replaced in replaced {
+        let successor = successor.clone();
+        let record = Record::Confirmed {
+            successor,
+            replaced,
+        };
+        if let Err(error) = catalogue.records.add(&archive.bucket, &record).await {
+            let warning = format!("--take-over was not recorded: {error}");
+            return restored.warnings.push(warning);
+        }
+        restored.is_confirmed = true;
+    }
 }
 
 /// Turns the copy into the member's data directory.
 pub(super) fn publish(
     copy: StoreCopy,
-    mut restored: Restored,
-    start: Start,
-    member: &NewMember,
-    mut options: RestoreOptions,
+    restored: &mut Restored,
+    plan: Plan<'_>,
     staging: Staging,
-) -> Result<Restored> {
-    let revision = restored.revision;
-    restored.start_revision = match start {
-        Start::Floor { above } => floor(above.max(revision), &mut restored.warnings),
-        Start::At(at) if at > revision => at,
-        Start::At(_) => bail!("--revision must be above the restored revision {revision}"),
-        Start::Kept => revision,
-    };
-    // Members that were given different data then refuse each other.
+) -> Result<()> {
+    plan.start.apply(restored)?;
     let tables = crc32c::crc32c(&copy.tables.checksum());
-    let history = match restored.source {
-        Source::Archive => crc32c::crc32c(restored.timeline.as_bytes()),
-        Source::Directory => {
-            let log = format!("{} {}", restored.cluster_id, copy.tables.index);
-            crc32c::crc32c(log.as_bytes())
-        }
+    let history = if restored.source == Source::Archive {
+        restored.timeline.clone()
+    } else {
+        format!("{} {}", restored.cluster_id, copy.tables.index)
     };
-    let compacted = if start == Start::Kept {
+    let compacted = if plan.start == Start::Kept {
         copy.compact_revision()
     } else {
         0
     };
     let contents = [
-        restored.start_revision,
-        revision,
         compacted,
         tables.into(),
-        history.into(),
+        crc32c::crc32c(history.as_bytes()).into(),
     ];
-    options.cluster_id = member.cluster_id(&contents.map(i64::cast_unsigned)).0;
-    options.member_id = member.member_id.0;
-    options.members.clone_from(&member.members);
-    options.revision_bump = (restored.start_revision - revision).cast_unsigned();
+    let options = plan.options_for(restored, &contents);
     restored.auth_enabled = copy
         .into_database(&staging.join("db"), &options)?
         .auth_enabled;
-    staging.publish()?;
-    Ok(restored)
+    staging.publish()
 }
 
 /// Writes a snapshot with the archived revisions to `file`, which must not exist.
@@ -150,9 +216,10 @@ pub(crate) async fn flags_for_all_hosts(
     archive: &Archive,
     wish: Wish,
     start: Start,
+    scratch: &Path,
 ) -> Result<String> {
     let catalogue = discover::load_existing(&archive.bucket).await?;
-    let (timeline, goal) = catalogue.aim(wish)?;
+    let (timeline, goal) = aim(archive, &catalogue, wish, scratch).await?;
     if Route::shortest(&timeline, goal, &archive.keys).is_none() {
         bail!(catalogue.unreachable(goal, Some(&timeline), &archive.keys, None));
     }
@@ -184,6 +251,48 @@ fn floor(highest: i64, warnings: &mut Vec<String>) -> i64 {
     highest.saturating_add(AHEAD_BUMP_MIN)
 }
 
+async fn aim(
+    archive: &Archive,
+    catalogue: &Catalogue,
+    wish: Wish,
+    scratch: &Path,
+) -> Result<(Timeline, Goal)> {
+    match catalogue.aim(wish) {
+        Err(error) => bail!(with_contents(archive, catalogue, error, scratch).await),
+        Ok(aimed) => Ok(aimed),
+    }
+}
+
+/// Adds to a choice how many keys each timeline has at its end. A large one is not rebuilt for that
+/// if a proof has counted them.
+pub(super) async fn with_contents(
+    archive: &Archive,
+    catalogue: &Catalogue,
+    mut error: Error,
+    scratch: &Path,
+) -> Error {
+    let Error::Choice(choice) = &mut error else {
+        return error;
+    };
+    for candidate in choice.candidates.iter_mut().rev().take(COUNTED_MAX) {
+        let Some(timeline) = catalogue.timeline(candidate.timeline) else {
+            continue;
+        };
+        let is_large =
+            (timeline.bases.last()).is_some_and(|it| it.snapshot_bytes > COUNTED_BYTES_MAX);
+        let proved = timeline.proofs.iter().rev().find_map(|it| it.1.proof.keys);
+        if let Some(keys) = proved.filter(|_| is_large) {
+            candidate.contents = Some(format!("{keys} keys at the last proof"));
+        } else if let Some(goal) = timeline.stretches().pop().map(|it| Goal::Moment(it.end))
+            && let Some(route) = Route::shortest(timeline, goal, &archive.keys)
+            && let Ok((copy, _)) = Box::pin(attempt(archive, &route, goal, scratch)).await
+        {
+            candidate.contents = Some(format!("{} keys at its end", copy.keys()));
+        }
+    }
+    error
+}
+
 /// Rebuilds the store at the wished point, in a new directory in `scratch`.
 pub(super) async fn rebuild(
     archive: &Archive,
@@ -191,7 +300,7 @@ pub(super) async fn rebuild(
     wish: Wish,
     scratch: &Path,
 ) -> Result<(StoreCopy, Restored)> {
-    let (listed, goal) = catalogue.aim(wish)?;
+    let (listed, goal) = aim(archive, catalogue, wish, scratch).await?;
     // What failed a proof is the last resort: it may have been repaired, or the witness was wrong.
     let sound = listed.without_failed();
     let has_route = Route::shortest(&sound, goal, &archive.keys).is_some();
@@ -258,11 +367,15 @@ fn doubts(catalogue: &Catalogue, timeline: &Timeline, route: &Route, goal: Goal)
             proof.time
         ));
     }
-    let newest = catalogue.newest(|_| true);
-    if let Some((newest, end)) = newest.and_then(|it| Some((it, it.end()?)))
+    let own = &timeline.about.lineage;
+    doubts.extend(catalogue.doubts(timeline, goal));
+    let follows = |it: &&Timeline| {
+        let previous = it.about.previous.map(|(name, _)| name);
+        it.bases.is_empty() && (it.about.lineage == *own || previous == Some(timeline.name()))
+    };
+    let unbased = catalogue.heads(|_| true).into_iter().find(follows);
+    if let Some(end) = unbased.and_then(Timeline::end)
         && matches!(goal, Goal::Moment(_))
-        && newest.name() != timeline.name()
-        && newest.bases.is_empty()
     {
         let (revision, time) = (end.position.revision, end.time);
         doubts.push(format!(

@@ -1,6 +1,6 @@
 //! Finds the exact position of a time or a revision, by reading the marks of a segment or two.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ballast_api::ballast::v1::Chunk;
@@ -98,6 +98,8 @@ async fn at_time(
         .iter()
         .filter(|it| it.from.revision <= later[0].to.revision && writers.insert(it.writer));
     let (mut found, mut next) = (None::<Target>, None::<(Timestamp, i64)>);
+    // The first revision of each time that the marks have.
+    let mut firsts = BTreeMap::new();
     for name in spanning.chain(ended.iter().rev()) {
         let mut has_mark = false;
         scan(archive, route.base.timeline, *name, |chunk, tip| {
@@ -107,6 +109,8 @@ async fn at_time(
                 next = Some(next.map_or(this, |next| next.min(this)));
                 return;
             }
+            let first = firsts.entry(tip.time).or_insert(mark.revision);
+            *first = mark.revision.min(*first);
             let best = found.get_or_insert_with(|| Target::at(tip.position, -1, tip.time));
             best.position = best.position.join(tip.position);
             best.compact_revision = best.compact_revision.max(mark.compact_revision);
@@ -127,6 +131,22 @@ async fn at_time(
             found.position.revision + 1,
             found.time,
         ));
+    }
+    // While a clock is behind, marks keep the time that they had reached.
+    if let Some(found) = &mut found {
+        let same = ended
+            .iter()
+            .filter(|it| it.time == found.time)
+            .map(|it| it.to.revision);
+        let first = same.chain(firsts.get(&found.time).copied()).min();
+        if let Some(first) = first.filter(|first| *first < found.position.revision) {
+            found.warning = Some(format!(
+                "a clock had stepped back, so revisions {} to {} may have been written after that \
+                 time; --at=revision:{first} leaves them out",
+                first + 1,
+                found.position.revision,
+            ));
+        }
     }
     Ok(found)
 }

@@ -32,6 +32,11 @@ pub(crate) fn own_bytes(field: &str) -> Option<u64> {
     bytes_in(Path::new("/proc/self/status"), field)
 }
 
+/// The memory of another process that the kernel cannot take back.
+pub(crate) fn anonymous_bytes(pid: u32) -> Option<u64> {
+    bytes_in(Path::new(&format!("/proc/{pid}/status")), "RssAnon:")
+}
+
 fn bytes_in(file: &Path, field: &str) -> Option<u64> {
     let text = std::fs::read_to_string(file).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix(field))?;

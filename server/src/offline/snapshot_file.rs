@@ -15,7 +15,8 @@ use crate::progress::Progress;
 
 /// Each packing with the offset and the bytes of its mark. A snapshot begins with eight zeros, and
 /// its first page is empty after byte 80.
-const MARKS: [(&str, usize, &[u8]); 7] = [
+const MARKS: [(&str, usize, &[u8]); 8] = [
+    ("age", 0, b"age-encryption.org/"),
     ("gzip", 0, b"\x1f\x8b"),
     ("zip", 0, b"PK\x03\x04"),
     ("zstd", 0, b"\x28\xb5\x2f\xfd"),
@@ -35,7 +36,7 @@ pub(crate) enum FileError {
     MissingHash,
     #[error("expected sha256 {expected}, got {got}")]
     WrongHash { expected: String, got: String },
-    #[error("{} is packed with {}: unpack it first", .0.display(), .1)]
+    #[error("{} is packed with {}: unpack it first, or use `ballast restore --from`", .0.display(), .1)]
     Packed(PathBuf, &'static str),
 }
 

@@ -5,7 +5,7 @@
 mod authority;
 mod charged;
 mod route;
-mod tcp;
+pub(crate) mod tcp;
 
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;

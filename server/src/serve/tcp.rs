@@ -32,6 +32,17 @@ pub(super) fn listen(host: &str, port: u16, config: &Config) -> io::Result<TcpLi
     TcpListener::from_std(socket.into())
 }
 
+/// Listens on the only address of a process.
+pub(crate) fn listen_alone(address: SocketAddr) -> io::Result<TcpListener> {
+    let open = |address, dual_stack| open(address, dual_stack, false);
+    let socket = if address.ip().is_unspecified() {
+        open_wildcard(address, open)?
+    } else {
+        open(address, false)?
+    };
+    TcpListener::from_std(socket.into())
+}
+
 /// Prefers IPv4, as Go does.
 fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
     let found = (host, port).to_socket_addrs()?;

@@ -52,6 +52,17 @@ pub fn lenient(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_nanos(nanos as u64))
 }
 
+/// Like [`lenient`], for how long backups are kept. There a capital M often stands for months.
+pub fn retention(text: &str) -> Result<Duration, String> {
+    let duration = lenient(text)?;
+    if (text.split(|c: char| !c.is_alphabetic())).any(|unit| unit == "M") {
+        return Err(format!(
+            "{text:?} could mean months or minutes: write days, as in 180d, or min"
+        ));
+    }
+    Ok(duration)
+}
+
 /// Adds up one or more pairs of a number and a unit. An overflow gives a sum above both limits.
 fn nanoseconds(mut text: &str, mode: Mode) -> Option<u128> {
     let (before_unit, after_unit): (&[char], &[char]) = match mode {
@@ -133,6 +144,16 @@ mod tests {
         }
         for text in ["0s", "99999999999w", &format!("{}w1w", "9".repeat(60))] {
             assert!(lenient(text).unwrap_err().contains("100 years"), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_retention_with_a_capital_m_is_refused() {
+        for text in ["6M", "1 M", "1w2M"] {
+            assert!(retention(text).unwrap_err().contains("months"), "{text}");
+        }
+        for text in ["6m", "6MIN", "7D"] {
+            assert_eq!(retention(text), lenient(text));
         }
     }
 

@@ -140,6 +140,8 @@ tests:
     values: 7x30
   - series: ballast_archive_clock_corrections_total{job="ballast-archiver/a/c", name="early"}
     values: 0+60x30
+  - series: ballast_archive_held{job="ballast-archiver/a/d", name="rekeyed"}
+    values: 0x10 1x19
   promql_expr_test:
   - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
     eval_time: 30m
@@ -148,6 +150,7 @@ tests:
     - {labels: '{alertname="BallastBackupProofFailed", name="damaged"}', value: 1}
     - {labels: '{alertname="BallastBackupProofOverdue", name="unproved"}', value: 1}
     - {labels: '{alertname="BallastStoreClockAhead", name="early"}', value: 1}
+    - {labels: '{alertname="BallastStoreArchiveHoldsLastCopy", name="rekeyed"}', value: 1}
 - name: members
   interval: 1m
   input_series:

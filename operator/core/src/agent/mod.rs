@@ -14,9 +14,7 @@ mod restore;
 mod snapshot;
 mod source;
 mod survey;
-mod unpack;
 mod verify;
-mod zip;
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -26,7 +24,7 @@ use std::process::Command;
 
 pub use archive::{ArchiveNote, newest as newest_archive};
 pub use backup::BackupReport;
-use ballast_archive::bucket::BucketError;
+use ballast_archive::bucket::{BucketError, Deletion};
 use clap::Subcommand;
 pub use floor::revision_floor;
 pub use object::{ObjectArgs, secrets_mount};
@@ -45,6 +43,8 @@ pub const EXIT_NOT_EMPTY: u8 = 3;
 pub const TERMINATION_LOG: &str = "/dev/termination-log";
 /// The termination message of a bucket test that passed in a bucket with versioning.
 pub const VERSIONED: &str = "versioned";
+/// The same, in a bucket whose retention policy protects new objects.
+pub const LOCKED: &str = "locked";
 /// The termination message of a pod that found no file. Otherwise it is the file's length.
 pub const MISSING: &str = "missing";
 /// Limit on the part of a command's stderr that an error quotes.
@@ -86,7 +86,7 @@ pub enum AgentCommand {
     Bucket {
         #[command(flatten)]
         object: ObjectArgs,
-        /// Write "versioned" to this file, if it exists and the bucket keeps versions.
+        /// Write "versioned" or "locked" to this file, if it exists and the bucket is that.
         #[arg(long, default_value = TERMINATION_LOG)]
         report: PathBuf,
     },
@@ -203,12 +203,14 @@ fn execute(command: AgentCommand) -> Result<(), AgentError> {
             Some(object) => object.delete(),
             None => remove(&file),
         },
-        AgentCommand::Bucket { object, report } => match object.open()? {
-            Some(object) if object.check()? && report.exists() => {
-                fs::write(&report, VERSIONED).map_err(io_error("write", &report))
-            }
-            _ => Ok(()),
-        },
+        AgentCommand::Bucket { object, report } => {
+            let found = match object.open()?.map(|object| object.check()).transpose()? {
+                Some(Deletion::Hides) if report.exists() => VERSIONED,
+                Some(Deletion::Refused) if report.exists() => LOCKED,
+                _ => return Ok(()),
+            };
+            fs::write(&report, found).map_err(io_error("write", &report))
+        }
     }
 }
 

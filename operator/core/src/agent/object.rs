@@ -7,7 +7,9 @@ use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ballast_archive::bucket::{Bucket, BucketError, Location, Settings, Upload, is_valid_key};
+use ballast_archive::bucket::{
+    Bucket, BucketError, Deletion, Location, Settings, Upload, is_valid_key,
+};
 use clap::{ArgGroup, Args};
 use serde::de::DeserializeOwned;
 use tokio::runtime::{Builder, Runtime};
@@ -108,6 +110,7 @@ impl Object {
     /// The object appears only when it is complete.
     pub(super) fn upload(&self, path: &Path) -> Result<(), AgentError> {
         let length = path.metadata().map_err(io_error("stat", path))?.len();
+        self.run(self.bucket.with_patience(BRIEF).check_endpoint())?;
         let mut upload = self.bucket.with_patience(PATIENT).upload(&self.key, length);
         self.runtime.block_on(async {
             let terminate = signal(SignalKind::terminate());
@@ -157,8 +160,8 @@ impl Object {
         self.run(self.bucket.with_patience(REMOVAL).delete(&self.key))
     }
 
-    /// Writes, reads, lists and deletes the object. Returns whether the bucket keeps versions.
-    pub(super) fn check(&self) -> Result<bool, AgentError> {
+    /// Writes, reads, lists and deletes the object. Returns what a deletion does.
+    pub(super) fn check(&self) -> Result<Deletion, AgentError> {
         self.run(self.bucket.with_patience(BRIEF).check(&self.key))
     }
 

@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use ballast_archive::unpack::{FileError, is_packed, unpack};
 use clap::Args;
 
 use super::identity::IdentityArgs;
-use super::unpack::{is_packed, unpack};
 use super::{AgentError, ObjectArgs, file_hash, verified_hash};
 
 #[derive(Debug, Args)]
@@ -87,8 +87,22 @@ impl SnapshotArgs {
         if self.sha256.is_some() {
             compare(file_hash(file)?.0)?;
         }
-        unpack(file, unpacked, &self.identity)?;
+        unpack(
+            file,
+            unpacked,
+            &|| self.identity.keys(&[]),
+            &self.identity.name(),
+        )?;
         verified_hash(unpacked)?;
         Ok(unpacked)
+    }
+}
+
+impl From<FileError> for AgentError {
+    fn from(error: FileError) -> Self {
+        match error {
+            FileError::Damaged(why) => Self::Damaged(why),
+            FileError::Lacking(why) => Self::Snapshot(why),
+        }
     }
 }

@@ -333,6 +333,10 @@ pub struct BucketCheck {
     /// noncurrent versions removes it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub versioned: Option<bool>,
+    /// True if a retention policy refused to delete the test's object. Backups then stay until that
+    /// allows their deletion.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locked: Option<bool>,
 }
 
 /// A completed restore.

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
 use super::{Step, blocker};
-use crate::agent::VERSIONED;
+use crate::agent::{LOCKED, VERSIONED};
 use crate::cluster::build::backup_file::bucket_hash;
 use crate::cluster::build::helper::Helper;
 use crate::cluster::ownership::presence;
@@ -73,6 +73,7 @@ fn new_result(view: &View) -> Option<BucketCheck> {
     };
     let result = pod_state::outcome(pod, Helper::Bucket.name(), Some(deadline)).result()?;
     let versioned = (result.as_deref() == Ok(VERSIONED)).then_some(true);
+    let locked = (result.as_deref() == Ok(LOCKED)).then_some(true);
     let error = result.err();
     let earlier = recorded(view).map_or(0, |last| last.failures);
     Some(BucketCheck {
@@ -81,5 +82,6 @@ fn new_result(view: &View) -> Option<BucketCheck> {
         failures: error.as_ref().map_or(0, |_| earlier.saturating_add(1)),
         error,
         versioned,
+        locked,
     })
 }

@@ -72,7 +72,7 @@ fn of_state(state: &State, pod: &str) -> ConditionState {
             &format!("another store still writes to {}", state.uri),
         ),
         (_, problem) if state.healthy => {
-            let but = problem.as_ref().map(|why| format!("; last failure: {why}"));
+            let but = problem.as_ref().map(|why| format!("; but {why}"));
             let message = format!("archiving to {}{}", state.uri, but.unwrap_or_default());
             ConditionState::new(Status::True, reason::ARCHIVE_CURRENT, message)
         }

@@ -126,8 +126,11 @@ pub(super) fn backup_ready(view: &View) -> ConditionState {
         );
         return ConditionState::new(Status::False, reason::BACKUP_OVERDUE, message);
     }
-    let versions = match check.and_then(|check| check.versioned) {
-        Some(true) => "; the bucket keeps versions, so deleted backups need a lifecycle rule",
+    let versions = match check.map(|check| (check.versioned, check.locked)) {
+        Some((Some(true), _)) => {
+            "; the bucket keeps versions, so deleted backups need a lifecycle rule"
+        }
+        Some((_, Some(true))) => "; the bucket is locked, so backups stay for its retention period",
         _ => "",
     };
     time_in_future(view).unwrap_or_else(|| {

@@ -49,6 +49,7 @@ fn archive(
             bases: 1,
             intervals: vec![span],
             note: Some(json!({ "restoredFrom": restored_from }).to_string()),
+            ..TimelineSummary::default()
         }],
         ..Summary::default()
     }
@@ -80,7 +81,12 @@ fn listing(archives: Vec<Summary>, backup_time: Option<i64>) -> String {
         bytes: 1,
     };
     let backups = backup_time.map(backup).into_iter().collect();
-    json!(Listing { archives, backups }).to_string()
+    json!(Listing {
+        archives,
+        backups,
+        ..Listing::default()
+    })
+    .to_string()
 }
 
 fn bucket(archives: Vec<Summary>, backup_time: Option<i64>) -> Sandbox {

@@ -44,6 +44,7 @@ pub(crate) fn proof(outcome: Outcome, time: Timestamp) -> Proof {
         revision: 5,
         hash: Some(1),
         witness: Some("2".to_owned()),
+        keys: None,
         restore_seconds: 2.5,
         message: (outcome != Outcome::Passed).then(|| "the cause".to_owned()),
     }

@@ -51,12 +51,13 @@ fn listing(note: &Value) -> String {
             bases: 1,
             intervals: Vec::new(),
             note: Some(note.to_string()),
+            ..TimelineSummary::default()
         }],
         ..Summary::default()
     };
     let listing = Listing {
         archives: vec![archive],
-        backups: Vec::new(),
+        ..Listing::default()
     };
     format!("a line of progress\n{:#}\n", json!(listing))
 }

@@ -111,7 +111,7 @@ impl Adviser {
 
     /// Consoles show such URLs. A short host name or a Service may have the bucket's name by
     /// chance, and so may an Azure account.
-    fn endpoint_has_bucket(&self) -> bool {
+    pub(super) fn endpoint_has_bucket(&self) -> bool {
         let bucket = &self.bucket;
         let Some(Ok(url)) = self.endpoint.as_deref().map(reqwest::Url::parse) else {
             return false;

@@ -28,7 +28,14 @@ const BAD_CERTIFICATE: &str = "invalid peer certificate";
 /// What rustls says of a server that does not speak TLS.
 const NOT_TLS: &str = "received corrupt message";
 /// How services speak of an object that a retention policy protects, in lower case.
-const LOCKED: [&str; 3] = ["object lock", "worm protected", "immutable"];
+const LOCKED: [&str; 6] = [
+    "object lock",
+    "objectlocked",
+    "worm protected",
+    "immutable",
+    "retentionpolicynotmet",
+    "retention policy",
+];
 /// Limit on what an error quotes of a response.
 const SUMMARY_CHARS_MAX: usize = 800;
 
@@ -40,6 +47,7 @@ pub struct BucketError {
     uri: String,
     why: String,
     is_refusal: bool,
+    is_locked: bool,
     is_too_large: bool,
 }
 
@@ -58,6 +66,7 @@ impl BucketError {
             uri,
             why: cause.summary() + &advice.unwrap_or_default(),
             is_refusal: cause.is_refusal(),
+            is_locked: cause.is_locked(),
             is_too_large: failure.is::<TooLarge>(),
         }
     }
@@ -65,6 +74,11 @@ impl BucketError {
     /// Whether a permission or a retention policy, such as Object Lock, forbade the request.
     pub fn is_refusal(&self) -> bool {
         self.is_refusal
+    }
+
+    /// Whether it was a retention policy.
+    pub fn is_locked(&self) -> bool {
+        self.is_locked
     }
 
     /// Whether the object was longer than `Bucket::get` was to accept.
@@ -143,11 +157,14 @@ impl Cause {
         self.is_precondition
     }
 
-    fn is_refusal(&self) -> bool {
+    fn is_locked(&self) -> bool {
         let text = self.text.to_ascii_lowercase();
+        self.status().is_some() && LOCKED.iter().any(|words| text.contains(words))
+    }
+
+    fn is_refusal(&self) -> bool {
         match self.status() {
-            Some(403) => true,
-            Some(_) => LOCKED.iter().any(|words| text.contains(words)),
+            Some(status) => status == 403 || self.is_locked(),
             None => !self.is_transport && self.io == Some(io::ErrorKind::PermissionDenied),
         }
     }

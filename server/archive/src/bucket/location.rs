@@ -1,7 +1,7 @@
 //! Parses the URL of a folder in a bucket, or the path of a directory, as people type them.
 //!
-//! A mistyped URL is refused. It must never become the name of a new directory, where the archive
-//! would seem to work and be lost with its machine.
+//! A mistyped URL is refused, or doubted if it is a possible name. It must never become a new
+//! directory in silence, where the archive would seem to work and be lost with its machine.
 
 use std::fmt;
 use std::path::{self, PathBuf};
@@ -70,6 +70,34 @@ impl Location {
             Place::Directory(path) => Some(path),
             Place::Bucket { .. } => None,
         }
+    }
+
+    /// The folder above one in a bucket, and its last name.
+    pub fn split(&self) -> Option<(Self, &str)> {
+        let Place::Bucket { kind, name, folder } = &self.0 else {
+            return None;
+        };
+        let (above, last) = folder.rsplit_once('/').unwrap_or(("", folder));
+        let (kind, name, folder) = (*kind, name.clone(), above.to_owned());
+        (!last.is_empty()).then_some((Self(Place::Bucket { kind, name, folder }), last))
+    }
+
+    /// Says why `text`, which parses, is probably not what was meant.
+    pub fn doubt(text: &str) -> Option<String> {
+        let location: Self = text.parse().ok()?;
+        if text.contains(" #") {
+            return Some(format!(
+                "the comment has become part of the name `{location}`; put it on a line of its own"
+            ));
+        }
+        let first = unquote(text.trim()).split('/').next()?;
+        let is_host = first.contains('.') && !first.starts_with('.') && text.contains('/');
+        (is_host && location.directory().is_some()).then(|| {
+            format!(
+                "{first} looks like a server, but is the local directory {location}; write \
+                 {FORMS} that begins with / or ./"
+            )
+        })
     }
 
     pub(super) fn place(&self) -> &Place {
@@ -209,6 +237,28 @@ mod tests {
             let location: Location = typed.parse().unwrap();
             assert_eq!(location.to_string(), meant);
             assert_eq!(meant.parse(), Ok(location));
+        }
+    }
+
+    #[test]
+    fn a_comment_or_a_host_in_a_name_is_doubted() {
+        for (typed, doubt) in [
+            ("/mnt/nfs # the file server", "comment"),
+            ("s3://b/prod # main", "comment"),
+            ("s3.example.com/backups", "looks like a server"),
+            ("10.0.0.9/backups", "looks like a server"),
+        ] {
+            assert!(Location::doubt(typed).unwrap().contains(doubt), "{typed}");
+        }
+        for typed in [
+            "./a.b/c",
+            "../c",
+            "/srv/a.b/c#1",
+            "s3://a.b/c",
+            "a.b",
+            "a/b.c",
+        ] {
+            assert_eq!(Location::doubt(typed), None);
         }
     }
 

@@ -33,7 +33,7 @@ use self::advice::Adviser;
 pub use self::error::BucketError;
 use self::error::{Cause, Failure, Outcome, TooLarge};
 pub use self::location::Location;
-use self::location::Place;
+use self::location::{Kind, Place};
 use self::retry::{Backoff, SILENCE_MAX, patiently, time_to_send, within};
 pub use self::settings::{AZURE_KEYS, CA_KEY, GCS_KEYS, PROXY_KEYS, S3_KEYS, Settings};
 pub use self::upload::Upload;
@@ -52,6 +52,17 @@ pub struct Listed {
     pub bytes: u64,
     /// By the bucket's own clock.
     pub modified: Timestamp,
+}
+
+/// What a bucket does when a new object is deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Deletion {
+    /// As far as is known.
+    Frees,
+    /// It keeps the old version.
+    Hides,
+    /// A retention policy protects it.
+    Refused,
 }
 
 /// A folder of a bucket, or a directory. Keys are relative to it, and separated by `/`.
@@ -166,6 +177,7 @@ impl Bucket {
         uri
     }
 
+    /// Succeeds if the object has this content already, also where it may not be overwritten.
     pub async fn put(&self, key: &str, content: Bytes) -> Result<(), BucketError> {
         self.write(key, content).await.map(drop)
     }
@@ -175,9 +187,21 @@ impl Bucket {
         self.run("write", key, async {
             let (path, limit) = (self.path(key)?, time_to_send(content.len()));
             let put = || within(limit, self.store().put(&path, content.clone().into()));
-            Ok(patiently(self.patience, put).await?.version)
+            match patiently(self.patience, put).await {
+                Ok(written) => Ok(written.version),
+                // The response to an earlier attempt may have been lost.
+                Err(error) if !Cause::of(&error).may_pass() && self.has(key, &content).await => {
+                    Ok(None)
+                }
+                Err(error) => Err(error),
+            }
         })
         .await
+    }
+
+    async fn has(&self, key: &str, content: &Bytes) -> bool {
+        let found = self.get(key, content.len() as u64).await;
+        found.is_ok_and(|found| found.as_ref() == Some(content))
     }
 
     /// The whole object, or None if it does not exist. A longer one than `bytes_max` is an error.
@@ -337,8 +361,18 @@ impl Bucket {
         Upload::new(self.clone(), key, bytes_about)
     }
 
-    /// Writes, reads, lists and deletes an object. Returns whether the bucket keeps versions.
-    pub async fn check(&self, key: &str) -> Result<bool, BucketError> {
+    /// Fails if objects would be written elsewhere than their URIs say. With the bucket's name in
+    /// the endpoint's path, a service takes the second one for a folder, and lists nothing.
+    pub async fn check_endpoint(&self) -> Result<(), BucketError> {
+        let remote = self.backend.remote.as_ref();
+        if remote.is_some_and(|(_, adviser)| adviser.endpoint_has_bucket()) {
+            self.children("").await?;
+        }
+        Ok(())
+    }
+
+    /// Writes, reads, lists and deletes an object. Returns what a deletion does.
+    pub async fn check(&self, key: &str) -> Result<Deletion, BucketError> {
         let version = self.write(key, CHECK_CONTENT.into()).await?;
         let read = match self.get(key, CHECK_CONTENT.len() as u64).await {
             Ok(content) if content.as_deref() != Some(CHECK_CONTENT) => {
@@ -356,9 +390,17 @@ impl Bucket {
             first.map(drop).ok_or("its folder appears empty".into())
         });
         let listed = listed.await;
-        read.and(listed).and(self.delete(key).await)?;
-        // While versioning is suspended, the version is "null".
-        Ok(version.is_some_and(|version| version != "null"))
+        let deleted = self.delete(key).await;
+        read.and(listed)?;
+        // While versioning is suspended, S3's version is "null". Google gives each object one.
+        let is_versioned = version.is_some_and(|version| version != "null")
+            && !self.backend.root.starts_with(Kind::Gcs.scheme());
+        match deleted {
+            Err(error) if error.is_locked() => Ok(Deletion::Refused),
+            Err(error) => Err(error),
+            Ok(()) if is_versioned => Ok(Deletion::Hides),
+            Ok(()) => Ok(Deletion::Frees),
+        }
     }
 
     fn store(&self) -> &dyn ObjectStore {

@@ -57,7 +57,7 @@ async fn keys_are_relative_to_the_folder_and_a_listing_stays_inside_it() {
 async fn a_missing_object_is_no_error_and_an_oversized_one_is() {
     let directory = TempDir::new().unwrap();
     for bucket in both(&directory) {
-        assert!(!bucket.check("t/probe").await.unwrap());
+        assert_eq!(bucket.check("t/probe").await.unwrap(), Deletion::Frees);
         bucket.put("t/a", "four".into()).await.unwrap();
         assert_eq!(bucket.get("t/a", 4).await.unwrap().unwrap(), "four");
         assert!(bucket.get("t/a", 3).await.unwrap_err().is_too_large());

@@ -139,7 +139,7 @@ impl Archived {
 
     /// The timelines to read, oldest first.
     fn timelines(&self, catalogue: &Catalogue, question: Question) -> Result<Vec<Timeline>> {
-        let mut timelines = catalogue.timelines.clone();
+        let mut timelines = catalogue.in_order();
         if let Some(name) = self.timeline {
             timelines.retain(|it| it.name() == name);
             if timelines.is_empty() {
@@ -147,10 +147,12 @@ impl Archived {
                 bail!("{uri} has no timeline {name}; `ballast archive list` names those it has");
             }
         } else if matches!(question, Question::Since(_) | Question::At(Point::Latest)) {
-            // Names follow a clock, which may have stepped back.
-            let latest = catalogue.latest()?.name();
-            timelines.sort_by_key(|it| it.name() == latest);
+            let latest = &catalogue.latest()?.about.lineage;
+            let earlier = catalogue.predecessors(latest);
+            timelines
+                .retain(|it| it.about.lineage == *latest || earlier.contains(&it.about.lineage));
         }
+        let mut timelines: Vec<Timeline> = timelines.into_iter().cloned().collect();
         if let Some(writer) = self.writer {
             let forks = timelines.iter_mut().map(|it| it.keep_writer(writer));
             if forks.filter(|has_written| *has_written).count() == 0 {
@@ -177,32 +179,36 @@ impl Archived {
             .iter()
             .filter(|it| !it.0.ends_before(point, !has_store));
         let covering: Vec<_> = covering.collect();
-        if let Some((piece, base)) = covering.last() {
-            if covering
+        let goal = match point {
+            Point::Time(time) => Some(Goal::Time(time)),
+            Point::Revision(revision) => Some(Goal::Revision(revision)),
+            Point::Latest => None,
+        };
+        let mut chosen = covering.last();
+        if let (Some(goal), None) = (goal, self.timeline) {
+            let found: Vec<_> = covering.iter().map(|it| it.0.timeline).collect();
+            let name = catalogue.choose_among(&found, goal)?.map(Timeline::name);
+            chosen = covering
                 .iter()
-                .any(|(_, other)| other.lineage != base.lineage)
-            {
-                let names = covering.iter().map(|it| it.0.timeline.name());
-                let flags: Vec<_> = names.map(|name| format!("--timeline={name}")).collect();
-                bail!("several histories have {point}. Add {}", flags.join(" or "));
-            }
+                .rfind(|it| Some(it.0.timeline.name()) == name);
+        }
+        if let Some((piece, base)) = chosen {
             self.read_piece(collector, catalogue, piece, base, scratch)
                 .await?;
             return collector.finish();
         }
         let is_last = |piece: &Piece<'_>| pieces.last().is_some_and(|it| std::ptr::eq(it, piece));
         let newest = begun.last().filter(|it| is_last(it.0));
-        let goal = match (point, newest) {
+        let goal = match (goal, newest) {
             (_, None) if has_store => return Ok(()),
             (_, Some((piece, base))) if has_store => {
                 return self
                     .read_piece(collector, catalogue, piece, base, scratch)
                     .await;
             }
-            (Point::Time(time), _) => Goal::Time(time),
-            (Point::Revision(revision), _) => Goal::Revision(revision),
-            (Point::Latest, None) => bail!("{} has no complete base", catalogue.uri),
-            (Point::Latest, Some((piece, base))) => {
+            (Some(goal), _) => goal,
+            (None, None) => bail!("{} has no complete base", catalogue.uri),
+            (None, Some((piece, base))) => {
                 if let Some(hole) = piece.timeline.hole_after(piece.stretch.end) {
                     let revision = piece.stretch.end.position.revision;
                     bail!("{hole}; the newest point before it is --at=revision:{revision}");

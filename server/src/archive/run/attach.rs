@@ -1,177 +1,182 @@
-//! Decides whether the store continues the archive's newest timeline, and begins one if not.
+//! Finds the history that the store continues, and resumes its timeline or begins one.
 //!
-//! Promises: a timeline is continued only by the history that it holds. Nothing is written into an
-//! archive that another store still advances, and nothing in plain text into an encrypted one.
+//! Promises: a history is continued only by the store that it holds, and that store never waits for
+//! another. Any other store gets a history of its own, which replaces none unless a person has said
+//! so. Nothing is written in plain text into an encrypted archive.
 
-use anyhow::{Result, bail};
+use anyhow::{Result, ensure};
 use ballast_api::ClusterId;
-use ballast_api::ballast::v1::FollowStart;
-use ballast_archive::Error;
 use ballast_archive::catalogue::{Catalogue, Depth};
 use ballast_archive::documents::{self, ArchiveDocument, Lineage, TimelineDocument};
-use ballast_archive::layout::{ARCHIVE_DOCUMENT, Name, Object, Position, Writer};
+use ballast_archive::layout::{ARCHIVE_DOCUMENT, Name, Object, Writer};
+use ballast_archive::records::Record;
 use ballast_archive::report::Role;
-use ballast_archive::segment::{Segment, Tip};
-use ballast_archive::timeline::{Moment, Timeline};
+use ballast_archive::segment::Tip;
+use ballast_archive::timeline::Timeline;
 
-use super::status::Part;
-use super::{Archiver, Attached, Backoff, End, RETRY_PAUSE_MAX};
+use super::compare::{Compared, position};
+use super::{Archiver, Attached, End};
 use crate::archive::source::{Chunks, Source};
 
-/// Why a timeline begins.
-#[derive(Debug)]
-enum Break {
-    /// The history goes on, after a gap.
-    Gap(String),
-    /// The store has another history than the archive.
-    Diverged(&'static str),
-}
-
-/// Says how the store has left the history that ends at `tip`, if it has.
-pub(super) fn divergence(
-    lineage: &Lineage,
-    tip: &Tip,
-    start: &FollowStart,
-) -> Option<&'static str> {
-    let knows_both = !tip.digest.is_empty() && !start.digest.is_empty();
-    if lineage.cluster_id != ClusterId(start.cluster_id).to_string() {
-        Some("the store is another cluster")
-    } else if !position(start).reaches(tip.position) {
-        Some("the store was behind the archive, as after a restore or a loss of its data")
-    } else if knows_both && tip.digest != start.digest {
-        Some("the store had other records than the archive, as after a restore")
-    } else {
-        None
-    }
-}
-
-fn position(start: &FollowStart) -> Position {
-    Position {
-        revision: start.revision,
-        index: start.index,
-    }
+/// Where the store stands in the archive.
+enum Place<'a> {
+    /// At the end of this timeline.
+    End(&'a Timeline, Tip, Chunks),
+    /// In this timeline's history, after a gap.
+    Gap(&'a Timeline, String),
+    /// In no open history. The timeline is the one that it has left, if any.
+    Apart(Option<&'a Timeline>, Lineage, &'static str),
 }
 
 impl<S: Source> Archiver<'_, S> {
     /// Returns when this archiver is the one to write. `end` is how its last tenure ended.
-    pub(super) async fn attach(&self, mut end: End) -> Result<Attached> {
-        // The end of a timeline that has been watched, and has not moved.
-        let mut still = None;
+    pub(super) async fn attach(&self, end: End) -> Result<Attached> {
+        // The ends of timelines that have been watched, and have not moved.
+        let mut still = Vec::new();
         loop {
-            let bucket = &self.archive.bucket;
-            let load = async || Catalogue::load(bucket, Depth::Newest(1)).await;
+            let load = async || Catalogue::load(&self.archive.bucket, Depth::Newest(1)).await;
             let catalogue = self.patiently(load).await?;
-            if let End::SteppedBack(name) = end {
-                end = End::Broken;
-                if let Some(timeline) = catalogue.timeline(name) {
-                    still = self.watch(timeline, Role::Standby).await?;
-                    continue;
-                }
-            }
-            let Some(newest) = catalogue.newest(|_| true) else {
-                let reason = Break::Gap("the archive began".to_owned());
-                return self.begin(&catalogue, None, reason).await;
-            };
-            let (tip, flaw) = self.tip_of(newest).await?;
-            let (start, chunks) = self.follow(tip.position.revision).await;
-            let gap = |why: &str| Some(Break::Gap(why.to_owned()));
-            let reason = if let Some(why) = divergence(&newest.about.lineage, &tip, &start) {
-                Some(Break::Diverged(why))
-            } else if end == End::ProofFailed(newest.name()) {
-                gap("a proof failed")
-            } else if self.is_in_future(tip.time) {
-                gap("the clock stepped back")
-            } else if !start.continues && self.settings.interval.is_some() {
-                gap("the store was compacted past the archive's end")
-            } else {
-                flaw.map(Break::Gap)
-            };
-            let Some(reason) = reason else {
-                self.name_archive(&catalogue).await?;
-                return Ok(self.resume(newest, tip, chunks));
-            };
-            drop(chunks);
-            if still != newest.end() && self.may_advance(newest) {
-                let is_foreign = matches!(reason, Break::Diverged(_));
-                let role = if is_foreign {
-                    Role::Waiting
-                } else {
-                    Role::Standby
-                };
-                still = self.watch(newest, role).await?;
+            let place = self.find_place(&catalogue, end).await?;
+            let mut others = self.other_writers(&catalogue, &place, end).into_iter();
+            if let Some((busy, role)) =
+                others.find(|it| !still.contains(&(it.0.name(), it.0.end())))
+            {
+                drop(place);
+                still.extend(
+                    self.watch(busy, role)
+                        .await?
+                        .map(|end| (busy.name(), Some(end))),
+                );
                 continue;
             }
-            return self.begin(&catalogue, Some(newest), reason).await;
+            let begun = match place {
+                Place::End(timeline, tip, chunks) => {
+                    self.describe(&catalogue, &timeline.about.lineage).await?;
+                    return Ok(self.resume(timeline, tip, chunks));
+                }
+                Place::Gap(previous, why) => {
+                    let lineage = previous.about.lineage.clone();
+                    self.begin(&catalogue, Some(previous), lineage, why).await?
+                }
+                Place::Apart(previous, lineage, why) => {
+                    self.begin(&catalogue, previous, lineage, why.to_owned())
+                        .await?
+                }
+            };
+            if let Some(attached) = begun {
+                return Ok(attached);
+            }
         }
     }
 
-    /// Whether another archiver may still be writing to a timeline that is not to be replaced.
-    fn may_advance(&self, timeline: &Timeline) -> bool {
-        let own = self.status.update(|it| it.last_writer);
-        timeline.segments.last().map(|last| last.writer) != own
-            && !self
-                .settings
-                .replaces
-                .contains(&timeline.about.lineage.cluster_id)
-            && !timeline.advancing_for((self.now)()).is_zero()
+    async fn find_place<'a>(&self, catalogue: &'a Catalogue, end: End) -> Result<Place<'a>> {
+        let mut heads = catalogue.heads(|it| it.about.lineage != Lineage::unknown());
+        // A store that continues two histories has left the shorter one.
+        heads.sort_by_cached_key(|it| it.end().map(|end| end.position.revision));
+        let forked = match end {
+            End::Forked(name) => catalogue.timeline(name).map(|it| &it.about.lineage),
+            _ => None,
+        };
+        let (closed, mut is_encrypted) = (catalogue.closed(), false);
+        let (mut past, mut left) = (Vec::new(), None);
+        for head in heads.into_iter().rev() {
+            let (compared, lineage) = (self.compare(head).await?, &head.about.lineage);
+            is_encrypted |= compared.is_encrypted;
+            let why = if closed.contains(lineage) {
+                Some("the store's history had been replaced or released")
+            } else if forked == Some(lineage) {
+                Some("a copy of the store wrote to the same history")
+            } else {
+                compared.divergence
+            };
+            let is_same_cluster = lineage.cluster_id == compared.cluster_id();
+            match why {
+                None if compared.start.continues => return self.place_in(head, compared, end),
+                None => past.push(head),
+                Some(why) if is_same_cluster || left.is_none() => left = Some((head, why)),
+                Some(_) => {}
+            }
+        }
+        // A store that is compacted past the end of a history cannot be compared with it.
+        if let [head] = past[..] {
+            let compared = self.compare(head).await?;
+            if compared.divergence.is_none() {
+                return self.place_in(head, compared, end);
+            }
+        }
+        self.require_key(is_encrypted)?;
+        let cluster = ClusterId(self.follow(0).await.0.cluster_id).to_string();
+        let several = "the store was compacted past the ends of several histories";
+        let left = past.first().map(|head| (*head, several)).or(left);
+        let why = left.map_or("the archive began", |it| it.1);
+        let lineage = catalogue.new_lineage(&cluster);
+        Ok(Place::Apart(left.map(|it| it.0), lineage, why))
     }
 
-    /// Returns the end of a timeline, and why it cannot be continued from there, if it cannot.
-    async fn tip_of(&self, timeline: &Timeline) -> Result<(Tip, Option<String>)> {
-        let Moment { position, time } = timeline.end().expect("the timeline is not empty");
-        let listed = Tip::new(position, time, bytes::Bytes::new());
-        let mut is_encrypted = timeline.bases.last().is_some_and(|it| !it.keys.is_empty());
-        let last = timeline
-            .segments
-            .iter()
-            .max_by_key(|it| (it.to.revision, it.order()));
-        let found = match (last, self.settings.interval) {
-            (None, None) => (listed, None),
-            (None, Some(_)) => (
-                listed,
-                Some("the timeline before had no segments".to_owned()),
-            ),
-            (Some(_), None) => (listed, Some("only bases are taken from now on".to_owned())),
-            (Some(last), Some(_)) => {
-                let fetch =
-                    async || Segment::fetch(&self.archive.bucket, timeline.name(), *last).await;
-                let read = self.patiently(fetch).await.and_then(|segment| {
-                    is_encrypted |= segment.is_encrypted();
-                    segment.open(&self.archive.keys)?.finish()
+    fn place_in<'a>(&self, head: &'a Timeline, compared: Compared, end: End) -> Result<Place<'a>> {
+        self.require_key(compared.is_encrypted)?;
+        let gap = |why: &str| Place::Gap(head, why.to_owned());
+        Ok(if end == End::ProofFailed(head.name()) {
+            gap("a proof failed")
+        } else if self.is_in_future(compared.tip.time) {
+            gap("the clock stepped back")
+        } else if !compared.start.continues && self.settings.interval.is_some() {
+            gap("the store was compacted past the archive's end")
+        } else if let Some(flaw) = compared.flaw {
+            Place::Gap(head, flaw)
+        } else {
+            Place::End(head, compared.tip, compared.chunks)
+        })
+    }
+
+    fn require_key(&self, is_encrypted: bool) -> Result<()> {
+        ensure!(
+            !is_encrypted || self.archive.keys.encrypts(),
+            "{} is encrypted: give its key as --identity, or archive to another folder",
+            self.archive.bucket.uri("")
+        );
+        Ok(())
+    }
+
+    /// The timelines that must stand still before this archiver writes, and its role until then.
+    fn other_writers<'a>(
+        &self,
+        catalogue: &'a Catalogue,
+        place: &Place<'a>,
+        end: End,
+    ) -> Vec<(&'a Timeline, Role)> {
+        let own = self.status.update(|it| it.last_writer);
+        let may_advance = |it: &Timeline| {
+            it.segments.last().map(|last| last.writer) != own
+                && !it.advancing_for((self.now)()).is_zero()
+        };
+        let (head, has_gap) = match place {
+            Place::End(head, ..) => (*head, false),
+            Place::Gap(head, _) => (*head, true),
+            // A drill stays out of a live store's folder. With the same cluster ID, the other one
+            // may be the copy.
+            Place::Apart(_, lineage, _) => {
+                let (mut heads, replaced) =
+                    (catalogue.heads(|_| true), catalogue.predecessors(lineage));
+                heads.retain(|it| {
+                    let (other, cluster) = (&it.about.lineage, &it.about.lineage.cluster_id);
+                    let is_named =
+                        self.settings.replaces.contains(cluster) && !catalogue.is_spent(cluster);
+                    *cluster != lineage.cluster_id
+                        && !is_named
+                        && !replaced.contains(other)
+                        && may_advance(it)
                 });
-                match read {
-                    Ok(tip) => (tip, None),
-                    Err(error @ Error::Newer { .. }) => bail!(error),
-                    Err(error) => (
-                        listed,
-                        Some(format!("the last segment was unreadable: {error}")),
-                    ),
-                }
+                return heads.into_iter().map(|it| (it, Role::Waiting)).collect();
             }
         };
-        if is_encrypted && !self.archive.keys.encrypts() {
-            bail!(
-                "{} is encrypted: give its key as --identity, or archive to another folder",
-                self.archive.bucket.uri("")
-            );
-        }
-        Ok(found)
-    }
-
-    /// Tries the members in turn until one answers.
-    pub(super) async fn follow(&self, revision: i64) -> (FollowStart, Chunks) {
-        let mut backoff = Backoff::new(RETRY_PAUSE_MAX);
-        loop {
-            match self.source.follow(revision).await {
-                Ok(followed) => {
-                    self.status.resolve(Part::Store);
-                    return followed;
-                }
-                Err(error) => self.status.report(Part::Store, &error),
-            }
-            self.source.move_on();
-            backoff.pause().await;
-        }
+        let elder = match end {
+            End::SteppedBack(name) => catalogue.timeline(name),
+            _ => None,
+        };
+        let elder = elder.filter(|it| it.about.lineage == head.about.lineage);
+        let busy = Some(head).filter(|it| has_gap && may_advance(it));
+        (elder.into_iter().chain(busy).map(|it| (it, Role::Standby))).collect()
     }
 
     fn resume(&self, timeline: &Timeline, tip: Tip, chunks: Chunks) -> Attached {
@@ -191,37 +196,56 @@ impl<S: Source> Archiver<'_, S> {
         }
     }
 
-    async fn name_archive(&self, catalogue: &Catalogue) -> Result<()> {
+    /// Writes what the archive lacks of the store's name, its confirmations and its policy.
+    async fn describe(&self, catalogue: &Catalogue, own: &Lineage) -> Result<()> {
+        let (bucket, policy) = (&self.archive.bucket, self.settings.policy);
         if catalogue.store.is_none() {
             let store = self.settings.name.clone();
             let document = documents::encode(&ArchiveDocument { store });
-            let put = async || {
-                self.archive
-                    .bucket
-                    .put(ARCHIVE_DOCUMENT, document.clone())
-                    .await
+            let put = async || match bucket.put(ARCHIVE_DOCUMENT, document.clone()).await {
+                // Another archiver was quicker, or the document is damaged. No restore needs it.
+                Err(error) if error.is_locked() => Ok(()),
+                written => written,
             };
             self.patiently(put).await?;
+        }
+        let mut missing = catalogue.confirmations(own, &self.settings.replaces);
+        let keys = self.archive.keys.identity_fingerprints();
+        if catalogue.records.policy(own) != Some((policy, &keys)) {
+            let history = own.clone();
+            missing.push(Record::Policy {
+                history,
+                policy,
+                keys,
+            });
+        }
+        for record in &missing {
+            self.patiently(async || catalogue.records.add(bucket, record).await)
+                .await?;
         }
         Ok(())
     }
 
+    /// None if another store answers than the one that was compared.
     async fn begin(
         &self,
         catalogue: &Catalogue,
         previous: Option<&Timeline>,
-        reason: Break,
-    ) -> Result<Attached> {
+        lineage: Lineage,
+        reason: String,
+    ) -> Result<Option<Attached>> {
         let (start, chunks) = self.follow(0).await;
-        self.name_archive(catalogue).await?;
-        let cluster_id = ClusterId(start.cluster_id).to_string();
-        let own = catalogue.timelines.iter().map(|it| &it.about.lineage);
-        let own = own.filter(|it| it.cluster_id == cluster_id);
-        let generation = own.map(|it| it.generation).max();
-        let (generation, reason) = match reason {
-            Break::Gap(why) => (generation.unwrap_or(0), why),
-            Break::Diverged(why) => (generation.map_or(0, |last| last + 1), why.to_owned()),
+        let continued = previous.filter(|it| it.about.lineage == lineage);
+        let reaches = |it: &Timeline| {
+            it.end()
+                .is_some_and(|end| position(&start).reaches(end.position))
         };
+        if ClusterId(start.cluster_id).to_string() != lineage.cluster_id
+            || !continued.is_none_or(reaches)
+        {
+            return Ok(None);
+        }
+        self.describe(catalogue, &lineage).await?;
         let time = self.plausible(start.time_ms);
         let writer = Writer::new((self.now)());
         let about = TimelineDocument {
@@ -229,11 +253,8 @@ impl<S: Source> Archiver<'_, S> {
             release: env!("CARGO_PKG_VERSION").to_owned(),
             reason,
             previous: previous.and_then(|it| Some((it.name(), it.end()?.time))),
-            replaces: Vec::from_iter(catalogue.replaced_by(&cluster_id, &self.settings.replaces)),
-            lineage: Lineage {
-                cluster_id,
-                generation,
-            },
+            replaces: Vec::new(),
+            lineage,
         };
         let (key, document) = (Object::Timeline.key(about.name), documents::encode(&about));
         self.patiently(async || self.archive.bucket.put(&key, document.clone()).await)
@@ -245,13 +266,13 @@ impl<S: Source> Archiver<'_, S> {
         } else {
             tracing::info!(%timeline, revision = start.revision, "beginning the archive");
         }
-        Ok(Attached {
+        Ok(Some(Attached {
             about,
             writer,
             tip: Tip::new(position(&start), time, start.digest),
             chunks,
             base: None,
             bytes_since_base: 0,
-        })
+        }))
     }
 }

@@ -89,7 +89,9 @@ impl<S: Source> Tenure<'_, S> {
         let archiver = self.archiver;
         let (every, cluster_id) = (archiver.settings.base_every, &base.lineage.cluster_id);
         let pause = pause_after(base.name.time.as_second(), every, cluster_id);
-        let is_old = clock::between(base.name.time, (archiver.now)()) >= pause;
+        // A base has a member's time.
+        let behind = archiver.status.update(|it| it.clock_behind);
+        let is_old = clock::between(base.name.time, (archiver.now)()) >= pause + behind;
         let is_outgrown = self.bytes_since_base.get() > base.object_bytes.max(LOG_BYTES_MIN);
         let is_changed = base.keys != archiver.archive.keys.fingerprints()
             || base.note != archiver.settings.note;

@@ -97,6 +97,8 @@ fn metrics(status: &Status) -> String {
         ("last_passed_proof_timestamp_seconds", time(state.last_passed_proof), "When a proof last passed."),
         ("restore_seconds", it.restore_seconds, "How long the restore of that proof took."),
         ("retention_suspended", flag(it.is_retention_suspended), "Whether a failed proof stops retention."),
+        ("held", count(state.held), "Histories and keys whose last state waits for a person."),
+        ("clock_behind_seconds", count(it.clock_behind.as_secs()), "Of a member, if over a minute."),
         ("uploaded_bytes_total", count(it.uploaded_bytes), "Bases and segments that were uploaded."),
         ("timelines_total", count(it.timelines), "Timelines that this archiver began."),
         ("clock_corrections_total", count(it.clock_corrections), "Marks whose time was too far ahead."),
@@ -105,6 +107,7 @@ fn metrics(status: &Status) -> String {
         ("proofs_total{outcome=\"could_not_run\"}", count(it.proofs[2]), ""),
         ("failures_total{part=\"store\"}", count(it.store_failures), "Attempts that failed, by where."),
         ("failures_total{part=\"bucket\"}", count(it.bucket_failures), ""),
+        ("failures_total{part=\"prune\"}", count(it.prune_failures), ""),
     ]);
     let mut text = String::new();
     for (series, value, help) in series {

@@ -17,7 +17,7 @@ use futures::StreamExt as _;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::Instant;
 
-use super::attach::divergence;
+use super::compare::divergence;
 use super::status::Part;
 use super::{Backoff, End, RETRY_PAUSE_MAX, Tenure};
 use crate::archive::source::{Chunks, Source};

@@ -3,7 +3,7 @@
 //!     attach --> continues or begins a timeline --> a tenure:   log      revisions to segments
 //!      ^  |                                            |        bases    snapshots when due
 //!      |  `--> another advances it: watch --.          |        upkeep   proofs and retention
-//!      `------------------------------------+----------'        rivals   steps back for an elder
+//!      `------------------------------------+----------'        looks    what others have done
 //!
 //! Promises: all state is in the bucket, so every start, takeover and gap goes through `attach`.
 //! Failures of the store and of the bucket are reported and outlasted. Only an archive of a newer
@@ -11,9 +11,11 @@
 
 mod attach;
 mod bases;
+mod compare;
 pub(crate) mod http;
 mod log;
-mod rivals;
+mod looks;
+mod standby;
 pub(crate) mod status;
 mod upkeep;
 
@@ -53,6 +55,8 @@ pub(crate) struct Settings {
     pub(crate) note: Option<String>,
     /// Cluster IDs.
     pub(crate) replaces: Vec<String>,
+    /// What was probably meant otherwise. It is reported, and does not stop the archiving.
+    pub(crate) doubts: Vec<String>,
 }
 
 pub(crate) trait Prover {
@@ -86,8 +90,10 @@ enum End {
     /// The store does not continue the timeline, or the archiver is stopping.
     Broken,
     ProofFailed(Name),
-    /// An elder archiver writes to this timeline.
+    /// An older archiver writes to this timeline.
     SteppedBack(Name),
+    /// A copy of the store writes to this timeline's history.
+    Forked(Name),
 }
 
 /// The time in which one writer extends one timeline. Its loops run on one task.
@@ -150,6 +156,7 @@ impl<S: Source> Archiver<'_, S> {
             end: Cell::new(End::Broken),
             ended: stop.child_token(),
         };
+        self.status.resolve(Part::Folder);
         self.status.begin(Role::Active, &tenure.about);
         self.status
             .update(|it| it.last_writer = Some(tenure.writer));
@@ -165,7 +172,7 @@ impl<S: Source> Archiver<'_, S> {
             tokio::select! {
                 biased;
                 never = Box::pin(tenure.take_bases(attached.base)) => match never {},
-                never = Box::pin(tenure.mind_rivals()) => match never {},
+                never = Box::pin(tenure.keep_looking()) => match never {},
                 result = Box::pin(tenure.keep_up()) => result,
             }
         });
@@ -179,11 +186,11 @@ impl<S: Source> Archiver<'_, S> {
         log.and(others).map(|()| tenure.end.get())
     }
 
-    /// A member's time, unless it is far ahead: times never decrease, so that would last.
+    /// A member's time, unless it is far ahead: no later mark could then have an earlier one.
     fn plausible(&self, time_ms: i64) -> Timestamp {
         let (time, now) = (clock::at(time_ms), (self.now)());
         let is_ahead = clock::between(now, time) > CLOCK_SKEW_MAX;
-        self.status.note_clock(is_ahead);
+        self.status.note_clock_ahead(is_ahead);
         if is_ahead { now } else { time }
     }
 

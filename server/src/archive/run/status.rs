@@ -1,14 +1,15 @@
 //! Keeps what the archiver knows of its own work, for its log, its state and its metrics.
 //!
 //! Promises: health is the age of the newest point in the bucket, not that a process runs. A
-//! failure that repeats is logged once.
+//! failure that repeats is logged once. What needs a person, but does not keep the newest write
+//! from being restored, is a problem of a healthy archiver.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ballast_archive::catalogue::Catalogue;
 use ballast_archive::clock;
-use ballast_archive::documents::TimelineDocument;
+use ballast_archive::documents::{Lineage, TimelineDocument};
 use ballast_archive::layout::Writer;
 use ballast_archive::report::{Outcome, Proof, Role, State};
 use ballast_archive::timeline::{Moment, SILENCE_MAX};
@@ -30,6 +31,8 @@ pub(super) enum Part {
     Store,
     Folder,
     Base,
+    Contents,
+    Proof,
 }
 
 #[derive(Debug)]
@@ -49,7 +52,12 @@ pub(super) struct Facts {
     /// Timelines that were given up since the last proof that passed.
     pub(super) failed_timelines: u32,
     pub(super) is_retention_suspended: bool,
+    /// The history that `state` speaks of.
+    lineage: Option<Lineage>,
+    held: Vec<String>,
     is_clock_ahead: bool,
+    /// How far the member's clock was behind the archiver's; zero if by little.
+    pub(super) clock_behind: Duration,
     pub(super) bytes: u64,
     pub(super) queued_bytes: u64,
     pub(super) uploaded_bytes: u64,
@@ -57,6 +65,7 @@ pub(super) struct Facts {
     pub(super) clock_corrections: u64,
     pub(super) store_failures: u64,
     pub(super) bucket_failures: u64,
+    pub(super) prune_failures: u64,
     /// By `Outcome`.
     pub(super) proofs: [u64; 3],
     pub(super) restore_seconds: Option<f64>,
@@ -66,6 +75,7 @@ pub(super) struct Facts {
 pub(crate) struct Status {
     facts: Mutex<Facts>,
     lag_max: Duration,
+    doubts: Vec<String>,
     pub(super) base_every: Duration,
 }
 
@@ -79,6 +89,7 @@ impl Status {
         Self {
             facts: Mutex::new(facts),
             lag_max: silence + CLOCK_SKEW_MAX,
+            doubts: settings.doubts.clone(),
             base_every: settings.base_every,
         }
     }
@@ -95,7 +106,15 @@ impl Status {
             .map(|newest| clock::between(newest, now));
         let is_stuck = |problem: &Problem| problem.since.elapsed() >= PROBLEM_AGE_MAX;
         state.lag_seconds = lag.map(|lag| lag.as_secs_f64());
-        state.problem = facts.problems.values().next().map(|it| it.text.clone());
+        let failure = facts.problems.values().next().map(|it| it.text.clone());
+        let notices = [
+            &facts.held[..],
+            facts.clock_notice().as_slice(),
+            &self.doubts,
+        ]
+        .concat();
+        state.problem = failure.or_else(|| (!notices.is_empty()).then(|| notices.join(". Also: ")));
+        state.held = facts.held.len() as u64;
         state.healthy = matches!(state.role, Role::Active | Role::Standby)
             && lag.is_some_and(|lag| lag <= self.lag_max)
             && !facts.problems.values().any(is_stuck);
@@ -105,21 +124,52 @@ impl Status {
     pub(super) fn begin(&self, role: Role, timeline: &TimelineDocument) {
         let mut facts = self.facts.lock();
         facts.queued_bytes = 0;
-        let (state, cluster_id) = (&mut facts.state, Some(timeline.lineage.cluster_id.clone()));
-        let is_own = role != Role::Waiting;
-        if !is_own || state.cluster_id != cluster_id {
-            (state.restorable_to, state.revision) = (None, 0);
+        let own = (role != Role::Waiting).then(|| timeline.lineage.clone());
+        if facts.lineage != own {
+            let uri = std::mem::take(&mut facts.state.uri);
+            facts.state = State {
+                uri,
+                ..State::default()
+            };
         }
-        state.role = role;
-        state.timeline = is_own.then(|| timeline.name.to_string());
-        state.cluster_id = cluster_id.filter(|_| is_own);
+        // Only the active archiver surveys the archive.
+        if role != Role::Active {
+            facts.held.clear();
+        }
+        facts.problems.remove(&Part::Proof);
+        facts.state.role = role;
+        facts.state.timeline = own.as_ref().map(|_| timeline.name.to_string());
+        facts.state.cluster_id = own.as_ref().map(|it| it.cluster_id.clone());
+        facts.lineage = own;
     }
 
     /// The archive can be restored up to this moment.
     pub(super) fn reached(&self, moment: Moment) {
+        self.resolve(Part::Contents);
         let state = &mut self.facts.lock().state;
         state.restorable_to = Some(clock::round_up(moment.time));
         state.revision = moment.position.revision;
+    }
+
+    /// The newest point that was in the bucket can no longer be restored.
+    pub(super) fn lose_end(&self) {
+        let why = "objects that the newest point needs have gone from the bucket: look for a \
+                   lifecycle rule, or a file system that was mounted late";
+        self.report(Part::Contents, &anyhow::anyhow!(why));
+        let state = &mut self.facts.lock().state;
+        (state.restorable_from, state.restorable_to, state.revision) = (None, None, 0);
+    }
+
+    pub(super) fn note_proof(&self, has_failed: bool) {
+        if !has_failed {
+            return self.resolve(Part::Proof);
+        }
+        let last = self.update(|it| it.state.last_proof.clone());
+        let why = last.and_then(|proof| proof.message).unwrap_or_default();
+        self.report(
+            Part::Proof,
+            &anyhow::anyhow!("the archive failed its proof: {why}"),
+        );
     }
 
     pub(super) fn uploaded(&self, bytes: u64) {
@@ -133,7 +183,7 @@ impl Status {
         let mut facts = self.facts.lock();
         let is_buckets = part == Part::Bucket || error.is::<ballast_archive::bucket::BucketError>();
         facts.bucket_failures += u64::from(is_buckets);
-        facts.store_failures += u64::from(!is_buckets && part != Part::Folder);
+        facts.store_failures += u64::from(!is_buckets && matches!(part, Part::Store | Part::Base));
         let known = facts.problems.get(&part);
         let since = known.map_or(now, |it| it.since);
         let logged = known
@@ -159,7 +209,7 @@ impl Status {
         }
     }
 
-    pub(super) fn note_clock(&self, is_ahead: bool) {
+    pub(super) fn note_clock_ahead(&self, is_ahead: bool) {
         let mut facts = self.facts.lock();
         facts.clock_corrections += u64::from(is_ahead);
         if is_ahead && !facts.is_clock_ahead {
@@ -170,20 +220,44 @@ impl Status {
         facts.is_clock_ahead = is_ahead;
     }
 
+    pub(super) fn note_clock_behind(&self, behind: Duration) {
+        let mut facts = self.facts.lock();
+        let is_behind = behind > CLOCK_SKEW_MAX;
+        if is_behind && facts.clock_behind.is_zero() {
+            tracing::warn!(
+                ?behind,
+                "a member's clock is over a minute behind the archiver's; a restore to a time may hold later writes"
+            );
+        }
+        facts.clock_behind = if is_behind { behind } else { Duration::ZERO };
+    }
+
     pub(super) fn proved(&self, proof: Proof) {
         let mut facts = self.facts.lock();
         facts.last_attempt = Some(clock::monotonic());
         facts.count(proof);
     }
 
-    pub(super) fn surveyed(&self, catalogue: &Catalogue, now: Timestamp) {
+    /// Takes over what a whole listing says of the history `own` and its predecessors.
+    pub(super) fn surveyed(&self, whole: &Catalogue, own: &Lineage, now: Timestamp) {
+        let (held, mut catalogue) = (whole.held(own), whole.clone());
+        catalogue.retain_ancestry(own);
         let summary = catalogue.summary(now);
         let mut facts = self.facts.lock();
-        facts.bytes = summary.bytes;
+        for what in held.iter().filter(|it| !facts.held.contains(it)) {
+            tracing::warn!(
+                what,
+                "the archive keeps a last copy until a person releases it"
+            );
+        }
+        (facts.held, facts.bytes) = (held, whole.timelines.iter().map(|it| it.bytes).sum());
         let state = &mut facts.state;
         (state.restorable_from, state.gaps) = (summary.restorable_from, summary.gaps);
-        state.restorable_to = state.restorable_to.or(summary.restorable_to);
+        if catalogue.history(own).iter().any(|it| !it.bases.is_empty()) {
+            state.restorable_to = state.restorable_to.or(summary.restorable_to);
+        }
         let known = state.last_proof.as_ref().map(|proof| proof.time);
+        let known = known.filter(|time| clock::between(now, *time) <= CLOCK_SKEW_MAX);
         if let Some(passed) = catalogue.last_proof(|it| it == Outcome::Passed) {
             facts.state.last_passed_proof = Some(passed.time);
             facts.restore_seconds = Some(passed.restore_seconds);
@@ -198,6 +272,17 @@ impl Status {
 }
 
 impl Facts {
+    fn clock_notice(&self) -> Option<String> {
+        let how = match self.clock_behind.as_secs() {
+            _ if self.is_clock_ahead => "over a minute ahead of".to_owned(),
+            0 => return None,
+            seconds => format!("{seconds} seconds behind"),
+        };
+        Some(format!(
+            "a member's clock is {how} the archiver's, so a restore to a time may be off: set the clocks"
+        ))
+    }
+
     fn count(&mut self, proof: Proof) {
         let (revision, error) = (proof.revision, proof.message.as_deref());
         match proof.outcome {

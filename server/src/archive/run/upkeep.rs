@@ -1,7 +1,7 @@
 //! Has each base proved, and from time to time surveys the whole archive and prunes it.
 //!
 //! Promises: a failed proof stops retention, and ends the timeline so that a new one is taken from
-//! another member. A missing segment at the archive's end brings a new base.
+//! another member. A proof that kills the archiver is repeated ever more rarely.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,6 +11,8 @@ use ballast_archive::catalogue::{Catalogue, Depth};
 use ballast_archive::clock;
 use ballast_archive::report::Outcome;
 use ballast_archive::retention::{self, Suspended};
+use jiff::Timestamp;
+use tokio::time::Instant;
 
 use super::{End, Tenure};
 use crate::archive::source::Source;
@@ -21,6 +23,16 @@ const SURVEY_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// How long the second timeline in a row with a failed proof is kept. The time doubles: if the
 /// witness is the corrupt member, no new timeline helps.
 const FAILED_TIMELINE_MIN: Duration = Duration::from_mins(1);
+/// An archiver that starts with an unproved base waits this many times its age.
+const PAUSE_PER_AGE: u32 = 3;
+
+/// What a survey has found of the timeline's proofs.
+struct Surveyed {
+    /// None if it has no proof.
+    has_failed: Option<bool>,
+    /// The time of the newest base, if that has none.
+    unproved: Option<Timestamp>,
+}
 
 impl<S: Source> Tenure<'_, S> {
     /// Returns only when it has ended the tenure, or has found the work of a newer release.
@@ -28,16 +40,20 @@ impl<S: Source> Tenure<'_, S> {
         let (settings, status) = (&self.archiver.settings, &self.archiver.status);
         let period = (settings.base_every / 6).clamp(SURVEY_INTERVAL_MIN, SURVEY_INTERVAL_MAX);
         let began = clock::monotonic();
-        let (mut next_survey, mut has_failed) = (began + period, false);
+        let (mut next_survey, mut has_failed, mut next_proof) = (began + period, false, None);
         loop {
-            if self.is_unproved.get() {
-                has_failed = self.prove().await == Outcome::Failed;
+            if self.is_unproved.get() || next_proof.is_some_and(|at| at <= clock::monotonic()) {
+                (has_failed, next_proof) = (self.prove().await == Outcome::Failed, None);
             }
             if self.wants_survey.take() || has_failed || clock::monotonic() >= next_survey {
-                has_failed = self.survey().await?.unwrap_or(has_failed);
+                let found = self.survey().await?;
+                has_failed = found.has_failed.unwrap_or(has_failed);
                 next_survey = clock::monotonic() + period;
+                let unproved = found.unproved.filter(|_| settings.policy.needs_proof);
+                next_proof = unproved.map(|base| next_proof.unwrap_or(self.next_attempt(base)));
             }
-            let mut wake_at = next_survey;
+            status.note_proof(has_failed);
+            let mut wake_at = next_survey.min(next_proof.unwrap_or(next_survey));
             if has_failed {
                 let pause = match status.update(|it| it.failed_timelines).checked_sub(1) {
                     Some(doublings) => FAILED_TIMELINE_MIN * (1 << doublings.min(16)),
@@ -64,62 +80,74 @@ impl<S: Source> Tenure<'_, S> {
         outcome
     }
 
-    /// Returns whether the timeline's last proof has failed, if it has one.
-    async fn survey(&self) -> Result<Option<bool>> {
-        let (archiver, status) = (self.archiver, &self.archiver.status);
-        let load = async || Catalogue::load(&archiver.archive.bucket, Depth::Whole).await;
-        // Only what was in the bucket before the listing began can be missed in it.
-        let (had_base, uploaded) = (self.has_base.get(), *self.uploaded.borrow());
-        let mut catalogue = archiver.patiently(load).await?;
-        let own = catalogue.timeline(self.name());
-        let last_proof = own.and_then(|it| it.proofs.last());
-        let has_failed = last_proof.map(|(_, it)| it.proof.outcome == Outcome::Failed);
-        let reached = own.and_then(|it| it.stretches().pop());
-        if had_base && !reached.is_some_and(|it| it.end.position.reaches(uploaded.position)) {
-            tracing::warn!(timeline = %self.name(), "objects at the archive's end are missing; taking a new base");
-            self.has_base.set(false);
+    /// When to prove the base of this time again. An attempt that could not run is repeated after
+    /// each survey. One that was cut short may have taken the whole container with it.
+    fn next_attempt(&self, base: Timestamp) -> Instant {
+        let archiver = self.archiver;
+        let longest = archiver.settings.base_every.min(SURVEY_INTERVAL_MAX);
+        let age = clock::between(base, (archiver.now)());
+        match archiver.status.update(|it| it.last_attempt) {
+            Some(last) => last + longest / 12,
+            None => clock::monotonic() + longest.min(PAUSE_PER_AGE * age),
         }
-        // A proof that could not run, or that a restart cut short, is tried once for each survey.
-        let newest = own.and_then(|it| Some((it, it.bases.last()?.name)));
-        let is_unproved = newest.is_some_and(|(own, base)| own.outcome_of(base).is_none());
-        status.surveyed(&catalogue, (archiver.now)());
-        if self.prune(&mut catalogue).await {
-            status.surveyed(&catalogue, (archiver.now)());
-        }
-        let last = status.update(|it| it.last_attempt);
-        let is_fresh = last.is_some_and(|it| {
-            it.elapsed() < archiver.settings.base_every.min(SURVEY_INTERVAL_MAX) / 12
-        });
-        if is_unproved && archiver.settings.policy.needs_proof && !is_fresh {
-            return Ok(Some(self.prove().await == Outcome::Failed));
-        }
-        Ok(has_failed)
     }
 
-    /// Returns whether it has deleted something, which it then takes out of the catalogue.
-    async fn prune(&self, catalogue: &mut Catalogue) -> bool {
-        let (archiver, cluster) = (self.archiver, &self.about.lineage.cluster_id);
-        let clusters = catalogue.pruned_by(cluster, &archiver.settings.replaces);
-        let expired = retention::expired(catalogue, &clusters, archiver.settings.policy);
-        let is_suspended = matches!(expired, Err(Suspended::ProofFailed));
-        archiver
-            .status
-            .update(|it| it.is_retention_suspended = is_suspended);
-        let groups = expired.unwrap_or_default();
-        match retention::delete(&archiver.archive.bucket, &groups).await {
-            Ok(pruned) if pruned.deleted == 0 && pruned.refused.is_none() => false,
-            Ok(pruned) => {
-                let refused = pruned.refused.as_ref().map(ToString::to_string);
-                tracing::info!(objects = pruned.deleted, refused, "pruned the archive");
-                if refused.is_none() {
-                    catalogue.forget(&groups.concat().into_iter().collect::<BTreeSet<_>>());
-                }
-                true
-            }
-            Err(error) => {
-                tracing::warn!(%error, "failed to prune the archive; the next survey will retry");
-                false
+    async fn survey(&self) -> Result<Surveyed> {
+        let (archiver, lineage) = (self.archiver, &self.about.lineage);
+        let load = async || Catalogue::load(&archiver.archive.bucket, Depth::Whole).await;
+        let expected = self.expected();
+        let mut catalogue = archiver.patiently(load).await?;
+        let own = catalogue.timeline(self.name());
+        self.check_end(own, expected);
+        if catalogue.closed().contains(lineage) {
+            self.finish(End::Broken);
+        }
+        let last_proof = own.and_then(|it| it.proofs.last());
+        let newest = own.and_then(|it| Some((it, it.bases.last()?.name)));
+        let unproved = newest.filter(|(own, base)| own.outcome_of(*base).is_none());
+        let found = Surveyed {
+            has_failed: last_proof.map(|(_, it)| it.proof.outcome == Outcome::Failed),
+            unproved: unproved.map(|(_, base)| base.time),
+        };
+        if !self.ended.is_cancelled() {
+            archiver
+                .status
+                .surveyed(&catalogue, lineage, (archiver.now)());
+            if self.prune(&mut catalogue).await {
+                archiver
+                    .status
+                    .surveyed(&catalogue, lineage, (archiver.now)());
             }
         }
+        Ok(found)
+    }
+
+    /// Returns whether all that had expired is deleted, and taken out of the catalogue.
+    async fn prune(&self, catalogue: &mut Catalogue) -> bool {
+        let (archiver, status) = (self.archiver, &self.archiver.status);
+        let expired = retention::expired(catalogue, &self.about.lineage, archiver.settings.policy);
+        let is_suspended = matches!(expired, Err(Suspended::ProofFailed));
+        status.update(|it| it.is_retention_suspended = is_suspended);
+        let groups = expired.unwrap_or_default();
+        let pruned = retention::delete(&archiver.archive.bucket, &groups).await;
+        let (objects, failure) =
+            pruned.map_or_else(|it| (0, Some(it)), |it| (it.deleted, it.refused));
+        if objects > 0 {
+            tracing::info!(objects, "pruned the archive");
+        }
+        match failure {
+            None => {
+                catalogue.forget(&groups.concat().into_iter().collect::<BTreeSet<_>>());
+                return objects > 0;
+            }
+            Some(error) if error.is_locked() => {
+                tracing::info!(%error, "the bucket still protects objects that have expired");
+            }
+            Some(error) => {
+                status.update(|it| it.prune_failures += 1);
+                tracing::warn!(%error, "failed to prune the archive; the next survey will retry");
+            }
+        }
+        false
     }
 }

@@ -1,4 +1,5 @@
-//! A bucket in memory whose requests are slow, fail, or take effect and report a failure.
+//! A bucket in memory whose requests are slow, fail, or take effect and report a failure. It can
+//! also be write-once.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,14 +14,16 @@ use object_store::{
     ObjectStoreExt as _, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 use parking_lot::Mutex;
-use rand::Rng as _;
 use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
 
 #[derive(Debug)]
 pub(super) struct Faults {
     pub(super) rng: StdRng,
     /// The chance of each of the two kinds of failure.
     pub(super) chance: f64,
+    /// Nothing may be overwritten or deleted.
+    pub(super) is_locked: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -30,13 +33,36 @@ pub(super) struct FaultyBucket {
 }
 
 impl FaultyBucket {
+    pub(super) fn new(seed: u64) -> Self {
+        let faults = Faults {
+            rng: StdRng::seed_from_u64(seed),
+            chance: 0.0,
+            is_locked: false,
+        };
+        Self {
+            inner: Arc::new(InMemory::new()),
+            faults: Arc::new(Mutex::new(faults)),
+        }
+    }
+
+    /// Answers as Google Cloud Storage does under a retention policy.
+    async fn protect(&self, key: &Path) -> Result<()> {
+        let is_locked = self.faults.lock().is_locked;
+        if is_locked && self.inner.head(key).await.is_ok() {
+            let source = "status code: 403 Forbidden: <Code>RetentionPolicyNotMet</Code>".into();
+            let store = "memory";
+            return Err(object_store::Error::Generic { store, source });
+        }
+        Ok(())
+    }
+
     async fn disturb<T>(&self, request: impl Future<Output = Result<T>>) -> Result<T> {
         let failure = || object_store::Error::Generic {
             store: "memory",
             source: "an injected fault".into(),
         };
         let (delay, fails_before, fails_after) = {
-            let Faults { rng, chance } = &mut *self.faults.lock();
+            let Faults { rng, chance, .. } = &mut *self.faults.lock();
             let delay = Duration::from_millis(rng.random_range(1..40));
             (delay, rng.random_bool(*chance), rng.random_bool(*chance))
         };
@@ -60,6 +86,7 @@ impl fmt::Display for FaultyBucket {
 #[async_trait::async_trait]
 impl ObjectStore for FaultyBucket {
     async fn put_opts(&self, key: &Path, bytes: PutPayload, how: PutOptions) -> Result<PutResult> {
+        self.protect(key).await?;
         self.disturb(self.inner.put_opts(key, bytes, how)).await
     }
 
@@ -84,6 +111,7 @@ impl ObjectStore for FaultyBucket {
             let bucket = bucket.clone();
             async move {
                 let key = key?;
+                bucket.protect(&key).await?;
                 bucket.disturb(bucket.inner.delete(&key)).await?;
                 Ok(key)
             }

@@ -4,6 +4,7 @@
 //! `BALLAST_ARCHIVE_SEEDS=N` tries N seeds, and `BALLAST_ARCHIVE_SEED=S` begins at one.
 
 mod faulty_bucket;
+mod people;
 mod world;
 
 use std::collections::BTreeSet;
@@ -27,21 +28,17 @@ use ballast_archive::timeline::Timeline;
 use ballast_storage::mvcc::RestoreOptions;
 use ballast_storage::schema::Table;
 use futures::future::LocalBoxFuture;
-use object_store::memory::InMemory;
-use parking_lot::Mutex;
-use rand::SeedableRng as _;
-use rand::rngs::StdRng;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::copy::StoreCopy;
-use super::restore::{Start, rebuild, restore};
+use super::restore::{Plan, Start, rebuild, restore};
 use super::run::status::Status;
 use super::run::{Archiver, Prover, Settings};
 use super::{Archive, proof};
 use crate::offline::database;
 use crate::offline::target::Target;
-use faulty_bucket::{Faults, FaultyBucket};
+use faulty_bucket::FaultyBucket;
 use world::{State, World, keys_of};
 
 const TROUBLE: Duration = Duration::from_secs(150);
@@ -56,13 +53,7 @@ const POLICY: Policy = Policy {
 
 #[test]
 fn every_listed_point_restores_exactly_despite_faults_damage_and_pruning() {
-    let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
-    let (first, count) = (
-        number("BALLAST_ARCHIVE_SEED", 1_u64),
-        number("BALLAST_ARCHIVE_SEEDS", 2),
-    );
-    assert!(count > 0);
-    for seed in first..first + count {
+    for seed in seeds(2) {
         paused_runtime().block_on(Box::pin(async {
             let run = Run::new(seed);
             run.archive_under_faults().await;
@@ -79,8 +70,8 @@ fn a_clock_that_steps_ahead_and_back_leaves_the_newest_write_restorable() {
     paused_runtime().block_on(Box::pin(async {
         let run = Run::new(1);
         let steps = async {
-            for ahead in [Duration::ZERO, Duration::from_hours(24), Duration::ZERO] {
-                run.world.clock_ahead.set(ahead);
+            for ahead_ms in [0, 86_400_000, 0] {
+                run.world.clock.ahead_ms.set(ahead_ms);
                 let _ = timeout(Duration::from_secs(10), run.world.write()).await;
                 sleep(Duration::from_secs(10)).await;
             }
@@ -120,6 +111,16 @@ fn a_revision_of_several_chunks_crosses_a_thin_link() {
         let archived = segments.map(|it| it.to.revision).max();
         assert_eq!(archived, Some(run.world.store.view().revision()));
     }));
+}
+
+fn seeds(default_count: u64) -> std::ops::Range<u64> {
+    let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
+    let (first, count) = (
+        number("BALLAST_ARCHIVE_SEED", 1),
+        number("BALLAST_ARCHIVE_SEEDS", default_count),
+    );
+    assert!(count > 0);
+    first..first + count
 }
 
 fn paused_runtime() -> tokio::runtime::Runtime {
@@ -193,14 +194,10 @@ impl Prover for Run {
 
 impl Run {
     fn new(seed: u64) -> Self {
-        let (rng, chance) = (StdRng::seed_from_u64(seed), 0.0);
         Self {
             seed,
             world: World::new(seed),
-            faulty: FaultyBucket {
-                inner: Arc::new(InMemory::new()),
-                faults: Arc::new(Mutex::new(Faults { rng, chance })),
-            },
+            faulty: FaultyBucket::new(seed),
             scratch: tempfile::tempdir().unwrap(),
         }
     }
@@ -226,6 +223,7 @@ impl Run {
             name: "seeded".to_owned(),
             note: None,
             replaces: Vec::new(),
+            doubts: Vec::new(),
         };
         let archiver = Archiver {
             archive: archive_in(Arc::new(self.faulty.clone())),
@@ -450,6 +448,7 @@ impl Run {
                 &archive,
                 wish(Point::Revision(revision), Some(name)),
                 &data_dir,
+                (Start::Kept, false),
             )
             .await
             {
@@ -477,8 +476,8 @@ impl Run {
         let (archive, seed) = (self.copy(), self.seed);
         let before = load(&archive).await;
         let keep = Duration::from_secs(60) + self.seconds(60);
-        let clusters = ["c1".to_owned()].into();
-        let keys = retention::expired(&before, &clusters, Policy { keep, ..POLICY })
+        let own = &before.latest().unwrap().about.lineage;
+        let keys = retention::expired(&before, own, Policy { keep, ..POLICY })
             .unwrap()
             .concat();
         let end = intervals(&before).iter().map(|it| it.to).max().unwrap();
@@ -507,19 +506,19 @@ async fn restore_member(
     archive: &Archive,
     wish: Wish,
     data_dir: &Path,
+    (start, takes_over): (Start, bool),
 ) -> anyhow::Result<Restored> {
     let member = Target {
         data_dir: data_dir.to_owned(),
         member_id: MemberId(1),
         members: Vec::new(),
     };
-    restore(
-        archive,
-        wish,
-        Start::Kept,
-        &member,
-        RestoreOptions::default(),
-        None,
-    )
-    .await
+    let plan = Plan {
+        member: &member,
+        start,
+        options: &RestoreOptions::default(),
+        scratch: None,
+        takes_over,
+    };
+    restore(archive, wish, plan).await
 }

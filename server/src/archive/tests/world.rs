@@ -14,7 +14,10 @@ use ballast_api::mvccpb::KeyValue;
 use ballast_archive::clock;
 use ballast_storage::LogPosition;
 use ballast_storage::backend::EngineKind;
-use ballast_storage::mvcc::{DATA_TABLES, RangeOptions, Store, StoreOptions, WriteTxn};
+use ballast_storage::bolt::BoltFile;
+use ballast_storage::mvcc::{
+    DATA_TABLES, RangeOptions, RestoreOptions, Store, StoreOptions, WriteTxn, restore_with_progress,
+};
 use ballast_storage::schema::Table;
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, stream};
@@ -22,6 +25,7 @@ use jiff::Timestamp;
 use prost::Message as _;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
+use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 use crate::archive::source::{Base, Chunks, Source};
@@ -31,13 +35,37 @@ use crate::rpc::archive::feed::Feed;
 
 /// In 2021, so that the memory bucket's own clock is never the earlier one.
 const START_MS: i64 = 1_610_000_000_000;
-const CLUSTER_ID: u64 = 0xc1;
+pub(super) const CLUSTER_ID: u64 = 0xc1;
 
 pub(super) type Rows = BTreeMap<(u8, Bytes), Bytes>;
+
+/// The clock of stores and archivers.
+#[derive(Debug)]
+pub(super) struct Clock {
+    started: Instant,
+    /// How far it is wrong.
+    pub(super) ahead_ms: Cell<i64>,
+}
+
+impl Clock {
+    pub(super) fn start() -> Rc<Self> {
+        let (started, ahead_ms) = (clock::monotonic(), Cell::new(0));
+        Rc::new(Self { started, ahead_ms })
+    }
+
+    pub(super) fn true_time(&self) -> Timestamp {
+        clock::plus(clock::at(START_MS), self.started.elapsed())
+    }
+
+    pub(super) fn now(&self) -> Timestamp {
+        clock::at(self.true_time().as_millisecond() + self.ahead_ms.get())
+    }
+}
 
 /// The store after one log entry.
 #[derive(Debug)]
 pub(super) struct State {
+    /// The true one.
     pub(super) time: Timestamp,
     pub(super) revision: i64,
     pub(super) index: u64,
@@ -51,16 +79,15 @@ pub(super) struct World {
     /// The chance that a connection breaks at a chunk.
     pub(super) break_chance: Cell<f64>,
     pub(super) is_reachable: Cell<bool>,
-    /// How far the clocks of the store and of its archivers are wrong.
-    pub(super) clock_ahead: Cell<Duration>,
+    pub(super) clock: Rc<Clock>,
+    pub(super) cluster_id: u64,
     /// The time that a chunk takes for each of its bytes.
     pub(super) time_per_byte: Cell<Duration>,
     rng: RefCell<StdRng>,
     samples: Samples,
-    started: Instant,
     /// Each open feed has a clone.
     followers: Rc<()>,
-    _dir: tempfile::TempDir,
+    _dir: TempDir,
 }
 
 pub(super) fn keys_of(store: &Store) -> Vec<KeyValue> {
@@ -70,9 +97,18 @@ pub(super) fn keys_of(store: &Store) -> Vec<KeyValue> {
 
 impl World {
     pub(super) fn new(seed: u64) -> Rc<Self> {
-        let dir = tempfile::tempdir().unwrap();
+        Self::open(
+            seed,
+            tempfile::tempdir().unwrap(),
+            CLUSTER_ID,
+            Clock::start(),
+        )
+    }
+
+    /// `dir` is a member's data directory, or empty.
+    pub(super) fn open(seed: u64, dir: TempDir, cluster_id: u64, clock: Rc<Clock>) -> Rc<Self> {
         let store = Store::open(StoreOptions {
-            dir: dir.path().join("db"),
+            dir: dir.path().join("member/db"),
             engine: EngineKind::default(),
             value_cache_bytes: 8 << 20,
             engine_cache_bytes: 1 << 20,
@@ -86,11 +122,11 @@ impl World {
             history: RefCell::default(),
             break_chance: Cell::new(0.0),
             is_reachable: Cell::new(true),
-            clock_ahead: Cell::default(),
+            clock,
+            cluster_id,
             time_per_byte: Cell::default(),
             rng: RefCell::new(StdRng::seed_from_u64(seed)),
             samples: Samples::default(),
-            started: clock::monotonic(),
             followers: Rc::default(),
             _dir: dir,
         };
@@ -100,8 +136,7 @@ impl World {
     }
 
     pub(super) fn now(&self) -> Timestamp {
-        let elapsed = self.started.elapsed() + self.clock_ahead.get();
-        clock::plus(clock::at(START_MS), elapsed)
+        self.clock.now()
     }
 
     pub(super) fn below(&self, limit: u64) -> u64 {
@@ -115,7 +150,7 @@ impl World {
             rows.extend(own.map(|(key, value)| ((table.prefix(), key), value)));
         }
         self.history.borrow_mut().push(State {
-            time: self.now(),
+            time: self.clock.true_time(),
             revision: self.store.view().revision(),
             index: self.store.applied().index,
             keys: keys_of(&self.store),
@@ -135,18 +170,35 @@ impl World {
                 self.write_one();
             }
         };
-        let samples = async {
-            loop {
-                let view = self.store.view();
-                self.samples.add(Sample {
-                    time_ms: self.now().as_millisecond(),
-                    revision: view.revision(),
-                    compact_revision: view.compact_revision(),
-                });
-                sleep(Duration::from_secs(1)).await;
-            }
-        };
-        tokio::join!(biased; writes, samples);
+        tokio::join!(biased; writes, self.take_samples());
+    }
+
+    pub(super) async fn take_samples(&self) {
+        loop {
+            let view = self.store.view();
+            self.samples.add(Sample {
+                time_ms: self.now().as_millisecond(),
+                revision: view.revision(),
+                compact_revision: view.compact_revision(),
+            });
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    pub(super) fn put(&self, key: Bytes, value: Bytes) {
+        self.commit(|txn| drop(txn.put(key, value, 0).unwrap()));
+    }
+
+    pub(super) fn compact(&self) {
+        self.commit(|txn| drop(txn.compact(txn.revision())));
+    }
+
+    fn commit(&self, change: impl FnOnce(&mut WriteTxn<'_>)) {
+        let index = self.store.applied().index + 1;
+        let mut txn = self.store.begin(LogPosition { term: 1, index });
+        change(&mut txn);
+        txn.commit();
+        self.remember();
     }
 
     fn write_one(&self) {
@@ -196,11 +248,23 @@ impl World {
 
     /// Writes one revision that takes several chunks.
     pub(super) fn write_large(&self) {
-        let index = self.store.applied().index + 1;
-        let mut txn = self.store.begin(LogPosition { term: 1, index });
-        write_large(&mut txn, 8);
-        txn.commit();
-        self.remember();
+        self.commit(|txn| write_large(txn, 8));
+    }
+
+    /// Another store with the same log position and the same records.
+    pub(super) fn copy(&self, seed: u64) -> Rc<Self> {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, mut bytes) = (dir.path().join("snapshot"), Vec::new());
+        let mut snapshot = self.store.snapshot(&|| true).unwrap().unwrap();
+        while let Some(blob) = snapshot.next_chunk(1 << 20).unwrap() {
+            bytes.extend(blob);
+        }
+        std::fs::write(&file, bytes).unwrap();
+        let (file, db) = (BoltFile::open(&file).unwrap(), dir.path().join("member/db"));
+        restore_with_progress(&file, &db, &RestoreOptions::default(), &mut |_| ()).unwrap();
+        let copy = Self::open(seed, dir, self.cluster_id, Rc::clone(&self.clock));
+        copy.store.begin(self.store.applied()).commit();
+        copy
     }
 
     fn check_connection(&self, chance: f64) -> Result<()> {
@@ -231,7 +295,7 @@ impl Source for Rc<World> {
     async fn follow(&self, revision: i64) -> Result<(FollowStart, Chunks)> {
         self.check_connection(self.break_chance.get())?;
         let mut start = FollowStart {
-            cluster_id: CLUSTER_ID,
+            cluster_id: self.cluster_id,
             revision: self.store.view().revision(),
             index: self.store.applied().index,
             time_ms: self.now().as_millisecond(),
@@ -242,7 +306,8 @@ impl Source for Rc<World> {
         } else {
             (revision, 0)
         };
-        let Ok((feed, digest)) = Feed::open(&self.store, revision, since) else {
+        let opened = (revision <= start.revision).then(|| Feed::open(&self.store, revision, since));
+        let Some(Ok((feed, digest))) = opened else {
             return Ok((start, stream::empty().boxed_local()));
         };
         (start.continues, start.digest) = (true, digest);
@@ -289,7 +354,7 @@ impl Source for Rc<World> {
         self.check_connection(self.break_chance.get())?;
         let mut snapshot = self.store.snapshot(&|| true)?.unwrap();
         let start = BaseStart {
-            cluster_id: CLUSTER_ID,
+            cluster_id: self.cluster_id,
             ..describe(&snapshot, self.now().as_millisecond())
         };
         let mut blobs = Vec::new();

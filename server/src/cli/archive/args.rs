@@ -14,6 +14,7 @@ use ballast_archive::route::Wish;
 use ballast_text::duration;
 
 use crate::archive::Archive;
+use crate::archive::snapshot::Snapshot;
 use crate::cli::args::BadArgs;
 use crate::cli::connect::if_set;
 
@@ -100,6 +101,23 @@ impl ReadArgs {
         Keys::parse(&bytes, recipients).with_context(unusable)
     }
 
+    /// The snapshot that `location` names, if it names a file or an object.
+    pub(super) async fn snapshot(&self, location: &Location) -> Result<Option<Snapshot>> {
+        if let Some(path) = location.directory() {
+            return Ok(path.is_file().then(|| Snapshot::File(path.to_owned())));
+        }
+        let Some((folder, key)) = location.split() else {
+            return Ok(None);
+        };
+        // Credentials for an archive's folder alone may not ask about that name. Any other failure
+        // recurs when the folder is listed.
+        let bucket = self.bucket.open(&folder)?;
+        let bytes = bucket.with_patience(Duration::ZERO).size(key).await;
+        let bytes = bytes.ok().flatten().filter(|bytes| *bytes > 0);
+        Ok(bytes
+            .map(|bytes| Snapshot::Object(bucket.with_patience(PATIENCE), key.to_owned(), bytes)))
+    }
+
     pub(super) fn scratch_or_temp(&self) -> PathBuf {
         self.scratch_dir.clone().unwrap_or_else(std::env::temp_dir)
     }
@@ -141,21 +159,30 @@ impl PointArgs {
     }
 }
 
+/// What an archive keeps if nobody says otherwise.
+pub(super) const DEFAULT_POLICY: Policy = Policy {
+    keep: Duration::from_hours(7 * 24),
+    daily: 0,
+    weekly: 0,
+    needs_proof: true,
+};
+/// In place of a `--keep` that could mean two things.
+const KEEP_ALL: Duration = Duration::from_hours(3650 * 24);
+
 #[derive(Debug, clap::Args)]
 pub(super) struct RetentionArgs {
-    /// Every second of this window stays restorable.
+    /// Every second of this window stays restorable. An archiver's default is 7d.
     #[arg(long, env = if_set("BALLAST_ARCHIVE_KEEP"), hide_env = true)]
-    #[arg(value_name = "DURATION", default_value = "7d", value_parser = duration::lenient)]
-    keep: Duration,
+    #[arg(value_name = "DURATION", value_parser = keep)]
+    keep: Option<Keep>,
     /// One base stays for each of the last N days.
-    #[arg(long, env = if_set("BALLAST_ARCHIVE_KEEP_DAILY"), hide_env = true)]
-    #[arg(value_name = "N", default_value_t = 0)]
-    keep_daily: usize,
+    #[arg(long, env = if_set("BALLAST_ARCHIVE_KEEP_DAILY"), hide_env = true, value_name = "N")]
+    keep_daily: Option<usize>,
     /// One base stays for each of the last N weeks.
-    #[arg(long, env = if_set("BALLAST_ARCHIVE_KEEP_WEEKLY"), hide_env = true)]
-    #[arg(value_name = "N", default_value_t = 0)]
-    keep_weekly: usize,
-    /// Clusters that this store has replaced, so that their timelines expire too.
+    #[arg(long, env = if_set("BALLAST_ARCHIVE_KEEP_WEEKLY"), hide_env = true, value_name = "N")]
+    keep_weekly: Option<usize>,
+    /// Confirms that this store replaces these clusters, whose timelines then expire. Each ID
+    /// counts once.
     #[arg(long, env = if_set("BALLAST_ARCHIVE_REPLACES"), hide_env = true)]
     #[arg(value_name = "CLUSTER_ID", value_delimiter = ',', value_parser = cluster_id)]
     pub(super) replaces: Vec<String>,
@@ -165,14 +192,29 @@ pub(super) struct RetentionArgs {
     no_proofs: bool,
 }
 
+/// A duration, or why it is in doubt.
+#[derive(Clone, Debug)]
+struct Keep(Result<Duration, String>);
+
+fn keep(text: &str) -> Result<Keep, String> {
+    duration::lenient(text).map(|_| Keep(duration::retention(text)))
+}
+
 impl RetentionArgs {
-    pub(super) fn policy(&self) -> Policy {
+    /// `policy`, with the flags that were given.
+    pub(super) fn applied_to(&self, policy: Policy) -> Policy {
+        let keep = self.keep.clone().map(|keep| keep.0.unwrap_or(KEEP_ALL));
         Policy {
-            keep: self.keep,
-            daily: self.keep_daily,
-            weekly: self.keep_weekly,
-            needs_proof: !self.no_proofs,
+            keep: keep.unwrap_or(policy.keep),
+            daily: self.keep_daily.unwrap_or(policy.daily),
+            weekly: self.keep_weekly.unwrap_or(policy.weekly),
+            needs_proof: policy.needs_proof && !self.no_proofs,
         }
+    }
+
+    pub(super) fn doubt(&self) -> Option<String> {
+        let why = self.keep.clone()?.0.err()?;
+        Some(format!("--keep: {why}"))
     }
 }
 

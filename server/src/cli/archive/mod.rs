@@ -3,20 +3,22 @@
 mod args;
 pub(super) mod history;
 mod print;
+mod prover;
+mod prune;
 pub(super) mod restore;
 mod run;
 
 use std::path::PathBuf;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use ballast_archive::bucket::Location;
 use ballast_archive::layout::Name;
-use ballast_archive::{clock, discover, retention};
+use ballast_archive::{clock, discover};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 use crate::archive::{proof, restore::export};
 use crate::client;
-use args::{BucketArgs, PointArgs, ReadArgs, RetentionArgs};
+use args::{BucketArgs, PointArgs, ReadArgs};
 pub(super) use print::proof as print_proof;
 
 /// An archiver's proof yields the processor to a member on the same machine.
@@ -32,7 +34,9 @@ pub(super) enum Command {
     /// Proves a base and the changes around it by restoring them, and records the result.
     Verify(Verify),
     /// Deletes what has expired, as `run` does by itself.
-    Prune(Prune),
+    Prune(prune::Prune),
+    /// Lets a history expire that nobody has replaced, or what a lost key opens.
+    Release(prune::Release),
     /// Writes the store at a point to a snapshot file in etcd's format.
     Export(Export),
 }
@@ -53,7 +57,7 @@ pub(super) struct List {
 pub(super) struct Verify {
     /// The archive.
     url: Location,
-    /// The timeline. Defaults to the newest.
+    /// The timeline. Defaults to the latest.
     #[arg(long)]
     timeline: Option<Name>,
     /// The base, by its file's name up to the extension. Defaults to the newest.
@@ -67,19 +71,6 @@ pub(super) struct Verify {
     child: bool,
     #[command(flatten)]
     read: ReadArgs,
-}
-
-#[derive(Debug, clap::Args)]
-pub(super) struct Prune {
-    /// The archive.
-    url: Location,
-    /// Only print what would be deleted.
-    #[arg(long)]
-    dry_run: bool,
-    #[command(flatten)]
-    retention: RetentionArgs,
-    #[command(flatten)]
-    bucket: BucketArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -108,7 +99,8 @@ pub(super) fn run(command: &Command) -> Result<String> {
             Command::Run(args) => run::run(args).await.map(|()| String::new()),
             Command::List(args) => list(args).await,
             Command::Verify(args) => verify(args).await,
-            Command::Prune(args) => prune(args).await,
+            Command::Prune(args) => prune::prune(args).await,
+            Command::Release(args) => prune::release(args).await,
             Command::Export(args) => {
                 let archive = args.read.open(&args.url).await?;
                 let scratch = args.read.scratch_dir.as_deref();
@@ -143,38 +135,4 @@ async fn verify(args: &Verify) -> Result<String> {
         Err(error) => proof::could_not_run(&error, clock::now()),
     };
     print::proof(&proof, args.json)
-}
-
-/// Prunes for the cluster that wrote last.
-async fn prune(args: &Prune) -> Result<String> {
-    let bucket = args.bucket.open(&args.url)?;
-    let catalogue = discover::load_existing(&bucket).await?;
-    let Some(newest) = catalogue.newest(|it| !it.bases.is_empty()) else {
-        bail!(
-            "{} has no complete base, so nothing is deleted",
-            catalogue.uri
-        );
-    };
-    let cluster = &newest.about.lineage.cluster_id;
-    let clusters = catalogue.pruned_by(cluster, &args.retention.replaces);
-    let groups = match retention::expired(&catalogue, &clusters, args.retention.policy()) {
-        Ok(groups) => groups,
-        Err(why) => bail!(
-            "nothing is deleted, because {why}; `ballast archive verify` proves the newest base"
-        ),
-    };
-    if args.dry_run {
-        let keys = groups.concat();
-        let uris: String = keys.iter().map(|key| bucket.uri(key) + "\n").collect();
-        return Ok(format!("{uris}would delete {} objects\n", keys.len()));
-    }
-    let pruned = retention::delete(&bucket, &groups).await?;
-    let refused = pruned
-        .refused
-        .map(|why| format!("note: some stay until a later run: {why}\n"));
-    Ok(format!(
-        "deleted {} objects\n{}",
-        pruned.deleted,
-        refused.unwrap_or_default()
-    ))
 }

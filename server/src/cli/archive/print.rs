@@ -2,7 +2,7 @@
 //! characters escaped.
 
 use anyhow::{Result, bail};
-use ballast_archive::report::{Listing, Outcome, Proof, Restored, Source, Summary};
+use ballast_archive::report::{Listing, Outcome, Proof, Restored, Source, Standing, Summary};
 use ballast_text::escape_lines;
 use serde::Serialize;
 
@@ -25,6 +25,12 @@ pub(super) fn listing(listing: &Listing, uri: &str) -> String {
     if parts.is_empty() {
         parts.push(format!("{uri} holds no archive and no snapshot file\n"));
     }
+    parts.extend(
+        listing
+            .unreadable
+            .iter()
+            .map(|why| format!("warning: {why}\n")),
+    );
     escape_lines(&parts.join("\n"))
 }
 
@@ -45,10 +51,11 @@ fn summary(summary: &Summary) -> String {
         ),
     );
     for timeline in &summary.timelines {
-        let latest = if summary.latest.as_ref() == Some(&timeline.name) {
-            " (latest)"
-        } else {
-            ""
+        let latest = match timeline.standing {
+            _ if summary.latest.as_ref() == Some(&timeline.name) => " (latest)",
+            Standing::Open => "",
+            Standing::Replaced => " (replaced)",
+            Standing::Released => " (released)",
         };
         let (name, cluster) = (&timeline.name, &timeline.cluster_id);
         row(
@@ -132,9 +139,13 @@ pub(in crate::cli) fn restored(done: &str, restored: &Restored) -> String {
     let from = match restored.source {
         Source::Archive => format!("timeline {}", restored.timeline),
         Source::Directory => "the member's directory".to_owned(),
+        Source::Snapshot => "the snapshot".to_owned(),
     };
+    // A snapshot does not hold its time.
+    let time = (restored.source != Source::Snapshot).then(|| format!(" of {time}"));
+    let time = time.unwrap_or_default();
     let mut text = format!(
-        "{done} revision {revision} of {time}, from {from}: {keys} keys, {leases} leases, {users} \
+        "{done} revision {revision}{time}, from {from}: {keys} keys, {leases} leases, {users} \
          users\n"
     );
     text += "note: users, roles and passwords are those of that time, so a user who was deleted since \

@@ -1,4 +1,5 @@
-//! `ballast restore`: creates a member's data directory from an archive, or from a stopped member.
+//! `ballast restore`: creates a member's data directory from an archive, a snapshot or a stopped
+//! member.
 
 use std::path::{Path, PathBuf};
 
@@ -11,19 +12,22 @@ use ballast_storage::mvcc::RestoreOptions;
 
 use super::args::{PointArgs, ReadArgs};
 use super::print;
-use crate::archive::recover::{Rival, flag_for_all_hosts, recover};
-use crate::archive::restore::{Start, flags_for_all_hosts, restore};
+use crate::archive::recover::{CandidateArchive, flag_for_all_hosts, recover};
+use crate::archive::restore::{Plan, Start, flags_for_all_hosts, restore};
+use crate::archive::snapshot::{self, Snapshot};
 use crate::cli::args::{BadArgs, TargetArgs, storage_engine};
 use crate::client;
 use crate::offline::staging;
 use crate::offline::stopped::{Stopped, data_dir_at};
 use crate::offline::target::Target;
 
-/// Creates a data directory from an archive at any time that it holds, or from a stopped member
+/// Creates a data directory from an archive at any time, from a snapshot, or from a stopped member
 #[derive(Debug, clap::Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(in crate::cli) struct Args {
-    /// The archive: s3://BUCKET/FOLDER, gs://, az://, or a directory. Or the data directory of a
-    /// member that survived a lost quorum, which is only read.
+    /// An archive or a snapshot file, which may be packed or encrypted: s3://BUCKET/PATH, gs://,
+    /// az://, or a path. Or the data directory of a member that survived a lost quorum, which is
+    /// only read.
     #[arg(long, value_name = "URL")]
     from: Location,
     /// The survivor's WAL directory, if it is outside its data directory.
@@ -47,6 +51,12 @@ pub(in crate::cli) struct Args {
     #[arg(long, value_name = "REVISION", conflicts_with = "keep_revision")]
     #[arg(value_parser = clap::value_parser!(i64).range(0..1 << 62))]
     above: Option<i64>,
+    /// Record in the archive that the new store replaces the archived one. Not for a drill.
+    #[arg(long)]
+    take_over: bool,
+    /// Accept a snapshot with a missing or wrong hash, such as a copy of etcd's member/snap/db.
+    #[arg(long)]
+    skip_hash_check: bool,
     /// Disable authentication in the restored data. Users and roles are kept.
     #[arg(long)]
     disable_auth: bool,
@@ -76,86 +86,119 @@ pub(in crate::cli) fn run(args: &Args) -> Result<String> {
         None if args.keep_revision => Start::Kept,
         None => Start::Floor { above },
     };
+    let options = RestoreOptions {
+        engine: args.storage_engine,
+        disable_auth: args.disable_auth,
+        ..RestoreOptions::default()
+    };
+    let plan = Plan {
+        member: &member,
+        start,
+        options: &options,
+        scratch: args.read.scratch_dir.as_deref(),
+        takes_over: args.take_over,
+    };
     let survivor = args.from.directory().and_then(data_dir_at);
     let restored = client::runtime()?.block_on(async {
-        match survivor {
-            Some(dir) => args.recover(dir, start, &member).await,
-            None => args.restore(start, &member).await,
+        if let Some(dir) = survivor {
+            return args.recover(dir, plan).await;
+        }
+        ensure!(
+            args.or_archive.is_none() && args.source_wal_dir.is_none(),
+            "--or-archive and --source-wal-dir need a member's data directory as --from, but {} \
+             has no folder `member`",
+            args.from
+        );
+        match args.read.snapshot(&args.from).await? {
+            Some(snapshot) => args.restore_snapshot(&snapshot, plan).await,
+            None => args.restore(plan).await,
         }
     })?;
     if args.json {
         return Ok(print::json(&restored));
     }
-    let starts = format!(
-        "{} starts at revision {}",
-        member.data_dir.display(),
-        restored.start_revision
+    let (dir, revision) = (member.data_dir.display(), restored.start_revision);
+    let (starts, archiver) = (
+        format!("{dir} starts at revision {revision}"),
+        advice(&restored),
     );
     if survivor.is_some() {
-        return Ok(recovered(&restored, &starts));
+        let recovered = recovered(&restored);
+        return Ok(format!(
+            "{recovered}{starts}. Never start the old members again. {archiver}\n"
+        ));
     }
+    let drill = (restored.source == Source::Archive && !restored.is_confirmed)
+        .then(|| format!(" If this is a drill, do not archive it to {}.", args.from));
     Ok(format!(
-        "{}{starts}. If it replaces the original, stop that first, and give the archiver \
-         --replaces={}. If this is a drill, do not archive it to {}.\n",
+        "{}{starts}. If it replaces the original, stop that first. {archiver}{}\n",
         print::restored("restored", &restored),
-        restored.cluster_id,
-        args.from,
+        drill.unwrap_or_default(),
     ))
 }
 
+/// How the archive learns that the new store is the successor.
+fn advice(restored: &Restored) -> String {
+    match &restored.replaces[..] {
+        _ if restored.is_confirmed => "The archive has recorded it as the successor.".to_owned(),
+        [] => {
+            "Once it is archived, `ballast archive release` gives up an earlier history.".to_owned()
+        }
+        clusters => format!(
+            "As the successor, its archiver needs --replaces={}.",
+            clusters.join(",")
+        ),
+    }
+}
+
 impl Args {
-    fn options(&self) -> RestoreOptions {
-        RestoreOptions {
-            engine: self.storage_engine,
-            disable_auth: self.disable_auth,
-            ..RestoreOptions::default()
-        }
-    }
-
-    async fn restore(&self, start: Start, member: &Target) -> Result<Restored> {
-        ensure!(
-            self.or_archive.is_none() && self.source_wal_dir.is_none(),
-            "--or-archive and --source-wal-dir need a member's data directory as --from, but {} \
-             has no folder `member`",
-            self.from
-        );
+    async fn restore(&self, plan: Plan<'_>) -> Result<Restored> {
         let (archive, wish) = (self.read.open(&self.from).await?, self.point.wish());
-        let is_same_on_all = !matches!(start, Start::Floor { .. }) && self.point.is_absolute();
-        if member.members.len() > 1 && !is_same_on_all {
-            let flags = flags_for_all_hosts(&archive, wish, start).await?;
-            bail!(on_every_host(member, &flags));
+        let is_same_on_all = !matches!(plan.start, Start::Floor { .. }) && self.point.is_absolute();
+        if plan.member.members.len() > 1 && !is_same_on_all {
+            let scratch = self.read.scratch_or_temp();
+            let flags = flags_for_all_hosts(&archive, wish, plan.start, &scratch).await?;
+            bail!(on_every_host(plan.member, &flags));
         }
-        let scratch = self.read.scratch_dir.as_deref();
-        restore(&archive, wish, start, member, self.options(), scratch).await
+        restore(&archive, wish, plan).await
     }
 
-    async fn recover(&self, dir: &Path, start: Start, member: &Target) -> Result<Restored> {
+    async fn restore_snapshot(&self, snapshot: &Snapshot, plan: Plan<'_>) -> Result<Restored> {
         let wish = self.point.wish();
-        if wish.point != Point::Latest
-            || wish.timeline.is_some()
-            || (wish.writer.is_some() && self.or_archive.is_none())
-        {
+        if wish.point != Point::Latest || wish.timeline.is_some() || wish.writer.is_some() {
+            bail!(BadArgs(format!(
+                "{} is a snapshot, which holds one point: --at, --timeline and --writer need an \
+                 archive as --from",
+                self.from
+            )));
+        }
+        let (keys, checks_hash) = (self.read.keys(&[])?, !self.skip_hash_check);
+        let restored = snapshot::restore(snapshot, &keys, checks_hash, plan).await?;
+        restored.or_else(|flag| bail!(on_every_host(plan.member, &flag)))
+    }
+
+    async fn recover(&self, dir: &Path, plan: Plan<'_>) -> Result<Restored> {
+        let wish = self.point.wish();
+        let chooses = wish.timeline.is_some() || wish.writer.is_some();
+        if wish.point != Point::Latest || (chooses && self.or_archive.is_none()) {
             bail!(BadArgs(format!(
                 "{} is a member's data directory, which is restored to the end of its log: --at, \
                  --timeline and --writer need an archive as --from",
                 dir.display()
             )));
         }
-        staging::check_free(&member.data_dir)?;
+        staging::check_free(&plan.member.data_dir)?;
         let survivor = Stopped::open(dir, self.source_wal_dir.as_deref())?;
-        let rival = match &self.or_archive {
-            Some(location) => {
-                let archive = self.read.open(location).await;
-                Some(Rival::load(archive, &survivor, wish.writer).await?)
-            }
-            None => None,
-        };
-        if member.members.len() > 1 && matches!(start, Start::Floor { .. }) {
-            let flag = flag_for_all_hosts(&survivor, rival.as_ref(), start);
-            bail!(on_every_host(member, &flag));
+        let mut candidate = None;
+        if let Some(location) = &self.or_archive {
+            let (archive, scratch) = (self.read.open(location).await, self.read.scratch_or_temp());
+            candidate = Some(CandidateArchive::load(archive, &survivor, wish, &scratch).await?);
         }
-        let scratch = self.read.scratch_dir.as_deref();
-        recover(&survivor, rival, start, member, self.options(), scratch).await
+        if plan.member.members.len() > 1 && matches!(plan.start, Start::Floor { .. }) {
+            let flag = flag_for_all_hosts(&survivor, candidate.as_ref(), plan.start);
+            bail!(on_every_host(plan.member, &flag));
+        }
+        recover(&survivor, candidate, plan).await
     }
 }
 
@@ -167,21 +210,19 @@ fn on_every_host(member: &Target, flags: &str) -> String {
     )
 }
 
-fn recovered(restored: &Restored, starts: &str) -> String {
+fn recovered(restored: &Restored) -> String {
     let other = match (restored.source, restored.other_revision) {
         (Source::Archive, Some(revision)) => {
             format!("the archive is newer than the member, which ends at revision {revision}\n")
         }
-        (Source::Directory, Some(revision)) => {
+        (_, Some(revision)) => {
             format!("the archive is not newer: it ends at revision {revision}\n")
         }
         (_, None) => String::new(),
     };
     format!(
-        "{}{other}warning: writes after revision {} may have been acknowledged, and are lost\n\
-         {starts}. Never start the old members again. Give an archiver --replaces={}.\n",
+        "{}{other}warning: writes after revision {} may have been acknowledged, and are lost\n",
         print::restored("recovered", restored),
         restored.revision,
-        restored.cluster_id,
     )
 }

@@ -1,33 +1,30 @@
-//! `ballast archive run`: starts the archiver, starts it anew when its keys or credentials change,
-//! and runs its proofs as child processes, so that their memory and their failures are their own.
+//! `ballast archive run`: starts the archiver, and starts it anew when its keys or credentials
+//! change.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use ballast_archive::bucket::Location;
-use ballast_archive::layout::Name;
-use ballast_archive::report::Proof;
 use ballast_archive::timeline::IDLE_INTERVAL;
 use ballast_archive::{clock, keys};
 use ballast_text::duration;
-use futures::future::LocalBoxFuture;
-use futures::{FutureExt as _, TryFutureExt as _};
+use clap::Args as _;
+use rustix::fs::Mode;
 use sha2::{Digest as _, Sha256};
-use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use super::args::{ReadArgs, RetentionArgs};
+use super::args::{DEFAULT_POLICY, ReadArgs, RetentionArgs};
+use super::prover::ChildProver;
+use crate::archive::Archive;
 use crate::archive::run::status::Status;
-use crate::archive::run::{Archiver, Prover, Settings, http};
-use crate::archive::scratch::Scratch;
+use crate::archive::run::{Archiver, Settings, http};
 use crate::archive::source::Members;
-use crate::archive::{Archive, proof};
 use crate::cli::args::BadArgs;
 use crate::cli::connect::{ClientArgs, if_set};
+use crate::serve::tcp;
 use crate::signals;
 
 /// How long a stopping archiver tries to upload what it has read. The next one reads it again.
@@ -42,7 +39,8 @@ const TEXT_BYTES_MAX: usize = 256 << 10;
 pub(in crate::cli) struct Args {
     /// The store's own folder: s3://BUCKET/FOLDER, gs://, az://, or a directory.
     #[arg(long, value_name = "URL", env = if_set("BALLAST_ARCHIVE_TO"), hide_env = true)]
-    to: Location,
+    #[arg(value_parser = place)]
+    to: (Location, Option<String>),
     /// How often changes are uploaded, from 1s to 60s; off takes bases only.
     #[arg(long, env = if_set("BALLAST_ARCHIVE_INTERVAL"), hide_env = true)]
     #[arg(value_name = "DURATION", default_value = "5s", value_parser = interval)]
@@ -71,6 +69,30 @@ pub(in crate::cli) struct Args {
     read: ReadArgs,
     #[command(flatten)]
     client: ClientArgs,
+}
+
+/// Returns a doubt about it too.
+fn place(text: &str) -> Result<(Location, Option<String>), String> {
+    Ok((text.parse()?, Location::doubt(text)))
+}
+
+/// One sentence for each of `variables` that looks like a setting, but is none.
+fn unknown_variables(variables: impl Iterator<Item = String>) -> Vec<String> {
+    let command = Args::augment_args(clap::Command::new(""));
+    let flags = command.get_arguments().filter_map(clap::Arg::get_long);
+    let known: Vec<_> = flags
+        .map(|flag| flag.to_uppercase().replace('-', "_"))
+        .collect();
+    // Kubernetes sets these for a Service named ballast-archive.
+    let is_link = |name: &str| name.contains("PORT") || name.contains("SERVICE_");
+    let is_unknown = |name: &str| !known.iter().any(|it| it == name) && !is_link(name);
+    variables
+        .filter(|name| {
+            name.strip_prefix("BALLAST_ARCHIVE_")
+                .is_some_and(is_unknown)
+        })
+        .map(|name| format!("{name} is ignored: `ballast archive run --help` lists the settings"))
+        .collect()
 }
 
 /// Zero stands for off.
@@ -110,7 +132,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     let mut archive = args.open()?;
     let status = Arc::new(Status::new(archive.bucket.uri(""), &settings));
     if let Some(address) = args.listen {
-        let listener = TcpListener::bind(address).await;
+        let listener = tcp::listen_alone(address);
         let listener = listener.with_context(|| format!("listen on {address}"))?;
         tracing::info!(address = %listener.local_addr()?, "serving the archiver's state");
         tokio::spawn(http::serve(listener, Arc::clone(&status)));
@@ -119,7 +141,16 @@ pub(super) async fn run(args: &Args) -> Result<()> {
         tracing::warn!(
             "the archive is not encrypted, although it holds every secret of the store; give --identity"
         );
+        // For the files of an archive in a directory.
+        rustix::process::umask(Mode::RWXG | Mode::RWXO);
     }
+    for doubt in &settings.doubts {
+        tracing::warn!(doubt, "a setting of the archiver may not do what was meant");
+    }
+    let prover = ChildProver {
+        archive: &args.to.0,
+        read: &args.read,
+    };
     let mut signal = std::pin::pin!(signals::stop_signal()?);
     loop {
         let archiver = Archiver {
@@ -127,7 +158,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
             source: Members::new(async |first| args.client.connect_from(first).await),
             settings: settings.clone(),
             status: Arc::clone(&status),
-            prover: args,
+            prover: &prover,
             now: &clock::now,
         };
         let (stop, mut reloads) = (CancellationToken::new(), false);
@@ -160,16 +191,30 @@ impl Args {
             let why = "--recipient needs --identity: the archiver reads its own archive, to continue and to prove it";
             bail!(BadArgs(why.to_owned()));
         }
-        let url = self.to.to_string();
+        let url = self.to.0.to_string();
         let folder = url
             .trim_end_matches('/')
             .rsplit('/')
             .next()
             .unwrap_or_default();
+        let policy = self.retention.applied_to(DEFAULT_POLICY);
+        let variables = std::env::vars_os().map(|it| it.0.to_string_lossy().into_owned());
+        let mut doubts = unknown_variables(variables);
+        doubts.extend(self.to.1.as_ref().map(|why| format!("--to: {why}")));
+        doubts.extend(
+            self.retention
+                .doubt()
+                .map(|why| why + "; until then, nothing expires"),
+        );
+        if policy.keep < self.base_every {
+            let why = "--keep is shorter than --base-every, and a base stays until the next one is proved";
+            doubts.push(why.to_owned());
+        }
         Ok(Settings {
+            doubts,
             interval: Some(self.interval).filter(|interval| !interval.is_zero()),
             base_every: self.base_every,
-            policy: self.retention.policy(),
+            policy,
             name: self.name.clone().unwrap_or_else(|| folder.to_owned()),
             note: self.note.clone(),
             replaces: self.retention.replaces.clone(),
@@ -182,7 +227,7 @@ impl Args {
         let bucket = self
             .read
             .bucket
-            .create(&self.to)?
+            .create(&self.to.0)?
             .with_patience(Duration::ZERO);
         Ok(Archive { bucket, keys })
     }
@@ -222,57 +267,5 @@ impl Args {
                 return now;
             }
         }
-    }
-
-    async fn prove_in_child(&self, timeline: Name) -> Result<Proof> {
-        // Ours, so that it is removed even if the child is killed.
-        let scratch = Scratch::new(&self.read.scratch_or_temp())?;
-        // This name stays valid when a package upgrade replaces the program.
-        let mut command = tokio::process::Command::new("/proc/self/exe");
-        command
-            .arg0("ballast")
-            .args(["archive", "verify", "--child", "--json"]);
-        command.arg(format!("--timeline={timeline}"));
-        command.arg("--scratch-dir").arg(scratch.path());
-        let (read, bucket) = (&self.read, &self.read.bucket);
-        command.envs(
-            read.identity
-                .iter()
-                .map(|it| ("BALLAST_ARCHIVE_IDENTITY", it)),
-        );
-        command.envs(
-            bucket
-                .bucket_secrets
-                .iter()
-                .map(|it| ("BALLAST_ARCHIVE_BUCKET_SECRETS", it)),
-        );
-        command.envs(
-            bucket
-                .bucket_settings
-                .iter()
-                .map(|it| ("BALLAST_ARCHIVE_BUCKET_SETTINGS", it)),
-        );
-        command.arg("--").arg(self.to.to_string());
-        let output = command
-            .stdin(Stdio::null())
-            .kill_on_drop(true)
-            .output()
-            .await;
-        let output = output.context("cannot start the proof")?;
-        serde_json::from_slice(&output.stdout).map_err(|_| {
-            let stderr = String::from_utf8_lossy(&output.stderr);
-            let last = stderr.lines().rfind(|line| line.starts_with("Error: "));
-            let why = last.unwrap_or("it may have run out of memory");
-            anyhow::anyhow!("the proof's process ended with {}: {why}", output.status)
-        })
-    }
-}
-
-impl Prover for Args {
-    fn prove(&self, timeline: Name) -> LocalBoxFuture<'_, Proof> {
-        let failed = |error| proof::could_not_run(&error, clock::now());
-        self.prove_in_child(timeline)
-            .unwrap_or_else(failed)
-            .boxed_local()
     }
 }

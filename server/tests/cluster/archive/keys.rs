@@ -14,12 +14,12 @@ use super::{Archiver, assert_latest_is};
 use crate::harness::Cluster;
 
 /// Made by `age-keygen` for these tests.
-struct Key {
-    secret: &'static str,
+pub(super) struct Key {
+    pub(super) secret: &'static str,
     public: &'static str,
 }
 
-const OLD: Key = Key {
+pub(super) const OLD: Key = Key {
     secret: "AGE-SECRET-KEY-1DH34H379AKDJPXA3MYHHP4P6MQ6NED484PTLPNZL6XQ4K95V4MTSDTNCCC",
     public: "age1rrv2hf7z8c9dtlzcp6ppvrdl82e0l85mqxfan0z7k0xz9derg4as075ceh",
 };

@@ -1,12 +1,15 @@
 //! Tests the commands that read an archive: `restore`, `export`, `list` and `prune`.
 
 use std::fs;
+use std::io::Write as _;
 use std::time::Duration;
 
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 use ballast_archive::clock;
 use ballast_archive::floor::revision_floor;
+use ballast_archive::keys::Keys;
+use ballast_archive::pack::Packer;
 use ballast_archive::report::Outcome;
 use ballast_testkit::client::refused;
 use ballast_testkit::ports::free_port;
@@ -90,14 +93,77 @@ async fn a_restored_store_archives_beside_the_store_that_it_replaces() {
 }
 
 #[tokio::test]
-#[ignore = "waits until the archive is seen to be at rest"]
-async fn a_store_that_started_empty_is_not_taken_for_the_latest() {
-    let (bucket, empty) = (sample::copy(), Cluster::start(1, &[]).await);
-    let old = bucket.summary().timelines.remove(0);
-    let _archiver = Archiver::start(&bucket, &empty.members.all, &[NO_PROOFS]).await;
-    let choice = format!("--timeline={}", old.name);
-    bucket.refuses("restore --from=bucket", &["started empty", &choice]);
-    assert_eq!(bucket.restore(&choice).revision, LAST);
+async fn a_restore_that_takes_over_needs_no_flag_and_the_only_history_cannot_be_released() {
+    let bucket = sample::copy();
+    let (copy, restored) = bucket.start_copy("--at=revision:6 --take-over").await;
+    let release = format!("archive release bucket --timeline={}", restored.timeline);
+    bucket.refuses(&release, &["the only history"]);
+    assert_eq!(bucket.restore("").revision, LAST);
+    let flags = [NO_PROOFS, "--keep=6M", "--keep-weekly=8"];
+    let mut archiver = Archiver::start(&bucket, &copy.members.all, &flags).await;
+    let state = archiver.until("health", |it| it.healthy).await;
+    assert!(state.problem.unwrap().contains("months or minutes"));
+    assert_eq!(bucket.restore("").cluster_id, restored.new_cluster_id);
+
+    bucket.refuses("archive prune bucket --keep=6M", &["months or minutes"]);
+    assert!(
+        bucket
+            .run("archive prune bucket --keep=1ms")
+            .contains("deleted")
+    );
+    // The recorded policy has spared a weekly base.
+    let weekly = bucket.restore(&format!("--at=revision:{FIRST_BASE}"));
+    assert_eq!(weekly.timeline, restored.timeline);
+}
+
+#[tokio::test]
+async fn a_snapshot_in_any_packing_restores_by_the_same_rule() {
+    let bucket = sample::copy();
+    bucket.run("archive export bucket a.db");
+    let (secret, plain) = (
+        super::keys::OLD.secret,
+        fs::read(bucket.path("a.db")).unwrap(),
+    );
+    let mut packer =
+        Packer::new(Vec::new(), &Keys::parse(secret.as_bytes(), &[]).unwrap()).unwrap();
+    packer.write_all(&plain).unwrap();
+    fs::write(bucket.path("a.db.zst.age"), packer.finish().unwrap()).unwrap();
+    fs::write(bucket.path("cut.db"), &plain[..plain.len() - 32]).unwrap();
+    fs::write(bucket.path("key"), secret).unwrap();
+    for (flags, advice) in [
+        ("a.db.zst.age", "--identity is not given"),
+        ("a.db --at=10m-ago", "holds one point"),
+        ("cut.db", "has no hash"),
+    ] {
+        bucket.refuses(&format!("restore --data-dir=new --from={flags}"), &[advice]);
+        assert!(!bucket.path("new").exists());
+    }
+    let (archived, wanted) = bucket.start_copy("").await;
+    for flags in [
+        "a.db",
+        "a.db.zst.age --identity=key",
+        "cut.db --skip-hash-check",
+    ] {
+        let (copy, restored) = bucket.start_copy(&format!("--from={flags}")).await;
+        assert_eq!((restored.revision, restored.keys), (LAST, wanted.keys));
+        let (revision, keys) = all_keys(&copy.members[0]).await;
+        assert!(revision == restored.start_revision && revision > wanted.start_revision);
+        assert_eq!(keys, all_keys(&archived.members[0]).await.1);
+    }
+    let mut cluster = Cluster::prepare(3, &[]);
+    let refusal = fails(
+        &mut bucket.restore_member(&cluster, 0, "--from=a.db"),
+        &["3 members"],
+    );
+    let flags = format!(
+        "--from=a.db {}",
+        refusal.split_once("on every host: ").unwrap().1
+    );
+    for index in 0..3 {
+        succeeds(&mut bucket.restore_member(&cluster, index, &flags));
+        cluster.run(index, "new");
+    }
+    cluster.members[2].put_eventually("new", "v").await;
 }
 
 #[test]
@@ -157,7 +223,9 @@ fn a_listing_finds_archives_and_snapshot_files_below_a_folder() {
 #[test]
 fn pruning_needs_a_proof_and_leaves_the_window_and_the_base_before_it() {
     let (bucket, prune) = (sample::copy(), "archive prune bucket --keep=1ms");
-    bucket.refuses(prune, &["no base has passed a proof"]);
+    // As the archiver of release cc67d14 leaves it.
+    fs::remove_dir_all(bucket.object("records")).unwrap();
+    bucket.refuses(prune, &["recorded no policy", "no base has passed a proof"]);
     assert_eq!(bucket.verify("").outcome, Outcome::Passed);
     let ([first, second], before) = (sample::bases(&bucket), bucket.objects());
     let planned = bucket.run(&format!("{prune} --dry-run"));

@@ -178,7 +178,7 @@ async fn clone_of(data_dir: &Path) -> Cluster {
 }
 
 #[tokio::test]
-async fn a_drill_or_a_clone_does_not_archive_into_the_folder_of_the_live_original() {
+async fn beside_the_live_original_a_drill_waits_and_a_clone_gets_a_history_of_its_own() {
     let (mut original, bucket) = (Cluster::start(1, &[]).await, Bucket::new());
     original.stop(0).await;
     let clone = clone_of(&original.members[0].data_dir()).await;
@@ -189,20 +189,35 @@ async fn a_drill_or_a_clone_does_not_archive_into_the_folder_of_the_live_origina
     write_through(member, &mut archiver, "original").await;
     let (drill, _) = bucket.start_copy("").await;
 
-    for copy in [&drill.members[0], &clone.members[0]] {
-        for key in ["copy", "ahead", "of the original"] {
-            copy.put(key, "v").await.unwrap();
-        }
-        let mut intruder = Archiver::spawn(&bucket, [copy], &[NO_PROOFS]);
-        let state = intruder
-            .until("a role", |it| it.role != Role::Starting)
-            .await;
-        assert_eq!(state.role, Role::Waiting);
-        let (code, why) = intruder.get("/health").await.unwrap();
-        assert!(code == 503 && why.contains("another folder"), "{why}");
-    }
-    write_through(member, &mut archiver, "still the original").await;
+    let mut intruder = Archiver::spawn(&bucket, &drill.members.all, &[NO_PROOFS]);
+    let state = intruder
+        .until("a role", |it| it.role != Role::Starting)
+        .await;
+    assert_eq!(state.role, Role::Waiting);
+    let (code, why) = intruder.get("/health").await.unwrap();
+    assert!(code == 503 && why.contains("another folder"), "{why}");
+    drop(intruder);
     assert_unbroken(&bucket);
+
+    for key in ["copy", "ahead", "of the original"] {
+        clone.members[0].put(key, "v").await.unwrap();
+    }
+    let mut copys = Archiver::start(&bucket, &clone.members.all, &[NO_PROOFS]).await;
+    let state = copys.until("the other history", |it| it.held == 1).await;
+    assert!(state.healthy && state.problem.unwrap().contains("archive release"));
+    copys.stop().await;
+    archiver.stop().await;
+    let mut archiver = Archiver::spawn(&bucket, [member], &[NO_PROOFS]);
+    write_through(member, &mut archiver, "still the original").await;
+    let choice = format!("--timeline={}", state.timeline.unwrap());
+    let words = [
+        "needs a choice",
+        "2 keys at its end",
+        "3 keys at its end",
+        &choice,
+    ];
+    bucket.refuses("restore --from=bucket", &words);
+    bucket.run(&format!("archive release bucket {choice}"));
     assert_latest_is(&bucket, "", member).await;
 }
 

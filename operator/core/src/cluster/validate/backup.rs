@@ -90,7 +90,7 @@ fn archive(
         return None;
     };
     let mut seconds = |field: &str, text: Option<&str>, absent: u64, unreadable: u64| {
-        let why = match text.map(duration::lenient) {
+        let why = match text.map(duration::retention) {
             None => return absent,
             Some(Ok(duration)) if duration.as_secs() > 0 => return duration.as_secs(),
             Some(Ok(_)) => "must be at least a second".to_owned(),

@@ -418,6 +418,9 @@ mod tests {
         }
         let (blocks, covered) = take_neighbours(&mut table, &items).unwrap();
         let bytes: usize = blocks.iter().map(|block| block.bytes.len()).sum();
-        assert!(covered == 4 && bytes < 2 * RUN_BYTES_MAX, "{covered} {bytes}");
+        assert!(
+            covered == 4 && bytes < 2 * RUN_BYTES_MAX,
+            "{covered} {bytes}"
+        );
     }
 }

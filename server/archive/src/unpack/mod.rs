@@ -1,27 +1,40 @@
-//! Takes a snapshot out of the packing that the agent or another backup tool gave it.
+//! Takes a snapshot out of the packing that Ballast or another backup tool gave it.
 //!
 //! The content decides, not the name. Nothing but the one snapshot is written, and never to a path
 //! that the archive names. Memory is bounded by the decoders' windows, and disk use by the free
 //! space.
 
+mod zip;
+
 use std::fs::File;
 use std::io::{self, BufWriter, ErrorKind, Read, Seek, Write};
 use std::path::Path;
 
-use ballast_archive::pack::{self, UnpackError};
 use flate2::read::{MultiGzDecoder, ZlibDecoder};
 
-use super::identity::IdentityArgs;
-use super::{AgentError, io_error, zip};
-use crate::quantity::human;
+use crate::keys::Keys;
+use crate::pack::{self, UnpackError};
 
 /// Enough to recognise every format.
 const HEAD_BYTES: u64 = 512;
 const DATABASE_MAGIC: &[u8] = b"\xed\xda\x0c\xed";
 /// As in a compressed archive of compressed files, compressed again by an upload.
 const DEPTH_MAX: u32 = 4;
-/// The rest of the node's free disk is left to other pods.
+/// The rest of the free disk is left to others.
 const FREE_DISK_PERCENT: u64 = 75;
+
+#[derive(Debug, thiserror::Error)]
+pub enum FileError {
+    /// The file holds no snapshot.
+    #[error("{0}")]
+    Damaged(String),
+    /// A key, room or a working disk is missing, which says nothing about the file.
+    #[error("{0}")]
+    Lacking(String),
+}
+
+/// Reads the keys, or says why not. It is called only for a file that is encrypted.
+pub type ReadKeys<'a> = &'a dyn Fn() -> Result<Keys, String>;
 
 #[derive(Clone, Copy)]
 enum Format {
@@ -90,13 +103,13 @@ const MAGIC: [(usize, &[u8], Format); 18] = [
 ];
 
 /// Whether the file needs `unpack`. A file that is known to hold no snapshot is an error.
-pub(super) fn is_packed(path: &Path) -> Result<bool, AgentError> {
-    let refuse = |why: &str| Err(AgentError::Damaged(format!("{} {why}", path.display())));
+pub fn is_packed(path: &Path) -> Result<bool, FileError> {
+    let refuse = |why: &str| Err(FileError::Damaged(format!("{} {why}", path.display())));
     let mut file = match File::open(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return refuse("does not exist"),
-        opened => opened.map_err(io_error("open", path))?,
+        opened => opened.map_err(unreadable(path))?,
     };
-    match recognise(&mut file).map_err(io_error("read", path))?.0 {
+    match recognise(&mut file).map_err(unreadable(path))?.0 {
         Format::Database | Format::Unknown => Ok(false),
         Format::Other(what) => refuse(&format!("is not a snapshot: it is {what}")),
         Format::Age | Format::Gzip | Format::Zlib | Format::Zstd | Format::Tar | Format::Zip => {
@@ -105,15 +118,28 @@ pub(super) fn is_packed(path: &Path) -> Result<bool, AgentError> {
     }
 }
 
-/// Writes the snapshot in `packed` to `to`.
-pub(super) fn unpack(packed: &Path, to: &Path, identity: &IdentityArgs) -> Result<(), AgentError> {
-    let file = File::open(packed).map_err(io_error("open", packed))?;
-    let (format, _) = recognise(&mut &file).map_err(io_error("read", packed))?;
+fn unreadable(path: &Path) -> impl Fn(io::Error) -> FileError {
+    move |error| FileError::Lacking(format!("cannot read {}: {error}", path.display()))
+}
+
+/// Writes the snapshot in `packed` to `to`. `keys_name` says in a message where the keys are from.
+pub fn unpack(
+    packed: &Path,
+    to: &Path,
+    keys: ReadKeys<'_>,
+    keys_name: &str,
+) -> Result<(), FileError> {
+    let file = File::open(packed).map_err(unreadable(packed))?;
+    let (format, _) = recognise(&mut &file).map_err(unreadable(packed))?;
     let search = || {
         let out = File::create(to)?;
         let disk = rustix::fs::fstatvfs(&out)?;
         let room = disk.f_bavail.saturating_mul(disk.f_frsize) / 100 * FREE_DISK_PERCENT;
-        let mut search = Search::new(BufWriter::with_capacity(1 << 20, out), room, identity);
+        let mut search = Search::new(
+            BufWriter::with_capacity(1 << 20, out),
+            room,
+            (keys, keys_name),
+        );
         (&file).rewind()?;
         match format {
             Format::Zip => zip::each_file(&file, |name, content| search.visit(name, content, 1))?,
@@ -124,11 +150,10 @@ pub(super) fn unpack(packed: &Path, to: &Path, identity: &IdentityArgs) -> Resul
     search().map_err(|error| {
         let why = format!("{} cannot be unpacked: {error}", packed.display());
         let lacks = [ErrorKind::PermissionDenied, ErrorKind::StorageFull];
-        // A key, room or a working disk is missing, which says nothing about the file.
         if lacks.contains(&error.kind()) || error.raw_os_error().is_some() {
-            AgentError::Snapshot(why)
+            FileError::Lacking(why)
         } else {
-            AgentError::Damaged(why)
+            FileError::Damaged(why)
         }
     })
 }
@@ -150,14 +175,14 @@ fn recognise(content: &mut dyn Read) -> io::Result<(Format, Vec<u8>)> {
 struct Search<'a, W> {
     out: W,
     room: u64,
-    identity: &'a IdentityArgs,
+    identity: (ReadKeys<'a>, &'a str),
     found: Option<String>,
     /// What the last other file was, for the message if there is no database.
     other: Option<String>,
 }
 
 impl<'a, W: Write> Search<'a, W> {
-    fn new(out: W, room: u64, identity: &'a IdentityArgs) -> Self {
+    fn new(out: W, room: u64, identity: (ReadKeys<'a>, &'a str)) -> Self {
         Self {
             out,
             room,
@@ -197,13 +222,12 @@ impl<'a, W: Write> Search<'a, W> {
             let why = format!("it is encrypted with age, but {why}");
             io::Error::new(ErrorKind::PermissionDenied, why)
         };
-        let keys = self.identity.keys(&[]).map_err(locked)?;
+        let keys = (self.identity.0)().map_err(locked)?;
         match pack::decrypt(content, &keys) {
             Ok(mut plain) => self.visit(name, &mut plain, depth),
             Err(UnpackError::Unreadable(why)) => Err(io::Error::other(why)),
-            Err(UnpackError::NoKey | UnpackError::WrongKey) => {
-                Err(locked(format!("to no key of {}", self.identity.name())))
-            }
+            Err(UnpackError::NoKey) => Err(locked(format!("{} is not given", self.identity.1))),
+            Err(UnpackError::WrongKey) => Err(locked(format!("to no key of {}", self.identity.1))),
         }
     }
 
@@ -213,8 +237,9 @@ impl<'a, W: Write> Search<'a, W> {
             return Err(io::Error::other(why));
         }
         if io::copy(&mut content.take(self.room + 1), &mut self.out)? > self.room {
-            let room = human(self.room as i64);
-            let why = format!("the snapshot is larger than the {room} that the node has room for");
+            let mib = self.room >> 20;
+            let why =
+                format!("the snapshot is larger than the {mib} MiB that the disk has room for");
             return Err(io::Error::new(ErrorKind::StorageFull, why));
         }
         Ok(())
@@ -234,6 +259,8 @@ impl<'a, W: Write> Search<'a, W> {
 mod tests {
     use super::*;
 
+    const NO_KEYS: (ReadKeys<'_>, &str) = (&|| Ok(Keys::default()), "");
+
     fn database(length: usize) -> Vec<u8> {
         let mut bytes = vec![0; length];
         bytes[16..20].copy_from_slice(DATABASE_MAGIC);
@@ -246,10 +273,9 @@ mod tests {
 
     #[test]
     fn unpacking_stops_when_the_room_is_used_up() {
-        let identity = IdentityArgs::default();
-        let mut search = Search::new(Vec::new(), 4096, &identity);
+        let mut search = Search::new(Vec::new(), 4096, NO_KEYS);
         let error = search.visit("a", &mut &pack(&database(1 << 20))[..], 0);
-        assert!(error.unwrap_err().to_string().contains("4.0 KiB"));
+        assert!(error.unwrap_err().to_string().contains("has room for"));
         assert_eq!(search.out.len(), 4097);
     }
 
@@ -257,8 +283,7 @@ mod tests {
     fn packings_are_followed_only_to_a_fixed_depth() {
         for (depth, found) in [(DEPTH_MAX, true), (DEPTH_MAX + 1, false)] {
             let packed = (0..depth).fold(database(512), |bytes, _| pack(&bytes));
-            let identity = IdentityArgs::default();
-            let mut search = Search::new(Vec::new(), 4096, &identity);
+            let mut search = Search::new(Vec::new(), 4096, NO_KEYS);
             search.visit("a", &mut &packed[..], 0).unwrap();
             assert_eq!(search.finish().is_ok(), found);
         }

@@ -1,0 +1,179 @@
+//! `ballast archive prune` and `release`: delete what has expired, and let a last copy expire.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use ballast_archive::bucket::Location;
+use ballast_archive::catalogue::Catalogue;
+use ballast_archive::discover;
+use ballast_archive::documents::Lineage;
+use ballast_archive::layout::Name;
+use ballast_archive::records::Record;
+use ballast_archive::retention::{self, Group};
+use ballast_text::escape_lines;
+
+use super::args::{BucketArgs, DEFAULT_POLICY, RetentionArgs};
+use crate::cli::args::BadArgs;
+use crate::cli::output::print_error;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "A flag that is not given has the value that the archiver has recorded.")]
+pub(in crate::cli) struct Prune {
+    /// The archive.
+    url: Location,
+    /// Only print what would be deleted.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    retention: RetentionArgs,
+    #[command(flatten)]
+    bucket: BucketArgs,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(group(clap::ArgGroup::new("what").required(true).args(["timeline", "key"])))]
+pub(in crate::cli) struct Release {
+    /// The archive.
+    url: Location,
+    /// Give up the history that has this timeline.
+    #[arg(long)]
+    timeline: Option<Name>,
+    /// Give up what only this key opens: a public key, as `ballast archive list` prints it.
+    #[arg(long, value_name = "AGE_KEY")]
+    key: Option<String>,
+    #[command(flatten)]
+    bucket: BucketArgs,
+}
+
+pub(super) async fn prune(args: &Prune) -> Result<String> {
+    if let Some(why) = args.retention.doubt() {
+        bail!(BadArgs(why));
+    }
+    let bucket = args.bucket.open(&args.url)?;
+    let mut catalogue = discover::load_existing(&bucket).await?;
+    for record in confirmations(&catalogue, &args.retention.replaces)? {
+        if !args.dry_run {
+            catalogue.records.add(&bucket, &record).await?;
+        }
+        catalogue.records.all.push(record);
+    }
+    let groups = expired(&catalogue, &args.retention)?;
+    if args.dry_run {
+        let keys = groups.concat();
+        let uris: String = keys.iter().map(|key| bucket.uri(key) + "\n").collect();
+        return Ok(format!("{uris}would delete {} objects\n", keys.len()));
+    }
+    let pruned = retention::delete(&bucket, &groups).await?;
+    let done = format!("deleted {} objects", pruned.deleted);
+    match pruned.refused {
+        None => Ok(done + "\n"),
+        Some(why) if why.is_locked() => Ok(format!(
+            "{done}\nnote: some stay until a later run: {why}\n"
+        )),
+        Some(why) => bail!("{done}, but {why}"),
+    }
+}
+
+/// What `--replaces` confirms for the one open history that it does not name.
+fn confirmations(catalogue: &Catalogue, replaces: &[String]) -> Result<Vec<Record>> {
+    let mut others = catalogue.candidates();
+    others.retain(|it| !replaces.contains(&it.about.lineage.cluster_id));
+    match others[..] {
+        _ if replaces.iter().all(|it| catalogue.is_spent(it)) => Ok(Vec::new()),
+        [successor] => Ok(catalogue.confirmations(&successor.about.lineage, replaces)),
+        _ => bail!(
+            "--replaces does not leave exactly one history as the successor; `ballast archive \
+             release` gives one up"
+        ),
+    }
+}
+
+/// For each open history, by its own policy.
+fn expired(catalogue: &Catalogue, flags: &RetentionArgs) -> Result<Vec<Group>> {
+    let heads = catalogue.heads(|it| !it.bases.is_empty());
+    let (mut groups, mut suspended) = (Vec::new(), Vec::new());
+    for head in &heads {
+        let own = &head.about.lineage;
+        let recorded = catalogue.records.policy(own).map(|it| it.0);
+        let policy = flags.applied_to(recorded.unwrap_or(DEFAULT_POLICY));
+        if recorded.is_none() {
+            print_error(&format!(
+                "warning: the archiver of timeline {} has recorded no policy, so this keeps {} \
+                 hours, {} daily and {} weekly bases; give the archiver's --keep flags",
+                head.name(),
+                policy.keep.as_secs() / 3600,
+                policy.daily,
+                policy.weekly
+            ));
+        }
+        match retention::expired(catalogue, own, policy) {
+            Ok(own) => groups.extend(own),
+            Err(why) => suspended.push(why),
+        }
+    }
+    match suspended.first() {
+        None if heads.is_empty() => bail!(
+            "{} has no complete base, so nothing is deleted",
+            catalogue.uri
+        ),
+        Some(why) if suspended.len() == heads.len() => bail!(
+            "nothing is deleted, because {why}; `ballast archive verify` proves the newest base"
+        ),
+        _ => {}
+    }
+    // A released history expires for each of the open ones.
+    let mut seen = BTreeSet::new();
+    groups.retain(|group: &Group| seen.insert(group.clone()));
+    Ok(groups)
+}
+
+pub(super) async fn release(args: &Release) -> Result<String> {
+    let bucket = args.bucket.open(&args.url)?;
+    let catalogue = discover::load_existing(&bucket).await?;
+    let (record, what) = match (args.timeline, args.key.as_deref().map(str::trim)) {
+        (Some(name), _) => {
+            let lineage = releasable(&catalogue, name)?;
+            let names = catalogue
+                .history(lineage)
+                .into_iter()
+                .map(|it| it.name().to_string());
+            let what = format!("the timelines {}", names.collect::<Vec<_>>().join(", "));
+            (Record::Released(lineage.clone()), what)
+        }
+        (None, key) => {
+            let bases = catalogue.timelines.iter().flat_map(|it| &it.bases);
+            let is_meant = |known: &&String| key.is_some_and(|key| key.starts_with(known.as_str()));
+            // The text is not repeated: it may be a secret key.
+            let key = bases.flat_map(|it| &it.keys).find(is_meant).context(
+                "no base is encrypted to that key; `ballast archive list` prints the public keys",
+            )?;
+            (
+                Record::KeyReleased(key.clone()),
+                format!("what only {key} opens"),
+            )
+        }
+    };
+    if !catalogue.records.all.contains(&record) {
+        catalogue.records.add(&bucket, &record).await?;
+    }
+    Ok(escape_lines(&format!(
+        "released {what}. Nothing is deleted before it leaves the window of --keep.\n"
+    )))
+}
+
+fn releasable(catalogue: &Catalogue, name: Name) -> Result<&Lineage> {
+    let uri = &catalogue.uri;
+    let missing =
+        || format!("{uri} has no timeline {name}; `ballast archive list` names those it has");
+    let lineage = &catalogue
+        .timeline(name)
+        .with_context(missing)?
+        .about
+        .lineage;
+    let mut open = catalogue.heads(|it| !it.bases.is_empty()).into_iter();
+    ensure!(
+        open.any(|it| it.about.lineage != *lineage),
+        "timeline {name} belongs to the only history that may be the store's, so it stays"
+    );
+    Ok(lineage)
+}
