@@ -1,7 +1,7 @@
 //! Chooses the timeline that holds a time or a revision.
 //!
-//! Promises: where two histories could be meant, the user chooses. A timeline that spans a time only
-//! because a clock jumped does not answer for it.
+//! Promises: where two histories could be meant, the user chooses. A timeline that spans a time
+//! only because a clock jumped does not answer for it.
 
 use jiff::Timestamp;
 

@@ -91,7 +91,8 @@ pub fn expired(
     }
     let history = catalogue.history(own);
     let last_proof = history.iter().rev().find_map(|it| it.proofs.last());
-    if policy.needs_proof && last_proof.is_some_and(|it| it.1.proof.outcome == Outcome::Failed) {
+    let has_failed = last_proof.is_some_and(|it| it.1.proof.outcome == Outcome::Failed);
+    if policy.needs_proof && has_failed {
         return Err(Suspended::ProofFailed);
     }
     let until = history.last().and_then(|it| it.end()).map(|end| end.time);
@@ -102,7 +103,11 @@ pub fn expired(
     );
     let mut own_bases = sound_bases(&history);
     let proved = (own_bases.iter()).rposition(|it| it.has_passed || !policy.needs_proof);
-    let proved = proved.ok_or(Suspended::NothingProved)?;
+    let proved = proved.ok_or(if has_failed {
+        Suspended::ProofFailed
+    } else {
+        Suspended::NothingProved
+    })?;
     let (proved_at, unproved) = (own_bases[proved].date, own_bases.split_off(proved + 1));
     let mut sound = sound_bases(&timelines);
     sound.append(&mut own_bases);
@@ -116,7 +121,8 @@ pub fn expired(
         return Ok(Vec::new());
     };
     let locked = catalogue.locked_bases(own);
-    let mut spared = daily_and_weekly(&Vec::from_iter(sound.iter().chain(&unproved)), policy);
+    let all: Vec<_> = sound.iter().chain(&unproved).collect();
+    let mut spared = daily_and_weekly(&all, policy);
     spared.extend(locked.iter().map(|base| base.name));
 
     let (mut bases, mut rest) = (Vec::new(), Vec::new());

@@ -1,8 +1,8 @@
 //! Finds the history that the store continues, and resumes its timeline or begins one.
 //!
-//! Promises: a history is continued only by the store that it holds, and that store never waits for
-//! another. Any other store gets a history of its own, which replaces none unless a person has said
-//! so. Nothing is written in plain text into an encrypted archive.
+//! Promises: a history is continued only by the store that it holds, and neither that store nor a
+//! confirmed successor waits for another. Any other store gets a history of its own, which replaces
+//! none unless a person has said so. Nothing is written in plain text into an encrypted archive.
 
 use anyhow::{Result, ensure};
 use ballast_api::ClusterId;
@@ -153,19 +153,15 @@ impl<S: Source> Archiver<'_, S> {
         let (head, has_gap) = match place {
             Place::End(head, ..) => (*head, false),
             Place::Gap(head, _) => (*head, true),
+            Place::Apart(_, lineage, _) if self.is_confirmed(catalogue, lineage) => {
+                return Vec::new();
+            }
             // A drill stays out of a live store's folder. With the same cluster ID, the other one
             // may be the copy.
             Place::Apart(_, lineage, _) => {
-                let (mut heads, replaced) =
-                    (catalogue.heads(|_| true), catalogue.predecessors(lineage));
+                let mut heads = catalogue.heads(|_| true);
                 heads.retain(|it| {
-                    let (other, cluster) = (&it.about.lineage, &it.about.lineage.cluster_id);
-                    let is_named =
-                        self.settings.replaces.contains(cluster) && !catalogue.is_spent(cluster);
-                    *cluster != lineage.cluster_id
-                        && !is_named
-                        && !replaced.contains(other)
-                        && may_advance(it)
+                    it.about.lineage.cluster_id != lineage.cluster_id && may_advance(it)
                 });
                 return heads.into_iter().map(|it| (it, Role::Waiting)).collect();
             }
@@ -177,6 +173,17 @@ impl<S: Source> Archiver<'_, S> {
         let elder = elder.filter(|it| it.about.lineage == head.about.lineage);
         let busy = Some(head).filter(|it| has_gap && may_advance(it));
         (elder.into_iter().chain(busy).map(|it| (it, Role::Standby))).collect()
+    }
+
+    /// Whether a person has named this new history as a successor, in the archive or by a flag.
+    fn is_confirmed(&self, catalogue: &Catalogue, own: &Lineage) -> bool {
+        let is_named = |other: &Timeline| {
+            let cluster = &other.about.lineage.cluster_id;
+            *cluster != own.cluster_id
+                && self.settings.replaces.contains(cluster)
+                && !catalogue.is_spent(cluster)
+        };
+        !catalogue.predecessors(own).is_empty() || catalogue.timelines.iter().any(is_named)
     }
 
     fn resume(&self, timeline: &Timeline, tip: Tip, chunks: Chunks) -> Attached {

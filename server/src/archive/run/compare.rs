@@ -72,7 +72,7 @@ impl<S: Source> Archiver<'_, S> {
         if let Some(last) = last {
             let fetch =
                 async || match Segment::fetch(&self.archive.bucket, timeline.name(), *last).await {
-                    // Another user may have written it. That must not keep this archiver from its work.
+                    // Another user may have written it, which must not stop this archiver.
                     Err(error) if error.is_refusal() => Err(Error::Refused(error.to_string())),
                     fetched => fetched,
                 };

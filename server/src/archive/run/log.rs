@@ -82,11 +82,14 @@ impl<S: Source> Tenure<'_, S> {
     }
 
     async fn upload(&self, mut queued: mpsc::Receiver<Queued<'_>>) -> Result<()> {
-        let archiver = self.archiver;
+        let (archiver, mut last) = (self.archiver, None);
         while let Some((name, bytes, _room)) = queued.recv().await {
             let (key, size) = (name.key(self.name()), bytes.len() as u64);
             let put = async || archiver.archive.bucket.put(&key, bytes.clone()).await;
-            archiver.patiently(put).await?;
+            // Neither the store nor its clock has moved, and a write-once bucket would refuse it.
+            if last.replace(name) != Some(name) {
+                archiver.patiently(put).await?;
+            }
             self.bytes_since_base
                 .set(self.bytes_since_base.get() + size);
             self.uploaded.send_replace(Moment::after(&name));

@@ -25,8 +25,8 @@ pub(super) const LOOK_INTERVAL: Duration = Duration::from_secs(10);
 const LOOKS_PER_COMPARISON: u32 = 3;
 
 impl<S: Source> Archiver<'_, S> {
-    /// Returns the timeline's end once it has stopped advancing, or None if the role may be wrong by
-    /// now. The times are this archiver's own, so no other clock can make it wait for ever.
+    /// Returns the timeline's end once it has stopped advancing, or None if the role may be wrong
+    /// by now. The times are this archiver's own, so no other clock can make it wait for ever.
     pub(super) async fn watch(&self, timeline: &Timeline, role: Role) -> Result<Option<Moment>> {
         let (name, cluster) = (timeline.name(), &timeline.about.lineage.cluster_id);
         self.status.begin(role, &timeline.about);

@@ -25,7 +25,7 @@ use crate::archive::tests::{POLICY, archive_in};
 use crate::archive::{Archive, proof};
 
 /// Made for this test: the first, and one for each act.
-pub(super) const KEYS: [&str; super::ACTS + 1] = [
+const KEYS: [&str; super::ACTS + 1] = [
     "AGE-SECRET-KEY-1Z5X6GYEAL7RG9QKLC0NWESD3GDFDD49DU4GZTFS0W8QCFQRCA37QYQLR5P",
     "AGE-SECRET-KEY-15MSWX28YAT4DRSTZY3G6GZNW2766GF80CEWF5JKDD73M2D5CQ36Q5E0C58",
     "AGE-SECRET-KEY-17PSEM4Q3YA5EKQSEZ8A36EC2UPFP80MJCRET9YAPLN6ZTPVWSP9Q3WPKCT",
@@ -33,6 +33,7 @@ pub(super) const KEYS: [&str; super::ACTS + 1] = [
     "AGE-SECRET-KEY-10U62GG4ETZ5PT80WJVXLKWPVTS4T4ANHR0GUE33A0DPDD8CEDZJSPM7SUH",
     "AGE-SECRET-KEY-1ST5ZMH4JPHVK90D8K63K440LZMG6PK6D2RV43S3VA7LZDGAH46RSCZ9E63",
 ];
+pub(super) const ALL_KEYS: [usize; KEYS.len()] = [0, 1, 2, 3, 4, 5];
 
 pub(super) fn keys(numbers: &[usize]) -> Keys {
     let lines: Vec<_> = numbers.iter().map(|number| KEYS[*number]).collect();

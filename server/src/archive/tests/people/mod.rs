@@ -28,7 +28,7 @@ use super::world::{CLUSTER_ID, Clock, World};
 use super::{archive_in, load, paused_runtime, restore_member, seeds, wish};
 use crate::archive::Archive;
 use crate::archive::restore::Start;
-use machine::{Machine, Unit};
+use machine::{ALL_KEYS, Machine, Unit};
 use oracle::LastCopy;
 
 const ACTS: usize = 5;
@@ -145,7 +145,7 @@ impl People {
     /// The archive itself, with every key that was ever made.
     fn archive(&self) -> Archive {
         Archive {
-            keys: machine::keys(&Vec::from_iter(0..machine::KEYS.len())),
+            keys: machine::keys(&ALL_KEYS),
             ..archive_in(Arc::clone(&self.bucket.inner) as _)
         }
     }
@@ -209,10 +209,8 @@ impl People {
 
     /// Restores what the confirmed store last archived. Returns the store, and its `--replaces`.
     async fn restored(&mut self, takes_over: bool) -> (Rc<World>, Vec<String>) {
-        let copies = self.last_copies.iter().chain(&self.archived);
-        let copy = copies
-            .filter(|it| Rc::ptr_eq(&it.world, &self.confirmed))
-            .last();
+        let mut copies = self.last_copies.iter().chain(&self.archived);
+        let copy = copies.rfind(|it| Rc::ptr_eq(&it.world, &self.confirmed));
         let (wish, dir) = (
             wish(Point::Latest, Some(copy.unwrap().timeline)),
             tempfile::tempdir().unwrap(),

@@ -1,7 +1,8 @@
 //! Judges an archive by what the stores really held.
 //!
-//! A restore gives what the confirmed store held at that point, or refuses, or warns. No last copy
-//! expires. What a healthy archiver follows can be restored, and the owner is never locked out.
+//! A restore gives what the confirmed store held at that point, or refuses; one to a time may warn
+//! instead. No last copy expires. What a healthy archiver follows can be restored, and the owner is
+//! never locked out.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use jiff::Timestamp;
 use rand::Rng as _;
 
 use super::People;
-use super::machine::{Machine, keys};
+use super::machine::{ALL_KEYS, Machine, keys};
 use crate::archive::Archive;
 use crate::archive::restore::rebuild;
 use crate::archive::tests::world::{World, keys_of};
@@ -114,13 +115,10 @@ impl People {
 
     async fn judge_plain_restores(&mut self) {
         let (place, now) = (self.place(), self.clock.true_time());
-        let all_keys = Vec::from_iter(0..super::machine::KEYS.len());
-        let copies = self.last_copies.iter().chain(&self.archived);
-        let newest = copies
-            .filter(|it| Rc::ptr_eq(&it.world, &self.confirmed))
-            .last();
-        match self.try_restore(wish(Point::Latest, None), &all_keys).await {
-            Ok((found, false)) => {
+        let mut copies = self.last_copies.iter().chain(&self.archived);
+        let newest = copies.rfind(|it| Rc::ptr_eq(&it.world, &self.confirmed));
+        match self.try_restore(wish(Point::Latest, None), &ALL_KEYS).await {
+            Ok((found, _)) => {
                 let is_right = held(&self.confirmed, &found, newest.unwrap().since, now);
                 assert!(is_right, "{place}: latest has {found:?}");
             }
@@ -133,7 +131,7 @@ impl People {
         for _ in 0..3 {
             let time = clock::minus(now, Duration::from_secs(self.rng.random_range(0..300)));
             let restored = self
-                .try_restore(wish(Point::Time(time), None), &all_keys)
+                .try_restore(wish(Point::Time(time), None), &ALL_KEYS)
                 .await;
             let Ok((found, false)) = restored else {
                 continue;
