@@ -20,6 +20,8 @@ use crate::timeline::Timeline;
 use crate::{Error, clock};
 
 pub(crate) const CONCURRENT_READS: usize = 16;
+/// The bases and proofs of about a day.
+const SHORT_TIMELINE_OBJECTS: usize = 12;
 /// More stray objects than this are not named one by one.
 const STRAYS_MAX: usize = 10;
 /// How long before a base a segment can have ended that the base still needs, as when the two came
@@ -161,10 +163,22 @@ async fn list_timeline(
         _ => true,
     });
     let after = since.map(|since| layout::log_key_at(name, clock::minus(since, OVERLAP)));
-    let log = format!("{name}/log");
-    let mut segments = bucket.list(&log, after.as_deref(), entry).await?;
-    segments.append(&mut entries);
-    Ok((segments, refusal))
+    let (log, mut folders) = (format!("{name}/log"), Vec::new());
+    // A listing's pages come one after the other, so a long log is listed by its hours.
+    if depth == Depth::Whole && entries.len() > SHORT_TIMELINE_OBJECTS {
+        let (hours, strays) = bucket.children(&log).await?;
+        folders.extend(hours.iter().map(|hour| format!("{log}/{hour}")));
+        entries.extend(strays.into_iter().filter_map(entry));
+    } else {
+        folders.push(log);
+    }
+    let after = after.as_deref();
+    let list = |folder: String| async move { bucket.list(&folder, after, entry).await };
+    let mut lists = stream::iter(folders).map(list).buffered(CONCURRENT_READS);
+    while let Some(segments) = lists.next().await {
+        entries.extend(segments?);
+    }
+    Ok((entries, refusal))
 }
 
 /// Returns None for a folder with nothing in it.

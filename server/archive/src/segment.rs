@@ -242,6 +242,29 @@ impl Segment {
             Err(error) if error.is_too_large() => Some("too large to be one".into()),
             fetched => fetched?,
         };
+        Self::check(bucket, timeline, name, bytes)
+    }
+
+    /// Like [`Self::fetch`], but None if the segment is longer than `bytes_max`.
+    pub async fn fetch_small(
+        bucket: &Bucket,
+        timeline: Name,
+        name: SegmentName,
+        bytes_max: u64,
+    ) -> Result<Option<Self>, Error> {
+        match bucket.get(&name.key(timeline), bytes_max).await {
+            Err(error) if error.is_too_large() => Ok(None),
+            fetched => Self::check(bucket, timeline, name, fetched?).map(Some),
+        }
+    }
+
+    fn check(
+        bucket: &Bucket,
+        timeline: Name,
+        name: SegmentName,
+        bytes: Option<Bytes>,
+    ) -> Result<Self, Error> {
+        let key = name.key(timeline);
         let segment = Self {
             timeline,
             name,

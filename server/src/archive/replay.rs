@@ -20,7 +20,7 @@ use ballast_archive::{Error, pack};
 use ballast_storage::error::Cause;
 use ballast_storage::{StorageError, space};
 use bytes::Bytes;
-use futures::{Stream, StreamExt as _, stream};
+use futures::{FutureExt as _, Stream, StreamExt as _, future, stream};
 use sha2::{Digest as _, Sha256};
 use tokio::task::JoinError;
 
@@ -31,7 +31,9 @@ use super::target::Target;
 use crate::progress::Progress;
 
 /// Segments that are downloaded ahead. Most are small, and their requests take the time.
-const SEGMENTS_AHEAD: usize = 16;
+const SMALL_SEGMENTS_AHEAD: usize = 96;
+const SMALL_SEGMENT_BYTES: u64 = 256 << 10;
+const LARGE_SEGMENTS_AHEAD: usize = 8;
 /// For how many revisions two writers' chains can be compared.
 const CHAINS_MAX: usize = 100_000;
 const UNPACK_STEP_BYTES: u64 = 4 << 20;
@@ -195,12 +197,24 @@ pub(super) fn fetch_segments<I: Iterator<Item = SegmentName>>(
     timeline: Name,
     names: I,
 ) -> impl Stream<Item = Result<Result<Segment, Error>, JoinError>> + use<I> {
-    let bucket = archive.bucket.clone();
-    let fetch = move |name| {
+    let (bucket, again) = (archive.bucket.clone(), archive.bucket.clone());
+    let small = move |name| {
         let bucket = bucket.clone();
-        tokio::spawn(async move { Segment::fetch(&bucket, timeline, name).await })
+        let fetch =
+            async move { Segment::fetch_small(&bucket, timeline, name, SMALL_SEGMENT_BYTES).await };
+        tokio::spawn(fetch).map(move |fetched| (name, fetched))
     };
-    stream::iter(names).map(fetch).buffered(SEGMENTS_AHEAD)
+    let large = move |(name, fetched): (_, Result<Result<Option<Segment>, Error>, JoinError>)| {
+        if let Some(done) = fetched.map(Result::transpose).transpose() {
+            return future::ready(done).left_future();
+        }
+        let bucket = again.clone();
+        tokio::spawn(async move { Segment::fetch(&bucket, timeline, name).await }).right_future()
+    };
+    let fetched = stream::iter(names)
+        .map(small)
+        .buffered(SMALL_SEGMENTS_AHEAD);
+    fetched.map(large).buffered(LARGE_SEGMENTS_AHEAD)
 }
 
 /// Downloads a base into `dir`, and returns the path of its snapshot.

@@ -8,20 +8,23 @@ use std::path::Path;
 
 use anyhow::{Result, bail};
 use ballast_archive::catalogue::{Catalogue, Depth};
+use ballast_archive::discover;
 use ballast_archive::documents::BaseDocument;
 use ballast_archive::layout::{Name, Writer};
 use ballast_archive::point::Point;
 use ballast_archive::route::Goal;
 use ballast_archive::segment::Tip;
-use ballast_archive::timeline::{Moment, Stretch, Timeline};
-use ballast_archive::{clock, discover};
+use ballast_archive::timeline::Timeline;
 use ballast_storage::bolt::BoltFile;
 use futures::StreamExt as _;
 
-use super::Question;
 use super::collect::{Collector, When};
+use super::pieces::Piece;
+use super::search::Found;
+use super::{Output, Question};
 use crate::archive::Archive;
 use crate::archive::replay::{fetch_base, fetch_segments, fork};
+use crate::progress::Progress;
 
 /// An archive, and the user's choice among its histories.
 #[derive(Debug)]
@@ -31,114 +34,24 @@ pub(crate) struct Archived {
     pub(crate) writer: Option<Writer>,
 }
 
-/// A stretch without a hole.
-struct Piece<'a> {
-    timeline: &'a Timeline,
-    stretch: Stretch,
-    /// Oldest first. There is at least one.
-    bases: Vec<&'a BaseDocument>,
-}
-
-impl<'a> Piece<'a> {
-    fn all(timeline: &'a Timeline) -> impl Iterator<Item = Self> {
-        timeline.stretches().into_iter().map(move |stretch| {
-            let bases = timeline.bases.iter().filter(|base| {
-                base.name.time >= stretch.start.time && stretch.end.reaches(Moment::of(base))
-            });
-            Self {
-                timeline,
-                stretch,
-                bases: bases.collect(),
-            }
-        })
-    }
-
-    /// The base to read for the state at `point`; none if the piece begins later.
-    fn base_for(&self, point: Point) -> Option<&'a BaseDocument> {
-        let newest = self.bases.iter().rfind(|base| match point {
-            Point::Latest => true,
-            Point::Time(time) => base.name.time <= time,
-            Point::Revision(revision) => base.position.revision <= revision,
-        });
-        let first = self.bases.first().filter(
-            |base| matches!(point, Point::Revision(revision) if base.compact_revision <= revision),
-        );
-        newest.or(first).copied()
-    }
-
-    /// `slack` lets the rest of the last second count, as a restore does.
-    fn ends_before(&self, point: Point, slack: bool) -> bool {
-        let end = self.stretch.end;
-        match point {
-            Point::Latest => true,
-            Point::Time(time) if slack => clock::round_up(end.time) < time,
-            Point::Time(time) => end.time < time,
-            Point::Revision(revision) => end.position.revision < revision,
-        }
-    }
-}
-
 impl Archived {
-    /// With `has_store`, what the archive lacks is left to the running store.
-    pub(super) async fn read(
-        &self,
-        collector: &mut Collector<'_>,
-        has_store: bool,
-        scratch: &Path,
-    ) -> Result<()> {
-        let (bucket, question) = (&self.archive.bucket, collector.question);
-        if has_store && matches!(question, Question::At(Point::Latest)) {
-            return Ok(());
-        }
+    /// With `has_store`, the folder may be empty.
+    pub(super) async fn load(&self, has_store: bool, output: &mut dyn Output) -> Result<Catalogue> {
         let catalogue = if has_store {
-            Catalogue::load(bucket, Depth::Whole).await?
+            Catalogue::load(&self.archive.bucket, Depth::Whole).await?
         } else {
-            discover::load_existing(bucket).await?
+            discover::load_existing(&self.archive.bucket).await?
         };
-        for problem in catalogue.problems() {
-            collector.note(&problem);
-        }
-        if has_store && catalogue.timelines.iter().all(|it| it.bases.is_empty()) {
-            collector.note(&format!("{} has no complete base", catalogue.uri));
-            return Ok(());
-        }
-        let timelines = self.timelines(&catalogue, question)?;
-        let pieces: Vec<_> = timelines.iter().flat_map(Piece::all).collect();
-        let Some(last) = pieces.last() else {
-            bail!("{} has no complete base to begin with", catalogue.uri);
-        };
-        if let Question::At(point) = question {
-            return self
-                .read_at(collector, &catalogue, &pieces, point, has_store, scratch)
-                .await;
-        }
-        let begun = pieces.iter().enumerate().rev();
-        let mut begun = begun.filter_map(|(at, it)| Some((at, it.base_for(question.point()?)?)));
-        let found = begun.next();
-        if let (None, Some(point)) = (found, question.point()) {
-            collector.note(&format!("{point} is before the archive's oldest base"));
-            collector.question = Question::Since(None);
-        }
-        let (first, mut base) = found.map_or((0, None), |(at, base)| (at, Some(base)));
-        for piece in &pieces[first..] {
-            let base = base.take().unwrap_or(piece.bases[0]);
-            self.read_piece(collector, &catalogue, piece, base, scratch)
-                .await?;
-        }
-        if !has_store {
-            let end = last.stretch.end;
-            if let Some(hole) = last.timeline.hole_after(end) {
-                collector.note(&format!("gap: {hole}; nothing after it can be read"));
-            }
-            if let Some(point) = question.point().filter(|it| last.ends_before(*it, true)) {
-                collector.note(&format!("the archive ends before {point}, at {}", end.time));
-            }
-        }
-        Ok(())
+        catalogue.problems().iter().for_each(|it| output.note(it));
+        Ok(catalogue)
     }
 
     /// The timelines to read, oldest first.
-    fn timelines(&self, catalogue: &Catalogue, question: Question) -> Result<Vec<Timeline>> {
+    pub(super) fn timelines(
+        &self,
+        catalogue: &Catalogue,
+        question: Question,
+    ) -> Result<Vec<Timeline>> {
         let mut timelines = catalogue.in_order();
         if let Some(name) = self.timeline {
             timelines.retain(|it| it.name() == name);
@@ -146,6 +59,8 @@ impl Archived {
                 let uri = &catalogue.uri;
                 bail!("{uri} has no timeline {name}; `ballast archive list` names those it has");
             }
+        } else if catalogue.candidates().is_empty() {
+            timelines.clear();
         } else if matches!(question, Question::Since(_) | Question::At(Point::Latest)) {
             let latest = &catalogue.latest()?.about.lineage;
             let earlier = catalogue.predecessors(latest);
@@ -161,16 +76,72 @@ impl Archived {
         }
         Ok(timelines)
     }
+}
+
+/// One reading of an archive, from a base on.
+pub(super) struct Pass<'a> {
+    pub(super) archived: &'a Archived,
+    pub(super) catalogue: &'a Catalogue,
+    pub(super) found: &'a Found,
+    /// What the archive lacks is left to the running store.
+    pub(super) has_store: bool,
+    pub(super) scratch: &'a Path,
+}
+
+impl Pass<'_> {
+    pub(super) async fn read(&self, collector: &mut Collector<'_>) -> Result<()> {
+        let (catalogue, has_store, question) = (self.catalogue, self.has_store, collector.question);
+        if has_store && catalogue.timelines.iter().all(|it| it.bases.is_empty()) {
+            collector.note(&format!("{} has no complete base", catalogue.uri));
+            return Ok(());
+        }
+        let timelines = self.archived.timelines(catalogue, question)?;
+        let pieces: Vec<_> = timelines.iter().flat_map(Piece::all).collect();
+        let Some(last) = pieces.last() else {
+            bail!("{} has no complete base to begin with", catalogue.uri);
+        };
+        if let Question::At(point) = question {
+            return self.read_at(collector, &pieces, point).await;
+        }
+        let mut begun = pieces.iter().enumerate().rev();
+        let found = begun.find_map(|(at, piece)| {
+            let base = match self.found.base {
+                Some(name) => piece.bases.iter().copied().find(|it| it.name == name),
+                None => piece.base_for(question.point()?),
+            };
+            Some((at, base?))
+        });
+        if let Some((_, base)) = found.filter(|_| self.found.base.is_some()) {
+            collector.question = Question::Since(Some(Point::Revision(base.position.revision)));
+        }
+        if let (None, Some(point)) = (found, question.point()) {
+            collector.note(&format!("{point} is before the archive's oldest base"));
+            collector.question = Question::Since(None);
+        }
+        let (first, mut base) = found.map_or((0, None), |(at, base)| (at, Some(base)));
+        for piece in &pieces[first..] {
+            let base = base.take().unwrap_or(piece.bases[0]);
+            self.read_piece(collector, piece, base).await?;
+        }
+        if !has_store {
+            let end = last.stretch.end;
+            if let Some(hole) = last.timeline.hole_after(end) {
+                collector.note(&format!("gap: {hole}; nothing after it can be read"));
+            }
+            if let Some(point) = question.point().filter(|it| last.ends_before(*it, true)) {
+                collector.note(&format!("the archive ends before {point}, at {}", end.time));
+            }
+        }
+        Ok(())
+    }
 
     async fn read_at(
         &self,
         collector: &mut Collector<'_>,
-        catalogue: &Catalogue,
         pieces: &[Piece<'_>],
         point: Point,
-        has_store: bool,
-        scratch: &Path,
     ) -> Result<()> {
+        let (catalogue, has_store) = (self.catalogue, self.has_store);
         let begun = pieces.iter();
         let begun: Vec<_> = begun
             .filter_map(|it| Some((it, it.base_for(point)?)))
@@ -185,7 +156,7 @@ impl Archived {
             Point::Latest => None,
         };
         let mut chosen = covering.last();
-        if let (Some(goal), None) = (goal, self.timeline) {
+        if let (Some(goal), None) = (goal, self.archived.timeline) {
             let found: Vec<_> = covering.iter().map(|it| it.0.timeline).collect();
             let name = catalogue.choose_among(&found, goal)?.map(Timeline::name);
             chosen = covering
@@ -193,8 +164,7 @@ impl Archived {
                 .rfind(|it| Some(it.0.timeline.name()) == name);
         }
         if let Some((piece, base)) = chosen {
-            self.read_piece(collector, catalogue, piece, base, scratch)
-                .await?;
+            self.read_piece(collector, piece, base).await?;
             return collector.finish();
         }
         let is_last = |piece: &Piece<'_>| pieces.last().is_some_and(|it| std::ptr::eq(it, piece));
@@ -202,9 +172,7 @@ impl Archived {
         let goal = match (goal, newest) {
             (_, None) if has_store => return Ok(()),
             (_, Some((piece, base))) if has_store => {
-                return self
-                    .read_piece(collector, catalogue, piece, base, scratch)
-                    .await;
+                return self.read_piece(collector, piece, base).await;
             }
             (Some(goal), _) => goal,
             (None, None) => bail!("{} has no complete base", catalogue.uri),
@@ -213,28 +181,24 @@ impl Archived {
                     let revision = piece.stretch.end.position.revision;
                     bail!("{hole}; the newest point before it is --at=revision:{revision}");
                 }
-                return self
-                    .read_piece(collector, catalogue, piece, base, scratch)
-                    .await;
+                return self.read_piece(collector, piece, base).await;
             }
         };
-        bail!(catalogue.unreachable(goal, None, &self.archive.keys, None))
+        bail!(catalogue.unreachable(goal, None, &self.archived.archive.keys, None))
     }
 
     async fn read_piece(
         &self,
         collector: &mut Collector<'_>,
-        catalogue: &Catalogue,
         piece: &Piece<'_>,
         base: &BaseDocument,
-        scratch: &Path,
     ) -> Result<()> {
-        let (archive, revision) = (&self.archive, base.position.revision);
+        let (archive, revision) = (&self.archived.archive, base.position.revision);
         if !archive.keys.can_open(&base.keys) {
-            bail!(catalogue.locked(base, &archive.keys));
+            bail!(self.catalogue.locked(base, &archive.keys));
         }
         let known = collector.begin(&base.lineage.cluster_id, base.compact_revision, revision)?;
-        let snapshot = fetch_base(archive, base, scratch).await?;
+        let snapshot = fetch_base(archive, base, self.scratch).await?;
         collector.add_snapshot(&BoltFile::open(&snapshot)?, known, revision)?;
         fs::remove_file(&snapshot)?;
         collector.settle(revision, When::Earlier)?;
@@ -243,16 +207,19 @@ impl Archived {
         let (mut names, mut follows_change) = (Vec::new(), false);
         piece.timeline.follow(base, |name| {
             let has_change = name.from.revision < name.to.revision;
-            if std::mem::replace(&mut follows_change, has_change) || has_change {
+            let is_needed = std::mem::replace(&mut follows_change, has_change) || has_change;
+            if is_needed && !self.found.skips(base.timeline, name) {
                 names.push(*name);
             }
         });
+        let progress = Progress::items("reading the archive", "segments", Some(names.len() as u64));
         let mut segments = fetch_segments(archive, base.timeline, names.into_iter());
         let mut furthest = None::<(Tip, Writer)>;
         while !collector.is_done()
             && let Some(segment) = segments.next().await
         {
             let (segment, known) = (segment??, collector.reached);
+            progress.advance(1);
             let (mut reader, writer) = (segment.open(&archive.keys)?, segment.name().writer);
             let differs = |tip: &Tip| {
                 let (own, other) = furthest.as_ref()?;

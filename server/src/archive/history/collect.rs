@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use prost::Message as _;
 
 use super::spool::Spool;
-use super::{Output, Question, Selection};
+use super::{Origin, Output, Question, Selection};
 
 /// What a source knows about the time of events.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +36,8 @@ pub(super) struct Collector<'a> {
     spool: Spool,
     /// The revision of the newest event that waits; 0 for none.
     newest_waiting: i64,
+    /// While the state after a restore is being added: the revision at which the old store ended.
+    undone: Option<i64>,
     answer: Answer<'a>,
 }
 
@@ -50,7 +52,7 @@ impl Answer<'_> {
         if std::mem::replace(&mut self.is_past, true) {
             return Ok(());
         }
-        let each = |event, time| Ok(self.output.version(event, time)?);
+        let each = |event, time| Ok(self.output.version(event, time, Origin::Write)?);
         spool.state(question.wants_changes(), each)
     }
 }
@@ -69,6 +71,7 @@ impl<'a> Collector<'a> {
             reached: 0,
             spool: Spool::create(scratch)?,
             newest_waiting: 0,
+            undone: None,
             answer: Answer {
                 output,
                 is_past: false,
@@ -99,8 +102,9 @@ impl<'a> Collector<'a> {
         if before != cluster || revision < reached {
             self.note(&format!(
                 "the store was restored or replaced after revision {reached}, and goes on as \
-                 cluster {cluster}; what that undid does not appear as changes"
+                 cluster {cluster}"
             ));
+            self.undone = (revision >= reached && self.question.wants_changes()).then_some(reached);
         } else if compacted > reached {
             self.note(&format!(
                 "gap: of revisions {} to {compacted}, only the versions that were current at the \
@@ -123,6 +127,16 @@ impl<'a> Collector<'a> {
 
     /// Adds those events that come after the revision `known`.
     pub(super) fn add(&mut self, events: &[Event], known: i64) -> Result<()> {
+        if let Some(ended) = self.undone {
+            for event in events {
+                let kv = event.kv.as_ref().filter(|kv| self.selection.has(&kv.key));
+                match kv.map(|kv| (kv.create_revision, kv.mod_revision)) {
+                    Some((_, written)) if written <= ended => self.spool.bring_back(event)?,
+                    Some((created @ 1.., _)) if created <= ended => self.spool.spare(event)?,
+                    _ => {}
+                }
+            }
+        }
         for event in events.iter().filter(|it| revision_of(it) > known) {
             self.reached = self.reached.max(revision_of(event));
             if event
@@ -139,29 +153,30 @@ impl<'a> Collector<'a> {
 
     /// Adds the records of a snapshot that come after `known`, up to `until`.
     pub(super) fn add_snapshot(&mut self, file: &BoltFile, known: i64, until: i64) -> Result<()> {
-        for record in file.scan(etcd::KEY)? {
-            let (key, value) = record?;
-            let found = Revision::from_bytes(&key).filter(|(at, _)| at.main <= until);
-            let Some((at, is_tombstone)) = found else {
-                continue;
-            };
-            let mut event = Event {
-                kv: Some(KeyValue {
-                    mod_revision: at.main,
-                    ..KeyValue::decode(value)?
-                }),
-                ..Event::default()
-            };
-            if is_tombstone {
+        each_record(file, until, |event| self.add(&[event], known))
+    }
+
+    /// Puts out how the state after a restore differs from that of the store which `ended`.
+    fn put_out_restore(&mut self, ended: i64) -> Result<()> {
+        let output = &mut self.answer.output;
+        self.spool.restore(|mut event, is_gone| {
+            if is_gone {
+                event.kv = event.kv.map(|kv| KeyValue {
+                    key: kv.key,
+                    mod_revision: ended + 1,
+                    ..KeyValue::default()
+                });
                 event.set_type(EventType::Delete);
             }
-            self.add(&[event], known)?;
-        }
-        Ok(())
+            Ok(output.version(event, None, Origin::Restore)?)
+        })
     }
 
     /// All events up to `revision` have been added.
     pub(super) fn settle(&mut self, revision: i64, when: When) -> Result<()> {
+        if let Some(ended) = self.undone.take() {
+            self.put_out_restore(ended)?;
+        }
         self.reached = self.reached.max(revision);
         let (question, spool, answer) = (self.question, &self.spool, &mut self.answer);
         let is_before = |revision| match (question.point(), when) {
@@ -181,7 +196,8 @@ impl<'a> Collector<'a> {
                 }
                 answer.pass(spool, question)?;
                 if question.wants_changes() {
-                    answer.output.version(event, time)?;
+                    spool.apply(&event, time)?;
+                    answer.output.version(event, time, Origin::Write)?;
                 }
                 Ok(())
             })?;
@@ -200,4 +216,31 @@ impl<'a> Collector<'a> {
         self.settle(self.reached, When::Unknown)?;
         self.answer.pass(&self.spool, self.question)
     }
+}
+
+/// Passes on a snapshot's records up to the revision `until`, in their order.
+pub(super) fn each_record(
+    file: &BoltFile,
+    until: i64,
+    mut each: impl FnMut(Event) -> Result<()>,
+) -> Result<()> {
+    for record in file.scan(etcd::KEY)? {
+        let (key, value) = record?;
+        let found = Revision::from_bytes(&key).filter(|(at, _)| at.main <= until);
+        let Some((at, is_tombstone)) = found else {
+            continue;
+        };
+        let mut event = Event {
+            kv: Some(KeyValue {
+                mod_revision: at.main,
+                ..KeyValue::decode(value)?
+            }),
+            ..Event::default()
+        };
+        if is_tombstone {
+            event.set_type(EventType::Delete);
+        }
+        each(event)?;
+    }
+    Ok(())
 }

@@ -21,6 +21,7 @@ const SCHEMA: &str = "
     CREATE INDEX waiting_order ON waiting (revision);
     CREATE TABLE state (key BLOB PRIMARY KEY, revision INTEGER, time INTEGER, event BLOB);
     CREATE INDEX state_order ON state (revision);
+    CREATE TABLE restored (key BLOB PRIMARY KEY, revision INTEGER, event BLOB);
     BEGIN;";
 const FAILED: &str = "cannot write a scratch file; free some space, or give --scratch-dir";
 /// The scratch directory may be on a member's volume, which must never fill.
@@ -28,7 +29,8 @@ const SPARE_BYTES: u64 = 128 << 20;
 /// How much is written between two looks at the free space.
 const UNCHECKED_BYTES_MAX: usize = 8 << 20;
 
-/// The events that wait for their mark, and the newest version of each key.
+/// The events that wait for their mark, the newest version of each key, and what a restore has
+/// made of the keys.
 #[derive(Debug)]
 pub(super) struct Spool {
     database: Connection,
@@ -87,7 +89,7 @@ impl Spool {
 
     /// Applies an event to the state.
     pub(super) fn apply(&self, event: &Event, time: Option<Timestamp>) -> Result<()> {
-        let key = event.kv.as_ref().map_or(&[][..], |kv| &kv.key[..]);
+        let key = key_of(event);
         if event.r#type() == EventType::Delete {
             return self.write("DELETE FROM state WHERE key = ?", [key]);
         }
@@ -113,9 +115,50 @@ impl Spool {
         Ok(())
     }
 
+    /// Notes a version from before a restore that the restored store has.
+    pub(super) fn bring_back(&self, event: &Event) -> Result<()> {
+        if event.r#type() == EventType::Delete {
+            return self.write("DELETE FROM restored WHERE key = ?", [key_of(event)]);
+        }
+        let values = params![key_of(event), revision_of(event), self.encode(event)?];
+        self.write("REPLACE INTO restored VALUES (?, ?, ?)", values)
+    }
+
+    /// Notes that the restored store had the event's key, in a version that may be unknown.
+    pub(super) fn spare(&self, event: &Event) -> Result<()> {
+        self.write(
+            "INSERT OR IGNORE INTO restored (key) VALUES (?)",
+            [key_of(event)],
+        )
+    }
+
+    /// Gives the state what was noted. Passes on each version that has come back, and each that is
+    /// gone with `true`.
+    pub(super) fn restore(&self, mut each: impl FnMut(Event, bool) -> Result<()>) -> Result<()> {
+        let mut query = self.database.prepare(
+            "SELECT restored.event, 0 FROM restored LEFT JOIN state USING (key)
+             WHERE restored.event NOT NULL AND restored.revision IS NOT state.revision
+             UNION ALL SELECT event, 1 FROM state WHERE key NOT IN (SELECT key FROM restored)",
+        )?;
+        let mut rows = query.query([])?;
+        while let Some(row) = rows.next()? {
+            each(event_in(row)?, row.get(1)?)?;
+        }
+        let applied = self.database.execute_batch(
+            "DELETE FROM state WHERE key NOT IN (SELECT key FROM restored);
+             REPLACE INTO state SELECT key, revision, NULL, event FROM restored WHERE event NOT NULL;
+             DELETE FROM restored;",
+        );
+        applied.context(FAILED)
+    }
+
     pub(super) fn clear_state(&self) -> Result<()> {
         self.write("DELETE FROM state", [])
     }
+}
+
+fn key_of(event: &Event) -> &[u8] {
+    event.kv.as_ref().map_or(&[], |kv| &kv.key)
 }
 
 fn event_in(row: &Row<'_>) -> Result<Event> {

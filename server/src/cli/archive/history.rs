@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 
 use super::args::ReadArgs;
-use crate::archive::history::{self, Archived, Output, Question, Selection};
+use crate::archive::history::{Archived, Origin, Output, Question, Reader, Selection};
 use crate::cli::args::BadArgs;
 use crate::cli::connect::ClientArgs;
 use crate::cli::output::print_error;
@@ -48,6 +48,10 @@ pub(in crate::cli) struct Args {
         allow_hyphen_values = true
     )]
     at: Option<Point>,
+    /// Begin at the latest base of the archive that is followed by this many changes of the keys.
+    #[arg(long, value_name = "N", conflicts_with_all = ["since", "at"])]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    last: Option<u64>,
     /// Leave out the values.
     #[arg(long)]
     keys_only: bool,
@@ -106,12 +110,16 @@ pub(in crate::cli) fn run(args: &Args) -> Result<String> {
             }),
             None => None,
         };
-        let connect = uses_store.then(|| args.client.connect());
-        let scratch = args.read.scratch_or_temp();
-        let read = history::read(
-            &selection, question, archived, connect, &scratch, &mut lines,
-        );
-        Box::pin(read).await?;
+        let reader = Reader {
+            selection: &selection,
+            archived,
+            connect: uses_store.then_some(async || args.client.connect().await),
+            scratch: &args.read.scratch_or_temp(),
+        };
+        match args.last {
+            Some(wanted) => Box::pin(reader.read_last(wanted, &mut lines)).await?,
+            None => Box::pin(reader.read(question, &mut lines)).await?,
+        }
         anyhow::Ok(lines.out.flush()?)
     });
     match read {
@@ -142,6 +150,8 @@ struct Line<'a> {
     size: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    restored: bool,
 }
 
 struct Lines {
@@ -150,7 +160,7 @@ struct Lines {
 }
 
 impl Output for Lines {
-    fn version(&mut self, event: Event, time: Option<Timestamp>) -> io::Result<()> {
+    fn version(&mut self, event: Event, time: Option<Timestamp>, origin: Origin) -> io::Result<()> {
         let r#type = event.r#type().as_str_name();
         let kv = event.kv.unwrap_or_default();
         let key = str::from_utf8(&kv.key).ok();
@@ -165,6 +175,7 @@ impl Output for Lines {
             lease: kv.lease,
             size: kv.value.len(),
             value_base64: self.has_values.then(|| BASE64_STANDARD.encode(&kv.value)),
+            restored: origin == Origin::Restore,
         })?;
         writeln!(self.out, "{}", escape_controls(line))
     }

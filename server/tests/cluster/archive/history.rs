@@ -253,7 +253,20 @@ async fn history_goes_on_through_a_missing_segment_and_a_restore() {
     let revision = write(&copy.members[0], "k5").await;
     archiver.reaches(revision).await;
     let flags = "k --prefix --archive=bucket";
-    assert_eq!(history(&bucket, flags), format!("{all} {revision}:k5"));
+    let (found, _) = lines(&bucket, flags);
+    let undone = found.iter().filter(|line| line["restored"] == true);
+    let undone: Vec<_> = undone
+        .map(|it| format!("{} {} {}", it["revision"], it["type"], it["key"]))
+        .collect();
+    assert_eq!(
+        undone,
+        ["k7", "k8", "k9"].map(|key| format!(r#"10 "DELETE" "{key}""#))
+    );
+    let listed = history(&bucket, flags);
+    assert!(
+        listed.starts_with(&all) && listed.ends_with(&format!("{revision}:k5")),
+        "{listed}"
+    );
     assert!(
         lines(&bucket, flags)
             .1
@@ -267,6 +280,37 @@ async fn history_goes_on_through_a_missing_segment_and_a_restore() {
         history(&bucket, &format!("{flags} --at=revision:{LAST}")),
         all
     );
+}
+
+#[tokio::test]
+async fn the_last_changes_are_found_without_the_segments_of_quiet_or_earlier_times() {
+    let (cluster, bucket) = (Cluster::start(1, &[]).await, Bucket::new());
+    let (member, mut last_base, mut revisions) = (&cluster.members[0], None, Vec::new());
+    // Another note brings another base.
+    for (note, words) in ["a=1", "a=2", "b=1 b=2", "a", "c=1 c=2", "d=1"]
+        .into_iter()
+        .enumerate()
+    {
+        let flags = [NO_PROOFS, &format!("--note={note}")];
+        let mut archiver = Archiver::spawn(&bucket, [member], &flags);
+        let state = archiver.until("a base", |it| it.last_base > last_base);
+        last_base = state.await.last_base;
+        for word in words.split(' ') {
+            revisions.push(write(member, word).await);
+            archiver.reaches(*revisions.last().unwrap()).await;
+        }
+        archiver.stop().await;
+    }
+    let of = |flags: &str| history(&bucket, &format!("{flags} --archive=bucket"));
+    let all = of("a");
+    for unread in [revisions[2], revisions[5]] {
+        fs::write(bucket.object(&sample::segment(&bucket, unread)), "damaged").unwrap();
+    }
+    bucket.refuses("history a --archive=bucket", &["is damaged"]);
+    assert_eq!(of("d --last=1"), "9:d=1");
+    assert_eq!(of("a --last=1"), "3:a=2 6:a");
+    assert_eq!(of("a --last=2"), all);
+    assert_eq!(of("a --last=50"), all);
 }
 
 #[test]
