@@ -20,6 +20,7 @@ mod proxy;
 mod recover;
 mod report;
 mod restore;
+mod room;
 mod session;
 mod shell;
 mod status;
@@ -119,7 +120,7 @@ enum Command {
     Restore(Box<restore::RestoreArgs>),
     /// After a lost quorum, go on with the newest data that is left.
     Recover(recover::RecoverArgs),
-    /// List the versions of a Kubernetes object in a store, or print one of them.
+    /// List the versions of a Kubernetes object, print one of them, or list deletions.
     History(Box<history::HistoryArgs>),
     /// Show how a Kubernetes object in a store has changed.
     Diff(Box<diff::DiffArgs>),
@@ -148,7 +149,7 @@ impl Cli {
     pub async fn run_locally(&self, out: &mut dyn Write) -> Result<bool> {
         let timeout = self.options.timeout;
         let output = match &self.command {
-            Command::History(args) if let Some(source) = args.source.local(timeout) => {
+            Command::History(args) if let Some(source) = args.source()?.local(timeout) => {
                 history::history(&source, args).await?
             }
             Command::Diff(args) if let Some(source) = args.source.local(timeout) => {
@@ -216,8 +217,10 @@ impl Cli {
             Command::Restore(args) => restore::restore(session, args).await,
             Command::Recover(args) => Box::pin(recover::recover(session, args)).await,
             Command::History(args) => {
-                Box::pin(async { history::history(&args.source.open(session).await?, args).await })
-                    .await
+                Box::pin(async {
+                    history::history(&args.source()?.open(session).await?, args).await
+                })
+                .await
             }
             Command::Diff(args) => {
                 Box::pin(async { diff::diff(&args.source.open(session).await?, args).await }).await

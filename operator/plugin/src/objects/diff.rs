@@ -20,6 +20,7 @@ pub(crate) struct DiffArgs {
     #[command(flatten)]
     pub source: SourceArgs,
     /// NAMESPACE/KIND/NAME such as shop/deployment/web, or KIND/NAME such as namespace/shop.
+    #[arg(index = 2)]
     object: Target,
     /// The old side: an age such as 1h, a time such as 2027-01-05T14:02:00Z, or revision:N.
     /// Defaults to the version before the new side.
@@ -82,6 +83,7 @@ pub(crate) async fn diff(source: &Source, args: &DiffArgs) -> Result<Output> {
 async fn last_change(source: &Source, address: &Address) -> Result<Sides> {
     let query = Query {
         keys: vec![address.key(source.etcd_prefix())],
+        last: Some(1),
         ..Query::default()
     };
     let (mut versions, mut old, mut new) = (source.read(&query)?, None, None);

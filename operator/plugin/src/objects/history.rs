@@ -2,17 +2,17 @@
 
 use std::collections::VecDeque;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use ballast_archive::point::Point;
 use clap::Args;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::changes;
 use super::show::{self, ShowArgs};
 use super::source::{Query, Source, SourceArgs, Version};
 use super::stored::Stored;
 use super::target::{Address, Target};
+use super::{changes, deleted};
 use crate::output::{Output, note, table};
 
 /// Of the changed fields of a version, the table names this many, and `-o` that many.
@@ -21,11 +21,16 @@ const FIELDS_MAX: usize = 50;
 
 #[derive(Debug, Args)]
 #[command(allow_missing_positional = true)]
+#[command(mut_arg("store", |store| store.required_unless_present("deleted")))]
 pub(crate) struct HistoryArgs {
     #[command(flatten)]
-    pub source: SourceArgs,
+    source: SourceArgs,
     /// NAMESPACE/KIND/NAME such as shop/deployment/web, or KIND/NAME such as namespace/shop.
-    object: Target,
+    #[arg(index = 2, required_unless_present = "deleted")]
+    object: Option<String>,
+    /// List the objects that were deleted, by default in the last hour, instead of one's versions.
+    #[arg(long, conflicts_with = "at")]
+    deleted: bool,
     /// Where the list starts: an age such as 1h, a time such as 2027-01-05T14:02:00Z, or
     /// revision:N.
     #[arg(long, value_name = "POINT", value_parser = show::start, conflicts_with = "at")]
@@ -55,9 +60,36 @@ struct Row {
     unreadable: Option<String>,
 }
 
+impl HistoryArgs {
+    /// The parser takes a single word for the object, but with `--deleted` it is the store.
+    pub(crate) fn source(&self) -> Result<SourceArgs> {
+        let mut source = self.source.clone();
+        if self.deleted {
+            let is_named = source.store.is_some() || source.is_local();
+            ensure!(
+                is_named != self.object.is_some(),
+                "--deleted takes a store, and no object"
+            );
+            source.store.clone_from(&self.object);
+        } else {
+            self.target()?;
+        }
+        Ok(source)
+    }
+
+    fn target(&self) -> Result<Target> {
+        let text = self.object.as_deref().unwrap_or_default();
+        text.parse()
+            .map_err(|why| anyhow!("{text:?} names no object: {why}"))
+    }
+}
+
 pub(crate) async fn history(source: &Source, args: &HistoryArgs) -> Result<Output> {
+    if args.deleted {
+        return deleted::list(source, args.since, args.limit as usize).await;
+    }
     let since = args.since.or(args.at).filter(|at| *at != Point::Latest);
-    let address = args.object.resolve(source, since).await?;
+    let address = args.target()?.resolve(source, since).await?;
     let Some(at) = args.at else {
         return list(source, &address, args).await;
     };
@@ -74,6 +106,7 @@ async fn list(source: &Source, address: &Address, args: &HistoryArgs) -> Result<
     let query = Query {
         keys: vec![key.clone()],
         since: args.since,
+        last: Some(args.limit),
         ..Query::default()
     };
     let mut versions = source.read(&query)?;
@@ -93,7 +126,7 @@ async fn list(source: &Source, address: &Address, args: &HistoryArgs) -> Result<
     if count > rows.len() {
         let shown = rows.len();
         note(&format!(
-            "these are the last {shown} of {count} versions; see --limit"
+            "these are the last {shown} of {count} versions that were read; see --limit"
         ));
     }
     let header = ["REVISION", "TIME", "CHANGE", "BY", "FIELDS"];
@@ -110,10 +143,12 @@ fn describe(version: &Version, before: &Value, is_first: bool, show: &ShowArgs) 
         Ok(object) => (object.unwrap_or_default(), None),
         Err(error) => (Value::Null, Some(format!("{error:#}"))),
     };
-    let is_created = version.revision == version.create_revision;
+    let is_created = version.revision == version.create_revision && !version.restored;
     let is_comparable = !is_created && !before.is_null() && !after.is_null();
     let is_terminating = |object: &Value| !object["metadata"]["deletionTimestamp"].is_null();
     let change = match () {
+        () if version.restored && version.deleted => "removed by a restore",
+        () if version.restored => "rolled back",
         () if version.deleted => "deleted",
         () if is_created => "created",
         () if is_comparable && is_terminating(&after) && !is_terminating(before) => "terminating",
@@ -129,7 +164,7 @@ fn describe(version: &Version, before: &Value, is_first: bool, show: &ShowArgs) 
         revision: version.revision,
         time: show::time_of(version),
         change,
-        manager: manager.flatten(),
+        manager: manager.flatten().filter(|_| !version.restored),
         size: version.size,
         changed_fields: fields.map(|field| field.describe(with_values)).collect(),
         changed_field_count: changes.len(),

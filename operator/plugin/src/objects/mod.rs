@@ -4,6 +4,7 @@
 
 mod changes;
 mod decode;
+mod deleted;
 pub(super) mod diff;
 pub(super) mod history;
 pub mod resources;

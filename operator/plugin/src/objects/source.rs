@@ -21,8 +21,8 @@ use jiff::Timestamp;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Pod;
 use serde::Deserialize;
-use tokio::io::{self, AsyncBufReadExt, AsyncReadExt, BufReader};
-use tokio::process::{Child, ChildStdout, Command};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -32,6 +32,13 @@ use crate::session::{Session, Store};
 /// Far above the largest value that kube-apiserver writes.
 const LINE_BYTES_MAX: u64 = 64 << 20;
 const STDERR_BYTES_MAX: u64 = 64 << 10;
+/// How the command's lines of progress begin.
+const PROGRESS: [&str; 4] = [
+    "searching the ",
+    "reading the ",
+    "downloading the ",
+    "unpacking the ",
+];
 /// The archiver's flags that `ballast history` takes too.
 const READ_FLAGS: [&str; 3] = ["--bucket-settings", "--bucket-secrets", "--identity"];
 const CONNECTION_FLAGS: [&str; 4] = ["--endpoints", "--cacert", "--cert", "--key"];
@@ -39,12 +46,12 @@ const LOCAL: &str = "Without a StoreCluster, by a `ballast` program on this mach
 
 // The store is an optional first argument, so a command that flattens this and takes another needs
 // `allow_missing_positional`. Not a doc comment, which clap would print as the command's.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 #[command(group(ArgGroup::new("local").multiple(true).args(["endpoints", "archive"])))]
 pub struct SourceArgs {
     /// The StoreCluster. Leave it out with --endpoints or --archive.
-    #[arg(required_unless_present = "local", conflicts_with = "local")]
-    store: Option<String>,
+    #[arg(index = 1, required_unless_present = "local", conflicts_with = "local")]
+    pub(super) store: Option<String>,
     /// The --etcd-prefix of the kube-apiserver.
     #[arg(long, value_name = "PREFIX", default_value = "/registry")]
     etcd_prefix: String,
@@ -105,6 +112,8 @@ pub struct Query {
     pub contains: Vec<String>,
     pub since: Option<Point>,
     pub at: Option<Point>,
+    /// Without either point: this many of the newest changes are enough.
+    pub last: Option<u32>,
     /// Leaves each `value` empty.
     pub keys_only: bool,
 }
@@ -115,6 +124,8 @@ pub struct Version {
     /// None if the write is older than what the source has times for.
     pub time: Option<Timestamp>,
     pub deleted: bool,
+    /// A restore has brought this version back, or has removed the key.
+    pub restored: bool,
     pub key: String,
     pub create_revision: i64,
     /// Of the value, also if that was not asked for.
@@ -134,11 +145,14 @@ struct Line {
     create_revision: Option<i64>,
     size: Option<u64>,
     value_base64: Option<ByteString>,
+    #[serde(default)]
+    restored: bool,
 }
 
 /// The running command. Dropping it ends the command.
 pub struct Versions<'a> {
     source: &'a Source,
+    query: Query,
     child: Child,
     stdout: BufReader<ChildStdout>,
     /// None once the command has ended.
@@ -147,6 +161,10 @@ pub struct Versions<'a> {
 }
 
 impl SourceArgs {
+    pub(super) fn is_local(&self) -> bool {
+        self.endpoints.is_some() || self.archive.is_some()
+    }
+
     /// The source on this machine, unless a StoreCluster is named. Each query may take `timeout`.
     pub fn local(&self, timeout: Duration) -> Option<Source> {
         if self.store.is_some() {
@@ -284,13 +302,15 @@ impl Source {
     }
 
     pub fn read(&self, query: &Query) -> Result<Versions<'_>> {
-        let mut command = Command::new(&self.program);
+        let is_open = self.has_archive && query.since.or(query.at).is_none();
+        let (last, mut command) = (query.last.filter(|_| is_open), Command::new(&self.program));
         command
             .args(&self.arguments)
             .args(query.prefix.then_some("--prefix"))
             .args(query.contains.iter().map(|t| format!("--contains={t}")))
             .args(query.since.map(|point| format!("--since={point}")))
             .args(query.at.map(|point| format!("--at={point}")))
+            .args(last.map(|count| format!("--last={count}")))
             .args(query.keys_only.then_some("--keys-only"))
             .arg("--")
             .args(&query.keys)
@@ -301,16 +321,11 @@ impl Source {
         let hint = self.pod.as_ref().map_or(" (see --ballast)", |_| "");
         let failed = || format!("cannot run {}{hint}", self.program.display());
         let mut child = command.spawn().with_context(failed)?;
-        let mut stderr = child.stderr.take().expect("stderr is piped");
-        let stderr = tokio::spawn(async move {
-            let mut kept = Vec::new();
-            let mut head = (&mut stderr).take(STDERR_BYTES_MAX);
-            let _ = head.read_to_end(&mut kept).await;
-            let _ = io::copy(&mut stderr, &mut io::sink()).await;
-            String::from_utf8_lossy(&kept).trim().to_owned()
-        });
+        let stderr = child.stderr.take().expect("stderr is piped");
+        let stderr = tokio::spawn(show_progress(stderr));
         Ok(Versions {
             source: self,
+            query: query.clone(),
             stdout: BufReader::new(child.stdout.take().expect("stdout is piped")),
             child,
             stderr: Some(stderr),
@@ -327,8 +342,15 @@ impl Source {
         if stderr.contains(r#"\"history\" is not a valid flag"#) {
             return anyhow!("{place} is of a release without `ballast history`: update it");
         }
-        let why = stderr.replace("command terminated with exit code", "exit status");
+        let lines = stderr
+            .lines()
+            .filter(|it| !it.starts_with("command terminated with"));
+        let lines: Vec<_> = lines.map(|it| it.trim_start_matches("Error: ")).collect();
+        let why = lines.join("\n").replace("the --archive", "the archive");
         let why = why.trim_start_matches("error: ");
+        if why.contains("the archive does not hold that point") {
+            return anyhow!("{why}; `history --since` begins with the oldest version that is kept");
+        }
         let advice = if self.has_archive && self.pod.is_some() {
             "\nIf the bucket is at fault, --ignore-archive reads the store's own last minutes."
         } else {
@@ -338,12 +360,32 @@ impl Source {
     }
 }
 
+/// Shows the lines of progress as they come, and returns the others.
+async fn show_progress(stderr: ChildStderr) -> String {
+    let (mut stderr, mut kept, mut line) = (BufReader::new(stderr), String::new(), Vec::new());
+    while let Ok(1..) = (&mut stderr)
+        .take(STDERR_BYTES_MAX)
+        .read_until(b'\n', &mut line)
+        .await
+    {
+        let text = String::from_utf8_lossy(&line);
+        if PROGRESS.iter().any(|start| text.starts_with(start)) {
+            note(text.trim_end());
+        } else if (kept.len() as u64) < STDERR_BYTES_MAX {
+            kept += &text;
+        }
+        line.clear();
+    }
+    kept.trim().to_owned()
+}
+
 impl Versions<'_> {
     /// None once the command has succeeded.
     pub async fn next(&mut self) -> Result<Option<Version>> {
         let timeout = self.source.timeout;
         let next = tokio::time::timeout_at(self.deadline, self.advance()).await;
-        next.map_err(|_| anyhow!("reading the history took over {timeout:?}; see --timeout"))?
+        let advice = "give a later --since, or a longer --timeout";
+        next.map_err(|_| anyhow!("reading the history took over {timeout:?}; {advice}"))?
     }
 
     async fn advance(&mut self) -> Result<Option<Version>> {
@@ -361,6 +403,11 @@ impl Versions<'_> {
             return Ok(None);
         };
         let (status, stderr) = (self.child.wait().await?, stderr.await?);
+        // Release cc67d14 lacks the flag, and reads all changes.
+        if stderr.contains("unexpected argument '--last") && self.query.last.take().is_some() {
+            *self = self.source.read(&self.query)?;
+            return Box::pin(self.advance()).await;
+        }
         if !status.success() {
             let why = Some(stderr).filter(|text| !text.is_empty());
             return Err(self.source.failure(&why.unwrap_or(status.to_string())));
@@ -381,6 +428,7 @@ fn parse(line: &[u8]) -> Result<Version> {
         revision: line.revision,
         time: line.time.map(|time| time.parse()).transpose()?,
         deleted: line.change == "DELETE",
+        restored: line.restored,
         key: line.key.unwrap_or_default(),
         create_revision: line.create_revision.unwrap_or_default(),
         size: line.size.unwrap_or_default(),

@@ -97,16 +97,20 @@ impl Target {
         resource.is_called(&self.kind, self.group.as_deref())
     }
 
-    async fn custom_resource(&self, source: &Source, since: Option<Point>) -> Result<Resource> {
-        let (kind, prefix) = (&self.kind, source.etcd_prefix());
+    /// The CRDs of this name, of those that `query` reads.
+    async fn definitions(
+        &self,
+        source: &Source,
+        query: Query,
+    ) -> Result<BTreeMap<String, Resource>> {
+        let prefix = source.etcd_prefix();
         let query = Query {
             keys: vec![format!(
                 "{prefix}/apiextensions.k8s.io/customresourcedefinitions/"
             )],
             prefix: true,
             contains: self.group.iter().cloned().collect(),
-            since,
-            ..Query::default()
+            ..query
         };
         let (mut versions, mut found) = (source.read(&query)?, BTreeMap::new());
         while let Some(version) = versions.next().await? {
@@ -114,6 +118,37 @@ impl Target {
                 let resource = Resource::of_crd(&crd).filter(|resource| self.means(resource));
                 found.extend(resource.map(|resource| (resource.full_name(), resource)));
             }
+        }
+        Ok(found)
+    }
+
+    async fn custom_resource(&self, source: &Source, since: Option<Point>) -> Result<Resource> {
+        let (kind, prefix, mut found) = (&self.kind, source.etcd_prefix(), BTreeMap::new());
+        // In an archive, the present is much quicker to read than the past.
+        if since.is_none() && source.has_archive() {
+            let at = Some(Point::Latest);
+            found = self
+                .definitions(
+                    source,
+                    Query {
+                        at,
+                        ..Query::default()
+                    },
+                )
+                .await?;
+        }
+        if found.is_empty() {
+            let last = Some(u32::MAX);
+            found = self
+                .definitions(
+                    source,
+                    Query {
+                        since,
+                        last,
+                        ..Query::default()
+                    },
+                )
+                .await?;
         }
         let names = found.keys().cloned().collect::<Vec<_>>().join(", ");
         ensure!(found.len() < 2, "{kind} is ambiguous: write one of {names}");

@@ -85,6 +85,15 @@ impl Store {
         run_with(&self.world, &self.folder.path().join("kubectl"), line).await
     }
 
+    fn start_archiver(&self) {
+        self.world.make_ready(POD);
+        let running = json!({ "running": { "startedAt": "2027-01-05T14:02:00Z" } });
+        let container = json!({ "name": "archive", "ready": true, "started": true, "state": running,
+            "image": "", "imageID": "", "restartCount": 0 });
+        let status = json!({ "status": { "containerStatuses": [container] } });
+        self.world.kube.change(PODS, POD, status);
+    }
+
     fn arguments(&self) -> String {
         fs::read_to_string(self.folder.path().join("arguments")).unwrap()
     }
@@ -317,12 +326,7 @@ async fn the_archive_is_read_in_its_pod_and_otherwise_a_follower_is_asked() {
     let store = Store::of(archiving(json!({})).await);
     let _ = store.run("history sample ns/shop").await;
     assert_has(&store.arguments(), "-c store");
-    store.world.make_ready(POD);
-    let running = json!({ "running": { "startedAt": "2027-01-05T14:02:00Z" } });
-    let container = json!({ "name": "archive", "ready": true, "started": true, "state": running,
-        "image": "", "imageID": "", "restartCount": 0 });
-    let status = json!({ "status": { "containerStatuses": [container] } });
-    store.world.kube.change(PODS, POD, status);
+    store.start_archiver();
     let _ = store.run("history sample ns/shop").await;
     for part in [
         POD,
@@ -348,7 +352,7 @@ async fn a_history_that_is_cut_off_is_an_error() {
         ),
         (r#"printf '{"revision":'"#, "is cut off"),
         ("echo garbage", "cannot read the output"),
-        ("exec sleep 60", "see --timeout"),
+        ("exec sleep 60", "a longer --timeout"),
         (old, "a release without `ballast history`"),
     ] {
         store.end_with(end);
@@ -380,4 +384,63 @@ fn what_a_newer_kubernetes_stores_is_shown_by_number_and_damage_is_an_error() {
         let read = Stored::parse(&damaged).and_then(|stored| stored.to_json());
         assert!(read.is_err() || read.unwrap()["kind"].is_string());
     }
+}
+
+#[tokio::test]
+async fn deletions_are_listed_by_names_that_undelete_takes() {
+    let mut store = Store::new().await;
+    let gone = [
+        "/registry/configmaps/lab/a",
+        "/registry/pods/shop/web-1",
+        SECRET,
+        "/registry/namespaces/lab",
+    ];
+    store.write(CONFIG, "kept");
+    for key in gone {
+        store.write(key, "");
+    }
+    let listed = store.run("history sample --deleted").await.unwrap();
+    assert_eq!(
+        words(&listed)[1..],
+        [
+            "5 2027-01-05T14:02:05Z shop/secret/db -",
+            "6 2027-01-05T14:02:06Z namespace/lab 1 in it",
+            "",
+            "Not listed: Pod (1).",
+        ]
+    );
+    let both = store.run("history sample shop/cm/web --deleted").await;
+    assert_has(&both.unwrap_err(), "takes a store, and no object");
+}
+
+#[tokio::test]
+async fn a_rollback_is_a_row_and_the_new_side_of_a_diff_also_from_an_earlier_release() {
+    let mut store = Store::of(archiving(json!({})).await);
+    store.start_archiver();
+    for size in ["5", "9"] {
+        store.write(CONFIG, config("helm", &json!({ "size": size })));
+    }
+    let mut back = store.lines[0].clone();
+    back["restored"] = json!(true);
+    store.lines.push(back);
+    let listed = store.run("history sample shop/cm/web").await.unwrap();
+    assert_has(
+        words(&listed).last().unwrap(),
+        r#"rolled back - data.size: "9" -> "5""#,
+    );
+    assert_has(&store.arguments(), "--last=50");
+
+    let old =
+        r#"case "$*" in *--last*) echo "error: unexpected argument '--last'" >&2; exit 2 ;; esac"#;
+    let script = KUBECTL.replacen("for key", &format!("{old}\nfor key"), 1);
+    store.end_with(&format!(
+        "cat >kubectl.new <<'END'\n{script}END\nchmod +x kubectl.new; mv kubectl.new kubectl"
+    ));
+    store.run("diff sample shop/cm/web").await.unwrap();
+    store.end_with("true");
+    assert_has(
+        &store.run("diff sample shop/cm/web").await.unwrap(),
+        "+  size: '5'",
+    );
+    assert!(!store.arguments().contains("--last"));
 }

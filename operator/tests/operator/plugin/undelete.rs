@@ -85,7 +85,7 @@ fn plan(deleted: &[Value], present: &[Value]) -> Result<Plan, String> {
         .collect();
     let objects: Vec<_> = deleted.iter().map(parse).collect();
     let root = objects[0].id.clone();
-    Plan::new(&root, family(&root, objects), live).map_err(|error| error.to_string())
+    Plan::new(&root, family(&root, objects), &[].into(), live).map_err(|error| error.to_string())
 }
 
 fn order(plan: &Plan) -> Vec<String> {
@@ -429,4 +429,112 @@ fn an_edit_of_protobuf_keeps_every_other_byte() {
     for length in 0..stored.len() - unknown.len() {
         assert!(Object::parse("key", stored[..length].to_vec()).is_err());
     }
+}
+
+#[test]
+fn finished_work_stays_away_unless_it_is_named() {
+    let widget = |status| stored("Widget/restore", &[], json!({ "status": status }));
+    let condition = |kind, status| json!({ "conditions": [{ "type": kind, "status": status }] });
+    for (status, has_ended) in [
+        (json!({ "phase": "Completed" }), true),
+        (json!({ "state": "failed" }), true),
+        (json!({ "completionTime": "2027-01-05T14:02:00Z" }), true),
+        (condition("Succeeded", "False"), true),
+        (condition("Complete", "True"), true),
+        (condition("Succeeded", "Unknown"), false),
+        (condition("Failed", "False"), false),
+        (json!({ "phase": "Running", "completed": 3 }), false),
+    ] {
+        let left = plan(&[shop(), widget(status.clone())], &[]).unwrap().left;
+        assert_eq!(
+            left.contains_key(&id("Widget/restore")),
+            has_ended,
+            "{status}"
+        );
+        assert_eq!(
+            order(&plan(&[widget(status)], &[shop()]).unwrap()),
+            ["Widget/restore"]
+        );
+    }
+}
+
+#[test]
+fn the_revisions_of_a_held_rollout_come_before_their_owner() {
+    let set =
+        |name, owner, replicas| stored(name, &[owner], json!({ "spec": { "replicas": replicas } }));
+    let revision = |name, number| stored(name, &["StatefulSet/db"], json!({ "revision": number }));
+    let pod = |name, hash| {
+        let labels = json!({ "controller-revision-hash": hash });
+        stored(
+            name,
+            &["StatefulSet/db"],
+            json!({ "metadata": { "labels": labels } }),
+        )
+    };
+    let deleted = [
+        shop(),
+        stored(
+            "Deployment/paused",
+            &[],
+            json!({ "spec": { "paused": true } }),
+        ),
+        set("ReplicaSet/paused-1", "Deployment/paused", 0),
+        set("ReplicaSet/paused-2", "Deployment/paused", 2),
+        plain("Deployment/done", &[]),
+        set("ReplicaSet/done-1", "Deployment/done", 2),
+        stored(
+            "StatefulSet/db",
+            &[],
+            json!({ "status": { "currentRevision": "db-a" } }),
+        ),
+        revision("ControllerRevision/db-a", 1),
+        revision("ControllerRevision/db-b", 2),
+        pod("Pod/db-0", "db-a"),
+        pod("Pod/db-1", "db-b"),
+    ];
+    let planned = plan(&deleted, &[]).unwrap();
+    let revisions = "ControllerRevision/db-a ControllerRevision/db-b";
+    let first = format!("Pod/db-0 {revisions} Deployment/done ReplicaSet/paused-2");
+    assert_eq!(
+        order(&planned)[1..],
+        [&first, "Deployment/paused StatefulSet/db"]
+    );
+    let held = planned
+        .steps()
+        .filter_map(|step| step.current_revision.as_ref());
+    assert_eq!(held.collect::<Vec<_>>(), ["db-a"]);
+
+    let again = [
+        successor(deleted[1].clone(), false),
+        successor(deleted[6].clone(), false),
+    ];
+    assert_eq!(
+        order(&plan(&deleted, &again).unwrap())[1..],
+        ["Deployment/done"]
+    );
+}
+
+#[test]
+fn limits_come_after_claims_and_a_new_claim_does_not_hide_the_old_volume() {
+    let claim = stored(
+        "PersistentVolumeClaim/data",
+        &[],
+        json!({ "spec": { "volumeName": "v" } }),
+    );
+    let kept = json!({ "spec": { "persistentVolumeReclaimPolicy": "Retain" } });
+    let volume = stored("PersistentVolume/v", &[], kept);
+    let deleted = [
+        shop(),
+        plain("LimitRange/all", &[]),
+        plain("Pod/web", &[]),
+        claim.clone(),
+    ];
+    assert_eq!(
+        order(&plan(&deleted, std::slice::from_ref(&volume)).unwrap())[1..],
+        ["PersistentVolumeClaim/data", "LimitRange/all", "Pod/web"]
+    );
+    let left = plan(&deleted, &[volume, successor(claim, false)])
+        .unwrap()
+        .left;
+    assert_has(&format!("{left:?}"), "still on persistentvolume/v");
 }

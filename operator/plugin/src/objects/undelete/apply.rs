@@ -3,6 +3,7 @@
 //! Objects are only created. The patches add what a creation cannot carry, and each is conditional
 //! on the version that was read. A second run finds from the cluster alone what is still missing.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::time::Duration;
@@ -26,6 +27,8 @@ use crate::output::note;
 /// How often a patch is tried on an object that its controller keeps changing.
 const PATCH_ATTEMPTS: usize = 10;
 const SPREAD_TIME: Duration = Duration::from_secs(5);
+/// For a controller to answer a patch.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
 const PORTS: Field = field("ports", 1);
 const NODE_PORT: Field = field("nodePort", 5);
 const HEALTH_PORT: Field = field("healthCheckNodePort", 12);
@@ -83,6 +86,20 @@ pub(super) async fn apply(cluster: &Cluster, mut plan: Plan) -> Result<Outcome> 
     note(&format!("[{0}/{0}] remaining references", phases.len() + 1));
     let errors = each(&back, async |it| run.finish(it).await).await?;
     run.record(errors);
+    for step in waves.iter().flat_map(|(_, steps)| steps) {
+        let id = &step.object.id;
+        if let Some(revision) = step
+            .current_revision
+            .as_ref()
+            .filter(|_| run.outcome.created.contains(id))
+            && let Err(why) = run.hold_rollout(id, revision).await?
+        {
+            run.outcome.remarks.push(format!(
+                "{id} gives a pod its newest revision if that pod is deleted, until its \
+                 status.currentRevision is {revision}: {why}"
+            ));
+        }
+    }
     Ok(run.outcome)
 }
 
@@ -279,6 +296,26 @@ impl Run<'_> {
             Ok((!metadata.is_empty()).then(|| json!({ "metadata": metadata })))
         })
         .await
+    }
+
+    /// Tells a new StatefulSet which revision its older pods have. Its controller begins with the
+    /// newest, and may overwrite the first attempts.
+    async fn hold_rollout(&self, id: &Id, revision: &str) -> Result<Result<(), String>> {
+        for _ in 0..PATCH_ATTEMPTS {
+            let is_settled = Cell::new(false);
+            let patched = self.update(id, |found| {
+                let status = &found["status"];
+                let is_set = status["currentRevision"] == revision;
+                is_settled.set(is_set && !status["observedGeneration"].is_null());
+                Ok((!is_set).then(|| json!({ "status": { "currentRevision": revision } })))
+            });
+            let patched = patched.await?;
+            if patched.is_err() || is_settled.get() {
+                return Ok(patched);
+            }
+            tokio::time::sleep(SETTLE_TIME).await;
+        }
+        Ok(Err("its controller has not taken that over".to_owned()))
     }
 
     /// Reads an object, and sends the patch that `change` wants for it.

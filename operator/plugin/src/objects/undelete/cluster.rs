@@ -14,9 +14,9 @@ use kube::core::Status;
 use serde_json::{Value, json};
 
 use super::body::Body;
-use super::kinds;
 use super::live::{Live, Resource, api_version};
-use super::object::{ACCOUNT, DEFINITION, Id, Object, VOLUME, split};
+use super::object::{ACCOUNT, DEFINITION, Id, NAMESPACE, Object, VOLUME, split};
+use super::{kinds, rollouts};
 
 /// Requests in flight.
 pub(super) const CONCURRENCY: usize = 16;
@@ -102,7 +102,8 @@ impl Cluster {
         self.send(Method::POST, &path, body.encode()).await
     }
 
-    /// Sends a merge patch, which fails unless the object is still as `found`.
+    /// Sends a merge patch, of the object or of its status. It fails unless the object is still as
+    /// `found`.
     pub(super) async fn patch(
         &self,
         live: &Live,
@@ -112,14 +113,17 @@ impl Cluster {
     ) -> Result<Response> {
         patch["metadata"]["resourceVersion"] = found["metadata"]["resourceVersion"].clone();
         let path = path(live, id, None).context("unknown kind")?;
-        let path = format!("{path}/{}?{MANAGER}", escaped(&id.name));
+        let part = patch.get("status").map_or("", |_| "/status");
+        let path = format!("{path}/{}{part}?{MANAGER}", escaped(&id.name));
         let content = ("application/merge-patch+json", patch.to_string().into());
         self.send(Method::PATCH, &path, content).await
     }
 
     /// Reads what a plan for `objects` depends on.
     pub(super) async fn survey(&self, root: &Id, objects: &[Object]) -> Result<Live> {
-        let is_needed = |object: &&Object| object.id == *root || !kinds::is_rebuilt(object);
+        let held = rollouts::held(objects).into_values();
+        let parts: BTreeSet<_> = held.flat_map(|it| it.parts).chain([root.clone()]).collect();
+        let is_needed = |object: &&Object| parts.contains(&object.id) || !kinds::is_rebuilt(object);
         let needed = || objects.iter().filter(is_needed);
         let mut groups = BTreeSet::from(["", DEFINITION.0]);
         for object in needed() {
@@ -131,7 +135,7 @@ impl Cluster {
         let lookups = stream::iter(ids).map(async |id| {
             let found = self.get(&live, &id).await?;
             anyhow::Ok(found.map(|found| match id.kind() {
-                ACCOUNT | DEFINITION | VOLUME => (id, found),
+                ACCOUNT | DEFINITION | NAMESPACE | VOLUME => (id, found),
                 _ => (id, json!({ "metadata": found["metadata"] })),
             }))
         });

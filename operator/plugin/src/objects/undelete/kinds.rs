@@ -2,14 +2,39 @@
 
 use serde_json::{Map, Value, json};
 
-use super::body::field;
+use super::body::{Body, field};
 use super::live::{is_terminating, text};
 use super::object::{
     ACCOUNT, ANNOTATIONS, CLAIM, DEFINITION, ENDPOINTS, Id, JOB, LABELS, METADATA, NAME, NAMESPACE,
-    Object, POD, SECRET, SERVICE, SPEC, VOLUME,
+    Object, POD, SECRET, SERVICE, SPEC, STATUS, VOLUME,
 };
+use super::rollouts::{REPLICA_SET, REVISION};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
+const RUNS_AGAIN: &str = "it would run again; name it to undelete it";
+/// How the status of a pod or a custom resource says that its work has ended, in lower case.
+const LAST_PHASES: [&str; 12] = [
+    "succeeded",
+    "successful",
+    "complete",
+    "completed",
+    "done",
+    "finished",
+    "failed",
+    "partiallyfailed",
+    "failedvalidation",
+    "aborted",
+    "cancelled",
+    "rejected",
+];
+const END_TIMES: [&str; 6] = [
+    "completionTime",
+    "completionTimestamp",
+    "completedAt",
+    "completed",
+    "finishedAt",
+    "stoppedAt",
+];
 
 /// Why an object is not created.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +57,9 @@ pub enum Phase {
     /// After the roles, which the API server reads to authorize a binding.
     Bindings,
     Storage,
+    /// After the claims, which may be older than a limit, and before the pods that it has defaults
+    /// for.
+    Limits,
     Workloads,
     /// Last, because a quota refuses everything until its controller has counted.
     Quotas,
@@ -43,11 +71,12 @@ impl Phase {
             NAMESPACE | DEFINITION => Self::Definitions,
             ACCOUNT
             | SECRET
-            | ("", "ConfigMap" | "LimitRange")
+            | ("", "ConfigMap")
             | (RBAC, "Role" | "ClusterRole")
             | ("networking.k8s.io", "NetworkPolicy") => Self::Settings,
             (RBAC, _) => Self::Bindings,
             CLAIM | VOLUME | SERVICE | ENDPOINTS => Self::Storage,
+            ("", "LimitRange") => Self::Limits,
             ("", "ResourceQuota") => Self::Quotas,
             _ => Self::Workloads,
         }
@@ -59,6 +88,7 @@ impl Phase {
             Self::Settings => "accounts, roles and settings",
             Self::Bindings => "role bindings",
             Self::Storage => "claims and Services",
+            Self::Limits => "limits",
             Self::Workloads => "workloads and custom resources",
             Self::Quotas => "quotas",
         }
@@ -66,9 +96,9 @@ impl Phase {
 }
 
 /// Whether the object comes before its owners, and gets its references afterwards. An owner's
-/// controller would otherwise be first, with an empty claim or a new password.
+/// controller would otherwise be first, with an empty claim, a new password or a new revision.
 pub(super) fn precedes_owners(id: &Id) -> bool {
-    matches!(id.kind(), CLAIM | SECRET)
+    matches!(id.kind(), CLAIM | SECRET | POD | REPLICA_SET | REVISION)
 }
 
 /// The names of a StatefulSet's claims, without their ordinals.
@@ -87,9 +117,9 @@ pub(super) fn is_rebuilt(object: &Object) -> bool {
     let controller = object.controller();
     match object.id.kind() {
         ("" | "events.k8s.io", "Event") | ("coordination.k8s.io", "Lease") => true,
-        POD
-        | ("apps", "ReplicaSet" | "ControllerRevision")
-        | ("discovery.k8s.io", "EndpointSlice") => controller.is_some(),
+        POD | REPLICA_SET | REVISION | ("discovery.k8s.io", "EndpointSlice") => {
+            controller.is_some()
+        }
         // A new pod refuses the claims that were made for the old one.
         CLAIM | ("resource.k8s.io", "ResourceClaim") => {
             controller.is_some_and(|owner| owner.kind == "Pod")
@@ -107,8 +137,9 @@ pub(super) fn obstacle(object: &Object, is_named: bool) -> Option<&'static str> 
         SECRET if object.text(&[field("type", 3)]) == "kubernetes.io/service-account-token" => {
             "a token is valid only for the old Secret and account; create a new one"
         }
-        JOB if !is_named => "it would run again; name it to undelete it",
-        POD if !is_named && has_ended(object) => "it would run again; name it to undelete it",
+        ("ballast.dev", "StoreRestore") => "a restore never runs unasked; create a new one",
+        JOB if !is_named => RUNS_AGAIN,
+        _ if !is_named && has_ended(object) => RUNS_AGAIN,
         VOLUME if object.text(&[SPEC, field("persistentVolumeReclaimPolicy", 5)]) != "Retain" => {
             "the volume was not retained, so its data is gone"
         }
@@ -117,9 +148,42 @@ pub(super) fn obstacle(object: &Object, is_named: bool) -> Option<&'static str> 
     Some(reason)
 }
 
-fn has_ended(pod: &Object) -> bool {
-    let phase = pod.text(&[field("status", 3), field("phase", 1)]);
-    matches!(phase.as_str(), "Succeeded" | "Failed")
+/// Whether a pod or a custom resource had done its work, for better or worse.
+fn has_ended(object: &Object) -> bool {
+    let is_last = |phase: &str| LAST_PHASES.contains(&phase.to_lowercase().as_str());
+    let status = match &object.body {
+        _ if object.id.kind() == POD => return is_last(&object.text(&[STATUS, field("phase", 1)])),
+        Body::Json(resource) if object.definition().is_some() => &resource["status"],
+        _ => return false,
+    };
+    let ends = |condition: &Value| match (text(&condition["type"]), text(&condition["status"])) {
+        // Unknown until the end, and then true or false.
+        ("Succeeded", status) => status == "True" || status == "False",
+        (kind, status) => status == "True" && is_last(kind),
+    };
+    ["phase", "state"]
+        .iter()
+        .any(|name| is_last(text(&status[name])))
+        || END_TIMES.iter().any(|name| !text(&status[name]).is_empty())
+        || status["conditions"]
+            .as_array()
+            .is_some_and(|all| all.iter().any(ends))
+}
+
+/// How to get at the old volume of a claim whose name a new claim has taken.
+pub(super) fn way_to_volume(volume: &Id, found: &Value) -> Option<String> {
+    let is_retained = found["spec"]["persistentVolumeReclaimPolicy"] == "Retain";
+    let first = if is_retained {
+        ""
+    } else {
+        "set its persistentVolumeReclaimPolicy to Retain at once, "
+    };
+    (!is_terminating(found) && found["status"]["phase"] != "Bound").then(|| {
+        format!(
+            "another claim has this name now, but the data is still on {volume}; to get it back, \
+             {first}stop what uses or creates the new claim, delete that, and run this again"
+        )
+    })
 }
 
 /// Why a new claim cannot have the volume of the old one.

@@ -14,7 +14,9 @@ pub mod object;
 pub mod plan;
 mod read;
 mod report;
+mod rollouts;
 pub mod select;
+mod skip;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -22,13 +24,14 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use ballast_archive::point::Point;
 use clap::Args;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use self::cluster::Cluster;
-use self::object::Object;
+use self::object::{Id, Object};
 use self::plan::{Plan, STILL_TERMINATING};
 use self::read::{Past, SYSTEM};
 use self::report::Report;
+use self::skip::{Skip, skipped};
 use super::show;
 use super::source::{Source, SourceArgs};
 use super::target::Target;
@@ -43,6 +46,7 @@ pub(crate) struct UndeleteArgs {
     #[command(flatten)]
     pub source: SourceArgs,
     /// namespace/NAME, crd/NAME, or any NAMESPACE/KIND/NAME or KIND/NAME.
+    #[arg(index = 2)]
     object: Target,
     /// The kubeconfig of the cluster whose objects the store holds.
     #[arg(long, value_name = "KUBECONFIG")]
@@ -54,9 +58,12 @@ pub(crate) struct UndeleteArgs {
     /// 10m-ago, a time such as 2027-01-05T14:02:00Z, or revision:N.
     #[arg(long, value_name = "POINT", allow_hyphen_values = true)]
     at: Option<Point>,
-    /// Look for the deletion only after this point, which is faster in a long archive.
+    /// Read every change after this point, and none before it.
     #[arg(long, value_name = "POINT", value_parser = show::start, conflicts_with = "at")]
     since: Option<Point>,
+    /// Leave out a KIND, or KIND/NAME. Repeat it, or separate several by commas.
+    #[arg(long, value_name = "WHAT", value_delimiter = ',')]
+    skip: Vec<Skip>,
     /// Print the plan, and change nothing.
     #[arg(long)]
     dry_run: bool,
@@ -88,16 +95,27 @@ pub(crate) async fn undelete(
             .map_or("in the history".to_owned(), |at| format!("at {at}"));
         bail!(show::not_found(source, &address, &place));
     };
-    if !args.other_cluster {
-        ensure_same_cluster(&past, &cluster, &identity)?;
+    if let Some(identity) = &identity {
+        ensure_same_cluster(&past, &cluster, identity)?;
     }
     let at = Box::pin(choose_point(args, &cluster, &past, root)).await?;
     let family = Box::pin(read::family(source, root, at)).await?;
     let id = &root.id;
     let is_found = family.objects.iter().any(|object| object.id == *id);
     ensure!(is_found, "the history lacks {id} at {at}");
-    let live = Box::pin(cluster.survey(id, &family.objects)).await?;
-    let plan = Plan::new(id, family.objects, live)?;
+    let skipped = skipped(&args.skip, source.etcd_prefix(), &family.objects)?;
+    let mut live = Box::pin(cluster.survey(id, &family.objects)).await?;
+    let ending = live.objects.get(id).filter(|it| live::is_terminating(it));
+    let wait = ending.map(|found| still_terminating(source, id, found, at));
+    if let Some(why) = &wait {
+        ensure!(args.dry_run, "{why}");
+        let is_going = |other: &Id| other == id || other.home().as_ref() == Some(id);
+        live.objects
+            .retain(|other, found| !is_going(other) && !live::is_terminating(found));
+    }
+    let mut plan = Plan::new(id, family.objects, &skipped, live)?;
+    plan.remarks
+        .extend(wait.map(|why| format!("Not yet: {why}.")));
 
     let data = json!({ "object": id.to_string(), "at": at.to_string(), "into": cluster.url });
     let heading = format!("Undelete {id} into {}\n{}", cluster.url, origin(&past, at));
@@ -127,18 +145,50 @@ pub(crate) async fn undelete(
     report.finish(outcome, &again)
 }
 
-/// The cluster of `--into`, and the UID of its namespace `kube-system`.
-async fn connect(args: &UndeleteArgs) -> Result<(Cluster, String)> {
+/// Names what keeps the object from going.
+fn still_terminating(source: &Source, id: &Id, found: &Value, at: Point) -> String {
+    let conditions = found["status"]["conditions"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    let causes = conditions
+        .filter(|it| it["status"] == "True")
+        .map(|it| live::text(&it["message"]).to_owned());
+    let finalizers = found["metadata"]["finalizers"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    let causes =
+        causes.chain(finalizers.map(|it| format!("It has the finalizer {}", live::text(it))));
+    let mut text = format!("{id} {STILL_TERMINATING}");
+    text.extend(causes.map(|cause| format!(". {cause}")));
+    text += ". If the controller of a finalizer went with it, remove that finalizer by hand";
+    if !source.has_archive() {
+        text += &format!(". Without an archive, {at} is kept only until the next compaction");
+    }
+    text
+}
+
+/// The cluster of `--into`, and the UID of its namespace `kube-system` if that is to be compared.
+async fn connect(args: &UndeleteArgs) -> Result<(Cluster, Option<String>)> {
     let config = load_config(Some(&args.into), args.into_context.as_ref()).await?;
     let cluster = Cluster {
         url: config.cluster_url.to_string().trim_end_matches('/').into(),
         client: config.try_into()?,
     };
-    let system = cluster
-        .read(&format!("/api/v1/namespaces/{SYSTEM}"))
-        .await?;
+    if args.other_cluster {
+        cluster.read("/apis").await?;
+        return Ok((cluster, None));
+    }
+    let system = cluster.read(&format!("/api/v1/namespaces/{SYSTEM}")).await;
+    let system = system.map_err(|error| match error.to_string() {
+        why if why.contains("forbidden") => {
+            anyhow!("{why}; that tells whether it is the store's cluster, and --other-cluster does without")
+        }
+        _ => error,
+    })?;
     let system = system.with_context(|| format!("{} has no namespace {SYSTEM}", cluster.url))?;
-    Ok((cluster, live::uid(&system).to_owned()))
+    Ok((cluster, Some(live::uid(&system).to_owned())))
 }
 
 fn ensure_same_cluster(past: &Past, cluster: &Cluster, identity: &str) -> Result<()> {
@@ -174,12 +224,9 @@ async fn choose_point(
     }
     let live = cluster.survey(id, std::slice::from_ref(root)).await?;
     let found = live.objects.get(id);
-    ensure!(
-        !found.is_some_and(live::is_terminating),
-        "{id} {STILL_TERMINATING}"
-    );
     // An older deletion must not be taken for the one that is not archived yet.
-    let is_behind = deletions.is_alive && found.is_none() && live.resource(id).is_some();
+    let is_behind =
+        deletions.is_alive && found.is_none_or(live::is_terminating) && live.resource(id).is_some();
     ensure!(
         !is_behind || args.other_cluster,
         "{id} is gone, but the history does not show that yet; try again in a few seconds, or \

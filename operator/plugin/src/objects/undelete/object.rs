@@ -13,6 +13,7 @@ use crate::objects::stored::Stored;
 
 pub(super) const METADATA: Field = field("metadata", 1);
 pub(super) const SPEC: Field = field("spec", 2);
+pub(super) const STATUS: Field = field("status", 3);
 pub(super) const NAME: Field = field("name", 1);
 pub(super) const LABELS: Field = field("labels", 11);
 pub(super) const ANNOTATIONS: Field = field("annotations", 12);
@@ -172,10 +173,18 @@ impl Object {
                     body.edit(&[METADATA, ANNOTATIONS], Edit::RemoveKey(&key))?;
                 }
             }
-            // The node may be gone, and a new pod cannot have ephemeral containers.
+            // The node may be gone, and a new pod cannot have ephemeral containers. Admission
+            // computes the rest from classes, and refuses other values than today's.
             POD => {
-                body.edit(&[SPEC, field("nodeName", 10)], Edit::Remove)?;
-                body.edit(&[SPEC, field("ephemeralContainers", 34)], Edit::Remove)?;
+                for (name, number) in [
+                    ("nodeName", 10),
+                    ("ephemeralContainers", 34),
+                    ("priority", 25),
+                    ("preemptionPolicy", 31),
+                    ("overhead", 32),
+                ] {
+                    body.edit(&[SPEC, field(name, number)], Edit::Remove)?;
+                }
             }
             // A generated selector names the old UID, which the API server would refuse.
             JOB if body.root().flag(&[SPEC, field("manualSelector", 5)]) != Some(true) => {

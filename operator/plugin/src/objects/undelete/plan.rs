@@ -11,7 +11,7 @@ pub use super::kinds::Left;
 use super::kinds::{self, Phase};
 use super::live::{self, Live, api_version};
 use super::object::{CLAIM, DEFINITION, Id, NAMESPACE, Object};
-use super::select;
+use super::{rollouts, select};
 
 #[derive(Debug)]
 pub struct Step {
@@ -20,6 +20,8 @@ pub struct Step {
     pub is_back: bool,
     /// It is not created if one of these could not be.
     pub needs: BTreeSet<Id>,
+    /// What a StatefulSet's status must say again, so that its rollout stays held.
+    pub current_revision: Option<String>,
 }
 
 #[derive(Debug)]
@@ -36,7 +38,12 @@ pub struct Plan {
 
 impl Plan {
     /// Plans for `objects`, the family of `root`. Fails if `root` itself cannot come back.
-    pub fn new(root: &Id, mut objects: Vec<Object>, live: Live) -> Result<Self> {
+    pub fn new(
+        root: &Id,
+        mut objects: Vec<Object>,
+        skipped: &BTreeSet<Id>,
+        live: Live,
+    ) -> Result<Self> {
         let mut plan = Self {
             waves: Vec::new(),
             left: BTreeMap::new(),
@@ -45,14 +52,19 @@ impl Plan {
             live,
         };
         let kept = select::kept_endpoints(&objects);
+        let mut held = rollouts::held(&objects);
+        held.retain(|id, _| !plan.live.objects.contains_key(id) && !skipped.contains(id));
+        let parts: BTreeSet<_> = held.values().flat_map(|it| it.parts.clone()).collect();
         // Namespaces and CRDs first: the fate of their contents depends on theirs.
         objects.sort_by_cached_key(|object| (Phase::of(&object.id), object.id.clone()));
         let mut steps = BTreeMap::new();
         for mut object in objects {
             let is_named = object.id == *root;
-            let verdict = if !is_named && (kinds::is_rebuilt(&object) || kept.contains(&object.id))
-            {
+            let is_rebuilt = kinds::is_rebuilt(&object) && !parts.contains(&object.id);
+            let verdict = if !is_named && (is_rebuilt || kept.contains(&object.id)) {
                 Err(Left::Rebuilt)
+            } else if skipped.contains(&object.id) {
+                Err(Left::Lost("--skip leaves it out".to_owned()))
             } else {
                 plan.judge(&mut object, is_named, &steps)
             };
@@ -63,6 +75,7 @@ impl Plan {
                         object,
                         is_back,
                         needs: BTreeSet::new(),
+                        current_revision: None,
                     };
                     steps.insert(step.object.id.clone(), step);
                 }
@@ -76,6 +89,18 @@ impl Plan {
                  command `history` shows the old one"
             ),
             _ => {}
+        }
+        for (id, held) in held {
+            if let Some(step) = steps.get_mut(&id) {
+                step.current_revision = held.current_revision;
+                plan.remarks.push(held.remark);
+            } else {
+                let orphans = held
+                    .parts
+                    .into_iter()
+                    .filter(|it| steps.remove(it).is_some());
+                plan.left.extend(orphans.map(|part| (part, Left::Rebuilt)));
+            }
         }
         plan.link(root, &mut steps);
         plan.waves = waves(steps);
@@ -121,7 +146,11 @@ impl Plan {
             } else if live::is_undeleted(found, &object.uid) {
                 return Ok(true);
             } else if !kinds::can_fill(object, found) {
-                return Err(Left::Taken);
+                let way = |id: Id| kinds::way_to_volume(&id, self.live.objects.get(&id)?);
+                return Err(object
+                    .volume()
+                    .and_then(way)
+                    .map_or(Left::Taken, Left::Lost));
             }
         }
         if let Some(reason) = kinds::obstacle(object, is_named) {
@@ -209,8 +238,13 @@ impl Plan {
                 } else if coming.contains(&owner_id) {
                     needs.push(owner_id);
                 } else if !is_back && !self.uids.contains_key(&owner.uid) {
-                    let remark = format!("{id} loses its owner {owner_id}, which is gone.");
-                    self.remarks.push(remark);
+                    let why = if self.live.objects.contains_key(&owner_id) {
+                        ": another object has that name now"
+                    } else {
+                        ", which is gone"
+                    };
+                    self.remarks
+                        .push(format!("{id} loses its owner {owner_id}{why}."));
                 }
             }
             for prefix in kinds::claim_prefixes(object) {

@@ -14,6 +14,8 @@ use crate::objects::target::Address;
 
 /// The objects that may come back are held in memory.
 const BYTES_MAX: usize = 1 << 30;
+/// By this factor each further search asks for more versions.
+const WIDENING: u64 = 16;
 /// Its UID tells one cluster from another.
 pub(super) const SYSTEM: &str = "kube-system";
 
@@ -34,24 +36,39 @@ pub(super) struct Family {
     pub unreadable: BTreeMap<String, String>,
 }
 
+/// Reads ever further back, until it has the beginning of the last deletion.
 pub(super) async fn past(
     source: &Source,
     address: &Address,
     since: Option<Point>,
     at: Option<Point>,
 ) -> Result<Past> {
+    let (mut last, is_searched) = (1_u32, source.has_archive() && since.or(at).is_none());
+    loop {
+        let query = Query {
+            since,
+            at,
+            last: Some(last),
+            ..Query::default()
+        };
+        let (past, count) = read_past(source, address, query).await?;
+        if !is_searched || !past.deletions.points.is_empty() || count < u64::from(last) {
+            return Ok(past);
+        }
+        last = u32::try_from(count * WIDENING).unwrap_or(u32::MAX);
+    }
+}
+
+/// Returns the number of versions too.
+async fn read_past(source: &Source, address: &Address, query: Query) -> Result<(Past, u64)> {
     let key = address.key(source.etcd_prefix());
     let system = format!("{}/namespaces/{SYSTEM}", source.etcd_prefix());
     let mut keys = vec![key.clone(), system.clone()];
     keys.dedup();
-    let mut versions = source.read(&Query {
-        keys,
-        since,
-        at,
-        ..Query::default()
-    })?;
-    let mut past = Past::default();
+    let mut versions = source.read(&Query { keys, ..query })?;
+    let (mut past, mut count) = (Past::default(), 0);
     while let Some(version) = versions.next().await? {
+        count += 1;
         let object = if version.deleted {
             None
         } else {
@@ -72,7 +89,7 @@ pub(super) async fn past(
             }
         }
     }
-    Ok(past)
+    Ok((past, count))
 }
 
 pub(super) async fn family(source: &Source, root: &Object, at: Point) -> Result<Family> {
@@ -114,20 +131,27 @@ pub(super) async fn family(source: &Source, root: &Object, at: Point) -> Result<
             Err(error) => format!("{error:#}"),
         };
         if namespace.is_none() || address.namespace.as_ref() == namespace {
-            unreadable.insert(version.key, why);
+            unreadable.insert(version.key, (version.create_revision, why));
         }
     }
     if !unreadable.is_empty() {
         (query.at, query.keys_only) = (Some(Point::Latest), true);
         let mut present = source.read(&query)?;
         while let Some(version) = present.next().await? {
-            unreadable.remove(&version.key);
+            match unreadable.get_mut(&version.key) {
+                Some((created, why)) if *created != version.create_revision => {
+                    *why += ", and another object has its name now";
+                }
+                _ => drop(unreadable.remove(&version.key)),
+            }
         }
     }
     let name = |key: String| {
         Address::of_key(source.etcd_prefix(), &key).map_or(key, |address| address.to_string())
     };
-    let unreadable = unreadable.into_iter().map(|(key, why)| (name(key), why));
+    let unreadable = unreadable
+        .into_iter()
+        .map(|(key, (_, why))| (name(key), why));
     Ok(Family {
         objects: select::family(&root.id, objects),
         unreadable: unreadable.collect(),

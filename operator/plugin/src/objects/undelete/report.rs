@@ -13,8 +13,8 @@ use crate::output::{Output, note, table};
 /// The plan's table names this many objects of each kind.
 const NAMES_SHOWN: usize = 3;
 const TAKEN: &str = "another object has this name now, and is left as it is";
-const STATUS: &str = "Status is not restored. A controller that keeps external IDs there may \
-                      create its resources again.";
+const STATUS: &str = "Status is not restored. A controller that keeps external IDs or progress \
+                      there may do its work again; --skip leaves objects out.";
 
 /// Reasons by the names of objects.
 type Reasons = BTreeMap<String, String>;
