@@ -2,7 +2,6 @@
 
 use std::convert::Infallible;
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -211,43 +210,26 @@ fn a_cut_or_packed_snapshot_is_called_so() {
     assert!(!dir.join("default.etcd/member").exists());
 }
 
-/// Runs the commands of the manual that compute the bump for `backup.db`, at the given time.
-fn bump_of_the_manual(dir: &Path, unix_seconds: u64) -> String {
-    let page = include_str!("../../../docs/server/restore.md");
-    let script = page.split("```").find(|block| block.contains("bump=$(("));
-    let script = script.unwrap().strip_prefix("sh").unwrap();
-    fs::write(dir.join("date"), format!("#!/bin/sh\necho {unix_seconds}")).unwrap();
-    fs::set_permissions(dir.join("date"), fs::Permissions::from_mode(0o700)).unwrap();
-    let binaries = Path::new(env!("CARGO_BIN_EXE_ballast")).parent().unwrap();
-    let path = format!("{}:{}:/usr/bin:/bin", dir.display(), binaries.display());
-    let mut shell = Command::new("/bin/sh");
-    shell.args(["-ec", &format!("{script}echo $bump")]);
-    let output = shell.env("PATH", path).current_dir(dir).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout).unwrap()
-}
-
 #[tokio::test]
-async fn restores_that_follow_the_manual_never_serve_a_revision_twice() {
-    const NEW_YEAR_2020: u64 = 1_577_836_800;
+async fn restores_of_snapshots_never_serve_a_revision_twice() {
     let mut server = Server::start();
     let dir = server.data_dir().parent().unwrap().to_owned();
     let save = format!("snapshot save backup.db --endpoints={}", server.url());
     server.kv().await.put(put("old/k", "v")).await.unwrap();
     succeeds(&dir, &save);
     // One file twice, then a snapshot of the restored store, then its prefix without a new key.
-    for (seconds, new_file) in [(1, Some("")), (2, None), (3, Some("")), (4, Some("old/"))] {
+    let mut served = 2;
+    for new_file in [Some(""), None, Some(""), Some("old/")] {
         match new_file {
             Some("") => drop(succeeds(&dir, &save)),
             Some(prefix) => drop(succeeds(&dir, &format!("{save} --prefix={prefix}"))),
             None => {}
         }
-        let bump = bump_of_the_manual(&dir, NEW_YEAR_2020 + seconds);
-        let line = format!("snapshot restore backup.db --mark-compacted --bump-revision {bump}");
-        replace_data(&mut server, &line);
+        replace_data(&mut server, "restore --from backup.db");
         let written = server.kv().await.put(put("new", "v")).await.unwrap();
         let revision = written.get_ref().header.unwrap().revision;
-        assert_eq!(revision.cast_unsigned(), seconds * 100_000 + 1);
+        assert!(revision > served + 1, "{revision} after {served}");
+        served = revision;
     }
 }
 

@@ -6,13 +6,16 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
+use ballast_archive::floor::AHEAD_BUMP_MIN;
+use ballast_archive::report::Restored;
 use clap::Args;
 
 use super::backup::status;
 use super::floor::{bump, revision_floor};
 use super::snapshot::SnapshotArgs;
-use super::{AgentError, call, io_error, part_path, sync_dir};
+use super::{AgentError, ask, call, io_error, part_path, sync_dir};
 use crate::clock;
 
 const BUMP_FLAG: &str = "--bump-revision=";
@@ -39,8 +42,8 @@ pub struct RestoreArgs {
     /// A revision that clients have seen.
     #[arg(long, default_value_t = 0)]
     above: i64,
-    /// Flags of `snapshot restore`. `--bump-revision=N` is changed so that the store starts at a
-    /// revision that follows the clock.
+    /// Flags of `snapshot restore`. With `--bump-revision=N`, the store starts at a revision that
+    /// follows the clock.
     #[arg(last = true)]
     flags: Vec<String>,
 }
@@ -68,27 +71,65 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), AgentError> {
 }
 
 fn restore(args: &RestoreArgs, snapshot: &Path) -> Result<(), AgentError> {
-    let found = status(&args.ballast, snapshot)?;
     let (data_dir, part) = (&args.data_dir, part_path(&args.data_dir));
-    if let Some(real) = fill(args, snapshot, &part, found.revision)? {
-        fill(args, snapshot, &part, real)?;
-    }
+    let revision = if leaves_revision_to_store(args) {
+        fill(args, snapshot, &part)?
+    } else {
+        let found = status(&args.ballast, snapshot)?.revision;
+        if let Some(real) = fill_by_bump(args, snapshot, &part, found)? {
+            fill_by_bump(args, snapshot, &part, real)?;
+        }
+        found
+    };
     if let Some(mark) = &args.mark {
         write_durably(&part, MARK_FILE, mark)?;
     }
     if args.report.is_some() {
-        write_durably(&part, REVISION_FILE, &found.revision.to_string())?;
+        write_durably(&part, REVISION_FILE, &revision.to_string())?;
     }
     fs::rename(&part, data_dir).map_err(io_error("rename to", data_dir))?;
     sync_dir(data_dir.parent().unwrap_or(Path::new("/")))
 }
 
-/// Restores a snapshot of this revision into `to`. Returns the snapshot's real revision if that is
-/// so much higher that the store would start ahead of the clock.
+/// Whether the store's `ballast restore` takes a snapshot, as from release 0.3.0 on, and would add
+/// as much to a revision that is ahead of the clock as the flags ask for.
+fn leaves_revision_to_store(args: &RestoreArgs) -> bool {
+    let mut bumps = args
+        .flags
+        .iter()
+        .filter_map(|flag| flag.strip_prefix(BUMP_FLAG));
+    let help = || call(&args.ballast, &["restore", "--help"]).unwrap_or_default();
+    bumps.any(|bump| bump.parse().is_ok_and(|bump: i64| bump <= AHEAD_BUMP_MIN))
+        && help().contains("--skip-hash-check")
+}
+
+/// Returns the snapshot's revision.
+fn fill(args: &RestoreArgs, snapshot: &Path, to: &Path) -> Result<i64, AgentError> {
+    if to.exists() {
+        fs::remove_dir_all(to).map_err(io_error("remove", to))?;
+    }
+    let mut command = Command::new(&args.ballast);
+    command.args(["restore", "--json", &format!("--above={}", args.above)]);
+    command
+        .arg("--from")
+        .arg(snapshot)
+        .arg("--data-dir")
+        .arg(to);
+    let is_of_member = |flag: &&String| !flag.starts_with(BUMP_FLAG) && *flag != "--mark-compacted";
+    command.args(args.flags.iter().filter(is_of_member));
+    let restored: Restored = ask(command, "restore")?;
+    for warning in &restored.warnings {
+        tracing::warn!(warning, "the restore has warned");
+    }
+    Ok(restored.revision)
+}
+
+/// Runs `snapshot restore` on a snapshot of this revision, into `to`. Returns the snapshot's real
+/// revision if that is so much higher that the store would start ahead of the clock.
 ///
 /// `snapshot status` reports the last record, but a compaction may have removed later ones, such as
 /// the one with which an earlier restore raised the revision.
-fn fill(
+fn fill_by_bump(
     args: &RestoreArgs,
     snapshot: &Path,
     to: &Path,

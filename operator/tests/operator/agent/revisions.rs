@@ -58,3 +58,23 @@ fn a_snapshot_that_is_ahead_of_the_clock_is_bumped_with_a_warning() {
         assert!(log.contains("ahead of the clock"), "{log}");
     }
 }
+
+#[test]
+fn a_release_whose_restore_takes_a_snapshot_chooses_the_revision_itself() {
+    let restored = serde_json::json!(ballast_archive::report::Restored::default());
+    let sandbox = Sandbox::new(&format!(
+        r#"case "$2" in
+  --help) echo '      --skip-hash-check' ;;
+  --json) mkdir "$7"; echo "$@" > "$7/flags"; echo '{restored}' ;;
+esac"#
+    ));
+    let flags = "--name=a --bump-revision=1000000000 --mark-compacted";
+    let line = format!("{RESTORE} --above=7 -- {flags}");
+    assert!(sandbox.command(&line).status().unwrap().success());
+    let flags = fs::read_to_string(sandbox.path("data/flags")).unwrap();
+    assert!(
+        flags.starts_with("restore --json --above=7 --from "),
+        "{flags}"
+    );
+    assert!(flags.ends_with("data.part --name=a\n"), "{flags}");
+}
