@@ -529,13 +529,20 @@ spec:
                         type: object
                       scratchSize:
                         description: |-
-                          Limit on the node's disk that proofs use. They need about three times the size of a
-                          snapshot. Defaults to no limit of its own.
+                          Room for proofs and restores, which need about three times the size of a snapshot. It is
+                          requested of the node's disk, and is their limit. Defaults to neither.
                         maxLength: 32
                         x-kubernetes-int-or-string: true
                         x-kubernetes-validations:
                         - message: must be a positive size such as 8Gi, 0.5Gi or 500M, without a B or a space
                           rule: isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('0')) > 0
+                      scratchStorageClassName:
+                        description: |-
+                          StorageClass of a claim of `scratchSize` that each of those pods gets instead. Defaults to
+                          none.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
                       storage:
                         description: The archive's bucket. Defaults to `backup.storage`, which must then be a bucket.
                         properties:
@@ -1346,7 +1353,7 @@ spec:
                         - message: must have five cron fields or begin with @; a time zone belongs in timeZone
                           rule: self.matches('^[[:space:]]*(@|([^[:space:]]+[[:space:]]+){4}[^[:space:]]+[[:space:]]*$)')
                       scratchSize:
-                        description: Limit on the node's disk that a proof uses. Defaults to no limit of its own.
+                        description: Room on the node's disk that a proof requests, and its limit. Defaults to neither.
                         maxLength: 32
                         x-kubernetes-int-or-string: true
                         x-kubernetes-validations:
@@ -2417,6 +2424,15 @@ spec:
                     - Platform
                     type: string
                 type: object
+              spread:
+                description: |-
+                  `Nodes` requires a node of its own for each member. `Zones` also requires that the members
+                  are spread evenly over the zones. Defaults to preferring both.
+                enum:
+                - Nodes
+                - Zones
+                - null
+                type: string
               storage:
                 description: Data volume of each member.
                 properties:
@@ -2814,6 +2830,11 @@ spec:
                     description: Number of consecutive failed tests of these settings.
                     format: int32
                     type: integer
+                  locked:
+                    description: |-
+                      True if a retention policy refused to delete the test's object. Backups then stay until that
+                      allows their deletion.
+                    type: boolean
                   settingsHash:
                     description: Hash of the settings that were tested.
                     type: string
@@ -2868,7 +2889,7 @@ spec:
                     description: Tag of the running image.
                     type: string
                   status:
-                    description: '`message` in a few words: the reason of the condition that it is taken from.'
+                    description: '`message` in a few words: a condition''s reason, or what the operator is doing.'
                     type: string
                 type: object
               compactedRevision:
@@ -2895,9 +2916,9 @@ spec:
                 default: []
                 description: |-
                   Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; ClientRestartNeeded,
-                  CertificateWarning, Slow, LowMemory, Reconciling and Stalled while they are true; Archiving
-                  and BackupVerified if the spec asks for an archive or for proofs; Compacting once members
-                  that report their compactions have answered.
+                  CertificateWarning, Slow, LowMemory, Concentrated, Reconciling and Stalled while they are
+                  true; Archiving and BackupVerified if the spec asks for an archive or for proofs; Compacting
+                  once members that report their compactions have answered.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
@@ -3118,6 +3139,21 @@ spec:
                   - reason
                   type: object
                 type: array
+              placement:
+                description: The zones of the members' nodes, in a store of three or more.
+                properties:
+                  hasOtherZones:
+                    description: Whether the cluster had several zones when a member last changed its node.
+                    type: boolean
+                  zones:
+                    additionalProperties:
+                      type: string
+                    description: By the node's name. Empty if it has no zone, or the operator may not read it.
+                    type: object
+                required:
+                - hasOtherZones
+                - zones
+                type: object
               prefixQuotas:
                 description: The use of each of `spec.prefixQuotas`, fullest first.
                 items:

@@ -890,6 +890,26 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              evictions:
+                description: |-
+                  How often a kubelet has evicted the pod that fills the new volume. The fifth time fails the
+                  restore.
+                properties:
+                  count:
+                    description: Their number.
+                    format: int32
+                    type: integer
+                  message:
+                    description: What the kubelet said of that one.
+                    type: string
+                  podUID:
+                    description: The UID of the last pod.
+                    type: string
+                required:
+                - count
+                - message
+                - podUID
+                type: object
               knownRevision:
                 description: The highest revision that the old store is known to have reached. It may have reached more.
                 format: int64
@@ -962,7 +982,7 @@ spec:
                 - startRevision
                 type: object
               servedUntil:
-                description: About when the old store last accepted writes.
+                description: When the old store was closed, or was found down. It may have stopped earlier.
                 format: date-time
                 type: string
               survey:

@@ -57,6 +57,13 @@
   labels: {severity: warning}
   annotations:
     summary: Store {{ $labels.namespace }}/{{ $labels.name }} has no recent backup.
+- alert: BallastStoreConcentrated
+  expr: max by (namespace, name) (ballast_operator_cluster_concentrated) == 1
+  for: 15m
+  labels: {severity: warning}
+  annotations:
+    summary: >-
+      One node or one zone holds a majority of store {{ $labels.namespace }}/{{ $labels.name }}.
 - alert: BallastStoreNotArchiving
   expr: max by (namespace, name) (ballast_operator_cluster_archiving) == 0
   for: 5m

@@ -109,9 +109,10 @@ affinity:
 - apiGroups: [""]
   resources: ["pods/log"]
   verbs: ["get"]
+# OpenShift lets only those change an object's owner who may delete it: here, and for budgets.
 - apiGroups: [""]
   resources: ["services"]
-  verbs: ["get", "list", "watch", "create", "patch"]
+  verbs: ["get", "list", "watch", "create", "patch", "delete"]
 - apiGroups: [""]
   resources: ["persistentvolumeclaims"]
   verbs: ["get", "list", "watch", "create", "patch", "delete"]
@@ -128,9 +129,9 @@ affinity:
   verbs: ["get", "create", "patch", "delete"]
 - apiGroups: ["policy"]
   resources: ["poddisruptionbudgets"]
-  verbs: ["get", "create", "patch"]
+  verbs: ["get", "create", "patch", "delete"]
 {{- if not .Values.watchNamespaces }}
-# To find out whether any node can still reach a member's volume.
+# To find out whether any node can still reach a member's volume, and the members' zones.
 - apiGroups: [""]
   resources: ["persistentvolumes"]
   verbs: ["get"]

@@ -1,6 +1,9 @@
 # Lets the StoreCluster `store` work in a namespace that denies all traffic by default.
 # Adapt the store's name and the lines marked "Yours". The chart's value networkPolicy.enabled does
 # the same for the operator's namespace.
+#
+# The rules that lead to the members select them by labels of the Service store-client, and name
+# each member's port. Otherwise EKS would not open that Service's address.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -51,10 +54,10 @@ spec:
       - {key: app.kubernetes.io/component, operator: NotIn, values: [store, check]}
   policyTypes: [Egress]
   egress:
-    - ports: [{port: 2379}]
+    - ports: [{port: 2379}, {port: member-0}, {port: member-1}, {port: member-2}] # Yours: one each.
       to:
         - podSelector:
-            matchLabels: {ballast.dev/cluster: store, app.kubernetes.io/component: store}
+            matchLabels: {app.kubernetes.io/instance: store, app.kubernetes.io/component: store}
     - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
     # Yours: the bucket or its proxy, and the service that gives the pod its credentials.
     - ports: [{port: 443}]
@@ -86,8 +89,8 @@ spec:
     matchLabels: {app: tenant-apiserver} # Yours: the clients.
   policyTypes: [Egress]
   egress:
-    - ports: [{port: 2379}]
+    - ports: [{port: 2379}, {port: member-0}, {port: member-1}, {port: member-2}] # Yours: one each.
       to:
         - podSelector:
-            matchLabels: {ballast.dev/cluster: store, app.kubernetes.io/component: store}
+            matchLabels: {app.kubernetes.io/instance: store, app.kubernetes.io/component: store}
     - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]

@@ -63,7 +63,7 @@ fn the_debian_package_runs_the_store_and_keeps_its_data_through_upgrade_and_purg
     debian.shell("systemctl stop ballast && rm -r /var/lib/ballast/default")?;
     debian.shell(&format!(
         "runuser -u ballast -- ballast restore --from {ARCHIVE} --identity {KEY} \
-         --data-dir /var/lib/ballast/default && systemctl start ballast"
+         --take-over --data-dir /var/lib/ballast/default && systemctl start ballast"
     ))?;
     assert_eq!(debian.shell("etcdctl get --print-value-only later")?, "too");
     Ok(())

@@ -86,6 +86,11 @@ impl Archive {
     }
 }
 
+/// The folder with the archives of every StoreCluster of a name. Each ends in `<UID>/archive`.
+pub(super) fn of_all_namesakes(archive: &str) -> &str {
+    archive.rsplitn(3, '/').last().unwrap_or(archive)
+}
+
 async fn ask(session: &Session<'_>, store: &Store) -> Option<State> {
     let pod = format!("{}-archive", store.name);
     let mut kubectl = forward::command(session, &pod, 0, METRICS_PORT);

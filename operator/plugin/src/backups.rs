@@ -12,7 +12,7 @@ use clap::Args;
 use kube::ResourceExt;
 use serde_json::json;
 
-use super::archive::{Archive, describe_proof};
+use super::archive::{Archive, describe_proof, of_all_namesakes};
 use super::bucket::BucketArgs;
 use super::output::{Output, Row, summary, table};
 use super::session::Session;
@@ -76,6 +76,13 @@ async fn of_store(session: &Session<'_>, name: &str) -> Result<Output> {
     let header = ["BACKUP", "TIME", "REVISION", "PROOF", "URI"];
     let mut sections = vec![summary(archive.rows(&store))];
     sections.extend((!backups.is_empty()).then(|| table(header, backups.iter().map(row))));
+    sections.extend(archive.status.as_ref().map(|archive| {
+        session.scoped(&format!(
+            "A deleted StoreCluster of this name has its own archive: see `kubectl ballast backups \
+             {name} --from {}`.",
+            of_all_namesakes(&archive.uri)
+        ))
+    }));
     sections.retain(|section| !section.is_empty());
     if sections.is_empty() {
         sections.push(format!("{name} has no archive and no backups"));

@@ -17,6 +17,7 @@ use kube::Api;
 use kube::api::{ApiResource, DynamicObject, PostParams};
 use serde_json::{Map, Value, json};
 
+use super::archive::of_all_namesakes;
 use super::bucket::{BucketArgs, KINDS, Place, is_url};
 use super::output::{Output, note};
 use super::session::{Progress, Session, Store};
@@ -34,7 +35,7 @@ pub(super) struct RestoreArgs {
     pub in_place: bool,
     /// A StoreBackup, or the s3://, gs:// or az:// URL of a backup. With --at: a store, or the URL
     /// of its archive.
-    #[arg(long, required_unless_present = "in_place", conflicts_with = "abort")]
+    #[arg(long, required_unless_present_any = ["in_place", "at"], conflicts_with = "abort")]
     pub from: Option<String>,
     /// With --in-place: a volume that an earlier restore has left, to undo that restore.
     #[arg(long, value_name = "CLAIM", conflicts_with_all = ["from", "at", "abort"])]
@@ -91,7 +92,9 @@ pub(super) async fn restore(session: &Session<'_>, args: &RestoreArgs) -> Result
         !args.control.is_for_in_place(),
         "--yes, --stopped and --abort need --in-place"
     );
-    let from = args.from.as_deref().context("give --from")?;
+    let from = args.from.as_deref();
+    let from =
+        from.context("add --in-place to roll this store back, or --from STORE for a new one")?;
     let (name, objects) = (&args.name, &session.objects);
     let resource = ApiResource::erase::<StoreCluster>(&());
     let spec = Box::pin(new_spec(session, args, from)).await?;
@@ -263,7 +266,9 @@ pub(super) async fn archive_source(
             let oldest = oldest.0;
             ensure!(
                 time.as_second() >= oldest.as_second(),
-                "{time} is before the oldest point of {from}, {oldest}"
+                "{time} is before the oldest point of {from}, {oldest}. If a StoreCluster of that \
+                 name was deleted, its archive is still there: give --from {}",
+                of_all_namesakes(&archive.uri)
             );
         }
         json!({ "storage": { bucket.kind(): bucket }, "folder": archive.uri })

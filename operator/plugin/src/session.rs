@@ -9,6 +9,7 @@ use ballast_operator_core::crd::{MemberStatus, StoreCluster, StoreClusterStatus}
 use ballast_operator_core::objects::{Kind, Objects, RequestError, is_terminating, request};
 use k8s_openapi::api::core::v1::Event;
 use kube::api::{ListParams, Patch, PatchParams};
+use kube::config::Kubeconfig;
 use kube::{Api, ResourceExt};
 use serde_json::json;
 
@@ -182,6 +183,19 @@ impl Session<'_> {
             "timed out after {:?}, and the request stays in effect: {last}",
             self.options.timeout
         )
+    }
+
+    /// A store's name with its namespace and context: hosters give all tenants' stores one name.
+    pub(super) fn describe(&self, store: &str) -> String {
+        let current = || match &self.options.kubeconfig {
+            Some(path) => Kubeconfig::read_from(path).ok()?.current_context,
+            None => Kubeconfig::read().ok()?.current_context,
+        };
+        let context = self.options.context.clone().or_else(current);
+        let context = context
+            .map(|name| format!(" of context {name}"))
+            .unwrap_or_default();
+        format!("{store} in namespace {}{context}", self.objects.namespace)
     }
 
     /// The flags that make kubectl use the same cluster as this command.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use ballast_operator_core::cluster::build::backup_file::BackupFile;
 use ballast_operator_core::crd::conditions::{self, BACKUP_READY, ENCRYPTED, READY};
+use ballast_operator_core::crd::owner;
 use ballast_operator_core::crd::{
     LastBackup, MemberStatus, PrefixQuotaStatus, StoreBackup, StoreClusterStatus, StoreSizes,
     UsageStatus,
@@ -193,7 +194,15 @@ fn store_rows(namespace: &str, store: &Store, live: &Live) -> Vec<Row> {
         ),
         (
             "Compacted by:",
-            status.compaction.as_ref().map(|it| it.owner.clone()),
+            status
+                .compaction
+                .as_ref()
+                .map(|it| match it.owner.as_str() {
+                    owner::NOBODY => {
+                        "nobody lately; kube-apiserver does every five minutes".to_owned()
+                    }
+                    owner => owner.to_owned(),
+                }),
         ),
         ("Largest:", status.usage.as_ref().map(largest_prefixes)),
         (

@@ -19,6 +19,7 @@ use serde_json::json;
 
 use super::confirm::confirm;
 use super::output::{Output, Row, note, relative, summary};
+use super::room;
 use super::session::{Progress, Session, Store, list};
 
 /// How long after a restore the same command is taken for its repetition.
@@ -188,7 +189,10 @@ impl Restores {
         // Missing rights show before the question.
         create(true).await?;
         note(&text);
-        let question = format!("Replace the data of {}?", self.store.name);
+        let question = format!(
+            "Replace the data of {}?",
+            session.describe(&self.store.name)
+        );
         confirm(&question, args.yes)?;
         create(false).await?;
         note(&session.scoped(&format!(
@@ -274,7 +278,9 @@ impl Restores {
     }
 
     async fn describe(&self, session: &Session<'_>, plan: &Plan, new: &StoreRestore) -> String {
-        let mut lines = plan.lines.clone();
+        let mut lines = vec![format!("Store {}.", session.describe(&self.store.name))];
+        lines.extend(plan.lines.clone());
+        lines.extend(room::shortage(session, &self.store).await);
         if let Some(origin) = self.origin() {
             let age = origin.creation_timestamp().map(|time| relative(&time));
             lines.push(format!(
@@ -452,7 +458,7 @@ fn result(restore: &StoreRestore) -> String {
         let seconds = (to.0.as_second() - from.0.as_second()).max(0);
         let span = jiff::SignedDuration::from_secs(seconds);
         format!(
-            "{span:#}; the old store accepted writes until about {}",
+            "up to {span:#}; the old store accepted writes until about {} at the latest",
             to.0
         )
     });

@@ -14,6 +14,7 @@ use crate::cluster::build::helper::{
 };
 use crate::cluster::build::neighbours::{keep_undisturbed, skip_in_velero};
 use crate::cluster::build::pod::{STORE_BINARY, TLS_MOUNT, mount, secret_volume};
+use crate::cluster::build::scratch::size_scratch;
 use crate::cluster::build::{BACKUP_COMPONENT, COMPONENT_LABEL, MANAGED_BY_LABEL, hash, set_hash};
 use crate::cluster::desired::names::Holder;
 use crate::cluster::desired::pod_settings::PodSettings;
@@ -139,7 +140,7 @@ pub fn build_backup_pod(
 /// The file's name decides, so a file named as encrypted is never written without a key.
 fn pack_as_named(pod: &mut Pod, backup: &StoreBackup, file: &BackupFile) {
     if file.is_packed() {
-        mount_scratch(pod, None);
+        mount_scratch(pod);
         add_flags(pod, [format!("--compress-in={SCRATCH_MOUNT}")]);
     }
     if !file.is_encrypted() {
@@ -187,10 +188,9 @@ pub fn build_verify_pod(backup: &StoreBackup, file: &BackupFile, desired: &Desir
         status: None,
     });
     let (status, spec) = (backup.status.clone().unwrap_or_default(), &desired.backup);
-    mount_scratch(
-        &mut pod,
-        spec.as_ref().and_then(|s| s.verify_scratch.as_ref()),
-    );
+    mount_scratch(&mut pod);
+    let room = spec.as_ref().and_then(|s| s.verify_scratch.as_ref());
+    size_scratch(&mut pod, room, None);
     let flags = [
         Some(format!("--ballast={STORE_BINARY}")),
         Some(format!("--snapshot={snapshot}")),

@@ -46,7 +46,14 @@ struct Chores<'a> {
 /// A gauge's name, its help, and its value. Without a value the store has no such series.
 type Gauge = (&'static str, &'static str, fn(&Chores<'_>) -> Option<i64>);
 
-const CHORE_GAUGES: [Gauge; 12] = [
+const CHORE_GAUGES: [Gauge; 13] = [
+    (
+        "ballast_operator_cluster_concentrated",
+        "1 while one node, or one of several zones, holds a majority of the voters.",
+        |store| {
+            Some(conditions::is_true(&store.status.conditions, conditions::CONCENTRATED).into())
+        },
+    ),
     (
         "ballast_operator_cluster_archiving",
         "1 while the archive is current; absent while hibernated.",

@@ -2,7 +2,7 @@ apiVersion: v1
 kind: Pod
 metadata:
   annotations:
-    ballast.dev/spec-hash: fd13802cb5d2b66f
+    ballast.dev/spec-hash: d8420a09c1a52a76
     cluster-autoscaler.kubernetes.io/safe-to-evict: 'true'
   labels:
     app.kubernetes.io/component: backup
@@ -70,6 +70,9 @@ spec:
         scheme: HTTP
       periodSeconds: 3
       timeoutSeconds: 5
+    resources:
+      requests:
+        ephemeral-storage: 10Gi
     securityContext:
       allowPrivilegeEscalation: false
       capabilities:

@@ -2,7 +2,7 @@ apiVersion: v1
 kind: Pod
 metadata:
   annotations:
-    ballast.dev/spec-hash: 9e3b9d20757736b8
+    ballast.dev/spec-hash: 8d5a4560f728d9e4
     karpenter.sh/do-not-disrupt: 'true'
   labels:
     app.kubernetes.io/component: restore
@@ -48,6 +48,9 @@ spec:
     image: ballast:0.2.0
     imagePullPolicy: IfNotPresent
     name: restore
+    resources:
+      requests:
+        ephemeral-storage: 10Gi
     securityContext:
       allowPrivilegeEscalation: false
       capabilities:
@@ -106,7 +109,8 @@ spec:
   - name: data
     persistentVolumeClaim:
       claimName: data-sample-0
-  - emptyDir: {}
+  - emptyDir:
+      sizeLimit: 10Gi
     name: scratch
   - emptyDir: {}
     name: agent

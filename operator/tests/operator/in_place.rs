@@ -143,7 +143,7 @@ async fn a_source_that_fails_or_fails_its_check_ends_the_restore_and_restarts_no
 }
 
 #[tokio::test]
-async fn a_pod_that_was_evicted_fills_again() {
+async fn a_pod_that_was_drained_fills_again() {
     let world = World::replicated(json!({})).await;
     world.ask_for(from_bucket()).await;
     let first = world.pod(FILL)["metadata"]["uid"].clone();
@@ -152,6 +152,36 @@ async fn a_pod_that_was_evicted_fills_again() {
     world.job_ends(FILL, Some((143, "")), None).await;
     assert_eq!(world.request()["phase"], "Preparing");
     assert_ne!(world.pod(FILL)["metadata"]["uid"], first);
+}
+
+#[tokio::test]
+async fn evictions_are_counted_and_named_and_the_fifth_fails_the_restore() {
+    let world = World::replicated(json!({})).await;
+    world.ask_for(from_bucket()).await;
+    for count in 1..=5 {
+        assert_eq!(world.request()["phase"], "Preparing");
+        let evicted = json!({ "phase": "Failed", "reason": "Evicted", "message": "low on disk" });
+        world.kube.change(PODS, FILL, json!({ "status": evicted }));
+        world.settle().await;
+        let status = world.request();
+        assert_eq!(status["evictions"]["count"], count);
+        assert!(
+            status["message"].to_string().contains("low on disk"),
+            "{status}"
+        );
+    }
+    assert_eq!(world.request()["phase"], "Failed");
+}
+
+#[tokio::test]
+async fn a_restore_that_an_undelete_has_made_is_rejected() {
+    let world = World::replicated(json!({})).await;
+    let mut restore = manifest(from_bucket());
+    restore["spec"]["replacesClusterID"] = world.cluster()["status"]["clusterID"].clone();
+    restore["metadata"]["annotations"] = json!({ "ballast.dev/undeleted-from": "1" });
+    world.kube.put(RESTORES, restore);
+    world.settle().await;
+    assert_eq!(world.request()["phase"], "Rejected");
 }
 
 /// A store of three whose recovery has begun, and its cluster ID.

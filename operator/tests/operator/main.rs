@@ -17,6 +17,7 @@ mod leader;
 mod limits;
 mod members;
 mod neighbours;
+mod placement;
 mod plan;
 mod plugin;
 mod process;

@@ -142,6 +142,10 @@ tests:
     values: 0+60x30
   - series: ballast_archive_held{job="ballast-archiver/a/d", name="rekeyed"}
     values: 0x10 1x19
+  - series: ballast_operator_cluster_concentrated{name="crowded"}
+    values: 0x5 1x24
+  - series: ballast_operator_cluster_concentrated{name="drained"}
+    values: 0x20 1x9
   promql_expr_test:
   - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
     eval_time: 30m
@@ -151,6 +155,7 @@ tests:
     - {labels: '{alertname="BallastBackupProofOverdue", name="unproved"}', value: 1}
     - {labels: '{alertname="BallastStoreClockAhead", name="early"}', value: 1}
     - {labels: '{alertname="BallastStoreArchiveHoldsLastCopy", name="rekeyed"}', value: 1}
+    - {labels: '{alertname="BallastStoreConcentrated", name="crowded"}', value: 1}
 - name: members
   interval: 1m
   input_series:

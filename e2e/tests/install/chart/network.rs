@@ -19,6 +19,7 @@ fn read(path: &str) -> Result<Vec<Value>> {
     let yaml = fs::read_to_string(paths::repository().join(path))?;
     // The samples call their store `store`, and the golden pods call theirs `sample`.
     let yaml = yaml.replace("ballast.dev/cluster: store", "ballast.dev/cluster: sample");
+    let yaml = yaml.replace("io/instance: store", "io/instance: sample");
     let documents = serde_yaml_ng::Deserializer::from_str(&yaml);
     Ok(documents
         .map(Value::deserialize)
@@ -121,6 +122,24 @@ impl Network {
 fn operator(chart: &[Value]) -> Result<Value> {
     let deployment = chart.iter().find(|object| object["kind"] == "Deployment");
     deployment.map(pod_of).context("no Deployment")
+}
+
+/// The VPC CNI sees a Service's address. It opens a port of that only if a rule selects the
+/// Service's selector, and names that port's target.
+#[test]
+fn on_eks_the_clients_and_the_archiver_reach_every_port_of_the_service() -> Result<()> {
+    let service = &golden("client-service")?["spec"];
+    let policies = read("docs/kubernetes/samples/network-policy.yaml")?;
+    for name in ["store-clients", "store-helpers"] {
+        let policy = policies.iter().find(|it| it["metadata"]["name"] == name);
+        let rule = &policy.context(name)?["spec"]["egress"][0];
+        assert!(selects(&rule["to"][0]["podSelector"], &service["selector"]));
+        for port in items(&service["ports"]) {
+            let names = |it: &Value| it["port"] == port["targetPort"] || it["port"] == port["port"];
+            assert!(items(&rule["ports"]).any(names), "{name} lacks {port}");
+        }
+    }
+    Ok(())
 }
 
 #[test]

@@ -207,7 +207,7 @@ pub struct VerifySpec {
     #[x_kube(validation = schedule_rule())]
     pub schedule: Option<String>,
 
-    /// Limit on the node's disk that a proof uses. Defaults to no limit of its own.
+    /// Room on the node's disk that a proof requests, and its limit. Defaults to neither.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "size_schema")]
     #[x_kube(validation = size_rule(">"))]
@@ -256,12 +256,18 @@ pub struct ArchiveSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<BucketStorage>,
 
-    /// Limit on the node's disk that proofs use. They need about three times the size of a
-    /// snapshot. Defaults to no limit of its own.
+    /// Room for proofs and restores, which need about three times the size of a snapshot. It is
+    /// requested of the node's disk, and is their limit. Defaults to neither.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "size_schema")]
     #[x_kube(validation = size_rule(">"))]
     pub scratch_size: Option<Quantity>,
+
+    /// StorageClass of a claim of `scratchSize` that each of those pods gets instead. Defaults to
+    /// none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub scratch_storage_class_name: Option<String>,
 
     /// CPU and memory of the archive's pod, in which the proofs run too. Defaults to
     /// `backup.resources`.

@@ -31,6 +31,8 @@ pub const CERTIFICATE_WARNING: &str = "CertificateWarning";
 pub const SLOW: &str = "Slow";
 /// The keys nearly fill a member's memory, or do. Present only while true.
 pub const LOW_MEMORY: &str = "LowMemory";
+/// One node, or one of several zones, holds a majority of the voters. Present only while true.
+pub const CONCENTRATED: &str = "Concentrated";
 /// Progressing under the name that Flux and kstatus read. Present only while true.
 pub const RECONCILING: &str = "Reconciling";
 /// Degraded under the name that Flux and kstatus read. Present only while true.
@@ -40,6 +42,8 @@ pub const SUCCEEDED: &str = "Succeeded";
 
 /// Reasons of the conditions of a StoreCluster.
 pub mod reason {
+    pub const MAJORITY_ON_ONE_NODE: &str = "MajorityOnOneNode";
+    pub const MAJORITY_IN_ONE_ZONE: &str = "MajorityInOneZone";
     pub const STORE_READY: &str = "StoreReady";
     pub const STORE_UNREACHABLE: &str = "StoreUnreachable";
     pub const MUTUAL_TLS: &str = "MutualTLS";

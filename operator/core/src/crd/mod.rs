@@ -9,6 +9,7 @@ mod bucket_spec;
 pub mod conditions;
 pub mod labels;
 mod lifecycle_spec;
+mod placement;
 mod restore_spec;
 mod space;
 mod store_backup;
@@ -24,6 +25,7 @@ pub use backup_spec::{
 };
 pub use bucket_spec::{AzureTarget, BucketStorage, BucketTarget, GcsTarget, ProxySpec, S3Target};
 pub use lifecycle_spec::{RepairMode, RepairSpec, UpdateSpec, UpdateStrategy};
+pub use placement::{PlacementStatus, Spread, ZONE_LABEL};
 pub use restore_spec::{ArchiveSource, BackupRef, BootstrapSpec, RestoreSpec};
 pub use space::{
     AutoGrowSpec, CompactionStatus, PrefixQuotaSpec, PrefixQuotaStatus, PrefixUsage, UsageStatus,
@@ -43,8 +45,8 @@ pub use store_cluster_status::{
     Operation, RestoreStatus, StoreClusterStatus, StoreSizes, role,
 };
 pub use store_restore::{
-    DataSource, KEEP_OLD_VOLUMES_SECS, RestorePhase, RestoredData, StoreRestore, StoreRestoreSpec,
-    StoreRestoreStatus, SurveyStatus, SurvivorSource, VolumeSource,
+    DataSource, Evictions, KEEP_OLD_VOLUMES_SECS, RestorePhase, RestoredData, StoreRestore,
+    StoreRestoreSpec, StoreRestoreStatus, SurveyStatus, SurvivorSource, VolumeSource,
 };
 pub use tls_spec::{ClientSpec, IssuerRef, Plaintext, TlsMode, TlsSecrets, TlsSpec, Trust};
 

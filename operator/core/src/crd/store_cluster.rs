@@ -161,6 +161,11 @@ pub struct StoreClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<Affinity>,
 
+    /// `Nodes` requires a node of its own for each member. `Zones` also requires that the members
+    /// are spread evenly over the zones. Defaults to preferring both.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spread: Option<super::Spread>,
+
     /// Topology spread constraints of members, as in a pod's spec.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topology_spread_constraints: Option<Vec<TopologySpreadConstraint>>,

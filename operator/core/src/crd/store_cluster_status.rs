@@ -18,9 +18,9 @@ pub struct StoreClusterStatus {
     pub observed_generation: Option<i64>,
 
     /// Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; ClientRestartNeeded,
-    /// CertificateWarning, Slow, LowMemory, Reconciling and Stalled while they are true; Archiving
-    /// and BackupVerified if the spec asks for an archive or for proofs; Compacting once members
-    /// that report their compactions have answered.
+    /// CertificateWarning, Slow, LowMemory, Concentrated, Reconciling and Stalled while they are
+    /// true; Archiving and BackupVerified if the spec asks for an archive or for proofs; Compacting
+    /// once members that report their compactions have answered.
     #[serde(default)]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
@@ -52,6 +52,10 @@ pub struct StoreClusterStatus {
     /// The store's cluster ID, hexadecimal. Once it is set, no member starts on an empty volume.
     #[serde(default, rename = "clusterID", skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
+
+    /// The zones of the members' nodes, in a store of three or more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub placement: Option<super::PlacementStatus>,
 
     /// Number of restores in place that the store has had.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -252,7 +256,7 @@ pub struct Operation {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Columns {
-    /// `message` in a few words: the reason of the condition that it is taken from.
+    /// `message` in a few words: a condition's reason, or what the operator is doing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<String>,
 

@@ -230,6 +230,11 @@ pub struct StoreRestoreStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub survey: Option<SurveyStatus>,
 
+    /// How often a kubelet has evicted the pod that fills the new volume. The fifth time fails the
+    /// restore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub evictions: Option<Evictions>,
+
     /// What the new volume holds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<RestoredData>,
@@ -238,7 +243,7 @@ pub struct StoreRestoreStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub known_revision: Option<i64>,
 
-    /// About when the old store last accepted writes.
+    /// When the old store was closed, or was found down. It may have stopped earlier.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub served_until: Option<Time>,
 
@@ -246,6 +251,18 @@ pub struct StoreRestoreStatus {
     /// `spec.keepOldVolumesSeconds`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub old_volumes: Vec<String>,
+}
+
+/// The evictions of a restore's pods.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Evictions {
+    /// Their number.
+    pub count: i32,
+    /// The UID of the last pod.
+    #[serde(rename = "podUID")]
+    pub pod_uid: String,
+    /// What the kubelet said of that one.
+    pub message: String,
 }
 
 /// The comparison of the members' volumes.

@@ -11,6 +11,7 @@ mod backups;
 mod claims;
 mod members;
 mod network;
+mod placement;
 mod pods;
 mod secrets;
 mod takeover;
@@ -102,6 +103,7 @@ pub(crate) async fn observe(
     members::observe(objects, store, &mut view, &mut live).await?;
 
     claims::find_stranded(objects, &mut view, &live).await;
+    placement::observe(objects, &mut view).await;
     pods::observe_check(objects, &mut view, &mut live).await?;
     view.certificates = live.secrets.observe(objects, &view).await?;
     network::observe(objects, &mut view, &mut live).await?;

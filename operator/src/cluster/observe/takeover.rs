@@ -93,7 +93,19 @@ fn state(desired: &Desired, pod: &Pod) -> JobState {
             Err(error) => JobState::Failed(format!("cannot read the check's result: {error}")),
         };
     }
-    // A pod that was evicted or preempted says nothing about the source, and runs again.
+    let status = pod.status.as_ref().filter(|_| is_fill);
+    if let Some(status) = status.filter(|it| it.reason.as_deref() == Some("Evicted")) {
+        return JobState::Evicted {
+            pod_uid: pod.uid().unwrap_or_default(),
+            message: status
+                .message
+                .as_deref()
+                .unwrap_or_default()
+                .trim()
+                .to_owned(),
+        };
+    }
+    // A pod that was drained or preempted says nothing about the source, and runs again.
     let failed = [AGENT_CONTAINER, Helper::Restore.name(), SURVEY_CONTAINER]
         .into_iter()
         .find_map(|name| match pod_state::outcome(pod, name, None) {

@@ -255,6 +255,21 @@ impl Step {
         }
     }
 
+    /// What an action is part of, for the column STATUS.
+    pub fn activity(&self) -> &'static str {
+        match self {
+            Self::Takeover(_)
+            | Self::RestorePod(_)
+            | Self::RestoreArchive(_)
+            | Self::RecordRestore => "restoring",
+            Self::AddLearner { .. } | Self::RecordProgress(_) | Self::PromoteLearner(_) => {
+                "adding a member"
+            }
+            Self::RemoveMember(..) => "removing a member",
+            _ => "updating",
+        }
+    }
+
     /// What the step does, as the status and the step's event say it.
     pub fn message(&self, desired: &Desired) -> String {
         let name = |ordinal: &Ordinal| desired.member_name(*ordinal);

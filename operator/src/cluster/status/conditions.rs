@@ -63,6 +63,11 @@ pub(super) fn record(
                 view,
             )
         });
+    let action = decision
+        .pending
+        .iter()
+        .find(|it| it.is_action() && it.name() == short);
+    let short = action.map_or(short, |step| step.activity().to_owned());
     status.columns.get_or_insert_default().status = Some(short);
     status.message = Some(message);
 
@@ -97,6 +102,7 @@ pub(super) fn record(
         ),
         (conditions::CERTIFICATE_WARNING, certificates::warning(view)),
         (conditions::LOW_MEMORY, memory::condition(view)),
+        (conditions::CONCENTRATED, super::placement::condition(view)),
         (conditions::SLOW, slow::condition(view)),
         (conditions::RECONCILING, reconciling),
         (conditions::STALLED, stalled),

@@ -12,6 +12,7 @@ mod certificates;
 mod conditions;
 mod members;
 mod memory;
+mod placement;
 mod proofs;
 mod restore;
 mod slow;
@@ -56,6 +57,7 @@ pub fn compute(
     members::record(&mut status, view, done);
     backups::record(&mut status, view);
     archive::record(&mut status, view);
+    status.placement.clone_from(&view.placement);
     proofs::record(&mut status, view);
     space::record(&mut status, view);
     restore::record(&mut status, view);

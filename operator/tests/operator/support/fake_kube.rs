@@ -248,16 +248,22 @@ impl State {
     }
 
     fn list(&mut self, collection: &str, query: &str) -> Response<Body> {
-        let query = query.replace("%3D", "=").replace("%2F", "/");
-        let selector = query
-            .split('&')
-            .find_map(|p| p.strip_prefix("labelSelector="))
-            .filter(|s| !s.is_empty());
+        let escapes = [("%3D", "="), ("%2F", "/"), ("%2C", ","), ("%21", "!")];
+        let query = (escapes.iter()).fold(query.to_owned(), |text, it| text.replace(it.0, it.1));
+        let given = |name| query.split('&').find_map(|p| p.strip_prefix(name));
         let matches = |object: &Value| {
-            selector.is_none_or(|s| {
-                let (key, value) = s.split_once('=').unwrap_or((s, ""));
-                object["metadata"]["labels"][key] == value
-            })
+            let labels = &object["metadata"]["labels"];
+            let holds = |rule: &str| match (rule.split_once("!="), rule.split_once('=')) {
+                (Some((key, value)), _) => labels[key] != value,
+                (_, Some((key, value))) => labels[key] == value,
+                _ => rule.is_empty() || !labels[rule].is_null(),
+            };
+            let name = given("fieldSelector=metadata.name=");
+            given("labelSelector=")
+                .unwrap_or_default()
+                .split(',')
+                .all(holds)
+                && name.is_none_or(|name| object["metadata"]["name"] == name)
         };
         let items: Vec<&Value> = self
             .objects

@@ -9,7 +9,7 @@ use super::backup_file::{
 };
 use super::helper::{
     AGENT_BINARY, Destination, GRACE_SECS, Helper, agent_container, empty_volume, helper_pod,
-    in_store_image, restore_settings, scratch_volume,
+    in_store_image, restore_settings,
 };
 use super::inputs::PodInputs;
 use super::neighbours::{allow_eviction, skip_in_velero};
@@ -17,6 +17,7 @@ use super::pod::{
     DATA_DIR, DATA_MOUNT, STORE_BINARY, TLS_MOUNT, claim_volume, container_security, mount, port,
     probe, secret_volume,
 };
+use super::scratch::size_for_archive;
 use super::{BACKUP_COMPONENT, COMPONENT_LABEL, hash, owned, set_hash};
 use crate::agent::{ArchiveNote, TERMINATION_LOG};
 use crate::cluster::desired::names::{Holder, METRICS_PORT, Ordinal};
@@ -81,17 +82,17 @@ impl Runner {
             volume_mounts: Some(vec![mount("scratch", SCRATCH_MOUNT, false)]),
             ..Container::default()
         };
-        let room = archive.and_then(|archive| archive.scratch_size.as_ref());
         let mut pod = Pod {
             spec: Some(PodSpec {
                 containers: vec![container],
-                volumes: Some(vec![scratch_volume("scratch", room)]),
+                volumes: Some(vec![empty_volume("scratch")]),
                 ..self.settings.spec("Never", GRACE_SECS)
             }),
             ..Pod::default()
         };
         add_flags(&mut pod, flags.into_iter().chain(bucket_flags(bucket)));
         mount_bucket(&mut pod, bucket);
+        size_for_archive(&mut pod, archive);
         pod
     }
 }
@@ -309,6 +310,7 @@ fn restore_pod(
         format!("--report={TERMINATION_LOG}"),
     ];
     let program = [format!("--ballast={STORE_BINARY}")];
+    size_for_archive(&mut pod, desired.archive());
     add_flags(&mut pod, program.into_iter().chain(from).chain(into));
     pod
 }

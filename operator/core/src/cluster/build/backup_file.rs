@@ -7,12 +7,11 @@ use ballast_archive::bucket::{AZURE_KEYS, CA_KEY, GCS_KEYS, PROXY_KEYS, S3_KEYS}
 use k8s_openapi::api::core::v1::{
     KeyToPath, Pod, PodSpec, ProjectedVolumeSource, SecretProjection, Volume, VolumeProjection,
 };
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 use serde_json::json;
 
 use super::hash;
-use super::helper::{empty_volume, scratch_volume};
+use super::helper::empty_volume;
 use super::pod::{claim_volume, mount};
 use crate::agent::secrets_mount;
 use crate::cluster::desired::Desired;
@@ -204,8 +203,8 @@ pub fn grant_identity(pod: &mut Pod, secret: &SecretRef) {
 }
 
 /// Mounts an empty volume at `SCRATCH_MOUNT` in the pod's first container.
-pub fn mount_scratch(pod: &mut Pod, size: Option<&Quantity>) {
-    add_volume(pod, scratch_volume("scratch", size), SCRATCH_MOUNT, false);
+pub fn mount_scratch(pod: &mut Pod) {
+    add_volume(pod, empty_volume("scratch"), SCRATCH_MOUNT, false);
 }
 
 fn mount_secrets(pod: &mut Pod, name: &str, path: &str, sources: Vec<VolumeProjection>) {

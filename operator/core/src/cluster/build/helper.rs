@@ -7,7 +7,6 @@ use k8s_openapi::api::core::v1::{
     Container, EmptyDirVolumeSource, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec,
     PreferredSchedulingTerm, Volume,
 };
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 
 use super::arguments::{cluster_args, member_args};
@@ -19,6 +18,7 @@ use super::neighbours::{keep_undisturbed, skip_in_velero};
 use super::pod::{
     DATA_DIR, DATA_MOUNT, STORE_BINARY, STORE_CONTAINER, claim_volume, container_security, mount,
 };
+use super::scratch::DISK;
 use super::{COMPONENT_LABEL, hash, owned, set_hash};
 use crate::agent::TERMINATION_LOG;
 use crate::cluster::desired::names::Ordinal;
@@ -153,7 +153,7 @@ pub(super) fn backup_restore_pod(
     let mut pod = file.grant_access(helper_pod(desired, Helper::Restore, String::new(), spec));
     // The claim is mounted read-only.
     if matches!(file, BackupFile::Claim(_)) && file.is_packed() {
-        mount_scratch(&mut pod, None);
+        mount_scratch(&mut pod);
         add_flags(&mut pod, [format!("--scratch-dir={SCRATCH_MOUNT}")]);
     }
     if let Some(secret) = to.identity {
@@ -184,20 +184,20 @@ pub fn identity_for<'a>(
 
 /// A member's settings, but with a backup pod's room for a downloaded or unpacked copy.
 pub(super) fn restore_settings(desired: &Desired, file: &BackupFile) -> PodSettings {
-    const ROOM: &str = "ephemeral-storage";
     let mut settings = desired.pod.clone();
-    let is_copied = matches!(file, BackupFile::Object { .. }) || file.is_packed();
-    if let Some(own) = settings.resources.as_mut().filter(|_| is_copied) {
+    if matches!(file, BackupFile::Object { .. }) || file.is_packed() {
         let backup = desired.backup_pod().resources.unwrap_or_default();
+        let mut own = settings.resources.take().unwrap_or_default();
         for (to, from) in [
             (&mut own.requests, backup.requests),
             (&mut own.limits, backup.limits),
         ] {
-            if let Some(to) = to {
-                to.remove(ROOM);
-                to.extend(from.unwrap_or_default().remove_entry(ROOM));
-            }
+            let mut all = to.take().unwrap_or_default();
+            all.remove(DISK);
+            all.extend(from.unwrap_or_default().remove_entry(DISK));
+            *to = Some(all).filter(|all| !all.is_empty());
         }
+        settings.resources = Some(own).filter(|own| own.requests.is_some() || own.limits.is_some());
     }
     settings
 }
@@ -363,17 +363,9 @@ pub fn agent_container(settings: &Settings, pod: &PodSettings) -> Container {
 
 /// A volume that lasts as long as its pod.
 pub fn empty_volume(name: &str) -> Volume {
-    scratch_volume(name, None)
-}
-
-/// A volume that lasts as long as its pod. The kubelet evicts a pod that writes more than `size`.
-pub fn scratch_volume(name: &str, size: Option<&Quantity>) -> Volume {
     Volume {
         name: name.to_owned(),
-        empty_dir: Some(EmptyDirVolumeSource {
-            size_limit: size.cloned(),
-            ..EmptyDirVolumeSource::default()
-        }),
+        empty_dir: Some(EmptyDirVolumeSource::default()),
         ..Volume::default()
     }
 }

@@ -14,8 +14,10 @@ pub mod limits;
 pub mod marks;
 pub mod neighbours;
 pub mod pod;
+pub mod scratch;
 pub mod secret;
 pub mod service;
+mod spread;
 pub mod takeover;
 pub mod volume;
 

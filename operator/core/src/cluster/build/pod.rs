@@ -5,19 +5,17 @@
 
 use k8s_openapi::api::core::v1::{
     Capabilities, Container, ContainerPort, EnvVar, EnvVarSource, HTTPGetAction,
-    ObjectFieldSelector, PersistentVolumeClaimVolumeSource, Pod, PodAffinityTerm, PodAntiAffinity,
-    PodSpec, Probe, SecretVolumeSource, SecurityContext, Volume, VolumeMount,
-    WeightedPodAffinityTerm,
+    ObjectFieldSelector, PersistentVolumeClaimVolumeSource, Pod, PodSpec, Probe,
+    SecretVolumeSource, SecurityContext, Volume, VolumeMount,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 
 use super::arguments::member_args;
-use super::helper::Helper;
 use super::inputs::PodInputs;
 use super::neighbours::eviction_changes;
-use super::{BACKUP_COMPONENT, COMPONENT_LABEL, marks, owned, serving_selector, store_selector};
+use super::spread::place_apart;
+use super::{marks, owned, serving_selector};
 use crate::cluster::desired::names::{
     CLIENT_PORT, Holder, METRICS_PORT, Ordinal, PEER_PORT, member_port_name,
 };
@@ -71,8 +69,7 @@ pub fn build_pod(view: &View, volume: &view::Volume, inputs: &PodInputs, start: 
     settings
         .image_pull_secrets
         .clone_from(&desired.pod.image_pull_secrets);
-    let anti_affinity = &mut settings.affinity.pod_anti_affinity;
-    exempt_helpers(anti_affinity.get_or_insert_with(|| spread(&desired.name)));
+    place_apart(&mut settings, &desired.name);
     let mut pod = Pod {
         metadata: owned(desired, desired.member_name(ordinal)),
         spec: Some(PodSpec {
@@ -161,49 +158,6 @@ fn environment() -> Vec<EnvVar> {
             value_from: None,
         },
     ]
-}
-
-/// Prefers a node and a zone without another member.
-fn spread(store: &str) -> PodAntiAffinity {
-    let apart = |topology: &str| WeightedPodAffinityTerm {
-        weight: 100,
-        pod_affinity_term: PodAffinityTerm {
-            label_selector: Some(LabelSelector {
-                match_labels: Some(store_selector(store)),
-                match_expressions: None,
-            }),
-            topology_key: topology.to_owned(),
-            ..PodAffinityTerm::default()
-        },
-    };
-    let terms = ["kubernetes.io/hostname", "topology.kubernetes.io/zone"].map(apart);
-    PodAntiAffinity {
-        preferred_during_scheduling_ignored_during_execution: Some(terms.into()),
-        required_during_scheduling_ignored_during_execution: None,
-    }
-}
-
-/// The scheduler also applies a running pod's required anti-affinity to new pods. Helpers share
-/// labels with the members, and may have no other node to go to.
-fn exempt_helpers(rules: &mut PodAntiAffinity) {
-    let helpers = [
-        Helper::Check.name(),
-        Helper::Bucket.name(),
-        BACKUP_COMPONENT,
-    ];
-    let terms = &mut rules.required_during_scheduling_ignored_during_execution;
-    for selector in terms
-        .iter_mut()
-        .flatten()
-        .flat_map(|term| &mut term.label_selector)
-    {
-        let expressions = selector.match_expressions.get_or_insert_default();
-        expressions.push(LabelSelectorRequirement {
-            key: COMPONENT_LABEL.to_owned(),
-            operator: "NotIn".to_owned(),
-            values: Some(helpers.map(str::to_owned).into()),
-        });
-    }
 }
 
 /// A volume with the files of a Secret, which the kubelet keeps up to date.

@@ -120,6 +120,7 @@ pub struct DesiredArchive {
     pub keep_daily: u32,
     pub keep_weekly: u32,
     pub scratch_size: Option<Quantity>,
+    pub scratch_class: Option<String>,
     pub resources: Option<ResourceRequirements>,
     /// The parts of the store's spec that the archive records for a restore.
     pub portable_spec: serde_json::Value,

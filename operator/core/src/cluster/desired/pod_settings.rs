@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde::{Deserialize, Serialize};
 
-use crate::crd::PodSecurity;
+use crate::crd::{PodSecurity, Spread};
 use crate::quantity;
 
 /// The amount of each resource that a helper pod needs, in thousandths. A helper sets a resource
@@ -40,6 +40,8 @@ pub struct PodSettings {
     pub topology_spread_constraints: Vec<TopologySpreadConstraint>,
     #[serde(skip_serializing_if = "is_default")]
     pub priority_class_name: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub spread: Option<Spread>,
 }
 
 impl PodSettings {
@@ -76,11 +78,12 @@ impl PodSettings {
     /// Whether the placement forbids some pods to share a node or a zone.
     pub fn requires_anti_affinity(&self) -> bool {
         let rules = self.affinity.pod_anti_affinity.as_ref();
-        rules.is_some_and(|rules| {
-            rules
-                .required_during_scheduling_ignored_during_execution
-                .is_some()
-        })
+        self.spread.is_some()
+            || rules.is_some_and(|rules| {
+                rules
+                    .required_during_scheduling_ignored_during_execution
+                    .is_some()
+            })
     }
 
     /// The settings for a helper pod: the member's nodes, without pod affinity and spread. Unless
@@ -102,6 +105,7 @@ impl PodSettings {
                 ..Affinity::default()
             },
             topology_spread_constraints: Vec::new(),
+            spread: None,
             ..self.clone()
         }
     }

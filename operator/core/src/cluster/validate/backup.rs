@@ -89,6 +89,10 @@ fn archive(
         invalid.push("backup.archive.storage: the archive needs a bucket".to_owned());
         return None;
     };
+    if spec.scratch_storage_class_name.is_some() && spec.scratch_size.is_none() {
+        invalid
+            .push("backup.archive.scratchStorageClassName: a claim needs scratchSize".to_owned());
+    }
     let mut seconds = |field: &str, text: Option<&str>, absent: u64, unreadable: u64| {
         let why = match text.map(duration::retention) {
             None => return absent,
@@ -109,6 +113,7 @@ fn archive(
         keep_daily: spec.keep_daily.map_or(0, i32::unsigned_abs),
         keep_weekly: spec.keep_weekly.map_or(0, i32::unsigned_abs),
         scratch_size: spec.scratch_size.clone(),
+        scratch_class: spec.scratch_storage_class_name.clone(),
         resources: resources.map(requirements),
         portable_spec: portable(store),
     })

@@ -58,6 +58,7 @@ pub(super) fn settings(spec: &StoreClusterSpec, settings: &Settings) -> PodSetti
         tolerations: spec.tolerations.clone().unwrap_or_default(),
         affinity: spec.affinity.clone().unwrap_or_default(),
         topology_spread_constraints: spec.topology_spread_constraints.clone().unwrap_or_default(),
+        spread: spec.spread,
         priority_class_name: spec.priority_class_name.clone().unwrap_or_default(),
     }
 }

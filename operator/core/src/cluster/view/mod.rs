@@ -29,6 +29,7 @@ pub use transport::Transport;
 
 use super::desired::Desired;
 use super::desired::names::{Holder, Ordinal};
+use crate::crd::PlacementStatus;
 use crate::crd::{LastDefragmentation, RestoreSpec, StoreBackup, StoreClusterStatus};
 use crate::store::{AlarmType, Group, MemberReport};
 
@@ -67,6 +68,7 @@ pub struct View {
     pub prunable_claims: Vec<String>,
     /// `storage.storageClassName` was changed to a StorageClass that does not exist.
     pub class_is_missing: bool,
+    pub placement: Option<PlacementStatus>,
     pub certificates: Certificates,
     pub check: Option<Check>,
     pub backups: Backups,
@@ -125,6 +127,7 @@ impl View {
             budget: Presence::Absent,
             prunable_claims: Vec::new(),
             class_is_missing: false,
+            placement: None,
             certificates: Certificates::default(),
             check: None,
             backups: Backups::default(),

@@ -53,6 +53,11 @@ pub enum JobState {
     Pending(Option<String>),
     Running,
     Failed(String),
+    /// A kubelet has ended the fill, for lack of disk or memory.
+    Evicted {
+        pod_uid: String,
+        message: String,
+    },
     Surveyed(Survey),
     Filled(Box<Filled>),
 }

@@ -9,8 +9,10 @@ use crate::cluster::build::takeover::{Fill, FillSource};
 use crate::cluster::plan::questions::is_unsuitable;
 use crate::cluster::plan::{blocker, marks, restore};
 use crate::cluster::view::{Filled, Job, JobState, View, Volume, VolumeMarks};
-use crate::crd::{ArchiveSource, RestoreSpec, SecretRef, StoreBackup};
+use crate::crd::{ArchiveSource, Evictions, RestorePhase, RestoreSpec, SecretRef, StoreBackup};
 use crate::objects::is_terminating;
+
+const EVICTIONS_MAX: i32 = 5;
 
 /// The claim that this restore has staged.
 pub(super) fn staged<'a>(restore: &Restore<'a>) -> Option<&'a Volume> {
@@ -39,7 +41,10 @@ pub(super) fn filled<'a>(restore: &Restore<'a>) -> Result<(&'a Volume, &'a Fille
         }))
         .into());
     };
-    let filling = format!("filling volume {} in pod {}", volume.name, job.name);
+    let mut filling = format!("filling volume {} in pod {}", volume.name, job.name);
+    if let Some(Evictions { count, message, .. }) = &restore.status.evictions {
+        filling += &format!(", after eviction {count} of at most {EVICTIONS_MAX} ({message})");
+    }
     match &job.state {
         JobState::Filled(filled) => {
             if restore.is_recovery() {
@@ -48,9 +53,35 @@ pub(super) fn filled<'a>(restore: &Restore<'a>) -> Result<(&'a Volume, &'a Fille
             Ok((volume, filled))
         }
         JobState::Failed(why) => Err(Halt::Failed(in_own_words(why))),
+        JobState::Evicted { pod_uid, message } => Err(evicted(restore, job, pod_uid, message)),
         JobState::Pending(Some(why)) => Err(Halt::wait(format!("{filling}: {why}"))),
         _ => Err(Halt::wait(filling)),
     }
+}
+
+/// Counts the eviction, and then deletes the pod so that the fill runs again.
+fn evicted(restore: &Restore<'_>, job: &Job, pod_uid: &str, message: &str) -> Halt {
+    let mut status = restore.status.clone();
+    let evictions = status.evictions.get_or_insert_default();
+    if evictions.pod_uid != pod_uid {
+        *evictions = Evictions {
+            count: evictions.count + 1,
+            pod_uid: pod_uid.to_owned(),
+            message: message.to_owned(),
+        };
+        let phase = status.phase.unwrap_or(RestorePhase::Preparing);
+        let why = format!("pod {} was evicted: {message}", job.name);
+        return Halt::Step(Box::new(restore.record(status, phase, why)));
+    }
+    if evictions.count >= EVICTIONS_MAX {
+        return Halt::Failed(format!(
+            "pod {} was evicted {EVICTIONS_MAX} times ({message}): request more memory or \
+             ephemeral-storage in spec.backup.resources",
+            job.name
+        ));
+    }
+    let (name, force) = (job.name.clone(), false);
+    TakeoverStep::DeleteJob { name, force }.into()
 }
 
 /// A recovery does not go on from data that is known not to be the store's newest.

@@ -32,6 +32,7 @@ use crate::cluster::wait::Reason;
 use crate::crd::RestorePhase::{
     Aborted, Done, Failed, Growing, Preparing, Rejected, Stopping, Switched,
 };
+use crate::crd::labels::UNDELETED_ANNOTATION;
 use crate::crd::{KEEP_OLD_VOLUMES_SECS, RestoreSpec, conditions};
 use crate::objects::is_terminating;
 use crate::store::Group;
@@ -79,7 +80,7 @@ pub(super) fn plan(view: &View, attempts: &[Attempt]) -> Plan {
     if !plan.steps.is_empty() {
         return plan;
     }
-    let active = choose(view, &mut plan.steps);
+    let active = choose(view, attempts, &mut plan.steps);
     plan.is_exclusive = active.as_ref().is_some_and(Restore::is_closed);
     let (unwanted, stuck) = leftovers::of_staging(view, active.as_ref());
     // What an earlier attempt has left could be taken for this one's result.
@@ -100,7 +101,7 @@ pub(super) fn plan(view: &View, attempts: &[Attempt]) -> Plan {
 }
 
 /// Returns the restore that may go on, and adds the steps that record the fate of the others.
-fn choose<'a>(view: &'a View, steps: &mut Vec<Step>) -> Option<Restore<'a>> {
+fn choose<'a>(view: &'a View, attempts: &[Attempt], steps: &mut Vec<Step>) -> Option<Restore<'a>> {
     let all = view.takeover.restores.iter();
     let mut all: Vec<_> = all.map(|object| Restore::new(view, object)).collect();
     all.sort_by_key(|it| {
@@ -111,7 +112,7 @@ fn choose<'a>(view: &'a View, steps: &mut Vec<Step>) -> Option<Restore<'a>> {
     let mut active: Option<Restore<'_>> = None;
     for restore in all {
         if restore.has_switched() {
-            steps.extend(grow(&restore));
+            steps.extend(grow(&restore, attempts));
         } else if restore.object.spec.abort == Some(true) || is_terminating(restore.object) {
             steps.push(restore.enter(Aborted, "aborted: the store keeps its data"));
         } else if let Some(why) = objection(&restore, active.as_ref()) {
@@ -146,9 +147,16 @@ fn objection(restore: &Restore<'_>, active: Option<&Restore<'_>>) -> Option<Stri
     if restore.is_closed() {
         return None;
     }
-    // Velero drops the status, so a StoreRestore that failed long ago would look new and run.
-    if restore.status.phase.is_none() && restore.object.labels().contains_key(VELERO_LABEL) {
-        return Some("Velero has handed this object back, and a restore never runs unasked".into());
+    // Both drop the status, so a StoreRestore that failed long ago would look new and run.
+    let origin = match restore.object {
+        it if it.labels().contains_key(VELERO_LABEL) => Some("Velero"),
+        it if it.annotations().contains_key(UNDELETED_ANNOTATION) => Some("an undelete"),
+        _ => None,
+    };
+    if let Some(origin) = origin.filter(|_| restore.status.phase.is_none()) {
+        return Some(format!(
+            "{origin} has handed this object back, and a restore never runs unasked"
+        ));
     }
     if view.desired.fenced.contains(&Ordinal::FIRST) {
         let name = view.desired.member_name(Ordinal::FIRST);
@@ -287,7 +295,7 @@ fn commit(restore: &Restore<'_>, claim: &str, staged: &VolumeMarks, filled: &Fil
 }
 
 /// Records the progress of a restore that has switched.
-fn grow(restore: &Restore<'_>) -> Option<Step> {
+fn grow(restore: &Restore<'_>, attempts: &[Attempt]) -> Option<Step> {
     let (view, replicas) = (restore.view, restore.view.desired.replicas);
     let restored = restore.status.restored.as_ref();
     let is_replaced = restored.is_some_and(|it| {
@@ -312,6 +320,22 @@ fn grow(restore: &Restore<'_>) -> Option<Step> {
     if let Some(fenced) = view.desired.fenced.iter().find(|it| it.is_below(replicas)) {
         let name = view.desired.member_name(*fenced);
         message += &format!("; {name} is fenced: remove it from spec.fenced to finish");
+    }
+    if let Some(why) = attempts.iter().find_map(|attempt| attempt.refusal.as_ref()) {
+        message += &format!("; {why}");
+        let old = restore.status.old_volumes.iter();
+        let old: Vec<_> = old
+            .filter(|name| view.old_volumes().any(|it| it.name == **name))
+            .cloned()
+            .collect();
+        if let Some((newest, others @ [_, ..])) =
+            old.split_first().filter(|_| why.contains("quota"))
+        {
+            message += &format!(
+                "; raise the quota, or delete the old claims {}: {newest} is enough for the way back",
+                others.join(", ")
+            );
+        }
     }
     restore.update(Growing, message, Vec::new())
 }

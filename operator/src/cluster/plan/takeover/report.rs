@@ -119,7 +119,7 @@ impl<'a> Restore<'a> {
         }
         if let Some((until, time)) = status.served_until.as_ref().zip(restored.time.as_ref()) {
             let later = (until.0.as_second() - time.0.as_second()).max(0);
-            text += &format!("; it served until about {later} seconds after that time");
+            text += &format!("; it served for at most about {later} seconds after that time");
         }
         if self.is_recovery() {
             text += "; later writes may have been acknowledged, and are lost";

@@ -32,6 +32,7 @@ pub(super) fn compare(restore: &Restore<'_>, closed_secs: i64) -> Result<Step, H
                 problem: Some(why),
                 ..
             })
+            | JobState::Evicted { message: why, .. }
             | JobState::Failed(why) => Err(why),
             JobState::Surveyed(survey) => Ok(survey),
             JobState::Pending(Some(why)) if closed_secs >= HINDERED_SECS => Err(why),

@@ -1,0 +1,79 @@
+//! Keeps a store's members apart: by preference, or as `spec.spread` requires.
+
+use k8s_openapi::api::core::v1::{
+    PodAffinityTerm, PodAntiAffinity, TopologySpreadConstraint, WeightedPodAffinityTerm,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
+
+use super::helper::Helper;
+use super::{BACKUP_COMPONENT, COMPONENT_LABEL, store_selector};
+use crate::cluster::desired::pod_settings::PodSettings;
+use crate::crd::{Spread, ZONE_LABEL};
+
+const NODE_LABEL: &str = "kubernetes.io/hostname";
+
+/// Autoscalers ignore a preference, and follow a requirement.
+pub(super) fn place_apart(settings: &mut PodSettings, store: &str) {
+    let members = Some(LabelSelector {
+        match_labels: Some(store_selector(store)),
+        match_expressions: None,
+    });
+    let apart = |topology: &str| PodAffinityTerm {
+        label_selector: members.clone(),
+        topology_key: topology.to_owned(),
+        ..PodAffinityTerm::default()
+    };
+    let preferred = [NODE_LABEL, ZONE_LABEL].map(|topology| WeightedPodAffinityTerm {
+        weight: 100,
+        pod_affinity_term: apart(topology),
+    });
+    let rules = settings
+        .affinity
+        .pod_anti_affinity
+        .get_or_insert(PodAntiAffinity {
+            preferred_during_scheduling_ignored_during_execution: Some(preferred.into()),
+            required_during_scheduling_ignored_during_execution: None,
+        });
+    if settings.spread.is_some() {
+        let required = &mut rules.required_during_scheduling_ignored_during_execution;
+        required.get_or_insert_default().push(apart(NODE_LABEL));
+    }
+    exempt_helpers(rules);
+    // Kubernetes refuses a second constraint with the same key and policy.
+    let constraints = &mut settings.topology_spread_constraints;
+    let is_required = |it: &TopologySpreadConstraint| {
+        it.topology_key == ZONE_LABEL && it.when_unsatisfiable == "DoNotSchedule"
+    };
+    if settings.spread == Some(Spread::Zones) && !constraints.iter().any(is_required) {
+        constraints.push(TopologySpreadConstraint {
+            label_selector: members,
+            max_skew: 1,
+            topology_key: ZONE_LABEL.to_owned(),
+            when_unsatisfiable: "DoNotSchedule".to_owned(),
+            ..TopologySpreadConstraint::default()
+        });
+    }
+}
+
+/// The scheduler also applies a running pod's required anti-affinity to new pods. Helpers share
+/// labels with the members, and may have no other node to go to.
+fn exempt_helpers(rules: &mut PodAntiAffinity) {
+    let helpers = [
+        Helper::Check.name(),
+        Helper::Bucket.name(),
+        BACKUP_COMPONENT,
+    ];
+    let terms = &mut rules.required_during_scheduling_ignored_during_execution;
+    for selector in terms
+        .iter_mut()
+        .flatten()
+        .flat_map(|term| &mut term.label_selector)
+    {
+        let expressions = selector.match_expressions.get_or_insert_default();
+        expressions.push(LabelSelectorRequirement {
+            key: COMPONENT_LABEL.to_owned(),
+            operator: "NotIn".to_owned(),
+            values: Some(helpers.map(str::to_owned).into()),
+        });
+    }
+}
