@@ -145,6 +145,9 @@ impl World {
             }
             Step::DeleteBackup { name } => self.backups.retain(|backup| backup.name_any() != *name),
             Step::Takeover(step) => self.take_over(view, step)?,
+            Step::StartArchiver => self.start_archiver(view),
+            Step::StopArchiver(_) => self.stop_archiver(),
+            Step::AbandonArchiver => self.remove_archiver(),
             other => panic!("the model has no counterpart of {other:?}"),
         }
         Ok(())

@@ -219,22 +219,33 @@ fn variable(name: &str) -> Option<u64> {
 
 #[test]
 fn random_histories_keep_the_invariants_and_converge() {
-    run_histories(play, KINDS);
+    run_histories(play, KINDS, 1);
 }
 
 #[test]
 fn random_histories_with_restores_in_place_keep_the_invariants_and_converge() {
-    run_histories(takeover::play, takeover::KINDS);
+    run_histories(takeover::play, takeover::KINDS, 1);
 }
 
-fn run_histories(play: Play, kinds: &[&str]) {
+/// Each pass builds the archiver's pod, so there are fewer of these.
+#[test]
+fn random_histories_with_an_archiver_confirm_their_restores_and_converge() {
+    let play = |world: &mut World| {
+        world.add_archive();
+        takeover::play(world);
+    };
+    run_histories(play, &["StartArchiver", "StopArchiver", "SwitchVolume"], 10);
+}
+
+/// Runs the `share`-th part of the histories that are asked for.
+fn run_histories(play: Play, kinds: &[&str], share: u64) {
     if let Some(seed) = variable("BALLAST_SIM_SEED") {
         let world = history(play, seed, true);
         println!("{}", world.report());
         assert_eq!(world.violation, None);
         return;
     }
-    let histories = variable("BALLAST_HISTORIES").unwrap_or(HISTORIES);
+    let histories = variable("BALLAST_HISTORIES").unwrap_or(HISTORIES) / share;
     let threads = thread::available_parallelism().map_or(1, usize::from);
     let workers: Vec<_> = (0..threads as u64)
         .map(|first| thread::spawn(move || Totals::of(play, (first..histories).step_by(threads))))
@@ -257,7 +268,7 @@ fn run_histories(play: Play, kinds: &[&str]) {
     if let Some((why, _, seed)) = failures.iter().min_by_key(|(.., seed)| *seed) {
         panic!("history {seed}: {why}; repeat it with BALLAST_SIM_SEED={seed}");
     }
-    if histories >= FULL_RUN {
+    if histories * share >= FULL_RUN {
         let missed: Vec<_> = kinds
             .iter()
             .filter(|kind| !counts.contains_key(**kind))

@@ -383,6 +383,7 @@ impl World {
                     .is_none_or(|a| client & a.signer != 0),
             "a client ends up locked out in silence",
         )?;
+        self.check_archive()?;
         ensure(self.raft.alarms.is_empty(), "an alarm stays raised")
     }
 

@@ -87,6 +87,7 @@ impl World {
         for slot in view.slots.values_mut().filter(|slot| slot.is_catching_up()) {
             slot.progress = self.pods[&slot.ordinal].progress();
         }
+        self.observe_archiver(&mut view);
         view.check = self.observe_check(&view);
         view.certificates = self.observe_secrets(&view);
         let service = |which| presence(self.services.contains(&which).then_some(true));

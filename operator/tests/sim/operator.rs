@@ -83,7 +83,7 @@ impl World {
         }
         let (done, was_defragmenting) = (result == Some(Ok(())), view.defragmentation.is_some());
         let wanted = !self.operator.sparse_status || needs_status(&view, &decision);
-        let was_recorded = view.last_status.cluster_id.is_some();
+        let was_recorded = view.last_status.cluster_id.is_some() && !has_unrecorded_proof(&view);
         if result != Some(Err(KILLED)) && wanted && self.call().is_ok() {
             self.write_status(&view, &decision, done);
         } else {
@@ -190,6 +190,7 @@ impl World {
 
     pub(crate) fn lose_status(&mut self) {
         take(&mut self.status);
+        self.archiver.may_forget = true;
         self.stable = None;
         self.secrets.give_client_what_was_handed_back();
     }
@@ -198,7 +199,7 @@ impl World {
     pub(crate) fn hand_back_status(&mut self) {
         match self.saved_status.take() {
             Some(saved) => {
-                self.status = *saved;
+                (self.status, self.archiver.may_forget) = (*saved, true);
                 self.secrets.give_client_what_was_handed_back();
             }
             None => self.saved_status = Some(Box::new(self.status.clone())),
@@ -247,6 +248,16 @@ fn has_defragmentation_result(view: &View) -> bool {
     )
 }
 
+fn has_unrecorded_proof(view: &View) -> bool {
+    let reported = view.archiver.state().and_then(|it| it.last_proof.as_ref());
+    let recorded = view
+        .last_status
+        .archive
+        .as_ref()
+        .and_then(|it| it.last_proof.as_ref());
+    reported.is_some_and(|proof| recorded.is_none_or(|it| it.revision != proof.revision))
+}
+
 fn has_unlisted_certificates(view: &View) -> bool {
     let all = &view.certificates;
     let ends = all
@@ -269,6 +280,7 @@ fn needs_status(view: &View, decision: &Decision) -> bool {
         || decision.step.is_maintenance()
         || has_defragmentation_result(view)
         || has_unlisted_certificates(view)
+        || has_unrecorded_proof(view)
         || view.largest().is_some_and(|report| {
             let recorded = view.last_status.sizes.as_ref();
             recorded.is_none_or(|sizes| sizes.db_size_in_use != report.db_size_in_use)

@@ -1,5 +1,6 @@
 //! Models what surrounds the operator: a store's objects, their nodes and its members.
 
+pub(crate) mod archiver;
 pub(crate) mod group;
 pub(crate) mod kubelet;
 pub(crate) mod restore;
@@ -22,6 +23,7 @@ use rand::prelude::*;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use self::archiver::Archiver;
 use self::group::Raft;
 use self::kubelet::{CheckPod, Claim, Pod};
 use self::restore::RestorePod;
@@ -110,6 +112,7 @@ pub(crate) struct World {
     pub check: Option<CheckPod>,
     pub restore: Option<RestorePod>,
     pub takeover: Takeover,
+    pub archiver: Archiver,
     pub services: Vec<Singleton>,
     /// `minAvailable` of the disruption budget.
     pub budget: Option<usize>,
@@ -153,6 +156,7 @@ impl World {
             check: None,
             restore: None,
             takeover: Takeover::default(),
+            archiver: Archiver::default(),
             services: Vec::new(),
             budget: None,
             secrets: Secrets::default(),
@@ -200,6 +204,7 @@ impl World {
         self.run_takeover(secs);
         self.probe_pods();
         self.run_backups();
+        self.run_archiver();
     }
 
     fn run_backups(&mut self) {

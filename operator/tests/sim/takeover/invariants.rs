@@ -6,6 +6,7 @@
 //! 4. An abort loses no write, and a recovery none that a readable volume holds.
 //! 5. Secrets and Services do not change.
 
+use ballast_operator::cluster::build::takeover::FillSource;
 use ballast_operator::cluster::desired::names::{Holder, Ordinal};
 use ballast_operator::cluster::plan::{Step, TakeoverStep};
 use ballast_operator::cluster::view::View;
@@ -18,6 +19,16 @@ use crate::model::kubelet::{Claim, Defect};
 
 /// The time after which kube-controller-manager has certainly given up its lease.
 const CLOSED_SECS: i64 = 20;
+
+fn reads_archive(source: &FillSource) -> bool {
+    matches!(
+        source,
+        FillSource::Volume {
+            or_archive: true,
+            ..
+        }
+    )
+}
 
 impl World {
     pub(crate) fn check_takeover_step(&self, view: &View, step: &Step) -> Verdict {
@@ -52,6 +63,9 @@ impl World {
             }
             Step::Takeover(step) => match &**step {
                 TakeoverStep::StopMembers => self.check_closing(),
+                TakeoverStep::FillVolume(fill) if reads_archive(&fill.source) => {
+                    self.check_archive_is_final()
+                }
                 TakeoverStep::Switch { claim: name, .. } => self.check_switch(claim(name)),
                 TakeoverStep::RetireVolume(name, _) => ensure(
                     !self.is_listed(claim(name)),

@@ -83,6 +83,9 @@ pub(crate) fn play(world: &mut World) {
         } else {
             world.disturb_restore();
         }
+        if world.desired.archive().is_some() && world.rng.random_ratio(1, 4) {
+            world.disturb_archiver();
+        }
         if world.is_erased() {
             return;
         }
