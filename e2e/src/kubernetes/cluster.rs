@@ -223,7 +223,8 @@ impl Cluster {
         }
         progress.stage("StorageClasses and CoreDNS");
         addons::apply(&self.kubeconfig(0), addons::STORAGE_CLASS)?;
-        addons::apply(&self.kubeconfig(0), addons::COREDNS)?;
+        let coredns = addons::COREDNS.replace(network::IPV4.dns, network::family().dns);
+        addons::apply(&self.kubeconfig(0), &coredns)?;
         self.wait_available("kube-system", "coredns", Duration::from_mins(2))
             .await?;
         // The API server rejects pods until their namespace has its ServiceAccount.

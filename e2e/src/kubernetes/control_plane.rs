@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
 
-use super::network::{POD_NETWORK, SERVICE_ADDRESS, SERVICE_NETWORK};
+use super::network::{self, family};
 use crate::host::netns::NetworkNamespace;
 use crate::host::pki::Pki;
 use crate::host::process::{Process, Program};
@@ -195,7 +195,7 @@ pub fn prepare(pki: &Pki, address: Ipv4Addr) -> Result<()> {
             "kubernetes.default.svc.cluster.local",
             "localhost",
             "127.0.0.1",
-            SERVICE_ADDRESS,
+            family().api_server,
             &address,
         ],
     )?;
@@ -222,9 +222,12 @@ impl ApiServer<'_> {
         Program::new(self.name, tools::path("kube-apiserver")?)
             .argument("--bind-address=0.0.0.0")
             .argument(format!("--secure-port={}", self.port))
-            .argument(format!("--advertise-address={}", self.address))
+            .argument(format!(
+                "--advertise-address={}",
+                network::for_pods(self.address)
+            ))
             .argument(format!("--etcd-servers={}", self.store))
-            .argument(format!("--service-cluster-ip-range={SERVICE_NETWORK}"))
+            .argument(format!("--service-cluster-ip-range={}", family().services))
             .argument("--authorization-mode=Node,RBAC")
             .argument("--enable-admission-plugins=NodeRestriction")
             .argument("--allow-privileged=true")
@@ -279,8 +282,8 @@ pub fn start_controllers(
     .argument(file("service-account-private-key-file", "sa.key"))
     .argument(file("cluster-signing-cert-file", "ca.crt"))
     .argument(file("cluster-signing-key-file", "ca.key"))
-    .argument(format!("--cluster-cidr={POD_NETWORK}"))
-    .argument(format!("--service-cluster-ip-range={SERVICE_NETWORK}"))
+    .argument(format!("--cluster-cidr={}", family().pods))
+    .argument(format!("--service-cluster-ip-range={}", family().services))
     .arguments([
         "--use-service-account-credentials=true",
         "--bind-address=127.0.0.1",

@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
 use super::cgroups;
-use super::network::{self, DNS_ADDRESS, DOMAIN, POD_NETWORK};
+use super::network::{self, DOMAIN, family};
 use super::node_init::{NodeProgram, NodeSpec};
 use super::registry;
 use crate::host::pki::Pki;
@@ -242,7 +242,10 @@ impl NodeOptions<'_> {
                     flag("config", &kubelet),
                     flag("kubeconfig", &folder.join("kubelet.kubeconfig")),
                     format!("--hostname-override={}", self.id.name()),
-                    format!("--node-ip={}", network::address(self.id.number)),
+                    format!(
+                        "--node-ip={}",
+                        network::for_pods(network::address(self.id.number))
+                    ),
                 ],
                 Some(socket.clone()),
             ),
@@ -283,7 +286,7 @@ impl NodeOptions<'_> {
                     "ipam": {
                         "type": "host-local",
                         "ranges": [[{ "subnet": network::pod_subnet(self.id.number) }]],
-                        "routes": [{ "dst": "0.0.0.0/0" }],
+                        "routes": [{ "dst": family().anywhere }],
                     },
                 },
                 { "type": "portmap", "capabilities": { "portMappings": true } },
@@ -347,7 +350,7 @@ disabled_plugins = ["io.containerd.snapshotter.v1.btrfs", "io.containerd.snapsho
             "localStorageCapacityIsolation": true,
             "oomScoreAdj": 0,
             "resolvConf": "",
-            "clusterDNS": [DNS_ADDRESS],
+            "clusterDNS": [family().dns],
             "clusterDomain": DOMAIN,
             "volumePluginDir": folder.join("volume-plugins"),
             // Builds share this disk, and filling it must not evict pods.
@@ -374,7 +377,7 @@ disabled_plugins = ["io.containerd.snapshotter.v1.btrfs", "io.containerd.snapsho
             "mode": "nftables",
             "clientConnection": { "kubeconfig": client },
             "hostnameOverride": self.id.name(),
-            "clusterCIDR": POD_NETWORK,
+            "clusterCIDR": family().pods,
             "oomScoreAdj": 0,
             // kube-proxy is not permitted to raise the host's conntrack limits.
             "conntrack": { "maxPerCore": 0, "min": 0, "tcpEstablishedTimeout": "0s", "tcpCloseWaitTimeout": "0s" },

@@ -1,14 +1,14 @@
 //! Runs an S3 server with one bucket beside the control plane, behind a Service.
 
 use std::fs;
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use anyhow::Result;
 use serde_json::json;
 
-use super::addons;
 use super::cluster::{ADDRESS, Cluster};
+use super::{addons, network};
 use crate::host::process::Program;
 use crate::host::tools;
 use crate::wait::wait_for_blocking;
@@ -30,7 +30,8 @@ pub fn start(cluster: &Cluster) -> Result<()> {
     let home = cluster.state().join("s3");
     let data = home.join("buckets");
     fs::create_dir_all(data.join(BUCKET))?;
-    let address = format!("{ADDRESS}:9000");
+    let host = network::for_pods(ADDRESS);
+    let address = SocketAddr::from((host, 9000)).to_string();
     let mut program = Program::new("s3", tools::path("minio")?)
         .arguments(["server", "--address", &address, &data.to_string_lossy()])
         .inside(cluster.namespace());
@@ -46,7 +47,11 @@ pub fn start(cluster: &Cluster) -> Result<()> {
             .push((name.to_owned(), value.to_owned()));
     }
     let process = program.start(cluster.state())?;
-    addons::apply(&cluster.kubeconfig(0), SERVICE)?;
+    let family = if host.is_ipv6() { "IPv6" } else { "IPv4" };
+    let service = SERVICE
+        .replace("FAMILY", family)
+        .replace("HOST", &host.to_string());
+    addons::apply(&cluster.kubeconfig(0), &service)?;
     wait_for_blocking("the S3 server listens", Duration::from_mins(1), || {
         process.check()?;
         cluster

@@ -14,8 +14,8 @@ metadata:
   namespace: kube-system
   labels:
     kubernetes.io/service-name: s3
-addressType: IPv4
+addressType: FAMILY
 endpoints:
-  - addresses: [10.250.0.1]
+  - addresses: ["HOST"]
 ports:
   - port: 9000

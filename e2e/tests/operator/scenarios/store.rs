@@ -253,14 +253,14 @@ impl<'a> Store<'a> {
     }
 
     pub(crate) fn connect_to(&self, ip: &str, tls: Option<ClientTlsConfig>) -> Result<Channel> {
-        let address = format!("{ip}:2379");
+        let address = std::net::SocketAddr::new(ip.parse()?, 2379);
         // kube-proxy learns of a ready pod a moment after the operator.
         until("the store accepts connections", || {
             Ok(self
                 .world
                 .cluster
                 .namespace()
-                .inside(|| std::net::TcpStream::connect(&address))??)
+                .inside(|| std::net::TcpStream::connect(address))??)
         })?;
         let endpoint = match tls {
             Some(tls) => Channel::from_shared(format!("https://{address}"))?.tls_config(tls)?,
