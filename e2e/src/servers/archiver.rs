@@ -28,6 +28,8 @@ const STATE_TIMEOUT: Duration = Duration::from_mins(10);
 /// An archive that is encrypted with [`IDENTITY`].
 pub struct Archive {
     pub url: String,
+    /// What runs its commands: the server under test, unless a test changes that.
+    pub program: PathBuf,
     /// The bucket's endpoint and credentials.
     variables: Vec<(&'static str, String)>,
     folder: TempDir,
@@ -37,6 +39,7 @@ impl Archive {
     pub fn at(url: String, variables: Vec<(&'static str, String)>) -> Result<Self> {
         let archive = Self {
             url,
+            program: paths::server_binary(),
             variables,
             folder: TempDir::with_prefix("ballast-archive-")?,
         };
@@ -52,9 +55,9 @@ impl Archive {
         self.folder.path().join("identity")
     }
 
-    /// The server under test, with these arguments and then the archive's URL.
+    /// The program, with these arguments and then the archive's URL.
     pub fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(paths::server_binary());
+        let mut command = Command::new(&self.program);
         command.args(arguments).arg(&self.url).env_clear();
         command.envs(self.variables.iter().map(|(name, value)| (name, value)));
         command.env("BALLAST_ARCHIVE_IDENTITY", self.identity());

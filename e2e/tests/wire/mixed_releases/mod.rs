@@ -10,6 +10,7 @@ use ballast_api::ballastpeerpb::peer_client::PeerClient;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb::ResponseHeader;
 use ballast_e2e::host::command;
+use ballast_e2e::servers::archiver::{Archive, output};
 use ballast_e2e::servers::store_server::{MemberConfig, Program, StoreServer};
 use ballast_e2e::wait::{TIMEOUT, wait_for};
 use ballast_testkit::client::peer_request;
@@ -270,6 +271,35 @@ async fn the_latest_release_is_upgraded_and_rolled_back_with_its_users() -> Resu
             cluster.wait_until_equal().await?;
             cluster.assert_enforces_auth(index).await?;
         }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_archivers_of_two_releases_continue_each_others_timeline() -> Result<()> {
+    let (third, tree) = (released::server(THIRD)?, Program::under_test()?);
+    let (mut cluster, folder) = (Mixed::start(&[&third], &[]).await?, tempfile::tempdir()?);
+    let mut archive = Archive::in_directory(folder.path())?;
+    for program in [&third, &tree, &third, &tree] {
+        cluster.restart_as(0, program)?;
+        cluster
+            .call(0, "KV/Put", json!({"key": "unwatched"}))
+            .await?;
+        archive.program.clone_from(&program.path);
+        let mut archiver = archive.start(&cluster.members[0].endpoint(), &["--interval=1s"])?;
+        archiver.wait_for_proof().await?;
+        cluster.write(0).await?;
+        let last = cluster.call(0, "KV/Put", json!({"key": "last"})).await?;
+        let revision = number(&last["header"]["revision"])?.cast_signed();
+        archiver.wait_for_revision(revision).await?;
+        archiver.stop().await?;
+        let summary = archive.list().await?;
+        let count = |field: &str| summary[field].as_array().map(Vec::len);
+        ensure!(
+            (count("timelines"), count("gaps")) == (Some(1), Some(0)),
+            "{summary}"
+        );
+        output(archive.command(&["archive", "verify"])).await?;
     }
     Ok(())
 }
