@@ -154,6 +154,7 @@ pub(super) const SUITES: &[Suite] = {
     suite(Ci, "fault_one_member", Wire, 400, Tests("fault/one_member")),
     suite(Ci, "cases", Wire, 240, Tests("wire/reports")),
     suite(Ci, "fault_convert", Wire, 240, Tests("fault/convert")),
+    suite(Ci, "fault_overload", Wire, 400, Tests("fault/overload")),
     suite(Ci, "fault_clock", Wire, 240, Tests("fault/clock")),
     suite(Ci, "wire_discovery", Wire, 240, Tests("wire/discovery")),
     suite(Ci, "nemesis_short", Wire, 300, Subcommand("nemesis --minutes 1")),
@@ -188,7 +189,7 @@ pub(super) const SUITES: &[Suite] = {
     long("fault_kill_long", Wire, 1_800, "fault/kill"),
     long("fault_power_cut_long", Wire, 1_800, "fault/power_cut"),
     long("fault_convert_long", Wire, 1_200, "fault/convert"),
-    long("fault_overload", Wire, 2_400, "fault/overload"),
+    long("fault_overload_long", Wire, 2_400, "fault/overload"),
     long("fault_lease_storm", Wire, 300, "fault/lease_storm"),
     long("fault_disk_long", Wire, 900, "fault/disk"),
     long("fault_flip_long", Wire, 1_800, "fault/flip"),
@@ -204,6 +205,10 @@ pub(super) const SUITES: &[Suite] = {
     suite(Long, "kube_events", Kube, 600, Tests("kube/events")),
     suite(Long, "kube_restores", Kube, 400, Tests("kube/restores")),
     long("operator_scenarios_long", Kube, 4_500, "operator/scenarios"),
+    Suite {
+        environment: &[("BALLAST_STEPS", "archive"), ("BALLAST_E2E_IPV6", "1")],
+        ..suite(Long, "operator_ipv6", Kube, 900, Tests("operator/scenarios"))
+    },
     suite(Long, "soak", Kube, 4_500, Make("soak")),
     suite(Long, "k8s-conformance", Kube, 5_400, Subcommand("k8s-conformance --again --jobs 4")),
     suite(Long, "k8s-integration", Upstream, 14_400, Subcommand("k8s-integration --again")),
