@@ -228,7 +228,7 @@ async fn history_seconds(archive: &Archive) -> Result<f64> {
 }
 
 /// Runs a command, and returns its seconds and the last reading of its peak memory in MiB.
-async fn timed(mut command: Command) -> Result<(f64, f64)> {
+pub(super) async fn timed(mut command: Command) -> Result<(f64, f64)> {
     let (started, mut peak) = (wait::now(), 0);
     let mut process = ServerProcess::spawn(&mut command)?;
     let mut retry = Retry::new("the command ends", COMMAND_TIMEOUT).without_backoff();
@@ -238,7 +238,21 @@ async fn timed(mut command: Command) -> Result<(f64, f64)> {
             return Ok((started.elapsed().as_secs_f64(), peak as f64 / MIB));
         }
         // A process that has just exited has no memory to read.
-        peak = Cost::of(process.id()).map_or(peak, |cost| cost.rss_peak);
+        let all = children(process.id()).into_iter().chain([process.id()]);
+        peak = peak.max(all.flat_map(Cost::of).map(|cost| cost.rss_peak).sum());
         retry.sleep().await?;
     }
+}
+
+fn children(pid: u32) -> Vec<u32> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let lists = threads.flat_map(|thread| fs::read_to_string(thread.path().join("children")));
+    lists
+        .collect::<String>()
+        .split_whitespace()
+        .flat_map(str::parse)
+        .collect()
 }

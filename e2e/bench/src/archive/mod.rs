@@ -1,8 +1,8 @@
 //! Measures the archive: what a disaster loses, what archiving costs, and how long a restore takes.
 //!
 //! ```text
-//! outage                 | memory  | overhead | restore      rows in one column run side by side
-//! loss, then standby     | objects |          |
+//! outage                 | memory  | overhead | restore | week    one column runs side by side
+//! loss, then standby     | objects |          |         |
 //! ```
 //!
 //! Promises: every archive is encrypted, and every value but a Kubernetes object is random. A
@@ -11,6 +11,8 @@
 
 mod costs;
 mod disasters;
+mod far_bucket;
+mod week;
 mod writes;
 
 use std::path::PathBuf;
@@ -50,6 +52,7 @@ enum Row {
     Memory,
     Objects,
     Restore,
+    Week,
 }
 
 impl Row {
@@ -59,11 +62,12 @@ impl Row {
 }
 
 /// The stages run one after the other. The two lists of a stage run side by side.
-const STAGES: [[&[Row]; 2]; 4] = [
+const STAGES: [[&[Row]; 2]; 5] = [
     [&[Row::Outage], &[Row::Loss, Row::Standby]],
     [&[Row::Memory], &[Row::Objects]],
     [&[Row::Overhead], &[]],
     [&[Row::Restore], &[]],
+    [&[Row::Week], &[]],
 ];
 
 /// What the rows share.
@@ -163,7 +167,7 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     let setup = machine::describe(&program, &[])?;
     let minio = tools::prebuilt::minio(&Progress::new())?;
     let is_chosen = |row: &Row| args.rows.is_empty() || args.rows.contains(row);
-    if is_chosen(&Row::Objects) {
+    if is_chosen(&Row::Objects) || is_chosen(&Row::Week) {
         // Later, a build would hold up the row beside it.
         tools::ensure(&["etcd", "etcdctl", "kubernetes"], &Progress::new())?;
     }
@@ -208,6 +212,7 @@ async fn measure(bench: &Bench, row: Row) -> Option<Vec<Line>> {
         Row::Memory => costs::memory(bench).await,
         Row::Objects => costs::objects(bench).await,
         Row::Restore => costs::restore(bench).await,
+        Row::Week => Box::pin(week::week(bench)).await,
     };
     let took = format!("{} took {} s", row.name(), started.elapsed().as_secs());
     match figures {
