@@ -76,10 +76,17 @@ const WEIGHTS: [(Act, u32); 11] = [
 
 #[test]
 fn whatever_people_do_no_last_copy_expires_and_no_restore_gives_the_wrong_one_in_silence() {
-    for seed in seeds(24) {
-        let played = async { Box::pin(People::start(seed).play()).await };
-        LocalSet::new().block_on(&paused_runtime(), played);
-    }
+    seeds(24).for_each(play);
+}
+
+#[test]
+fn a_store_at_rest_whose_segment_repeats_a_name_does_not_stall_in_a_write_once_bucket() {
+    play(146);
+}
+
+fn play(seed: u64) {
+    let played = async { Box::pin(People::start(seed).play()).await };
+    LocalSet::new().block_on(&paused_runtime(), played);
 }
 
 struct People {
