@@ -9,7 +9,7 @@ use ballast_archive::discover;
 use ballast_archive::documents::Lineage;
 use ballast_archive::layout::Name;
 use ballast_archive::records::Record;
-use ballast_archive::retention::{self, Group};
+use ballast_archive::retention::{self, Group, Policy, Suspended};
 use ballast_text::escape_lines;
 
 use super::args::{BucketArgs, DEFAULT_POLICY, RetentionArgs};
@@ -106,7 +106,16 @@ fn expired(catalogue: &Catalogue, flags: &RetentionArgs) -> Result<Vec<Group>> {
                 policy.weekly
             ));
         }
-        match retention::expired(catalogue, own, policy) {
+        // A failed proof stops this command even if the archiver runs without proofs.
+        let strict = flags.applied_to(Policy {
+            needs_proof: true,
+            ..policy
+        });
+        let expired = match retention::expired(catalogue, own, strict) {
+            failed @ Err(Suspended::ProofFailed) => failed,
+            _ => retention::expired(catalogue, own, policy),
+        };
+        match expired {
             Ok(own) => groups.extend(own),
             Err(why) => suspended.push(why),
         }
