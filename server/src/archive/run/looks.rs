@@ -96,14 +96,14 @@ impl<S: Source> Tenure<'_, S> {
     }
 
     /// Ends the tenure unless the listed timeline leads to what was uploaded. The folder may be
-    /// another one by now, so the archiver must find its place anew.
+    /// another one by now, so the archiver must compare the store with it again.
     pub(super) fn check_end(&self, listed: Option<&Timeline>, expected: Expected) {
         let reached = listed.and_then(|it| it.stretches().pop());
         let is_whole =
             reached.is_some_and(|it| it.end.position.reaches(expected.uploaded.position));
         // After a new base, retention may have deleted the one that the listing saw.
         if !is_whole && expected.base.is_some() && expected.base == self.expected().base {
-            tracing::warn!(timeline = %self.name(), "objects at the archive's end are missing; archiving the store anew");
+            tracing::warn!(timeline = %self.name(), "objects at the archive's end are missing; archiving the whole store again");
             self.has_base.set(false);
             self.archiver.status.lose_end();
             self.finish(End::Broken);

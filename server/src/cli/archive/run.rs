@@ -1,4 +1,4 @@
-//! `ballast archive run`: starts the archiver, and starts it anew when its keys or credentials
+//! `ballast archive run`: starts the archiver, and restarts it when its keys or credentials
 //! change.
 
 use std::net::SocketAddr;
