@@ -126,7 +126,7 @@ impl Catalogue {
     }
 
     /// Whether an earlier timeline of the same history ends after `time`, or a later one begins
-    /// before it.
+    /// before it. So is a time whose next name is dated after a later timeline's higher revision.
     fn is_misdated(&self, around: &Around<'_>, time: Timestamp) -> bool {
         let history = self.history(&around.timeline.about.lineage);
         let mut sides = history.split(|it| it.name() == around.timeline.name());
@@ -135,7 +135,14 @@ impl Catalogue {
             let mut moments = it.moments();
             moments.any(|it| it.time > time && it.position.revision <= around.before)
         };
-        earlier.iter().any(is_before) || later.iter().any(|it| it.name().time <= time)
+        let next = around.timeline.moments().map(|it| it.time);
+        let next = next.filter(|it| *it > time).min().unwrap_or(time);
+        let is_after = |it: &&Timeline| {
+            let mut moments = it.moments();
+            it.name().time <= time
+                || moments.any(|it| it.time < next && it.position.revision > around.after)
+        };
+        earlier.iter().any(is_before) || later.iter().any(is_after)
     }
 }
 

@@ -84,6 +84,11 @@ fn a_store_at_rest_whose_segment_repeats_a_name_does_not_stall_in_a_write_once_b
     play(146);
 }
 
+#[test]
+fn a_restore_warns_of_a_time_at_which_the_clock_was_ahead_although_the_next_mark_has_no_write() {
+    play(451);
+}
+
 fn play(seed: u64) {
     let played = async { Box::pin(People::start(seed).play()).await };
     LocalSet::new().block_on(&paused_runtime(), played);
