@@ -17,6 +17,7 @@ use super::output::print_error;
 use super::{exit_status, systemd};
 use crate::config::Config;
 use crate::fatal::Exit;
+use crate::migrate::import::adopt;
 use crate::node::{Node, StartError};
 use crate::raft::End;
 use crate::{data_dir, logging};
@@ -71,7 +72,8 @@ pub(super) fn run(mut config: Config) -> ExitCode {
     }
 }
 
-/// Sets up logging and memory, and checks `--initial-cluster`. Reports its own errors.
+/// Sets up logging and memory, deals with etcd's files, and checks `--initial-cluster`. Reports its
+/// own errors.
 fn prepare(config: &Config) -> Result<(), ExitCode> {
     let outputs = match logging::Outputs::open(&config.log_outputs, config.log_rotation) {
         Ok(outputs) => outputs,
@@ -95,6 +97,10 @@ fn prepare(config: &Config) -> Result<(), ExitCode> {
     }
     for warning in &config.warnings {
         tracing::warn!("{warning}");
+    }
+    if let Err(error) = adopt::prepare(config) {
+        tracing::error!(error = %format!("{error:#}"), "failed to start");
+        return Err(Exit::Failure.into());
     }
     // Checked before the directory is created, so that an invalid list leaves nothing behind.
     if data_dir::is_free(&config.data_dir)

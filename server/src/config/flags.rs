@@ -173,6 +173,7 @@ flags! {
     LEADER_LEASE_READS = flag("leader-lease-reads", "false", Bool, Used);
     DETAILED_EXIT_STATUS = flag("detailed-exit-status", "false", Bool, Used);
     SNAP_DB_PLACEHOLDER = flag("snap-db-placeholder", "false", Bool, Used);
+    ADOPT_ETCD_DATA = flag("adopt-etcd-data", "false", Bool, Used);
     MEMORY_BYTES = flag("memory-bytes", AUTO, AutoUint, Used);
     VALUE_CACHE_BYTES = flag("value-cache-bytes", AUTO, AutoUint, Used);
     RESPONSE_MEMORY_BYTES = flag("response-memory-bytes", AUTO, AutoUint, Used);

@@ -45,7 +45,7 @@ use crate::tls::options::TlsOptions;
 pub use auto_defrag::AutoDefrag;
 use gates::Gate;
 use initial_cluster::InitialCluster;
-pub(crate) use validate::ELECTION_MS_MAX;
+pub(crate) use validate::{ELECTION_MS_MAX, QUOTA_BYTES_DEFAULT};
 pub use values::{Stop, Values};
 
 /// The request timeout is this plus two election timeouts.
@@ -157,8 +157,10 @@ pub struct Config {
     pub grpc_gateway: bool,
     /// Exit with a status for each class of failure.
     pub detailed_exit_status: bool,
-    /// Create an empty `member/snap/db`.
+    /// Make `member/snap/db` a file.
     pub snap_db_placeholder: bool,
+    /// Import the data directory in place if it is etcd's.
+    pub adopt_etcd_data: bool,
     pub pprof: bool,
     /// To be logged once logging works.
     pub warnings: Vec<String>,

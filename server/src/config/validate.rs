@@ -27,7 +27,7 @@ use crate::net::url::Url;
 use crate::spans::{SAMPLING_RATE_MAX, Tracing};
 
 /// etcd's default quota.
-const QUOTA_BYTES_DEFAULT: i64 = 2 * 1024 * 1024 * 1024;
+pub(crate) const QUOTA_BYTES_DEFAULT: i64 = 2 * 1024 * 1024 * 1024;
 /// etcd warns about a larger quota.
 const QUOTA_BYTES_ADVISED_MAX: i64 = 8 * 1024 * 1024 * 1024;
 pub(crate) const ELECTION_MS_MAX: u64 = 50_000;
@@ -75,6 +75,7 @@ fn read_fields(values: &Values, warnings: &mut Vec<String>) -> Result<Config, St
         election,
         detailed_exit_status: values.bool(flags::DETAILED_EXIT_STATUS),
         snap_db_placeholder: values.bool(flags::SNAP_DB_PLACEHOLDER),
+        adopt_etcd_data: values.bool(flags::ADOPT_ETCD_DATA),
         lease_reads: values.bool(flags::LEADER_LEASE_READS),
         snapshot_count: values.positive_u64(flags::SNAPSHOT_COUNT),
         snapshot_catchup_entries: values.positive_u64(flags::SNAPSHOT_CATCHUP_ENTRIES),

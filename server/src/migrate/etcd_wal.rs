@@ -1,4 +1,4 @@
-//! Reads the end of etcd's write-ahead log, and writes the log of a new etcd member.
+//! Reads the end of etcd's write-ahead log, and writes the log of an etcd member yet to start.
 //!
 //!     segment   SEQUENCE-INDEX.wal: frames, then zeros; INDEX follows the last entry before it
 //!     frame     | length u56 | 0x80 + padding, or 0 | record | padding to 8 bytes |
@@ -150,6 +150,8 @@ pub(super) struct Tail {
     pub(super) snapshot: u64,
     /// The location of an incomplete last record.
     pub(super) torn: Option<String>,
+    /// The offset in the last segment, and the checksum, after the last whole record.
+    end: (u64, u32),
 }
 
 impl Tail {
@@ -175,6 +177,13 @@ impl Tail {
 
     pub(super) fn len(&self) -> usize {
         self.entries.len()
+    }
+
+    /// Where further entries of the last term go.
+    pub(super) fn end(&self) -> End {
+        let (offset, crc) = self.end;
+        let last = self.last;
+        End { offset, crc, last }
     }
 
     /// Calls `apply` with the index and the contents of each entry that has any.
@@ -207,9 +216,11 @@ impl Tail {
                 Frame::Partial => true,
                 Frame::Whole(bytes) => match verify(bytes.clone(), crc) {
                     Some(record) => {
+                        let checksum = record.crc;
                         self.add(record, (segment, offset)).with_context(place)?;
                         offset +=
                             HEADER_BYTES + (bytes.len() as u64).next_multiple_of(HEADER_BYTES);
+                        self.end = (offset, checksum);
                         continue;
                     }
                     None => has_unwritten_sector(&bytes, offset + HEADER_BYTES),
@@ -389,19 +400,52 @@ pub(super) fn new_segment(
 }
 
 fn encode(records: impl IntoIterator<Item = (i64, Vec<u8>)>) -> Vec<u8> {
-    let (mut out, mut crc) = (Vec::new(), 0);
-    for (kind, data) in records {
-        crc = crc32c::crc32c_append(crc, &data);
-        let data = data.into();
+    let mut end = End::default();
+    let frames = records
+        .into_iter()
+        .map(|(kind, data)| end.frame(kind, data));
+    frames.flatten().collect()
+}
+
+/// The end of a log. Each method returns the bytes to append there, and moves behind them.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct End {
+    pub(super) offset: u64,
+    crc: u32,
+    pub(super) last: LogPosition,
+}
+
+impl End {
+    pub(super) fn entry(&mut self, command: Vec<u8>) -> Vec<u8> {
+        self.last.index += 1;
+        let entry = Entry {
+            kind: COMMAND,
+            term: self.last.term,
+            index: self.last.index,
+            data: command.into(),
+        };
+        self.frame(ENTRY, entry.encode_to_vec())
+    }
+
+    /// Commits all entries so far.
+    pub(super) fn commit(&mut self) -> Vec<u8> {
+        let (term, commit) = (self.last.term, self.last.index);
+        self.frame(STATE, HardState { term, commit }.encode_to_vec())
+    }
+
+    fn frame(&mut self, kind: i64, data: Vec<u8>) -> Vec<u8> {
+        self.crc = crc32c::crc32c_append(self.crc, &data);
+        let (crc, data) = (self.crc, data.into());
         let record = Record { kind, crc, data }.encode_to_vec();
         let len = record.len() as u64;
         let padding = len.next_multiple_of(HEADER_BYTES) - len;
         let mark = if padding == 0 { 0 } else { 0x80 | padding };
-        out.extend((len | mark << 56).to_le_bytes());
-        out.extend(record);
-        out.resize(out.len() + padding as usize, 0);
+        let mut frame = (len | mark << 56).to_le_bytes().to_vec();
+        frame.extend(record);
+        frame.resize(frame.len() + padding as usize, 0);
+        self.offset += frame.len() as u64;
+        frame
     }
-    out
 }
 
 #[cfg(test)]
@@ -479,6 +523,19 @@ mod tests {
         );
         log[cut..].fill(0);
         assert_eq!(replayed(&log, 0).unwrap(), [(1, 1)]);
+    }
+
+    #[test]
+    fn a_log_goes_on_behind_its_last_whole_record() {
+        let mut log = log(&[entry(1, 1), entry(1, 2)]);
+        log.truncate(5 * SECTOR_BYTES);
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join(FIRST_SEGMENT), &log).unwrap();
+        let mut end = Tail::read(dir.path(), 0).unwrap().end();
+        log.truncate(end.offset as usize);
+        log.extend([end.entry(vec![7; 9]), end.commit()].concat());
+        assert_eq!(replayed(&log, 0).unwrap(), [(1, 1), (7, 2)]);
+        assert_eq!(end.offset, log.len() as u64);
     }
 
     #[test]

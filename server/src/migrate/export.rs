@@ -16,6 +16,7 @@ use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
+use ballast_api::ClusterId;
 use ballast_storage::bolt::etcd::{self, MetaEntry, meta_key};
 use ballast_storage::bolt::{BoltFile, FileWriter};
 use ballast_storage::schema::Table;
@@ -31,7 +32,7 @@ use crate::offline::target::Target;
 use crate::progress::Progress;
 
 /// The position of the exported state in the new cluster's log.
-const START: LogPosition = LogPosition { term: 1, index: 1 };
+pub(super) const START: LogPosition = LogPosition { term: 1, index: 1 };
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// Returns a report for the user. `wal_dir` is the member's, if that is outside `source`.
@@ -52,21 +53,31 @@ pub(crate) fn export(source: &Path, wal_dir: Option<&Path>, target: &Target) -> 
     if let alarms @ 1.. = source.entries(etcd::ALARM)?.len() {
         text += &format!("warning: dropped {alarms} alarms of the old members\n");
     }
-    let (snap, wal) = (staging.join("snap"), staging.join("wal"));
-    dirs::make(&snap, DIR_MODE)?;
-    dirs::make(&wal, DIR_MODE)?;
-    let revision = snapshot_file::revision_of(&source)?;
-    let (checksum, bytes) = write_database(&source, &snap.join("db"), target)?;
-    let cluster_id = target.cluster_id(&[revision.cast_unsigned(), checksum.into()]);
-    let name = format!("{:016x}-{:016x}.snap", START.term, START.index);
-    write(&snap, &name, &etcd_snap::encode(target, START))?;
-    let segment = etcd_wal::new_segment(cluster_id, target.member_id, target.member_ids(), START);
-    write(&wal, etcd_wal::FIRST_SEGMENT, &segment)?;
+    let (revision, cluster_id, bytes) = write_member(&source, staging.path(), target)?;
     staging.publish()?;
     Ok(format!(
         "{text}exported revision {revision}, cluster ID {cluster_id}; \
          etcd's --quota-backend-bytes must exceed {bytes}\n"
     ))
+}
+
+/// Fills a folder such as `member`. Returns its revision, its cluster ID and its database's size.
+pub(super) fn write_member(
+    source: &BoltFile,
+    member: &Path,
+    target: &Target,
+) -> Result<(i64, ClusterId, u64)> {
+    let (snap, wal) = (member.join("snap"), member.join("wal"));
+    dirs::make(&snap, DIR_MODE)?;
+    dirs::make(&wal, DIR_MODE)?;
+    let revision = snapshot_file::revision_of(source)?;
+    let (checksum, bytes) = write_database(source, &snap.join("db"), target)?;
+    let cluster_id = target.cluster_id(&[revision.cast_unsigned(), checksum.into()]);
+    let name = format!("{:016x}-{:016x}.snap", START.term, START.index);
+    write(&snap, &name, &etcd_snap::encode(target, START))?;
+    let segment = etcd_wal::new_segment(cluster_id, target.member_id, target.member_ids(), START);
+    write(&wal, etcd_wal::FIRST_SEGMENT, &segment)?;
+    Ok((revision, cluster_id, bytes))
 }
 
 /// Replays the member's whole log on a copy of its database. Returns a snapshot of the result, and

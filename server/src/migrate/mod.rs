@@ -2,6 +2,7 @@
 //!
 //! Not here: arguments (`cli/`), and what restores and checks share with these (`offline/`).
 
+mod etcd_db;
 mod etcd_snap;
 mod etcd_wal;
 pub(crate) mod export;

@@ -8,7 +8,7 @@ use ballast_api::{ClusterId, MemberId};
 use crate::cluster;
 
 /// A member of a new cluster.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) data_dir: PathBuf,
     pub(crate) member_id: MemberId,

@@ -4,21 +4,22 @@
 //! that index is on disk, and a single member would commit those entries at its next start too.
 
 use std::collections::BTreeSet;
-use std::fs::{File, TryLockError};
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use ballast_api::MemberId;
 use ballast_api::etcdserverpb::InternalRaftRequest;
 use ballast_storage::bolt::{BoltFile, etcd};
 use ballast_storage::mvcc::Store;
+use ballast_storage::wal::foreign;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
 use super::Import;
 use super::old_state::OldState;
+use crate::migrate::etcd_db::{consistent_index, meta_value, open_locked};
 use crate::migrate::etcd_snap;
 use crate::migrate::etcd_wal::{Logged, Tail};
 use crate::offline::replay::Replay;
@@ -28,75 +29,103 @@ use crate::raft::entry::decode_command;
 /// etcd's default `--bcrypt-cost`.
 const BCRYPT_COST: u32 = 10;
 
-pub(super) fn load(dir: &Path, wal_dir: Option<&Path>, import: &mut Import) -> Result<Arc<Store>> {
-    let database = open_locked(dir)?;
-    let applied = consistent_index(&database)?;
-    let wal_dir = wal_dir.map_or_else(|| dir.join("member/wal"), Path::to_owned);
-    ensure!(
-        wal_dir.is_dir(),
-        "{} is missing: pass etcd's --wal-dir as --source-wal-dir",
-        wal_dir.display()
-    );
-    let tail = Tail::read(&wal_dir, applied)?;
-    let snapshot = etcd_snap::read_newest(&dir.join("member/snap"), applied.max(tail.snapshot));
-    let mut members = member_ids(&database, etcd::MEMBERS)?;
-    // A restore by etcd 3.4 names the new members only in the `.snap` file.
-    let in_snapshot = snapshot.iter().flatten().flat_map(|it| it.members.clone());
-    let mut known = &members | &member_ids(&database, etcd::MEMBERS_REMOVED)?;
-    known.extend(in_snapshot);
-    ensure!(
-        known.is_empty() || known.contains(&tail.member_id),
-        "{} is the log of member {}, which is not in this database's cluster",
-        wal_dir.display(),
-        MemberId(tail.member_id)
-    );
-    let received = dir.join(format!("member/snap/{:016x}.snap.db", tail.snapshot));
-    ensure!(
-        tail.snapshot <= applied || !received.exists(),
-        "etcd stopped while it installed {}: import another member",
-        received.display()
-    );
-    let store = import.load(&database)?;
-    let replay = Replay::new(&store)?;
-    let progress = Progress::items("replaying", "log entries", Some(tail.len() as u64));
-    tail.replay(|index, logged| {
-        progress.advance(1);
-        logged.change(&mut members);
-        if let Logged::V3(command) = logged {
-            replay.apply(&translate(command).with_context(|| format!("log entry {index}"))?);
-        }
-        Ok(())
-    })?;
-    drop(progress);
+/// A stopped etcd's directory, on which etcd cannot start meanwhile.
+pub(super) struct EtcdDir {
+    pub(super) database: BoltFile,
+    pub(super) tail: Tail,
+    /// The IDs of the cluster's members at the end of the log.
+    pub(super) members: BTreeSet<u64>,
+    notes: Vec<String>,
+}
 
-    let (entries, term, index) = (tail.len(), tail.last.term, tail.last.index);
-    import.notes.push(format!(
-        "replayed {entries} log entries; the log ends at term {term}, index {index}"
-    ));
-    if let Some(place) = &tail.torn {
-        import.notes.push(format!(
-            "warning: ignored the rest of the log after an incomplete record in {place}"
-        ));
-    }
-    // Release 3.6 added this key, and refuses to start with data in the v2 store.
-    if meta_value(&database, etcd::meta_key::STORAGE_VERSION)?.is_none() {
-        match snapshot.and_then(|snapshot| OldState::read(snapshot, &wal_dir)) {
-            Ok(old) => {
-                import.notes.extend(old.warnings());
-                members = &members & &old.members;
+impl EtcdDir {
+    pub(super) fn open(dir: &Path, wal_dir: Option<&Path>) -> Result<Self> {
+        let member = dir.join("member");
+        ensure!(
+            !foreign::has_own_database(&member),
+            "{} holds a database of ballast: start ballast on it, which also says what to do if \
+             etcd has written there too",
+            dir.display()
+        );
+        let database = open_locked(dir)?;
+        let applied = consistent_index(&database)?;
+        let wal_dir = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
+        ensure!(
+            wal_dir.is_dir(),
+            "{} is missing: pass etcd's --wal-dir as --source-wal-dir",
+            wal_dir.display()
+        );
+        let tail = Tail::read(&wal_dir, applied)?;
+        let snapshot = etcd_snap::read_newest(&member.join("snap"), applied.max(tail.snapshot));
+        let mut members = member_ids(&database, etcd::MEMBERS)?;
+        // A restore by etcd 3.4 names the new members only in the `.snap` file.
+        let in_snapshot = snapshot.iter().flatten().flat_map(|it| it.members.clone());
+        let mut known = &members | &member_ids(&database, etcd::MEMBERS_REMOVED)?;
+        known.extend(in_snapshot);
+        ensure!(
+            known.is_empty() || known.contains(&tail.member_id),
+            "{} is the log of member {}, which is not in this database's cluster",
+            wal_dir.display(),
+            MemberId(tail.member_id)
+        );
+        let received = member.join(format!("snap/{:016x}.snap.db", tail.snapshot));
+        ensure!(
+            tail.snapshot <= applied || !received.exists(),
+            "etcd stopped while it installed {}: import another member",
+            received.display()
+        );
+        tail.replay(|_, logged| {
+            logged.change(&mut members);
+            Ok(())
+        })?;
+
+        let (entries, term, index) = (tail.len(), tail.last.term, tail.last.index);
+        let mut notes = vec![format!(
+            "replayed {entries} log entries; the log ends at term {term}, index {index}"
+        )];
+        notes.extend(tail.torn.iter().map(|place| {
+            format!("warning: ignored the rest of the log after an incomplete record in {place}")
+        }));
+        // Release 3.6 added this key, and refuses to start with data in the v2 store.
+        if meta_value(&database, etcd::meta_key::STORAGE_VERSION)?.is_none() {
+            match snapshot.and_then(|snapshot| OldState::read(snapshot, &wal_dir)) {
+                Ok(old) => {
+                    notes.extend(old.warnings());
+                    members = &members & &old.members;
+                }
+                Err(error) => notes.push(format!(
+                    "warning: keys of the v2 API are not imported, and there may be some: {error:#}"
+                )),
             }
-            Err(error) => import.notes.push(format!(
-                "warning: keys of the v2 API are not imported, and there may be some: {error:#}"
-            )),
         }
+        Ok(Self {
+            database,
+            tail,
+            members,
+            notes,
+        })
     }
-    if let members @ 2.. = members.len() {
-        import.notes.push(format!(
-            "warning: this was one of {members} members; if the log of another ends at a later \
-             term or index, import that one instead"
-        ));
+
+    pub(super) fn load(&self, import: &mut Import) -> Result<Arc<Store>> {
+        let store = import.load(&self.database)?;
+        let replay = Replay::new(&store)?;
+        let progress = Progress::items("replaying", "log entries", Some(self.tail.len() as u64));
+        self.tail.replay(|index, logged| {
+            progress.advance(1);
+            if let Logged::V3(command) = logged {
+                replay.apply(&translate(command).with_context(|| format!("log entry {index}"))?);
+            }
+            Ok(())
+        })?;
+        import.notes.extend(self.notes.iter().cloned());
+        if let members @ 2.. = self.members.len() {
+            import.notes.push(format!(
+                "warning: this was one of {members} members; if the log of another ends at a later \
+                 term or index, import that one instead"
+            ));
+        }
+        Ok(store)
     }
-    Ok(store)
 }
 
 /// The keys of a bucket of members.
@@ -132,41 +161,4 @@ fn hash_password(request_id: u64, password: &mut String, hash: &mut String) -> R
         *hash = BASE64_STANDARD.encode(parts.format_for_version(bcrypt::Version::TwoA));
     }
     Ok(())
-}
-
-/// Takes the lock that bbolt takes, so etcd cannot start during the import either.
-fn open_locked(dir: &Path) -> Result<BoltFile> {
-    let path = dir.join("member/snap/db");
-    let file = File::open(&path).with_context(|| {
-        let path = path.display();
-        format!("pass etcd's --data-dir, a snapshot or kine's state.db: open {path}")
-    })?;
-    match file.try_lock_shared() {
-        Err(TryLockError::WouldBlock) => bail!(
-            "{} is in use: stop etcd first, or copy it while it runs with `ballast mirror`",
-            dir.display()
-        ),
-        locked => locked.with_context(|| format!("lock {}", path.display()))?,
-    }
-    Ok(BoltFile::from_file(file, &path)?)
-}
-
-fn meta_value(database: &BoltFile, name: &[u8]) -> Result<Option<Bytes>> {
-    let mut meta = database.entries(etcd::META)?.into_iter();
-    Ok(meta.find(|(key, _)| key == name).map(|(_, value)| value))
-}
-
-/// The last log entry that the database holds.
-fn consistent_index(database: &BoltFile) -> Result<u64> {
-    let Some(value) = meta_value(database, etcd::meta_key::CONSISTENT_INDEX)? else {
-        return Ok(0);
-    };
-    let index = value[..].try_into().ok().map(i64::from_be_bytes);
-    let index = index.and_then(|index| u64::try_from(index).ok());
-    index.with_context(|| {
-        format!(
-            "{} has an invalid consistent index",
-            database.path().display()
-        )
-    })
 }

@@ -5,6 +5,7 @@
 //!
 //! Not here: a source that keeps running (`mirror/`).
 
+pub(crate) mod adopt;
 mod etcd;
 mod kine;
 mod old_state;
@@ -21,6 +22,7 @@ use ballast_storage::schema::Table;
 use bytes::Bytes;
 use prost::Message as _;
 
+use self::etcd::EtcdDir;
 use super::is_data_dir;
 use crate::offline::staging::Staging;
 use crate::offline::target::Target;
@@ -41,20 +43,13 @@ pub(crate) fn import(
         notes: Vec::new(),
     };
     let store = if is_dir {
-        etcd::load(source, wal_dir, &mut import)?
+        EtcdDir::open(source, wal_dir)?.load(&mut import)?
     } else if kine::is_sqlite(source) {
         kine::load(source, &mut import).with_context(|| source.display().to_string())?
     } else {
         import.load(&snapshot_file::open_verified(source)?)?
     };
-    for (alarm, _) in store.table(Table::Alarm)? {
-        let alarm = AlarmMember::decode(alarm)?;
-        let (kind, member) = (alarm.alarm().as_str_name(), MemberId(alarm.member_id));
-        import.notes.push(format!(
-            "warning: dropped the alarm {kind} of member {member}"
-        ));
-    }
-    let summary = database::assign(&store, database::current_hash(&store)?, target)?;
+    let summary = import.assign(&store, target)?;
     import.staging.publish()?;
     import.notes.push(format!("imported {summary}\n"));
     Ok(import.notes.join("\n"))
@@ -85,4 +80,20 @@ impl Import {
         database::replace_table(&store, Table::Alarm, alarms)?;
         Ok(store)
     }
+
+    /// Makes the database that of `target`, and returns its summary.
+    fn assign(&mut self, store: &Store, target: &Target) -> Result<String> {
+        for alarm in alarms(store)? {
+            let (kind, member) = (alarm.alarm().as_str_name(), MemberId(alarm.member_id));
+            self.notes.push(format!(
+                "warning: dropped the alarm {kind} of member {member}"
+            ));
+        }
+        database::assign(store, database::current_hash(store)?, target)
+    }
+}
+
+fn alarms(store: &Store) -> Result<Vec<AlarmMember>> {
+    let rows = store.table(Table::Alarm)?.into_iter();
+    rows.map(|(key, _)| Ok(AlarmMember::decode(key)?)).collect()
 }

@@ -11,35 +11,54 @@ use crate::error::StorageError;
 /// The text of the refusal.
 const ADVICE: &str = "this is the data directory of an etcd; ballast does not open it. Make a new directory from it with \
                       `ballast import ETCD_DIR --data-dir DIR`, or from a snapshot with \
-                      `ballast snapshot restore FILE --data-dir DIR`";
+                      `ballast snapshot restore FILE --data-dir DIR`. A single member can also start with --adopt-etcd-data";
+
+/// The same, if etcd was started on a directory of Ballast.
+const ADVICE_FOR_BOTH: &str = "this directory of ballast also holds files that etcd has written. Start ballast on it once: it sets \
+                               them aside, or says what to do";
 
 /// Refuses a data directory (the parent of `member/`) that holds an etcd log or database.
 pub fn check_data_dir(data_dir: &Path) -> Result<(), StorageError> {
     let member = data_dir.join("member");
-    if is_bolt(&member.join("snap").join("db")) {
-        return refuse(data_dir);
+    if !has_etcd_files(&member) {
+        Ok(())
+    } else if has_own_database(&member) {
+        refuse(data_dir, ADVICE_FOR_BOTH)
+    } else {
+        refuse(data_dir, ADVICE)
     }
-    check_wal_dir(&member.join("wal"))
+}
+
+/// Whether a folder such as `member/` holds an etcd log or database.
+pub fn has_etcd_files(member: &Path) -> bool {
+    is_bolt(&member.join("snap").join("db")) || has_etcd_log(&member.join("wal"))
+}
+
+/// Whether a folder such as `member/` holds a database of Ballast.
+pub fn has_own_database(member: &Path) -> bool {
+    member.join("db").join("CURRENT").exists()
+}
+
+/// Whether a log directory holds etcd segments.
+pub fn has_etcd_log(dir: &Path) -> bool {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    entries
+        .map(|entry| entry.path())
+        .any(|path| path.extension().is_some_and(|ext| ext == "wal") && is_etcd_wal(&path))
 }
 
 /// Refuses a log directory that holds etcd segments.
 pub(crate) fn check_wal_dir(dir: &Path) -> Result<(), StorageError> {
-    let Ok(entries) = std::fs::read_dir(dir) else {
-        return Ok(());
-    };
-    for entry in entries.flatten() {
-        let path = entry.path();
-        if path.extension().is_some_and(|ext| ext == "wal") && is_etcd_wal(&path) {
-            return refuse(dir);
-        }
+    if has_etcd_log(dir) {
+        return refuse(dir, ADVICE);
     }
     Ok(())
 }
 
-fn refuse(path: &Path) -> Result<(), StorageError> {
+fn refuse(path: &Path, why: &str) -> Result<(), StorageError> {
     Err(StorageError::Refused {
         path: path.to_owned(),
-        why: ADVICE.to_owned(),
+        why: why.to_owned(),
     })
 }
 
