@@ -170,6 +170,35 @@ fn describe(url: &Url, error: &(dyn std::error::Error + 'static)) -> String {
     format!("{url}{}", cause.trim_start_matches(&url))
 }
 
+/// The client URLs of a store, of which there is at least one, and how to connect to them.
+#[derive(Clone, Debug)]
+pub(crate) struct Endpoints {
+    pub(crate) urls: Vec<Url>,
+    /// For the URLs that ask for TLS.
+    pub(crate) tls: Option<Arc<Tls>>,
+    pub(crate) options: Options,
+}
+
+impl Endpoints {
+    pub(crate) async fn connect_to(&self, url: &Url) -> Result<Connection, ClientError> {
+        let tls = self.tls.clone().filter(|_| url.is_secure());
+        Connection::open(url, tls, &self.options).await
+    }
+
+    /// Connects to the first URL that accepts, from the one at `first`, which wraps around.
+    pub(crate) async fn connect_from(&self, first: usize) -> Result<Connection, ClientError> {
+        let (before, after) = self.urls.split_at(first % self.urls.len());
+        let mut failures = Vec::new();
+        for url in after.iter().chain(before) {
+            match self.connect_to(url).await {
+                Err(ClientError::Unreachable(why)) => failures.push(why),
+                opened => return opened,
+            }
+        }
+        Err(ClientError::Unreachable(failures.join("; ")))
+    }
+}
+
 /// A connection to one member.
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -205,6 +234,10 @@ impl Connection {
         }
         connection.in_time(connection.authenticate()).await??;
         Ok(connection)
+    }
+
+    pub(crate) fn endpoint(&self) -> &str {
+        &self.endpoint
     }
 
     /// Gives `work` up when the timeout of a call expires.

@@ -2,6 +2,7 @@
 //!
 //! Not here: the flags that connect a tool to a store (`connect.rs`).
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -32,6 +33,19 @@ pub(super) fn storage_engine(name: &str) -> Result<EngineKind, String> {
 pub(super) fn duration(text: &str) -> Result<Duration, &'static str> {
     let parsed = duration::strict(text).filter(|duration| !duration.is_zero());
     parsed.ok_or("must be a positive duration, such as 500ms, 30s or 1h")
+}
+
+/// Parses a tool's `--listen`.
+pub(super) fn address(text: &str) -> Result<SocketAddr, &'static str> {
+    let text = text
+        .trim()
+        .trim_start_matches("http://")
+        .trim_end_matches('/');
+    let text = text.replace("localhost:", "127.0.0.1:");
+    let any = if text.starts_with(':') { "0.0.0.0" } else { "" };
+    format!("{any}{text}")
+        .parse()
+        .map_err(|_| "must be an address such as 127.0.0.1:2382")
 }
 
 #[derive(Debug, clap::Args)]

@@ -12,14 +12,14 @@ use std::time::Duration;
 use clap::builder::BoolishValueParser;
 use clap::{ArgAction, Args as _};
 
-use crate::client::{ClientError, Connection, Credentials, Options, Secret};
+use crate::client::{ClientError, Connection, Credentials, Endpoints, Options, Secret};
 use crate::net::srv;
 use crate::net::url::Url;
 use crate::tls::Tls;
 use crate::tls::options::TlsOptions;
 
 // Not a doc comment, which clap would print as the description of each command that includes it.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Connection (each flag can also be set as ETCDCTL_<FLAG>)")]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(super) struct ClientArgs {
@@ -141,18 +141,43 @@ impl ClientArgs {
 
     /// Tries the endpoints from the one at `first`, which wraps around.
     pub(super) async fn connect_from(&self, first: usize) -> Result<Connection, ClientError> {
-        let options = self.options()?;
-        let mut urls = self.urls().await?;
-        let first = first % urls.len();
-        urls.rotate_left(first);
-        let mut failures = Vec::new();
-        for url in urls {
-            match Connection::open(&url, self.tls(&url)?, &options).await {
-                Err(ClientError::Unreachable(why)) => failures.push(why),
-                opened => return opened,
-            }
+        self.resolve().await?.connect_from(first).await
+    }
+
+    /// Looks up the endpoints, and loads the files of TLS.
+    pub(super) async fn resolve(&self) -> Result<Endpoints, ClientError> {
+        let (options, urls) = (self.options()?, self.urls().await?);
+        let secure = urls.iter().find(|url| url.is_secure());
+        let tls = secure.map(|url| self.tls(url)).transpose()?.flatten();
+        Ok(Endpoints { urls, tls, options })
+    }
+
+    /// Takes what the flags leave open from a folder with the keys of a Kubernetes Secret.
+    pub(super) fn with_files_of(&self, dir: &Path) -> Result<Self, ClientError> {
+        let file = |name| Some(dir.join(name)).filter(|path| path.exists());
+        let text = |name| {
+            let read = |path: PathBuf| match std::fs::read_to_string(&path) {
+                Ok(text) => Ok(Secret(text.trim_end_matches(['\r', '\n']).to_owned())),
+                Err(error) => Err(ClientError::BadArgs(format!("{}: {error}", path.display()))),
+            };
+            file(name).map(read).transpose()
+        };
+        let names = ["ca.crt", "tls.crt", "tls.key", "user", "password"];
+        let [ca, cert, key, user, password] = names.map(|name| file(name).is_some());
+        if !(ca || cert || user) || cert != key || user != password {
+            return Err(ClientError::BadArgs(format!(
+                "{} must hold ca.crt, tls.crt with tls.key, or user with password",
+                dir.display()
+            )));
         }
-        Err(ClientError::Unreachable(failures.join("; ")))
+        Ok(Self {
+            cacert: self.cacert.clone().or_else(|| file("ca.crt")),
+            cert: self.cert.clone().or_else(|| file("tls.crt")),
+            key: self.key.clone().or_else(|| file("tls.key")),
+            user: self.user.clone().or(text("user")?),
+            password: self.password.clone().or(text("password")?),
+            ..self.clone()
+        })
     }
 
     /// Connects to one of [`Self::urls`].

@@ -1,17 +1,31 @@
 //! `ballast mirror`: the arguments and the output of `migrate/mirror`.
 
-use std::path::PathBuf;
+use std::ffi::OsString;
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
+use ballast_api::ClusterId;
+use ballast_text::slow::milliseconds;
+use rustix::process::{Signal, set_parent_process_death_signal};
 
-use super::args::{TargetArgs, duration};
+use super::args::{TargetArgs, address, duration};
 use super::connect::ClientArgs;
 use super::output::print;
-use crate::client;
-use crate::migrate::mirror::{self, Report};
+use crate::client::{self, Endpoints};
+use crate::config::QUOTA_BYTES_DEFAULT;
+use crate::migrate::mirror::back::WayBack;
+use crate::migrate::mirror::inward::Inward;
+use crate::migrate::mirror::inward::owner::Owner;
+use crate::migrate::mirror::{Monitor, Options, Plan, Report, Stop, watch};
+use crate::net::status_port::{self, Pages as _};
+use crate::offline::syncs;
+use crate::serve::tcp;
 
-/// Keeps a copy of a running etcd, with the same revisions, and cuts over to it
+/// Keeps a copy of a running store, with the same revisions, and cuts over to it
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
     /// Starts or resumes a mirror, and compares it with etcd until it is stopped.
@@ -27,6 +41,13 @@ pub(super) enum Command {
     },
     /// Makes etcd refuse writes, and turns the mirror into a member's data directory.
     Cutover(Cutover),
+    /// Keeps a directory that plain etcd opens, seconds behind a running Ballast.
+    Back(Back),
+    /// Reports at --listen whether a store answers again after its cut-over.
+    Watch(Watch),
+    /// Runs a program that is killed when its parent ends.
+    #[command(hide = true)]
+    Child { words: Vec<OsString> },
 }
 
 #[derive(Debug, clap::Args)]
@@ -38,32 +59,196 @@ pub(super) struct Run {
     #[arg(long, default_value = "5m", value_parser = duration)]
     check_interval: Duration,
     #[command(flatten)]
-    source: ClientArgs,
+    pod: PodArgs,
+    #[command(flatten)]
+    source: SourceArgs,
 }
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Cutover {
-    /// Give up, and let etcd accept writes again, once it has refused them for this long.
-    #[arg(long, default_value = "2m", value_parser = duration)]
-    timeout: Duration,
+    #[command(flatten)]
+    how: CutoverArgs,
+    #[command(flatten)]
+    pod: PodArgs,
     #[command(flatten)]
     target: TargetArgs,
     #[command(flatten)]
-    source: ClientArgs,
+    source: SourceArgs,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(mut_arg("dry_run", |it| it.requires("cutover")))]
+#[command(mut_arg("await_stop", |it| it.requires("cutover")))]
+pub(super) struct Back {
+    /// Start this etcd program on a scratch copy of each base, and compare its hash.
+    #[arg(long, value_name = "ETCD")]
+    prove_with: Option<PathBuf>,
+    /// Make Ballast refuse writes, and complete the directory.
+    #[arg(long)]
+    cutover: bool,
+    #[command(flatten)]
+    how: CutoverArgs,
+    #[command(flatten)]
+    target: TargetArgs,
+    #[command(flatten)]
+    source: SourceArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Watch {
+    /// The old store's cluster ID, as `mirror report` prints it.
+    #[arg(long, value_parser = |text: &str| u64::from_str_radix(text, 16).map(ClusterId))]
+    source_cluster_id: ClusterId,
+    #[command(flatten)]
+    source: SourceArgs,
+}
+
+// No doc comments on these, which clap would print as the description of each command.
+#[derive(Debug, clap::Args)]
+struct CutoverArgs {
+    /// Only print the plan, and fail if --await-stop would refuse it. The mirror may be running.
+    #[arg(long)]
+    dry_run: bool,
+    /// Finish only when no member of the source answers. --endpoints must lead to each of them.
+    #[arg(long)]
+    await_stop: bool,
+    /// The names of members that have stopped for good, separated by commas.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    stopped: Vec<String>,
+    /// Give up, and let the source accept writes again, once it has refused them for this long.
+    #[arg(long, default_value = "2m", value_parser = duration)]
+    timeout: Duration,
+    /// The quota that the new store will have.
+    #[arg(long, default_value_t = QUOTA_BYTES_DEFAULT.cast_unsigned())]
+    quota_backend_bytes: u64,
+}
+
+#[derive(Debug, clap::Args)]
+struct PodArgs {
+    /// Run as the operator's pod for this StoreCluster: succeed only once the data is cut over.
+    #[arg(
+        long,
+        hide = true,
+        value_name = "NAMESPACE/NAME/UID",
+        requires = "result_file"
+    )]
+    owner: Option<Owner>,
+    /// Write the last state to this file then.
+    #[arg(long, hide = true, requires = "owner")]
+    result_file: Option<PathBuf>,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "The source")]
+struct SourceArgs {
+    /// Serve /state, /health, /livez and /metrics at this address, without TLS.
+    #[arg(long, value_name = "IP:PORT", value_parser = address, help_heading = None)]
+    listen: Option<SocketAddr>,
+    /// A folder with ca.crt, tls.crt and tls.key, or user and password, in place of those flags.
+    #[arg(long, value_name = "DIR")]
+    credentials_dir: Option<PathBuf>,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+impl CutoverArgs {
+    fn options(&self, once: bool) -> Options {
+        let stopped = self.stopped.iter().map(|name| name.trim().to_owned());
+        Options {
+            timeout: self.timeout,
+            stop: if self.await_stop || self.dry_run {
+                Stop::Awaited
+            } else {
+                Stop::Unchecked
+            },
+            stopped: stopped.filter(|name| !name.is_empty()).collect(),
+            quota_bytes: self.quota_backend_bytes,
+            once,
+        }
+    }
+
+    async fn print_plan(&self, data_dir: &Path, endpoints: &Endpoints) -> Result<String> {
+        let mut plan = Plan::of(data_dir, endpoints, &self.options(false)).await?;
+        let measured = syncs::measure(data_dir)?.context("the disk hangs")?;
+        let [median, p99] = [measured.median_us, measured.p99_us].map(milliseconds);
+        let text = format!("median {median}, p99 {p99}; `ballast doctor` judges that");
+        plan.rows.push(("fsync", text));
+        print(&plan.to_string());
+        plan.verdict()?;
+        Ok("nothing speaks against the cut-over, and nothing was changed\n".to_owned())
+    }
+}
+
+impl PodArgs {
+    fn inward<'a>(&'a self, endpoints: &'a Endpoints, monitor: &'a Monitor) -> Inward<'a> {
+        let owner = self.owner.as_ref();
+        Inward {
+            endpoints,
+            monitor,
+            owner,
+        }
+    }
+}
+
+impl SourceArgs {
+    /// Runs `work` while the port of `--listen` is served.
+    fn with(
+        &self,
+        work: impl AsyncFnOnce(&Endpoints, &Monitor) -> Result<String>,
+    ) -> Result<String> {
+        client::runtime()?.block_on(Box::pin(async {
+            let endpoints = match &self.credentials_dir {
+                Some(dir) => self.client.with_files_of(dir)?.resolve().await?,
+                None => self.client.resolve().await?,
+            };
+            let monitor = Arc::new(Monitor::new(print));
+            if let Some(address) = self.listen {
+                let listener = tcp::listen_alone(address);
+                let listener = listener.with_context(|| format!("listen on {address}"))?;
+                tracing::info!(address = %listener.local_addr()?, "serving the mirror's state");
+                tokio::spawn(status_port::serve(listener, Arc::clone(&monitor)));
+            }
+            work(&endpoints, &monitor).await
+        }))
+    }
+}
+
+fn write_result(path: &Path, monitor: &Monitor) -> Result<String> {
+    let written = std::fs::write(path, monitor.state_json());
+    written.with_context(|| format!("write {}", path.display()))?;
+    Ok(String::new())
 }
 
 pub(super) fn run(command: &Command) -> Result<String> {
     match command {
-        Command::Run(args) => {
-            let connect = async |failures| args.source.connect_from(failures).await;
-            let run = mirror::run(&args.data_dir, args.check_interval, connect);
-            Ok(client::runtime()?.block_on(run)?.to_string())
-        }
+        Command::Run(args) => args.source.with(async |endpoints, monitor| {
+            let (inward, interval) = (args.pod.inward(endpoints, monitor), args.check_interval);
+            let Some(result) = &args.pod.result_file else {
+                return Ok(inward.run(&args.data_dir, interval).await?.to_string());
+            };
+            inward.run_for_owner(&args.data_dir, interval).await?;
+            write_result(result, monitor)
+        }),
         Command::Cutover(args) => {
             let target = args.target.resolve()?;
-            let cut_over = mirror::cut_over(&target, args.timeout, args.source.connect());
-            client::runtime()?.block_on(cut_over)
+            let options = args.how.options(args.pod.owner.is_some());
+            args.source.with(async |endpoints, monitor| {
+                let inward = args.pod.inward(endpoints, monitor);
+                if args.how.dry_run {
+                    args.how.print_plan(&target.data_dir, endpoints).await
+                } else if let Some(result) = &args.pod.result_file {
+                    inward.cut_over_for_owner(&target, &options).await?;
+                    write_result(result, monitor)
+                } else {
+                    inward.cut_over(&target, &options).await
+                }
+            })
         }
+        Command::Back(args) => back(args),
+        Command::Watch(args) => args.source.with(async |endpoints, monitor| {
+            watch::run(args.source_cluster_id, endpoints, monitor).await?;
+            Ok(String::new())
+        }),
         Command::Report { data_dir, json } => {
             let report = Report::find(data_dir)?;
             print(&if *json {
@@ -73,5 +258,35 @@ pub(super) fn run(command: &Command) -> Result<String> {
             });
             report.verdict().map(|()| String::new())
         }
+        Command::Child { words } => {
+            let (program, args) = words.split_first().context("no program is named")?;
+            set_parent_process_death_signal(Some(Signal::KILL))?;
+            let error = std::process::Command::new(program).args(args).exec();
+            Err(error).with_context(|| format!("start {}", program.display()))
+        }
     }
+}
+
+fn back(args: &Back) -> Result<String> {
+    let target = args.target.resolve()?;
+    args.source.with(async |endpoints, monitor| {
+        let way = WayBack {
+            endpoints,
+            monitor,
+            target: &target,
+            prove_with: args.prove_with.as_deref(),
+            quota_bytes: args.how.quota_backend_bytes,
+        };
+        if args.how.dry_run {
+            args.how.print_plan(&target.data_dir, endpoints).await
+        } else if args.cutover {
+            let mut options = args.how.options(false);
+            if options.stop == Stop::Unchecked {
+                options.stop = Stop::ByCaller;
+            }
+            way.cut_over(&options).await
+        } else {
+            Ok(way.run().await?.to_string())
+        }
+    })
 }

@@ -68,6 +68,9 @@ const USAGE: &str = "Usage:
   ballast mirror run|report|cutover --data-dir DIR [flags]
     Keep a copy of a running etcd, compare the two, and cut over to the copy.
 
+  ballast mirror back --endpoints URLS --data-dir DIR [flags]
+    Keep a directory that plain etcd opens, seconds behind a running store.
+
   ballast export SOURCE --data-dir DIR [flags]
     Create a data directory for etcd from a stopped member or a snapshot.
 

@@ -30,7 +30,7 @@ enum Tool {
     History(Box<archive::history::Args>),
     Import(import::Args),
     #[command(subcommand)]
-    Mirror(mirror::Command),
+    Mirror(Box<mirror::Command>),
     Rebuild(Unparsed),
     Restore(archive::restore::Args),
     #[command(subcommand)]
@@ -74,7 +74,9 @@ impl Tool {
             Self::Archive(command) if !matches!(command, archive::Command::Run(_)) => {
                 logging::start_quiet();
             }
-            Self::History(_) | Self::Restore(_) | Self::Snapshot(snapshot::Command::Prove(_)) => {
+            Self::History(_)
+            | Self::Restore(_)
+            | Self::Snapshot(snapshot::Command::Prove(_)) => {
                 logging::start_quiet();
             }
             _ => logging::start_default(),

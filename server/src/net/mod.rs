@@ -8,5 +8,6 @@ pub(crate) mod http2_frames;
 pub(crate) mod ping_limit;
 pub(crate) mod receive;
 pub(crate) mod srv;
+pub(crate) mod status_port;
 pub mod stream;
 pub mod url;

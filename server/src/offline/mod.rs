@@ -10,4 +10,5 @@ pub(crate) mod replay;
 pub(crate) mod snapshot_file;
 pub(crate) mod staging;
 pub(crate) mod stopped;
+pub(crate) mod syncs;
 pub(crate) mod target;

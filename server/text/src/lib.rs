@@ -4,7 +4,9 @@
 
 pub mod duration;
 mod escape;
+pub mod mirror;
 pub mod slow;
 pub mod top;
+pub mod yaml;
 
 pub use escape::{escape_controls, escape_lines};

@@ -12,7 +12,7 @@
 mod attach;
 mod bases;
 mod compare;
-pub(crate) mod http;
+mod http;
 mod log;
 mod looks;
 mod standby;

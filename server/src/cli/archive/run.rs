@@ -20,10 +20,11 @@ use super::args::{DEFAULT_POLICY, ReadArgs, RetentionArgs};
 use super::prover::ChildProver;
 use crate::archive::Archive;
 use crate::archive::run::status::Status;
-use crate::archive::run::{Archiver, Settings, http};
+use crate::archive::run::{Archiver, Settings};
 use crate::archive::source::Members;
-use crate::cli::args::BadArgs;
+use crate::cli::args::{BadArgs, address};
 use crate::cli::connect::{ClientArgs, if_set};
+use crate::net::status_port;
 use crate::serve::tcp;
 use crate::signals;
 
@@ -113,18 +114,6 @@ fn text(text: &str) -> Result<String, String> {
         .ok_or_else(|| format!("must be at most {TEXT_BYTES_MAX} bytes"))
 }
 
-fn address(text: &str) -> Result<SocketAddr, &'static str> {
-    let text = text
-        .trim()
-        .trim_start_matches("http://")
-        .trim_end_matches('/');
-    let text = text.replace("localhost:", "127.0.0.1:");
-    let any = if text.starts_with(':') { "0.0.0.0" } else { "" };
-    format!("{any}{text}")
-        .parse()
-        .map_err(|_| "must be an address such as 127.0.0.1:2382")
-}
-
 pub(super) async fn run(args: &Args) -> Result<()> {
     let settings = args.settings()?;
     args.client.check().await?;
@@ -135,7 +124,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
         let listener = tcp::listen_alone(address);
         let listener = listener.with_context(|| format!("listen on {address}"))?;
         tracing::info!(address = %listener.local_addr()?, "serving the archiver's state");
-        tokio::spawn(http::serve(listener, Arc::clone(&status)));
+        tokio::spawn(status_port::serve(listener, Arc::clone(&status)));
     }
     if !archive.keys.encrypts() {
         tracing::warn!(

@@ -1,6 +1,5 @@
 //! `ballast doctor`: measures a directory's syncs, shows the members' timings, and judges both.
 
-mod disk;
 mod verdict;
 
 use std::path::{Path, PathBuf};
@@ -21,6 +20,7 @@ use super::connect::ClientArgs;
 use super::output::{EXIT_FAILURE, Reported, print};
 use crate::client::{self, ClientError};
 use crate::net::url::Url;
+use crate::offline::syncs;
 use verdict::Verdict;
 
 /// For a connection, a login and the answer.
@@ -72,7 +72,7 @@ pub(super) fn run(args: &Args) -> Result<String> {
 
 fn examine(dir: &Path, verdict: &mut Verdict) -> Result<()> {
     let (syncs, name) = (
-        disk::measure(dir)?,
+        syncs::measure(dir)?,
         escape_controls(dir.display().to_string()),
     );
     if let Some(syncs) = &syncs {

@@ -11,38 +11,44 @@
 use anyhow::{Result, bail};
 use ballast_api::etcdserverpb::alarm_request::AlarmAction;
 use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
-use ballast_api::etcdserverpb::{AlarmRequest, AlarmType};
+use ballast_api::etcdserverpb::{AlarmRequest, AlarmType, StatusResponse};
+use ballast_text::mirror::is_of_mirror;
 
 use crate::client::Connection;
 
-/// The upper half of the member ID in a mirror's alarm.
-const MARK: u64 = 0xba11_a570;
-
-pub(super) struct Fence<'a> {
+/// One CORRUPT alarm on a source, known by the member ID that it names.
+pub(crate) struct Fence<'a> {
     source: &'a Connection,
     id: u64,
 }
 
 impl<'a> Fence<'a> {
-    pub(super) fn new(source: &'a Connection, mirror_id: u32) -> Self {
-        let id = MARK << 32 | u64::from(mirror_id);
+    pub(crate) fn new(source: &'a Connection, id: u64) -> Self {
         Self { source, id }
     }
 
     /// Fails if etcd itself has raised the alarm.
     pub(super) async fn refuse_corrupt_source(&self) -> Result<()> {
-        match self
-            .alarm(AlarmAction::Get)
-            .await?
-            .iter()
-            .find(|id| *id >> 32 != MARK)
-        {
+        let raised = self.alarm(AlarmAction::Get).await?;
+        match raised.iter().find(|id| !is_of_mirror(**id)) {
             Some(id) => bail!("the source has a CORRUPT alarm for member {id:x}: repair it first"),
             None => Ok(()),
         }
     }
 
-    pub(super) async fn raise(&self) -> Result<()> {
+    /// Fails if the source has been cut over to another copy, or is about to be.
+    pub(super) async fn refuse_abandoned_source(&self) -> Result<()> {
+        let raised = self.alarm(AlarmAction::Get).await?;
+        if raised.iter().any(|id| is_of_mirror(*id) && *id != self.id) {
+            bail!(
+                "another cut-over has fenced the source, so newer data is elsewhere: restore the \
+                 store that replaced it. Only if there is none, run `etcdctl alarm disarm` on it"
+            );
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn raise(&self) -> Result<()> {
         self.alarm(AlarmAction::Activate).await?;
         tracing::info!(alarm_member_id = self.id, "the source now refuses writes");
         Ok(())
@@ -52,15 +58,8 @@ impl<'a> Fence<'a> {
         Ok(self.alarm(AlarmAction::Get).await?.contains(&self.id))
     }
 
-    /// Disarms the alarm after a failure, and describes the state that the source is left in.
-    pub(super) async fn withdraw(&self) -> String {
-        match self.alarm(AlarmAction::Deactivate).await {
-            Ok(_) => "the cut-over failed, and its alarm on the source is disarmed".to_owned(),
-            Err(error) => format!(
-                "the cut-over failed, and the source may still refuse writes ({error}); \
-                 run it again, or run `etcdctl alarm disarm`"
-            ),
-        }
+    pub(super) async fn lift(&self) -> Result<()> {
+        self.alarm(AlarmAction::Deactivate).await.map(drop)
     }
 
     /// Returns the member IDs in the response.
@@ -73,5 +72,36 @@ impl<'a> Fence<'a> {
         let call = async |channel| MaintenanceClient::new(channel).alarm(request).await;
         let alarms = self.source.call_to_the_end(call).await?.alarms;
         Ok(alarms.iter().map(|alarm| alarm.member_id).collect())
+    }
+}
+
+/// The member IDs in the CORRUPT alarms that a member reports, which it does without a quorum too.
+pub(crate) fn alarms_in(status: &StatusResponse) -> impl Iterator<Item = u64> {
+    // Each is protobuf's text, as in `memberID:7 alarm:CORRUPT`. Go varies its blanks on purpose.
+    let corrupt = status.errors.iter().filter(|it| it.contains("CORRUPT"));
+    corrupt.filter_map(|text| {
+        let rest = text.split_once("memberID:")?.1;
+        rest.split_whitespace().next()?.parse().ok()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn alarms_are_read_from_a_status_whatever_its_blanks() {
+        let errors = [
+            "etcdserver: no leader",
+            "memberID:7 alarm:CORRUPT ",
+            "memberID: 8  alarm: CORRUPT",
+            "memberID:9 alarm:NOSPACE",
+            "alarm:CORRUPT",
+        ];
+        let status = StatusResponse {
+            errors: errors.map(str::to_owned).to_vec(),
+            ..StatusResponse::default()
+        };
+        assert!(alarms_in(&status).eq([7, 8]));
     }
 }

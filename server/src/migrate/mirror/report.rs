@@ -8,7 +8,8 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use ballast_storage::dirs;
+use ballast_api::ClusterId;
+use ballast_text::mirror::FENCE_MARK;
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
@@ -21,12 +22,33 @@ pub(super) const FILE: &str = "mirror.json";
 pub(crate) struct Report {
     /// Random; distinguishes this mirror's alarm.
     pub(super) mirror_id: u32,
+    /// The copy is a directory for etcd.
+    #[serde(default)]
+    pub(super) way_back: bool,
+    /// Empty until the source has answered.
     pub(super) source_cluster_id: String,
     pub(super) started: String,
     /// Full copies. One after the first means that a compaction overtook the mirror.
     pub(super) snapshots: u64,
     /// Revisions that came through the watch.
     pub(super) revisions: u64,
+    /// The last revision in the copy when that was last known to be current, and that time.
+    #[serde(default)]
+    pub(super) revision: i64,
+    #[serde(default)]
+    pub(super) current_time: Option<String>,
+    /// On the way back, the SHA-256 of that revision's events; empty if it is unknown.
+    #[serde(default)]
+    pub(super) digest: String,
+    /// On the way back, the index of the store's log at that revision.
+    #[serde(default)]
+    pub(super) index: u64,
+    /// On the way back, the store was last seen without the copy's revision.
+    #[serde(default)]
+    pub(super) has_diverged: bool,
+    /// What the copy counts against a quota.
+    #[serde(default)]
+    pub(super) bytes: u64,
     pub(super) leases: usize,
     /// The source's state just before its users and roles were copied.
     pub(super) auth: Option<AuthState>,
@@ -50,6 +72,9 @@ pub(super) struct Check {
     pub(super) compact_revision: i64,
     pub(super) source_hash: u32,
     pub(super) mirror_hash: u32,
+    /// How long it took.
+    #[serde(default)]
+    pub(super) seconds: f64,
 }
 
 pub(super) fn now() -> String {
@@ -58,9 +83,36 @@ pub(super) fn now() -> String {
 }
 
 impl Report {
-    /// The report of a mirror, before or after its cut-over.
+    pub(super) fn new() -> Self {
+        Self {
+            mirror_id: rand::random(),
+            started: now(),
+            ..Self::default()
+        }
+    }
+
+    /// The member ID in this mirror's alarm.
+    pub(super) fn alarm_id(&self) -> u64 {
+        FENCE_MARK << 32 | u64::from(self.mirror_id)
+    }
+
+    pub(super) fn is_source(&self, cluster_id: u64) -> bool {
+        ClusterId(cluster_id).to_string() == self.source_cluster_id
+    }
+
+    pub(super) fn require_source(&self, cluster_id: u64) -> Result<()> {
+        ensure!(
+            self.is_source(cluster_id),
+            "this is a mirror of cluster {}, not of cluster {}",
+            self.source_cluster_id,
+            ClusterId(cluster_id)
+        );
+        Ok(())
+    }
+
+    /// The report of a mirror in either direction, before or after its cut-over.
     pub(crate) fn find(data_dir: &Path) -> Result<Self> {
-        let paths = [MIRRORING, "member"].map(|dir| data_dir.join(dir).join(FILE));
+        let paths = [MIRRORING, "member", ""].map(|dir| data_dir.join(dir).join(FILE));
         let path = paths.iter().find(|path| path.try_exists().unwrap_or(true));
         Self::load(path.with_context(|| format!("{} holds no mirror", data_dir.display()))?)
     }
@@ -71,10 +123,7 @@ impl Report {
     }
 
     pub(super) fn save(&self, path: &Path) -> Result<()> {
-        let part = path.with_extension("part");
-        fs::write(&part, self.to_json()).with_context(|| format!("write {}", part.display()))?;
-        dirs::sync(&part)?;
-        staging::rename(&part, path)
+        staging::write(path, &self.to_json())
     }
 
     pub(crate) fn to_json(&self) -> String {
@@ -91,8 +140,9 @@ impl Report {
     }
 
     pub(crate) fn verdict(&self) -> Result<()> {
+        // Only an etcd can hash the way back, and its user may have named none.
         ensure!(
-            self.checks > 0,
+            self.checks > 0 || (self.way_back && self.snapshots > 0),
             "the mirror has not been compared with its source yet"
         );
         ensure!(
@@ -110,6 +160,14 @@ impl fmt::Display for Report {
             "source:     cluster {}, since {}",
             self.source_cluster_id, self.started
         )?;
+        if let Some(time) = &self.current_time {
+            let kind = if self.way_back { "etcd" } else { "ballast" };
+            let revision = self.revision;
+            writeln!(
+                f,
+                "copy:       for {kind}, revision {revision}, current at {time}"
+            )?;
+        }
         writeln!(f, "snapshots:  {}", self.snapshots)?;
         writeln!(f, "revisions:  {}", self.revisions)?;
         writeln!(f, "leases:     {}", self.leases)?;

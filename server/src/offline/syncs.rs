@@ -17,20 +17,20 @@ const SYNCS_MAX: usize = 1000;
 const TIME_MAX: Duration = Duration::from_secs(3);
 const SYNCS_MIN: usize = 3;
 /// Above the longest sync that any `--election-timeout` allows.
-pub(super) const HANGS_AFTER: Duration = Duration::from_mins(1);
+pub(crate) const HANGS_AFTER: Duration = Duration::from_mins(1);
 /// The values of `f_type` for tmpfs and ramfs, from statfs(2).
 const IN_MEMORY: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 
 #[derive(Debug)]
-pub(super) struct Syncs {
-    pub(super) count: usize,
-    pub(super) median_us: u64,
-    pub(super) p99_us: u64,
-    pub(super) is_in_memory: bool,
+pub(crate) struct Syncs {
+    pub(crate) count: usize,
+    pub(crate) median_us: u64,
+    pub(crate) p99_us: u64,
+    pub(crate) is_in_memory: bool,
 }
 
 /// None if the disk hangs.
-pub(super) fn measure(dir: &Path) -> Result<Option<Syncs>> {
+pub(crate) fn measure(dir: &Path) -> Result<Option<Syncs>> {
     let failed = || format!("cannot measure {}", dir.display());
     let is_dir = std::fs::metadata(dir).with_context(failed)?.is_dir();
     ensure!(is_dir, "{}: it is no directory", failed());

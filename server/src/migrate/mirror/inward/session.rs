@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use ballast_api::ClusterId;
 use ballast_api::error::Error as EtcdError;
 use ballast_api::etcdserverpb as pb;
@@ -19,17 +19,23 @@ use ballast_api::mvccpb::event::EventType;
 use ballast_storage::bolt::{BoltFile, etcd};
 use ballast_storage::mvcc::{HashKv, RestoreOptions, Store, restore};
 use ballast_storage::schema::Table;
+use ballast_storage::space;
+use ballast_text::mirror::Phase;
 use pb::auth_client::AuthClient;
-use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;
 use prost::Message as _;
 use tonic::Code;
 
+use super::Inward;
 use super::feed::Feed;
-use super::report::{self, AuthState, Check, Report};
 use crate::client::{ClientError, Connection};
+use crate::clock;
 use crate::data_dir::MIRRORING;
+use crate::migrate::mirror::fence::Fence;
+use crate::migrate::mirror::journal::Journal;
+use crate::migrate::mirror::report::{self, AuthState, Check, Report};
+use crate::migrate::mirror::{read_header, survey};
 use crate::offline::staging::{self, Staging};
 use crate::offline::{database, snapshot_file};
 
@@ -37,35 +43,42 @@ use crate::offline::{database, snapshot_file};
 const COMPACTION_WAIT_SECS: u32 = 60;
 
 /// A mirror's locked directory.
-pub(super) struct Mirror {
+pub(super) struct Mirror<'a> {
     /// None until the first snapshot is loaded.
-    store: Option<Arc<Store>>,
+    pub(super) store: Option<Arc<Store>>,
     pub(super) staging: Staging,
     pub(super) report: Report,
+    pub(super) inward: Inward<'a>,
 }
 
-impl Mirror {
-    /// Opens or creates the directory, once the source has answered a read.
-    pub(super) async fn open(data_dir: &Path, source: &Connection) -> Result<Self> {
-        let cluster_id = ClusterId(read_header(source, 0).await?.cluster_id);
+impl<'a> Mirror<'a> {
+    /// Opens the directory, or creates one that lasts only if the source gets copied to it.
+    pub(super) fn open(data_dir: &Path, inward: Inward<'a>) -> Result<Self> {
         let staging = Staging::resumable(data_dir, MIRRORING)?;
         let (db, report) = (staging.join("db"), staging.join(report::FILE));
         let report = if report.exists() {
             Report::load(&report)?
         } else {
-            Report {
-                mirror_id: rand::random(),
-                source_cluster_id: cluster_id.to_string(),
-                started: report::now(),
-                ..Report::default()
-            }
+            Report::new()
         };
         let store = db.exists().then(|| database::open(&db)).transpose()?;
+        inward.monitor.show(&report);
+        if Journal::new(staging.path()).load()?.is_some() {
+            let why = "an earlier cut-over has not succeeded";
+            inward.monitor.fail(why.to_owned());
+        } else if store.is_some() {
+            inward.monitor.enter(Phase::Shadowing);
+        }
         Ok(Self {
             store,
             staging,
             report,
+            inward,
         })
+    }
+
+    pub(super) fn journal(&self) -> Journal {
+        Journal::new(self.staging.path())
     }
 
     pub(super) fn close(&mut self) -> Result<()> {
@@ -76,6 +89,7 @@ impl Mirror {
     }
 
     fn save_report(&self) -> Result<()> {
+        self.inward.monitor.show(&self.report);
         self.report.save(&self.staging.join(report::FILE))
     }
 
@@ -88,12 +102,15 @@ impl Mirror {
 
     /// The database, if the source still has the history that follows it.
     async fn resumable(&mut self, source: &Connection) -> Result<Option<Arc<Store>>> {
-        let found = ClusterId(read_header(source, 0).await?.cluster_id).to_string();
-        let expected = &self.report.source_cluster_id;
-        ensure!(
-            found == *expected,
-            "this is a mirror of cluster {expected}, not of cluster {found}"
-        );
+        let cluster_id = read_header(source, 0).await?.cluster_id;
+        if self.report.source_cluster_id.is_empty() {
+            self.report.source_cluster_id = ClusterId(cluster_id).to_string();
+        }
+        self.report.require_source(cluster_id)?;
+        if self.inward.owner.is_some() {
+            let fence = Fence::new(source, self.report.alarm_id());
+            fence.refuse_abandoned_source().await?;
+        }
         let Some(store) = &self.store else {
             return Ok(None);
         };
@@ -119,7 +136,13 @@ impl Mirror {
     async fn copy(&mut self, source: &Connection) -> Result<Arc<Store>> {
         let auth = auth_state(source).await?;
         let (scratch, db) = (self.staging.scratch()?, self.staging.join("db"));
+        self.inward.monitor.enter(Phase::Copying);
+        let size = survey::status(source).await?.db_size.cast_unsigned();
+        space::check(&scratch, size).context("the disk is too small for the source's snapshot")?;
         let file = download(source, &scratch).await?;
+        if let Some(owner) = self.inward.owner {
+            owner.refuse_own_store(&file)?;
+        }
         let restored = restore(&file, &scratch.join("new"), &RestoreOptions::default())?;
         tracing::info!(revision = restored.revision, "copied the source");
         self.close()?;
@@ -137,15 +160,15 @@ impl Mirror {
 }
 
 /// A mirror that is connected to its source.
-pub(super) struct Session<'a> {
-    mirror: &'a mut Mirror,
+pub(super) struct Session<'a, 'm> {
+    mirror: &'a mut Mirror<'m>,
     source: &'a Connection,
     pub(super) store: Arc<Store>,
     feed: Feed,
 }
 
-impl<'a> Session<'a> {
-    pub(super) async fn start(mirror: &'a mut Mirror, source: &'a Connection) -> Result<Self> {
+impl<'a, 'm> Session<'a, 'm> {
+    pub(super) async fn start(mirror: &'a mut Mirror<'m>, source: &'a Connection) -> Result<Self> {
         let store = match mirror.resumable(source).await? {
             Some(store) => store,
             None => mirror.copy(source).await?,
@@ -163,6 +186,14 @@ impl<'a> Session<'a> {
     /// The revision of the last write that the source has acknowledged, or a later one.
     pub(super) async fn source_revision(&self) -> Result<i64> {
         Ok(read_header(self.source, 0).await?.revision)
+    }
+
+    pub(super) async fn show_lag(&self) -> Result<()> {
+        let (theirs, ours) = (self.source_revision().await?, self.store.view().revision());
+        self.mirror.inward.monitor.update(|state| {
+            (state.revision, state.lag_revisions) = (ours, (theirs - ours).max(0));
+        });
+        Ok(())
     }
 
     /// Applies the source's revisions up to `last`. May be cancelled at any time.
@@ -221,6 +252,7 @@ impl<'a> Session<'a> {
 
     /// Catches up in everything, syncs the database, and fails unless the hashes are equal.
     pub(super) async fn check(&mut self) -> Result<HashKv> {
+        let began = clock::now();
         let (mut theirs, mut ours) = self.hashes().await?;
         // Without a live key, etcd also hashes the records that a compaction has yet to delete.
         for _ in 0..COMPACTION_WAIT_SECS {
@@ -241,8 +273,12 @@ impl<'a> Session<'a> {
             compact_revision: theirs.compact_revision,
             source_hash: theirs.hash,
             mirror_hash: ours.hash,
+            seconds: (clock::now() - began).as_secs_f64(),
         };
-        self.mirror.report.add(check.clone());
+        let report = &mut self.mirror.report;
+        (report.revision, report.bytes) = (revision, self.store.sizes().in_use);
+        report.current_time = Some(check.time.clone());
+        report.add(check.clone());
         self.mirror.save_report()?;
         ensure!(
             ours.hash == theirs.hash,
@@ -297,21 +333,6 @@ async fn download(source: &Connection, dir: &Path) -> Result<BoltFile> {
     let path = dir.join("snapshot.db");
     source.download_snapshot(&path).await?;
     snapshot_file::open_verified(&path)
-}
-
-/// Makes a linearizable read at `revision`, where 0 is the current one.
-async fn read_header(
-    source: &Connection,
-    revision: i64,
-) -> Result<pb::ResponseHeader, ClientError> {
-    let request = pb::RangeRequest {
-        key: "\0".into(),
-        revision,
-        count_only: true,
-        ..pb::RangeRequest::default()
-    };
-    let call = async |channel| KvClient::new(channel).range(request.clone()).await;
-    Ok(source.call(call).await?.header.unwrap_or_default())
 }
 
 async fn auth_state(source: &Connection) -> Result<AuthState> {

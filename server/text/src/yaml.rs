@@ -1,0 +1,37 @@
+//! Writes YAML for Kubernetes' programs.
+
+use serde_json::Value;
+use serde_yaml_ng::Result;
+use sha2::{Digest as _, Sha256};
+
+use crate::escape_lines;
+
+/// YAML that kubectl reads back as `data`. It follows YAML 1.1, where a bare `yes` or `1_0` is no
+/// string. serde_yaml_ng cannot be told to quote a string, but does for a control character, so
+/// such a string gets a mark that is then taken out.
+pub fn write(data: &Value) -> Result<String> {
+    let unique = hex::encode(&Sha256::digest(data.to_string())[..8]);
+    let text = serde_yaml_ng::to_string(&marked(data, &format!("\u{1}{unique}"))?)?;
+    Ok(text.replace(&format!("\\x01{unique}"), ""))
+}
+
+fn marked(data: &Value, mark: &str) -> Result<serde_yaml_ng::Value> {
+    let string = |text: &str| {
+        let is_word = ["y", "n", "yes", "no", "on", "off"].contains(&&*text.to_lowercase());
+        let is_number = text.contains('_') && text.replace('_', "").parse::<f64>().is_ok();
+        let needs_quotes = is_word || is_number || escape_lines(text) != text;
+        format!("{}{text}", if needs_quotes { mark } else { "" }).into()
+    };
+    Ok(match data {
+        Value::String(text) => string(text),
+        Value::Array(items) => {
+            let items = items.iter().map(|item| marked(item, mark));
+            items.collect::<Result<Vec<_>>>()?.into()
+        }
+        Value::Object(map) => {
+            let entries = map.iter().map(|(k, v)| Ok((string(k), marked(v, mark)?)));
+            serde_yaml_ng::Value::Mapping(entries.collect::<Result<_>>()?)
+        }
+        scalar => serde_yaml_ng::to_value(scalar)?,
+    })
+}
