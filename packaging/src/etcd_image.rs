@@ -21,7 +21,10 @@ const SHELL_PROGRAMS: &str = "\
     head hostname id ln ls mkdir mktemp mv rm sed seq sh sha256sum sleep sort stat tail tar tee \
     test timeout touch tr wc xargs";
 
-/// What a kubeadm machine copies out of the image to archive its store: name, text and mode.
+/// A single member then moves by changing its image.
+const ADOPT: &str = "ETCD_ADOPT_ETCD_DATA=true";
+
+/// What a kubeadm machine copies out of the image to move and archive its store: name, text, mode.
 const KUBEADM_FILES: [(&str, &str, u32); 3] = [
     ("pod.yaml", include_str!("../kubeadm/pod.yaml"), 0o644),
     ("ballast", include_str!("../kubeadm/ballast"), 0o755),
@@ -41,8 +44,10 @@ pub fn plain(platform: &Platform, server: &Path, etcdctl: &Path) -> Result<Image
     image.add_link("/usr/local/bin/etcd", "ballast");
     image.add_link("/usr/local/bin/etcdutl", "ballast");
     for (name, text, mode) in KUBEADM_FILES {
+        let text = text.replace("STAND_IN_IMAGE", &image.reference);
         image.add_text(&format!("/usr/share/ballast-archive/{name}"), text, mode);
     }
+    image.environment.push(ADOPT);
     image.command = vec!["/usr/local/bin/etcd".to_owned()];
     image.working_dir = "/var/lib/etcd";
     Ok(image.data_dir("/var/lib/etcd"))
@@ -59,6 +64,7 @@ pub fn with_shell(platform: &Platform, server: &Path, etcdctl: &Path) -> Result<
     image.environment = vec![
         "PATH=/usr/local/bin:/usr/bin",
         "ETCD_SNAP_DB_PLACEHOLDER=true",
+        ADOPT,
     ];
     Ok(image)
 }

@@ -31,7 +31,7 @@ pub struct Image {
     platform: Platform,
     files: BTreeMap<PathBuf, Source>,
     /// Files of the tree, with their modes.
-    texts: BTreeMap<PathBuf, (&'static str, u32)>,
+    texts: BTreeMap<PathBuf, (String, u32)>,
     links: BTreeMap<PathBuf, PathBuf>,
     data_dir: Option<PathBuf>,
 }
@@ -117,7 +117,7 @@ impl Image {
         Ok(())
     }
 
-    pub(crate) fn add_text(&mut self, inside: &str, text: &'static str, mode: u32) {
+    pub(crate) fn add_text(&mut self, inside: &str, text: String, mode: u32) {
         self.texts.insert(inside.into(), (text, mode));
     }
 

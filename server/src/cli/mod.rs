@@ -19,6 +19,7 @@ mod etcdutl;
 mod exit_status;
 mod export;
 mod import;
+mod kubeadm;
 mod mirror;
 mod output;
 mod rebuild;
@@ -70,6 +71,9 @@ const USAGE: &str = "Usage:
 
   ballast mirror back --endpoints URLS --data-dir DIR [flags]
     Keep a directory that plain etcd opens, seconds behind a running store.
+
+  ballast move prepare|cutover|back|finish [flags]
+    Move the store of kubeadm's control-plane machines from etcd to Ballast, or back.
 
   ballast export SOURCE --data-dir DIR [flags]
     Create a data directory for etcd from a stopped member or a snapshot.

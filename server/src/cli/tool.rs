@@ -13,7 +13,8 @@ use super::output::{
     EXIT_BAD_ARGS, EXIT_FAILURE, EXIT_USAGE, Reported, print, print_error, with_causes,
 };
 use super::{
-    archive, changes, check, defrag, doctor, export, import, mirror, rebuild, snapshot, top, wal,
+    archive, changes, check, defrag, doctor, export, import, kubeadm, mirror, rebuild, snapshot,
+    top, wal,
 };
 use crate::logging;
 
@@ -31,6 +32,8 @@ enum Tool {
     Import(import::Args),
     #[command(subcommand)]
     Mirror(Box<mirror::Command>),
+    #[command(subcommand)]
+    Move(kubeadm::Command),
     Rebuild(Unparsed),
     Restore(archive::restore::Args),
     #[command(subcommand)]
@@ -59,6 +62,7 @@ impl Tool {
             Self::History(args) => archive::history::run(args),
             Self::Import(args) => import::run(args),
             Self::Mirror(command) => mirror::run(command),
+            Self::Move(command) => kubeadm::run(command),
             Self::Rebuild(args) => rebuild::run(&args.words),
             Self::Restore(args) => archive::restore::run(args),
             Self::Snapshot(command) => snapshot::run(command),
@@ -75,6 +79,7 @@ impl Tool {
                 logging::start_quiet();
             }
             Self::History(_)
+            | Self::Move(_)
             | Self::Restore(_)
             | Self::Snapshot(snapshot::Command::Prove(_)) => {
                 logging::start_quiet();

@@ -1,4 +1,4 @@
-//! Moves data between Ballast and other stores: import, export, the mirror, and one prefix.
+//! Moves data between Ballast and other stores: import, export, mirrors, kubeadm, one prefix.
 //!
 //! Not here: arguments (`cli/`), and what restores and checks share with these (`offline/`).
 
@@ -7,6 +7,7 @@ mod etcd_snap;
 mod etcd_wal;
 pub(crate) mod export;
 pub(crate) mod import;
+pub(crate) mod kubeadm;
 pub(crate) mod mirror;
 pub(crate) mod prefix;
 
