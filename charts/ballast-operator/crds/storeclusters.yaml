@@ -1370,9 +1370,47 @@ spec:
                   rule: '!has(self.encryption) || !has(self.compression) || self.compression != ''None'''
               bootstrap:
                 description: |-
-                  Initial data of the store. It cannot change, and may be removed once the store has started.
-                  Defaults to an empty store.
+                  Initial data of the store. A restore cannot change. It may be removed once the store has
+                  started. Defaults to an empty store.
                 properties:
+                  mirror:
+                    description: Copies a running etcd or Ballast. The store starts only after `spec.cutover`.
+                    properties:
+                      checkIntervalSeconds:
+                        description: |-
+                          Seconds between comparisons. Each makes one member of the source read its whole database.
+                          Defaults to `300`.
+                        format: int32
+                        maximum: 86400
+                        minimum: 1
+                        type: integer
+                      endpoints:
+                        description: |-
+                          The client URL of every member, such as `https://etcd-0.etcd:2379`. Each must also resolve
+                          while its member is not ready.
+                        items:
+                          maxLength: 512
+                          pattern: ^https?://[^ ,$/]+:[0-9]+/?$
+                          type: string
+                        maxItems: 16
+                        minItems: 1
+                        type: array
+                      secretRef:
+                        description: |-
+                          A Secret with `ca.crt`, `tls.crt` and `tls.key`, with `user` and `password`, or with both.
+                          With authentication enabled, the user needs the root role.
+                        properties:
+                          name:
+                            description: Name of the Secret.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
+                    required:
+                    - endpoints
+                    type: object
                   restore:
                     description: Restores the store from a backup or from an archive.
                     properties:
@@ -2114,12 +2152,12 @@ spec:
                       rule: '(has(self.backupRef) ? 1 : 0) + (has(self.s3) ? 1 : 0) + (has(self.gcs) ? 1 : 0) + (has(self.azure) ? 1 : 0) + (has(self.archive) ? 1 : 0) == 1'
                     - message: a bucket (s3, gcs or azure) and key must be set together
                       rule: has(self.key) == (has(self.s3) || has(self.gcs) || has(self.azure))
-                required:
-                - restore
                 type: object
                 x-kubernetes-validations:
+                - message: must set exactly one of restore and mirror
+                  rule: '(has(self.restore) ? 1 : 0) + (has(self.mirror) ? 1 : 0) == 1'
                 - message: must not change after creation
-                  rule: self == oldSelf
+                  rule: self == oldSelf || (has(self.mirror) && has(oldSelf.mirror))
               clients:
                 description: Further clients, each with its own certificate in the Secret `<store>-client-<name>`.
                 items:
@@ -2164,6 +2202,42 @@ spec:
                 required:
                 - mode
                 - retention
+                type: object
+              cutover:
+                description: |-
+                  Makes the source of `bootstrap.mirror` refuse writes, and starts this store once the source
+                  has stopped. It is tried once. Removing it before the switch aborts it.
+                properties:
+                  attempt:
+                    description: |-
+                      Must equal `status.mirror.attempts`, so that a manifest which is applied again after an
+                      abort starts no second cut-over. Defaults to `0`.
+                    format: int32
+                    minimum: 0
+                    type: integer
+                  sourceClusterID:
+                    description: Must equal `status.mirror.sourceClusterID`.
+                    maxLength: 16
+                    minLength: 1
+                    type: string
+                  stoppedMembers:
+                    description: Names of members of the source that do not answer, and have stopped for good.
+                    items:
+                      maxLength: 253
+                      pattern: ^[^,$]+$
+                      type: string
+                    maxItems: 16
+                    type: array
+                  timeoutSeconds:
+                    description: |-
+                      If the source has not stopped after refusing writes for this long, the cut-over fails and
+                      the source accepts writes again. Defaults to `120`.
+                    format: int32
+                    maximum: 86400
+                    minimum: 1
+                    type: integer
+                required:
+                - sourceClusterID
                 type: object
               defragmentation:
                 default:
@@ -2732,6 +2806,8 @@ spec:
               rule: has(self.version) || has(self.image)
             - message: bootstrap must not be added after creation
               rule: '!has(self.bootstrap) || has(oldSelf.bootstrap)'
+            - message: cutover must come with bootstrap.mirror, and be removed with it
+              rule: '!has(self.cutover) || (has(self.bootstrap) && has(self.bootstrap.mirror))'
           status:
             default:
               observedGeneration: -1
@@ -2918,7 +2994,7 @@ spec:
                   Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; ClientRestartNeeded,
                   CertificateWarning, Slow, LowMemory, Concentrated, Reconciling and Stalled while they are
                   true; Archiving and BackupVerified if the spec asks for an archive or for proofs; Compacting
-                  once members that report their compactions have answered.
+                  once members that report their compactions have answered; Mirroring with `bootstrap.mirror`.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
@@ -3111,6 +3187,66 @@ spec:
               message:
                 description: Human-readable summary. Programs should read the conditions.
                 type: string
+              mirror:
+                description: The move from `spec.bootstrap.mirror`.
+                properties:
+                  acceptsCutover:
+                    description: |-
+                      False if `spec.cutover` was set before the copy was complete, as in a manifest that is
+                      applied again. It then has no effect until it is removed and set again.
+                    type: boolean
+                  attempts:
+                    description: How often `spec.cutover` was removed again.
+                    format: int32
+                    type: integer
+                  checks:
+                    description: Comparisons of the copy with the source.
+                    format: int64
+                    type: integer
+                  cutoverRequested:
+                    description: Whether the operator has seen `spec.cutover` set.
+                    type: boolean
+                  lagRevisions:
+                    description: Revisions of the source that the copy lacks.
+                    format: int64
+                    type: integer
+                  lastCheckTime:
+                    description: Time of the last comparison.
+                    format: date-time
+                    type: string
+                  mismatches:
+                    description: Comparisons that found a difference.
+                    format: int64
+                    type: integer
+                  phase:
+                    description: |-
+                      Copying the source; Shadowing it; Fenced, while it refuses writes and waits to be stopped;
+                      Switched to this store's first member; Done, with all members; or Failed.
+                    enum:
+                    - Copying
+                    - Shadowing
+                    - Fenced
+                    - Switched
+                    - Done
+                    - Failed
+                    type: string
+                  revision:
+                    description: The last revision that was copied.
+                    format: int64
+                    type: integer
+                  sourceClusterID:
+                    description: The source's cluster ID, hexadecimal.
+                    type: string
+                required:
+                - acceptsCutover
+                - attempts
+                - checks
+                - cutoverRequested
+                - lagRevisions
+                - mismatches
+                - phase
+                - revision
+                type: object
               nextBackupTime:
                 description: Time of the next scheduled backup.
                 format: date-time

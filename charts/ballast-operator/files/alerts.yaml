@@ -64,6 +64,14 @@
   annotations:
     summary: >-
       One node or one zone holds a majority of store {{ $labels.namespace }}/{{ $labels.name }}.
+- alert: BallastStoreMoveProblem
+  expr: max by (namespace, name) (ballast_operator_cluster_move_problem) == 1
+  for: 2m
+  labels: {severity: warning}
+  annotations:
+    summary: >-
+      The mirror of store {{ $labels.namespace }}/{{ $labels.name }} does not follow its source, or
+      the old store answers after the switch.
 - alert: BallastStoreNotArchiving
   expr: max by (namespace, name) (ballast_operator_cluster_archiving) == 0
   for: 5m

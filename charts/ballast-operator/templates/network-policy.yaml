@@ -29,17 +29,18 @@ spec:
       {{- else }}
       namespaceSelector: {}
       {{- end }}
-  # The state of the stores' archivers.
+  # The state of the stores' archivers and mirrors.
   - ports: [{port: 2381}]
     to:
+    {{- range list (dict "ballast.dev/archiver" "true") (dict "app.kubernetes.io/name" "ballast" "app.kubernetes.io/component" "mirror") }}
     - podSelector:
-        matchLabels:
-          ballast.dev/archiver: "true"
-      {{- with .Values.watchNamespaces }}
+        matchLabels: {{ toJson . }}
+      {{- with $.Values.watchNamespaces }}
       namespaceSelector:
         matchExpressions:
         - {key: kubernetes.io/metadata.name, operator: In, values: {{ toJson . }}}
       {{- else }}
       namespaceSelector: {}
       {{- end }}
+    {{- end }}
 {{- end }}

@@ -46,12 +46,22 @@ struct Chores<'a> {
 /// A gauge's name, its help, and its value. Without a value the store has no such series.
 type Gauge = (&'static str, &'static str, fn(&Chores<'_>) -> Option<i64>);
 
-const CHORE_GAUGES: [Gauge; 13] = [
+const CHORE_GAUGES: [Gauge; 14] = [
     (
         "ballast_operator_cluster_concentrated",
         "1 while one node, or one of several zones, holds a majority of the voters.",
         |store| {
             Some(conditions::is_true(&store.status.conditions, conditions::CONCENTRATED).into())
+        },
+    ),
+    (
+        "ballast_operator_cluster_move_problem",
+        "1 while a mirror does not follow its source, or the old store answers after the switch.",
+        |store| {
+            let condition = conditions::get(&store.status.conditions, conditions::MIRRORING)?;
+            let is_fine =
+                condition.status == "True" || condition.reason == conditions::reason::SWITCHED;
+            (store.view.desired.replicas > 0).then_some((!is_fine).into())
         },
     ),
     (

@@ -13,6 +13,7 @@ use ballast_operator::cluster::build::backup::build_scheduled_backup;
 use ballast_operator::cluster::build::backup_file::BackupFile;
 use ballast_operator::cluster::build::helper::{RestoreSource, build_check_pod, build_restore_pod};
 use ballast_operator::cluster::build::inputs::PodInputs;
+use ballast_operator::cluster::build::mirror::{Task, build_mirror};
 use ballast_operator::cluster::build::pod;
 use ballast_operator::cluster::build::pod::Start;
 use ballast_operator::cluster::build::service::{Routes, build_client_service, build_peer_service};
@@ -247,6 +248,21 @@ fn archive_pods_match_the_golden_files() {
     };
     let pod = build_archive_restore_pod(&view, "data-sample-0", &restore);
     golden("pod-restore-archive.yaml", &pod);
+}
+
+#[test]
+fn the_pod_of_a_cutover_matches_the_golden_file() {
+    let source =
+        json!({ "endpoints": ["https://etcd-0.etcd:2379"], "secretRef": { "name": "old" } });
+    let desired = desired_with(json!({
+        "version": "0.3.0",
+        "bootstrap": { "mirror": source },
+        "cutover": { "sourceClusterID": "cdf818194e3a8c32", "stoppedMembers": ["etcd-2"] },
+    }));
+    let claim = "data-sample-0".to_owned();
+    let (view, spec) = (healthy(&desired), desired.mirror.as_ref().unwrap());
+    let pod = build_mirror(&view, spec, &Task::CutOver { claim });
+    golden("pod-cutover.yaml", &pod);
 }
 
 #[test]

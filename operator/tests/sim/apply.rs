@@ -79,6 +79,8 @@ impl World {
                 });
             }
             Step::DeleteHelper(Helper::Restore) => self.restore = None,
+            Step::DeleteHelper(Helper::Mirror) => self.delete_mirror(),
+            Step::StartMirror(task) => self.start_mirror(view, task),
             Step::DeleteHelper(_) => self.check = None,
             Step::RestorePod(source) => {
                 self.restore = Some(RestorePod {
@@ -88,7 +90,7 @@ impl World {
                     ends_at: self.soon(),
                 });
             }
-            Step::RecordRestore => {
+            Step::RecordRestore | Step::RecordSwitch => {
                 let restored = self.claim_mut(claim(&Ordinal::FIRST));
                 restored.facts.restored_revision = Some(1000);
             }

@@ -18,7 +18,7 @@ use serde_json::json;
 
 use crate::model::World;
 use crate::model::restore::bootstrap;
-use crate::takeover;
+use crate::{moves, takeover};
 
 const HISTORIES: u64 = 300;
 /// A run of this many, as by `make histories`, must reach every kind of step.
@@ -235,6 +235,12 @@ fn random_histories_with_an_archiver_confirm_their_restores_and_converge() {
         takeover::play(world);
     };
     run_histories(play, &["StartArchiver", "StopArchiver", "SwitchVolume"], 10);
+}
+
+/// Each pass builds the mirror's pod, and writes the status.
+#[test]
+fn random_histories_of_moves_fence_only_on_request_and_end_with_one_store() {
+    run_histories(moves::play, moves::KINDS, 10);
 }
 
 /// Runs the `share`-th part of the histories that are asked for.

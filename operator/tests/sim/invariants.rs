@@ -105,6 +105,10 @@ impl World {
                 )?;
                 self.check_handover(self.raft.at(*n).unwrap())
             }
+            Step::CreatePod { .. } => ensure(
+                self.desired.mirror.is_none() || self.moving.is_published(),
+                "a member starts while the source of its move may serve",
+            ),
             Step::DisarmCorrupt(id) => ensure(
                 self.raft.member(*id).is_none(),
                 "CORRUPT is disarmed for a listed member",

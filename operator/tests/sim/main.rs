@@ -16,6 +16,7 @@ mod cases;
 mod histories;
 mod invariants;
 mod model;
+mod moves;
 mod observe;
 mod operator;
 mod takeover;

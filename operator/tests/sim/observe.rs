@@ -88,6 +88,7 @@ impl World {
             slot.progress = self.pods[&slot.ordinal].progress();
         }
         self.observe_archiver(&mut view);
+        self.observe_mirror(&mut view);
         view.check = self.observe_check(&view);
         view.certificates = self.observe_secrets(&view);
         let service = |which| presence(self.services.contains(&which).then_some(true));
@@ -206,7 +207,7 @@ impl World {
             let members = view.member_holders().map(Holder::Member);
             for holder in members
                 .chain([Holder::Operator, Holder::Backup])
-                .chain(view.has_run().then_some(Holder::Client))
+                .chain((view.has_run() || desired.mirror.is_some()).then_some(Holder::Client))
             {
                 let files = secrets.leaves.get(&holder);
                 let usable = files.filter(|f| f.signer & in_use != 0);

@@ -58,7 +58,7 @@ const CLUSTER: Layers = Layers {
 const PLANNER: Layers = Layers {
     folder: "operator/src/cluster/plan/",
     modules: "
-        takeover bootstrap restore
+        takeover bootstrap restore mirror
         rescue diagnose
         pods certificates roll preflight
         repair shrink learner leftovers grow

@@ -146,6 +146,10 @@ tests:
     values: 0x5 1x24
   - series: ballast_operator_cluster_concentrated{name="drained"}
     values: 0x20 1x9
+  - series: ballast_operator_cluster_move_problem{name="stuck"}
+    values: 0x20 1x9
+  - series: ballast_operator_cluster_move_problem{name="reconnected"}
+    values: 0x28 1x1
   promql_expr_test:
   - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
     eval_time: 30m
@@ -156,6 +160,7 @@ tests:
     - {labels: '{alertname="BallastStoreClockAhead", name="early"}', value: 1}
     - {labels: '{alertname="BallastStoreArchiveHoldsLastCopy", name="rekeyed"}', value: 1}
     - {labels: '{alertname="BallastStoreConcentrated", name="crowded"}', value: 1}
+    - {labels: '{alertname="BallastStoreMoveProblem", name="stuck"}', value: 1}
 - name: members
   interval: 1m
   input_series:

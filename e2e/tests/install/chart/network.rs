@@ -185,6 +185,10 @@ fn a_store_works_where_all_else_is_denied() -> Result<()> {
         assert!(works, "{}", pod["metadata"]);
     }
 
+    let mirror = golden("pod-cutover")?;
+    let state = port(&mirror, "metrics");
+    assert!(network.allows(&operator, "Egress", &mirror, &state, "TCP"));
+
     let prometheus = json!({ "metadata": { "namespace": "monitoring" } });
     for pod in [&member, &operator, &archiver] {
         assert!(network.allows(pod, "Ingress", &prometheus, &port(pod, "metrics"), "TCP"));

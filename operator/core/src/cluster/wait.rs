@@ -42,17 +42,20 @@ macro_rules! reasons {
 }
 
 reasons! {
-    Soon: LearnerCatchingUp, Soaking, LoadingCertificates, StoreClosed, SavingHistory;
+    Soon: LearnerCatchingUp, Soaking, LoadingCertificates, StoreClosed, SavingHistory,
+        CuttingOver;
     Eventually: ObjectTerminating, RestoreSourceNotReady, Restoring, PodStarting, StoreUnreachable,
         VolumeResizing, CheckingUpdate, WaitingForBackup, WaitingForMembers,
-        WaitingForDefragmentation, WaitingForCertificate, RotatingAuthority, RestoringInPlace;
+        WaitingForDefragmentation, WaitingForCertificate, RotatingAuthority, RestoringInPlace,
+        Copying;
     Later: WaitingForTurn, WaitingToGrow;
-    WithSpec: Paused, Hibernated, Fenced;
+    WithSpec: Paused, Hibernated, Fenced, Shadowing;
     ByIntervention: RestoreNeedsDecision,
         InvalidSpec, NameTaken, VolumeLost, VolumeTerminating, VolumeNotEmpty,
         PodFailing, UpdateCheckFailed, RollStopped, WrongCluster, Corrupt, QuorumLost, MemberDown,
         MemberLost, UnknownMember, CertificateInvalid, CertificateExpiring, AuthorityLost,
-        ReplicasNotSupported, LowDiskSpace, VolumeAtMaxSize;
+        ReplicasNotSupported, LowDiskSpace, VolumeAtMaxSize, MirrorFailed, CutoverRefused,
+        OldStoreAnswers, FencedByMirror;
 }
 
 /// Why the store is not in its desired state, and what the user can do about it.

@@ -15,6 +15,8 @@ pub const ARCHIVING: &str = "Archiving";
 /// The archive and the backups were restored recently, and equalled the store. Present only if the
 /// spec asks for either proof.
 pub const BACKUP_VERIFIED: &str = "BackupVerified";
+/// The copy of `spec.bootstrap.mirror` follows its source. Present only with that field.
+pub const MIRRORING: &str = "Mirroring";
 /// The store has reached its quota and refuses writes, or is about to.
 pub const NO_SPACE: &str = "NoSpace";
 /// Exactly one party compacts the store. Absent with members of release 7e08721 and before.
@@ -73,6 +75,8 @@ pub mod reason {
     pub const ARCHIVER_STARTING: &str = "ArchiverStarting";
     pub const ARCHIVER_FAILING: &str = "ArchiverFailing";
     pub const ARCHIVER_UNREACHABLE: &str = "ArchiverUnreachable";
+    pub const SOURCE_UNREACHABLE: &str = "SourceUnreachable";
+    pub const SWITCHED: &str = "Switched";
     pub const PROOF_PASSED: &str = "ProofPassed";
     pub const PROOF_FAILED: &str = "ProofFailed";
     pub const PROOF_COULD_NOT_RUN: &str = "ProofCouldNotRun";

@@ -129,5 +129,7 @@ pub const RECORD_ANNOTATION: &str = "ballast.dev/record";
 /// On a StoreRestore: the flags with which `kubectl ballast` chose its source. An age means another
 /// time on each run, so the specs of two runs of one command differ.
 pub const REQUEST_ANNOTATION: &str = "ballast.dev/request";
+/// On a StoreCluster: the object that `kubectl ballast move` scales down, and its replicas before.
+pub const STOPPED_SOURCE_ANNOTATION: &str = "ballast.dev/stopped-source";
 /// On a CRD: the release that generated it.
 pub const RELEASE_ANNOTATION: &str = "ballast.dev/release";

@@ -9,6 +9,7 @@ mod bucket_spec;
 pub mod conditions;
 pub mod labels;
 mod lifecycle_spec;
+mod mirror;
 mod placement;
 mod restore_spec;
 mod space;
@@ -25,6 +26,7 @@ pub use backup_spec::{
 };
 pub use bucket_spec::{AzureTarget, BucketStorage, BucketTarget, GcsTarget, ProxySpec, S3Target};
 pub use lifecycle_spec::{RepairMode, RepairSpec, UpdateSpec, UpdateStrategy};
+pub use mirror::{CutoverSpec, MirrorPhase, MirrorSpec, MirrorStatus};
 pub use placement::{PlacementStatus, Spread, ZONE_LABEL};
 pub use restore_spec::{ArchiveSource, BackupRef, BootstrapSpec, RestoreSpec};
 pub use space::{

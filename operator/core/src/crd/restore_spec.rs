@@ -12,11 +12,17 @@ use super::backup_spec::{SecretRef, exactly_one};
 use super::bucket_spec::{AzureTarget, BucketStorage, BucketTarget, GcsTarget, S3Target};
 
 /// Initial data of a store.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(validation = exactly_one(&["restore", "mirror"]))]
 pub struct BootstrapSpec {
     /// Restores the store from a backup or from an archive.
-    pub restore: RestoreSpec,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<RestoreSpec>,
+
+    /// Copies a running etcd or Ballast. The store starts only after `spec.cutover`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<super::MirrorSpec>,
 }
 
 /// A restore into a new StoreCluster.

@@ -101,7 +101,8 @@ fn quota_rule() -> kube::core::Rule {
 #[serde(rename_all = "camelCase")]
 #[x_kube(
     validation = Rule::new("has(self.version) || has(self.image)").message("must set version or image"),
-    validation = Rule::new("!has(self.bootstrap) || has(oldSelf.bootstrap)").message("bootstrap must not be added after creation")
+    validation = Rule::new("!has(self.bootstrap) || has(oldSelf.bootstrap)").message("bootstrap must not be added after creation"),
+    validation = Rule::new("!has(self.cutover) || (has(self.bootstrap) && has(self.bootstrap.mirror))").message("cutover must come with bootstrap.mirror, and be removed with it")
 )]
 pub struct StoreClusterSpec {
     /// Number of voting members. An even number adds no fault tolerance. 0 hibernates the store:
@@ -194,11 +195,16 @@ pub struct StoreClusterSpec {
     #[serde(default)]
     pub defragmentation: DefragmentationSpec,
 
-    /// Initial data of the store. It cannot change, and may be removed once the store has started.
-    /// Defaults to an empty store.
+    /// Initial data of the store. A restore cannot change. It may be removed once the store has
+    /// started. Defaults to an empty store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[x_kube(validation = Rule::new("self == oldSelf").message("must not change after creation"))]
+    #[x_kube(validation = Rule::new("self == oldSelf || (has(self.mirror) && has(oldSelf.mirror))").message("must not change after creation"))]
     pub bootstrap: Option<BootstrapSpec>,
+
+    /// Makes the source of `bootstrap.mirror` refuse writes, and starts this store once the source
+    /// has stopped. It is tried once. Removing it before the switch aborts it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cutover: Option<super::CutoverSpec>,
 
     /// User and group the pods run as.
     #[serde(default)]

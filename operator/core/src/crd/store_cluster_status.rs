@@ -20,7 +20,7 @@ pub struct StoreClusterStatus {
     /// Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; ClientRestartNeeded,
     /// CertificateWarning, Slow, LowMemory, Concentrated, Reconciling and Stalled while they are
     /// true; Archiving and BackupVerified if the spec asks for an archive or for proofs; Compacting
-    /// once members that report their compactions have answered.
+    /// once members that report their compactions have answered; Mirroring with `bootstrap.mirror`.
     #[serde(default)]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
@@ -151,6 +151,10 @@ pub struct StoreClusterStatus {
     /// The backup from which the store was restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreStatus>,
+
+    /// The move from `spec.bootstrap.mirror`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<super::MirrorStatus>,
 
     /// Client URLs for a client that balances by itself, such as kube-apiserver.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

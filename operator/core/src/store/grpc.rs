@@ -18,8 +18,8 @@ use tonic::{Code, Status};
 
 use super::pool::Pool;
 use super::{
-    Alarm, Change, Group, History, Member, MemberReport, Progress, StoreClient, StoreError, Target,
-    Usage, archiver, usage,
+    Alarm, Change, Group, History, Member, MemberReport, MirrorState, Progress, StoreClient,
+    StoreError, Target, Usage, tool_state, usage,
 };
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -90,10 +90,18 @@ impl StoreClient for GrpcStoreClient {
     }
 
     async fn archiver_state(&self, address: SocketAddr) -> Result<State, StoreError> {
-        let read = tokio::time::timeout(STATUS_TIMEOUT, archiver::read_state(address)).await;
-        let read = read.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        read.map_err(|error| StoreError::Unreachable(error.root_cause().to_string()))
+        read_state(address).await
     }
+
+    async fn mirror_state(&self, address: SocketAddr) -> Result<MirrorState, StoreError> {
+        read_state(address).await
+    }
+}
+
+async fn read_state<T: serde::de::DeserializeOwned>(address: SocketAddr) -> Result<T, StoreError> {
+    let read = tokio::time::timeout(STATUS_TIMEOUT, tool_state::read(address)).await;
+    let read = read.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    read.map_err(|error| StoreError::Unreachable(error.root_cause().to_string()))
 }
 
 impl GrpcStoreClient {

@@ -1,12 +1,12 @@
-//! The calls that the operator makes to the members of a store, and to its archiver.
+//! The calls that the operator makes to the members of a store, its archiver and its mirror.
 //!
 //! None of them reads or writes a key, and the operator's certificate permits no others.
 
-mod archiver;
 mod grpc;
 mod pool;
 mod progress;
 pub mod slow;
+mod tool_state;
 mod usage;
 
 use std::net::SocketAddr;
@@ -17,6 +17,8 @@ use ballast_api::ballast::v1::Slowness;
 pub use ballast_api::etcdserverpb::AlarmType;
 use ballast_api::{ClusterId, MemberId};
 use ballast_archive::report::State;
+use ballast_text::mirror::is_of_mirror;
+pub use ballast_text::mirror::{Phase as MirrorStage, State as MirrorState};
 pub use grpc::{GrpcStoreClient, root_cause};
 pub use pool::endpoint;
 pub use progress::Progress;
@@ -145,6 +147,13 @@ pub struct Alarm {
     pub kind: AlarmType,
 }
 
+impl Alarm {
+    /// Whether this is the fence of a mirror's cut-over, which no member has raised.
+    pub fn is_fence(&self) -> bool {
+        self.kind == AlarmType::Corrupt && self.member.is_some_and(|id| is_of_mirror(id.0))
+    }
+}
+
 /// The state that a majority of the voters agrees on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
@@ -205,4 +214,6 @@ pub trait StoreClient: Send + Sync {
     async fn usage(&self, voter: &Target) -> Result<Usage, StoreError>;
     /// Reads what a store's archiver reports about itself and its archive.
     async fn archiver_state(&self, address: SocketAddr) -> Result<State, StoreError>;
+    /// Reads what the pod of a move reports.
+    async fn mirror_state(&self, address: SocketAddr) -> Result<MirrorState, StoreError>;
 }

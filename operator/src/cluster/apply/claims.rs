@@ -91,6 +91,14 @@ impl Applier<'_> {
         self.annotate(self.claim(Ordinal::FIRST)?, restored).await
     }
 
+    pub(super) async fn record_switch(&self) -> Applied {
+        let revision = self.view.mirror.state().map(|it| it.revision.to_string());
+        let uid = &self.view.desired.uid;
+        let filled =
+            json!({ RESTORED_FOR_ANNOTATION: uid, RESTORED_REVISION_ANNOTATION: revision });
+        self.annotate(self.claim(Ordinal::FIRST)?, filled).await
+    }
+
     pub(super) async fn create_backup_volume(&self) -> Applied {
         let desired = &self.view.desired;
         let claim = desired

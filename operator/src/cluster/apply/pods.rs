@@ -113,6 +113,7 @@ impl Applier<'_> {
         let pod = match helper {
             Helper::Restore => self.view.backups.restore_pod.as_deref(),
             Helper::Bucket => self.view.backups.bucket_pod.as_deref(),
+            Helper::Mirror => self.view.mirror.pod.as_deref(),
             Helper::Check => self.live.pods.get(&helper.pod_name(&self.view.desired)),
         };
         self.delete(pod).await

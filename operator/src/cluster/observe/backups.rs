@@ -92,7 +92,8 @@ fn pending_restore(cluster: &StoreCluster) -> Option<&RestoreSpec> {
         .status
         .as_ref()
         .is_some_and(|s| s.cluster_id.is_some());
-    (!answered).then_some(&cluster.spec.bootstrap.as_ref()?.restore)
+    let restore = cluster.spec.bootstrap.as_ref()?.restore.as_ref();
+    restore.filter(|_| !answered)
 }
 
 /// Names are reused, but a backup that has not started has only the name.

@@ -1,7 +1,7 @@
 //! Reads the current state of a store and its Kubernetes objects, on every pass.
 //!
 //! ```text
-//! pods and claims -> each member's status -> the group -> Secrets, Services, budget, archiver
+//! pods and claims -> each member's status -> the group -> Secrets, Services, budget, helpers
 //! ```
 //!
 //! Reads go to the API server, not to a cache: a stale cache makes an operator create twice.
@@ -10,6 +10,7 @@ mod archive;
 mod backups;
 mod claims;
 mod members;
+mod mirror;
 mod network;
 mod placement;
 mod pods;
@@ -108,6 +109,7 @@ pub(crate) async fn observe(
     view.certificates = live.secrets.observe(objects, &view).await?;
     network::observe(objects, &mut view, &mut live).await?;
     archive::observe(objects, store, &mut view, &mut live).await?;
+    mirror::observe(objects, store, &mut view, &mut live).await?;
     Ok((view, live))
 }
 

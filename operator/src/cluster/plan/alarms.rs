@@ -118,10 +118,11 @@ pub(super) fn low_disk_space(view: &View) -> Option<Step> {
 pub(super) fn corrupt(view: &View) -> Option<Step> {
     let group = view.group.as_ref()?;
     // An alarm names no member if no hash has a majority. No removal settles which data is right.
+    // A mirror's fence names no member either, and lifting it would let two stores serve.
     group
         .alarms
         .iter()
-        .filter(|alarm| alarm.kind == AlarmType::Corrupt)
+        .filter(|alarm| alarm.kind == AlarmType::Corrupt && !alarm.is_fence())
         .find_map(|alarm| alarm.member.filter(|id| group.member(*id).is_none()))
         .map(Step::DisarmCorrupt)
 }

@@ -1,13 +1,13 @@
 //! Plans the first member of a store that never ran. Larger stores grow from that member.
 //!
 //! ```text
-//! create claim 0 -> restore onto it, if asked -> create pod 0 -> record the ID -> admit clients
+//! create claim 0 -> restore or mirror onto it -> create pod 0 -> record the ID -> admit clients
 //! ```
 //!
 //! `marks.rs` takes the last two steps.
 
 use super::questions::{has_certificates, is_unsuitable, may_create};
-use super::{Step, StopCause, blocker, marks, restore};
+use super::{Step, StopCause, blocker, marks, mirror, restore};
 use crate::cluster::build::pod::Start;
 use crate::cluster::desired::names::Ordinal;
 use crate::cluster::view::{PodState, View};
@@ -60,6 +60,9 @@ pub(super) fn pod(view: &View) -> Option<Step> {
     let start = match &view.desired.restore {
         Some(_) if !restore::is_done(view) => return None,
         Some(spec) if !spec.is_optional() || volume.restored_point.is_some() => Start::Joining,
+        None if view.desired.mirror.is_some() => {
+            (mirror::has_switched(view) && view.mirror.pod.is_none()).then_some(Start::Joining)?
+        }
         _ => Start::New,
     };
     Some(Step::CreatePod {

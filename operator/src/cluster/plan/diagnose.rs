@@ -9,7 +9,7 @@ use crate::cluster::desired::names::{Ordinal, ordinal_of};
 use crate::cluster::view::{MemberPod, PodState, Presence, Response, Slot, View};
 use crate::cluster::wait::Reason;
 use crate::crd::labels::OTHER_CLUSTER_ANNOTATION;
-use crate::store::{AlarmType, Group};
+use crate::store::{Alarm, AlarmType, Group};
 
 /// A problem of the store as a whole.
 pub(super) fn store(view: &View) -> Option<Step> {
@@ -20,6 +20,13 @@ pub(super) fn store(view: &View) -> Option<Step> {
         return stopped.then(|| Reason::Hibernated.wait(message));
     }
     match &view.group {
+        Some(group) if group.alarms.iter().any(Alarm::is_fence) => {
+            Some(Reason::FencedByMirror.wait(format!(
+                "a mirror's cut-over makes the store refuse writes: to complete it, run \
+                 `kubectl scale stc {store} --replicas=0`; if the new store has not started, \
+                 aborting the move lifts the fence"
+            )))
+        }
         Some(group) if group.has_alarm(AlarmType::Corrupt) => Some(Reason::Corrupt.wait(format!(
             "the CORRUPT alarm is raised and writes are refused: \
              see which member it names with `kubectl ballast members {store}`"

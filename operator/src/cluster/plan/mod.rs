@@ -19,6 +19,7 @@ mod leader;
 mod learner;
 mod leftovers;
 mod marks;
+mod mirror;
 mod network;
 mod pods;
 mod preflight;
@@ -44,6 +45,7 @@ pub use certificates::{
 };
 pub use defrag::{is_defragmenting, may_retry_defragmentation};
 pub use headroom::{has_headroom, has_too_much_data};
+pub use mirror::has_switched;
 pub use questions::{is_outdated, is_rolled_out};
 pub use step::{DefragCause, Singleton, Step, StopCause};
 pub use takeover_step::TakeoverStep;
@@ -83,6 +85,8 @@ const PROCEDURES: &[Procedure] = &[
     Single(bootstrap::volume),
     Single(volumes::backups),
     Single(restore::plan),
+    Single(mirror::refusal),
+    Single(mirror::plan),
     Single(bootstrap::pod),
     PerSlot(pods::plan),
     PerSlot(diagnose::member),

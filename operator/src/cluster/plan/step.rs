@@ -5,6 +5,7 @@ use ballast_api::MemberId;
 use super::TakeoverStep;
 use crate::cluster::build::archive::ArchiveRestore;
 use crate::cluster::build::helper::{Helper, RestoreSource};
+use crate::cluster::build::mirror::Task;
 use crate::cluster::build::pod::Start;
 use crate::cluster::desired::Desired;
 use crate::cluster::desired::names::{Holder, Ordinal};
@@ -154,6 +155,9 @@ pub enum Step {
     RestoreArchive(Box<ArchiveRestore>),
     /// Annotates the data claim as restored.
     RecordRestore,
+    StartMirror(Task),
+    /// Annotates the data claim as filled by a cut-over.
+    RecordSwitch,
     CreateBackup {
         name: String,
         due: i64,
@@ -245,6 +249,9 @@ impl Step {
             Self::CheckBucket => "CheckBucket",
             Self::RestorePod(_) | Self::RestoreArchive(_) => "RestorePod",
             Self::RecordRestore => "RecordRestore",
+            Self::StartMirror(Task::CutOver { .. }) => "StartCutover",
+            Self::StartMirror(_) => "StartMirror",
+            Self::RecordSwitch => "RecordSwitch",
             Self::CreateBackup { .. }
             | Self::CreateSafetyBackup { .. }
             | Self::SaveSurvivor { .. } => "CreateBackup",
@@ -262,6 +269,7 @@ impl Step {
             | Self::RestorePod(_)
             | Self::RestoreArchive(_)
             | Self::RecordRestore => "restoring",
+            Self::StartMirror(_) | Self::RecordSwitch => "moving in",
             Self::AddLearner { .. } | Self::RecordProgress(_) | Self::PromoteLearner(_) => {
                 "adding a member"
             }
@@ -323,6 +331,8 @@ impl Step {
             Self::RestorePod(_) => "starting to restore the backup".into(),
             Self::RestoreArchive(_) => "looking for the archive to restore".into(),
             Self::RecordRestore => "the restore has ended".into(),
+            Self::StartMirror(task) => task.describe().into(),
+            Self::RecordSwitch => "the source has stopped: switching to this store".into(),
             Self::CreateBackup { name, .. }
             | Self::CreateSafetyBackup { name }
             | Self::SaveSurvivor { name, .. } => {

@@ -4,7 +4,7 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::backups::backup_ready;
-use super::{archive, certificates, memory, proofs, slow, space};
+use super::{archive, certificates, memory, mirror, proofs, slow, space};
 use crate::clock;
 use crate::cluster::desired::names::Holder;
 use crate::cluster::plan::{
@@ -92,6 +92,7 @@ pub(super) fn record(
         (conditions::BACKUP_READY, Some(backup_ready(view))),
         (conditions::ARCHIVING, archiving),
         (conditions::BACKUP_VERIFIED, verified),
+        (conditions::MIRRORING, mirror::condition(view, decision)),
         (conditions::NO_SPACE, Some(no_space)),
         (conditions::COMPACTING, compacting),
         (conditions::DEGRADED, Some(degraded)),

@@ -12,6 +12,7 @@ mod certificates;
 mod conditions;
 mod members;
 mod memory;
+mod mirror;
 mod placement;
 mod proofs;
 mod restore;
@@ -61,6 +62,7 @@ pub fn compute(
     proofs::record(&mut status, view);
     space::record(&mut status, view);
     restore::record(&mut status, view);
+    mirror::record(&mut status, view);
     record_certificates(&mut status, view);
     record_history(&mut status, view, done);
     status.operations = operations(view, decision);

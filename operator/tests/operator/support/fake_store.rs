@@ -14,8 +14,8 @@ use ballast_archive::report;
 use ballast_operator::clock;
 use ballast_operator::cluster::desired::names::PEER_PORT;
 use ballast_operator::store::{
-    Alarm, AlarmType, Change, Group, History, Member, MemberReport, Progress, Scheme, StoreClient,
-    StoreError, Target, Usage,
+    Alarm, AlarmType, Change, Group, History, Member, MemberReport, MirrorState, Progress, Scheme,
+    StoreClient, StoreError, Target, Usage,
 };
 use ballast_operator::tls::{self, Credentials};
 
@@ -222,6 +222,10 @@ impl StoreClient for FakeStore {
     async fn archiver_state(&self, _: SocketAddr) -> Result<report::State, StoreError> {
         let refused = || StoreError::Unreachable("connection refused".to_owned());
         self.state().archiver.clone().ok_or_else(refused)
+    }
+
+    async fn mirror_state(&self, _: SocketAddr) -> Result<MirrorState, StoreError> {
+        Err(StoreError::Unreachable("connection refused".to_owned()))
     }
 
     async fn group(&self, _: &Target) -> Result<Group, StoreError> {

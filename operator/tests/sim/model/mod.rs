@@ -3,6 +3,7 @@
 pub(crate) mod archiver;
 pub(crate) mod group;
 pub(crate) mod kubelet;
+pub(crate) mod mirror;
 pub(crate) mod restore;
 pub(crate) mod secrets;
 pub(crate) mod takeover;
@@ -26,6 +27,7 @@ use serde_json::{Value, json};
 use self::archiver::Archiver;
 use self::group::Raft;
 use self::kubelet::{CheckPod, Claim, Pod};
+use self::mirror::Move;
 use self::restore::RestorePod;
 use self::secrets::Secrets;
 use self::takeover::Takeover;
@@ -113,6 +115,7 @@ pub(crate) struct World {
     pub restore: Option<RestorePod>,
     pub takeover: Takeover,
     pub archiver: Archiver,
+    pub moving: Move,
     pub services: Vec<Singleton>,
     /// `minAvailable` of the disruption budget.
     pub budget: Option<usize>,
@@ -157,6 +160,7 @@ impl World {
             restore: None,
             takeover: Takeover::default(),
             archiver: Archiver::default(),
+            moving: Move::default(),
             services: Vec::new(),
             budget: None,
             secrets: Secrets::default(),
@@ -198,6 +202,7 @@ impl World {
             next_event: None,
         };
         self.run_restore();
+        self.run_mirror();
         self.run_pods();
         self.run_volumes();
         self.run_group(secs);

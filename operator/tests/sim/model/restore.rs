@@ -76,6 +76,11 @@ impl World {
         self.log(format_args!("THE STORE IS DELETED AND RESTORED"));
         let mut spec = self.spec.clone();
         spec["bootstrap"] = bootstrap(key);
+        self.begin_again(spec);
+    }
+
+    /// Replaces the store and all of its objects by a StoreCluster that was just created.
+    pub(crate) fn begin_again(&mut self, spec: Value) {
         let old = std::mem::replace(self, Self::new(spec));
         (self.clock, self.rng, self.trace) = (old.clock, old.rng, old.trace);
         (self.steps, self.violation) = (old.steps, old.violation);

@@ -44,6 +44,7 @@ pub enum Helper {
     Restore,
     Check,
     Bucket,
+    Mirror,
 }
 
 impl Helper {
@@ -53,6 +54,7 @@ impl Helper {
             Self::Restore => "restore",
             Self::Check => "check",
             Self::Bucket => "bucket",
+            Self::Mirror => "mirror",
         }
     }
 

@@ -12,6 +12,7 @@ pub mod helper;
 pub mod inputs;
 pub mod limits;
 pub mod marks;
+pub mod mirror;
 pub mod neighbours;
 pub mod pod;
 pub mod scratch;
@@ -33,7 +34,7 @@ use crate::objects::MANAGER;
 
 /// The program that created an object.
 pub const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
-/// The role of a pod: `store`, `backup`, `restore`, `bucket` or `check`.
+/// The role of a pod: `store`, `backup`, `restore`, `bucket`, `check` or `mirror`.
 pub const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
 pub const BACKUP_COMPONENT: &str = "backup";
 

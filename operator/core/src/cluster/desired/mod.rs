@@ -15,8 +15,8 @@ use self::names::Ordinal;
 use self::pod_settings::PodSettings;
 use super::wait::Wait;
 use crate::crd::{
-    BucketTarget, CompactionSpec, EncryptionSpec, ExtraMetadata, IssuerRef, PvcTarget, RestoreSpec,
-    StorageSpec, TlsSecrets, Trust,
+    BucketTarget, CompactionSpec, CutoverSpec, EncryptionSpec, ExtraMetadata, IssuerRef,
+    MirrorSpec, PvcTarget, RestoreSpec, StorageSpec, TlsSecrets, Trust,
 };
 use crate::schedule::Schedule;
 
@@ -72,6 +72,8 @@ pub struct Desired {
     pub backup: Option<DesiredBackup>,
     pub defragmentation: DesiredDefragmentation,
     pub restore: Option<RestoreSpec>,
+    pub mirror: Option<MirrorSpec>,
+    pub cutover: Option<CutoverSpec>,
     pub paused: bool,
     pub settings: Settings,
     /// The parts of the spec that are not applied, and why.

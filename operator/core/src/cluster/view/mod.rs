@@ -31,7 +31,7 @@ use super::desired::Desired;
 use super::desired::names::{Holder, Ordinal};
 use crate::crd::PlacementStatus;
 use crate::crd::{LastDefragmentation, RestoreSpec, StoreBackup, StoreClusterStatus};
-use crate::store::{AlarmType, Group, MemberReport};
+use crate::store::{AlarmType, Group, MemberReport, MirrorState};
 
 /// A member is healthy while it is at most this many entries behind the leader.
 const LAG_ENTRIES_MAX: u64 = 5000;
@@ -73,6 +73,7 @@ pub struct View {
     pub check: Option<Check>,
     pub backups: Backups,
     pub archiver: Archiver,
+    pub mirror: Mirror,
     pub takeover: Takeover,
     pub chores: Chores,
     /// The status that the previous pass wrote.
@@ -110,6 +111,20 @@ impl Archiver {
     }
 }
 
+/// The pod that copies the source of a move, or watches it afterwards, and what the pod reports.
+#[derive(Clone, Debug, Default)]
+pub struct Mirror {
+    pub pod: Option<Box<Pod>>,
+    /// None if the pod does not run, and has not switched.
+    pub response: Option<Result<Box<MirrorState>, String>>,
+}
+
+impl Mirror {
+    pub fn state(&self) -> Option<&MirrorState> {
+        self.response.as_ref()?.as_deref().ok()
+    }
+}
+
 impl View {
     /// The view of a store of which nothing exists.
     pub fn new(desired: Arc<Desired>, last_status: StoreClusterStatus, now: i64) -> Self {
@@ -132,6 +147,7 @@ impl View {
             check: None,
             backups: Backups::default(),
             archiver: Archiver::default(),
+            mirror: Mirror::default(),
             takeover: Takeover::default(),
             chores: Chores::default(),
             last_status,
@@ -217,7 +233,7 @@ impl View {
     /// The store's cluster ID, from the status or else from the claims. A restore takes the ID of
     /// volumes that an earlier store left only if that store came from the same backup: the
     /// manifest then describes this store's past, and the volumes hold newer data than the backup.
-    /// With `ifExists` it takes any.
+    /// With `ifExists` it takes any. A move takes them only with the `cutover` that made them.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         if let Some(recorded) = &self.last_status.cluster_id {
             return u64::from_str_radix(recorded, 16).ok().map(ClusterId);
@@ -226,6 +242,7 @@ impl View {
         let source = restore.map(RestoreSpec::source_name);
         let is_adopted = |volume: &Volume| {
             volume.presence.is_usable()
+                && (self.desired.mirror.is_none() || self.desired.cutover.is_some())
                 && (source.as_ref()).is_none_or(|name| *name == volume.marks.restored_from)
         };
         self.volumes()

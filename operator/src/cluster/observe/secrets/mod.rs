@@ -220,8 +220,8 @@ fn holders(view: &View, uses_tls: bool) -> Vec<Holder> {
         || desired.replicas > 1
         || desired.tls.enabled.is_some()
         || view.last_status.client_secret_name.is_some();
-    // The members' own names bypass the Service, so they are published only for a recorded store.
-    if view.has_run() {
+    // Clients of a store that is moved in must be prepared before it runs.
+    if view.has_run() || desired.mirror.is_some() {
         all.extend(publishes.then_some(Holder::Client));
         all.extend(
             desired
