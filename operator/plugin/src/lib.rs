@@ -13,6 +13,7 @@ mod forward;
 mod in_place;
 mod live;
 mod members;
+mod move_in;
 pub mod objects;
 mod output;
 mod problems;
@@ -118,6 +119,8 @@ enum Command {
     Verify(verify::VerifyArgs),
     /// Restore a backup or a point of an archive, in place or as a new store.
     Restore(Box<restore::RestoreArgs>),
+    /// Move a running etcd or Ballast into a new store: mirror it, then cut over.
+    Move(Box<move_in::MoveArgs>),
     /// After a lost quorum, go on with the newest data that is left.
     Recover(recover::RecoverArgs),
     /// List the versions of a Kubernetes object, print one of them, or list deletions.
@@ -215,6 +218,7 @@ impl Cli {
                 Box::pin(in_place::restore(session, args)).await
             }
             Command::Restore(args) => restore::restore(session, args).await,
+            Command::Move(args) => Box::pin(move_in::run(session, args)).await,
             Command::Recover(args) => Box::pin(recover::recover(session, args)).await,
             Command::History(args) => {
                 Box::pin(async {

@@ -4,11 +4,10 @@ use std::io::{self, Write};
 
 use anyhow::Result;
 use ballast_operator_core::clock;
-use ballast_text::escape_lines;
+use ballast_text::{escape_lines, yaml};
 use clap::ValueEnum;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::Value;
-use sha2::{Digest, Sha256};
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(super) enum Format {
@@ -35,7 +34,7 @@ impl Output {
         let text = match (format, self.text) {
             (None, Some(text)) => escape_lines(&text),
             (Some(Format::Json), _) => json(&self.data)?,
-            (Some(Format::Yaml) | None, _) => yaml(&self.data)?,
+            (Some(Format::Yaml) | None, _) => yaml::write(&self.data)?,
         };
         match writeln!(out, "{}", text.trim_end()) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -47,36 +46,6 @@ impl Output {
 /// serde_json escapes only the control characters below the blank.
 fn json(data: &Value) -> Result<String> {
     Ok(escape_lines(&serde_json::to_string_pretty(data)?))
-}
-
-/// YAML that kubectl reads back as `data`. It follows YAML 1.1, where a bare `yes` or `1_0` is no
-/// string. serde_yaml_ng cannot be told to quote a string, but does for a control character, so
-/// such a string gets a mark that is then taken out.
-pub(super) fn yaml(data: &Value) -> Result<String> {
-    let unique = hex::encode(&Sha256::digest(data.to_string())[..8]);
-    let text = serde_yaml_ng::to_string(&marked(data, &format!("\u{1}{unique}"))?)?;
-    Ok(text.replace(&format!("\\x01{unique}"), ""))
-}
-
-fn marked(data: &Value, mark: &str) -> Result<serde_yaml_ng::Value> {
-    let string = |text: &str| {
-        let is_word = ["y", "n", "yes", "no", "on", "off"].contains(&&*text.to_lowercase());
-        let is_number = text.contains('_') && text.replace('_', "").parse::<f64>().is_ok();
-        let needs_quotes = is_word || is_number || escape_lines(text) != text;
-        format!("{}{text}", if needs_quotes { mark } else { "" }).into()
-    };
-    Ok(match data {
-        Value::String(text) => string(text),
-        Value::Array(items) => {
-            let items = items.iter().map(|item| marked(item, mark));
-            items.collect::<Result<Vec<_>>>()?.into()
-        }
-        Value::Object(map) => {
-            let entries = map.iter().map(|(k, v)| Ok((string(k), marked(v, mark)?)));
-            serde_yaml_ng::Value::Mapping(entries.collect::<Result<_>>()?)
-        }
-        scalar => serde_yaml_ng::to_value(scalar)?,
-    })
 }
 
 /// Prints progress or a warning, apart from the result.

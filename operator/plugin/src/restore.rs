@@ -316,6 +316,7 @@ fn copied(original: &Value) -> Fields {
     if let Some((storage, bytes)) = spec.get_mut("storage").zip(grown) {
         storage["size"] = json!(ballast_operator_core::quantity::exact(bytes));
     }
+    spec.remove("cutover");
     spec.remove("fenced");
     spec.remove("paused");
     if let Some(Value::Object(tls)) = spec.get_mut("tls")

@@ -12,7 +12,7 @@ use tokio::process::Command;
 use super::show::{self, ShowArgs};
 use super::source::{Query, Source, SourceArgs, Version};
 use super::target::{Address, Target};
-use crate::output::{Output, yaml};
+use crate::output::Output;
 
 #[derive(Debug, Args)]
 #[command(allow_missing_positional = true)]
@@ -133,7 +133,7 @@ async fn unified(labels: &[String; 2], objects: &[Option<Value>; 2]) -> Result<S
         .tempdir()?;
     let files = ["old", "new"].map(|name| folder.path().join(name));
     for (file, object) in files.iter().zip(objects) {
-        let text = object.as_ref().map(yaml).transpose()?;
+        let text = object.as_ref().map(ballast_text::yaml::write).transpose()?;
         fs::write(file, text.unwrap_or_default())?;
     }
     let mut command = Command::new("diff");

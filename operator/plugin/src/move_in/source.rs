@@ -1,0 +1,317 @@
+//! Stops and starts the workload of a move's source through kubectl, and moves its Service.
+//!
+//! Promises: before anything is fenced, a workload is refused if its data would be lost with its
+//! pods, if an abort could not start it again, or if the user may not scale it.
+
+use std::path::PathBuf;
+use std::process::Stdio;
+
+use anyhow::{Context as _, Result, ensure};
+use ballast_operator_core::cluster::build::serving_selector;
+use ballast_operator_core::cluster::desired::names::CLIENT_PORT;
+use ballast_operator_core::crd::labels::STOPPED_SOURCE_ANNOTATION;
+use k8s_openapi::api::core::v1::Service;
+use kube::ResourceExt as _;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::process::Command;
+
+use crate::output::note;
+use crate::session::{Session, Store};
+
+/// The object that runs the source. It is recorded on the StoreCluster, for an abort.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Workload {
+    /// `KIND/NAME`.
+    object: String,
+    namespace: Option<String>,
+    context: Option<String>,
+    replicas: u64,
+    /// Of a StatefulSet, the names of its pods.
+    pods: Vec<String>,
+}
+
+impl Workload {
+    pub(super) fn recorded(store: &Store) -> Result<Option<Self>> {
+        let json = store.object.annotations().get(STOPPED_SOURCE_ANNOTATION);
+        let parsed = json.map(|json| serde_json::from_str(json)).transpose();
+        parsed.with_context(|| format!("the annotation {STOPPED_SOURCE_ANNOTATION} is invalid"))
+    }
+
+    /// `place` is the namespace and the context, where they are not the command's.
+    pub(super) async fn find(
+        session: &Session<'_>,
+        object: &str,
+        (namespace, context): (Option<String>, Option<String>),
+    ) -> Result<Self> {
+        ensure!(
+            object.contains('/'),
+            "--stop takes KIND/NAME, such as statefulset/{object}"
+        );
+        let mut workload = Self {
+            object: object.to_owned(),
+            namespace,
+            context,
+            replicas: 0,
+            pods: Vec::new(),
+        };
+        let found = workload
+            .kubectl(session, &["get", "-ojson", "--", object])
+            .await?;
+        let found: Value = serde_json::from_str(&found)?;
+        let replicas = found["spec"]["replicas"]
+            .as_u64()
+            .filter(|count| *count > 0);
+        workload.replicas =
+            replicas.with_context(|| format!("{object} has no replicas to stop"))?;
+        refuse_data_loss(&found)
+            .with_context(|| format!("scaling {object} down would delete its data"))?;
+        if found["kind"] == "StatefulSet" {
+            ensure!(
+                starts_under_the_fence(&found["spec"]),
+                "after an abort {object} would wait for ever for its first pod, which is not ready \
+                 under the fence: delete it with --cascade=orphan, which keeps its pods, and apply \
+                 it again with podManagementPolicy: Parallel"
+            );
+            let name = found["metadata"]["name"].as_str().unwrap_or_default();
+            let first = found["spec"]["ordinals"]["start"].as_u64().unwrap_or(0);
+            let ordinals = first..first + workload.replicas;
+            workload.pods = ordinals
+                .map(|ordinal| format!("pod/{name}-{ordinal}"))
+                .collect();
+        }
+        workload.scale_down(session, &["--dry-run=server"]).await?;
+        Ok(workload)
+    }
+
+    pub(super) fn require_same(
+        &self,
+        object: &str,
+        (namespace, context): &(Option<String>, Option<String>),
+    ) -> Result<()> {
+        ensure!(
+            (object, namespace, context) == (&self.object, &self.namespace, &self.context),
+            "the cut-over under way stops {}: repeat its flags, or end it with --abort first",
+            self.object
+        );
+        Ok(())
+    }
+
+    pub(super) async fn stop(&self, session: &Session<'_>) -> Result<()> {
+        self.scale_down(session, &[]).await
+    }
+
+    async fn scale_down(&self, session: &Session<'_>, flags: &[&str]) -> Result<()> {
+        let scale = [&["scale", "--replicas=0"], flags, &["--", &self.object]].concat();
+        self.kubectl(session, &scale).await?;
+        if self.pods.is_empty() {
+            return Ok(());
+        }
+        // Under the fence no pod is ready, and an ordered StatefulSet then deletes none.
+        let mut delete = [
+            &["delete", "--wait=false", "--ignore-not-found"],
+            flags,
+            &["--"],
+        ]
+        .concat();
+        delete.extend(self.pods.iter().map(String::as_str));
+        self.kubectl(session, &delete).await.map(drop)
+    }
+
+    pub(super) async fn start(&self, session: &Session<'_>) -> Result<()> {
+        let replicas = format!("--replicas={}", self.replicas);
+        self.kubectl(session, &["scale", &replicas, "--", &self.object])
+            .await?;
+        note(&format!(
+            "{} has its {} replicas",
+            self.object, self.replicas
+        ));
+        Ok(())
+    }
+
+    async fn kubectl(&self, session: &Session<'_>, args: &[&str]) -> Result<String> {
+        let namespace = self
+            .namespace
+            .as_deref()
+            .unwrap_or(session.objects.namespace);
+        let context = self.context.iter().map(|name| format!("--context={name}"));
+        let flags = session.cluster_flags().into_iter().chain(context);
+        kubectl(
+            session,
+            flags.chain([format!("--namespace={namespace}")]),
+            args,
+        )
+        .await
+    }
+}
+
+fn refuse_data_loss(object: &Value) -> Result<()> {
+    let spec = &object["spec"];
+    ensure!(
+        spec["persistentVolumeClaimRetentionPolicy"]["whenScaled"] != "Delete",
+        "set its persistentVolumeClaimRetentionPolicy.whenScaled to Retain first"
+    );
+    let pod = &spec["template"]["spec"];
+    let lasts = |mount: &Value| {
+        let is_named = |name: &Value| *name == mount["name"];
+        let mut claims = items(&spec["volumeClaimTemplates"]);
+        let mut volumes = items(&pod["volumes"]).filter(|it| is_named(&it["name"]));
+        claims.any(|it| is_named(&it["metadata"]["name"]))
+            || volumes
+                .any(|it| it["persistentVolumeClaim"].is_object() || it["hostPath"].is_object())
+    };
+    let named = items(&pod["containers"]).find_map(|it| Some((it, data_dir(it)?)));
+    let is_kept = if let Some((container, dir)) = named {
+        let path = |mount: &Value| PathBuf::from(mount["mountPath"].as_str().unwrap_or("?"));
+        let covering = items(&container["volumeMounts"]).filter(|it| dir.starts_with(path(it)));
+        covering.max_by_key(|it| path(it)).is_some_and(lasts)
+    } else {
+        let has_scratch = items(&pod["volumes"]).any(|it| it["emptyDir"].is_object());
+        let mut mounts = items(&pod["containers"]).flat_map(|it| items(&it["volumeMounts"]));
+        !has_scratch && mounts.any(lasts)
+    };
+    ensure!(
+        pod.is_null() || is_kept,
+        "its --data-dir is not known to be on a persistent volume; if you accept that, cut over \
+         without --stop, and scale it down yourself once the source refuses writes"
+    );
+    Ok(())
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+/// From the container's flags, which may be in a shell script, or from its variables.
+fn data_dir(container: &Value) -> Option<PathBuf> {
+    let line = items(&container["command"]).chain(items(&container["args"]));
+    let words = line
+        .filter_map(Value::as_str)
+        .flat_map(|it| it.split([' ', '\n', '=', '"', '\'']));
+    let flag = words
+        .skip_while(|it| *it != "--data-dir")
+        .skip(1)
+        .find(|it| !it.is_empty());
+    let variable = items(&container["env"]).find(|it| it["name"] == "ETCD_DATA_DIR");
+    let dir = flag.or_else(|| variable?["value"].as_str())?;
+    dir.starts_with('/').then(|| dir.into())
+}
+
+/// An ordered StatefulSet creates its second pod only when the first is ready.
+fn starts_under_the_fence(spec: &Value) -> bool {
+    let mut probes = items(&spec["template"]["spec"]["containers"]).map(|it| &it["readinessProbe"]);
+    spec["replicas"] == 1
+        || spec["podManagementPolicy"] == "Parallel"
+        || probes.all(|it| it.is_null() || it["tcpSocket"].is_object())
+}
+
+/// Fails unless the Service would lead to the new members' client port, and may be changed.
+pub(super) async fn check_service(session: &Session<'_>, name: &str, store: &Store) -> Result<()> {
+    let service = json!(session.existing::<Service>(name).await?);
+    let mut ports = service["spec"]["ports"].as_array().into_iter().flatten();
+    ensure!(
+        ports.any(|port| port["targetPort"] == CLIENT_PORT || port["targetPort"] == "client"),
+        "Service {name} has no targetPort {CLIENT_PORT} or client, where the new members listen"
+    );
+    let tls = store.object.spec.tls.as_ref();
+    if tls.is_none() {
+        note(&format!(
+            "warning: {} has an authority of its own, which the clients of Service {name} must trust",
+            store.name
+        ));
+    }
+    patch_service(session, name, &store.name, &["--dry-run=server"]).await
+}
+
+pub(super) async fn move_service(session: &Session<'_>, name: &str, store: &str) -> Result<()> {
+    patch_service(session, name, store, &[]).await?;
+    note(&format!("Service {name} selects the members of {store}"));
+    Ok(())
+}
+
+async fn patch_service(
+    session: &Session<'_>,
+    name: &str,
+    store: &str,
+    flags: &[&str],
+) -> Result<()> {
+    let selector = serving_selector(store);
+    let patch = json!([{ "op": "add", "path": "/spec/selector", "value": selector }]);
+    let (patch, object) = (format!("--patch={patch}"), format!("service/{name}"));
+    let args = [&["patch", "--type=json", &patch], flags, &["--", &object]].concat();
+    let namespace = format!("--namespace={}", session.objects.namespace);
+    let place = session.cluster_flags().into_iter().chain([namespace]);
+    kubectl(session, place, &args).await.map(drop)
+}
+
+async fn kubectl(
+    session: &Session<'_>,
+    place: impl Iterator<Item = String>,
+    args: &[&str],
+) -> Result<String> {
+    let mut command = Command::new(session.kubectl);
+    command
+        .args(place)
+        .args(args)
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
+    let output = command.output().await.context("cannot run kubectl")?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(
+        output.status.success(),
+        "kubectl {}: {}",
+        args[0],
+        stderr.trim()
+    );
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A claim at /data, and scratch space at /data/tmp.
+    fn spec(mut container: Value) -> Value {
+        container["volumeMounts"] = json!([
+            { "name": "data", "mountPath": "/data" },
+            { "name": "tmp", "mountPath": "/data/tmp/" },
+        ]);
+        let volumes = json!([{ "name": "tmp", "emptyDir": {} }]);
+        json!({
+            "template": { "spec": { "containers": [container], "volumes": volumes } },
+            "volumeClaimTemplates": [{ "metadata": { "name": "data" } }],
+        })
+    }
+
+    #[test]
+    fn a_workload_is_stopped_only_if_its_data_outlives_its_pods() {
+        let is_safe = |spec: &Value| refuse_data_loss(&json!({ "spec": spec })).is_ok();
+        let variable = json!([{ "name": "ETCD_DATA_DIR", "value": "/data" }]);
+        for (container, expected) in [
+            (json!({ "args": ["--data-dir=/data/etcd"] }), true),
+            (
+                json!({ "command": ["sh", "-c", "etcd --data-dir '/data'"] }),
+                true,
+            ),
+            (json!({ "env": variable }), true),
+            (json!({ "args": ["--data-dir", "/data/tmp/etcd"] }), false),
+            (json!({ "args": ["--data-dir=/database"] }), false),
+            (json!({}), false),
+        ] {
+            assert_eq!(is_safe(&spec(container.clone())), expected, "{container}");
+        }
+        let mut unknown = spec(json!({}));
+        unknown["template"]["spec"]["volumes"] = json!([]);
+        assert!(is_safe(&unknown) && is_safe(&json!({ "storage": {} })));
+        unknown["persistentVolumeClaimRetentionPolicy"] = json!({ "whenScaled": "Delete" });
+        assert!(!is_safe(&unknown));
+    }
+
+    #[test]
+    fn an_ordered_set_with_a_health_probe_would_not_start_again() {
+        let mut probed = spec(json!({ "readinessProbe": { "httpGet": {} } }));
+        assert!(starts_under_the_fence(&spec(json!({}))) && !starts_under_the_fence(&probed));
+        probed["podManagementPolicy"] = json!("Parallel");
+        assert!(starts_under_the_fence(&probed));
+    }
+}
