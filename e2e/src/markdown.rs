@@ -41,6 +41,14 @@ fn sections(text: &str) -> &str {
     text.find("\n## ").map_or("", |start| &text[start..])
 }
 
+/// The one block of shell commands on a page that contains `part`.
+pub fn commands<'a>(page: &'a str, part: &str) -> anyhow::Result<&'a str> {
+    let blocks = page.split("```").filter_map(|it| it.strip_prefix("sh\n"));
+    let blocks: Vec<&str> = blocks.filter(|block| block.contains(part)).collect();
+    anyhow::ensure!(blocks.len() == 1, "{} blocks have {part:?}", blocks.len());
+    Ok(blocks[0])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

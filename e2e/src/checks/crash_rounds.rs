@@ -263,7 +263,7 @@ pub struct Witness {
 pub struct Hash {
     pub revision: i64,
     pub compact_revision: i64,
-    sum: u32,
+    pub sum: u32,
 }
 
 impl Default for Witness {

@@ -121,7 +121,10 @@ impl Machine {
 
     pub fn kubeadm(&self, arguments: &[&str]) -> Result<String> {
         // Without systemctl on its PATH, kubeadm leaves starting the kubelet to the node.
-        let path = format!("PATH={}", self.programs.display());
+        // An upgrade needs cp.
+        self.node
+            .run(&["install", "-D", "/usr/bin/cp", "/etc/bin/cp"])?;
+        let path = format!("PATH={}:/etc/bin", self.programs.display());
         self.node
             .run(&[&["env", "-i", &path, "kubeadm"], arguments].concat())
     }

@@ -18,3 +18,4 @@ pub mod provisioner;
 pub mod registry;
 pub mod s3;
 pub mod sample;
+pub mod traffic;

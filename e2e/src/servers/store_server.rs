@@ -31,6 +31,16 @@ impl Program {
         })
     }
 
+    /// Real etcd of the release `3.5` or `3.6`, which is built at its first use.
+    pub fn earlier_etcd(release: &str) -> Result<Self> {
+        let tool = format!("etcd-{release}");
+        tools::ensure(&[&tool], &crate::progress::Progress::new())?;
+        Ok(Self {
+            name: "etcd".to_owned(),
+            path: tools::path(&tool)?,
+        })
+    }
+
     /// The server under test, or real etcd with `BALLAST_STORE=etcd`, which validates the suite
     /// itself.
     pub fn chosen() -> Result<Self> {

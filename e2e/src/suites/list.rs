@@ -199,6 +199,7 @@ pub(super) const SUITES: &[Suite] = {
     suite(Long, "install_arm64", Install, 3_600, Tests("install/arm64")),
     long("migration_long", Kube, 1_800, "kube/migration"),
     suite(Long, "kube_kubeadm", Kube, 900, Tests("kube/kubeadm")),
+    suite(Long, "kubeadm_move", Kube, 1_800, Tests("kube/kubeadm_move")),
     long("kube_undelete_long", Kube, 600, "kube/undelete"),
     suite(Long, "kamaji_tenant", Kube, 600, Tests("kube/kamaji_tenant")),
     suite(Long, "kube_small_members", Kube, 900, Tests("kube/small_members")),
@@ -208,6 +209,10 @@ pub(super) const SUITES: &[Suite] = {
     Suite {
         environment: &[("BALLAST_STEPS", "archive"), ("BALLAST_E2E_IPV6", "1")],
         ..suite(Long, "operator_ipv6", Kube, 900, Tests("operator/scenarios"))
+    },
+    Suite {
+        environment: &[("BALLAST_STEPS", "move")],
+        ..suite(Long, "operator_move", Kube, 1_500, Tests("operator/scenarios"))
     },
     suite(Long, "soak", Kube, 4_500, Make("soak")),
     suite(Long, "k8s-conformance", Kube, 5_400, Subcommand("k8s-conformance --again --jobs 4")),

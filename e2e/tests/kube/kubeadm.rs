@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::host::{paths, tools};
-use ballast_e2e::images;
 use ballast_e2e::kubernetes::cluster::Guard;
 use ballast_e2e::kubernetes::kubeadm::Machine;
 use ballast_e2e::progress::Progress;
 use ballast_e2e::servers::buckets::BucketServer;
 use ballast_e2e::wait::{self, TIMEOUT, wait_for_blocking};
+use ballast_e2e::{images, markdown};
 use ballast_packaging::etcd_image::{self, REGISTRY};
 use serde_json::{Value, json};
 
@@ -25,6 +25,11 @@ const ETCDCTL: &str = "etcdctl --cacert=/etc/kubernetes/pki/etcd/ca.crt \
     --cert=/etc/kubernetes/pki/etcd/peer.crt --key=/etc/kubernetes/pki/etcd/peer.key";
 
 fn init(machine: &Machine) -> Result<String> {
+    init_with(machine, REGISTRY, &etcd_image::tag())
+}
+
+/// Creates a control plane whose store runs the image `REPOSITORY/etcd:TAG`.
+pub(crate) fn init_with(machine: &Machine, repository: &str, tag: &str) -> Result<String> {
     let init = json!({
         "apiVersion": API_VERSION,
         "kind": "InitConfiguration",
@@ -36,7 +41,7 @@ fn init(machine: &Machine) -> Result<String> {
     let cluster = json!({
         "apiVersion": API_VERSION,
         "kind": "ClusterConfiguration",
-        "etcd": { "local": { "imageRepository": REGISTRY, "imageTag": etcd_image::tag() } },
+        "etcd": { "local": { "imageRepository": repository, "imageTag": tag } },
         "kubernetesVersion": machine.version,
         "imageRepository": REGISTRY,
         "controlPlaneEndpoint": format!("{}:6443", machine.address),
@@ -49,7 +54,7 @@ fn init(machine: &Machine) -> Result<String> {
     machine.kubeadm(&["init", "--upload-certs", &config])
 }
 
-fn join(machine: &Machine, first: &Machine) -> Result<String> {
+pub(crate) fn join(machine: &Machine, first: &Machine) -> Result<String> {
     let join = json!({
         "apiVersion": API_VERSION,
         "kind": "JoinConfiguration",
@@ -67,7 +72,7 @@ fn join(machine: &Machine, first: &Machine) -> Result<String> {
     machine.kubeadm(&["join", &machine.config(&[join])?])
 }
 
-fn kubectl(machine: &Machine, arguments: &str) -> Result<String> {
+pub(crate) fn kubectl(machine: &Machine, arguments: &str) -> Result<String> {
     machine.kubectl(&arguments.split(' ').collect::<Vec<_>>())
 }
 
@@ -136,10 +141,9 @@ fn kubeadm_creates_a_control_plane_and_joins_and_removes_a_second_member() -> Re
 /// test instead.
 fn run_from_page(machine: &Machine, part: &str, variables: &[(&str, String)]) -> Result<String> {
     let page = fs::read_to_string(paths::repository().join("docs/kubernetes/kubeadm.md"))?;
-    let blocks = page.split("```").filter_map(|it| it.strip_prefix("sh\n"));
-    let blocks: Vec<&str> = blocks.filter(|block| block.contains(part)).collect();
-    ensure!(blocks.len() == 1, "{} blocks have {part:?}", blocks.len());
-    let lines = blocks[0].lines().filter(|it| !it.starts_with("export "));
+    let lines = markdown::commands(&page, part)?
+        .lines()
+        .filter(|it| !it.starts_with("export "));
     let script = lines.collect::<Vec<_>>().join("\n");
     let age = tools::prebuilt::age()?;
     let path = format!("PATH={}:/usr/sbin:/usr/bin", age.display());

@@ -6,6 +6,7 @@ mod fields;
 mod history;
 mod kamaji_tenant;
 mod kubeadm;
+mod kubeadm_move;
 mod leader_kill;
 mod migration;
 mod objects;

@@ -58,6 +58,7 @@ const fn s3() -> Tool {
     }
 }
 
+const ETCD_PACKAGE: &str = "go.etcd.io/etcd/server/v3";
 const ETCDCTL: (&str, &str) = ("etcdctl", "go.etcd.io/etcd/etcdctl/v3");
 
 /// In build order: the small tools compile while the sources of the large ones download.
@@ -71,11 +72,13 @@ const TOOLS: &[Tool] = &[
         "etcd",
         "etcd",
         &[
-            ("etcd", "go.etcd.io/etcd/server/v3"),
+            ("etcd", ETCD_PACKAGE),
             ETCDCTL,
             ("etcdutl", "go.etcd.io/etcd/etcdutl/v3"),
         ],
     ),
+    tool("etcd-3.5", "etcd35", &[("etcd-3.5", ETCD_PACKAGE)]),
+    tool("etcd-3.6", "etcd36", &[("etcd-3.6", ETCD_PACKAGE)]),
     tool("coredns", "kubernetes", &[("coredns", "./coredns")]),
     Tool {
         aliases: &[

@@ -97,7 +97,7 @@ async fn a_control_plane_moves_in_and_out_with_equal_hashes_and_growing_revision
 }
 
 /// Writes every key once, with values that do not compress. Returns the last revision.
-async fn overwrite(client: &Client, megabytes: usize, seed: u64) -> Result<i64> {
+pub(super) async fn overwrite(client: &Client, megabytes: usize, seed: u64) -> Result<i64> {
     let mut noise = vec![0_u8; VALUE_BYTES * KEYS_PER_TXN];
     StdRng::seed_from_u64(seed).fill(&mut noise[..]);
     let noise = &Bytes::from(noise);

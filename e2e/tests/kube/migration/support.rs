@@ -15,6 +15,8 @@ use ballast_testkit::process::ServerProcess;
 use bytes::Bytes;
 
 pub(crate) const ROOT: &str = "--user=root:secret";
+/// What a cut-over prints when it begins to wait.
+pub(crate) const STOP_NOW: &str = "stop all its members now";
 
 /// A command of the binary under test. `line` is split at spaces.
 pub(crate) fn ballast(line: &str) -> Command {

@@ -14,6 +14,7 @@ mod hundred;
 mod in_place;
 mod load;
 pub(crate) mod members;
+mod moves;
 mod plugin;
 mod rights;
 mod situations;
@@ -185,6 +186,14 @@ const SCENARIOS: &[Scenario] = &[
         name: "rollbacks",
         create: |_| Ok(()),
         steps: &[("three-rollbacks", in_place::roll_back_tenant)],
+        load: false,
+        operator: Operator::Exclusive,
+        long_only: true,
+    },
+    Scenario {
+        name: "move",
+        create: |_| Ok(()),
+        steps: &[("in-on-and-back", moves::in_on_and_back)],
         load: false,
         operator: Operator::Exclusive,
         long_only: true,
