@@ -13,7 +13,7 @@ use ballast_storage::space;
 
 use super::fence::Fence;
 use super::survey::{self, Survey};
-use super::{Options, Report, Stop};
+use super::{Options, Report};
 use crate::client::{Connection, Endpoints};
 
 /// Room for the first segments of the new member's log, in Ballast or in etcd.
@@ -83,9 +83,7 @@ impl Plan {
             let place = answer.map_or("no endpoint".to_owned(), |it| it.url.to_string());
             self.rows.push(("member", format!("{name} at {place}")));
         }
-        if options.stop != Stop::Unchecked {
-            self.refuse(survey.cover(&members, &options.stopped));
-        }
+        self.refuse(survey.cover(&members, &options.stopped));
         let alarms: Vec<_> = status.errors.iter().map(|it| it.trim()).collect();
         let alarms = Some(alarms.join(", ")).filter(|all| !all.is_empty());
         self.rows.push(("alarms", alarms.unwrap_or("none".into())));
