@@ -1,41 +1,46 @@
-//! Measures put and get latency during compaction and defragmentation of a large store.
+//! Compares put and get latency with etcd's, while a large store compacts and defragments.
 //!
 //! ```text
-//! each round: overwrite the keys 1.5 times | quiet | compaction | idle
-//!                                          | quiet | defragmentation | idle
-//! at the end: compact and defragment without load, also on etcd, and compare the file sizes
+//! each round, each store: overwrite the keys 1.5 times | quiet | compaction | defragmentation
+//! at the end: compact and defragment without load, and compare the file sizes
 //! ```
 //!
-//! Promises: latencies count from when a request was due. Each run under maintenance is compared
-//! with the quiet run just before it, or with the median of all quiet runs if that is lower.
-//! `control.rs` decides which stalls are left out of that comparison.
-//!
-//! Not here: ratios to etcd under the same load (`kube.rs`).
+//! Promises: latencies count from when a request was due. The stores take turns, and each starts
+//! once the disk has settled.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::host::tools;
 use ballast_e2e::load::requests::{NO_AUTO_DEFRAG, compact, current_revision, defragment, fill};
-use ballast_e2e::load::{Load, Measured, load_during, milliseconds, quantile};
+use ballast_e2e::load::{Load, Measured, load_during, milliseconds};
 use ballast_e2e::markdown::wrap;
 use ballast_e2e::progress::{Progress, say};
 use ballast_e2e::servers::store_server::{Program, StoreServer};
+use clap::value_parser;
 
-use crate::control::{self, Span};
-use crate::cost::{Cost, MIB, database_bytes, settle};
-use crate::table::{bold_if, figure, render, rounds_passed};
-use crate::{machine, page};
+use crate::cost::{database_mib, settle};
+use crate::table::{Metric, Results, Samples, Table, figure};
+use crate::{machine, page, page_cache};
 
 const PREFIX: &str = "/registry/pods/ns/";
-const COMPACTION: &str = "compaction";
-const DEFRAGMENTATION: &str = "defragmentation";
 const LOAD_INTERVAL: Duration = Duration::from_millis(1);
 /// Large enough for the default run, including the defragmented copy.
 const QUOTA: &str = "--quota-backend-bytes=17179869184";
-/// The run fails if the database exceeds etcd's by more than this factor.
-const FILE_RATIO_MAX: f64 = 1.1;
+
+/// The workloads of each phase: its puts, and its gets.
+const QUIET: [&str; 2] = ["quiet: puts", "quiet: gets"];
+const COMPACTION: [&str; 2] = ["compaction: puts", "compaction: gets"];
+const DEFRAGMENTATION: [&str; 2] = ["defragmentation: puts", "defragmentation: gets"];
+const DATABASE: &str = "database";
+
+/// The highest ratios to etcd that pass.
+const BOUNDS: [(&str, Metric, f64); 3] = [
+    (COMPACTION[0], Metric::P999, 0.5),
+    (DEFRAGMENTATION[0], Metric::P999, 0.1),
+    (DATABASE, Metric::Defragmented, 1.1),
+];
 
 /// Arguments of `ballast-bench latency`.
 #[derive(Debug, clap::Args)]
@@ -44,18 +49,18 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 1_000_000)]
     keys: u64,
     /// Number of rounds, each with one compaction and one defragmentation.
-    #[arg(long, default_value_t = 3)]
-    pairs: usize,
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u64).range(1..))]
+    pairs: u64,
     /// Seconds of a quiet run.
-    #[arg(long, default_value_t = 20)]
+    #[arg(long, default_value_t = 10)]
     quiet: u64,
-    /// Milliseconds by which p99.9 may rise.
-    #[arg(long, default_value_t = 10.0)]
-    rise: f64,
-    /// Skip the comparison with etcd's database size.
+    /// Also fail if p99.9 rises by more than this many milliseconds over the quiet run.
+    #[arg(long)]
+    rise: Option<f64>,
+    /// Run only the server under test.
     #[arg(long)]
     without_etcd: bool,
-    /// Write the results to this Markdown page, even if they miss a limit.
+    /// Write the results to this Markdown page, even if they miss a bound.
     #[arg(long)]
     write: Option<PathBuf>,
     /// An extra flag for the server under test; may be repeated.
@@ -63,282 +68,195 @@ pub(crate) struct Args {
     flag: Vec<String>,
 }
 
-/// A run under maintenance and the quiet run before it, each with puts and gets.
-struct Pair {
-    round: usize,
-    work: &'static str,
-    took: Duration,
-    quiet: [Measured; 2],
-    disturbed: [Measured; 2],
-    stalls: Stalls,
-}
-
-/// The control's stalls.
-struct Stalls {
-    /// All of these are left out of the quiet run, so that none makes the comparison easier.
-    quiet: Vec<Span>,
-    disturbed: Vec<Span>,
-    /// Beside the idle server, in as much time as the disturbed run took.
-    idle: Vec<Span>,
-    /// Those of the disturbed run that are left out.
-    excused: Vec<Span>,
-}
-
-impl Pair {
-    /// Each kind of request with its disturbed results, and its baseline and its disturbed
-    /// p99.9 without the machine's stalls.
-    fn requests(&self, all: &[Self]) -> [(&str, &Measured, [f64; 2]); 2] {
-        [(0, "put"), (1, "get")].map(|(index, kind)| {
-            let quiet = |pair: &Self| p999(&pair.quiet[index], &pair.stalls.quiet);
-            let baseline = baseline(quiet(self), all.iter().map(quiet).collect());
-            let disturbed = &self.disturbed[index];
-            (
-                kind,
-                disturbed,
-                [baseline, p999(disturbed, &self.stalls.excused)],
-            )
-        })
-    }
-
-    fn violations(&self, all: &[Self], rise_max: f64) -> Vec<String> {
-        let mut violations = Vec::new();
-        for (request, disturbed, [quiet, judged]) in self.requests(all) {
-            let rise = judged - quiet;
-            if rise > rise_max || disturbed.failed > 0 {
-                violations.push(format!(
-                    "round {}, {}: p99.9 of {request}s rose by {rise:.1} ms and {} failed",
-                    self.round, self.work, disturbed.failed
-                ));
-            }
-        }
-        violations
-    }
-}
-
-/// A quiet run's p99.9, but at most the median of all. The backlog after a long stall is not left
-/// out, and such a quiet run would let any rise pass.
-fn baseline(own: f64, mut all: Vec<f64>) -> f64 {
-    all.sort_by(f64::total_cmp);
-    own.min(all[(all.len() - 1) / 2])
-}
-
-/// Runs the rounds. Fails on a failed request, or if p99.9 or the file size exceeds its limit.
+/// Runs the rounds. Fails on a failed request of the server under test, or on a missed bound.
 pub(crate) async fn run(args: &Args) -> Result<()> {
     let program = Program::under_test()?;
-    let setup = machine::describe(&program, &args.flag)?;
+    let mut setup = machine::describe(&program, &args.flag)?;
     let mut flags = vec![QUOTA, NO_AUTO_DEFRAG];
     flags.extend(args.flag.iter().map(String::as_str));
-    let server = StoreServer::start(&program, &flags).await?;
-    fill(&server, PREFIX, 0..args.keys).await?;
-    let mut pairs = Vec::new();
-    for round in 1..=args.pairs {
-        let client = server.client()?;
-        fill(&server, PREFIX, 0..args.keys).await?;
-        fill(&server, PREFIX, 0..args.keys / 2).await?;
-        let revision = current_revision(&client).await?;
-        let compaction = compact(client.clone(), revision);
-        pairs.push(pair(round, COMPACTION, args, &server, compaction).await?);
-        let defragmentation = defragment(client);
-        pairs.push(pair(round, DEFRAGMENTATION, args, &server, defragmentation).await?);
-        let cost = Cost::of(server.pid()?)?;
-        say(&format!(
-            "memory {:.0} MiB, anonymous {:.0} MiB, peak {:.0} MiB",
-            cost.rss as f64 / MIB,
-            cost.anonymous as f64 / MIB,
-            cost.rss_peak as f64 / MIB
-        ));
-    }
-    let mut text = results(&pairs, args.rise);
-    let violations = pairs
-        .iter()
-        .flat_map(|pair| pair.violations(&pairs, args.rise));
-    let mut violations: Vec<String> = violations.collect();
-    let ours = settled_file(&server).await?;
-    drop(server);
+    let mut servers = [None, Some(StoreServer::start(&program, &flags).await?)];
     if !args.without_etcd {
         tools::ensure(&["etcd"], &Progress::new())?;
-        let etcd = StoreServer::start(&Program::etcd()?, &[QUOTA]).await?;
-        fill(&etcd, PREFIX, 0..args.keys).await?;
-        let theirs = settled_file(&etcd).await?;
-        let ratio = ours as f64 / theirs as f64;
-        if ratio > FILE_RATIO_MAX {
-            violations.push(format!(
-                "the database exceeds {FILE_RATIO_MAX} times etcd's"
-            ));
-        }
-        let [ours, theirs] = [ours, theirs].map(|bytes| figure(bytes as f64 / MIB));
-        text += &wrap(&format!(
-            "\nAfter a final compaction and defragmentation the database takes {ours} MiB, \
-             {ratio:.2} times etcd's {theirs} MiB for the same data.\n"
-        ));
+        let etcd = Program::etcd()?;
+        setup = format!("etcd {} and {setup}", machine::etcd_version(&etcd)?);
+        servers[0] = Some(StoreServer::start(&etcd, &[QUOTA]).await?);
     }
-    say(&text);
+    let mut table = Table::default();
+    for round in 1..=args.pairs {
+        let mut results = [Results::new(), Results::new()];
+        for ((name, server), results) in ["etcd", "Ballast"].iter().zip(&servers).zip(&mut results)
+        {
+            let Some(server) = server else { continue };
+            say(&format!("round {round}, {name}:"));
+            let measured = Box::pin(measure_round(round, args, server)).await;
+            *results = measured.with_context(|| format!("round {round}, {name}"))?;
+            for (workload, samples) in &*results {
+                say(&format!("    {workload}: {samples}"));
+            }
+        }
+        table.rounds.push(results);
+    }
+    let misses = misses(&table, args.rise);
     let page = args.write.as_deref();
-    let conditions = wrap(&format!(
-        "On {} keys. Bold figures are over the bound of {} ms.{}\n\n",
+    let verdict = match misses.as_slice() {
+        [] => "No bound is missed.".to_owned(),
+        misses => format!("**Missed:** {}.", misses.join("; ")),
+    };
+    let text = wrap(&format!(
+        "On {} keys, in {} rounds.{} {verdict}\n\n",
         figure(args.keys as f64),
-        args.rise,
+        args.pairs,
         page::conditions(page, &setup)
-    ));
-    page::write(page, "Results under maintenance", &(conditions + &text))?;
-    ensure!(violations.is_empty(), "{}", violations.join("; "));
+    )) + &table.markdown("etcd");
+    say(&text);
+    page::write(page, "Results under maintenance", &text)?;
+    ensure!(misses.is_empty(), "{}", misses.join("; "));
     Ok(())
 }
 
-async fn pair(
-    round: usize,
-    work: &'static str,
-    args: &Args,
-    server: &StoreServer,
-    operation: impl Future<Output = Result<()>>,
-) -> Result<Pair> {
-    let load = Load {
-        prefix: PREFIX,
-        keys: args.keys,
-        period: LOAD_INTERVAL,
-    };
-    let pause = async |time| {
-        tokio::time::sleep(time).await;
+async fn measure_round(round: u64, args: &Args, server: &StoreServer) -> Result<Results> {
+    if round == 1 {
+        fill(server, PREFIX, 0..args.keys).await?;
+    }
+    fill(server, PREFIX, 0..args.keys).await?;
+    fill(server, PREFIX, 0..args.keys / 2).await?;
+    let client = server.client()?;
+    let revision = current_revision(&client).await?;
+
+    let cached = page_cache::lock(&[server.data_dir()]).await;
+    let pause = async {
+        tokio::time::sleep(Duration::from_secs(args.quiet)).await;
         Ok(())
     };
-    let (folder, clients) = (server.folder(), &[server.client()?, server.client()?]);
-    for client in clients {
+    let (quiet, _) = under_load(server, args.keys, pause).await?;
+    let compaction = under_load(server, args.keys, compact(client.clone(), revision)).await?;
+    // A defragmentation replaces the file, and the lock would hold on to the old one.
+    drop(cached);
+    let defragmentation = under_load(server, args.keys, defragment(client.clone())).await?;
+
+    let mut results: Results = QUIET.into_iter().zip(quiet.each_ref().map(tail)).collect();
+    for (names, (measured, took)) in [(COMPACTION, compaction), (DEFRAGMENTATION, defragmentation)]
+    {
+        let [mut puts, gets] = [0, 1].map(|kind| {
+            let mut samples = tail(&measured[kind]);
+            samples.set(Metric::TailRise, p999(&measured[kind]) - p999(&quiet[kind]));
+            samples.set(Metric::Max, milliseconds(measured[kind].max()));
+            samples
+        });
+        puts.set(Metric::Seconds, took.as_secs_f64());
+        results.extend(names.into_iter().zip([puts, gets]));
+    }
+    if round == args.pairs {
+        compact(client.clone(), current_revision(&client).await?).await?;
+        defragment(client).await?;
+        let size = Samples::of(Metric::Defragmented, database_mib(server)?);
+        results.push((DATABASE, size));
+    }
+    Ok(results)
+}
+
+/// Returns the puts and the gets that were due while `work` ran, and its duration.
+async fn under_load(
+    server: &StoreServer,
+    keys: u64,
+    work: impl Future<Output = Result<()>>,
+) -> Result<([Measured; 2], Duration)> {
+    let load = Load {
+        prefix: PREFIX,
+        keys,
+        period: LOAD_INTERVAL,
+    };
+    let clients = [server.client()?, server.client()?];
+    for client in &clients {
         // Connect before the measurement starts.
         client.check_health().await?;
     }
     settle(server).await?;
-    rustix::fs::syncfs(std::fs::File::open(folder)?)?;
-    let quiet = Box::pin(load_during(
-        clients,
-        load,
-        pause(Duration::from_secs(args.quiet)),
-    ));
-    let ((quiet, _), quiet_stalls) = control::beside(folder, quiet).await?;
-    let disturbed = Box::pin(load_during(clients, load, operation));
-    let ((disturbed, took), stalls) = control::beside(folder, disturbed).await?;
-    settle(server).await?;
-    let ((), idle) = control::beside(folder, pause(disturbed[0].elapsed)).await?;
-    let requests = [&disturbed[0].requests[..], &disturbed[1].requests].concat();
-    let pair = Pair {
-        round,
-        work,
-        took,
-        quiet,
-        disturbed,
-        stalls: Stalls {
-            excused: control::excused(&stalls, &requests, idle.len()),
-            quiet: quiet_stalls,
-            disturbed: stalls,
-            idle,
-        },
-    };
-    say(&details(&pair));
-    Ok(pair)
+    rustix::fs::syncfs(std::fs::File::open(server.folder())?)?;
+    Box::pin(load_during(&clients, load, work)).await
 }
 
-/// Compacts and defragments, then returns the database's allocated bytes.
-async fn settled_file(server: &StoreServer) -> Result<u64> {
-    let client = server.client()?;
-    compact(client.clone(), current_revision(&client).await?).await?;
-    defragment(client).await?;
-    database_bytes(&server.data_dir())
+fn p999(measured: &Measured) -> f64 {
+    milliseconds(measured.quantile(0.999))
 }
 
-/// The p99.9 in milliseconds, without the requests that met one of these stalls.
-fn p999(measured: &Measured, stalls: &[Span]) -> f64 {
-    milliseconds(quantile(
-        &control::latencies_outside(&measured.requests, stalls),
-        0.999,
-    ))
-}
-
-/// The results as the page shows them.
-fn results(pairs: &[Pair], rise_max: f64) -> String {
-    let passed = [COMPACTION, DEFRAGMENTATION].map(|work| {
-        let rounds = pairs.iter().filter(|pair| pair.work == work);
-        let passed = rounds.map(|pair| pair.violations(pairs, rise_max).is_empty());
-        [work.to_owned(), rounds_passed(passed)]
-    });
-    let header = [
-        "round",
-        "operation",
-        "duration (s)",
-        "rise of p99.9 (ms): puts",
-        "gets",
-        "the control's stalls: during the operation",
-        "idle",
-    ];
-    let rounds = pairs.iter().map(|pair| {
-        let [puts, gets] = pair.requests(pairs).map(|(_, _, [quiet, judged])| {
-            bold_if(judged - quiet > rise_max, format!("{:.1}", judged - quiet))
-        });
-        [
-            pair.round.to_string(),
-            pair.work.to_owned(),
-            figure(pair.took.as_secs_f64()),
-            puts,
-            gets,
-            describe(&pair.stalls.disturbed),
-            describe(&pair.stalls.idle),
-        ]
-    });
-    let disturbed = || pairs.iter().flat_map(|pair| &pair.disturbed);
-    let slowest = disturbed().map(Measured::max).max().unwrap_or_default();
-    format!(
-        "{}\n{}\nFailed requests: {}. The slowest request took {} ms.\n",
-        render(["operation", "rounds passed"], passed),
-        render(header, rounds),
-        disturbed().map(|measured| measured.failed).sum::<usize>(),
-        figure(milliseconds(slowest))
-    )
-}
-
-/// What helps to find the cause of a rise. `max at` is when the slowest request was due.
-fn details(pair: &Pair) -> String {
-    let header = [
-        "request",
-        "quiet p99.9 (ms)",
-        "p99.9",
-        "p99.9 of all",
-        "max of all",
-        "max at (s)",
-    ];
-    let requests = pair.requests(std::slice::from_ref(pair));
-    let rows = requests.map(|(request, disturbed, [quiet, judged])| {
-        [
-            request.to_owned(),
-            figure(quiet),
-            figure(judged),
-            figure(p999(disturbed, &[])),
-            figure(milliseconds(disturbed.max())),
-            figure(disturbed.slowest_at.as_secs_f64()),
-        ]
-    });
-    format!(
-        "Round {}, {}. Stalls in the quiet run: {}. Left out of the operation: {}.\n\n{}",
-        pair.round,
-        pair.work,
-        describe(&pair.stalls.quiet),
-        describe(&pair.stalls.excused),
-        render(header, rows)
-    )
-}
-
-fn describe(stalls: &[Span]) -> String {
-    match stalls.iter().map(control::length).max() {
-        Some(longest) => format!("{}, up to {:.0} ms", stalls.len(), milliseconds(longest)),
-        None => "0".to_owned(),
+/// A failed request has no latency, so the failures stand beside p99.9.
+fn tail(measured: &Measured) -> Samples {
+    let mut samples = Samples::of(Metric::P999, p999(measured));
+    if measured.failed > 0 {
+        samples.set(Metric::Failed, measured.failed as f64);
     }
+    samples
+}
+
+/// What the server under test has missed. Bounds apply to medians, and failures to every round.
+fn misses(table: &Table, rise_max: Option<f64>) -> Vec<String> {
+    let mut misses = Vec::new();
+    for (workload, metric, bound) in BOUNDS {
+        let [etcd, ballast] = table.spreads(workload, metric);
+        let ratio = ballast.median / etcd.median;
+        if ratio > bound {
+            let metric = metric.name();
+            misses.push(format!(
+                "{workload}, {metric} is {ratio:.2} of etcd's, above {bound}"
+            ));
+        }
+    }
+    for workload in [QUIET, COMPACTION, DEFRAGMENTATION].concat() {
+        let [[_, failed], [_, rise]] =
+            [Metric::Failed, Metric::TailRise].map(|metric| table.spreads(workload, metric));
+        if failed.max > 0.0 {
+            misses.push(format!("{workload}, {} failed in a round", failed.max));
+        }
+        if rise_max.is_some_and(|bound| rise.median > bound) {
+            misses.push(format!("{workload}, p99.9 rose by {:.1} ms", rise.median));
+        }
+    }
+    misses
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    /// One round for each pair of etcd's and Ballast's values.
+    fn table(workload: &'static str, metric: Metric, rounds: &[[Option<f64>; 2]]) -> Table {
+        let results = |value: Option<f64>| {
+            Vec::from_iter(value.map(|value| (workload, Samples::of(metric, value))))
+        };
+        Table {
+            rounds: rounds.iter().map(|round| round.map(results)).collect(),
+            together: false,
+        }
+    }
+
     #[test]
-    fn a_disturbed_quiet_run_does_not_raise_the_baseline() {
-        let baselines = [116.0, 8.5].map(|own| baseline(own, vec![116.0, 8.5]));
-        assert!(baselines.iter().all(|&it| it < 9.0), "{baselines:?}");
-        assert!(baseline(5.0, vec![116.0, 8.5, 5.0]) < 6.0);
+    fn the_medians_are_compared_and_one_stall_decides_nothing() {
+        let missed = |ballast: [f64; 3]| {
+            let rounds = ballast.map(|value| [Some(100.0), Some(value)]);
+            misses(&table(COMPACTION[0], Metric::P999, &rounds), None)
+        };
+        assert_eq!(missed([40.0, 900.0, 50.0]), [""; 0]);
+        assert_eq!(
+            missed([40.0, 900.0, 60.0]),
+            ["compaction: puts, p99.9 is 0.60 of etcd's, above 0.5"]
+        );
+    }
+
+    #[test]
+    fn only_failures_of_the_server_under_test_count() {
+        let missed = |round| misses(&table(QUIET[1], Metric::Failed, &[round, [None; 2]]), None);
+        assert_eq!(missed([Some(7.0), None]), [""; 0]);
+        assert_eq!(
+            missed([None, Some(7.0)]),
+            ["quiet: gets, 7 failed in a round"]
+        );
+    }
+
+    #[test]
+    fn a_rise_is_judged_only_on_request() {
+        let table = table(COMPACTION[1], Metric::TailRise, &[[None, Some(12.0)]]);
+        assert_eq!(misses(&table, None), [""; 0]);
+        assert_eq!(misses(&table, Some(10.0)).len(), 1);
     }
 }

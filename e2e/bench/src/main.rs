@@ -7,7 +7,6 @@ mod apiserver;
 mod application;
 mod archive;
 mod compare;
-mod control;
 mod cost;
 mod latency;
 mod machine;
@@ -37,7 +36,7 @@ enum Command {
     BenchNodes(nodes::Args),
     /// Measure what the server and real etcd serve with slow disks, links and name servers.
     BenchSlow(slow::Args),
-    /// Measure request latency during compaction and defragmentation.
+    /// Compare request latency with real etcd's during compaction and defragmentation.
     Latency(latency::Args),
     /// Measure a modest client beside a flood, with and without `--client-share`.
     Shares(shares::Args),

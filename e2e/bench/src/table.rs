@@ -43,7 +43,10 @@ pub(crate) enum Metric {
     P90,
     P99,
     P999,
+    /// The p99.9 during an operation, less the p99.9 before it.
+    TailRise,
     Max,
+    Failed,
     /// CPU time per 1,000 requests.
     Cpu,
     CpuTotal,
@@ -72,7 +75,7 @@ pub(crate) enum Metric {
 }
 
 impl Metric {
-    fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Metric::Throughput => "throughput",
             Metric::Writes => "background writes",
@@ -80,7 +83,9 @@ impl Metric {
             Metric::P90 => "p90",
             Metric::P99 => "p99",
             Metric::P999 => "p99.9",
+            Metric::TailRise => "rise of p99.9",
             Metric::Max => "max",
+            Metric::Failed => "failed",
             Metric::Cpu | Metric::CpuTotal | Metric::CpuShare => "CPU",
             Metric::Switches => "context switches",
             Metric::WakeUps => "wake-ups",
@@ -106,8 +111,10 @@ impl Metric {
             | Metric::P90
             | Metric::P99
             | Metric::P999
+            | Metric::TailRise
             | Metric::Max
             | Metric::Lateness => "ms",
+            Metric::Failed => "requests",
             Metric::CpuShare => "% of a core",
             Metric::Switches => "per write",
             Metric::WriteRate => "MiB/s",
@@ -215,6 +222,13 @@ impl Table {
             }
         }
         render(["workload", "metric", baseline, "Ballast", "ratio"], rows)
+    }
+
+    /// etcd's values and Ballast's of one metric.
+    pub(crate) fn spreads(&self, workload: &str, metric: Metric) -> [Spread; 2] {
+        let found = self.by_workload().into_iter().find(|it| it.0 == workload);
+        let values = found.and_then(|(_, mut metrics)| metrics.remove(&metric));
+        values.unwrap_or_default().map(|values| Spread::of(&values))
     }
 
     /// Groups the values by workload, in the order in which the workloads ran.
