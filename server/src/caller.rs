@@ -14,6 +14,7 @@ use http::{HeaderMap, HeaderValue};
 use tonic::{Request, Status};
 
 use crate::net::account::Account;
+use crate::net::ticks::Ticks;
 
 /// The sender of a request. The default has no credentials. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -22,6 +23,8 @@ pub struct Caller {
     pub address: Option<SocketAddr>,
     /// The memory account of the connection.
     pub account: Account,
+    /// When the connection's watch streams send their periodic progress.
+    pub ticks: Ticks,
     /// The common name of the verified client certificate.
     pub common_name: Option<Arc<str>>,
     pub scope: Scope,

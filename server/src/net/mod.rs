@@ -10,4 +10,5 @@ pub(crate) mod receive;
 pub(crate) mod srv;
 pub(crate) mod status_port;
 pub mod stream;
+pub(crate) mod ticks;
 pub mod url;

@@ -30,6 +30,7 @@ use super::deferred::Deferred;
 use crate::auth::{Access, Epoch, Need, Principal};
 use crate::caller::Caller;
 use crate::net::account::Charge;
+use crate::net::ticks::Ticker;
 use crate::rpc::wire::require_leader;
 use crate::watch::frame::{self, Head};
 use crate::watch::{CreateWatch, Delivery, KeyRange, StreamHandle, WatcherId};
@@ -165,7 +166,7 @@ pub(super) struct Session {
     /// the revision that it must reach.
     due: BTreeSet<u32>,
     due_target: i64,
-    ticker: Option<(Duration, Pin<Box<Sleep>>)>,
+    ticker: Option<Ticker>,
     /// Set if the stream requires a leader.
     leader_lost: Option<BoxFuture<'static, ()>>,
 }
@@ -448,8 +449,7 @@ impl Session {
         );
         if request.progress_notify && self.ticker.is_none() {
             let interval = self.shared.config.progress_interval;
-            let period = interval + interval.mul_f64(0.1 * rand::random::<f64>());
-            self.ticker = Some((period, Box::pin(tokio::time::sleep(period))));
+            self.ticker = Some(self.caller.ticks.join(interval));
         }
         Ok(Head {
             revision,
@@ -550,19 +550,16 @@ impl Session {
     }
 
     fn poll_ticker(&mut self, cx: &mut Context<'_>) {
-        let Some((period, sleep)) = &mut self.ticker else {
+        if !self.ticker.as_mut().is_some_and(|it| it.has_ticked(cx)) {
             return;
-        };
-        while sleep.as_mut().poll(cx).is_ready() {
-            sleep.set(tokio::time::sleep(*period));
-            for (slot, watcher) in &mut self.watchers.slots {
-                if watcher.progress_notify && !watcher.compacted {
-                    // A watcher that received events since the last tick needs no notification.
-                    if watcher.idle {
-                        self.due.insert(*slot);
-                    }
-                    watcher.idle = true;
+        }
+        for (slot, watcher) in &mut self.watchers.slots {
+            if watcher.progress_notify && !watcher.compacted {
+                // A watcher that received events since the last tick needs no notification.
+                if watcher.idle {
+                    self.due.insert(*slot);
                 }
+                watcher.idle = true;
             }
         }
     }
