@@ -43,10 +43,11 @@ const DISPATCH_COMMITS_MAX: usize = 128;
 const DISPATCH_BYTES_MAX: usize = 1 << 20;
 /// Matches after which the dispatcher releases `core` (about a millisecond).
 const DISPATCH_MATCHES_MAX: usize = 32 << 10;
-/// The most that apply dispatches itself: commits, their bytes with the previous values, and events
-/// times watchers.
+/// The most that apply dispatches itself: commits, their bytes with the previous values, their
+/// events, and the watchers that those match.
 const INLINE_COMMITS_MAX: usize = 4;
 const INLINE_BYTES_MAX: usize = 64 << 10;
+const INLINE_EVENTS_MAX: usize = 256;
 const INLINE_MATCHES_MAX: usize = 1024;
 
 /// A validated request to create a watcher.
@@ -334,8 +335,18 @@ impl Hub {
         let commits = self.ring.lock().ring.commits_from(from, most, usize::MAX)?;
         let events = commits.iter().flat_map(|commit| commit.events.iter());
         let count: usize = commits.iter().map(|commit| commit.events.len()).sum();
-        if commits.len() > INLINE_COMMITS_MAX || count * core.set.len() > INLINE_MATCHES_MAX {
+        if commits.len() > INLINE_COMMITS_MAX || count > INLINE_EVENTS_MAX {
             return None;
+        }
+        // Watchers of other keys cost nothing, however many there are.
+        if count * core.set.len() > INLINE_MATCHES_MAX {
+            let mut matches = 0;
+            for event in events.clone() {
+                core.set.visit(&event.kv.key, |_| matches += 1);
+                if matches > INLINE_MATCHES_MAX {
+                    return None;
+                }
+            }
         }
         let (view, prevs) = (self.store.view(), events.filter_map(|event| event.prev));
         let prev_bytes = prevs
