@@ -1,7 +1,7 @@
 //! Caches current values, recent events, and recent key creations and deletions.
 //!
 //! Records never change, so a cache keyed by revision needs no invalidation. It holds each key's
-//! current record. The one before it stays for prev_kv only while its successor is a recent event,
+//! current record. The one before it stays for prev_kv only until a few more have been replaced,
 //! so history that nobody reads takes no memory.
 //!
 //! The cache is small, and grows only by the reads that miss it. So a store that is mostly written,
@@ -24,8 +24,13 @@ use crate::revision::Revision;
 const RECORD_OVERHEAD_BYTES: usize = 192;
 /// The cache's size without reads. It serves the `prev_kv` of keys that change often.
 const CACHE_BYTES_MIN: u64 = 8 << 20;
+/// The share of the cache that records keep for as long as no other has been read twice. The rest
+/// holds the newest ones. With quick_cache's own 97%, a write would be gone before its successor.
+const KEPT_SHARE: f64 = 0.5;
+/// The replaced records that stay, for watchers that have not had their events yet.
+const REPLACED_BYTES_MAX: usize = 1 << 20;
 /// Few enough that each has room for a large value, also on a machine with many cores.
-const CACHE_SHARDS: usize = 4;
+const CACHE_SHARDS: usize = 2;
 /// The cache is resized in steps of this size, because that locks all its shards.
 const CACHE_STEP_BYTES: u64 = 1 << 20;
 /// A missed read enlarges the cache for about so many calls of [`Values::age`].
@@ -97,6 +102,15 @@ struct Recent {
     complete_from: i64,
     events: usize,
     bytes: usize,
+    /// For how many of the last transactions the replaced records may be cached, and their size.
+    replacing: usize,
+    replaced_bytes: usize,
+}
+
+fn replaced_bytes(events: &[Event]) -> usize {
+    let replacing = events.iter().filter(|event| event.prev.is_some());
+    let sizes = replacing.map(|event| event.prev_bytes as usize + RECORD_OVERHEAD_BYTES);
+    sizes.sum()
 }
 
 impl Values {
@@ -108,6 +122,7 @@ impl Values {
         };
         let options = OptionsBuilder::new()
             .shards(CACHE_SHARDS)
+            .hot_allocation(KEPT_SHARE)
             .estimated_items_capacity((cache_bytes / 1024).clamp(16, 1 << 16) as usize)
             .weight_capacity(size.bytes())
             .build()
@@ -120,6 +135,8 @@ impl Values {
                 complete_from: revision + 1,
                 events: 0,
                 bytes: 0,
+                replacing: 0,
+                replaced_bytes: 0,
             }),
             changes: RwLock::new(Changes {
                 queue: VecDeque::new(),
@@ -159,7 +176,9 @@ impl Values {
         let before = size.bytes();
         change(&mut size);
         if size.bytes() != before {
-            self.cache.set_capacity(size.bytes());
+            // No record fits this least size. From 0, quick_cache would forget `KEPT_SHARE`.
+            self.cache
+                .set_capacity(size.bytes().max(RECORD_OVERHEAD_BYTES as u64));
         }
     }
 
@@ -177,20 +196,34 @@ impl Values {
         self.changes.write().remember(revision, events);
         let bytes = events.iter().map(|event| weight(&event.kv)).sum::<usize>();
         let mut recent = self.recent.write();
+        while recent.replaced_bytes > REPLACED_BYTES_MAX {
+            self.drop_oldest_replaced(&mut recent);
+        }
         recent.txns.push_back((revision, Arc::clone(events)));
+        recent.replacing += 1;
+        recent.replaced_bytes += replaced_bytes(events);
         recent.events += events.len();
         recent.bytes += bytes;
         while recent.events > RECENT_EVENTS_MAX || recent.bytes > RECENT_BYTES_MAX {
+            if recent.replacing == recent.txns.len() {
+                self.drop_oldest_replaced(&mut recent);
+            }
             let Some((revision, events)) = recent.txns.pop_front() else {
                 break;
             };
             recent.events -= events.len();
             recent.bytes -= events.iter().map(|event| weight(&event.kv)).sum::<usize>();
             recent.complete_from = revision + 1;
-            for replaced in events.iter().filter_map(|event| event.prev) {
-                self.cache.remove(&replaced);
-            }
         }
+    }
+
+    fn drop_oldest_replaced(&self, recent: &mut Recent) {
+        let (_, events) = &recent.txns[recent.txns.len() - recent.replacing];
+        for replaced in events.iter().filter_map(|event| event.prev) {
+            self.cache.remove(&replaced);
+        }
+        recent.replaced_bytes -= replaced_bytes(events);
+        recent.replacing -= 1;
     }
 
     /// The net change in the number of keys matching `counts` between two revisions; None if the
@@ -298,6 +331,31 @@ mod tests {
         }
         assert_eq!(values.cache.len(), RECENT_EVENTS_MAX / 2);
         assert!(values.weight_of(Revision::new(last - 1, 0)).is_some());
+    }
+
+    /// As under Kubernetes: Leases that are renewed, pods that change a few times in a row, and a
+    /// cache that has long been filled by objects that no longer change.
+    #[test]
+    fn a_key_that_changes_again_within_megabytes_of_other_writes_finds_its_previous_value() {
+        let values = Values::new(64 << 20, 1);
+        values.limit(0);
+        values.limit(64 << 20);
+        let (mut revisions, mut current) = (2.., std::collections::HashMap::new());
+        let mut put = |key: String, bytes: u32| {
+            let main = revisions.next().unwrap();
+            let mut event = event(EventKind::Put, &key, current.insert(key.clone(), main));
+            (event.kv.value, event.prev_bytes) = (vec![0; bytes as usize].into(), bytes);
+            values.insert(Revision::new(main, 0), Arc::new(event.kv.clone()));
+            let prev = event.prev;
+            values.remember(main, &vec![event].into());
+            prev.is_some_and(|prev| values.weight_of(prev).is_none())
+        };
+        let mut misses = 0;
+        for turn in 0..20_000 {
+            misses += usize::from(put(format!("lease {}", turn % 500), 500));
+            misses += usize::from(put(format!("pod {}", turn / 6), 10_000));
+        }
+        assert_eq!(misses, 0);
     }
 
     #[test]
