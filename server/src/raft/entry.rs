@@ -57,9 +57,22 @@ pub(crate) type Stored = alias::StoredMembershipOf<TypeConfig>;
 
 /// A replicated request. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct SharedCommand(pub Arc<InternalRaftRequest>);
+pub struct SharedCommand(
+    pub Arc<InternalRaftRequest>,
+    /// The bytes that it was decoded from. Its keys and values are parts of them.
+    Option<Bytes>,
+);
 
 impl SharedCommand {
+    pub(crate) fn new(request: impl Into<Arc<InternalRaftRequest>>) -> Self {
+        Self(request.into(), None)
+    }
+
+    fn encoded(&self) -> Bytes {
+        let received = self.1.clone();
+        received.unwrap_or_else(|| self.0.encode_to_vec().into())
+    }
+
     fn entry_kind(&self) -> u8 {
         match Command::of(&self.0) {
             Command::Auth(_) => KIND_AUTH,
@@ -194,17 +207,19 @@ pub(crate) fn position(log_id: &LogId) -> LogPosition {
 
 pub(crate) fn encode_entry(entry: &Entry) -> WalEntry {
     let (kind, payload) = match &entry.payload {
-        EntryPayload::Blank => (KIND_BLANK, Vec::new()),
-        EntryPayload::Normal(command) => (command.entry_kind(), command.0.encode_to_vec()),
+        EntryPayload::Blank => (KIND_BLANK, Bytes::new()),
+        EntryPayload::Normal(command) => (command.entry_kind(), command.encoded()),
         EntryPayload::Membership(membership) => (
             KIND_MEMBERSHIP,
-            membership_bytes(membership, LogPosition::default()).encode_to_vec(),
+            membership_bytes(membership, LogPosition::default())
+                .encode_to_vec()
+                .into(),
         ),
     };
     WalEntry {
         position: position(&entry.log_id),
         kind,
-        payload: Bytes::from(payload),
+        payload,
     }
 }
 
@@ -252,12 +267,12 @@ fn decode_payload(
 /// Decodes the command of an entry or of a forwarded proposal, if it is fully understood.
 pub(crate) fn decode_command(bytes: Bytes) -> Result<SharedCommand, DecodeError> {
     let request = match decode_strict(bytes.clone()) {
-        Err(error @ DecodeError::Decode(_)) => decode_deep_txn(bytes).map_err(|_| error)?,
+        Err(error @ DecodeError::Decode(_)) => decode_deep_txn(bytes.clone()).map_err(|_| error)?,
         decoded => decoded?,
     };
     match Command::of(&request) {
         Command::Unknown => Err(DecodeError::Command),
-        _ => Ok(SharedCommand(Arc::new(request))),
+        _ => Ok(SharedCommand(Arc::new(request), Some(bytes))),
     }
 }
 
@@ -469,9 +484,7 @@ mod tests {
             }),
             ..InternalRaftRequest::default()
         };
-        let bytes = encode_entry(&entry(EntryPayload::Normal(SharedCommand(Arc::new(
-            request,
-        )))));
+        let bytes = encode_entry(&entry(EntryPayload::Normal(SharedCommand::new(request))));
         assert_eq!(bytes.position, LogPosition { term: 3, index: 7 });
         // Field 4 of the request, then key and value.
         assert_eq!(&bytes.payload[..], b"\x22\x06\x0a\x01k\x12\x01v");

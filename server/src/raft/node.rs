@@ -226,7 +226,7 @@ impl RaftNode {
         &self,
         request: impl Into<Arc<InternalRaftRequest>>,
     ) -> impl Future<Output = Result<Applied, ProposeError>> + Send {
-        let command = SharedCommand(request.into());
+        let command = SharedCommand::new(request);
         self.propose_command(command)
     }
 
@@ -355,7 +355,7 @@ impl RaftNode {
         request: impl Into<Arc<InternalRaftRequest>>,
     ) -> Result<Applied, ProposeError> {
         self.check_can_propose()?;
-        let command = SharedCommand(request.into());
+        let command = SharedCommand::new(request);
         let (responder, outcome) =
             ProgressResponder::<TypeConfig, ClientWriteResult<TypeConfig>>::complete_only();
         let proposed = self
