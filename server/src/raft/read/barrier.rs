@@ -97,7 +97,11 @@ impl RaftNode {
                 };
                 let round = self.barrier.take();
                 if let Some(index) = self.run_round(leader).await {
-                    tokio::spawn(Arc::clone(&self).answer_when_applied(round, index));
+                    if *self.applied.borrow() >= index {
+                        answer(round, Ok(()));
+                    } else {
+                        tokio::spawn(Arc::clone(&self).answer_when_applied(round, index));
+                    }
                 } else {
                     self.barrier.requeue(round);
                     tokio::time::sleep(RETRY_INTERVAL).await;
