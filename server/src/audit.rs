@@ -19,6 +19,7 @@ use crate::caller::Caller;
 use crate::clock;
 use crate::logging::output::LogFile;
 use crate::logging::{Limit, Rotation};
+use crate::threads::may_block;
 
 const DENIALS_PER_SECOND_MAX: u32 = 10;
 /// Text that a client chooses is cut at this length.
@@ -155,10 +156,10 @@ impl AuditLog {
         };
         let line = serde_json::to_string(&line).expect("its keys are strings");
         let line = escape_controls(line) + "\n";
-        let written = match &self.file {
+        let written = may_block(|| match &self.file {
             Some(file) => file.lock().write(line.as_bytes()),
             None => io::stdout().write_all(line.as_bytes()),
-        };
+        });
         if let Err(error) = written {
             tracing::error!(%error, line = line.trim_end(), "failed to write to the audit log");
         }

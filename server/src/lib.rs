@@ -43,6 +43,7 @@ mod spans;
 mod spool;
 mod tasks;
 mod test_seams;
+mod threads;
 pub mod tls;
 mod version;
 pub mod watch;

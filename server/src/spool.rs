@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::tasks::blocking;
+use crate::threads::may_block;
 
 /// The snapshot is aborted if the reader takes no chunk for this long.
 pub(crate) const STALL_MAX: Duration = Duration::from_mins(1);
@@ -155,7 +156,7 @@ impl Spool {
     }
 
     fn has_room(&self) -> io::Result<bool> {
-        match space::check(&self.dir, self.free_bytes_min) {
+        match may_block(|| space::check(&self.dir, self.free_bytes_min)) {
             Ok(()) => Ok(true),
             Err(StorageError::NoRoom { .. }) => Ok(false),
             Err(error) => Err(io::Error::other(error)),

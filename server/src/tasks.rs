@@ -59,11 +59,16 @@ impl Tasks {
         F: Future + Send + 'static,
         F::Output: Send,
     {
+        tokio::spawn(self.track(task));
+    }
+
+    /// Like [`Self::spawn`], for a task that the caller spawns.
+    pub(crate) fn track<F: Future>(&self, task: F) -> impl Future<Output = ()> + use<F> {
         let open = self.open.clone();
-        tokio::spawn(async move {
+        async move {
             task.await;
             drop(open);
-        });
+        }
     }
 }
 

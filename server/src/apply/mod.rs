@@ -20,9 +20,8 @@ pub(crate) mod waiters;
 
 use std::sync::Arc;
 
-use ballast_api::MemberId;
 use ballast_api::error::Error;
-use ballast_api::etcdserverpb as pb;
+use ballast_api::{LeaseId, MemberId, etcdserverpb as pb};
 use ballast_storage::mvcc::{Committed, Compaction, Store, WriteTxn};
 use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, ReadError, StorageError};
@@ -32,10 +31,16 @@ use crate::auth::AuthStore;
 use crate::cluster::Cluster;
 use crate::command::Command;
 use crate::insight::Insight;
-use crate::lease::{GrantError, Lessor};
+use crate::lease::{GrantError, LeaseKeys, Lessor};
+use crate::threads::may_block;
 use crate::watch::Hub;
 pub use alarm::Alarms;
+use demand::{Part, Reach};
 use waiters::{Reads, Waiters};
+
+/// A command that reaches more takes over a millisecond, so Raft's other tasks go on beside it.
+const BRIEF_KEYS_MAX: usize = 256;
+const BRIEF_BYTES_MAX: u64 = 256 << 10;
 
 /// Called by the Raft layer for each committed entry, in log order, from one thread at a time.
 pub trait Apply: Send + Sync + std::fmt::Debug {
@@ -177,6 +182,43 @@ pub struct Applier {
 
 impl Apply for Applier {
     fn apply(&self, at: LogPosition, request: &pb::InternalRaftRequest) -> Applied {
+        if self.may_take_long(Command::of(request)) {
+            may_block(|| self.apply_request(at, request))
+        } else {
+            self.apply_request(at, request)
+        }
+    }
+
+    fn apply_empty(&self, at: LogPosition) {
+        self.publish(self.store.begin(at));
+    }
+
+    fn apply_membership(&self, at: LogPosition, members: &[GroupMember], stored: Bytes) {
+        let mut txn = self.store.begin(at);
+        txn.table_put(Table::Meta, meta::RAFT_MEMBERSHIP, stored);
+        let before = self.cluster.members();
+        cluster::set_members(&mut txn, &self.cluster, members);
+        self.report_members(at, &self.publish(txn), &before);
+    }
+
+    fn finish_batch(&self) {
+        self.hub.wake();
+    }
+}
+
+impl Applier {
+    fn may_take_long(&self, command: Command<'_>) -> bool {
+        if let Command::LeaseRevoke(revoke) = command {
+            let keys = self.lessor.with_keys(LeaseId(revoke.id), LeaseKeys::count);
+            return keys > Some(BRIEF_KEYS_MAX);
+        }
+        Part::of(command).is_some_and(|write| {
+            write.reach() == Reach::Many
+                && write.reached_bytes(&self.store.view()) > BRIEF_BYTES_MAX
+        })
+    }
+
+    fn apply_request(&self, at: LogPosition, request: &pb::InternalRaftRequest) -> Applied {
         let mut txn = self.store.begin(at);
         let attributes = request.cluster_member_attr_set.as_ref();
         let members_before = attributes.map(|_| self.cluster.members());
@@ -200,24 +242,6 @@ impl Apply for Applier {
         }
     }
 
-    fn apply_empty(&self, at: LogPosition) {
-        self.publish(self.store.begin(at));
-    }
-
-    fn apply_membership(&self, at: LogPosition, members: &[GroupMember], stored: Bytes) {
-        let mut txn = self.store.begin(at);
-        txn.table_put(Table::Meta, meta::RAFT_MEMBERSHIP, stored);
-        let before = self.cluster.members();
-        cluster::set_members(&mut txn, &self.cluster, members);
-        self.report_members(at, &self.publish(txn), &before);
-    }
-
-    fn finish_batch(&self) {
-        self.hub.wake();
-    }
-}
-
-impl Applier {
     /// Makes the transaction visible to readers, then to watchers.
     fn publish(&self, txn: WriteTxn<'_>) -> Committed {
         let committed = txn.commit();

@@ -145,7 +145,7 @@ pub(crate) fn has_revision_filters(request: &pb::RangeRequest) -> bool {
 
 /// The limit to pass to the store: one more than requested, to learn whether there are more keys. 0
 /// when filtering or sorting needs the whole range.
-pub(super) fn store_limit(request: &pb::RangeRequest) -> usize {
+pub(crate) fn store_limit(request: &pb::RangeRequest) -> usize {
     if request.limit <= 0 || !is_default_order(request) || has_revision_filters(request) {
         return 0;
     }

@@ -20,6 +20,7 @@ use crate::fatal::Exit;
 use crate::migrate::import::adopt;
 use crate::node::{Node, StartError};
 use crate::raft::End;
+use crate::threads::Threads;
 use crate::{data_dir, logging};
 
 /// Set when the process has re-executed itself: one-time start options must not apply again.
@@ -49,19 +50,16 @@ pub(super) fn run(mut config: Config) -> ExitCode {
         pid = std::process::id(),
         "starting ballast"
     );
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
-        builder.worker_threads(config.memory.worker_threads());
-    }
-    let runtime = match builder.enable_all().build() {
-        Ok(runtime) => runtime,
+    let is_given = std::env::var_os("TOKIO_WORKER_THREADS").is_some();
+    let threads = match Threads::start((!is_given).then(|| config.memory.worker_threads())) {
+        Ok(threads) => threads,
         Err(error) => {
             tracing::error!(error = %error, "failed to start");
             return ExitCode::FAILURE;
         }
     };
-    let outcome = runtime.block_on(serve(config));
-    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
+    let outcome = threads.block_on(serve(config));
+    threads.stop(RUNTIME_SHUTDOWN_TIMEOUT);
     match outcome {
         Ok(Some(received)) => exit_by_signal(received),
         Ok(None) => Exit::Removed.into(),

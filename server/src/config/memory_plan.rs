@@ -91,6 +91,7 @@ impl MemoryPlan {
         cores.min((self.total / BYTES_PER_CORE).max(2) as usize)
     }
 
+    /// The size of the pool for clients.
     pub fn worker_threads(&self) -> usize {
         self.cores().min(WORKER_THREADS_MAX)
     }

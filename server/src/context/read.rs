@@ -20,10 +20,12 @@ use crate::context::pieces::{self, Outline, Pieces};
 use crate::context::{Context, admit, status};
 use crate::metrics::{self, RANGES, timed};
 use crate::net::account::Account;
+use crate::threads::may_block;
 use crate::{clock, spans};
 
 /// A range that may return more keys counts as large, and runs as blocking work.
 const INLINE_KEYS_MAX: i64 = 256;
+const INLINE_VISITS_MAX: u32 = 4096;
 
 pub(crate) type Answered<T> = Result<Answer<T>, Status>;
 
@@ -108,6 +110,8 @@ impl Context {
         let answer = if is_large(request) {
             let _permit = self.large_ranges.acquire().await?;
             tokio::task::block_in_place(|| read(bytes_max))
+        } else if may_visit_many_keys(request, &self.store.view()) {
+            may_block(|| read(bytes_max))
         } else {
             read(bytes_max)
         };
@@ -313,4 +317,12 @@ fn is_large(request: &pb::RangeRequest) -> bool {
     !request.range_end.is_empty()
         && !request.count_only
         && (request.limit <= 0 || request.limit > INLINE_KEYS_MAX)
+}
+
+/// A range with a small result visits all its keys to sort or filter them, or to count old ones.
+fn may_visit_many_keys(request: &pb::RangeRequest, view: &View) -> bool {
+    let is_unlimited = !request.count_only && apply::range::store_limit(request) == 0;
+    !request.range_end.is_empty()
+        && (is_unlimited || request.revision > 0)
+        && view.usage(&request.key, &request.range_end).all > INLINE_VISITS_MAX
 }

@@ -26,6 +26,7 @@ use crate::config::options::HttpAccess;
 use crate::context::Context;
 use crate::logging;
 use crate::metrics::grpc;
+use crate::threads::may_block;
 use health::{LIVEZ, Query, READYZ};
 
 /// Which endpoints a listener has.
@@ -98,8 +99,8 @@ impl Http {
             "/members" => self.members(),
             "/metrics" => {
                 let mut reply = text(StatusCode::OK, String::new());
-                *reply.body_mut() =
-                    Body::new(Full::new(Bytes::from(metrics::render(&self.context))));
+                let metrics = may_block(|| metrics::render(&self.context));
+                *reply.body_mut() = Body::new(Full::new(Bytes::from(metrics)));
                 reply
             }
             "/debug/requests" => text(StatusCode::OK, grpc::summary()),

@@ -16,6 +16,7 @@ use crate::context::RequestIds;
 use crate::lease::Lessor;
 use crate::lease::lessor::REVOKES_PER_SECOND_MAX;
 use crate::raft::RaftNode;
+use crate::threads::may_block;
 
 const LOOP_INTERVAL: Duration = Duration::from_millis(500);
 const REVOKES_IN_FLIGHT_MAX: usize = 16;
@@ -44,7 +45,7 @@ pub async fn follow_leadership(
         let term = raft.is_leader().then(|| raft.status().term);
         if term != led_term {
             match term {
-                Some(term) => lessor.promote(term, extend),
+                Some(term) => may_block(|| lessor.promote(term, extend)),
                 None => lessor.demote(),
             }
             led_term = term;

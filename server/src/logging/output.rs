@@ -25,6 +25,7 @@ use tracing_subscriber::fmt::MakeWriter;
 
 use super::journal::{self, Journal};
 use crate::clock;
+use crate::threads::may_block;
 
 const MEGABYTE: u64 = 1024 * 1024;
 /// The server's log leaves its permissions to the umask.
@@ -175,14 +176,14 @@ impl Write for Lines<'_> {
     /// Always succeeds, because a logging failure has nowhere to be reported.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         for sink in self.sinks {
-            let _ = match sink {
+            let _ = may_block(|| match sink {
                 Sink::Stderr => io::stderr().write_all(line),
                 Sink::Stdout => io::stdout().write_all(line),
                 Sink::Journal(journal) => journal
                     .send(self.level, line)
                     .or_else(|_| io::stderr().write_all(line)),
                 Sink::File(file) => file.lock().write(line),
-            };
+            });
         }
         Ok(line.len())
     }

@@ -101,6 +101,10 @@ impl<S> CoalescingWriter<S> {
             read_while_blocked: None,
         })))
     }
+
+    pub(crate) fn with_stream(&self, change: impl FnOnce(&mut S)) {
+        change(&mut self.0.lock().stream);
+    }
 }
 
 impl<S: AsyncWrite + Unpin> Inner<S> {

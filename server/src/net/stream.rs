@@ -6,6 +6,7 @@
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -69,6 +70,18 @@ impl Socket {
         }
     }
 
+    /// Replaces the socket by a copy of it that the current runtime waits for.
+    fn register_here(&mut self) -> io::Result<()> {
+        match self {
+            Socket::Tcp(it) => *it = TcpStream::from_std(it.as_fd().try_clone_to_owned()?.into())?,
+            Socket::Unix(it) => {
+                *it = UnixStream::from_std(it.as_fd().try_clone_to_owned()?.into())?;
+            }
+            Socket::Other(_) => {}
+        }
+        Ok(())
+    }
+
     /// Peeks whether the client starts a TLS handshake.
     async fn begins_with_handshake(&self) -> io::Result<bool> {
         let mut first = [0];
@@ -88,6 +101,18 @@ impl Socket {
 impl Stream {
     pub fn is_secure(&self) -> bool {
         matches!(self, Stream::Tls(_))
+    }
+
+    /// For a connection whose task has moved: each of its events would otherwise wake the runtime
+    /// that it has left. That is also the only cost of a failure.
+    pub(crate) fn register_here(&mut self) {
+        let socket = match self {
+            Stream::Plain(socket) => socket,
+            Stream::Tls(stream) => stream.get_mut().0,
+        };
+        if let Err(error) = socket.register_here() {
+            tracing::debug!(%error, "failed to move a socket to another runtime");
+        }
     }
 
     /// The common name in the remote certificate. A listener asks for a certificate only if it
@@ -261,5 +286,38 @@ impl AsyncWrite for Stream {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         either!(self, Stream::{Plain, Tls}, stream => stream.poll_shutdown(cx))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+    use tokio::runtime::Builder;
+
+    use super::*;
+
+    async fn connections() -> io::Result<[[Socket; 2]; 2]> {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let near = TcpStream::connect(listener.local_addr()?).await?;
+        let tcp = [near, listener.accept().await?.0].map(Socket::Tcp);
+        Ok([tcp, <[_; 2]>::from(UnixStream::pair()?).map(Socket::Unix)])
+    }
+
+    #[test]
+    fn a_moved_connection_keeps_its_bytes_and_needs_nothing_of_its_old_runtime() {
+        let runtime = || Builder::new_current_thread().enable_all().build().unwrap();
+        let (old, new) = (runtime(), runtime());
+        for sockets in old.block_on(connections()).unwrap() {
+            let [mut near, mut far] = sockets.map(Stream::Plain);
+            old.block_on(near.write_u8(1)).unwrap();
+            new.block_on(async {
+                near.register_here();
+                far.register_here();
+                let both = async { tokio::try_join!(far.read_u16(), near.write_u8(2)) };
+                let read = tokio::time::timeout(Duration::from_mins(1), both).await;
+                assert_eq!(read.unwrap().unwrap().0, 0x0102);
+            });
+        }
     }
 }

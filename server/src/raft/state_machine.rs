@@ -25,6 +25,7 @@ use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
 use crate::apply::{Apply, GroupMember};
+use crate::clock;
 use crate::raft::End;
 use crate::raft::entry::{
     DecodeError, LogId, PeerNode, Reply, Stored, TypeConfig, decode_stored, encode_stored, log_id,
@@ -35,9 +36,10 @@ use crate::raft::observe::ApplyObserver;
 use crate::raft::peer::forward::ForwardedProposals;
 use crate::tasks::blocking;
 
-/// Watchers are notified after this many entries even if more are ready: at most about 1 ms of
-/// work.
+/// Watchers are notified, and the thread's other tasks run, after this many entries or this time,
+/// even if more entries are ready.
 const SETTLE_ENTRIES: u32 = 64;
+const SETTLE_TIME: Duration = Duration::from_millis(5);
 
 /// The data behind a snapshot marker.
 #[derive(Clone, Debug)]
@@ -109,9 +111,8 @@ impl StateMachine {
         self.applied.subscribe()
     }
 
-    /// Waits for the committer on a blocking thread. A blocked tokio worker also blocks the task
-    /// that it woke last, which no other worker may steal. That task is openraft's core loop, which
-    /// handles heartbeats and votes.
+    /// Waits for the committer on a blocking thread, because this one also handles heartbeats and
+    /// votes.
     async fn wait_for_room(&self) -> io::Result<()> {
         // First release the watchers and reads that wait for entries already applied.
         self.apply.finish_batch();
@@ -168,7 +169,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             std::future::pending::<()>().await;
         }
         let mut last = None;
-        let mut unsettled = 0;
+        let (mut unsettled, mut settled_at) = (0, clock::now());
         while let Some(next) = entries.next().await {
             let (entry, responder) = match next {
                 Ok(next) => next,
@@ -214,9 +215,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 _ => {}
             }
             unsettled += 1;
-            if unsettled == SETTLE_ENTRIES {
-                unsettled = 0;
+            if unsettled == SETTLE_ENTRIES || clock::now() > settled_at + SETTLE_TIME {
                 self.apply.finish_batch();
+                tokio::task::yield_now().await;
+                (unsettled, settled_at) = (0, clock::now());
             }
         }
         self.apply.finish_batch();
@@ -324,5 +326,37 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
             meta: self.meta.clone(),
             snapshot: SnapshotData::Engine,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_storage::wal::Unobserved;
+    use openraft::entry::RaftEntry;
+
+    use super::*;
+    use crate::raft::entry::Entry;
+    use crate::raft::tests::{PutApplier, store_options};
+
+    #[tokio::test]
+    async fn a_backlog_of_entries_does_not_keep_the_thread() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(store_options(dir.path())).unwrap();
+        let mut machine = StateMachine::new(
+            Arc::clone(&store),
+            Arc::new(PutApplier(Arc::clone(&store))),
+            Arc::new(Unobserved),
+            Arc::default(),
+            StopSignal::new(),
+        )
+        .unwrap();
+        let blank = |index| Entry::new_blank(log_id(LogPosition { term: 1, index }).unwrap());
+        let entries = futures::stream::iter((1..=1000).map(|index| Ok((blank(index), None))));
+        let mut applying = std::pin::pin!(machine.apply(entries));
+        assert!(futures::poll!(&mut applying).is_pending());
+        assert!(store.applied().index <= u64::from(SETTLE_ENTRIES));
+        applying.await.unwrap();
+        assert_eq!(store.applied().index, 1000);
+        store.abandon();
     }
 }

@@ -29,7 +29,7 @@ use crate::raft::RaftOptions;
 
 /// An applier that handles only puts.
 #[derive(Debug)]
-struct PutApplier(Arc<Store>);
+pub(super) struct PutApplier(pub(super) Arc<Store>);
 
 impl Apply for PutApplier {
     fn apply(&self, at: LogPosition, request: &InternalRaftRequest) -> Applied {
@@ -88,7 +88,7 @@ pub(super) fn store(dir: &Path) -> Arc<Store> {
     Store::open(store_options(dir)).unwrap()
 }
 
-fn store_options(dir: &Path) -> StoreOptions {
+pub(super) fn store_options(dir: &Path) -> StoreOptions {
     StoreOptions {
         dir: dir.join("db"),
         engine: EngineKind::Redb,

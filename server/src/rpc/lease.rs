@@ -27,6 +27,7 @@ use crate::context::{Context, call, status};
 use crate::lease::Renewal;
 use crate::peer::{Client, Purpose};
 use crate::spans;
+use crate::threads::may_block;
 
 const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -130,7 +131,7 @@ impl LeaseService {
             let timeout = self.context.watch.election_timeout / 2;
             let _ = tokio::time::timeout(timeout, self.context.raft.read_barrier()).await;
         }
-        let leases = self.context.lessor.ids();
+        let leases = may_block(|| self.context.lessor.ids());
         let need = Need::Leases(Access::Read, &leases);
         self.context.authorize(caller, need).await?;
         Ok(pb::LeaseLeasesResponse {
@@ -285,7 +286,12 @@ pub(super) async fn time_to_live_as_leader(
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse, Status> {
     context.confirm_leads().await?;
-    let lease = context.lessor.describe(LeaseId(request.id), request.keys);
+    let describe = || context.lessor.describe(LeaseId(request.id), request.keys);
+    let lease = if request.keys {
+        may_block(describe)
+    } else {
+        describe()
+    };
     Ok(match lease {
         Some(lease) => pb::LeaseTimeToLiveResponse {
             header: None,

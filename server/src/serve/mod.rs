@@ -9,12 +9,14 @@ pub(crate) mod tcp;
 
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryFutureExt;
+use hyper::rt::Executor;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, UnixListener};
@@ -28,6 +30,7 @@ use crate::net::ping_limit::PingLimiter;
 use crate::net::stream::{Security, Socket, Stream};
 use crate::net::url::{Endpoint, Url};
 use crate::tasks::Tasks;
+use crate::threads::{Movable, noticing_moves};
 use authority::AnyAuthority;
 use charged::ChargedBody;
 use route::Client;
@@ -92,6 +95,7 @@ impl Listener {
         tasks: Tasks,
         stop: CancellationToken,
     ) {
+        let is_peer = matches!(served, Served::Peer(_));
         let spare = Arc::new(Semaphore::new(OVER_LIMIT_CONNECTIONS_MAX));
         while let Some(accepted) = stop.run_until_cancelled(self.accept()).await {
             let socket = match accepted {
@@ -118,7 +122,7 @@ impl Listener {
             );
             // Boxed, because each future that wraps this large one would hold another copy of it.
             let serving = Box::pin(serving);
-            tasks.spawn(async move {
+            let serving = tasks.track(async move {
                 let _permit = permit;
                 if over_limit {
                     let _ = tokio::time::timeout(OVER_LIMIT_TIME_MAX, serving).await;
@@ -126,6 +130,7 @@ impl Listener {
                     serving.await;
                 }
             });
+            Spawner { is_peer }.execute(serving);
         }
     }
 
@@ -141,8 +146,24 @@ impl Listener {
     }
 }
 
-fn http_builder(settings: ConnectionSettings, is_peer: bool) -> auto::Builder<TokioExecutor> {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
+/// Starts the tasks of a connection and of its calls. Those of peers stay beside Raft.
+#[derive(Clone, Copy, Debug)]
+struct Spawner {
+    is_peer: bool,
+}
+
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Spawner {
+    fn execute(&self, task: F) {
+        if self.is_peer {
+            tokio::spawn(task);
+        } else {
+            tokio::spawn(Movable::new(task));
+        }
+    }
+}
+
+fn http_builder(settings: ConnectionSettings, is_peer: bool) -> auto::Builder<Spawner> {
+    let mut builder = auto::Builder::new(Spawner { is_peer });
     builder
         .http1()
         .timer(TokioTimer::new())
@@ -209,7 +230,8 @@ async fn connection(
     let ping_limited = PingLimiter::new(stream.clone(), ping_min_time);
     let io = TokioIo::new(AnyAuthority::new(ping_limited, !is_peer, &account));
     let connection = builder.serve_connection_with_upgrades(io, service);
-    let serving = coalesce::drive(stream.clone(), &calls, async {
+    let moving = stream.clone();
+    let serving = pin!(coalesce::drive(stream.clone(), &calls, async {
         tokio::pin!(connection);
         let outcome = tokio::select! {
             outcome = connection.as_mut() => outcome,
@@ -225,7 +247,8 @@ async fn connection(
             stream.shutdown().await?;
         }
         outcome
-    });
+    }));
+    let serving = noticing_moves(serving, || moving.with_stream(Stream::register_here));
     let outcome = tokio::select! {
         outcome = serving => outcome,
         held_bytes = account.evicted() => {

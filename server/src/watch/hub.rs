@@ -1,4 +1,4 @@
-//! Registers watchers and dispatches each commit to those that are synced.
+//! Holds all watchers, and dispatches each commit to those that are synced.
 //!
 //!     create --------> synced <------------------+
 //!        |               | (mailbox full)        | (catch_up.rs: nothing left to read)
@@ -16,17 +16,17 @@
 //!
 //! Promises: every event from the start revision on is delivered once, in order (invariant 4);
 //! `notify` never waits for a watcher.
-//! Not here: reading history (`catch_up.rs`), the gRPC stream (`rpc/watch/`).
+//! Not here: adding and removing watchers (`stream.rs`), reading history (`catch_up.rs`).
 //!
 //! etcd: server/storage/mvcc/watchable_store.go.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use ballast_storage::mvcc::{Committed, EventKind, Store};
 use ballast_storage::{MvccError, ReadError};
-use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::backlog::Backlog;
@@ -36,30 +36,21 @@ use super::metrics::WatchMetrics;
 use super::read_progress::ReadProgress;
 use super::ring::Ring;
 use super::watcher_set::{KeyRange, Target, WatcherId, WatcherSet};
-use crate::net::account::Account;
+use crate::threads::may_block;
 
 /// Commits and bytes that the dispatcher takes at once.
 const DISPATCH_COMMITS_MAX: usize = 128;
 const DISPATCH_BYTES_MAX: usize = 1 << 20;
 /// Matches after which the dispatcher releases `core` (about a millisecond).
 const DISPATCH_MATCHES_MAX: usize = 32 << 10;
+/// After this wait for `core`, a task lets the other tasks of its thread go on.
+const CORE_WAIT_MAX: Duration = Duration::from_millis(1);
 /// The most that apply dispatches itself: commits, their bytes with the previous values, their
 /// events, and the watchers that those match.
 const INLINE_COMMITS_MAX: usize = 4;
 const INLINE_BYTES_MAX: usize = 64 << 10;
 const INLINE_EVENTS_MAX: usize = 256;
 const INLINE_MATCHES_MAX: usize = 1024;
-
-/// A validated request to create a watcher.
-#[derive(Clone, Debug)]
-pub(crate) struct CreateWatch {
-    pub(crate) range: KeyRange,
-    /// 0 starts after the current revision.
-    pub(crate) start_revision: i64,
-    pub(crate) no_put: bool,
-    pub(crate) no_delete: bool,
-    pub(crate) prev_kv: bool,
-}
 
 /// All watchers of this member.
 #[derive(Debug)]
@@ -73,10 +64,10 @@ pub struct Hub {
     /// The size of `core.set`. While it is zero, commits do not wake the dispatcher.
     synced: AtomicUsize,
     /// All events up to this revision have been put into the mailboxes of synced watchers.
-    dispatched: AtomicI64,
+    pub(super) dispatched: AtomicI64,
     /// Streams with a progress notification that waits for `dispatched` to advance.
-    progress_waiters: Mutex<Vec<Arc<Mailbox>>>,
-    read_progress: ReadProgress,
+    pub(super) progress_waiters: Mutex<Vec<Arc<Mailbox>>>,
+    pub(super) read_progress: ReadProgress,
     prev_bytes_max: AtomicU64,
     pub backlog: Arc<Backlog>,
     pub(super) catch_up: Signal,
@@ -121,8 +112,8 @@ pub(super) struct Core {
     pub(super) watchers: HashMap<WatcherId, Watcher>,
     pub(super) unsynced: HashSet<WatcherId>,
     pub(super) streams: Vec<Option<StreamEntry>>,
-    free_streams: Vec<u32>,
-    next_watcher: u64,
+    pub(super) free_streams: Vec<u32>,
+    pub(super) next_watcher: u64,
     /// Counts catch-up rounds, for fairness among unsynced watchers.
     pub(super) round: u64,
 }
@@ -135,6 +126,16 @@ pub(super) struct StreamEntry {
     /// Whether the mailbox was full when this step first checked. Fixed for the step: if the
     /// mailbox drained halfway, a watcher would receive later events before those it missed.
     full: Option<bool>,
+}
+
+impl StreamEntry {
+    pub(super) fn new(mailbox: Arc<Mailbox>) -> Self {
+        Self {
+            mailbox,
+            batch: Events::default(),
+            full: None,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -218,6 +219,12 @@ impl Hub {
         hub
     }
 
+    /// For a task, which must not wait long: catch-up may hold `core` while it reads from the disk.
+    pub(super) fn lock_core(&self) -> MutexGuard<'_, Core> {
+        let core = self.core.try_lock_for(CORE_WAIT_MAX);
+        core.unwrap_or_else(|| may_block(|| self.core.lock()))
+    }
+
     /// Limits the previous values that the events of one revision carry.
     pub fn limit_prev_kvs(&self, bytes_max: u64) {
         self.prev_bytes_max.store(bytes_max, Ordering::Relaxed);
@@ -248,7 +255,7 @@ impl Hub {
     /// Ends every stream and the threads. Idempotent.
     pub fn close(&self) {
         self.stopping.store(true, Ordering::SeqCst);
-        for stream in self.core.lock().streams.iter().flatten() {
+        for stream in self.lock_core().streams.iter().flatten() {
             stream.mailbox.close();
         }
         drop(self.ring.lock());
@@ -258,7 +265,7 @@ impl Hub {
 
     /// Wakes every stream, whether or not it has events.
     pub fn wake_streams(&self) {
-        for stream in self.core.lock().streams.iter().flatten() {
+        for stream in self.lock_core().streams.iter().flatten() {
             stream.mailbox.wake();
         }
     }
@@ -478,89 +485,6 @@ impl Hub {
         drop(core);
         self.catch_up.raise();
     }
-
-    fn create(&self, stream: u32, slot: u32, create: CreateWatch) -> (WatcherId, i64) {
-        let mut core = self.core.lock();
-        // Read under the lock, so that no later revision has been matched yet.
-        let current = self.revision();
-        self.skip_to(&mut core, current);
-        let id = WatcherId(core.next_watcher);
-        core.next_watcher += 1;
-        let synced = create.start_revision == 0 || create.start_revision > core.matched;
-        let target = Target {
-            id,
-            stream,
-            slot,
-            min_revision: match create.start_revision {
-                0 => current + 1,
-                start => start,
-            },
-            no_put: create.no_put,
-            no_delete: create.no_delete,
-            prev_kv: create.prev_kv,
-        };
-        if synced {
-            core.set.insert(&create.range, target);
-        } else {
-            core.unsynced.insert(id);
-            core.mailbox(stream).add_unsynced();
-        }
-        core.watchers.insert(
-            id,
-            Watcher {
-                range: create.range,
-                target,
-                synced,
-                last_round: 0,
-            },
-        );
-        self.metrics.watchers.inc();
-        self.set_changed(&core);
-        drop(core);
-        if !synced {
-            self.catch_up.raise();
-        }
-        (id, current)
-    }
-
-    /// Removes the watcher, unless catch-up has already cancelled it as compacted.
-    fn cancel(&self, id: WatcherId) {
-        let mut core = self.core.lock();
-        let Some(watcher) = core.watchers.remove(&id) else {
-            return;
-        };
-        if watcher.synced {
-            core.set.remove(&watcher.range, |t| t.id == id);
-        } else {
-            core.unsynced.remove(&id);
-            core.mailbox(watcher.target.stream).sub_unsynced();
-        }
-        self.metrics.watchers.dec();
-        self.set_changed(&core);
-    }
-
-    fn close_stream(&self, stream: u32, ids: impl Iterator<Item = WatcherId>) {
-        let mut core = self.core.lock();
-        // A stream often has many watchers on few ranges: scan each range once.
-        let mut ranges = HashSet::new();
-        for id in ids {
-            if let Some(watcher) = core.watchers.remove(&id) {
-                self.metrics.watchers.dec();
-                if watcher.synced {
-                    ranges.insert(watcher.range);
-                } else {
-                    core.unsynced.remove(&id);
-                }
-            }
-        }
-        for range in ranges {
-            core.set.remove(&range, |t| t.stream == stream);
-        }
-        core.streams[stream as usize] = None;
-        core.free_streams.push(stream);
-        self.set_changed(&core);
-        self.metrics.streams.dec();
-    }
 }
 
 /// Whether the event passes the watcher's filters and start revision.
@@ -578,116 +502,4 @@ fn spawn(name: &str, hub: &Arc<Hub>, run: fn(&Hub)) {
         .name(name.to_owned())
         .spawn(move || run(&hub))
         .expect("the process may start a thread while it starts up");
-}
-
-/// One stream's handle on the hub. Its owner must call [`StreamHandle::close`] to remove the stream
-/// and its watchers.
-#[derive(Debug)]
-pub(crate) struct StreamHandle {
-    hub: Arc<Hub>,
-    stream: u32,
-    pub(crate) mailbox: Arc<Mailbox>,
-}
-
-impl StreamHandle {
-    pub(crate) fn open(hub: &Arc<Hub>, account: Account) -> Self {
-        let pending = hub.metrics.pending_events.clone();
-        let mailbox = Arc::new(Mailbox::new(pending, account, Arc::clone(&hub.backlog)));
-        let mut core = hub.core.lock();
-        let entry = Some(StreamEntry {
-            mailbox: mailbox.clone(),
-            batch: Events::default(),
-            full: None,
-        });
-        let stream = if let Some(free) = core.free_streams.pop() {
-            core.streams[free as usize] = entry;
-            free
-        } else {
-            core.streams.push(entry);
-            (core.streams.len() - 1) as u32
-        };
-        drop(core);
-        if hub.stopping.load(Ordering::SeqCst) {
-            mailbox.close();
-        }
-        hub.metrics.streams.inc();
-        Self {
-            hub: hub.clone(),
-            stream,
-            mailbox,
-        }
-    }
-
-    pub(crate) fn hub(&self) -> &Hub {
-        &self.hub
-    }
-
-    /// Registers a watcher and returns its id and the current revision. `slot` identifies the
-    /// watcher in deliveries and must not be reused within the stream.
-    pub(crate) fn create(&self, slot: u32, create: CreateWatch) -> (WatcherId, i64) {
-        self.hub.create(self.stream, slot, create)
-    }
-
-    pub(crate) fn cancel(&self, id: WatcherId) {
-        self.hub.cancel(id);
-    }
-
-    /// Requests a progress notification for the watcher whenever `start`, its first key, is read.
-    pub(crate) fn follow_reads(&self, start: &Bytes, id: WatcherId, slot: u32) {
-        self.hub.read_progress.add(start, id, slot, &self.mailbox);
-    }
-
-    pub(crate) fn unfollow_reads(&self, start: &[u8], id: WatcherId) {
-        self.hub.read_progress.remove(start, id);
-    }
-
-    pub(crate) fn close(&self, ids: impl Iterator<Item = WatcherId>) {
-        self.mailbox.close();
-        self.hub.close_stream(self.stream, ids);
-        // The dispatcher empties this list, but it does not run while there is no synced watcher.
-        let mut waiters = self.hub.progress_waiters.lock();
-        waiters.retain(|waiter| !Arc::ptr_eq(waiter, &self.mailbox));
-    }
-
-    /// Reports that events taken from the mailbox have been written to the stream.
-    pub(crate) fn sent(&self, events: &Events) {
-        self.hub.metrics.events.inc_by(events.entries.len() as u64);
-        if self.mailbox.sent(events) {
-            self.hub.catch_up.raise();
-        }
-    }
-
-    /// The revision from which the watcher has been synced, or `None` if it is not synced. The
-    /// value is constant while the watcher stays synced.
-    pub(crate) fn synced_from(&self, id: WatcherId) -> Option<i64> {
-        let core = self.hub.core.lock();
-        let watcher = core.watchers.get(&id)?;
-        watcher.synced.then_some(watcher.target.min_revision)
-    }
-
-    /// Returns the revision up to which the stream has taken all events, if it is at least
-    /// `target`. With `all`, every watcher of the stream must also be synced.
-    ///
-    /// After `None`, the stream either has deliveries pending or is woken when it should retry.
-    pub(crate) fn progress(&self, target: i64, all: bool) -> Option<i64> {
-        // Load this first: later events may be dispatched after the mailbox was seen empty.
-        let dispatched = self.hub.dispatched.load(Ordering::SeqCst);
-        let position = self.mailbox.position()?;
-        if all && position.unsynced > 0 {
-            return None;
-        }
-        let revision = position.up_to.max(dispatched);
-        if revision >= target.max(position.floor) {
-            return Some(revision);
-        }
-        let mut waiters = self.hub.progress_waiters.lock();
-        if !waiters.iter().any(|w| Arc::ptr_eq(w, &self.mailbox)) {
-            waiters.push(self.mailbox.clone());
-        }
-        drop(waiters);
-        if self.hub.dispatched.load(Ordering::SeqCst) > dispatched {
-            self.mailbox.wake();
-        }
-        None
-    }
 }

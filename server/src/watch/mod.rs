@@ -4,7 +4,8 @@
 //!                        |                                            ^
 //!                        +--> catch-up <-- View::events (history) ----+
 //!
-//! - `hub.rs` registers watchers and dispatches commits; `catch_up.rs` serves unsynced watchers.
+//! - `stream.rs` registers watchers, `hub.rs` dispatches commits to them, and `catch_up.rs` serves
+//!   the unsynced ones.
 //! - `watcher_set.rs` finds the watchers of a key; `mailbox.rs` queues events for one stream.
 //! - `commit.rs` and `ring.rs` hold the shared events; `frame.rs` encodes a response.
 //! - `read_progress.rs` triggers progress notifications after a read.
@@ -28,14 +29,15 @@ mod mailbox;
 mod metrics;
 mod read_progress;
 mod ring;
+mod stream;
 mod watcher_set;
 
 pub use backlog::Backlog;
 pub(crate) use commit::Commit;
 pub use frame::HeaderIds;
 pub use hub::Hub;
-pub(crate) use hub::{CreateWatch, StreamHandle};
 pub(crate) use local::{LocalWatch, WatchEnd};
 pub(crate) use mailbox::{Delivery, Events};
 pub use metrics::WatchMetrics;
+pub(crate) use stream::{CreateWatch, StreamHandle};
 pub(crate) use watcher_set::{KeyRange, WatcherId};

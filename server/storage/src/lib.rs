@@ -19,6 +19,7 @@ pub mod check;
 pub mod clock;
 pub mod committer;
 pub mod dirs;
+pub mod disk_waits;
 pub mod error;
 mod files;
 mod history;

@@ -23,7 +23,7 @@ const SERVER: Layers = Layers {
         client peer defrag spool data_dir config
         audit metrics spans command
         caller net tls logging
-        fatal signals version test_seams tasks progress clock",
+        fatal signals version test_seams tasks threads progress clock",
 };
 
 const STORAGE: Layers = Layers {
@@ -35,7 +35,7 @@ const STORAGE: Layers = Layers {
         index_file sums record
         unsynced backend
         schema revision
-        background runner observer
+        background runner observer disk_waits
         space dirs files error clock",
 };
 

@@ -37,6 +37,7 @@ mod progress;
 mod quota;
 mod security;
 mod spans;
+mod threads;
 mod tls;
 mod tools;
 mod txn;

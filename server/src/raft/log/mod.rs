@@ -35,6 +35,7 @@ use crate::raft::entry::{
     position,
 };
 use crate::raft::failure::StopSignal;
+use crate::threads::may_block;
 
 /// The size of the entry cache: enough for the entries between append and apply.
 const RECENT_ENTRIES_MAX: usize = 2048;
@@ -173,7 +174,7 @@ impl LogStore {
         if let Some(found) = self.recent.lock().from(first, last, bytes_max) {
             return Ok(found);
         }
-        let entries = self.wal.read(first, last, bytes_max).map_err(|error| {
+        let entries = may_block(|| self.wal.read(first, last, bytes_max)).map_err(|error| {
             self.stop.set_storage(&error);
             io::Error::other(error)
         })?;

@@ -7,6 +7,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use crate::clock;
 use crate::context::Context;
 use crate::raft::DiskFault;
+use crate::threads::may_block;
 
 pub(super) async fn status_metadata(context: &Context) -> MetadataMap {
     let mut metadata = MetadataMap::new();
@@ -19,10 +20,17 @@ pub(super) async fn status_metadata(context: &Context) -> MetadataMap {
     set(status::DEFRAGMENTING, &defragmenting.to_string());
     let disk_full = context.raft.disk_fault() == Some(DiskFault::LogFull);
     set(status::DISK_FULL, &disk_full.to_string());
-    if let Ok(bytes) = context.store.disk_free_bytes() {
+    let store = &context.store;
+    let (free, log_growth) = may_block(|| {
+        (
+            store.disk_free_bytes(),
+            context.raft.log_growth_bytes(store),
+        )
+    });
+    if let Ok(bytes) = free {
         set(status::DISK_FREE, &bytes.to_string());
     }
-    if let Ok(bytes) = context.raft.log_growth_bytes(&context.store) {
+    if let Ok(bytes) = log_growth {
         set(status::LOG_GROWTH_BYTES, &bytes.to_string());
     }
     set(status::DATA_BYTES, &context.store.data_bytes().to_string());

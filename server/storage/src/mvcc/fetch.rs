@@ -13,6 +13,7 @@ use prost::Message;
 
 use crate::backend::{Engine, Pairs};
 use crate::committer::{PendingRecord, put_record_key};
+use crate::disk_waits;
 use crate::error::StorageError;
 use crate::mvcc::store::Shared;
 use crate::revision::Revision;
@@ -83,10 +84,8 @@ impl Shared {
             return Ok(out);
         }
         let mut kept = Vec::new();
-        for (i, value) in in_engine
-            .into_iter()
-            .zip(self.committer.engine().get_many(&keys)?)
-        {
+        let values = disk_waits::run(|| self.committer.engine().get_many(&keys))?;
+        for (i, value) in in_engine.into_iter().zip(values) {
             if let Some(value) = value {
                 let kv = Arc::new(self.decode(revisions[i], value)?);
                 if keep {
@@ -270,7 +269,7 @@ impl Iterator for RecordScan {
         if self.done {
             return None;
         }
-        match self.read() {
+        match disk_waits::run(|| self.read()) {
             Ok(pairs) => {
                 match pairs.last() {
                     Some((key, _)) => {

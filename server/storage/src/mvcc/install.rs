@@ -28,6 +28,7 @@ use crate::backend::{EngineKind, current};
 use crate::bolt::etcd::{self, meta_key};
 use crate::bolt::{BoltFile, PageReceiver, Value};
 use crate::committer::encode_position;
+use crate::disk_waits;
 use crate::error::StorageError;
 use crate::index_file;
 use crate::mvcc::pages::Pages;
@@ -236,14 +237,16 @@ impl IncomingSnapshot {
 
 impl Drop for IncomingSnapshot {
     fn drop(&mut self) {
-        // Close the files before removing them.
-        self.parts = None;
-        let index = current::index_path(&self.database);
-        for path in [&self.file, &self.database, &index] {
-            if let Err(error) = current::remove(path) {
-                tracing::warn!(%error, "failed to remove a received snapshot file; the next start removes it");
+        disk_waits::run(|| {
+            // Close the files before removing them.
+            self.parts = None;
+            let index = current::index_path(&self.database);
+            for path in [&self.file, &self.database, &index] {
+                if let Err(error) = current::remove(path) {
+                    tracing::warn!(%error, "failed to remove a received snapshot file; the next start removes it");
+                }
             }
-        }
+        });
     }
 }
 

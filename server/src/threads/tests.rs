@@ -1,0 +1,102 @@
+//! Tests where tasks run, on real runtimes.
+
+use std::sync::mpsc;
+
+use tokio::task::yield_now;
+use tokio::time::sleep;
+
+use super::*;
+
+const PATIENCE: Duration = Duration::from_mins(1);
+
+fn is_on_pool() -> bool {
+    std::thread::current().name() == Some("pool")
+}
+
+/// Keeps the thread from sleeping until this task has moved.
+async fn work_until_on_pool() {
+    while !is_on_pool() {
+        let start = clock::now();
+        while clock::now() < start + Duration::from_micros(200) {}
+        yield_now().await;
+    }
+}
+
+async fn rest_until_on_main() {
+    while is_on_pool() {
+        sleep(CALM_WINDOW / 10).await;
+    }
+}
+
+/// Runs a movable task to its end.
+fn run<T: Send + 'static>(threads: &Threads, task: impl Future<Output = T> + Send + 'static) -> T {
+    let (ended, end) = mpsc::channel();
+    let task = Movable::new(async move { drop(ended.send(task.await)) });
+    threads.main.spawn(task);
+    end.recv_timeout(PATIENCE).unwrap()
+}
+
+#[test]
+fn a_task_follows_the_load_and_its_timer_still_wakes_it() {
+    let threads = Threads::start(Some(2)).unwrap();
+    let moves = run(&threads, async {
+        let mut moves = Vec::new();
+        let task = std::pin::pin!(async {
+            for _ in 0..2 {
+                let mut made_on_main = Box::pin(sleep(4 * BUSY_WINDOW));
+                let _ = futures::poll!(&mut made_on_main);
+                work_until_on_pool().await;
+                made_on_main.await;
+                rest_until_on_main().await;
+            }
+        });
+        noticing_moves(task, || moves.push(is_on_pool())).await;
+        moves
+    });
+    assert_eq!(moves[..4], [true, false, true, false]);
+}
+
+#[test]
+fn other_tasks_go_on_beside_one_that_may_block() {
+    let threads = Threads::start(Some(2)).unwrap();
+    let answer = run(&threads, async {
+        let (answered, answer) = mpsc::channel();
+        tokio::spawn(async move {
+            sleep(Duration::from_millis(1)).await;
+            answered.send(()).unwrap();
+        });
+        may_block(|| answer.recv_timeout(PATIENCE / 2))
+    });
+    assert_eq!(answer, Ok(()));
+}
+
+#[test]
+fn a_member_with_one_core_has_no_pool() {
+    let threads = Threads::start(Some(1)).unwrap();
+    assert!(threads.pool.is_none());
+    assert!(!run(&threads, async { may_block(is_on_pool) }));
+}
+
+#[test]
+fn a_task_with_a_timer_of_the_pool_is_dropped_at_the_stop_without_a_panic() {
+    struct Report(mpsc::Sender<bool>);
+    impl Drop for Report {
+        fn drop(&mut self) {
+            self.0.send(std::thread::panicking()).unwrap();
+        }
+    }
+    let threads = Threads::start(Some(2)).unwrap();
+    let (report, reports) = mpsc::channel();
+    threads.main.spawn(Movable::new(async move {
+        let report = Report(report);
+        work_until_on_pool().await;
+        let mut made_on_pool = Box::pin(sleep(10 * PATIENCE));
+        rest_until_on_main().await;
+        let _ = futures::poll!(&mut made_on_pool);
+        report.0.send(false).unwrap();
+        made_on_pool.await;
+    }));
+    reports.recv_timeout(PATIENCE).unwrap();
+    threads.stop(PATIENCE);
+    assert_eq!(reports.recv_timeout(PATIENCE), Ok(false));
+}
