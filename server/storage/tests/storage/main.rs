@@ -10,6 +10,7 @@ mod engines;
 mod convert;
 mod cost;
 mod damage;
+mod disk_waits;
 mod engine;
 mod entries;
 mod format;
