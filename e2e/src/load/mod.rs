@@ -59,8 +59,6 @@ pub struct Measured<T = ()> {
     pub requests: Vec<Range<Instant>>,
     /// What each of `requests` returned.
     pub responses: Vec<T>,
-    /// When the slowest request was due, relative to the start.
-    pub slowest_at: Duration,
     pub failed: usize,
     pub elapsed: Duration,
 }
@@ -113,14 +111,9 @@ where
     let started = wait::now();
     let collect = tokio::spawn(async move {
         let mut measured = Measured::default();
-        let mut slowest = Duration::ZERO;
         while let Some(answer) = receiver.recv().await {
             match answer {
                 Some((at, latency, response)) => {
-                    if latency > slowest {
-                        slowest = latency;
-                        measured.slowest_at = at;
-                    }
                     measured.latencies.push(latency);
                     measured.requests.push(started + at..started + at + latency);
                     measured.responses.push(response);
