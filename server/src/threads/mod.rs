@@ -31,6 +31,9 @@ const BUSY_WINDOW: Duration = Duration::from_millis(50);
 /// They return when all threads together were busy for less than this share of this time.
 const CALM_SHARE: f64 = 0.6;
 const CALM_WINDOW: Duration = Duration::from_millis(500);
+/// An idle thread for blocking work ends after this time. Each keeps about 5 MiB of the allocator's
+/// pages, and tokio uses them in turn: with its own 10 s, the threads of a burst would never end.
+const IDLE_THREAD_TIME: Duration = Duration::from_millis(250);
 
 /// The runtimes of a member.
 #[derive(Debug)]
@@ -90,6 +93,7 @@ impl Threads {
                 let shared = Arc::clone(&starting);
                 PLACE.with(|place| drop(place.set(Place { shared, is_pool })));
             });
+            builder.thread_keep_alive(IDLE_THREAD_TIME);
             builder.thread_name(name).enable_all().build()
         };
         // Not a current-thread runtime, which could not go on beside a task that blocks.

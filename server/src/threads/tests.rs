@@ -1,6 +1,6 @@
 //! Tests where tasks run, on real runtimes.
 
-use std::sync::mpsc;
+use std::sync::{Barrier, mpsc};
 
 use tokio::task::yield_now;
 use tokio::time::sleep;
@@ -68,6 +68,28 @@ fn other_tasks_go_on_beside_one_that_may_block() {
         may_block(|| answer.recv_timeout(PATIENCE / 2))
     });
     assert_eq!(answer, Ok(()));
+}
+
+#[test]
+fn the_threads_of_a_burst_end_although_some_work_goes_on_blocking() {
+    const BURST: usize = 30;
+    let threads = Threads::start(Some(2)).unwrap();
+    let shared = Arc::downgrade(&threads.shared);
+    // Each thread holds one in its `Place`.
+    let count = move || shared.strong_count();
+    let has_shrunk = run(&threads, async move {
+        let all_block = Arc::new(Barrier::new(BURST));
+        let tasks = std::iter::repeat_n(all_block, BURST)
+            .map(|all_block| tokio::spawn(async move { may_block(|| all_block.wait()) }));
+        futures::future::try_join_all(tasks).await.unwrap();
+        let deadline = clock::now() + PATIENCE / 2;
+        while count() >= BURST && clock::now() < deadline {
+            may_block(|| std::thread::sleep(Duration::from_millis(100)));
+            yield_now().await;
+        }
+        count() < BURST
+    });
+    assert!(has_shrunk);
 }
 
 #[test]
