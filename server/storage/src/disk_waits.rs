@@ -9,7 +9,7 @@ type Wrapper = fn(&mut dyn FnMut());
 
 static WRAPPER: OnceLock<Wrapper> = OnceLock::new();
 
-/// Sets the wrapper for all stores and logs of this process. Later calls are ignored.
+/// Sets the wrapper for all stores of this process. Later calls are ignored.
 pub fn wrap_with(wrapper: Wrapper) {
     WRAPPER.get_or_init(|| wrapper);
 }
