@@ -37,7 +37,8 @@ use crate::table::{self, Metric, Results};
 
 /// The warm-up is a tenth of the measured time, and at least this long.
 const WARM_UP_MIN: u64 = 3 * SECOND;
-const SWITCHES_INTERVAL: Duration = Duration::from_secs(2);
+/// Shorter than a member keeps a spare thread, whose counts would be lost with it.
+const SWITCHES_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What to run.
 #[derive(Clone, Copy, Debug)]
