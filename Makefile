@@ -10,8 +10,8 @@ export BALLAST_CACHE ?= $(HOME)/.cache/ballast
 export CARGO_TARGET_DIR ?= $(BALLAST_CACHE)/target
 export CARGO_TERM_COLOR ?= auto
 
-# The build that `make run` and `make up` start: dev, release or dist (see Cargo.toml). `quick` is
-# another name of dev.
+# The build that `make run` and `make up` start: dev, release, dist (see Cargo.toml) or guided (see
+# packaging/guided). `quick` is another name of dev.
 PROFILE = dev
 DEV = $(CARGO_TARGET_DIR)/debug
 IS_DEV = $(filter dev quick,$(PROFILE))
@@ -21,7 +21,8 @@ E2E = $(DEV)/ballast-e2e
 # The other profiles leave out the features that only tests need (see e2e/features).
 BUILD_DEV = cargo build --locked --workspace
 BUILD_PRODUCTS = cargo build --locked -p ballast-server -p ballast-operator
-BUILD = $(if $(IS_DEV),$(BUILD_DEV),$(BUILD_PRODUCTS) --profile $(PROFILE))
+BUILD_OPTIMISED = $(if $(filter guided,$(PROFILE)),./packaging/guided,$(BUILD_PRODUCTS) --profile $(PROFILE))
+BUILD = $(if $(IS_DEV),$(BUILD_DEV),$(BUILD_OPTIMISED))
 
 MEMBERS ?= 1
 # Another build of the server: `make bench` compares with it instead of etcd, and only prints the

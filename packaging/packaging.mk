@@ -30,8 +30,10 @@ PACK = $(CROSS) $(PACKAGING) $(if $(IS_FOREIGN),--arch $(ARCH))
 PACKAGED_SERVER = $(or $(subst %,$(ARCH),$(BALLAST_BIN)),$(if $(IS_FOREIGN),$(CROSS_SERVER),$(SERVER)))
 PACKAGED_DIR = $(dir $(PACKAGED_SERVER))
 PACKAGED_ETCDCTL = $(subst %,$(ARCH),$(or $(BALLAST_ETCDCTL),$(abspath $(BALLAST_CACHE))/packaging/%/etcdctl))
+CHECK_GUIDED = $(if $(and $(IS_FOREIGN),$(filter guided,$(PROFILE))), \
+	$(error PROFILE=guided runs the server, and so cannot build for $(filter-out $(NATIVE_ARCH),$(ARCHES)) here))
 # Compiles the named programs for ARCH.
-COMPILE = $(if $(BALLAST_BIN),,./.ci/packages && $(CROSS) $(BUILD) $(addprefix --bin ,$(1)))
+COMPILE = $(if $(BALLAST_BIN),,$(CHECK_GUIDED)./.ci/packages && $(CROSS) $(BUILD) $(addprefix --bin ,$(1)))
 # With the flags of the harness, so that the two builds share their compiled packages.
 BUILD_ETCDCTL = CGO_ENABLED=0 GOWORK=off $(CROSS) go build -C e2e/go/etcd -trimpath \
 	-gcflags=all=-dwarf=false -ldflags='-s -w' -o $(PACKAGED_ETCDCTL) go.etcd.io/etcd/etcdctl/v3
@@ -64,7 +66,7 @@ endif
 
 # The script reads REGISTRY and PLAIN_HTTP from the environment, where make puts its arguments.
 push: ## build the images, and push them and the chart to REGISTRY; takes ARCH=amd64,arm64, PLAIN_HTTP=true
-	@./packaging/push --check
+	@$(if $(BALLAST_BIN),,$(CHECK_GUIDED))./packaging/push --check
 	@for arch in $(filter-out $(NATIVE_ARCH),$(ARCHES)); do ./packaging/cross $$arch true; done
 	@for arch in $(ARCHES); do $(MAKE) --no-print-directory images PROFILE=$(PROFILE) ARCH=$$arch; done
 	@STAND_INS=$(STAND_INS) ./packaging/push $(PACKAGING) $(foreach arch,$(ARCHES),$(call IMAGES_OF,$(arch)))

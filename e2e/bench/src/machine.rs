@@ -15,7 +15,9 @@ pub(crate) fn describe(server: &Program, flags: &[String]) -> Result<String> {
     // Cargo names a build's folder after its profile.
     let folder = server.path.parent().and_then(Path::file_name);
     let mut build = match folder.and_then(|name| name.to_str()) {
-        Some(profile @ ("dist" | "release" | "debug")) => format!("Ballast's `{profile}` build"),
+        Some(name @ ("guided" | "dist" | "release" | "debug")) => {
+            format!("Ballast's `{name}` build")
+        }
         _ => "a Ballast build of unknown profile".to_owned(),
     };
     if !flags.is_empty() {

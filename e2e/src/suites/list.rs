@@ -197,6 +197,8 @@ pub(super) const SUITES: &[Suite] = {
     suite(Long, "install_cargo", Install, 1_800, Tests("install/cargo")),
     suite(Long, "install_containerfile", Install, 3_000, Tests("install/containerfile")),
     suite(Long, "install_arm64", Install, 3_600, Tests("install/arm64")),
+    suite(Long, "install_guided", Install, 7_200,
+        Make("packages-deb PROFILE=guided BALLAST_BIN= OUT=$(CARGO_TARGET_DIR)/guided")),
     long("migration_long", Kube, 1_800, "kube/migration"),
     suite(Long, "kube_kubeadm", Kube, 900, Tests("kube/kubeadm")),
     suite(Long, "kubeadm_move", Kube, 1_800, Tests("kube/kubeadm_move")),
