@@ -5,8 +5,8 @@
 //! at the end: compact and defragment without load, and compare the file sizes
 //! ```
 //!
-//! Promises: latencies count from when a request was due. The stores take turns, and each starts
-//! once the disk has settled.
+//! Promises: latencies count from when a request was due, until its response or its failure. The
+//! stores take turns, and each starts once the disk has settled.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::host::tools;
 use ballast_e2e::load::requests::{NO_AUTO_DEFRAG, compact, current_revision, defragment, fill};
-use ballast_e2e::load::{Load, Measured, load_during, milliseconds};
+use ballast_e2e::load::{Load, Measured, load_during, milliseconds, quantile};
 use ballast_e2e::markdown::wrap;
 use ballast_e2e::progress::{Progress, say};
 use ballast_e2e::servers::store_server::{Program, StoreServer};
@@ -140,7 +140,7 @@ async fn measure_round(round: u64, args: &Args, server: &StoreServer) -> Result<
         let [mut puts, gets] = [0, 1].map(|kind| {
             let mut samples = tail(&measured[kind]);
             samples.set(Metric::TailRise, p999(&measured[kind]) - p999(&quiet[kind]));
-            samples.set(Metric::Max, milliseconds(measured[kind].max()));
+            samples.set(Metric::Max, wait_ms(&measured[kind], 1.0));
             samples
         });
         puts.set(Metric::Seconds, took.as_secs_f64());
@@ -176,15 +176,19 @@ async fn under_load(
     Box::pin(load_during(&clients, load, work)).await
 }
 
-fn p999(measured: &Measured) -> f64 {
-    milliseconds(measured.quantile(0.999))
+fn wait_ms(measured: &Measured, share: f64) -> f64 {
+    milliseconds(quantile(&measured.waits(), share))
 }
 
-/// A failed request has no latency, so the failures stand beside p99.9.
+fn p999(measured: &Measured) -> f64 {
+    wait_ms(measured, 0.999)
+}
+
+/// A quick failure lowers p99.9, so the failures stand beside it.
 fn tail(measured: &Measured) -> Samples {
     let mut samples = Samples::of(Metric::P999, p999(measured));
-    if measured.failed > 0 {
-        samples.set(Metric::Failed, measured.failed as f64);
+    if measured.failed() > 0 {
+        samples.set(Metric::Failed, measured.failed() as f64);
     }
     samples
 }

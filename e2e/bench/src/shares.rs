@@ -101,7 +101,7 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
                 format!("{rate:.0}"),
             ]);
             if share != "off" {
-                failed += put.failed + get.failed;
+                failed += put.failed() + get.failed();
             }
         }
     }

@@ -59,7 +59,8 @@ pub struct Measured<T = ()> {
     pub requests: Vec<Range<Instant>>,
     /// What each of `requests` returned.
     pub responses: Vec<T>,
-    pub failed: usize,
+    /// For each failed request, the time from when it was due until it failed.
+    failures: Vec<Duration>,
     pub elapsed: Duration,
 }
 
@@ -68,7 +69,18 @@ impl<T> Measured<T> {
         self.latencies.len()
     }
 
-    /// The latency that this share of the requests did not exceed.
+    pub fn failed(&self) -> usize {
+        self.failures.len()
+    }
+
+    /// How long each request waited for its response or its failure, sorted.
+    pub fn waits(&self) -> Vec<Duration> {
+        let mut waits = [&self.latencies[..], &self.failures].concat();
+        waits.sort_unstable();
+        waits
+    }
+
+    /// The latency that this share of the answered requests did not exceed.
     pub fn quantile(&self, share: f64) -> Duration {
         quantile(&self.latencies, share)
     }
@@ -107,18 +119,18 @@ where
     if clients.is_empty() {
         bail!("no connection to send over");
     }
-    let (sender, mut receiver) = mpsc::unbounded_channel::<Option<(Duration, Duration, T)>>();
+    let (sender, mut receiver) = mpsc::unbounded_channel::<(Duration, Duration, Option<T>)>();
     let started = wait::now();
     let collect = tokio::spawn(async move {
         let mut measured = Measured::default();
-        while let Some(answer) = receiver.recv().await {
-            match answer {
-                Some((at, latency, response)) => {
+        while let Some((at, latency, response)) = receiver.recv().await {
+            match response {
+                Some(response) => {
                     measured.latencies.push(latency);
                     measured.requests.push(started + at..started + at + latency);
                     measured.responses.push(response);
                 }
-                None => measured.failed += 1,
+                None => measured.failures.push(latency),
             }
         }
         measured
@@ -137,7 +149,7 @@ where
                 let response = call.await;
                 let latency = due.elapsed();
                 // The collector outlives all senders.
-                let _ = sender.send(response.map(|response| (due - started, latency, response)));
+                let _ = sender.send((due - started, latency, response));
                 drop(permit);
             });
             sent += 1;
@@ -247,11 +259,11 @@ pub async fn load_during(
     )?;
     let measured = [puts, gets];
     for (what, measured) in ["put", "get"].iter().zip(&measured) {
-        if measured.failed > 0 {
+        if measured.failed() > 0 {
             say(&format!(
                 "{} {what}s of {} failed",
-                measured.failed,
-                measured.count() + measured.failed
+                measured.failed(),
+                measured.count() + measured.failed()
             ));
         }
     }
@@ -303,5 +315,17 @@ mod tests {
         assert_eq!(quantile(&values, 1.0), Duration::from_secs(1));
         assert_eq!(quantile(&values[..1], 0.999), Duration::from_millis(1));
         assert_eq!(quantile(&[], 0.5), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_failed_request_has_a_wait_and_no_latency() {
+        let [quick, slow, failure] = [1, 9, 7].map(Duration::from_secs);
+        let measured: Measured = Measured {
+            latencies: vec![quick, slow],
+            failures: vec![failure],
+            ..Measured::default()
+        };
+        assert_eq!(measured.waits(), [quick, failure, slow]);
+        assert_eq!((measured.count(), measured.failed()), (2, 1));
     }
 }

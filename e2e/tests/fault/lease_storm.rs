@@ -150,7 +150,7 @@ async fn storm(program: &Program) -> Result<()> {
     say(&format!(
         "{revoked} revoked in {seconds:.1} s: {rate:.0} a second"
     ));
-    ensure!(quiet.failed + during.failed == 0, "a put failed");
+    ensure!(quiet.failed() + during.failed() == 0, "a put failed");
     // Revocations come in batches of half a second, so the period may include one batch more.
     ensure!(
         rate <= REVOKES_PER_SECOND_MAX + 500.0 / seconds,

@@ -91,7 +91,7 @@ async fn overhead_turn(bench: &Bench, archive: Option<&Archive>) -> Result<Turn>
     let (before, started) = (cpu_seconds(&members, pid)?, wait::now());
     let ((), written) = writes::during(&clients, bench.period(), pause(OVERHEAD_TIME)).await?;
     let (after, took) = (cpu_seconds(&members, pid)?, started.elapsed());
-    ensure!(written.failed == 0, "{} puts failed", written.failed);
+    ensure!(written.failed() == 0, "{} puts failed", written.failed());
     if let Some(archiver) = &archiver {
         let (state, first) = (archiver.state().await?, written.responses.iter().min());
         ensure!(

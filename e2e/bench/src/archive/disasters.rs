@@ -60,7 +60,7 @@ async fn loss_round(bench: &Bench, archive: &Archive, interval: u64, phase: f64)
     .await?;
     drop(members);
     ensure!(
-        written.count() + written.failed < KEYS as usize,
+        written.count() + written.failed() < KEYS as usize,
         "the first upload took so long that keys were overwritten"
     );
 
@@ -151,7 +151,7 @@ pub(super) async fn outage(bench: &Bench) -> Result<Vec<Figure>> {
     ensure!(written.count() > 0, "no put succeeded");
     let longest = written.max();
     Ok(vec![
-        Figure::new("failed puts", written.failed as f64).at_most(0.0),
+        Figure::new("failed puts", written.failed() as f64).at_most(0.0),
         Figure::new("longest put, ms", milliseconds(longest)).at_most(1_000.0),
         Figure::new("seconds until the archive is current again", healed).at_most(30.0),
         Figure::new("seconds of listed gaps", gaps),

@@ -68,7 +68,7 @@ pub(crate) async fn measure(members: &mut Members, divide: u64) -> Result<Sample
     };
     let (during, took) = tokio::join!(load::run(&clients, &puts, Arc::clone(&stop)), caught_up);
     let (during, took) = (during?, took?);
-    ensure!(quiet.failed + during.failed == 0, "puts failed");
+    ensure!(quiet.failed() + during.failed() == 0, "puts failed");
     let key_count = key_count(members, index).await?;
     ensure!(
         key_count == KEYS / divide,

@@ -62,11 +62,11 @@ pub(crate) async fn measure(
     let before = Cost::of(server.pid()?)?;
     let measured = load::run_for(&clients, &plan, DURATION).await?;
     let after = Cost::of(server.pid()?)?;
-    if measured.failed > 0 {
+    if measured.failed() > 0 {
         bail!(
             "{} of {} requests failed",
-            measured.failed,
-            measured.count() + measured.failed
+            measured.failed(),
+            measured.count() + measured.failed()
         );
     }
     let mut samples = Samples::default();
