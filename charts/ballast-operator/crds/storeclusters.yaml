@@ -2,7 +2,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    ballast.dev/release: 0.3.0
+    ballast.dev/release: 0.4.0
   name: storeclusters.ballast.dev
 spec:
   group: ballast.dev
@@ -2372,7 +2372,7 @@ spec:
               prefixQuotas:
                 description: |-
                   Quotas for prefixes of keys. One that is over its quota has its growing writes refused, and
-                  all others go on. They need members of 0.3.0, and a change restarts the members.
+                  all others go on. They need members of 0.3.0 or later, and a change restarts the members.
                 items:
                   description: A quota for the keys with one prefix.
                   properties:

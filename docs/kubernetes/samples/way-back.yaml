@@ -31,7 +31,7 @@ spec:
       securityContext: {runAsUser: 65532, fsGroup: 65532, fsGroupChangePolicy: OnRootMismatch}
       containers:
         - name: mirror
-          image: ballast:0.3.0 # Yours: the store's.
+          image: ballast:0.4.0 # Yours: the store's.
           command: [/usr/local/bin/ballast, mirror, back]
           args: [--data-dir=/data/etcd, --credentials-dir=/store, "--listen=0.0.0.0:2381"]
           envFrom: [{configMapRef: {name: way-back}}]
@@ -55,7 +55,7 @@ spec:
       securityContext: {runAsUser: 65532, fsGroup: 65532, fsGroupChangePolicy: OnRootMismatch}
       containers:
         - name: mirror
-          image: ballast:0.3.0 # Yours: the store's.
+          image: ballast:0.4.0 # Yours: the store's.
           command: [/usr/local/bin/ballast, mirror, back, --cutover, --await-stop]
           args: [--data-dir=/data/etcd, --credentials-dir=/store, "--listen=0.0.0.0:2381"]
           envFrom: [{configMapRef: {name: way-back}}]

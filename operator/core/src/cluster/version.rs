@@ -68,6 +68,12 @@ mod tests {
         assert!(!may_follow(FIRST_RELEASE, "0.4.0") && !may_follow("0.3.0", FIRST_RELEASE));
     }
 
+    /// A release that skipped a number would strand every store of the one before it.
+    #[test]
+    fn the_previous_release_may_be_updated_to_this_one() {
+        assert!(may_follow("0.3.0", env!("CARGO_PKG_VERSION")));
+    }
+
     #[test]
     fn a_port_or_a_digest_is_not_a_tag() {
         assert_eq!(image_tag("example.com:5000/ballast@sha256:00"), None);

@@ -177,7 +177,7 @@ pub struct StoreClusterSpec {
     pub priority_class_name: Option<String>,
 
     /// Quotas for prefixes of keys. One that is over its quota has its growing writes refused, and
-    /// all others go on. They need members of 0.3.0, and a change restarts the members.
+    /// all others go on. They need members of 0.3.0 or later, and a change restarts the members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["prefix"]))]
     pub prefix_quotas: Option<Vec<PrefixQuotaSpec>>,
