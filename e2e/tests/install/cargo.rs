@@ -16,7 +16,7 @@ fn the_programs_from_cargo_install_run_without_the_repository() -> Result<()> {
     let root = tempfile::tempdir()?;
     let url = format!("file://{}", paths::repository().canonicalize()?.display());
     let output = Command::new("cargo")
-        .args(["install", "--debug", "--verbose", "--locked", "--git", &url])
+        .args(["install", "--debug", "--locked", "--git", &url])
         .args(["ballast-server", "ballast-operator", "--root"])
         .arg(root.path())
         .arg("--target-dir")
@@ -26,10 +26,6 @@ fn the_programs_from_cargo_install_run_without_the_repository() -> Result<()> {
         .output()?;
     let log = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{log}");
-    assert!(
-        log.contains("server/base2histogram)"),
-        "cargo ignored the workspace's [patch]:\n{log}"
-    );
 
     let debian = Debian::boot()?;
     for entry in fs::read_dir(root.path().join("bin"))? {

@@ -242,10 +242,7 @@ pub(crate) fn command_of(entry: &WalEntry) -> Result<Option<SharedCommand>, Deco
     })
 }
 
-fn decode_payload(
-    kind: u8,
-    bytes: Bytes,
-) -> Result<EntryPayload<SharedCommand, u64, PeerNode>, DecodeError> {
+fn decode_payload(kind: u8, bytes: Bytes) -> Result<alias::PayloadOf<TypeConfig>, DecodeError> {
     match kind {
         KIND_BLANK if bytes.is_empty() => Ok(EntryPayload::Blank),
         KIND_BLANK => Err(DecodeError::Field),
@@ -338,6 +335,9 @@ fn membership(bytes: MembershipRecord) -> Result<Membership<u64, PeerNode>, Deco
     if configurations.is_empty() {
         return Ok(Membership::default());
     }
+    if configurations.iter().any(BTreeSet::is_empty) {
+        return Err(DecodeError::Membership("it has no voter".to_owned()));
+    }
     let mut members: Nodes = bytes
         .members
         .into_iter()
@@ -400,7 +400,7 @@ mod tests {
 
     use super::*;
 
-    fn entry(payload: EntryPayload<SharedCommand, u64, PeerNode>) -> Entry {
+    fn entry(payload: alias::PayloadOf<TypeConfig>) -> Entry {
         Entry {
             log_id: log_id(LogPosition { term: 3, index: 7 }).unwrap(),
             payload,
@@ -506,5 +506,16 @@ mod tests {
         }
         let stored = StoredMembership::new(log_id(LogPosition { term: 3, index: 7 }), members);
         assert_eq!(decode_stored(&encode_stored(&stored)).unwrap(), stored);
+    }
+
+    #[test]
+    fn a_membership_without_a_voter_is_rejected() {
+        let record = MembershipRecord {
+            configurations: vec![Voters::default()],
+            members: vec![1],
+            ..MembershipRecord::default()
+        };
+        let error = decode_stored(&record.encode_to_vec()).unwrap_err();
+        assert!(error.to_string().contains("no voter"), "{error}");
     }
 }

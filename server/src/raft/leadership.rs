@@ -168,7 +168,7 @@ impl RaftNode {
 
     /// Keeps the published status, `leads` and `leads_alone` in step with openraft.
     pub(super) async fn follow_leadership(self: Arc<Self>) {
-        let mut metrics = self.raft().server_metrics();
+        let (metrics, mut role_changes) = (self.raft().server_metrics(), self.role_changes());
         let mut applied = self.applied();
         let mut stopping = self.stopping();
         loop {
@@ -180,7 +180,7 @@ impl RaftNode {
             let waits_for_apply = view.elected && !view.leads;
             let pause = self.view_lasts(view, &server).max(self.timeouts.heartbeat);
             tokio::select! {
-                changed = metrics.changed() => if changed.is_err() { return; },
+                changed = role_changes.changed() => if changed.is_err() { return; },
                 changed = applied.changed(), if waits_for_apply => if changed.is_err() { return; },
                 () = self.leadership.wake.notified() => {}
                 () = tokio::time::sleep(pause), if !quiet => {}
@@ -216,7 +216,7 @@ impl RaftNode {
         };
         let membership = committed.membership();
         let is_learner = membership
-            .learner_ids()
+            .non_write_voter_ids()
             .any(|id| id == me && !membership.get_node(&id).is_some_and(|node| node.votes));
         LeadershipView {
             leader,

@@ -5,7 +5,7 @@
 //!
 //! - `node.rs` starts Raft and proposes, `read/` makes reads linearizable, `members.rs` changes the
 //!   membership, `leadership.rs` and `transfer.rs` follow and move the leader, `election/` decides
-//!   on votes, and `pace.rs` keeps the time.
+//!   on votes, and `pace.rs` keeps the time. `role.rs` wakes them when this member's role changes.
 //! - `log/` and `state_machine.rs` are openraft's storage, `peer/` and `snapshot/` its network.
 //! - `guards/` handles faults that openraft does not.
 //!
@@ -25,6 +25,7 @@ mod options;
 mod pace;
 mod peer;
 mod read;
+mod role;
 pub(crate) mod snapshot;
 pub mod state_machine;
 mod status;

@@ -47,7 +47,7 @@ use crate::raft::read::barrier::Barrier;
 use crate::raft::read::lease::{LeaseReads, VoteDelay, lease_duration};
 use crate::raft::snapshot::OutgoingSnapshots;
 use crate::raft::state_machine::StateMachine;
-use crate::raft::{End, ProposeError, RaftOptions, RaftStatus, StartError};
+use crate::raft::{End, ProposeError, RaftOptions, RaftStatus, StartError, role};
 use crate::tasks::blocking;
 
 /// The delay before a refused proposal is sent to the current leader again.
@@ -62,6 +62,7 @@ pub struct RaftNode {
     pub(super) member_id: MemberId,
     peers: Arc<Peers>,
     pub(super) timeouts: Timeouts,
+    role_changes: watch::Receiver<()>,
     pub(super) leadership: Leadership,
     pub(super) elections: Elections,
     pub(super) member_changes: Changes,
@@ -142,6 +143,7 @@ impl RaftNode {
             log_cutoff: log_cutoff.clone(),
             heartbeat_acks: heartbeat_acks.clone(),
             heartbeats_allowed: Arc::default(),
+            log_clients: Arc::default(),
             election: timeouts.election,
             stop: parts.stop.clone(),
         };
@@ -165,6 +167,7 @@ impl RaftNode {
         }
 
         let node = Arc::new(Self {
+            role_changes: role::signal_changes(&raft),
             raft,
             wal: parts.wal,
             log: parts.log,
@@ -458,6 +461,13 @@ impl RaftNode {
 
     pub(super) fn raft(&self) -> &Raft<TypeConfig, StateMachine> {
         &self.raft
+    }
+
+    /// Notifies of later changes of openraft's vote, role or membership.
+    pub(super) fn role_changes(&self) -> watch::Receiver<()> {
+        let mut changes = self.role_changes.clone();
+        changes.mark_unchanged();
+        changes
     }
 
     pub(super) fn stopping(&self) -> watch::Receiver<bool> {

@@ -65,6 +65,7 @@ pub(crate) async fn open_parts(
     let forwarded = Arc::default();
     let machine = StateMachine::new(
         Arc::clone(store),
+        log.clone(),
         apply,
         observer,
         Arc::clone(&forwarded),

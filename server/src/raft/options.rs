@@ -148,6 +148,7 @@ impl RaftOptions {
             election_timeout_min: LATE_ANSWER_ELECTIONS * election,
             election_timeout_max: LATE_ANSWER_ELECTIONS * election + 1,
             enable_tick: false,
+            enable_elect: false,
             // To resume leadership after a restart without an election, the state machine would
             // have to flush before it responds.
             enable_leader_restore: Some(false),

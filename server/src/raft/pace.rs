@@ -35,12 +35,14 @@ struct Turn {
 
 impl RaftNode {
     pub(super) async fn keep_pace(self: Arc<Self>) {
-        let (mut metrics, mut stopping) = (self.raft().server_metrics(), self.stopping());
+        let (metrics, mut role_changes) = (self.raft().server_metrics(), self.role_changes());
+        let mut stopping = self.stopping();
         let mut heartbeats = interval(self.timeouts.heartbeat);
         heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut turn = self.turn_after(self.timeouts.shortest_election);
         loop {
-            let pace = self.pace(&metrics.borrow_and_update(), turn);
+            role_changes.mark_unchanged();
+            let pace = self.pace(&metrics.borrow_watched(), turn);
             let next = async {
                 match pace {
                     Pace::Rests => std::future::pending().await,
@@ -58,7 +60,7 @@ impl RaftNode {
             };
             let would_win = tokio::select! {
                 term = next => term,
-                changed = metrics.changed() => if changed.is_ok() { None } else { return },
+                changed = role_changes.changed() => if changed.is_ok() { None } else { return },
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             };
             if let Some(term) = would_win
@@ -78,7 +80,7 @@ impl RaftNode {
         let is_active = |id| id == self.member_id || self.peers().active_since(id).is_some();
         let may_lead = self.term_to_resign().is_some() && self.is_quorum(is_active);
         self.transport.allow_heartbeats(may_lead);
-        // It fails only if Raft has stopped, which ends the metrics too.
+        // It fails only if Raft has stopped, which ends the role's changes too.
         let _ = self.raft().trigger().heartbeat().await;
     }
 

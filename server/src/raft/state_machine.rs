@@ -32,6 +32,8 @@ use crate::raft::entry::{
     position,
 };
 use crate::raft::failure::StopSignal;
+use crate::raft::log::LogStore;
+use crate::raft::log::placeholders::Resolver;
 use crate::raft::observe::ApplyObserver;
 use crate::raft::peer::forward::ForwardedProposals;
 use crate::tasks::blocking;
@@ -65,6 +67,7 @@ const RESTART_DELAY: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub struct StateMachine {
     store: Arc<Store>,
+    log: LogStore,
     apply: Arc<dyn Apply>,
     observer: Arc<dyn ApplyObserver>,
     /// The callers that wait for proposals forwarded to the leader.
@@ -81,6 +84,7 @@ pub struct StateMachine {
 impl StateMachine {
     pub(crate) fn new(
         store: Arc<Store>,
+        log: LogStore,
         apply: Arc<dyn Apply>,
         observer: Arc<dyn ApplyObserver>,
         forwarded: Arc<ForwardedProposals>,
@@ -96,6 +100,7 @@ impl StateMachine {
         let (applied, _) = watch::channel(store.applied().index);
         Ok(Self {
             store,
+            log,
             apply,
             observer,
             forwarded,
@@ -168,9 +173,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if self.superseded {
             std::future::pending::<()>().await;
         }
+        let mut resolver = Resolver::new(self.log.clone());
         let mut last = None;
         let (mut unsettled, mut settled_at) = (0, clock::now());
         while let Some(next) = entries.next().await {
+            let next =
+                next.and_then(|(entry, responder)| Ok((resolver.resolve(entry)?, responder)));
             let (entry, responder) = match next {
                 Ok(next) => next,
                 Err(error) => {
@@ -331,25 +339,20 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 
 #[cfg(test)]
 mod tests {
-    use ballast_storage::wal::Unobserved;
     use openraft::entry::RaftEntry;
 
     use super::*;
     use crate::raft::entry::Entry;
-    use crate::raft::tests::{PutApplier, store_options};
+    use crate::raft::open::open_storage;
+    use crate::raft::tests::{PutApplier, options, store_options};
 
     #[tokio::test]
     async fn a_backlog_of_entries_does_not_keep_the_thread() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(store_options(dir.path())).unwrap();
-        let mut machine = StateMachine::new(
-            Arc::clone(&store),
-            Arc::new(PutApplier(Arc::clone(&store))),
-            Arc::new(Unobserved),
-            Arc::default(),
-            StopSignal::new(),
-        )
-        .unwrap();
+        let apply = Arc::new(PutApplier(Arc::clone(&store)));
+        let opened = open_storage(&options(dir.path()), &store, apply).await;
+        let (_log, mut machine) = opened.unwrap();
         let blank = |index| Entry::new_blank(log_id(LogPosition { term: 1, index }).unwrap());
         let entries = futures::stream::iter((1..=1000).map(|index| Ok((blank(index), None))));
         let mut applying = std::pin::pin!(machine.apply(entries));

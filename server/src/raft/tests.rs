@@ -81,7 +81,7 @@ impl ManualDisk {
 
 pub(super) struct Member {
     pub(super) node: Arc<RaftNode>,
-    store: Arc<Store>,
+    pub(super) store: Arc<Store>,
 }
 
 pub(super) fn store(dir: &Path) -> Arc<Store> {

@@ -12,6 +12,7 @@ use openraft::errors::Fatal;
 use openraft::raft::VoteRequest;
 use parking_lot::Mutex;
 
+use crate::raft::election::Occasion;
 use crate::raft::entry::{TypeConfig, Vote, log_id};
 use crate::raft::members::is_quorum;
 use crate::raft::node::RaftNode;
@@ -67,7 +68,8 @@ impl RaftNode {
                 Some(answer) if answer.vote.leader_id.term >= term => {
                     let later = answer.vote.leader_id;
                     let vote = Vote::new(later.term, later.voted_for);
-                    let _ = self.decide_vote(VoteRequest::new(vote, last)).await;
+                    let request = VoteRequest::new(vote, last);
+                    let _ = self.decide_vote(request, Occasion::Campaign).await;
                     return None;
                 }
                 _ => {}

@@ -22,6 +22,8 @@ use parking_lot::Mutex;
 use crate::clock;
 use crate::raft::node::RaftNode;
 
+pub(super) use vote::Occasion;
+
 /// What this member has promised to leaders and candidates.
 #[derive(Debug, Default)]
 pub(super) struct Elections {

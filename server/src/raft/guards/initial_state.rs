@@ -58,15 +58,15 @@ impl RaftNode {
 
     /// Prepares this member as soon as the membership has a learner.
     pub(in crate::raft) async fn prepare_for_learners(self: Arc<Self>) {
-        let (mut metrics, mut applied) = (self.raft().server_metrics(), self.applied());
+        let (mut role_changes, mut applied) = (self.role_changes(), self.applied());
         let prepared = async {
             applied.wait_for(|index| *index > 0).await.ok()?;
             while self.replay_may_omit_data() {
-                let config = Arc::clone(&metrics.borrow_watched().membership_config);
-                if config.membership().learner_ids().next().is_some() {
+                let config = self.group_in_effect();
+                if config.membership().non_write_voter_ids().next().is_some() {
                     return self.prepare_for_new_member().await.ok();
                 }
-                metrics.changed().await.ok()?;
+                role_changes.changed().await.ok()?;
             }
             Some(())
         };

@@ -8,12 +8,13 @@
 //! Not here: when the log is purged (`purge.rs`), how long a follower delays that (`cutoff.rs`).
 
 pub(super) mod cutoff;
+pub(super) mod placeholders;
 pub(super) mod purge;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
 use std::io;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -49,6 +50,9 @@ const READ_BYTES_MAX: usize = 1 << 20;
 struct EntryCache {
     entries: VecDeque<Cached>,
     bytes: usize,
+    /// The membership entries that were appended since the start, by index. They are few, and stay
+    /// for as long as the log has them (`placeholders.rs`).
+    memberships: BTreeMap<u64, Entry>,
 }
 
 #[derive(Debug)]
@@ -66,6 +70,10 @@ impl Cached {
 
 impl EntryCache {
     fn push(&mut self, entry: Entry, bytes: usize, at: Instant) {
+        if matches!(entry.payload, EntryPayload::Membership(_)) {
+            let index = position(&entry.log_id).index;
+            self.memberships.insert(index, entry.clone());
+        }
         self.entries.push_back(Cached { entry, bytes, at });
         self.bytes += bytes;
         loop {
@@ -79,12 +87,14 @@ impl EntryCache {
     }
 
     fn truncate_after(&mut self, index: u64) {
+        self.memberships.retain(|at, _| *at <= index);
         while let Some(gone) = self.entries.pop_back_if(|it| it.index() > index) {
             self.bytes -= gone.bytes;
         }
     }
 
     fn purge(&mut self, upto: u64) {
+        self.memberships.retain(|at, _| *at > upto);
         while let Some(gone) = self.entries.pop_front_if(|it| it.index() <= upto) {
             self.bytes -= gone.bytes;
         }
@@ -189,36 +199,20 @@ impl LogStore {
             .collect()
     }
 
-    /// The entries that the log has of a range of openraft's indexes. They are read as they are
-    /// needed, because a member that returns may have more to apply than it has memory.
-    fn entries<RB: RangeBounds<u64>>(
-        &self,
-        range: &RB,
-    ) -> impl Iterator<Item = io::Result<Entry>> + use<'_, RB> {
-        // openraft's indexes are one less than the WAL's.
-        let mut next = match range.start_bound() {
+    /// Converts a range of openraft's indexes into the WAL's, which are greater by one. It leaves
+    /// out the purged ones.
+    fn indexes(&self, range: &impl RangeBounds<u64>) -> RangeInclusive<u64> {
+        let first = match range.start_bound() {
             Bound::Included(start) => start + 1,
             Bound::Excluded(start) => start + 2,
             Bound::Unbounded => 1,
-        }
-        .max(self.wal.purged().index + 1);
+        };
         let last = match range.end_bound() {
             Bound::Included(end) => end + 1,
             Bound::Excluded(end) => *end,
             Bound::Unbounded => self.wal.last().index,
         };
-        let mut read = Vec::new().into_iter();
-        std::iter::from_fn(move || {
-            if read.len() == 0 {
-                read = match self.read(next, last, READ_BYTES_MAX) {
-                    Ok(entries) => entries.into_iter(),
-                    Err(error) => return Some(Err(error)),
-                };
-            }
-            let entry = read.next()?;
-            next = position(&entry.log_id).index + 1;
-            Some(Ok(entry))
-        })
+        first.max(self.wal.purged().index + 1)..=last
     }
 
     /// The number of completed writes, or None if no write is pending.
@@ -269,14 +263,25 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        self.entries(&range).collect()
+        let (mut next, last) = self.indexes(&range).into_inner();
+        let mut entries = Vec::new();
+        loop {
+            let mut more = self.read(next, last, READ_BYTES_MAX)?;
+            if more.is_empty() {
+                return Ok(entries);
+            }
+            next += more.len() as u64;
+            entries.append(&mut more);
+        }
     }
 
+    /// openraft uses this only for the entries that it passes on to the state machine.
     async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
     ) -> impl Stream<Item = Result<Entry, io::Error>> + OptionalSend {
-        futures::stream::iter(self.entries(&range))
+        let indexes = self.indexes(&range);
+        futures::stream::iter(indexes.map_while(|index| self.placeholder(index)).map(Ok))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

@@ -11,13 +11,14 @@ use futures::future::ready;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use openraft::errors::ClientWriteError;
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, WriteOption};
 use pb::refusal::Reason;
 use prost::Message;
 use tokio::sync::{Semaphore, mpsc};
 use tonic::Status;
 
 use crate::raft::ProposeError;
+use crate::raft::election::Occasion;
 use crate::raft::entry::{TypeConfig, decode_command};
 use crate::raft::node::RaftNode;
 use crate::raft::peer::merge_appends::merge_appends;
@@ -97,20 +98,18 @@ impl RaftNode {
         if self.accept_heartbeat(&request).await {
             return Ok(wire::append_reply_to_pb(&Ok(previous)));
         }
-        let last = request
-            .entries
-            .last()
-            .map(|entry| entry.log_id)
-            .or(previous);
         let answer = self.raft().append_entries(request).await.map_err(stopped)?;
-        Ok(wire::append_reply_to_pb(
-            &answer.into_stream_result(previous, last),
-        ))
+        Ok(wire::append_reply_to_pb(&answer))
     }
 
     pub async fn vote(&self, request: pb::VoteRequest) -> Result<pb::VoteReply, Status> {
+        let occasion = if request.leadership_transfer {
+            Occasion::Transfer
+        } else {
+            Occasion::Campaign
+        };
         let request = wire::vote_request_from_pb(request).map_err(|error| unreadable(&error))?;
-        let reply = self.decide_vote(request).await.map_err(stopped)?;
+        let reply = self.decide_vote(request, occasion).await.map_err(stopped)?;
         Ok(wire::vote_reply_to_pb(&reply))
     }
 
@@ -197,7 +196,10 @@ impl RaftNode {
             // The follower may have disconnected.
             let _ = refusals.send(refuse(proposal.number, reason)).await;
         }
-        let Ok(mut results) = self.raft().client_write_many(commands).await else {
+        let writing = self
+            .raft()
+            .client_write_many(commands, WriteOption::default());
+        let Ok(mut results) = writing.await else {
             return;
         };
         let refusals = refusals.clone();

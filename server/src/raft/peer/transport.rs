@@ -3,8 +3,12 @@
 //! openraft creates separate clients for log replication, heartbeats and snapshots, and each has
 //! its own connection (`crate::peer`). Votes and leadership transfers use the heartbeat connection.
 //!
+//! Promises: calls to a member that never answers do not accumulate. openraft cancels none of them,
+//! so each has a timeout here, or ends when a newer client replaces its own.
+//!
 //! etcd: server/etcdserver/api/rafthttp/{stream,pipeline,snapshot_sender}.go.
 
+use std::collections::HashMap;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,13 +23,15 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
 use crate::clock;
@@ -65,6 +71,8 @@ pub(crate) struct Transport {
     pub(crate) log_cutoff: LogCutoff,
     pub(crate) heartbeat_acks: HeartbeatAcks,
     pub(crate) heartbeats_allowed: Arc<AtomicBool>,
+    /// For each member, the [`Peer::replaced`] of the latest client that replicates the log to it.
+    pub(crate) log_clients: Arc<Mutex<HashMap<MemberId, CancellationToken>>>,
     /// `--election-timeout`.
     pub(crate) election: Duration,
     pub(crate) stop: StopSignal,
@@ -85,6 +93,8 @@ pub(crate) struct Peer {
     target: MemberId,
     purpose: Purpose,
     heartbeats: Option<HeartbeatStream>,
+    /// Cancelled once a newer client replicates the log to the same member.
+    replaced: CancellationToken,
     /// The delay after the next failed snapshot.
     snapshot_backoff: Duration,
 }
@@ -128,6 +138,7 @@ impl Transport {
             target,
             purpose,
             heartbeats: None,
+            replaced: CancellationToken::new(),
             snapshot_backoff: SNAPSHOT_BACKOFF,
         }
     }
@@ -137,7 +148,15 @@ impl RaftNetworkFactory<TypeConfig> for Transport {
     type Network = Peer;
 
     async fn new_client(&mut self, target: u64, node: &PeerNode) -> Peer {
-        self.client(target, node, Purpose::Log)
+        let peer = self.client(target, node, Purpose::Log);
+
+        // openraft waits for the last replies to a client that it has closed, which a member with a
+        // stalled disk never sends. Each new term would leave one more call open.
+        let mut latest = self.log_clients.lock();
+        if let Some(previous) = latest.insert(peer.target, peer.replaced.clone()) {
+            previous.cancel();
+        }
+        peer
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &PeerNode) -> Peer {
@@ -196,8 +215,17 @@ fn unreadable(error: &WireError) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::from_string(error))
 }
 
-type AppendResults<'s> =
-    BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+/// Gives up a call after the time that openraft allows it. A late reply is no sign that the member
+/// is down, because it may be waiting for its disk.
+async fn within<T>(
+    option: &RPCOption,
+    call: impl Future<Output = T>,
+) -> Result<T, RPCError<TypeConfig>> {
+    let reply = tokio::time::timeout(option.hard_ttl(), call).await;
+    reply.map_err(|elapsed| RPCError::Network(NetworkError::from_string(elapsed)))
+}
+
+type AppendResults<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
 impl RaftNetworkV2<TypeConfig> for Peer {
     type SnapshotData = SnapshotData;
@@ -206,8 +234,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        Ok(self.heartbeat(rpc).await?.into())
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        self.heartbeat(rpc).await
     }
 
     fn stream_append<'s, S>(
@@ -227,17 +255,21 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 });
                 return Ok(Box::pin(answers) as AppendResults<'s>);
             }
-            self.stream(input).await
+
+            let opened = self.replaced.run_until_cancelled(self.stream(input)).await;
+            let answers =
+                opened.ok_or_else(|| Unreachable::from_string("the client is closed"))??;
+            Ok(Box::pin(answers.take_until(self.replaced.cancelled())) as AppendResults<'s>)
         })
     }
 
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let mut client = self.client(Purpose::Control)?;
-        let reply = client.vote(wire::vote_request_to_pb(&rpc)).await;
+        let reply = within(&option, client.vote(wire::vote_request_to_pb(&rpc))).await?;
         self.vote_reply(reply)
     }
 
@@ -298,10 +330,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let mut client = self.client(Purpose::Control)?;
-        let reply = client.transfer_leader(wire::transfer_to_pb(&request)).await;
+        let request = wire::transfer_to_pb(&request);
+        let reply = within(&option, client.transfer_leader(request)).await?;
         let reply = reply.map_err(|status| self.unreachable(&status))?;
         let refusal = reply.into_inner().refusal;
         if refusal.is_empty() {
@@ -320,7 +353,7 @@ impl Peer {
     async fn heartbeat(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let mut client = self.client(Purpose::Control)?;
         // A member that hears heartbeats does not vote, so one whose replies are lost gets none.
         if self.peers.active_since(self.target).is_none() {
@@ -364,32 +397,22 @@ impl Peer {
             .wait_until_received(self.target, APPEND_INTERVAL_DURING_SNAPSHOT)
             .await;
         let log_cutoff = self.log_cutoff.watch();
-        let opened = match self.client(Purpose::Log) {
-            Ok(mut client) => {
-                let (peers, target) = (Arc::clone(&self.peers), self.target);
-                let mut log = Some(self.log.clone());
-                let requests = coalesce_commits(input).map(move |request| {
-                    let first = log.take().zip(request.prev_log_id);
-                    let request = pb::AppendRequest {
-                        previous_checksum: first.and_then(|(log, at)| log.checksum(position(&at))),
-                        ..wire::append_to_pb(&request)
-                    };
-                    peers.sent(target, request.encoded_len());
-                    request
-                });
-                let opened = client.append(requests).await;
-                opened.map_err(|status| self.unreachable(&status))
-            }
-            Err(unreachable) => Err(unreachable),
-        };
-        let replies = match opened {
-            Ok(replies) => replies,
-            Err(unreachable) => {
-                // openraft backs off only between requests, and none was sent.
-                tokio::time::sleep(RETRY_INTERVAL).await;
-                return Err(unreachable.into());
-            }
-        };
+
+        let mut client = self.client(Purpose::Log)?;
+        let (peers, target) = (Arc::clone(&self.peers), self.target);
+        let mut log = Some(self.log.clone());
+        let requests = coalesce_commits(input).map(move |request| {
+            let first = log.take().zip(request.prev_log_id);
+            let request = pb::AppendRequest {
+                previous_checksum: first.and_then(|(log, at)| log.checksum(position(&at))),
+                ..wire::append_to_pb(&request)
+            };
+            peers.sent(target, request.encoded_len());
+            request
+        });
+        let opened = client.append(requests).await;
+        let replies = opened.map_err(|status| self.unreachable(&status))?;
+
         let log = AppendReplies {
             peer: self,
             replies: replies.into_inner(),
@@ -428,9 +451,7 @@ struct AppendReplies<'a> {
 }
 
 impl AppendReplies<'_> {
-    async fn next(
-        &mut self,
-    ) -> Option<Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>> {
+    async fn next(&mut self) -> Option<Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>> {
         loop {
             let reply = tokio::select! {
                 reply = self.replies.next() => reply?,

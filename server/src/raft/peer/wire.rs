@@ -7,8 +7,8 @@ use ballast_storage::LogPosition;
 use ballast_storage::wal::WalEntry;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
 
 use crate::raft::entry::{
@@ -59,9 +59,9 @@ pub(crate) fn vote_from_pb(vote: Option<pb::Vote>) -> Result<Vote, WireError> {
     })
 }
 
-/// Drops a commit position that the leader of `vote` cannot have reached. openraft can pair an old
-/// vote with the commit position of the same member's later leadership. A follower that is still in
-/// the old term would then apply entries that have been overwritten.
+/// Drops a commit position that the leader of `vote` cannot have reached. The openraft of earlier
+/// releases can pair an old vote with the commit position of the same member's later leadership. A
+/// follower that is still in the old term would then apply entries that have been overwritten.
 fn committed_under(vote: &Vote, committed: Option<LogId>) -> Option<LogId> {
     committed.filter(|at| position(at).term <= vote.leader_id.term)
 }
@@ -83,7 +83,7 @@ pub(crate) fn append_to_pb(request: &AppendEntriesRequest<TypeConfig>) -> pb::Ap
     pb::AppendRequest {
         vote: Some(vote_to_pb(&request.vote)),
         previous: position_to_pb(request.prev_log_id.as_ref()),
-        committed: position_to_pb(committed_under(&request.vote, request.leader_commit).as_ref()),
+        committed: position_to_pb(request.leader_commit.as_ref()),
         entries: request.entries.iter().map(entry).collect(),
         previous_checksum: None,
     }
@@ -116,17 +116,18 @@ pub(crate) fn append_from_pb(
     })
 }
 
-pub(crate) fn append_reply_to_pb(result: &StreamAppendResult<TypeConfig>) -> pb::AppendReply {
+/// A conflict is sent without openraft's hint, so the leader bisects the log for the last match.
+pub(crate) fn append_reply_to_pb(result: &AppendResult<TypeConfig>) -> pb::AppendReply {
     match result {
         Ok(matching) => pb::AppendReply {
             matching: position_to_pb(matching.as_ref()),
             ..Default::default()
         },
-        Err(StreamAppendError::Conflict(at)) => pb::AppendReply {
-            conflict: position_to_pb(Some(at)),
+        Err(AppendError::Conflict { log_id, .. }) => pb::AppendReply {
+            conflict: position_to_pb(Some(log_id)),
             ..Default::default()
         },
-        Err(StreamAppendError::HigherVote(vote)) => pb::AppendReply {
+        Err(AppendError::HigherVote(vote)) => pb::AppendReply {
             higher_vote: Some(vote_to_pb(vote)),
             ..Default::default()
         },
@@ -135,13 +136,13 @@ pub(crate) fn append_reply_to_pb(result: &StreamAppendResult<TypeConfig>) -> pb:
 
 pub(crate) fn append_reply_from_pb(
     reply: pb::AppendReply,
-) -> Result<StreamAppendResult<TypeConfig>, WireError> {
+) -> Result<AppendResult<TypeConfig>, WireError> {
     if reply.higher_vote.is_some() {
         let vote = vote_from_pb(reply.higher_vote)?;
-        return Ok(Err(StreamAppendError::HigherVote(vote)));
+        return Ok(Err(AppendError::HigherVote(vote)));
     }
     Ok(match position_from_pb(reply.conflict) {
-        Some(at) => Err(StreamAppendError::Conflict(at)),
+        Some(log_id) => Err(AppendError::Conflict { log_id, hint: None }),
         None => Ok(position_from_pb(reply.matching)),
     })
 }
@@ -150,16 +151,16 @@ pub(crate) fn vote_request_to_pb(request: &VoteRequest<TypeConfig>) -> pb::VoteR
     pb::VoteRequest {
         vote: Some(vote_to_pb(&request.vote)),
         last: position_to_pb(request.last_log_id.as_ref()),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
+/// Leaves out `leadership_transfer`, which is for `election/vote.rs` to judge.
 pub(crate) fn vote_request_from_pb(
     request: pb::VoteRequest,
 ) -> Result<VoteRequest<TypeConfig>, WireError> {
-    let mut decoded = VoteRequest::new(vote_from_pb(request.vote)?, position_from_pb(request.last));
-    decoded.leadership_transfer = request.leadership_transfer;
-    Ok(decoded)
+    let vote = vote_from_pb(request.vote)?;
+    Ok(VoteRequest::new(vote, position_from_pb(request.last)))
 }
 
 pub(crate) fn vote_reply_to_pb(reply: &VoteResponse<TypeConfig>) -> pb::VoteReply {
@@ -205,10 +206,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_commit_position_of_a_later_leader_is_neither_sent_nor_accepted() {
+    fn a_commit_position_of_a_later_leader_is_not_accepted() {
         for (term, is_kept) in [(2, true), (3, true), (4, false)] {
             let committed = Some(pb::LogPosition { term, index: 7 });
-            let mut request = append_from_pb(pb::AppendRequest {
+            let request = append_from_pb(pb::AppendRequest {
                 vote: Some(pb::Vote {
                     term: 3,
                     voted_for: 1,
@@ -219,9 +220,6 @@ mod tests {
             })
             .unwrap();
             assert_eq!(request.leader_commit.is_some(), is_kept, "{term}");
-            request.leader_commit = position_from_pb(committed);
-            let sent = append_to_pb(&request).committed;
-            assert_eq!(sent, committed.filter(|_| is_kept), "{term}");
         }
     }
 }

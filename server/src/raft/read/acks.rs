@@ -1,20 +1,22 @@
-//! Records which heartbeats the other members have acknowledged, as the proof of leadership.
+//! Records which heartbeats the other members have acknowledged, and when.
 //!
-//! openraft's own record is no proof. It credits a late reply to an append to any later request
-//! without entries, so a leader that was paused and replaced could confirm itself by old replies.
+//! The leader lease rests on this record. openraft's own also counts the reply to a snapshot, with
+//! which a follower promises nothing about its next vote. Nor does it say when a reply arrived,
+//! which decides whether a leader on slow links still has its quorum.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::time::Instant;
 
 use ballast_api::MemberId;
-use tokio::sync::watch;
+use parking_lot::Mutex;
 
 use crate::raft::members::is_quorum;
 use crate::raft::node::RaftNode;
 
 /// For each member, the last heartbeat that it acknowledged.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct HeartbeatAcks(watch::Sender<HashMap<MemberId, Ack>>);
+pub(crate) struct HeartbeatAcks(Arc<Mutex<HashMap<MemberId, Ack>>>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Ack {
@@ -25,16 +27,16 @@ struct Ack {
 
 impl HeartbeatAcks {
     pub(crate) fn record(&self, member: MemberId, term: u64, sent: Instant, answered: Instant) {
-        self.0.send_modify(|all| {
-            // A heartbeat worker of an earlier term or membership may finish late.
-            let ack = Ack {
-                term,
-                sent,
-                answered,
-            };
-            let last = all.entry(member).or_insert(ack);
-            *last = ack.max(*last);
-        });
+        let ack = Ack {
+            term,
+            sent,
+            answered,
+        };
+
+        // A heartbeat worker of an earlier term or membership may finish late.
+        let mut all = self.0.lock();
+        let last = all.entry(member).or_insert(ack);
+        *last = ack.max(*last);
     }
 
     /// The latest time since which a quorum has replied in this term. It shows that the quorum is
@@ -45,7 +47,7 @@ impl HeartbeatAcks {
         leader: MemberId,
         term: u64,
     ) -> Option<Instant> {
-        let all = self.0.borrow();
+        let all = self.0.lock();
         let answered = |id: MemberId| Some(all.get(&id).filter(|ack| ack.term == term)?.answered);
         let is_reached =
             |since: &Instant| is_quorum(sets, |id| id == leader || answered(id) >= Some(*since));
@@ -65,7 +67,7 @@ impl HeartbeatAcks {
         term: u64,
         since: Instant,
     ) -> bool {
-        let all = self.0.borrow();
+        let all = self.0.lock();
         is_quorum(sets, |id| {
             let ack = all.get(&id);
             id == leader || ack.is_some_and(|ack| ack.term == term && ack.sent >= since)
@@ -79,14 +81,6 @@ impl RaftNode {
         let group = self.group_in_effect();
         let sets = group.membership().get_joint_config();
         (self.heartbeat_acks).has_quorum(sets, self.member_id(), term, since)
-    }
-
-    /// Waits until [`Self::has_led_since`] holds.
-    pub(super) async fn wait_until_led_since(&self, term: u64, since: Instant) {
-        let mut acks = self.heartbeat_acks.0.subscribe();
-        while !self.has_led_since(term, since) {
-            acks.changed().await.expect("`self` holds the sender");
-        }
     }
 }
 

@@ -20,7 +20,6 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
-use crate::clock;
 use crate::peer::Purpose;
 use crate::peer::identity::is_unknown_member;
 use crate::raft::ProposeError;
@@ -174,12 +173,7 @@ impl RaftNode {
 
     /// Like [`Self::read_index`], but always asks a quorum.
     pub async fn confirmed_index(&self) -> Option<u64> {
-        let began = clock::now();
-        // This sends a round of heartbeats, but may be satisfied by less (`acks.rs`).
         let linearizer = self.raft().get_read_linearizer(ReadPolicy::ReadIndex).await;
-        let at = position(linearizer.ok()?.read_log_id().log_id());
-        let confirmed = self.wait_until_led_since(at.term, began);
-        timeout(self.timeouts.request, confirmed).await.ok()?;
-        Some(at.index)
+        Some(position(linearizer.ok()?.read_log_id().log_id()).index)
     }
 }

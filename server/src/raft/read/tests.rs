@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use ballast_api::{MemberId, ballastpeerpb as pb};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use openraft::ReadPolicy;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -173,18 +172,15 @@ async fn replies_that_were_sent_before_a_read_do_not_confirm_it() {
         old.push(Held::next(&mut in_network, true).await);
     }
     // The follower may have elected another leader by now.
-    let raft = member.node.raft();
-    let mut ours = Box::pin(member.node.confirmed_index());
-    let mut openrafts = Box::pin(raft.get_read_linearizer(ReadPolicy::ReadIndex));
-    assert!(futures::poll!(&mut ours).is_pending() && futures::poll!(&mut openrafts).is_pending());
-    raft.with_raft_state(|_| ()).await.unwrap();
+    let mut confirming = Box::pin(member.node.confirmed_index());
+    assert!(futures::poll!(&mut confirming).is_pending());
+    member.node.raft().with_raft_state(|_| ()).await.unwrap();
     // The first reply commits an entry, which a request without entries tells the follower.
     old.remove(0).deliver();
     Held::next(&mut in_network, false).await;
     old.remove(0).deliver();
 
-    assert!(openrafts.await.is_ok(), "openraft needs this guard no more");
-    assert_eq!(unless_unanswered(ours).await, None);
+    assert_eq!(unless_unanswered(confirming).await, None);
     member.node.shutdown().await;
 }
 
