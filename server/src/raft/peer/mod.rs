@@ -13,5 +13,7 @@ pub(super) mod forward;
 pub(super) mod heartbeat;
 mod merge_appends;
 mod receive;
+#[cfg(test)]
+mod tests;
 pub(super) mod transport;
 pub(super) mod wire;
