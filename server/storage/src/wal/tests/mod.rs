@@ -192,6 +192,33 @@ fn purge_deletes_whole_segments_and_keeps_as_many_as_asked() {
     }
 }
 
+/// A leader may still read entries for a follower, or for a checksum, while it purges them.
+#[test]
+fn a_read_that_a_purge_overtakes_returns_the_right_entries_or_none() {
+    const LAST: u64 = 200;
+    let dir = tempfile::tempdir().unwrap();
+    let mut options = options(dir.path());
+    (options.segment_bytes, options.max_wals) = (4096, 1);
+    options.cache_bytes = 0;
+    let wal = Wal::open(options).unwrap();
+    append(&wal, 1..=LAST, 300);
+
+    std::thread::scope(|scope| {
+        let purging = scope.spawn(|| {
+            for index in (5..=LAST).step_by(5) {
+                wait(|done| wal.purge(LogPosition { index, term: 1 }, done)).unwrap();
+            }
+        });
+        while !purging.is_finished() {
+            let first = wal.purged().index + 1;
+            for (index, found) in (first..).zip(wal.read(first, LAST, usize::MAX).unwrap()) {
+                assert_eq!(found, entry(index, 1, vec![index as u8; 300]));
+            }
+        }
+    });
+    assert_eq!(wal.read(1, LAST, usize::MAX).unwrap(), []);
+}
+
 #[test]
 fn a_log_that_begins_at_a_snapshot_continues_after_it() {
     let dir = tempfile::tempdir().unwrap();
