@@ -1,5 +1,5 @@
-// etcd's black-box tests, at the version that the server reports. No package here imports them, so
-// `go mod tidy` would empty this file.
+// etcd's black-box tests, of the minor release that the server reports. No package here imports
+// them, so `go mod tidy` would empty this file.
 module ballast.dev/e2e/etcdtests
 
 go 1.26.0

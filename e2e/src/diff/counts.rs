@@ -115,6 +115,11 @@ impl Counts {
                 self.txn(call, request, 1);
                 call
             }
+            Op::EmptyEnd(request) => {
+                let call = self.op(&request.plain());
+                self.option(call, "empty range_end on the wire");
+                call
+            }
             Op::Compact(request) => {
                 let call = self.call("Compact");
                 self.options_if(call, &[(request.physical, "physical")]);

@@ -11,6 +11,7 @@
 
 pub mod counts;
 pub mod edges;
+pub mod empty_end;
 pub mod model;
 pub mod op;
 pub mod perform;

@@ -4,6 +4,8 @@ use ballast_api::etcdserverpb as pb;
 use bytes::Bytes;
 use pb::request_op::Request;
 
+use super::empty_end::EmptyEnd;
+
 /// `--max-txn-ops` of the servers of a differential run.
 pub const TXN_OPS_MAX: usize = 16;
 /// `--max-request-bytes` of the servers of a differential run.
@@ -17,6 +19,8 @@ pub enum Op {
     Put(pb::PutRequest),
     Delete(pb::DeleteRangeRequest),
     Txn(pb::TxnRequest),
+    /// A request whose empty `range_end` is on the wire.
+    EmptyEnd(EmptyEnd),
     Compact(pb::CompactionRequest),
     Grant(pb::LeaseGrantRequest),
     /// Grants a lease with a short TTL and revokes it at once.

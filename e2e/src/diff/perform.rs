@@ -18,6 +18,7 @@ use sha2::Digest as _;
 use tokio_stream::StreamExt as _;
 use tonic::{Response, Status};
 
+use super::empty_end::{EmptyEnd, Kv};
 use super::op::Op;
 use super::watch::{self, Plan};
 use crate::servers::store_server::Client;
@@ -96,6 +97,7 @@ pub async fn perform(client: &Client, op: &Op, plan: &Plan) -> Result<Answer> {
         Op::Put(request) => answer(kv.put(request).await),
         Op::Delete(request) => answer(kv.delete_range(request).await),
         Op::Txn(request) => answer(kv.txn(request).await),
+        Op::EmptyEnd(request) => with_empty_end(client, request).await,
         Op::Compact(request) => {
             let answer = answer(kv.compact(request).await)?;
             if answer.code.is_empty() && !request.physical {
@@ -126,6 +128,21 @@ pub async fn perform(client: &Client, op: &Op, plan: &Plan) -> Result<Answer> {
         ),
         Op::Watch(steps) => watch::perform(client, &steps, plan).await,
         Op::Restart { .. } => bail!("a restart is not a request"),
+    }
+}
+
+async fn with_empty_end(client: &Client, request: EmptyEnd) -> Result<Answer> {
+    let kv = Kv::over(client.channel.clone()).await?;
+    match request {
+        EmptyEnd::Range(request) => answer::<pb::RangeResponse>(kv.call("Range", request).await),
+        EmptyEnd::RangeStream(request) => match kv.range_stream(request).await {
+            Ok(stream) => range_stream(stream.into_inner()).await,
+            Err(status) => refusal(&status),
+        },
+        EmptyEnd::Delete(request) => {
+            answer::<pb::DeleteRangeResponse>(kv.call("DeleteRange", request).await)
+        }
+        EmptyEnd::Txn(request) => answer::<pb::TxnResponse>(kv.call("Txn", request).await),
     }
 }
 

@@ -21,6 +21,7 @@ const REQUESTS: &str = r#"
 /v3beta/kv/range {"key":"AA==","range_end":"AA==","sort_order":"DESCEND","sortTarget":3}
 /v3/kv/range?limit=5 {"key":"AA==","rangeEnd":"AA==","limit":1.0,"sort_order":"SIDEWAYS"}
 /v3/kv/range {"key":"eg=="}
+/v3/kv/range {"key":"YQ==","range_end":""}
 /v3/kv/range {"key":"YQ==","revision":99}
 /v3/kv/txn {"compare":[{"key":"Yw==","target":"CREATE","createRevision":0}],"success":[{"requestPut":{"key":"Yw=="}},{"request_txn":{}}]}
 /v3/kv/txn {"compare":[{"key":"Yw==","target":"VALUE","result":"NOT_EQUAL","value":""}],"failure":[{"request_range":{"key":"Yw=="}}]}

@@ -446,3 +446,46 @@ async fn a_range_stream_beside_a_writer_equals_the_range_at_its_revision() {
     };
     tokio::join!(read, fill(&server, (1..2000).step_by(2)));
 }
+
+/// A range or a delete from a client that writes its empty `range_end` out, which prost omits.
+#[derive(Clone, prost::Message)]
+struct WithEmptyEnd {
+    #[prost(string, tag = "1")]
+    key: String,
+    #[prost(string, optional, tag = "2")]
+    range_end: Option<String>,
+}
+
+async fn call_with_empty_end<T>(server: &Server, path: &'static str, key: &str) -> T
+where
+    T: prost::Message + Default + 'static,
+{
+    let request = tonic::Request::new(WithEmptyEnd {
+        key: key.to_owned(),
+        range_end: Some(String::new()),
+    });
+    let path = http::uri::PathAndQuery::from_static(path);
+
+    let mut grpc = tonic::client::Grpc::new(server.channel().await);
+    grpc.ready().await.unwrap();
+    let response = grpc.unary(request, path, tonic_prost::ProstCodec::default());
+    response.await.unwrap().into_inner()
+}
+
+#[tokio::test]
+async fn an_empty_range_end_on_the_wire_means_the_key_alone() {
+    let server = Server::start();
+    let mut kv = server.kv().await;
+    for key in ["k1", "k2"] {
+        kv.put(put(key, "v")).await.unwrap();
+    }
+
+    let read = call_with_empty_end(&server, "/etcdserverpb.KV/Range", "k1").await;
+    assert_eq!(keys(&read), ["k1"]);
+
+    let deleted: pb::DeleteRangeResponse =
+        call_with_empty_end(&server, "/etcdserverpb.KV/DeleteRange", "k1").await;
+    assert_eq!(deleted.deleted, 1);
+    let left = kv.range(prefix("k")).await.unwrap().into_inner();
+    assert_eq!(keys(&left), ["k2"]);
+}

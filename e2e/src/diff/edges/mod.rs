@@ -12,6 +12,7 @@ use bytes::Bytes;
 use pb::range_request::SortTarget;
 use pb::request_op::Request;
 
+use super::empty_end::{EmptyEnd, Interval, Txn};
 use super::model::Model;
 use super::op::{Op, Step, op};
 
@@ -29,7 +30,7 @@ pub fn edges() -> impl FnMut(&Model) -> Option<Op> {
     }
 }
 
-const GROUPS: [fn(&Model) -> Vec<Op>; 17] = [
+const GROUPS: [fn(&Model) -> Vec<Op>; 18] = [
     empty_store,
     compacting_nothing,
     odd_keys,
@@ -47,6 +48,7 @@ const GROUPS: [fn(&Model) -> Vec<Op>; 17] = [
     compacting_everything_away,
     watches,
     sizes,
+    empty_ends,
 ];
 
 fn get(key: impl Into<Bytes>, range_end: impl Into<Bytes>) -> pb::RangeRequest {
@@ -610,5 +612,23 @@ fn sizes(_: &Model) -> Vec<Op> {
         })
         .collect();
     ops.extend([Op::Range(get("size", "")), Op::Delete(delete("size", ""))]);
+    ops
+}
+
+/// Other keys follow each key here, so an empty end that was read as "to the end" would show.
+fn empty_ends(_: &Model) -> Vec<Op> {
+    let puts = ["end/1", "end/2", "end/3"].map(|key| Op::Put(put(key, "v")));
+    let calls = [
+        EmptyEnd::Range(Interval::of("end/0")),
+        EmptyEnd::Range(Interval::of("end/1")),
+        EmptyEnd::RangeStream(Interval::of("end/1")),
+        EmptyEnd::Txn(Txn::take_unless("end/1", "end/0")),
+        EmptyEnd::Delete(Interval::of("end/0")),
+        EmptyEnd::Delete(Interval::of("end/2")),
+    ];
+
+    let mut ops = Vec::from(puts);
+    ops.extend(calls.map(Op::EmptyEnd));
+    ops.push(Op::Range(get("end/", "end0")));
     ops
 }

@@ -152,6 +152,7 @@ impl Model {
             Op::Put(request) => answered(self.put(request)?),
             Op::Delete(request) => answered(self.delete(request)?),
             Op::Txn(request) => answered(self.txn(request)?),
+            Op::EmptyEnd(request) => self.unary(&request.plain())?,
             Op::Compact(request) => answered(self.compact(request.revision)?),
             Op::Grant(request) => answered(self.grant(request)?),
             Op::ShortLease(request) => {
