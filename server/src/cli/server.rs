@@ -16,6 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::output::print_error;
 use super::{exit_status, systemd};
 use crate::config::Config;
+use crate::config::options::MemoryLock;
 use crate::fatal::Exit;
 use crate::migrate::import::adopt;
 use crate::node::{Node, StartError};
@@ -85,12 +86,18 @@ fn prepare(config: &Config) -> Result<(), ExitCode> {
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         tracing::debug!(error = %error, "failed to disable transparent huge pages");
     }
-    if config.memory_mlock {
+    if config.memory_lock != MemoryLock::Off {
         // Lock pages on first use: locking all reserved address space would fill the memory.
         let flags = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
-        if let Err(error) = rustix::mm::mlockall(flags) {
-            tracing::error!(error = %error, "--memory-mlock: cannot lock memory; raise this process's limit (ulimit -l)");
-            return Err(Exit::BadConfig.into());
+        match rustix::mm::mlockall(flags) {
+            Ok(()) => {}
+            Err(error) if config.memory_lock == MemoryLock::IfPermitted => {
+                tracing::warn!(error = %error, "cannot lock memory; starting without the lock");
+            }
+            Err(error) => {
+                tracing::error!(error = %error, "--memory-mlock: cannot lock memory; raise this process's limit (ulimit -l)");
+                return Err(Exit::BadConfig.into());
+            }
         }
     }
     for warning in &config.warnings {

@@ -4,6 +4,8 @@
 //! `--help`. To use the value, add a field to `Config` and set it in `config/validate.rs`. Update
 //! docs/reference/configuration.md too; a test compares it with this table.
 //!
+//! Not here: the flags that etcd 3.7 has dropped (`config/retired`).
+//!
 //! etcd: server/embed/config.go (AddFlags), server/etcdmain/config.go.
 
 use Effect::{Ignored, Used};
@@ -210,6 +212,13 @@ pub const OBSOLETE: &[&str] = &[
     "vv",
 ];
 
+/// Defaults of etcd 3.4 and 3.5 that are no longer among their flag's choices. They are ignored.
+pub const FORMER_DEFAULTS: &[(&Flag, &str)] = &[
+    (DISCOVERY_FALLBACK, "proxy"),
+    (LOGGER, "capnslog"),
+    (V2_DEPRECATION, "not-yet"),
+];
+
 /// Warnings for deprecated flags.
 pub const DEPRECATED: &[(&Flag, &str)] = &[
     (
@@ -283,10 +292,14 @@ impl Flag {
         Self { zero_means, ..self }
     }
 
-    /// `ETCD_SOME_FLAG` for `some-flag`.
     pub fn env_name(&self) -> String {
-        format!("ETCD_{}", self.name.to_uppercase().replace('-', "_"))
+        env_name(self.name)
     }
+}
+
+/// `ETCD_SOME_FLAG` for `some-flag`.
+pub fn env_name(flag_name: &str) -> String {
+    format!("ETCD_{}", flag_name.to_uppercase().replace('-', "_"))
 }
 
 /// Looks up a name from the user's input.

@@ -47,6 +47,10 @@ const fn gate(name: &'static str, stage: Stage, default: bool) -> Gate {
     }
 }
 
+pub(crate) const STOP_GRPC_SERVICE_ON_DEFRAG: Gate =
+    gate("StopGRPCServiceOnDefrag", Stage::Alpha, false);
+pub(crate) const TXN_MODE_WRITE_WITH_SHARED_BUFFER: Gate =
+    gate("TxnModeWriteWithSharedBuffer", Stage::Beta, true);
 pub(crate) const INITIAL_CORRUPT_CHECK: Gate = gate("InitialCorruptCheck", Stage::Alpha, false);
 pub(crate) const COMPACT_HASH_CHECK: Gate = gate("CompactHashCheck", Stage::Alpha, false);
 /// The only default that differs from etcd's.
@@ -57,17 +61,19 @@ pub(crate) const SET_MEMBER_LOCAL_ADDR: Gate = gate("SetMemberLocalAddr", Stage:
 pub(crate) const ALL_ALPHA: Gate = gate("AllAlpha", Stage::Alpha, false);
 pub(crate) const ALL_BETA: Gate = gate("AllBeta", Stage::Beta, false);
 
-/// All gates. Those without a constant are accepted but have no effect.
+/// All gates. Several are accepted but have no effect; the manual says which.
 pub(crate) const GATES: &[Gate] = &[
-    gate("StopGRPCServiceOnDefrag", Stage::Alpha, false),
+    STOP_GRPC_SERVICE_ON_DEFRAG,
     INITIAL_CORRUPT_CHECK,
     COMPACT_HASH_CHECK,
-    gate("TxnModeWriteWithSharedBuffer", Stage::Beta, true),
+    TXN_MODE_WRITE_WITH_SHARED_BUFFER,
     LEASE_CHECKPOINT,
     LEASE_CHECKPOINT_PERSIST,
     SET_MEMBER_LOCAL_ADDR,
     gate("FastLeaseKeepAlive", Stage::Beta, true),
     gate("PriorityRequest", Stage::Alpha, false),
+    // This one is from etcd 3.8. A defragmentation never blocks here, whatever the gate says.
+    gate("NonBlockingDefrag", Stage::Beta, true),
     ALL_ALPHA,
     ALL_BETA,
 ];
@@ -94,6 +100,12 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Gate>, String> {
     Ok(on.copied().collect())
 }
 
+/// Whether the text of `--feature-gates` sets this gate by its own name.
+pub(crate) fn is_named(text: &str, gate: Gate) -> bool {
+    let mut entries = text.split(',').filter_map(|part| part.split_once('='));
+    entries.any(|(name, _)| name.trim() == gate.name)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -105,7 +117,7 @@ mod tests {
     #[test]
     fn only_known_gates_can_be_set() {
         assert_eq!(
-            enabled("FastLeaseKeepAlive=false"),
+            enabled("FastLeaseKeepAlive=false,NonBlockingDefrag=false"),
             ["TxnModeWriteWithSharedBuffer", "LeaseCheckpoint"]
         );
         assert!(parse("Nope=true").is_err());

@@ -19,6 +19,7 @@ pub(crate) mod memory;
 pub mod memory_plan;
 pub mod options;
 pub mod prefix_quota;
+pub(crate) mod retired;
 mod sources;
 mod syntax;
 pub(crate) mod tls;
@@ -36,7 +37,7 @@ use tracing_subscriber::filter::LevelFilter;
 
 use crate::caller::LimitedNames;
 use crate::config::options::{
-    ClientLimits, CorruptionChecks, GRPC_OVERHEAD_BYTES, HttpAccess, WatchConfig,
+    ClientLimits, CorruptionChecks, GRPC_OVERHEAD_BYTES, HttpAccess, MemoryLock, WatchConfig,
 };
 use crate::logging::{LogFormat, Rotation, Target};
 use crate::net::url::Url;
@@ -99,8 +100,7 @@ pub struct Config {
     /// 0 keeps every segment. None if the flag is not given.
     pub wals_max: Option<u64>,
     pub unsafe_no_fsync: bool,
-    /// Lock the process's memory against swapping.
-    pub memory_mlock: bool,
+    pub memory_lock: MemoryLock,
     /// Defragment before serving if that frees at least this much. None disables it.
     pub bootstrap_defrag_bytes: Option<u64>,
 

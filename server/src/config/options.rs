@@ -24,6 +24,16 @@ pub struct ClientLimits {
     pub receive_timeout: Duration,
 }
 
+/// Whether the process locks its memory against swapping.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MemoryLock {
+    Off,
+    /// The member does not start unless the kernel permits it.
+    Required,
+    /// A retired variable or option asked for it, and those never stop a start.
+    IfPermitted,
+}
+
 /// Which corruption checks run, and how often.
 #[derive(Clone, Copy, Debug)]
 pub struct CorruptionChecks {

@@ -11,8 +11,9 @@ use std::ffi::{OsStr, OsString};
 
 use super::file;
 use super::flags::{self, FLAGS, Flag, Form, OBSOLETE};
+use super::retired::{Retired, Setting, Source};
 use super::syntax::parse_bool;
-use super::values::{Stop, Values};
+use super::values::{Stop, Values, check_form};
 
 const CONFIG_FILE_VARIABLE: &str = "ETCD_CONFIG_FILE";
 
@@ -52,7 +53,9 @@ impl Values {
                 continue;
             }
             let flag = flags::find(name);
-            let known = flag.is_some() || name == "config-file" || OBSOLETE.contains(&name);
+            let retired = Retired::find(name);
+            let form = flag.map(|flag| flag.form).or(retired.map(Retired::form));
+            let known = form.is_some() || name == "config-file" || OBSOLETE.contains(&name);
             if !known {
                 return Err(Stop::BadFlag(format!(
                     "flag provided but not defined: -{name}"
@@ -60,7 +63,7 @@ impl Values {
             }
             let value = match inline {
                 Some(value) => value,
-                None if flag.is_some_and(|flag| flag.form == Form::Bool) => "true".to_owned(),
+                None if form == Some(Form::Bool) => "true".to_owned(),
                 None if OBSOLETE.contains(&name) => rest
                     .next_if(|next| !next.starts_with('-'))
                     .cloned()
@@ -70,6 +73,10 @@ impl Values {
                     .cloned()
                     .ok_or_else(|| Stop::BadFlag(format!("flag needs an argument: -{name}")))?,
             };
+            if let Some(retired) = retired {
+                values.set_retired_flag(retired, value)?;
+                continue;
+            }
             match flag {
                 Some(flag) if flag.form == Form::PrefixQuotas && values.is_given(flag) => {
                     let all = format!("{},{value}", values.text(flag));
@@ -85,6 +92,22 @@ impl Values {
         }
         values.from_file = file.filter(|path| !path.is_empty());
         Ok(values)
+    }
+
+    /// Keeps the last value of a flag that an older etcd had, as Go does for any flag.
+    fn set_retired_flag(&mut self, retired: &'static Retired, value: String) -> Result<(), Stop> {
+        check_form(retired.form(), &value).map_err(|why| {
+            let name = retired.name;
+            Stop::BadFlag(format!("invalid value \"{value}\" for flag -{name}: {why}"))
+        })?;
+
+        self.retired.retain(|earlier| earlier.retired != retired);
+        self.retired.push(Setting {
+            retired,
+            source: Source::Flag,
+            value: Ok(value),
+        });
+        Ok(())
     }
 
     /// Adds the `ETCD_` variables. If a flag or variable names a configuration file, that file
@@ -105,6 +128,10 @@ impl Values {
             if !name.starts_with("ETCD_") {
                 continue;
             }
+            if let Some(retired) = Retired::of_variable(&name) {
+                self.set_retired_variable(retired, raw);
+                continue;
+            }
             match by_env.get(&*name) {
                 None if name == "ETCD_VERSION" => self.warnings.push(format!(
                     "cannot set special environment variable {name}={value}"
@@ -123,6 +150,18 @@ impl Values {
             }
         }
         Ok(self)
+    }
+
+    fn set_retired_variable(&mut self, retired: &'static Retired, raw: &OsStr) {
+        if raw.is_empty() {
+            return;
+        }
+        let value = raw.to_str().map(str::to_owned);
+        self.retired.push(Setting {
+            retired,
+            source: Source::Variable,
+            value: value.ok_or_else(|| "the value is not valid UTF-8".to_owned()),
+        });
     }
 
     fn set_from_variable(
@@ -241,8 +280,7 @@ mod tests {
         assert!(run("--auto-tls=false --snapshot 1").warnings.len() == 1);
         assert_eq!(run("-v --name a").text(flags::NAME), "a");
         assert_eq!(run("--config-file=").from_file, None);
-        assert!(args("--discovery-fallback=proxy").is_err());
-        assert!(args("--experimental-initial-corrupt-check").is_err());
+        assert!(args("--discovery-fallback=retry").is_err());
     }
 
     /// A value that is not the default, and one of the wrong form.

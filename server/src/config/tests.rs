@@ -196,13 +196,18 @@ fn flag_names_are_unique() {
 fn every_default_has_the_form_of_its_flag() {
     for flag in FLAGS {
         for value in [flag.default, flag.zero_means] {
-            assert_eq!(values::check(flag, value), Ok(()), "{}", flag.name);
+            assert_eq!(
+                values::check_form(flag.form, value),
+                Ok(()),
+                "{}",
+                flag.name
+            );
         }
     }
 }
 
 /// The table rows of the manual's section `## heading`, as cells without backticks.
-fn manual_rows(heading: &str) -> Vec<Vec<String>> {
+pub(super) fn manual_rows(heading: &str) -> Vec<Vec<String>> {
     let mut sections = MANUAL.split("\n## ");
     let section = sections.find(|text| text.lines().next() == Some(heading));
     let lines = section.expect(heading).lines();

@@ -17,10 +17,10 @@ use super::gates::{self, Gate};
 use super::initial_cluster::InitialCluster;
 use super::memory;
 use super::memory_plan::MemoryPlan;
-use super::options::{ClientLimits, CorruptionChecks, HttpAccess};
+use super::options::{ClientLimits, CorruptionChecks, HttpAccess, MemoryLock};
 use super::{
     AutoCompaction, Config, REQUEST_TIMEOUT_BASE, Values, advertise, auto_defrag, client_share,
-    discovery, tls,
+    discovery, retired, tls,
 };
 use crate::logging::{self, LogFormat, Rotation, Target};
 use crate::net::url::Url;
@@ -37,11 +37,16 @@ const REQUEST_BYTES_ADVISED_MAX: u64 = 10 * 1024 * 1024;
 impl Config {
     /// Validates the values and fills in the defaults.
     pub fn from_values(values: &Values) -> Result<Self, String> {
-        let mut warnings = initial_warnings(values);
-        let config = read_fields(values, &mut warnings)?;
-        tls::check_urls(&config, &mut warnings)?;
-        Ok(Self { warnings, ..config })
+        let values = retired::resolve(values, |trial| build(trial).map(drop))?;
+        build(&values)
     }
+}
+
+fn build(values: &Values) -> Result<Config, String> {
+    let mut warnings = initial_warnings(values);
+    let config = read_fields(values, &mut warnings)?;
+    tls::check_urls(&config, &mut warnings)?;
+    Ok(Config { warnings, ..config })
 }
 
 // Long because it has one line for each field of `Config`.
@@ -82,7 +87,7 @@ fn read_fields(values: &Values, warnings: &mut Vec<String>) -> Result<Config, St
         wals_max: (values.is_given(flags::MAX_WALS)).then(|| values.u64(flags::MAX_WALS)),
         unsafe_no_fsync: values.bool(flags::UNSAFE_NO_FSYNC),
         auth: super::auth::from_values(values, warnings)?,
-        memory_mlock: values.bool(flags::MEMORY_MLOCK),
+        memory_lock: memory_lock(values),
         bootstrap_defrag_bytes: bootstrap_defrag_bytes(values),
         quota_bytes: u64::try_from(quota).ok(),
         quota_reported: quota,
@@ -249,6 +254,16 @@ fn request_bytes_max(values: &Values, warnings: &mut Vec<String>) -> usize {
     bytes.min(isize::MAX as u64) as usize
 }
 
+fn memory_lock(values: &Values) -> MemoryLock {
+    if !values.bool(flags::MEMORY_MLOCK) {
+        MemoryLock::Off
+    } else if values.inherited.contains(&flags::MEMORY_MLOCK) {
+        MemoryLock::IfPermitted
+    } else {
+        MemoryLock::Required
+    }
+}
+
 fn bootstrap_defrag_bytes(values: &Values) -> Option<u64> {
     let megabytes = values.u64(flags::BOOTSTRAP_DEFRAG_THRESHOLD_MEGABYTES);
     (megabytes > 0).then(|| megabytes.saturating_mul(1024 * 1024))
@@ -392,8 +407,17 @@ fn tracing(values: &Values) -> Result<Option<Tracing>, String> {
             "tracing sampling rate must be less than {SAMPLING_RATE_MAX}"
         ));
     }
+
+    // The exporter would refuse the same addresses, but only once the member starts.
+    let address = values.text(flags::DISTRIBUTED_TRACING_ADDRESS);
+    if format!("http://{address}").parse::<http::Uri>().is_err() {
+        return Err(format!(
+            "--distributed-tracing-address {address:?} is not HOST:PORT"
+        ));
+    }
+
     Ok(Some(Tracing {
-        address: values.text(flags::DISTRIBUTED_TRACING_ADDRESS).to_owned(),
+        address: address.to_owned(),
         service_name: values
             .text(flags::DISTRIBUTED_TRACING_SERVICE_NAME)
             .to_owned(),

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use ballast_text::duration;
 
-use super::flags::{self, AUTO, DEPRECATED, Flag, Form};
+use super::flags::{self, AUTO, DEPRECATED, FORMER_DEFAULTS, Flag, Form};
+use super::retired::Setting;
 use super::syntax::{parse_bool, parse_int, parse_uint};
 use crate::net::url::Url;
 
@@ -36,6 +37,10 @@ pub struct Values {
     given: HashMap<&'static str, String>,
     /// Lists from a configuration file, whose items may contain commas.
     lists: HashMap<&'static str, Vec<String>>,
+    /// Settings of older etcd releases, until `config/retired` moves them to their successors.
+    pub(super) retired: Vec<Setting>,
+    /// The flags whose value came from a retired variable or option, and must not stop a start.
+    pub(super) inherited: Vec<&'static Flag>,
     /// To be logged once logging works.
     pub warnings: Vec<String>,
     pub from_file: Option<String>,
@@ -119,6 +124,12 @@ impl Values {
     }
 
     pub(super) fn set(&mut self, flag: &'static Flag, value: &str) -> Result<(), String> {
+        if FORMER_DEFAULTS.contains(&(flag, value)) {
+            let warning = format!("flag --{}={value} is ignored", flag.name);
+            self.warnings.push(warning);
+            return Ok(());
+        }
+
         // Normalize the other spellings that etcd's logger accepts.
         let lowercase = value.to_ascii_lowercase();
         let value = match (flag, lowercase.as_str()) {
@@ -127,7 +138,7 @@ impl Values {
             (flags::LOG_LEVEL, level) => level,
             _ => value,
         };
-        check(flag, value)
+        check_form(flag.form, value)
             .map_err(|why| format!("invalid value \"{value}\" for flag -{}: {why}", flag.name))?;
         let deprecated = DEPRECATED.iter().find(|(old, _)| *old == flag);
         if self.given.insert(flag.name, value.to_owned()).is_none()
@@ -139,10 +150,10 @@ impl Values {
     }
 }
 
-/// Checks that `value` has the flag's form.
-pub(crate) fn check(flag: &Flag, value: &str) -> Result<(), String> {
+/// Checks that `value` has the form.
+pub(crate) fn check_form(form: Form, value: &str) -> Result<(), String> {
     let parse_error = || "parse error".to_owned();
-    match flag.form {
+    match form {
         Form::Text => Ok(()),
         Form::Bool => parse_bool(value).map(|_| ()).ok_or_else(parse_error),
         Form::AutoUint if value == AUTO => Ok(()),

@@ -30,6 +30,7 @@ mod maintenance;
 mod memory;
 mod observe;
 mod offline;
+mod old_flags;
 mod pieces;
 mod prefix_quota;
 mod process;

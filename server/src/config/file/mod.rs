@@ -12,6 +12,7 @@ use std::io::Read as _;
 use ballast_archive::text_file;
 
 use super::flags::{self, CLIENT_ALLOWED_CN, Effect, Flag, Form};
+use super::retired::{Retired, Setting, Source};
 use super::syntax::parse_int;
 use super::values::{Stop, Values};
 use super::yaml::{self, Node};
@@ -122,6 +123,8 @@ fn read_section(values: &mut Values, section: &str, node: &Node) -> Result<(), S
                 .map_err(|why| format!("{name}: {why}"))?;
         } else if let Some(flag) = flag_of(section, &name) {
             set(values, flag, value)?;
+        } else if let Some(retired) = Retired::find(&name).filter(|_| section.is_empty()) {
+            set_retired(values, retired, value);
         } else {
             let hint = hint(section, &name).unwrap_or_default();
             values.warnings.push(format!(
@@ -161,6 +164,21 @@ fn hint(section: &str, name: &str) -> Option<String> {
         _ => flag_of(section, name).map(|_| name)?,
     };
     Some(format!("; write \"{instead}\""))
+}
+
+/// Notes an option of an older etcd release. Whatever its value is, the file stays readable.
+fn set_retired(values: &mut Values, retired: &'static Retired, node: &Node) {
+    let value = match node {
+        Node::Null => return,
+        Node::Scalar(typed) if typed.is_empty() => return,
+        Node::Scalar(typed) => Ok(as_flag_text(retired.form(), typed)),
+        Node::List(_) | Node::Map(_) => Err("the value is not a scalar".to_owned()),
+    };
+    values.retired.push(Setting {
+        retired,
+        source: Source::File,
+        value,
+    });
 }
 
 fn set(values: &mut Values, flag: &'static Flag, node: &Node) -> Result<(), String> {

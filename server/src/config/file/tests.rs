@@ -85,19 +85,16 @@ auto-compaction-retention: ''\nself-signed-cert-validity: 0\npeer-transport-secu
 #[test]
 fn a_skipped_option_causes_a_warning() {
     for (line, expected) in [
-        ("proxy: 'off'", "unknown option \"proxy\" is ignored"),
-        ("discovery:", "\"discovery\" is ignored"),
+        ("proxy: 'off'", "option \"proxy\" is ignored"),
+        ("colour:", "unknown option \"colour\" is ignored"),
         ("enable-v2: true", "\"enable-v2\" is ignored"),
         (
             "discovery-fallback: proxy",
             "\"discovery-fallback: proxy\" is ignored",
         ),
         ("data_dir: /d", "write \"data-dir\""),
-        (
-            "experimental-initial-corrupt-check: true",
-            "InitialCorruptCheck=true",
-        ),
-        ("experimental-max-learners: 2", "write \"max-learners\""),
+        ("initial-corrupt-check: true", "InitialCorruptCheck=true"),
+        ("experimental_max_learners: 2", "write \"max-learners\""),
         (
             "peer-transport-security: {ca-file: /c}",
             "write \"trusted-ca-file\"",

@@ -137,7 +137,6 @@ impl Machine {
         );
         new.set_uid(&api.pod_uid(&name).await?);
         if to == Store::Ballast {
-            new.rename_experimental_flags();
             let loaded = Config::load(&new.flags(), &[]);
             loaded.map_err(|why| anyhow!("Ballast would refuse the flags in {MANIFEST}: {why}"))?;
             let standby = fs::read_dir(STANDBY).into_iter().flatten();
@@ -145,6 +144,9 @@ impl Machine {
                 standby.count() == 0,
                 "{STANDBY} holds the way back of an earlier move: run `ballast move finish` first"
             );
+        } else {
+            let checked = new.check_flags_for_etcd();
+            checked.map_err(|why| anyhow!("etcd would refuse the flags in {MANIFEST}: {why}"))?;
         }
 
         let own = endpoints(&old, [old.required("advertise-client-urls")?.as_str()])?;

@@ -2,11 +2,16 @@
 
 use std::path::Path;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::config::retired::Retired;
 use crate::offline::staging;
+use crate::version::Version;
+
+/// The first release of etcd that has none of the [`Retired`] flags.
+const WITHOUT_RETIRED_FLAGS: Version = Version { major: 3, minor: 7 };
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Manifest(pub(super) Value);
@@ -82,23 +87,28 @@ impl Manifest {
         })
     }
 
-    /// Renames the two flags that kubeadm gives to etcd 3.5, as kubeadm does for later releases.
-    pub(super) fn rename_experimental_flags(&mut self) {
-        let (old, new) = (
-            "experimental-watch-progress-notify-interval",
-            "watch-progress-notify-interval",
-        );
-        if let Some(interval) = self.flag(old) {
-            self.set_flag(old, None);
-            self.set_flag(new, Some(&interval));
+    /// Refuses flags of an older etcd if the image is of a release that has dropped them. Ballast
+    /// takes such flags, so they may still be here when the store moves to a newer etcd.
+    pub(super) fn check_flags_for_etcd(&self) -> Result<()> {
+        let (_, tag) = self.image().rsplit_once("/etcd:").unwrap_or_default();
+        let release = tag.trim_start_matches('v').split(['-', '@']).next();
+        if release.and_then(Version::parse) < Some(WITHOUT_RETIRED_FLAGS) {
+            return Ok(());
         }
-        let old = "experimental-initial-corrupt-check";
-        if let Some(value) = self.flag(old) {
-            let gates = self.flag("feature-gates").map(|it| it + ",");
-            let gates = format!("{}InitialCorruptCheck={value}", gates.unwrap_or_default());
-            self.set_flag(old, None);
-            self.set_flag("feature-gates", Some(&gates));
+
+        for word in self.flags() {
+            let name = word
+                .strip_prefix("--")
+                .and_then(|flag| flag.split('=').next());
+            if let Some(retired) = name.and_then(Retired::find) {
+                let remedy = match retired.successor() {
+                    Some(successor) => format!("replace it with {successor}"),
+                    None => "remove it".to_owned(),
+                };
+                bail!("{} has no flag --{}: {remedy}", self.image(), retired.name);
+            }
         }
+        Ok(())
     }
 }
 
@@ -107,28 +117,32 @@ mod tests {
     use super::*;
     use crate::config::Config;
 
-    #[test]
-    fn the_flags_of_etcd_3_5_become_ones_that_the_server_takes() {
+    /// What kubeadm 1.33 writes for etcd 3.5, with another tag.
+    fn with_old_flags(tag: &str) -> Manifest {
         let command = [
             "etcd",
             "--experimental-initial-corrupt-check=true",
             "--experimental-watch-progress-notify-interval=5s",
             "--snapshot-count=10000",
         ];
-        let mut manifest = Manifest(json!({"spec": {"containers": [{"command": command}]}}));
-        assert!(Config::load(&manifest.flags(), &[]).is_err());
-        manifest.rename_experimental_flags();
-        assert_eq!(
-            Config::load(&manifest.flags(), &[]).unwrap().snapshot_count,
-            10_000
-        );
-        assert_eq!(
-            manifest.flag("watch-progress-notify-interval").unwrap(),
-            "5s"
-        );
-        assert_eq!(
-            manifest.flag("feature-gates").unwrap(),
-            "InitialCorruptCheck=true"
-        );
+        let container = json!({"command": command, "image": format!("example.test/etcd:{tag}")});
+        Manifest(json!({"spec": {"containers": [container]}}))
+    }
+
+    #[test]
+    fn the_server_takes_the_flags_of_etcd_3_5() {
+        Config::load(&with_old_flags("3.5.21-0").flags(), &[]).unwrap();
+    }
+
+    #[test]
+    fn old_flags_are_refused_for_an_etcd_that_has_dropped_them() {
+        for tag in ["3.5.21-0", "v3.6.4", "latest"] {
+            with_old_flags(tag).check_flags_for_etcd().unwrap();
+        }
+        for tag in ["3.7.0-0", "v3.8.1"] {
+            let why = with_old_flags(tag).check_flags_for_etcd().unwrap_err();
+            let remedy = "replace it with the feature gate InitialCorruptCheck";
+            assert!(why.to_string().ends_with(remedy), "{why}");
+        }
     }
 }
