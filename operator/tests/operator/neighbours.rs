@@ -349,3 +349,23 @@ async fn new_pods_compare_hashes_after_a_compaction_unless_the_options_decide() 
         assert_eq!(world.flag("sample-0", "--feature-gates").unwrap(), expected);
     }
 }
+
+#[tokio::test]
+async fn the_former_flag_for_the_hash_check_decides_too() {
+    let flag = "experimental-compact-hash-check-enabled";
+    let world = World::running(json!({ "options": { flag: "false" } })).await;
+
+    let pod = world.pod("sample-0").to_string();
+    assert!(pod.contains(flag) && !pod.contains("CompactHashCheck"));
+}
+
+#[tokio::test]
+async fn the_former_name_of_a_flag_that_the_operator_sets_does_not_reach_a_member() {
+    let world = World::running(json!({})).await;
+    world.edit(json!({ "options": { "experimental-max-learners": "5" } }));
+    world.converge().await;
+
+    let status = world.cluster()["status"].to_string();
+    assert!(status.contains("is managed by the operator"), "{status}");
+    assert!(!world.pod("sample-0").to_string().contains("experimental-"));
+}

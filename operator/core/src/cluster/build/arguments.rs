@@ -8,6 +8,8 @@ use crate::store::Scheme;
 use crate::tls::{BACKUP_NAME, MEMBER_NAME, OPERATOR_NAME};
 
 const FEATURE_GATES: &str = "feature-gates";
+/// The former flag for the gate `CompactHashCheck`. A member refuses to get both.
+const FORMER_HASH_CHECK: &str = "experimental-compact-hash-check-enabled";
 
 pub(super) fn member_args(view: &View, ordinal: Ordinal, inputs: &PodInputs) -> Vec<String> {
     let (desired, transport) = (&view.desired, view.transport);
@@ -46,7 +48,9 @@ pub(super) fn member_args(view: &View, ordinal: Ordinal, inputs: &PodInputs) -> 
         args.extend(tls_args());
     }
     let mut options = inputs.options.clone();
-    enable_hash_check(options.entry(FEATURE_GATES.to_owned()).or_default());
+    if !options.contains_key(FORMER_HASH_CHECK) {
+        enable_hash_check(options.entry(FEATURE_GATES.to_owned()).or_default());
+    }
     // The kubelet would expand `$(NAME)`.
     args.extend(
         options

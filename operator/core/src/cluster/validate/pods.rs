@@ -70,9 +70,11 @@ pub(super) fn options(
     let mut options = BTreeMap::new();
     for (flag, value) in spec.options.iter().flatten() {
         let flag = flag.trim_start_matches('-');
+        // A member takes some flags under their former names too.
+        let current = flag.strip_prefix("experimental-").unwrap_or(flag);
         if !is_name(flag, 63, "-") {
             invalid.push(format!("options: {flag:?} is not the name of a flag"));
-        } else if RESERVED_OPTIONS.iter().any(|own| flag.starts_with(own)) {
+        } else if RESERVED_OPTIONS.iter().any(|own| current.starts_with(own)) {
             invalid.push(format!(
                 "options: {flag} is managed by the operator and is ignored"
             ));
