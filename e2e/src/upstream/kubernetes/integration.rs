@@ -32,7 +32,7 @@ const ROOTS: [&str; 5] = [
 ];
 /// For one test function. Kubernetes gives this to a whole package, on a larger machine.
 const TIME_LIMIT: Duration = Duration::from_mins(10);
-/// The `etcd` on the tests' PATH. They pass it a flag by a name that etcd 3.7 no longer has.
+/// Stands before real etcd on the tests' PATH. They pass a flag that etcd 3.7 has renamed.
 const ETCD_SCRIPT: &str = r#"#!/bin/sh
 for argument; do
     shift
@@ -136,9 +136,13 @@ impl Suite {
         let scratch = server.folder();
         let bin = scratch.join("bin");
         fs::create_dir(&bin)?;
-        symlink(&store.program.path, bin.join("store"))?;
-        fs::write(bin.join("etcd"), ETCD_SCRIPT)?;
-        fs::set_permissions(bin.join("etcd"), fs::Permissions::from_mode(0o755))?;
+        if store.program.is_etcd() {
+            symlink(&store.program.path, bin.join("store"))?;
+            fs::write(bin.join("etcd"), ETCD_SCRIPT)?;
+            fs::set_permissions(bin.join("etcd"), fs::Permissions::from_mode(0o755))?;
+        } else {
+            symlink(&store.program.path, bin.join("etcd"))?;
+        }
         let mut command = clean_command(&self.test2json, scratch);
         command
             .arg(binary)
