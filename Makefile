@@ -110,7 +110,7 @@ include packaging/packaging.mk
 CHECK_PROFILE = dev
 CHECKED = $(if $(filter-out dev quick,$(CHECK_PROFILE)),--profile $(CHECK_PROFILE))
 
-.PHONY: check lint test-cargo test-one fix crds kube-fields commands
+.PHONY: check lint test-cargo test-one fix crds kube-fields kube-values commands
 check: lint ## the lints, the tests of `make test`, and the harness's own tests
 	@$(MAKE) --no-print-directory test-cargo
 
@@ -138,6 +138,10 @@ crds: ## regenerate crds/, the chart's copy and their reference page from the Ru
 kube-fields: ## regenerate the plugin's table of Kubernetes' fields from their Go types
 	go run -C e2e/go/kubefields . table > operator/plugin/src/objects/fields.txt.new
 	mv operator/plugin/src/objects/fields.txt.new operator/plugin/src/objects/fields.txt
+
+kube-values: ## regenerate the tests' compressed values with Kubernetes' library; needs Go 1.27
+	go run -C e2e/go/compressed . > e2e/testkit/src/compressed/samples.jsonl.new
+	mv e2e/testkit/src/compressed/samples.jsonl.new e2e/testkit/src/compressed/samples.jsonl
 
 commands: ## regenerate the reference page of the commands from their help
 	BALLAST_WRITE=1 cargo test --workspace --locked --test wire commands::

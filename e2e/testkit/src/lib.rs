@@ -4,6 +4,7 @@
 //! server nor Kubernetes' client, and runs real etcd as well as Ballast.
 
 pub mod client;
+pub mod compressed;
 pub mod dynamic;
 pub mod http;
 pub mod members;
