@@ -4,6 +4,7 @@
 
 pub mod duration;
 mod escape;
+pub mod kube_value;
 pub mod mirror;
 pub mod slow;
 pub mod top;
