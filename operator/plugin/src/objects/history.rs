@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::show::{self, ShowArgs};
 use super::source::{Query, Source, SourceArgs, Version};
-use super::stored::Stored;
+use super::stored::{Stored, why_unreadable};
 use super::target::{Address, Target};
 use super::{changes, deleted};
 use crate::output::{Output, note, table};
@@ -141,7 +141,7 @@ fn describe(version: &Version, before: &Value, is_first: bool, show: &ShowArgs) 
     let read = || Stored::parse(&version.value)?.to_json();
     let (after, unreadable) = match (!version.deleted).then(read).transpose() {
         Ok(object) => (object.unwrap_or_default(), None),
-        Err(error) => (Value::Null, Some(format!("{error:#}"))),
+        Err(error) => (Value::Null, Some(why_unreadable(&version.key, &error))),
     };
     let is_created = version.revision == version.create_revision && !version.restored;
     let is_comparable = !is_created && !before.is_null() && !after.is_null();

@@ -1,17 +1,12 @@
 //! Recognises a value that kube-apiserver has stored, and reads its metadata or all of it.
 
 use anyhow::{Context as _, Result, bail, ensure};
+use ballast_text::kube_value::{self, Encoding, FrameError, PROTOBUF_MAGIC};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{decode, wire};
-
-/// What precedes the envelope of a value in protobuf.
-pub const PROTOBUF_MAGIC: &[u8] = b"k8s\0";
-const ENCRYPTED_PREFIX: &[u8] = b"k8s:enc:";
-/// The tag "self-described CBOR".
-const CBOR_MAGIC: &[u8] = &[0xd9, 0xd9, 0xf7];
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Stored {
@@ -31,22 +26,26 @@ pub enum Stored {
 }
 
 impl Stored {
+    /// Takes a value as it is in the store, compressed or not.
     pub fn parse(value: &[u8]) -> Result<Self> {
-        if let Some(envelope) = value.strip_prefix(PROTOBUF_MAGIC) {
-            return Self::unwrap(envelope).context("the protobuf envelope is damaged");
+        Self::parse_unpacked(&kube_value::unpack(value)?)
+    }
+
+    pub(super) fn parse_unpacked(value: &[u8]) -> Result<Self> {
+        match Encoding::of(value) {
+            Encoding::Protobuf => Self::unwrap(&value[PROTOBUF_MAGIC.len()..])
+                .context("the protobuf envelope is damaged"),
+            Encoding::Encrypted => Ok(Self::Encrypted),
+            Encoding::Cbor => Ok(Self::Cbor),
+            Encoding::Json => {
+                let object: Value = serde_json::from_slice(value).unwrap_or_default();
+                ensure!(
+                    object["kind"].is_string() && object["metadata"].is_object(),
+                    "the value is not a Kubernetes object"
+                );
+                Ok(Self::Json(object))
+            }
         }
-        if value.starts_with(ENCRYPTED_PREFIX) {
-            return Ok(Self::Encrypted);
-        }
-        if value.starts_with(CBOR_MAGIC) {
-            return Ok(Self::Cbor);
-        }
-        let object: Value = serde_json::from_slice(value).unwrap_or_default();
-        ensure!(
-            object["kind"].is_string() && object["metadata"].is_object(),
-            "the value is not a Kubernetes object"
-        );
-        Ok(Self::Json(object))
     }
 
     fn unwrap(envelope: &[u8]) -> Result<Self> {
@@ -88,6 +87,15 @@ impl Stored {
             Self::Cbor => bail!("the value is stored as CBOR, which this release cannot read"),
             Self::Encrypted => bail!("the value is encrypted by kube-apiserver"),
         }
+    }
+}
+
+/// Says why a value cannot be read. A bad frame is a fault in the store, so its key is named.
+pub(super) fn why_unreadable(key: &str, error: &anyhow::Error) -> String {
+    if error.is::<FrameError>() {
+        format!("{key}: {error:#}")
+    } else {
+        format!("{error:#}")
     }
 }
 

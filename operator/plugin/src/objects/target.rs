@@ -6,10 +6,11 @@ use std::str::FromStr;
 
 use anyhow::{Result, bail, ensure};
 use ballast_archive::point::Point;
+use ballast_text::kube_value::FrameError;
 
 use super::resources::Resource;
 use super::source::{Query, Source};
-use super::stored::Stored;
+use super::stored::{Stored, why_unreadable};
 
 /// An object as the user has named it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,6 +69,15 @@ fn without_version(group: &str) -> &str {
     }
 }
 
+/// What a search for the CRD of a kind has found.
+#[derive(Default)]
+struct Definitions {
+    /// The CRDs that match, by their full names.
+    resources: BTreeMap<String, Resource>,
+    /// The key of a CRD that cannot be unpacked, and the reason.
+    bad_frame: Option<String>,
+}
+
 impl Target {
     /// Finds the kind among the built-in ones, and then among the CRDs that the store has held
     /// since `since`.
@@ -97,12 +107,8 @@ impl Target {
         resource.is_called(&self.kind, self.group.as_deref())
     }
 
-    /// The CRDs of this name, of those that `query` reads.
-    async fn definitions(
-        &self,
-        source: &Source,
-        query: Query,
-    ) -> Result<BTreeMap<String, Resource>> {
+    /// Adds the CRDs of this name, of those that `query` reads.
+    async fn search(&self, source: &Source, query: Query, found: &mut Definitions) -> Result<()> {
         let prefix = source.etcd_prefix();
         let query = Query {
             keys: vec![format!(
@@ -112,47 +118,50 @@ impl Target {
             contains: self.group.iter().cloned().collect(),
             ..query
         };
-        let (mut versions, mut found) = (source.read(&query)?, BTreeMap::new());
+        let mut versions = source.read(&query)?;
         while let Some(version) = versions.next().await? {
-            if let Ok(Stored::Json(crd)) = Stored::parse(&version.value) {
-                let resource = Resource::of_crd(&crd).filter(|resource| self.means(resource));
-                found.extend(resource.map(|resource| (resource.full_name(), resource)));
+            match Stored::parse(&version.value) {
+                Ok(Stored::Json(crd)) => {
+                    let resource = Resource::of_crd(&crd).filter(|resource| self.means(resource));
+                    let named = resource.map(|resource| (resource.full_name(), resource));
+                    found.resources.extend(named);
+                }
+                Err(error) if error.is::<FrameError>() => {
+                    found.bad_frame = Some(why_unreadable(&version.key, &error));
+                }
+                _ => {}
             }
         }
-        Ok(found)
+        Ok(())
     }
 
     async fn custom_resource(&self, source: &Source, since: Option<Point>) -> Result<Resource> {
-        let (kind, prefix, mut found) = (&self.kind, source.etcd_prefix(), BTreeMap::new());
+        let mut found = Definitions::default();
         // In an archive, the present is much quicker to read than the past.
         if since.is_none() && source.has_archive() {
-            let at = Some(Point::Latest);
-            found = self
-                .definitions(
-                    source,
-                    Query {
-                        at,
-                        ..Query::default()
-                    },
-                )
-                .await?;
+            let present = Query {
+                at: Some(Point::Latest),
+                ..Query::default()
+            };
+            self.search(source, present, &mut found).await?;
         }
-        if found.is_empty() {
-            let last = Some(u32::MAX);
-            found = self
-                .definitions(
-                    source,
-                    Query {
-                        since,
-                        last,
-                        ..Query::default()
-                    },
-                )
-                .await?;
+        if found.resources.is_empty() {
+            let past = Query {
+                since,
+                last: Some(u32::MAX),
+                ..Query::default()
+            };
+            self.search(source, past, &mut found).await?;
         }
-        let names = found.keys().cloned().collect::<Vec<_>>().join(", ");
-        ensure!(found.len() < 2, "{kind} is ambiguous: write one of {names}");
-        match (found.into_values().next(), &self.group) {
+
+        let (kind, prefix, resources) = (&self.kind, source.etcd_prefix(), found.resources);
+        let names = resources.keys().cloned().collect::<Vec<_>>().join(", ");
+        ensure!(
+            resources.len() < 2,
+            "{kind} is ambiguous: write one of {names}"
+        );
+        let unread = found.bad_frame.map(|why| format!(". Its CRD may be {why}"));
+        match (resources.into_values().next(), &self.group) {
             (Some(resource), _) => Ok(resource),
             // CRDs may be encrypted, or in another store.
             (None, Some(group)) if group.contains('.') => {
@@ -160,7 +169,8 @@ impl Target {
             }
             (None, _) => bail!(
                 "{kind} is no built-in kind, and no CRD below {prefix} has that name: write \
-                 NAMESPACE/KIND/NAME or KIND/NAME, and a custom kind as PLURAL.GROUP"
+                 NAMESPACE/KIND/NAME or KIND/NAME, and a custom kind as PLURAL.GROUP{}",
+                unread.unwrap_or_default()
             ),
         }
     }

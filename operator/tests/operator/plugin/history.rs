@@ -7,6 +7,7 @@ use std::process::Command;
 
 use ballast_plugin::objects::stored::Stored;
 use ballast_plugin::objects::target::Address;
+use ballast_testkit::compressed::Sample;
 use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -77,6 +78,14 @@ impl Store {
             "size": value.len(),
             "valueBase64": ByteString(value),
         }));
+    }
+
+    /// Writes a value from Kubernetes' library of compression, and returns its key.
+    fn write_sample(&mut self, name: &str) -> String {
+        let sample = Sample::named(name);
+        let key = format!("/registry{}", sample.key);
+        self.write(&key, sample.stored.clone());
+        key
     }
 
     async fn run(&self, line: &str) -> Result<String, String> {
@@ -384,6 +393,53 @@ fn what_a_newer_kubernetes_stores_is_shown_by_number_and_damage_is_an_error() {
         let read = Stored::parse(&damaged).and_then(|stored| stored.to_json());
         assert!(read.is_err() || read.unwrap()["kind"].is_string());
     }
+}
+
+#[tokio::test]
+async fn compressed_objects_are_shown_like_any_other() {
+    let mut store = Store::new().await;
+    for name in ["old-settings", "settings", "secret", "definition", "widget"] {
+        store.write_sample(name);
+    }
+
+    let table = store.run("history sample packed/cm/web").await.unwrap();
+    assert_has(&table, r#"data.size: "1" -> "2""#);
+    let diff = store.run("diff sample packed/cm/web").await.unwrap();
+    assert_has(&diff, "-  size: '1'\n+  size: '2'\n");
+    let secret = store.run("history sample packed/secret/token --at latest");
+    assert_has(&secret.await.unwrap(), "token: (hidden)");
+
+    // Only the compressed CRD says what a widget is.
+    let widget = store.run("history sample packed/widget/web --at latest -o json");
+    let widget: Value = serde_json::from_str(&widget.await.unwrap()).unwrap();
+    assert_eq!(widget["spec"], Sample::named("widget").object["spec"]);
+}
+
+#[tokio::test]
+async fn a_compressed_value_that_cannot_be_unpacked_is_named_with_its_key() {
+    let mut store = Store::new().await;
+    let key = store.write_sample("settings");
+    for (name, why) in [
+        ("flipped-bit", "the compressed value is damaged"),
+        ("algorithm-2", "the value is compressed with algorithm 2"),
+        ("over-the-limit", "the compressed value declares 1507329"),
+    ] {
+        store.write(&key, Sample::named(name).stored.clone());
+        let table = store.run("history sample packed/cm/web").await.unwrap();
+        assert_has(&table, &format!("{key}: {why}"));
+        let shown = store.run("history sample packed/cm/web --at latest");
+        let refusal = shown.await.unwrap_err();
+        assert_has(&refusal, &key);
+        assert_has(&refusal, why);
+    }
+    let refusal = store.run("diff sample packed/cm/web").await.unwrap_err();
+    assert_has(&refusal, &format!("cannot show {key} of revision 4"));
+
+    let key = format!("/registry{}", Sample::named("definition").key);
+    store.write(&key, Sample::named("flipped-bit").stored.clone());
+    let unknown = store.run("history sample packed/widget/web").await;
+    let named = format!("{key}: the compressed value is damaged");
+    assert_has(&unknown.unwrap_err(), &named);
 }
 
 #[tokio::test]

@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use ballast_plugin::objects::resources::Resource as Known;
+use ballast_plugin::objects::stored::Stored;
 use ballast_plugin::objects::undelete::body::Body;
 use ballast_plugin::objects::undelete::live::{Live, Resource};
 use ballast_plugin::objects::undelete::object::{Id, Object};
 use ballast_plugin::objects::undelete::plan::{Left, Plan};
 use ballast_plugin::objects::undelete::select::{Deletions, family};
+use ballast_testkit::compressed::Sample;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde_json::{Value, json};
 
@@ -55,7 +57,7 @@ fn parse(value: &Value) -> Object {
     let folder = known(value["kind"].as_str().unwrap()).key_prefix("/registry");
     let names = ["namespace", "name"].map(|name| value["metadata"][name].as_str());
     let key = folder + &names.into_iter().flatten().collect::<Vec<_>>().join("/");
-    Object::parse(&key, value.to_string().into())
+    Object::parse(&key, value.to_string().as_bytes())
         .unwrap()
         .unwrap()
 }
@@ -416,7 +418,7 @@ fn an_edit_of_protobuf_keeps_every_other_byte() {
         &[&earlier, &kept, &bound, &gone, &owner("back"), &gone],
         &[],
     );
-    let object = Object::parse("key", stored.clone()).unwrap().unwrap();
+    let object = Object::parse("key", &stored).unwrap().unwrap();
     let new = OwnerReference {
         api_version: "apps/v1".to_owned(),
         uid: "a longer UID".to_owned(),
@@ -427,7 +429,24 @@ fn an_edit_of_protobuf_keeps_every_other_byte() {
     assert_eq!(edited.unwrap(), Body::Protobuf(wanted));
 
     for length in 0..stored.len() - unknown.len() {
-        assert!(Object::parse("key", stored[..length].to_vec()).is_err());
+        assert!(Object::parse("key", &stored[..length]).is_err());
+    }
+}
+
+#[test]
+fn a_compressed_object_is_posted_unpacked() {
+    for name in ["settings", "secret", "widget"] {
+        let sample = Sample::named(name);
+        let object = Object::parse(&sample.key, &sample.stored).unwrap().unwrap();
+        assert_eq!(object.uid, sample.object["metadata"]["uid"]);
+
+        let (_, posted) = object.renewed(&BTreeMap::new()).unwrap().encode();
+        assert!(posted.starts_with(b"k8s\0") || posted.starts_with(b"{"));
+        let posted = Stored::parse(&posted).unwrap().to_json().unwrap();
+        assert_eq!(posted["metadata"]["annotations"][ORIGIN], object.uid);
+        for part in ["data", "spec"] {
+            assert_eq!(posted[part], sample.object[part], "{name}");
+        }
     }
 }
 

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail};
+use ballast_text::kube_value::PROTOBUF_MAGIC as MAGIC;
 use serde_json::Value;
 
-use crate::objects::stored::PROTOBUF_MAGIC as MAGIC;
 use crate::objects::wire::{self, Wire};
 
 /// The object in its envelope.
@@ -50,7 +50,7 @@ impl Field {
 /// An object as the API server takes it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Body {
-    /// The stored value, with its envelope.
+    /// The stored value, unpacked, with its envelope.
     Protobuf(Vec<u8>),
     Json(Value),
 }

@@ -5,6 +5,7 @@ use std::fmt;
 
 use anyhow::{Result, ensure};
 use ballast_operator_core::crd::labels::UNDELETED_ANNOTATION;
+use ballast_text::kube_value;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde_json::{Value, json};
 
@@ -91,17 +92,21 @@ pub struct Object {
     pub uid: String,
     pub owners: Vec<OwnerReference>,
     pub is_terminating: bool,
+    /// The bytes of its value, unpacked.
+    pub(super) size: usize,
     pub(super) body: Body,
 }
 
 impl Object {
     /// None for a value that kube-apiserver has encrypted.
-    pub fn parse(key: &str, value: Vec<u8>) -> Result<Option<Self>> {
-        let (api_version, kind, body) = match Stored::parse(&value)? {
+    pub fn parse(key: &str, stored: &[u8]) -> Result<Option<Self>> {
+        let value = kube_value::unpack(stored)?;
+        let size = value.len();
+        let (api_version, kind, body) = match Stored::parse_unpacked(&value)? {
             Stored::Encrypted => return Ok(None),
             Stored::Protobuf {
                 api_version, kind, ..
-            } => (api_version, kind, Body::Protobuf(value)),
+            } => (api_version, kind, Body::Protobuf(value.into_owned())),
             other => {
                 let object = other.to_json()?;
                 let text = |name: &str| object[name].as_str().unwrap_or_default().to_owned();
@@ -122,6 +127,7 @@ impl Object {
             uid,
             owners: owners.map(owner).collect(),
             is_terminating: deleted.is_some(),
+            size,
             body,
         }))
     }

@@ -4,15 +4,17 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_archive::point::Point;
+use ballast_text::kube_value::FrameError;
 use jiff::Timestamp;
 
 use super::object::{DEFINITION, ENDPOINTS, Id, NAMESPACE, Object};
 use super::select::{self, Deletions};
 use crate::objects::resources::Resource;
 use crate::objects::source::{Query, Source};
+use crate::objects::stored::why_unreadable;
 use crate::objects::target::Address;
 
-/// The objects that may come back are held in memory.
+/// The objects that may come back are held in memory, unpacked.
 const BYTES_MAX: usize = 1 << 30;
 /// By this factor each further search asks for more versions.
 const WIDENING: u64 = 16;
@@ -72,8 +74,9 @@ async fn read_past(source: &Source, address: &Address, query: Query) -> Result<(
         let object = if version.deleted {
             None
         } else {
-            let parsed = Object::parse(&version.key, version.value);
-            parsed.with_context(|| format!("cannot read {}", version.key))?
+            let (key, revision) = (&version.key, version.revision);
+            let parsed = Object::parse(key, &version.value);
+            parsed.with_context(|| format!("cannot read {key} of revision {revision}"))?
         };
         if let Some(object) = object.as_ref().filter(|_| version.key == system) {
             past.cluster = Some(object.uid.clone());
@@ -107,17 +110,10 @@ pub(super) async fn family(source: &Source, root: &Object, at: Point) -> Result<
     let mut versions = source.read(&query)?;
     let (mut objects, mut unreadable, mut bytes) = (Vec::new(), BTreeMap::new(), 0);
     while let Some(version) = versions.next().await? {
-        let Some(address) = Address::of_key(source.etcd_prefix(), &version.key) else {
-            // The API server's own keys, or a kind that is newer than this program.
-            let parsed = Object::parse(&version.key, version.value).ok().flatten();
-            objects.extend(parsed.filter(|object| may_belong(&root.id, object)));
-            continue;
-        };
-        let size = version.value.len();
-        let why = match Object::parse(&version.key, version.value) {
+        let (why, is_bad_frame) = match Object::parse(&version.key, &version.value) {
             Ok(Some(object)) => {
                 if may_belong(&root.id, &object) {
-                    bytes += size;
+                    bytes += object.size;
                     objects.push(object);
                 }
                 ensure!(
@@ -127,10 +123,21 @@ pub(super) async fn family(source: &Source, root: &Object, at: Point) -> Result<
                 );
                 continue;
             }
-            Ok(None) => "it is encrypted by kube-apiserver".to_owned(),
-            Err(error) => format!("{error:#}"),
+            Ok(None) => ("it is encrypted by kube-apiserver".to_owned(), false),
+            Err(error) => (
+                why_unreadable(&version.key, &error),
+                error.is::<FrameError>(),
+            ),
         };
-        if namespace.is_none() || address.namespace.as_ref() == namespace {
+
+        let is_named = match Address::of_key(source.etcd_prefix(), &version.key) {
+            // One of the API server's own keys, or a kind that is newer than this program.
+            None => is_bad_frame,
+            // A namespace may own this object of the cluster. Encrypted ones would be too many.
+            Some(address) if address.namespace.is_none() => namespace.is_none() || is_bad_frame,
+            Some(address) => namespace.is_none() || address.namespace.as_ref() == namespace,
+        };
+        if is_named {
             unreadable.insert(version.key, (version.create_revision, why));
         }
     }
