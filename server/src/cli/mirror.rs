@@ -19,7 +19,7 @@ use crate::client::{self, Endpoints};
 use crate::config::QUOTA_BYTES_DEFAULT;
 use crate::migrate::mirror::back::WayBack;
 use crate::migrate::mirror::inward::Inward;
-use crate::migrate::mirror::inward::owner::Owner;
+use crate::migrate::mirror::inward::own_store::Owner;
 use crate::migrate::mirror::{Monitor, Options, Plan, Report, Stop, watch};
 use crate::net::status_port::{self, Pages as _};
 use crate::offline::syncs;

@@ -3,10 +3,12 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use ballast_api::etcdserverpb::PutRequest;
 use ballast_e2e::checks::crash_rounds::hash;
 use ballast_e2e::host::command::stdout;
 use ballast_e2e::servers::store_server::{MemberConfig, Program, StoreServer, free_port};
 use ballast_e2e::wait::{TIMEOUT, wait_for};
+use ballast_testkit::compressed::Sample;
 use ballast_testkit::http;
 use ballast_testkit::process::ServerProcess;
 use rustix::process::Signal;
@@ -204,6 +206,38 @@ async fn whatever_interrupts_a_cutover_a_rerun_ends_with_one_store_and_every_wri
     Ok(())
 }
 
+/// Stores a value that Kubernetes' library has compressed.
+async fn put_sample(server: &StoreServer, key: &str, name: &str) -> Result<()> {
+    let request = PutRequest {
+        key: key.to_owned().into(),
+        value: Sample::named(name).stored.clone().into(),
+        ..PutRequest::default()
+    };
+    server.client()?.kv.put(request).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_operators_pod_copies_no_source_that_may_be_its_own() -> Result<()> {
+    let etcd = StoreServer::start(&Program::etcd()?, &[]).await?;
+    let key = "/registry/ballast.dev/storeclusters/ns/prod";
+    put_sample(&etcd, key, "algorithm-2").await?;
+
+    let (ours, listen) = (new_member()?, format!("127.0.0.1:{}", free_port()));
+    let flags = format!("{} --owner=ns/prod/new --listen={listen}", endpoints(&etcd));
+    let mut command = ballast(&format!("mirror run {flags}"));
+    command
+        .arg("--result-file")
+        .arg(etcd.folder().join("result"));
+    command.arg("--data-dir").arg(ours.data_dir());
+    let _process = ServerProcess::spawn(&mut command)?;
+
+    let refusal = phase(&listen, "Failed").await?;
+    let is_named = refusal.contains(key) && refusal.contains("algorithm 2");
+    assert!(is_named, "{refusal}");
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_operators_pod_fences_once_and_copies_no_abandoned_source_or_its_own() -> Result<()> {
     let mut etcd = [StoreServer::start(&Program::etcd()?, &[]).await?];
@@ -222,18 +256,15 @@ async fn the_operators_pod_fences_once_and_copies_no_abandoned_source_or_its_own
         let mut command = ballast(&format!("mirror run {source} {} --data-dir", pod(uid)));
         ServerProcess::spawn(command.arg(ours.data_dir()))
     };
-    ctl(
-        &etcd[0],
-        "",
-        "put /tenant/ballast.dev/storeclusters/ns/prod uid:own",
-    )?;
+    // The history holds a deletion too, which the guard must not take for an unreadable value.
+    let key = "/tenant/ballast.dev/storeclusters/ns/prod";
+    put_sample(&etcd[0], key, "cluster").await?;
+    ctl(&etcd[0], "", &format!("del {key}"))?;
+    put_sample(&etcd[0], key, "cluster").await?;
     let (ours, other) = (new_member()?, new_member()?);
-    let mut process = run(&other, "own")?;
-    assert!(
-        phase(&listen, "Failed")
-            .await?
-            .contains("the operator's own API server")
-    );
+    let mut process = run(&other, "uid-of-storecluster-prod")?;
+    let refusal = phase(&listen, "Failed").await?;
+    assert!(refusal.contains("stores this StoreCluster"), "{refusal}");
     process.kill()?;
 
     let mut process = run(&ours, "new")?;
@@ -271,7 +302,7 @@ async fn the_operators_pod_fences_once_and_copies_no_abandoned_source_or_its_own
     let state: Value = serde_json::from_slice(&std::fs::read(&result)?)?;
     assert_eq!(
         (&state["phase"], &state["revision"]),
-        (&"Switched".into(), &4.into())
+        (&"Switched".into(), &6.into())
     );
     Ok(())
 }

@@ -10,7 +10,8 @@
 //! decision: before it, running the mirror again lifts the fence.
 
 mod feed;
-pub(crate) mod owner;
+pub(crate) mod own_store;
+mod owner;
 mod session;
 
 use std::convert::Infallible;
@@ -31,7 +32,7 @@ use crate::data_dir::MIRRORING;
 use crate::offline::database;
 use crate::offline::target::Target;
 use crate::{clock, signals};
-use owner::Owner;
+use own_store::Owner;
 use session::{Mirror, Session};
 
 const LAG_INTERVAL: Duration = Duration::from_secs(1);

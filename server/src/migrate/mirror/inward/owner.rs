@@ -5,14 +5,10 @@
 //! copies a source that another cut-over has fenced, or one that stores its own StoreCluster.
 
 use std::path::Path;
-use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use ballast_api::mvccpb::KeyValue;
-use ballast_storage::bolt::{BoltFile, etcd};
 use ballast_text::mirror::Phase;
-use prost::Message as _;
 use tokio::time::sleep;
 
 use super::session::Mirror;
@@ -26,49 +22,6 @@ use crate::signals;
 
 /// After a refusal by the source, which a person may cure there.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(30);
-/// How kube-apiserver begins a value that it has encrypted.
-const ENCRYPTED: &[u8] = b"k8s:enc:";
-
-/// A StoreCluster, written as `NAMESPACE/NAME/UID`.
-#[derive(Clone, Debug)]
-pub(crate) struct Owner {
-    /// The end of its key, behind any `--etcd-prefix`.
-    key: String,
-    uid: String,
-}
-
-impl FromStr for Owner {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text.rsplit_once('/') {
-            Some((name, uid)) if name.contains('/') && !uid.is_empty() => Ok(Self {
-                key: format!("/ballast.dev/storeclusters/{name}"),
-                uid: uid.to_owned(),
-            }),
-            _ => Err("must be NAMESPACE/NAME/UID"),
-        }
-    }
-}
-
-impl Owner {
-    /// The fence would stop the API server through which the operator starts the new store.
-    pub(super) fn refuse_own_store(&self, snapshot: &BoltFile) -> Result<()> {
-        let uid = self.uid.as_bytes();
-        for entry in snapshot.scan(etcd::KEY)? {
-            let KeyValue { key, value, .. } = KeyValue::decode(entry?.1)?;
-            if key.ends_with(self.key.as_bytes())
-                && (value.starts_with(ENCRYPTED) || value.windows(uid.len()).any(|it| it == uid))
-            {
-                bail!(
-                    "the source stores this StoreCluster, and so the operator's own API server: \
-                     move it with `ballast mirror` or `ballast move`, and delete this StoreCluster"
-                );
-            }
-        }
-        Ok(())
-    }
-}
 
 impl Inward<'_> {
     /// Follows the source until a signal, which is an error.

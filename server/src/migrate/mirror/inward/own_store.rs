@@ -1,0 +1,170 @@
+//! Refuses a source that stores the StoreCluster for which the mirror runs.
+//!
+//! The fence would stop the API server through which the operator starts the new store.
+//!
+//! Promises: a value under that StoreCluster's key passes only if it was read, and has another UID.
+
+use std::str::FromStr;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use ballast_api::mvccpb::KeyValue;
+use ballast_storage::bolt::{BoltFile, etcd};
+use ballast_text::kube_value::{self, Encoding};
+use prost::Message as _;
+use serde::Deserialize;
+
+/// A StoreCluster, written as `NAMESPACE/NAME/UID`.
+#[derive(Clone, Debug)]
+pub(crate) struct Owner {
+    /// The end of its key, behind any `--etcd-prefix`.
+    key: String,
+    uid: String,
+}
+
+impl FromStr for Owner {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.rsplit_once('/') {
+            Some((name, uid)) if name.contains('/') && !uid.is_empty() => Ok(Self {
+                key: format!("/ballast.dev/storeclusters/{name}"),
+                uid: uid.to_owned(),
+            }),
+            _ => Err("must be NAMESPACE/NAME/UID"),
+        }
+    }
+}
+
+impl Owner {
+    pub(super) fn refuse_own_store(&self, snapshot: &BoltFile) -> Result<()> {
+        for entry in snapshot.scan(etcd::KEY)? {
+            self.check(&KeyValue::decode(entry?.1)?)?;
+        }
+        Ok(())
+    }
+
+    fn check(&self, record: &KeyValue) -> Result<()> {
+        // The record of a deletion has nothing but its key.
+        let is_deletion = record.version == 0 && record.value.is_empty();
+        if is_deletion || !record.key.ends_with(self.key.as_bytes()) {
+            return Ok(());
+        }
+
+        let uid = read_uid(&record.value).map_err(|why| {
+            anyhow!(
+                "cannot read {} of revision {} in the source: {why:#}. It may be this \
+                 StoreCluster, and the source may store the operator's own API server: if so, move \
+                 it with `ballast mirror` or `ballast move`; if not, create this StoreCluster \
+                 under another name",
+                record.key.escape_ascii(),
+                record.mod_revision
+            )
+        })?;
+        ensure!(
+            uid != self.uid,
+            "the source stores this StoreCluster, and so the operator's own API server: move it \
+             with `ballast mirror` or `ballast move`, and delete this StoreCluster"
+        );
+        Ok(())
+    }
+}
+
+/// Reads the UID of a custom resource, as kube-apiserver has stored it.
+fn read_uid(stored: &[u8]) -> Result<String> {
+    #[derive(Deserialize)]
+    struct Object {
+        metadata: Metadata,
+    }
+    #[derive(Deserialize)]
+    struct Metadata {
+        uid: String,
+    }
+
+    let value = kube_value::unpack(stored)?;
+    match Encoding::of(&value) {
+        Encoding::Json => {
+            // The parser's error may quote the value, which must not reach a log or a status.
+            let object = serde_json::from_slice::<Object>(&value).ok();
+            let uid = object.map(|object| object.metadata.uid);
+            uid.filter(|uid| !uid.is_empty())
+                .context("the value is not a Kubernetes object with a UID")
+        }
+        Encoding::Encrypted => bail!("the value is encrypted by kube-apiserver"),
+        Encoding::Cbor => bail!("the value is stored as CBOR"),
+        Encoding::Protobuf => bail!("the value is stored as protobuf"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_testkit::compressed::{Sample, Verdict};
+
+    use super::*;
+
+    const KEY: &str = "/tenant/ballast.dev/storeclusters/stores/prod";
+    const UID: &str = "uid-of-storecluster-prod";
+
+    fn put(key: &str, value: &[u8]) -> KeyValue {
+        KeyValue {
+            key: key.to_owned().into(),
+            value: value.to_vec().into(),
+            mod_revision: 7,
+            version: 1,
+            ..KeyValue::default()
+        }
+    }
+
+    fn check(uid: &str, record: &KeyValue) -> Result<(), String> {
+        let owner: Owner = format!("stores/prod/{uid}").parse().unwrap();
+        owner.check(record).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn the_own_store_is_refused_whether_or_not_it_is_compressed() {
+        let cluster = Sample::named("cluster");
+        for value in [cluster.stored.clone(), cluster.object.to_string().into()] {
+            let refusal = check(UID, &put(KEY, &value)).unwrap_err();
+            assert!(refusal.starts_with("the source stores this StoreCluster"));
+            assert_eq!(check("a-namesake", &put(KEY, &value)), Ok(()));
+        }
+    }
+
+    #[test]
+    fn a_value_that_cannot_be_read_is_refused_with_its_key() {
+        let stored = |name| &Sample::named(name).stored[..];
+        for (value, why) in [
+            (stored("flipped-bit"), "the compressed value is damaged"),
+            (stored("algorithm-2"), "compressed with algorithm 2"),
+            (stored("cluster-encrypted"), "encrypted by kube-apiserver"),
+            (stored("cluster-cbor"), "stored as CBOR"),
+            (stored("settings"), "stored as protobuf"),
+            (br#"{"metadata":{"uid":""}}"#, "not a Kubernetes object"),
+            (br#"{"metadata":{"uid":"cut"#, "not a Kubernetes object"),
+            (b"\x01 a future encoding", "not a Kubernetes object"),
+            (b"", "not a Kubernetes object"),
+        ] {
+            let refusal = check("a-namesake", &put(KEY, value)).unwrap_err();
+            assert!(refusal.contains(&format!("{KEY} of revision 7")));
+            assert!(refusal.contains(why), "{refusal}");
+        }
+
+        for sample in Sample::all() {
+            if matches!(sample.verdict, Verdict::Refuses { .. }) {
+                let checked = check("a-namesake", &put(KEY, &sample.stored));
+                assert!(checked.is_err(), "{}", sample.name);
+            }
+        }
+    }
+
+    #[test]
+    fn other_keys_and_deletions_are_not_read() {
+        let damaged = &Sample::named("flipped-bit").stored;
+        assert_eq!(check(UID, &put(&format!("{KEY}-2"), damaged)), Ok(()));
+
+        let deletion = KeyValue {
+            key: KEY.into(),
+            ..KeyValue::default()
+        };
+        assert_eq!(check(UID, &deletion), Ok(()));
+    }
+}
