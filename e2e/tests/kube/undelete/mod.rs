@@ -1,9 +1,10 @@
 //! Runs `kubectl ballast undelete` under a real kube-apiserver and kube-controller-manager.
 //!
-//! The short form brings back a namespace. The long form adds the cases, and watches that namespace
-//! for a minute.
+//! The short form brings back a namespace, and one that was stored compressed. The long form adds
+//! the cases, and watches the first namespace for a minute.
 
 mod cases;
+mod compressed;
 mod samples;
 mod tenant;
 
@@ -39,6 +40,7 @@ async fn a_deleted_namespace_comes_back_from_the_archive_and_stays() -> Result<(
     tenant.apply(&changes.map(|(path, value)| samples::settings(path, value)))?;
     tenant.kubectl("-n office delete cm dropped")?;
     let office = list(&tenant, "office")?;
+    compressed::create_and_delete(&tenant).await?;
     tenant.compact().await?;
 
     tenant.undelete("namespace/shop --dry-run", &["CREATE", "Status is not"])?;
@@ -60,6 +62,7 @@ async fn a_deleted_namespace_comes_back_from_the_archive_and_stays() -> Result<(
     tenant.until("-n shop pvc", all_bound)?;
     tenant.until("-n shop pods", |pods| items(pods).count() == 11)?;
     tenant.undelete("namespace/shop --yes", &["Created 0 objects"])?;
+    compressed::undelete(&tenant)?;
     collect_canary(&tenant)?;
     if is_long() {
         cases::run(&tenant).await?;

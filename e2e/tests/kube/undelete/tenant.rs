@@ -9,7 +9,7 @@ use ballast_e2e::host::pki::Pki;
 use ballast_e2e::host::{command, paths, tools};
 use ballast_e2e::kubernetes::loopback::{self, ApiServer};
 use ballast_e2e::servers::archiver::{Archive, Archiver};
-use ballast_e2e::servers::store_server::{Program, StoreServer, etcdctl};
+use ballast_e2e::servers::store_server::{Client, Program, StoreServer, etcdctl};
 use ballast_e2e::wait::{TIMEOUT, wait_for_blocking};
 use ballast_testkit::process::ServerProcess;
 use serde_json::{Value, json};
@@ -126,6 +126,11 @@ impl Tenant {
             let created = self.kubectl_with("registry", line, &object.to_string());
             Ok((created.is_ok() == wanted).then_some(()))
         })
+    }
+
+    /// A client of the store itself, which bypasses the API server.
+    pub(super) fn store_client(&self) -> Result<Client> {
+        self.store.client()
     }
 
     pub(super) fn revision(&self) -> Result<i64> {
