@@ -165,7 +165,9 @@ async fn handshake(
     if let Some(name) = hello.client_hello().server_name() {
         name.clone_into(server_name);
     }
-    let stream = hello.into_stream(tls.server().await?).await?;
+    let offered = hello.client_hello().named_groups().map(<[_]>::to_vec);
+    let config = tls.server(&offered.unwrap_or_default()).await?;
+    let stream = hello.into_stream(config).await?;
     if let Some(remote) = remote
         && tls.checks_addresses()
         && let Some(presented) = stream.get_ref().1.peer_certificates()

@@ -15,6 +15,7 @@
 pub(crate) mod auto;
 mod chain;
 pub(crate) mod digests;
+mod key_exchange;
 mod keys;
 pub(crate) mod names;
 pub(crate) mod options;
@@ -29,10 +30,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustls::client::Resumption;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{AlertDescription, CertificateError, ClientConfig, ServerConfig};
+use rustls::{AlertDescription, CertificateError, ClientConfig, NamedGroup, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsConnector, client};
 
@@ -93,8 +95,15 @@ struct Loaded {
     files: Files,
     verifier: Arc<Verifier>,
     /// None without a certificate.
-    server: Option<Arc<ServerConfig>>,
+    server: Option<ServerConfigs>,
     client: Arc<ClientConfig>,
+}
+
+/// `key_exchange.rs` says why there are two.
+#[derive(Debug)]
+struct ServerConfigs {
+    with_p384: Arc<ServerConfig>,
+    without_p384: Arc<ServerConfig>,
 }
 
 /// The contents of the files, kept to detect changes.
@@ -178,11 +187,16 @@ impl Tls {
         others.trusted().iter().any(is_trusted)
     }
 
-    /// The configuration for one incoming handshake.
-    pub async fn server(self: &Arc<Self>) -> io::Result<Arc<ServerConfig>> {
+    /// The configuration for one incoming handshake, whose client has offered these groups.
+    pub async fn server(self: &Arc<Self>, offered: &[NamedGroup]) -> io::Result<Arc<ServerConfig>> {
         let loaded = self.reload_or_keep().await;
         let none = || io::Error::other("this member has no certificate");
-        loaded.server.clone().ok_or_else(none)
+        let configs = loaded.server.as_ref().ok_or_else(none)?;
+        Ok(Arc::clone(if key_exchange::prefers_p384(offered) {
+            &configs.with_p384
+        } else {
+            &configs.without_p384
+        }))
     }
 
     /// Performs the client handshake with `host` over `stream`.
@@ -317,22 +331,40 @@ impl Loaded {
         let own = files.own.as_ref().map(Pair::load).transpose()?;
         let own_client = files.own_client.as_ref().map(Pair::load).transpose()?;
         let client = client_config(options, own_client.or(own.clone()), Arc::clone(&verifier))?;
-        let server = own.map(|own| server_config(options, own, Arc::clone(&verifier)));
+        let server = own.map(|own| ServerConfigs::new(options, &own, &verifier));
         Ok(Self {
             files,
             verifier,
-            server: server.transpose()?.map(Arc::new),
+            server: server.transpose()?,
             client: Arc::new(client),
+        })
+    }
+}
+
+impl ServerConfigs {
+    fn new(
+        options: &TlsOptions,
+        own: &Arc<SingleCertAndKey>,
+        verifier: &Arc<Verifier>,
+    ) -> Result<Self, TlsError> {
+        let build = |provider| {
+            server_config(options, provider, Arc::clone(own), Arc::clone(verifier)).map(Arc::new)
+        };
+        let provider = &options.versions.provider;
+        Ok(Self {
+            with_p384: build(Arc::clone(provider))?,
+            without_p384: build(Arc::new(key_exchange::without_p384(provider)))?,
         })
     }
 }
 
 fn server_config(
     options: &TlsOptions,
+    provider: Arc<CryptoProvider>,
     own: Arc<SingleCertAndKey>,
     verifier: Arc<Verifier>,
 ) -> Result<ServerConfig, TlsError> {
-    let builder = ServerConfig::builder_with_provider(Arc::clone(&options.versions.provider))
+    let builder = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&options.versions.protocols)?;
     let mut config = if options.requires_certificates() {
         if verifier.trusted().is_empty() {

@@ -7,9 +7,11 @@
 
 use std::sync::Arc;
 
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
 use rustls::version::{TLS12, TLS13};
 use rustls::{CipherSuite, SupportedProtocolVersion};
+
+use super::key_exchange;
 
 /// Versions and suites that a handshake may agree on.
 #[derive(Clone, Debug)]
@@ -104,7 +106,7 @@ pub(crate) fn versions(
     if lowest == 3 && !suites.is_empty() {
         return Err("cipher suites cannot be configured when only TLS1.3 is enabled".to_owned());
     }
-    let mut provider = ring::default_provider();
+    let mut provider = key_exchange::provider();
     let chosen = chosen(suites, warnings)?;
     if let Some(chosen) = &chosen {
         provider

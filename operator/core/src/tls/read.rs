@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use rustls::RootCertStore;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::ring::default_provider;
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
@@ -97,7 +97,7 @@ pub fn verify(
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(certificates(&credentials.trust));
     ensure!(!roots.is_empty(), "ca.crt holds no certificate");
-    let (roots, provider) = (Arc::new(roots), Arc::new(default_provider()));
+    let (roots, provider) = (Arc::new(roots), Arc::new(provider()));
     let links = check_authorities(credentials, now)?;
     let now = UnixTime::since_unix_epoch(Duration::from_secs(now.unsigned_abs()));
     WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
@@ -157,8 +157,12 @@ fn certified_key(credentials: &Credentials) -> anyhow::Result<CertifiedKey> {
     let key = PrivateKeyDer::from_pem_slice(credentials.key.as_bytes())
         .ok()
         .context("tls.key holds no unencrypted private key")?;
-    CertifiedKey::from_der(chain, key, &default_provider())
-        .context("tls.key cannot be used with tls.crt")
+    CertifiedKey::from_der(chain, key, &provider()).context("tls.key cannot be used with tls.crt")
+}
+
+#[expect(deprecated, reason = "ring has no post-quantum key exchange")]
+fn provider() -> CryptoProvider {
+    ring::default_provider()
 }
 
 fn certificates(pem: &str) -> Vec<CertificateDer<'static>> {

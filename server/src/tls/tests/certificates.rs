@@ -353,7 +353,8 @@ async fn a_certificate_is_of_no_use_without_its_key() {
             let mut current = other.current.lock();
             let loaded = Arc::get_mut(&mut current).unwrap();
             Arc::make_mut(&mut loaded.client).client_auth_cert_resolver = pair.clone();
-            Arc::make_mut(loaded.server.as_mut().unwrap()).cert_resolver = pair;
+            let server = &mut loaded.server.as_mut().unwrap().without_p384;
+            Arc::make_mut(server).cert_resolver = pair;
         }
         let expected = "tls: invalid signature by the certificate";
         assert_eq!(handshake(&other, &honest).await.unwrap_err().1, expected);

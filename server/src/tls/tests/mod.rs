@@ -20,7 +20,7 @@ pub(crate) async fn handshake(from: &Arc<Tls>, to: &Arc<Tls>) -> Result<(), (Str
         tokio::io::AsyncReadExt::read_u8(&mut stream).await
     };
     let accepting = async {
-        let acceptor = TlsAcceptor::from(to.server().await?);
+        let acceptor = TlsAcceptor::from(to.server(&[]).await?);
         let mut stream = acceptor.accept(theirs).await?;
         tokio::io::AsyncWriteExt::write_u8(&mut stream, 7).await?;
         tokio::io::AsyncWriteExt::flush(&mut stream).await

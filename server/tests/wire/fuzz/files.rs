@@ -232,7 +232,7 @@ fn a_mutated_configuration_is_refused_or_loaded() {
 /// Whether a member accepts its own certificate, as a client's and as a server's.
 async fn handshake(tls: &Arc<Tls>) -> bool {
     let (client, server) = tokio::io::duplex(1 << 20);
-    let acceptor = tokio_rustls::TlsAcceptor::from(tls.server().await.unwrap());
+    let acceptor = tokio_rustls::TlsAcceptor::from(tls.server(&[]).await.unwrap());
     tokio::try_join!(tls.connect("127.0.0.1", client), acceptor.accept(server)).is_ok()
 }
 

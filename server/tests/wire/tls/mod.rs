@@ -1,5 +1,6 @@
 //! TLS on client and peer ports: serving, client authentication, renewal and logged rejections.
 
+mod key_exchange;
 mod kubeadm;
 mod revocation;
 mod rotation;
@@ -13,7 +14,7 @@ use ballast_testkit::ports::{free_port, local_url};
 use ballast_testkit::wait::eventually;
 use hyper_util::rt::TokioIo;
 use pb::kv_client::KvClient;
-use rustls::crypto::ring;
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::version::{TLS12, TLS13};
@@ -33,6 +34,11 @@ fn issued() -> Authority {
     authority.issue("server", "server", &["127.0.0.1"]);
     authority.issue("client", "client", &[]);
     authority
+}
+
+#[expect(deprecated, reason = "ring has no post-quantum key exchange")]
+fn provider() -> CryptoProvider {
+    ring::default_provider()
 }
 
 impl Authority {
@@ -61,11 +67,21 @@ impl Authority {
         protocols: &[&[u8]],
         versions: &[&'static SupportedProtocolVersion],
     ) -> Client {
+        self.client_of(provider(), certificate, protocols, versions)
+    }
+
+    fn client_of(
+        &self,
+        provider: CryptoProvider,
+        certificate: Option<&str>,
+        protocols: &[&[u8]],
+        versions: &[&'static SupportedProtocolVersion],
+    ) -> Client {
         let mut roots = RootCertStore::empty();
         for root in CertificateDer::pem_file_iter(self.file("ca.crt")).unwrap() {
             roots.add(root.unwrap()).unwrap();
         }
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let builder = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_protocol_versions(versions)
             .unwrap()
             .with_root_certificates(roots);
