@@ -163,6 +163,10 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Spawner {
 }
 
 fn http_builder(settings: ConnectionSettings, is_peer: bool) -> auto::Builder<Spawner> {
+    // h2 remembers twice as many of the streams that it has reset as may be open, or 8,192 if that
+    // number is not set. So the default, which means no limit, must not be passed on.
+    let streams_max = Some(settings.concurrent_streams_max).filter(|max| *max != u32::MAX);
+
     let mut builder = auto::Builder::new(Spawner { is_peer });
     builder
         .http1()
@@ -176,7 +180,7 @@ fn http_builder(settings: ConnectionSettings, is_peer: bool) -> auto::Builder<Sp
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_send_buf_size(SEND_BUFFER_BYTES)
-        .max_concurrent_streams(settings.concurrent_streams_max)
+        .max_concurrent_streams(streams_max)
         .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
         .max_local_error_reset_streams(PENDING_RESETS_MAX)
         .keep_alive_interval(settings.keepalive_interval)

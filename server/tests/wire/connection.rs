@@ -125,10 +125,13 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_be_bytes(bytes[at..at + 4].try_into().unwrap())
 }
 
-/// `--max-concurrent-streams`.
+/// `--max-concurrent-streams`. By default there is no limit, and h2 must not be told of one.
 #[test]
 fn the_server_advertises_its_stream_limit() {
-    for (args, expected) in [(&[][..], u32::MAX), (&["--max-concurrent-streams", "3"], 3)] {
+    for (args, expected) in [
+        (&[][..], None),
+        (&["--max-concurrent-streams", "3"], Some(3)),
+    ] {
         let server = Server::start_with(args);
         let mut connection = Connection::open(&server);
         let settings = connection
@@ -139,7 +142,7 @@ fn the_server_advertises_its_stream_limit() {
             .chunks(6)
             .find(|setting| setting[..2] == MAX_CONCURRENT_STREAMS.to_be_bytes())
             .map(|setting| u32_at(setting, 2));
-        assert_eq!(limit.unwrap_or(u32::MAX), expected, "{args:?}");
+        assert_eq!(limit, expected, "{args:?}");
     }
 }
 
@@ -203,6 +206,7 @@ fn pings_are_unlimited_on_a_tls_port_that_is_shared_with_http() {
     roots
         .add(CertificateDer::from_pem_file(authority.file("ca.crt")).unwrap())
         .unwrap();
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder =
         rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();

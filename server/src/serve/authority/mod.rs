@@ -10,6 +10,7 @@
 //! that h2 closes the connection with the right error.
 //!
 //! Only this layer sees an incomplete preface or header block, so it also times and charges them.
+//! It passes the preface on whole, because hyper takes a part of it for a bad HTTP/1 request.
 
 mod hpack;
 
@@ -65,6 +66,15 @@ struct Filter {
 impl Filter {
     fn awaits_preface(&self) -> bool {
         self.active && self.preface_seen < PREFACE.len()
+    }
+
+    /// All input so far, if it may yet become the preface.
+    fn incomplete_preface(&self) -> &'static [u8] {
+        if self.awaits_preface() {
+            &PREFACE[..self.preface_seen]
+        } else {
+            &[]
+        }
     }
 
     /// Returns how many leading bytes of `data` pass unchanged, and the output that follows them.
@@ -224,6 +234,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for AnyAuthority<S> {
             if read.is_empty() {
                 return Poll::Ready(Ok(()));
             }
+            let withheld = this.filter.incomplete_preface();
             let (unchanged, ready) = this.filter.feed(read)?;
             this.charge.set(this.filter.held.len());
             if !this.filter.active {
@@ -232,10 +243,18 @@ impl<S: AsyncRead + Unpin> AsyncRead for AnyAuthority<S> {
             if !this.filter.awaits_preface() && unchanged + ready.len() > 0 {
                 this.timer.reset();
             }
-            this.ready = ready;
-            buf.set_filled(before + unchanged);
-            if unchanged > 0 {
-                return Poll::Ready(Ok(()));
+
+            if this.filter.awaits_preface() {
+                buf.set_filled(before);
+            } else if withheld.is_empty() {
+                this.ready = ready;
+                buf.set_filled(before + unchanged);
+                if unchanged > 0 {
+                    return Poll::Ready(Ok(()));
+                }
+            } else {
+                this.ready = [withheld, &read[..unchanged], &ready].concat().into();
+                buf.set_filled(before);
             }
         }
         let length = this.ready.len().min(buf.remaining());

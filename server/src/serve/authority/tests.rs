@@ -3,8 +3,9 @@
 use std::collections::VecDeque;
 
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
 use rand::prelude::*;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
 use crate::net::http2_frames::DATA;
@@ -155,6 +156,26 @@ impl Encoder {
                 self.table.pop_back();
             }
         }
+    }
+}
+
+#[tokio::test]
+async fn a_preface_that_arrives_in_pieces_is_not_taken_for_http1() {
+    for piece_bytes in 1..=PREFACE.len() {
+        let (mut client, server) = tokio::io::duplex(piece_bytes);
+        let server = TokioIo::new(AnyAuthority::new(server, true, &Account::default()));
+        let service = hyper::service::service_fn(|_| {
+            std::future::ready(io::Result::Ok(http::Response::new(String::new())))
+        });
+        let builder = auto::Builder::new(TokioExecutor::new());
+        tokio::spawn(builder.serve_connection(server, service).into_owned());
+
+        let (mut answers, mut requests) = tokio::io::split(&mut client);
+        let mut header = [0; FRAME_HEADER_BYTES];
+        let exchange =
+            tokio::try_join!(requests.write_all(PREFACE), answers.read_exact(&mut header));
+        exchange.unwrap();
+        assert_eq!(Frame::parse(&header).kind, SETTINGS, "{piece_bytes}");
     }
 }
 
