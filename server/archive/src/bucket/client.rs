@@ -83,6 +83,7 @@ pub(super) fn build_from(
     secrets: &Path,
 ) -> Outcome<(Arc<dyn Service>, Adviser)> {
     // An error means that a provider is installed already.
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let endpoint = variables.get(endpoint_variable(kind));
     let adviser = Adviser {
@@ -103,7 +104,7 @@ pub(super) fn build_from(
     Ok((service, adviser))
 }
 
-/// Refuses what the library would answer with a panic, a riddle or a search for an identity.
+/// Refuses what the library would answer with a riddle or a search for an identity.
 fn check(variables: &Variables, client: &Adviser) -> Result<(), String> {
     let name = |field| advice::name(client.kind, client.settings.is_some(), field);
     if client.endpoint.as_deref().is_some_and(|url| !is_url(url)) {
@@ -192,7 +193,9 @@ fn gcs(variables: &Variables, bucket: &str, options: ClientOptions) -> Outcome<A
     let client = (variables.known())
         .fold(builder, |all, (key, value)| all.with_config(key, value))
         .with_bucket_name(bucket)
-        .with_retry(no_retries());
+        .with_retry(no_retries())
+        // A batch goes to Google's JSON API, whose errors `error.rs` cannot read.
+        .with_disable_bulk_delete(true);
     let unusable = |error| format!("the Google credentials are unusable: {error}");
     Ok(Arc::new(client.build().map_err(unusable)?))
 }

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::time::Duration;
 use std::{io, iter};
 
-use object_store::client::HttpError;
+use object_store::client::{HttpError, HttpErrorKind};
 
 use super::advice::Adviser;
 
@@ -114,9 +114,12 @@ impl Cause {
         let causes = || iter::successors(Some(error), |&error| error.source());
         let own = error.downcast_ref::<object_store::Error>();
         let io = causes().find_map(<dyn Error>::downcast_ref::<io::Error>);
+        // A request that could not be built, as from a damaged token, was never sent.
+        let http = causes().find_map(<dyn Error>::downcast_ref::<HttpError>);
+        let was_sent = http.is_some_and(|http| http.kind() != HttpErrorKind::InvalidRequest);
         Self {
             text: causes().last().unwrap_or(error).to_string(),
-            is_transport: causes().any(|cause| cause.is::<HttpError>() || cause.is::<Silence>()),
+            is_transport: was_sent || causes().any(<dyn Error>::is::<Silence>),
             is_not_found: matches!(own, Some(object_store::Error::NotFound { .. })),
             is_precondition: matches!(own, Some(object_store::Error::Precondition { .. })),
             io: io.map(io::Error::kind),

@@ -103,6 +103,19 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_request_that_cannot_be_built_is_not_repeated() {
+        let mut requests = 0;
+        let result = patiently(Duration::from_secs(300), || {
+            requests += 1;
+            let why = io::Error::other("failed to parse header value");
+            let invalid = HttpError::new(HttpErrorKind::InvalidRequest, why);
+            future::ready(Outcome::<()>::Err(invalid.into()))
+        });
+        assert!(result.await.is_err());
+        assert_eq!(requests, 1);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn silence_uses_up_the_patience() {
         let start = clock::monotonic();
         let silent = || within(SILENCE_MAX, future::pending::<Outcome>());
