@@ -9,8 +9,8 @@ use std::time::Duration;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{
-    ApiResource, DeleteParams, DynamicObject, ListParams, LogParams, ObjectMeta, Patch,
-    PatchParams, PostParams, Preconditions,
+    ApiResource, DeleteParams, DynamicObject, EvictParams, ListParams, LogParams, ObjectMeta,
+    Patch, PatchParams, PostParams, Preconditions,
 };
 use kube::core::{DeserializeGuard, Status};
 use kube::{Api, Client, Resource, ResourceExt};
@@ -73,6 +73,14 @@ impl RequestError {
 
     fn code(&self) -> u16 {
         self.status.as_ref().map_or(0, |status| status.code)
+    }
+}
+
+/// Spares a later object of the same name.
+fn same_uid<K: Resource>(object: &K) -> Preconditions {
+    Preconditions {
+        uid: object.uid(),
+        resource_version: None,
     }
 }
 
@@ -203,16 +211,12 @@ impl Objects<'_> {
 
     /// Deletes the pod with this UID if its disruption budget allows that.
     pub async fn evict(&self, pod: &Pod) -> Result<(), RequestError> {
-        // `Api::evict` sends the options under a name that the API server ignores.
         let (api, name) = (self.api::<Pod>(), pod.name_any());
-        let eviction = json!({
-            "apiVersion": "policy/v1",
-            "kind": "Eviction",
-            "metadata": { "name": name },
-            "deleteOptions": { "preconditions": { "uid": pod.uid() } },
-        });
-        let params = PostParams::default();
-        let call = api.create_subresource::<_, Value>("eviction", &name, &params, &eviction);
+        let params = EvictParams {
+            delete_options: Some(DeleteParams::default().preconditions(same_uid(pod))),
+            ..EvictParams::default()
+        };
+        let call = api.evict(&name, &params);
         let request = request::<Pod, _>("evict", &name, call);
         match tokio::time::timeout(EVICTION_TIMEOUT, request).await {
             // Kubernetes evicts no pod that a second budget selects too.
@@ -234,10 +238,7 @@ impl Objects<'_> {
         object: &K,
         params: DeleteParams,
     ) -> Result<(), RequestError> {
-        let params = params.preconditions(Preconditions {
-            uid: object.uid(),
-            resource_version: None,
-        });
+        let params = params.preconditions(same_uid(object));
         let (api, name) = (self.untyped::<K>(), object.name_any());
         match request::<K, _>("delete", &name, api.delete(&name, &params)).await {
             Err(error) if !error.is_stale() => Err(error),

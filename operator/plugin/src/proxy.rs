@@ -1,7 +1,7 @@
 //! Chooses the proxy for the API server by kubectl's rules.
 //!
-//! kube matches `NO_PROXY` against the proxy's address instead of the server's, applies it to a
-//! kubeconfig's `proxy-url` too, and refuses a list with an entry that it cannot parse.
+//! kube applies `NO_PROXY` to a kubeconfig's `proxy-url` too, exempts neither loopback nor the
+//! subdomains of a listed name, and refuses a list with an entry that it cannot parse.
 
 use std::env;
 use std::net::IpAddr;

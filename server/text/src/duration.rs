@@ -1,7 +1,7 @@
 //! Parses durations: in Go's syntax, as etcd's flags take them, or as people type them.
 //!
-//! kube's parser panics on `1h-5m` and on numbers that overflow, and jiff's refuses some of Go's
-//! forms, such as `30m1h`.
+//! The server does not link kube, which has such a parser, and jiff's refuses some of Go's forms,
+//! such as `30m1h`.
 
 use std::time::Duration;
 

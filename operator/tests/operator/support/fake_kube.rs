@@ -159,7 +159,12 @@ impl FakeKube {
             (Method::GET, None) if path == "/version" => success(json!({ "major": "1" })),
             (Method::GET, None) => state.list(&target.collection, &query),
             (Method::POST, Some(name)) if path.ends_with("/eviction") => {
-                state.delete_if(&target.collection, name, &body["deleteOptions"])
+                let deleted = state.delete_if(&target.collection, name, &body["deleteOptions"]);
+                if deleted.status().is_success() {
+                    success(json!({ "kind": "Status", "status": "Success", "code": 201 }))
+                } else {
+                    deleted
+                }
             }
             (Method::POST, None) => {
                 let name = body["metadata"]["name"]
