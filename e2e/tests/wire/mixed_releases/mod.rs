@@ -16,12 +16,13 @@ use ballast_e2e::wait::{TIMEOUT, wait_for};
 use ballast_testkit::client::peer_request;
 use ballast_testkit::dynamic::{Session, password};
 use ballast_testkit::process::READY;
-use released::{FIRST, SECOND, THIRD};
+use released::{FIRST, FOURTH, SECOND, THIRD};
 use serde_json::{Value, json};
 
 /// A member that misses a round of [`Mixed::write`] needs a snapshot.
 const SHORT_LOG: [&str; 2] = ["--snapshot-count=5", "--snapshot-catchup-entries=1"];
 const SENT_SNAPSHOT: &str = "sent merged snapshot";
+const HANDED_OVER: &str = "leadership transfer finished";
 const OLD_MEMBER: &str = "a member's release has no authentication";
 
 /// A cluster on loopback, and root's token once it has authentication.
@@ -110,6 +111,13 @@ impl Mixed {
         Ok(())
     }
 
+    async fn log_in(&mut self, index: usize) -> Result<()> {
+        let session = self.anonymous(index)?;
+        let login = || async { Ok(session.login("root").await?.token) };
+        self.token = Some(wait_for("a login", TIMEOUT, login).await?);
+        Ok(())
+    }
+
     async fn make_leader(&self, index: usize) -> Result<()> {
         wait_for("the chosen leader", TIMEOUT, || async {
             let status = self.call(index, "Maintenance/Status", json!({})).await?;
@@ -125,6 +133,19 @@ impl Mixed {
             Ok(None)
         })
         .await
+    }
+
+    /// Asks only once, so that an election cannot hide a transfer that failed.
+    async fn transfer_leadership(&self, from: usize, to: usize) -> Result<()> {
+        let status = self.call(to, "Maintenance/Status", json!({})).await?;
+        let id = &status["header"]["memberId"];
+        let (session, request) = (self.root(from)?, json!({"targetID": id}));
+        let moved = session.call("Maintenance/MoveLeader", request).await;
+        moved.with_context(|| self.members[to].log_tail())?;
+
+        let status = self.call(from, "Maintenance/Status", json!({})).await?;
+        ensure!(status["leader"] == *id, "{status}");
+        Ok(())
     }
 
     /// Sends puts, deletes, nested transactions, leases and a compaction to one member.
@@ -177,6 +198,25 @@ impl Mixed {
         .await
     }
 
+    /// Kills `late`, writes until it needs a snapshot, and has `leader` send it one.
+    async fn catch_up_by_snapshot(&mut self, leader: usize, late: usize) -> Result<()> {
+        self.make_leader(leader).await?;
+        let sent = self.members[leader].log().matches(SENT_SNAPSHOT).count();
+        self.members[late].kill()?;
+        for running in (0..self.members.len()).filter(|index| *index != late) {
+            self.write(running).await?;
+        }
+
+        self.members[late].spawn()?;
+        self.wait_until_equal().await?;
+        self.wait_for_log(leader, SENT_SNAPSHOT, sent + 1).await?;
+
+        // A leader keeps its log for a while after a snapshot, unless it restarts.
+        self.members[leader].stop().await?;
+        self.members[leader].spawn()?;
+        self.wait_until_equal().await
+    }
+
     /// Adds a learner and starts it. Returns its index and its id.
     async fn add_learner(&mut self, program: &Program) -> Result<(usize, u64)> {
         let index = self.configure(program)?;
@@ -219,26 +259,13 @@ impl Mixed {
 #[tokio::test]
 async fn every_release_leads_follows_and_catches_up_from_every_other() -> Result<()> {
     let (first, second) = (released::server(FIRST)?, released::server(SECOND)?);
-    let (third, tree) = (released::server(THIRD)?, Program::under_test()?);
-    let mut cluster = Mixed::start(&[&first, &second, &third, &tree], &SHORT_LOG).await?;
+    let (third, fourth) = (released::server(THIRD)?, released::server(FOURTH)?);
+    let tree = Program::under_test()?;
+    let mut cluster = Mixed::start(&[&first, &second, &third, &fourth, &tree], &SHORT_LOG).await?;
     let size = cluster.members.len();
     let pairs = |distance| (0..size).map(move |leader| (leader, (leader + distance) % size));
     for (leader, late) in (1..size).flat_map(pairs) {
-        cluster.make_leader(leader).await?;
-        let sent = cluster.members[leader].log().matches(SENT_SNAPSHOT).count();
-        cluster.members[late].kill()?;
-        for running in (0..size).filter(|index| *index != late) {
-            cluster.write(running).await?;
-        }
-        cluster.members[late].spawn()?;
-        cluster.wait_until_equal().await?;
-        cluster
-            .wait_for_log(leader, SENT_SNAPSHOT, sent + 1)
-            .await?;
-        // A leader keeps its log for a while after a snapshot, unless it restarts.
-        cluster.members[leader].stop().await?;
-        cluster.members[leader].spawn()?;
-        cluster.wait_until_equal().await?;
+        cluster.catch_up_by_snapshot(leader, late).await?;
     }
 
     for index in 1..size {
@@ -257,13 +284,14 @@ async fn every_release_leads_follows_and_catches_up_from_every_other() -> Result
     cluster.wait_until_equal().await
 }
 
+/// Each member is killed, and leads as soon as it runs the other program.
 #[tokio::test]
-async fn the_latest_release_is_upgraded_and_rolled_back_with_its_users() -> Result<()> {
-    let (third, tree) = (released::server(THIRD)?, Program::under_test()?);
-    let mut cluster = Mixed::start(&[&third, &third, &third], &SHORT_LOG).await?;
+async fn the_previous_release_is_upgraded_and_rolled_back_with_its_users() -> Result<()> {
+    let (fourth, tree) = (released::server(FOURTH)?, Program::under_test()?);
+    let mut cluster = Mixed::start(&[&fourth, &fourth, &fourth], &SHORT_LOG).await?;
     cluster.write(0).await?;
     cluster.enable_auth().await?;
-    for program in [&tree, &third] {
+    for program in [&tree, &fourth] {
         for index in 0..3 {
             cluster.restart_as(index, program)?;
             cluster.make_leader(index).await?;
@@ -275,12 +303,57 @@ async fn the_latest_release_is_upgraded_and_rolled_back_with_its_users() -> Resu
     Ok(())
 }
 
+/// A rolling upgrade and its rollback, in which each member leads when it is stopped.
 #[tokio::test]
-async fn the_archivers_of_two_releases_continue_each_others_timeline() -> Result<()> {
-    let (third, tree) = (released::server(THIRD)?, Program::under_test()?);
+async fn leaders_that_stop_hand_over_to_and_from_the_previous_release() -> Result<()> {
+    let (fourth, tree) = (released::server(FOURTH)?, Program::under_test()?);
+    let mut cluster = Mixed::start(&[&fourth, &fourth, &fourth], &[]).await?;
+    for program in [&tree, &fourth] {
+        for index in 0..3 {
+            cluster.make_leader(index).await?;
+            cluster.write(index).await?;
+
+            let handed_over = cluster.members[index].log().matches(HANDED_OVER).count();
+            cluster.members[index].stop().await?;
+            cluster
+                .wait_for_log(index, HANDED_OVER, handed_over + 1)
+                .await?;
+            cluster.write((index + 1) % 3).await?;
+
+            cluster.members[index].set_program(program);
+            cluster.members[index].spawn()?;
+            cluster.wait_until_equal().await?;
+        }
+    }
+    Ok(())
+}
+
+/// With three members, the release that is alone needs a vote of the other to lead.
+#[tokio::test]
+async fn snapshots_and_leadership_pass_to_and_from_the_previous_release() -> Result<()> {
+    let (fourth, tree) = (released::server(FOURTH)?, Program::under_test()?);
+    for (alone, majority) in [(&tree, &fourth), (&fourth, &tree)] {
+        let mut cluster = Mixed::start(&[alone, majority, majority], &SHORT_LOG).await?;
+        for (from, to) in [(0, 1), (1, 0)] {
+            cluster.catch_up_by_snapshot(from, to).await?;
+
+            // The member that has just installed a snapshot takes over at the first request.
+            cluster.make_leader(from).await?;
+            cluster.transfer_leadership(from, to).await?;
+            cluster.write(from).await?;
+            cluster.wait_until_equal().await?;
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_archivers_of_three_releases_continue_each_others_timeline() -> Result<()> {
+    let (third, fourth) = (released::server(THIRD)?, released::server(FOURTH)?);
+    let tree = Program::under_test()?;
     let (mut cluster, folder) = (Mixed::start(&[&third], &[]).await?, tempfile::tempdir()?);
     let mut archive = Archive::in_directory(folder.path())?;
-    for program in [&third, &tree, &third, &tree] {
+    for program in [&third, &fourth, &tree, &fourth, &tree] {
         cluster.restart_as(0, program)?;
         cluster
             .call(0, "KV/Put", json!({"key": "unwatched"}))
@@ -369,9 +442,11 @@ async fn the_first_release_gets_past_authentication_neither_by_log_nor_by_rebuil
 }
 
 /// Release 0.1.0 restores users without enforcing them, and its members must stay in the quorum.
+/// They go straight to 0.3.0, as the operator allows, and from there to the working tree.
 #[tokio::test]
 async fn a_cluster_that_the_first_release_restored_with_users_can_be_upgraded() -> Result<()> {
     let (first, tree) = (released::server(FIRST)?, Program::under_test()?);
+    let fourth = released::server(FOURTH)?;
     let mut source = Mixed::start(&[&tree], &[]).await?;
     source.write(0).await?;
     source.enable_auth().await?;
@@ -403,15 +478,22 @@ async fn a_cluster_that_the_first_release_restored_with_users_can_be_upgraded() 
     }
     cluster.wait_until_equal().await?;
     for index in 0..3 {
-        cluster.restart_as(index, &tree)?;
-        let session = cluster.anonymous(index)?;
-        let login = || async { Ok(session.login("root").await?.token) };
-        cluster.token = Some(wait_for("a login", TIMEOUT, login).await?);
+        cluster.restart_as(index, &fourth)?;
+        cluster.log_in(index).await?;
         cluster.make_leader(index).await?;
         cluster.write(index).await?;
         cluster.assert_enforces_auth(index).await?;
         cluster.wait_until_equal().await?;
         cluster.wait_for_log(index, OLD_MEMBER, 2 - index).await?;
+    }
+
+    for index in 0..3 {
+        cluster.restart_as(index, &tree)?;
+        cluster.log_in(index).await?;
+        cluster.make_leader(index).await?;
+        cluster.write(index).await?;
+        cluster.assert_enforces_auth(index).await?;
+        cluster.wait_until_equal().await?;
     }
     Ok(())
 }

@@ -14,6 +14,8 @@ pub(crate) const FIRST: &str = "118d90e";
 pub(crate) const SECOND: &str = "7e08721";
 /// The late 0.2.0.
 pub(crate) const THIRD: &str = "cc67d14";
+/// Release 0.3.0, the previous one.
+pub(crate) const FOURTH: &str = "6dd4223a";
 
 pub(crate) fn server(commit: &str) -> Result<Program> {
     let releases = paths::cache()?.join("releases");
