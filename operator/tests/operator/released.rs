@@ -2,16 +2,18 @@
 //!
 //! The fixtures were dumped from a real cluster and are never edited.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ballast_api::{ClusterId, MemberId};
 use ballast_operator::cluster::build::hash;
-use ballast_operator::cluster::build::secret::subject;
+use ballast_operator::cluster::build::secret::{authority_data, subject};
+use ballast_operator::cluster::desired::Desired;
 use ballast_operator::cluster::desired::names::{Holder, Ordinal};
 use ballast_operator::cluster::validate::validate;
 use ballast_operator::controller::{Reconcile, reconcile};
 use ballast_operator::crd::{StoreBackup, StoreCluster, StoreRestore};
-use ballast_operator::store::{History, Member};
+use ballast_operator::store::{History, Member, MirrorStage, MirrorState};
 use ballast_operator::tls::{self, Credentials};
 use k8s_openapi::ByteString;
 use kube::core::cel::{validate_cel, validate_cel_update};
@@ -25,6 +27,7 @@ use crate::support::{report, settings};
 const FIRST: &str = include_str!("../released/0.1.0/objects.yaml");
 const SECOND: &str = include_str!("../released/0.2.0/objects.yaml");
 const THIRD: &str = include_str!("../released/0.2.0-cc67d14/objects.yaml");
+const FOURTH: &str = include_str!("../released/0.3.0/objects.yaml");
 /// The second until which `THIRD` keeps the claims that its restore replaced.
 const KEPT_UNTIL: &str = "1798540819";
 
@@ -50,7 +53,7 @@ fn released_objects_round_trip_and_pass_validation() {
             .map(|dump| dumped(dump, kind))
             .concat()
     };
-    for object in of_all("StoreCluster") {
+    for object in [of_all("StoreCluster"), dumped(FOURTH, "StoreCluster")].concat() {
         let mut cluster: StoreCluster = serde_json::from_value(object.clone()).unwrap();
         assert_eq!(json!(cluster), object);
         validate_cel_update(&cluster, &cluster).unwrap();
@@ -186,6 +189,59 @@ async fn a_restored_store_of_the_third_release_keeps_its_pods_claims_and_feature
     }
 }
 
+/// The dump was taken while a member of the old store answered. It lacks the pod that saw that.
+#[tokio::test]
+async fn a_moved_store_of_the_fourth_release_is_neither_restarted_nor_cut_over_again() {
+    let world = World::new();
+    let kept = [
+        "Pod",
+        "PersistentVolumeClaim",
+        "Service",
+        "PodDisruptionBudget",
+    ];
+    let kept = kept.map(|kind| dumped(FOURTH, kind)).concat();
+    let store = &dumped(FOURTH, "StoreCluster")[0];
+    for object in kept.iter().chain([store]) {
+        world.kube.put(&collection(object), object.clone());
+    }
+    run_members(&world, store);
+    let secrets = issue_secrets(&world, store);
+
+    // Only a pod can fence the source, so no pass may make one that does more than watch it.
+    let pods = collection(&kept[0]);
+    let seen = Arc::new(serde_json::from_value(store.clone()).unwrap());
+    for _ in 0..20 {
+        let pass = reconcile::<StoreCluster>(Arc::clone(&seen), world.ctx.clone());
+        pass.await.unwrap();
+        if let Some(pod) = world.kube.get(&pods, "prod-mirror") {
+            let arguments = pod["spec"]["containers"][0]["args"].as_array().unwrap();
+            let watch = ["mirror", "watch", "--source-cluster-id=9c3a8eb86bab5e36"];
+            assert_eq!(arguments[..3], watch);
+            assert!(!pod["spec"]["volumes"].to_string().contains("data-prod"));
+        }
+    }
+    let names = world.kube.names(&pods);
+    assert_eq!(names, ["prod-0", "prod-1", "prod-2", "prod-mirror"]);
+
+    // Once that pod reports what the earlier one did, the status is as it was dumped.
+    let running = json!({ "status": { "phase": "Running", "podIP": "10.0.0.7" } });
+    world.kube.change(&pods, "prod-mirror", running);
+    world.store.state().mirror = Some(MirrorState {
+        phase: MirrorStage::Switched,
+        source_answers: true,
+        ..MirrorState::default()
+    });
+    converge::<StoreCluster>(&world, store).await;
+    let after = current(&world, store);
+    assert_eq!(reasons(&after), reasons(store), "{}", after["status"]);
+    for field in ["clusterID", "endpoints", "mirror", "stableInputs"] {
+        assert_eq!(after["status"][field], store["status"][field], "{field}");
+    }
+
+    assert_kept(&world, &kept);
+    assert_same_trust(&world, &secrets);
+}
+
 /// Reconciles the objects of a dump, and checks that no pod, claim or backup is replaced.
 async fn assert_adopted(world: &World, dump: &str) {
     let kinds = [
@@ -216,13 +272,22 @@ async fn assert_adopted(world: &World, dump: &str) {
         for field in ["clusterID", "endpoint", "restore", "stableInputs"] {
             assert_eq!(after["status"][field], store["status"][field], "{field}");
         }
-        // A running client has loaded its authority, and does not read it again.
-        for secret in &secrets {
-            let trust = |secret: &Value| secret["data"]["ca.crt"].clone();
-            assert_eq!(trust(&current(world, secret)), trust(secret));
-        }
+        assert_same_trust(world, &secrets);
     }
-    for before in pods.iter().chain(&claims).chain(&backups) {
+    assert_kept(world, &[pods, claims, backups].concat());
+}
+
+/// A running client has loaded its authority, and does not read it again.
+fn assert_same_trust(world: &World, secrets: &[Value]) {
+    for secret in secrets {
+        let trust = |secret: &Value| secret["data"]["ca.crt"].clone();
+        assert_eq!(trust(&current(world, secret)), trust(secret));
+    }
+}
+
+/// Asserts that none of the objects was replaced, deleted or given another spec.
+fn assert_kept(world: &World, objects: &[Value]) {
+    for before in objects {
         let after = current(world, before);
         assert_eq!(after["metadata"]["uid"], before["metadata"]["uid"]);
         assert!(after["metadata"]["deletionTimestamp"].is_null());
@@ -321,11 +386,19 @@ fn issue_secrets(world: &World, store: &Value) -> Vec<Value> {
     };
     let mut all = Vec::new();
     if text(&store["status"]["endpoint"]).starts_with("https:") {
-        let authority = tls::new_authority(&desired.name, now).unwrap();
+        let mut authority = tls::new_authority(&desired.name, now).unwrap();
+        let supplied = supply_secrets(world, store, &desired, &authority);
         let marks = json!({
             "ballast.dev/authority-generation": "0",
             "ballast.dev/authority-since": now.to_string(),
         });
+        if !supplied.is_empty() {
+            // The operator knows another issuer's authority only as one to trust.
+            authority = Credentials {
+                trust: authority.trust,
+                ..Credentials::default()
+            };
+        }
         all.push(secret(desired.authority_secret(), marks, &authority));
         let clients = store["spec"]["clients"].as_array().into_iter().flatten();
         let holders = [Holder::Operator, Holder::Backup, Holder::Client]
@@ -334,9 +407,12 @@ fn issue_secrets(world: &World, store: &Value) -> Vec<Value> {
             .chain(Ordinal::below(desired.replicas).map(Holder::Member));
         for holder in holders {
             let subject = subject(&desired, &holder);
-            let files = tls::issue(&authority, &subject, now).unwrap();
+            let files = match supplied.get(&subject.common_name) {
+                Some(files) => files.clone(),
+                None => tls::issue(&authority, &subject, now).unwrap(),
+            };
             let marks = json!({
-                "ballast.dev/authority": tls::digest(&authority.certificate),
+                "ballast.dev/authority": tls::digest(&authority.trust),
                 "ballast.dev/authority-since": now.to_string(),
                 "ballast.dev/subject": hash(&subject),
             });
@@ -356,4 +432,43 @@ fn issue_secrets(world: &World, store: &Value) -> Vec<Value> {
         world.kube.put(&collection(secret), secret.clone());
     }
     all
+}
+
+/// Writes the user's own Secrets that `spec.tls.secrets` names, and returns them by common name.
+fn supply_secrets(
+    world: &World,
+    store: &Value,
+    desired: &Desired,
+    authority: &Credentials,
+) -> BTreeMap<String, Credentials> {
+    let now = ballast_operator::clock::now().0.as_second();
+    let mut supplied = BTreeMap::new();
+    for (field, holder) in [
+        ("member", Holder::Member(Ordinal::FIRST)),
+        ("operator", Holder::Operator),
+        ("backup", Holder::Backup),
+        ("client", Holder::Client),
+    ] {
+        let Some(name) = store["spec"]["tls"]["secrets"][field].as_str() else {
+            continue;
+        };
+        let mut subject = subject(desired, &holder);
+        if field == "member" {
+            // All members share this certificate.
+            let all = Ordinal::below(desired.replicas).skip(1);
+            let hosts = all.map(|ordinal| desired.member_host(ordinal));
+            subject.hosts.extend(hosts);
+        }
+
+        let files = tls::issue(authority, &subject, now).unwrap();
+        let secret = json!({
+            "apiVersion": "v1",
+            "kind": "Secret",
+            "metadata": { "name": name, "namespace": desired.namespace },
+            "data": authority_data(&files),
+        });
+        world.kube.put(&collection(&secret), secret);
+        supplied.insert(subject.common_name, files);
+    }
+    supplied
 }

@@ -83,6 +83,8 @@ pub(crate) struct State {
     pub(crate) loaded: BTreeMap<String, Credentials>,
     /// With None, the archiver does not answer.
     pub(crate) archiver: Option<report::State>,
+    /// With None, the pod of a move does not answer.
+    pub(crate) mirror: Option<MirrorState>,
     /// With None, the members are of release 7e08721, and must not be asked for `usage`.
     pub(crate) history: Option<History>,
     pub(crate) release: Option<String>,
@@ -225,7 +227,8 @@ impl StoreClient for FakeStore {
     }
 
     async fn mirror_state(&self, _: SocketAddr) -> Result<MirrorState, StoreError> {
-        Err(StoreError::Unreachable("connection refused".to_owned()))
+        let refused = || StoreError::Unreachable("connection refused".to_owned());
+        self.state().mirror.clone().ok_or_else(refused)
     }
 
     async fn group(&self, _: &Target) -> Result<Group, StoreError> {
