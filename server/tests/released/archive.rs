@@ -7,7 +7,7 @@ use ballast_testkit::dynamic::Session;
 use serde_json::json;
 
 use crate::binary::ballast;
-use crate::fixture::{Fixture, V0_2_LATE, all_keys, untar};
+use crate::fixture::{Fixture, V0_2_LATE, V0_3, all_keys, untar};
 use crate::member::Member;
 
 const FORMAT_1: &str = "archive-1";
@@ -60,14 +60,21 @@ async fn an_archive_of_format_1_restores_and_passes_its_proof() {
 
 #[tokio::test]
 async fn an_archive_with_a_gap_and_a_rollback_restores_to_each_recorded_point() {
+    assert_restores_each_point(V0_2_LATE, include_str!("0.2.0-cc67d14/archive.tsv")).await;
+}
+
+#[tokio::test]
+async fn an_archive_with_records_of_succession_restores_to_each_recorded_point() {
+    assert_restores_each_point(V0_3, include_str!("0.3.0/archive.tsv")).await;
+}
+
+/// Each line of `points` has a value of `--at`, and the keys that a restore must give there.
+async fn assert_restores_each_point(release: &str, points: &str) {
     let root = tempfile::tempdir().unwrap();
     let root = root.path();
-    untar(&format!("{V0_2_LATE}/archive"), root);
+    untar(&format!("{release}/archive"), root);
     run(root, "archive verify archive");
-    for (row, line) in include_str!("0.2.0-cc67d14/archive.tsv")
-        .lines()
-        .enumerate()
-    {
+    for (row, line) in points.lines().enumerate() {
         let (at, wanted) = line.split_once('\t').unwrap();
         let dir = format!("m{row}");
         run(

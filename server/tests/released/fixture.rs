@@ -19,6 +19,7 @@ const FOLDER: &str = "tests/released";
 pub(crate) const V0_1: &str = "0.1.0";
 pub(crate) const V0_2_EARLY: &str = "0.2.0";
 pub(crate) const V0_2_LATE: &str = "0.2.0-cc67d14";
+pub(crate) const V0_3: &str = "0.3.0";
 
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]

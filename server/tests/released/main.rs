@@ -4,10 +4,14 @@
 
 mod archive;
 mod auth;
+#[path = "../common/authority.rs"]
+mod authority;
 #[path = "../common/binary.rs"]
 mod binary;
 mod fixture;
+mod kubeadm;
 mod member;
+mod mirrors;
 mod newer;
 mod old_etcd;
 mod opens;

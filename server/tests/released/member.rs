@@ -70,8 +70,12 @@ impl Member {
         self.process.log()
     }
 
+    pub(crate) fn url(&self) -> String {
+        local_url(self.port)
+    }
+
     pub(crate) fn client(&self) -> Client {
-        Client::at(&local_url(self.port)).unwrap()
+        Client::at(&self.url()).unwrap()
     }
 
     pub(crate) fn kv(&self) -> KvClient<Channel> {
@@ -106,10 +110,7 @@ impl Member {
     }
 
     pub(crate) fn save(&self, snapshot: &Path) {
-        run(
-            &["snapshot", "save", "--endpoints", &local_url(self.port)],
-            snapshot,
-        );
+        run(&["snapshot", "save", "--endpoints", &self.url()], snapshot);
     }
 }
 

@@ -5,7 +5,7 @@ use ballast_testkit::wait::eventually;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::fixture::{Fixture, V0_1, V0_2_EARLY, V0_2_LATE};
+use crate::fixture::{Fixture, V0_1, V0_2_EARLY, V0_2_LATE, V0_3};
 use crate::member::{Member, restore, run};
 
 const ENGINES: [&str; 2] = ["redb", "sled"];
@@ -14,7 +14,7 @@ const PEER_PORTS: [u16; 3] = [24_380, 24_480, 24_580];
 
 fn releases_and_engines() -> impl Iterator<Item = (&'static str, &'static str)> {
     let with_engines = |release| ENGINES.map(|engine| (release, engine));
-    [V0_1, V0_2_EARLY, V0_2_LATE]
+    [V0_1, V0_2_EARLY, V0_2_LATE, V0_3]
         .into_iter()
         .flat_map(with_engines)
 }
