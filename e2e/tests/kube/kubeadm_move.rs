@@ -23,7 +23,7 @@ use tokio::runtime::Runtime;
 use crate::kubeadm::{init_with, join, kubectl};
 
 const REPOSITORY: &str = "ballast.dev/e2e";
-const TAG: &str = "3.7.3-0";
+const TAG: &str = "3.7.5-0";
 const MOVE: &str = "/etc/kubernetes/ballast-archive/ballast move";
 const TIMEOUT: std::time::Duration = std::time::Duration::from_mins(6);
 

@@ -16,7 +16,7 @@ pub mod supervision;
 pub use ids::{ClusterId, LeaseId, MemberId};
 
 /// The API level reported where etcd reports its version.
-pub const API_VERSION: &str = "3.7.3";
+pub const API_VERSION: &str = "3.7.5";
 
 /// The cluster version reported beside [`API_VERSION`].
 pub const CLUSTER_VERSION: &str = "3.7.0";

@@ -44,7 +44,7 @@ async fn health_and_version_read_as_etcds() {
     server.wait_for_cluster_version().await;
     let (_, version) = http_get(&server, "/version").await;
     let version: serde_json::Value = serde_json::from_str(&version).unwrap();
-    assert_eq!(version["etcdserver"], "3.7.3");
+    assert_eq!(version["etcdserver"], "3.7.5");
     assert_eq!(version["etcdcluster"], "3.7.0");
 }
 
@@ -64,7 +64,7 @@ async fn metrics_count_what_was_done() {
         "etcd_debugging_mvcc_current_revision 4",
         "etcd_server_quota_backend_bytes 2147483648",
         r#"grpc_server_started_total{grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"} 3"#,
-        r#"etcd_server_version{server_version="3.7.3"} 1"#,
+        r#"etcd_server_version{server_version="3.7.5"} 1"#,
     ] {
         assert!(
             text.lines().any(|found| found == line),

@@ -16,7 +16,7 @@ async fn status_has_every_field() {
     server.wait_for_cluster_version().await;
     let response = server.client().await.status().await.unwrap();
     let header = response.header.unwrap();
-    assert_eq!(response.version, "3.7.3");
+    assert_eq!(response.version, "3.7.5");
     assert_eq!(response.storage_version, "3.7.0");
     assert_eq!(response.leader, header.member_id);
     assert_eq!(header.revision, 2);

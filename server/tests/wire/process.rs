@@ -40,7 +40,7 @@ fn version_prints_etcds_version_and_ballasts() {
     let output = run(&["--version"]);
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success());
-    assert!(text.starts_with("etcd Version: 3.7.3\n"), "{text}");
+    assert!(text.starts_with("etcd Version: 3.7.5\n"), "{text}");
     assert!(text.contains("Ballast Version: "), "{text}");
 }
 
