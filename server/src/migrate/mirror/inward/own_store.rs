@@ -9,6 +9,7 @@ use std::str::FromStr;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use ballast_api::mvccpb::KeyValue;
 use ballast_storage::bolt::{BoltFile, etcd};
+use ballast_storage::mvcc::{RangeOptions, Span, Store};
 use ballast_text::kube_value::{self, Encoding};
 use prost::Message as _;
 use serde::Deserialize;
@@ -39,6 +40,18 @@ impl Owner {
     pub(super) fn refuse_own_store(&self, snapshot: &BoltFile) -> Result<()> {
         for entry in snapshot.scan(etcd::KEY)? {
             self.check(&KeyValue::decode(entry?.1)?)?;
+        }
+        Ok(())
+    }
+
+    /// Checks a copy that exists already. Release 0.3.0 may have made it, whose check could not
+    /// read a compressed value.
+    pub(super) fn refuse_own_copy(&self, copy: &Store) -> Result<()> {
+        let view = copy.view();
+        let keys = view.live_keys(Span::new(b"\0", b"\0")).map(|(key, _)| key);
+        for key in keys.filter(|key| key.ends_with(self.key.as_bytes())) {
+            let found = view.range(key, b"", &RangeOptions::default())?;
+            found.kvs.iter().try_for_each(|record| self.check(record))?;
         }
         Ok(())
     }
@@ -97,6 +110,11 @@ fn read_uid(stored: &[u8]) -> Result<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use ballast_storage::LogPosition;
+    use ballast_storage::backend::EngineKind;
+    use ballast_storage::mvcc::StoreOptions;
     use ballast_testkit::compressed::{Sample, Verdict};
 
     use super::*;
@@ -154,6 +172,33 @@ mod tests {
                 assert!(checked.is_err(), "{}", sample.name);
             }
         }
+    }
+
+    #[test]
+    fn a_copy_that_holds_the_own_store_is_refused_too() {
+        let dir = tempfile::tempdir().unwrap();
+        let copy = Store::open(StoreOptions {
+            dir: dir.path().join("db"),
+            engine: EngineKind::Redb,
+            value_cache_bytes: 0,
+            engine_cache_bytes: 1 << 20,
+            compaction_batch_limit: 1000,
+            compaction_sleep: Duration::ZERO,
+            batch_interval: Duration::ZERO,
+            batch_limit: 1000,
+        })
+        .unwrap();
+        let mut txn = copy.begin(LogPosition { term: 1, index: 1 });
+        let compressed = Sample::named("cluster").stored.clone();
+        txn.put(KEY.into(), compressed.into(), 0).unwrap();
+        txn.put("/unreadable".into(), "\0k8s".into(), 0).unwrap();
+        txn.commit();
+
+        let owner = |uid| format!("stores/prod/{uid}").parse::<Owner>().unwrap();
+        let refusal = owner(UID).refuse_own_copy(&copy).unwrap_err().to_string();
+        assert!(refusal.starts_with("the source stores this StoreCluster"));
+        owner("a-namesake").refuse_own_copy(&copy).unwrap();
+        copy.abandon();
     }
 
     #[test]

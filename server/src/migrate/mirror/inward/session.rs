@@ -114,6 +114,10 @@ impl<'a> Mirror<'a> {
         let Some(store) = &self.store else {
             return Ok(None);
         };
+        if let Some(owner) = self.inward.owner {
+            owner.refuse_own_copy(store)?;
+        }
+
         let revision = store.view().revision();
         match read_header(source, revision).await {
             Ok(_) => Ok(Some(Arc::clone(store))),
