@@ -41,7 +41,7 @@ use crate::raft::open::open_parts;
 use crate::raft::options::{APPLY_GAP_MAX, Timeouts};
 use crate::raft::peer::forward::{ForwardedProposals, Forwarder, Outcome, request_id};
 use crate::raft::peer::heartbeat::HeartbeatRelay;
-use crate::raft::peer::transport::Transport;
+use crate::raft::peer::transport::{AppendStreams, Transport};
 use crate::raft::read::acks::HeartbeatAcks;
 use crate::raft::read::barrier::Barrier;
 use crate::raft::read::lease::{LeaseReads, VoteDelay, lease_duration};
@@ -143,7 +143,7 @@ impl RaftNode {
             log_cutoff: log_cutoff.clone(),
             heartbeat_acks: heartbeat_acks.clone(),
             heartbeats_allowed: Arc::default(),
-            log_clients: Arc::default(),
+            append_streams: AppendStreams::default(),
             election: timeouts.election,
             stop: parts.stop.clone(),
         };

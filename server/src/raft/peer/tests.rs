@@ -279,10 +279,14 @@ async fn no_call_to_a_member_that_never_answers_stays_open() {
     let error = transferred.unwrap_err().to_string();
     assert!(error.contains("deadline has elapsed"), "{error}");
 
-    // A slow link may need any time for the log, so only the next client ends this call.
+    // A slow link may need any time for the log, so only the next stream ends this one.
     let mut appending = client.stream_append(stream::empty(), option());
     assert!(timeout(SILENCE, &mut appending).await.is_err());
-    let _next = transport.new_client(ONE, &node).await;
+    let mut next_client = transport.new_client(ONE, &node).await;
+    assert!((&mut appending).now_or_never().is_none());
+
+    let mut next = next_client.stream_append(stream::empty(), option());
+    assert!((&mut next).now_or_never().is_none());
     assert!(matches!(appending.now_or_never(), Some(Err(_))));
     member.node.shutdown().await;
 }

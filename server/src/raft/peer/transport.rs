@@ -1,10 +1,11 @@
 //! Sends openraft's messages to the other members.
 //!
 //! openraft creates separate clients for log replication, heartbeats and snapshots, and each has
-//! its own connection (`crate::peer`). Votes and leadership transfers use the heartbeat connection.
+//! its own connection (`crate::peer`). For each vote and leadership transfer it creates another
+//! client of the first kind, but those calls use the heartbeat connection.
 //!
 //! Promises: calls to a member that never answers do not accumulate. openraft cancels none of them,
-//! so each has a timeout here, or ends when a newer client replaces its own.
+//! so each has a timeout here, or ends when the next one begins.
 //!
 //! etcd: server/etcdserver/api/rafthttp/{stream,pipeline,snapshot_sender}.go.
 
@@ -71,8 +72,7 @@ pub(crate) struct Transport {
     pub(crate) log_cutoff: LogCutoff,
     pub(crate) heartbeat_acks: HeartbeatAcks,
     pub(crate) heartbeats_allowed: Arc<AtomicBool>,
-    /// For each member, the [`Peer::replaced`] of the latest client that replicates the log to it.
-    pub(crate) log_clients: Arc<Mutex<HashMap<MemberId, CancellationToken>>>,
+    pub(crate) append_streams: AppendStreams,
     /// `--election-timeout`.
     pub(crate) election: Duration,
     pub(crate) stop: StopSignal,
@@ -88,15 +88,32 @@ pub(crate) struct Peer {
     log_cutoff: LogCutoff,
     heartbeat_acks: HeartbeatAcks,
     heartbeats_allowed: Arc<AtomicBool>,
+    append_streams: AppendStreams,
     election: Duration,
     stop: StopSignal,
     target: MemberId,
     purpose: Purpose,
     heartbeats: Option<HeartbeatStream>,
-    /// Cancelled once a newer client replicates the log to the same member.
-    replaced: CancellationToken,
     /// The delay after the next failed snapshot.
     snapshot_backoff: Duration,
+}
+
+/// Keeps at most one append stream open to each member.
+///
+/// openraft waits for the last replies on a stream that it has closed, which a member with a
+/// stalled disk never sends. Each new term would leave one more stream open.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AppendStreams(Arc<Mutex<HashMap<MemberId, CancellationToken>>>);
+
+impl AppendStreams {
+    /// Ends the previous stream to the member, and returns the token that ends the new one.
+    fn begin(&self, target: MemberId) -> CancellationToken {
+        let replaced = CancellationToken::new();
+        if let Some(previous) = self.0.lock().insert(target, replaced.clone()) {
+            previous.cancel();
+        }
+        replaced
+    }
 }
 
 impl Transport {
@@ -133,12 +150,12 @@ impl Transport {
             log_cutoff: self.log_cutoff.clone(),
             heartbeat_acks: self.heartbeat_acks.clone(),
             heartbeats_allowed: Arc::clone(&self.heartbeats_allowed),
+            append_streams: self.append_streams.clone(),
             election: self.election,
             stop: self.stop.clone(),
             target,
             purpose,
             heartbeats: None,
-            replaced: CancellationToken::new(),
             snapshot_backoff: SNAPSHOT_BACKOFF,
         }
     }
@@ -148,15 +165,7 @@ impl RaftNetworkFactory<TypeConfig> for Transport {
     type Network = Peer;
 
     async fn new_client(&mut self, target: u64, node: &PeerNode) -> Peer {
-        let peer = self.client(target, node, Purpose::Log);
-
-        // openraft waits for the last replies to a client that it has closed, which a member with a
-        // stalled disk never sends. Each new term would leave one more call open.
-        let mut latest = self.log_clients.lock();
-        if let Some(previous) = latest.insert(peer.target, peer.replaced.clone()) {
-            previous.cancel();
-        }
-        peer
+        self.client(target, node, Purpose::Log)
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &PeerNode) -> Peer {
@@ -256,10 +265,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 return Ok(Box::pin(answers) as AppendResults<'s>);
             }
 
-            let opened = self.replaced.run_until_cancelled(self.stream(input)).await;
+            let replaced = self.append_streams.begin(self.target);
+            let opened = replaced.run_until_cancelled(self.stream(input)).await;
             let answers =
-                opened.ok_or_else(|| Unreachable::from_string("the client is closed"))??;
-            Ok(Box::pin(answers.take_until(self.replaced.cancelled())) as AppendResults<'s>)
+                opened.ok_or_else(|| Unreachable::from_string("the stream was replaced"))??;
+            Ok(Box::pin(answers.take_until(replaced.cancelled_owned())) as AppendResults<'s>)
         })
     }
 

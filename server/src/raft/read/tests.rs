@@ -1,4 +1,4 @@
-//! Tests ReadIndex rounds against a follower whose replies the test can hold back.
+//! Tests ReadIndex rounds and a transfer against a follower whose replies the test can hold back.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -78,6 +78,9 @@ impl Follower {
         request: http::Request<hyper::body::Incoming>,
     ) -> Result<http::Response<tonic::body::Body>, Infallible> {
         let is_log = request.uri().path().ends_with("/Append");
+        if request.uri().path().ends_with("/TransferLeader") {
+            return std::future::pending().await;
+        }
         if request.uri().path().ends_with("Vote") {
             let grant = service_fn(|request: Request<pb::VoteRequest>| {
                 let (pb::VoteRequest { vote, last, .. }, granted) = (request.into_inner(), true);
@@ -181,6 +184,30 @@ async fn replies_that_were_sent_before_a_read_do_not_confirm_it() {
     old.remove(0).deliver();
 
     assert_eq!(unless_unanswered(confirming).await, None);
+    member.node.shutdown().await;
+}
+
+/// The target of a transfer campaigns only once it has all entries.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replication_goes_on_during_a_leadership_transfer() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, follower, mut in_network) = start(dir.path(), Duration::ZERO).await;
+    member.put("a", "0").await.unwrap();
+
+    follower.is_cut_off.store(true, Ordering::SeqCst);
+    let writer = Arc::clone(&member);
+    let writing = tokio::spawn(async move { writer.put("a", "1").await });
+    let reply = Held::next(&mut in_network, true).await;
+
+    // openraft has begun the transfer once it has answered two later requests.
+    let raft = member.node.raft();
+    raft.trigger().transfer_leader(8).await.unwrap();
+    for _ in 0..2 {
+        raft.with_raft_state(|_| ()).await.unwrap();
+    }
+    reply.deliver();
+
+    writing.await.unwrap().unwrap();
     member.node.shutdown().await;
 }
 
