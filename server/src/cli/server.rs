@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use rustix::mm::MlockAllFlags;
+use rustix::process::{Resource, getrlimit};
+use rustix::thread::CapabilitySet;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::output::print_error;
@@ -86,7 +88,11 @@ fn prepare(config: &Config) -> Result<(), ExitCode> {
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         tracing::debug!(error = %error, "failed to disable transparent huge pages");
     }
-    if config.memory_lock != MemoryLock::Off {
+    if config.memory_lock == MemoryLock::IfPermitted && has_lock_limit() {
+        // The lock might succeed now, and make an allocation fail once the store has grown.
+        let error = "the limit of locked memory is finite";
+        tracing::warn!(error, "cannot lock memory; starting without the lock");
+    } else if config.memory_lock != MemoryLock::Off {
         // Lock pages on first use: locking all reserved address space would fill the memory.
         let flags = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
         match rustix::mm::mlockall(flags) {
@@ -115,6 +121,13 @@ fn prepare(config: &Config) -> Result<(), ExitCode> {
         return Err(Exit::BadConfig.into());
     }
     Ok(())
+}
+
+/// Whether the kernel limits how much memory this process may lock.
+fn has_lock_limit() -> bool {
+    let capabilities = rustix::thread::capabilities(None);
+    let is_exempt = capabilities.is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK));
+    !is_exempt && getrlimit(Resource::Memlock).current.is_some()
 }
 
 /// Runs the member. Returns the signal that stopped it, or None if it was removed from the cluster.

@@ -11,6 +11,10 @@
 
 mod table;
 
+use std::time::Duration;
+
+use ballast_text::duration;
+
 use super::flags::{self, FEATURE_GATES, Form};
 use super::gates;
 use super::syntax::parse_bool;
@@ -135,6 +139,17 @@ impl Setting {
             Some(successor) => format!("{why}; its successor is {successor}"),
             None => why,
         })?;
+
+        // `experimental-corrupt-check-time: 60` would keep a member busy with checks.
+        let is_tiny = |time: Duration| !time.is_zero() && time < Duration::from_millis(1);
+        if self.source != Source::Flag
+            && form == Form::Duration
+            && duration::strict(value).is_some_and(is_tiny)
+        {
+            return Err(format!(
+                "{value} is less than a millisecond; write a unit, such as 60s"
+            ));
+        }
 
         Ok(match (form, parse_bool(value)) {
             (Form::Bool, Some(true)) => "true",

@@ -256,6 +256,13 @@ proxy: off",
 }
 
 #[test]
+fn a_bare_number_that_was_meant_as_seconds_is_ignored() {
+    let loaded = from_file("experimental-corrupt-check-time: 60");
+    assert_warns(&loaded, "is ignored: 60ns is less than a millisecond");
+    assert_eq!(effect(loaded), effect(from_file("{}")));
+}
+
+#[test]
 fn a_file_overrides_retired_flags_too() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("etcd.yaml");
