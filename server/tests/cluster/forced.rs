@@ -147,9 +147,8 @@ async fn installing_a_snapshot_does_not_force_a_new_cluster_again() {
         writer.put_eventually("k", &large).await;
     }
     eventually("the purge of entries that the member lacks", || async {
-        for _ in 0..100 {
-            writer.put_eventually("k", "small").await;
-        }
+        // The puts share their rounds of replication, each of which logs much at this level.
+        futures::future::join_all((0..100).map(|_| writer.put_eventually("k", "small"))).await;
         let mut logs = cluster.members.iter().map(Member::log);
         logs.find(|log| log.contains("no snapshot for a member"))
     })
