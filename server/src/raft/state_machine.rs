@@ -67,7 +67,7 @@ const RESTART_DELAY: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub struct StateMachine {
     store: Arc<Store>,
-    log: LogStore,
+    resolver: Resolver,
     apply: Arc<dyn Apply>,
     observer: Arc<dyn ApplyObserver>,
     /// The callers that wait for proposals forwarded to the leader.
@@ -100,7 +100,7 @@ impl StateMachine {
         let (applied, _) = watch::channel(store.applied().index);
         Ok(Self {
             store,
-            log,
+            resolver: Resolver::new(log),
             apply,
             observer,
             forwarded,
@@ -173,12 +173,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if self.superseded {
             std::future::pending::<()>().await;
         }
-        let mut resolver = Resolver::new(self.log.clone());
         let mut last = None;
         let (mut unsettled, mut settled_at) = (0, clock::now());
         while let Some(next) = entries.next().await {
             let next =
-                next.and_then(|(entry, responder)| Ok((resolver.resolve(entry)?, responder)));
+                next.and_then(|(entry, responder)| Ok((self.resolver.resolve(entry)?, responder)));
             let (entry, responder) = match next {
                 Ok(next) => next,
                 Err(error) => {

@@ -41,7 +41,8 @@ impl LogStore {
     }
 }
 
-/// Replaces the placeholders of one run of consecutive entries.
+/// Replaces placeholders, which must come in the order of the log.
+#[derive(Debug)]
 pub(in crate::raft) struct Resolver {
     log: LogStore,
     read_ahead: std::vec::IntoIter<Entry>,
@@ -57,19 +58,19 @@ impl Resolver {
     /// openraft replays at its start, are whole already.
     pub(in crate::raft) fn resolve(&mut self, given: Entry) -> io::Result<Entry> {
         if !is_placeholder(&given) {
-            // The entries that were read ahead begin with this one, if there are any.
-            self.read_ahead.next();
             return Ok(given);
         }
 
         let index = position(&given.log_id).index;
-        if self.read_ahead.len() == 0 {
+        let is_due = |entry: &Entry| position(&entry.log_id).index >= index;
+        let mut next = self.read_ahead.find(is_due);
+        if next.is_none() {
             // Entries behind the commit index may still be replaced.
             let last = self.log.committed_index().max(index);
             self.read_ahead = self.log.read(index, last, READ_BYTES_MAX)?.into_iter();
+            next = self.read_ahead.next();
         }
 
-        let next = self.read_ahead.next();
         next.filter(|entry| entry.log_id == given.log_id)
             .ok_or_else(|| {
                 let why = format!("the committed entry {index} has left the log before its apply");
@@ -135,8 +136,11 @@ mod tests {
         let bytes = |entry| encode_entry(entry).payload.len();
         assert_eq!(collected.iter().map(bytes).sum::<usize>(), 0);
 
-        let entries = stream::iter(collected).map(|entry| Ok((entry, None)));
-        machine.apply(entries).await.unwrap();
+        // A batch ends in the middle of what was read ahead.
+        for batch in collected.chunks(7) {
+            let entries = stream::iter(batch.to_vec()).map(|entry| Ok((entry, None)));
+            machine.apply(entries).await.unwrap();
+        }
 
         let view = log.store.view();
         for index in 1..=ENTRIES {
