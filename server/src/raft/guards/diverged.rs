@@ -110,7 +110,7 @@ impl HistoryGuard {
             return Ok(());
         }
         let why = format!(
-            "conflict with committed entry: this member has committed entry {} of term {}, and leader {} has another history, with entry {} of \
+            "conflict with committed entry: this member has entry {} of term {}, and leader {} has another history, with entry {} of \
              term {}. Members that lost their data have formed a majority; this data directory may hold the only copy of acknowledged writes",
             ours.index,
             ours.term,
@@ -122,16 +122,25 @@ impl HistoryGuard {
         Err(Status::data_loss(why))
     }
 
-    /// Returns the position of a committed local entry that conflicts with the leader's entry.
+    /// Returns the position of a local entry that conflicts with the leader's entry.
     fn conflicting_entry(&self, remote: LeaderEntry, committed: u64) -> Option<LogPosition> {
+        // Two commands at one position prove two histories, whether or not this member knows that
+        // its own is committed. A new leader names only its last entry, which often is not.
+        let is_other = |theirs| {
+            self.log
+                .checksum(remote.at)
+                .is_some_and(|own| own != theirs)
+        };
+        if remote.checksum.is_some_and(is_other) {
+            return Some(remote.at);
+        }
+
         let index = remote.at.index.min(committed);
         let ours = match self.wal.term_of(index) {
             Some(term) => LogPosition { term, index },
             None => self.wal.purged(),
         };
-        let other_command = |theirs| self.log.checksum(ours).is_some_and(|own| own != theirs);
-        let differs = ours == remote.at && remote.checksum.is_some_and(other_command);
-        (differs || !fit_one_log(ours, remote.at)).then_some(ours)
+        (!fit_one_log(ours, remote.at)).then_some(ours)
     }
 }
 

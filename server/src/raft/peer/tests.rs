@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::etcdserverpb::{InternalRaftRequest, PutRequest};
 use ballast_api::{MemberId, ballastpeerpb as pb};
 use ballast_storage::LogPosition;
 use futures::{FutureExt, StreamExt, stream};
@@ -12,13 +13,14 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use openraft::network::RPCOption;
 use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
+use prost::Message;
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::raft::entry::{KIND_BLANK, Nodes, Stored, Vote, encode_stored, log_id};
+use crate::raft::entry::{KIND_BLANK, KIND_REQUEST, Nodes, Stored, Vote, encode_stored, log_id};
 use crate::raft::tests::{ManualDisk, Member, options, start_with, store};
 use crate::raft::{PeerNode, RaftOptions, snapshot};
 
@@ -241,6 +243,35 @@ async fn a_new_leader_changes_a_followers_role_and_its_entries_do_not() {
         signals += usize::from(changes.changed().now_or_never().is_some());
     }
     assert!(signals <= 2, "{signals}");
+}
+
+/// After a crash a member may not know that its last entries are committed. A leader of a cluster
+/// that was founded again can have other commands at the same positions.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_command_at_an_uncommitted_position_stops_a_follower() {
+    let dir = tempfile::tempdir().unwrap();
+    let follower = Follower::start(dir.path()).await;
+    let command = InternalRaftRequest {
+        put: Some(PutRequest::default()),
+        ..InternalRaftRequest::default()
+    };
+    let payload = command.encode_to_vec();
+    let checksum = crc32c::crc32c(&payload);
+    let mut request = first_append(1, ONE);
+    request.committed = None;
+    (request.entries[0].kind, request.entries[0].payload) = (KIND_REQUEST.into(), payload.into());
+    follower.append(request).await;
+
+    let history = &follower.member.node.history;
+    let probe = |checksum| pb::AppendRequest {
+        previous_checksum: Some(checksum),
+        committed: None,
+        ..append_after(leader_vote(2, OTHER), at(1, 2))
+    };
+    history.check_append(&probe(checksum)).unwrap();
+    history.check_append(&probe(!checksum)).unwrap_err();
+    let why = follower.member.node.failed().await.to_string();
+    assert!(why.contains("has another history"), "{why}");
 }
 
 /// Starts a member that takes every call and answers none, as one with a stalled disk does.
