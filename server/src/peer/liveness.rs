@@ -68,7 +68,7 @@ impl Liveness {
     }
 }
 
-/// A connection whose reads fail once it has shown no sign of life for `silence_max`.
+/// A connection whose reads and writes fail once it has shown no sign of life for `silence_max`.
 #[derive(Debug)]
 pub(super) struct Watched<S> {
     stream: S,
@@ -86,6 +86,18 @@ impl<S> Watched<S> {
             liveness,
             silence_max,
             timer: Box::pin(sleep(silence_max)),
+        }
+    }
+
+    /// Fails an operation that is still pending when the connection's time is up.
+    fn unless_silent<T>(
+        &mut self,
+        operation: Poll<io::Result<T>>,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<T>> {
+        match operation {
+            Poll::Pending => self.poll_silence(cx).map(Err),
+            done @ Poll::Ready(_) => done,
         }
     }
 
@@ -131,13 +143,16 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
     }
 }
 
+/// HTTP/2 stops reading while its next ping waits for room in the socket, so a write that waits
+/// must watch the time too.
 impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
+        let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        self.unless_silent(written, cx)
     }
 
     fn poll_write_vectored(
@@ -145,7 +160,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
+        self.unless_silent(written, cx)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -153,11 +169,13 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+        let flushed = Pin::new(&mut self.stream).poll_flush(cx);
+        self.unless_silent(flushed, cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        let shut = Pin::new(&mut self.stream).poll_shutdown(cx);
+        self.unless_silent(shut, cx)
     }
 }
 
@@ -190,6 +208,19 @@ mod tests {
         assert!(liveness.is_stalled(SECOND));
         sleep(SECOND).await;
         assert!(!liveness.is_stalled(SECOND), "no connection is open");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_to_a_peer_that_takes_nothing_fails_although_nobody_reads() {
+        let (near, _far) = tokio::io::duplex(16);
+        let mut watched = Watched::new(near, Arc::default(), 3 * SECOND);
+        let began = Instant::now();
+
+        let writing = tokio::time::timeout(60 * SECOND, watched.write_all(&[0; 17]));
+        let error = writing.await.expect("the write has ended").unwrap_err();
+
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        assert_eq!(began.elapsed(), 3 * SECOND);
     }
 
     #[tokio::test(start_paused = true)]
