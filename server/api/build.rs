@@ -18,6 +18,7 @@ const FILES: &[&str] = &[
     "proto/lock.proto",
     "proto/maintenance.proto",
     "proto/membership.proto",
+    "proto/mismatch.proto",
     "proto/mvcc.proto",
     "proto/peer.proto",
     "proto/raft_internal.proto",

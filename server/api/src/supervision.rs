@@ -6,7 +6,8 @@ pub mod exit {
     pub const BAD_CONFIG: u8 = 10;
     /// The log or the database is damaged. A restart cannot help.
     pub const DAMAGED: u8 = 11;
-    /// The member ran before, and its data directory is now empty.
+    /// The member ran before, and its data directory is now empty, or lacks entries that the member
+    /// has acknowledged.
     pub const DATA_LOST: u8 = 12;
     /// The disk is full.
     pub const DISK_FULL: u8 = 13;
@@ -52,6 +53,8 @@ pub mod status {
     pub const INDEX_LIMIT_BYTES: &str = "ballast-index-limit-bytes";
     /// A `ballast.v1.Timings`. Absent in cc67d14 and before.
     pub const TIMINGS: &str = "ballast-timings-bin";
+    /// A `ballast.v1.Mismatches`. Absent if there are none, and before 0.4.0.
+    pub const MISMATCHES: &str = "ballast-mismatches-bin";
     /// Hexadecimal SHA-256 of the `--cert-file` that the next handshake will use.
     pub const CERT_SHA256: &str = "ballast-cert-sha256";
     /// Hexadecimal SHA-256 of the `--trusted-ca-file` that the next handshake will use.
@@ -62,4 +65,12 @@ pub mod status {
 #[cfg(feature = "grpc")]
 pub fn timings(metadata: &tonic::metadata::MetadataMap) -> Option<crate::ballast::v1::Timings> {
     prost::Message::decode(metadata.get_bin(status::TIMINGS)?.to_bytes().ok()?).ok()
+}
+
+/// How the member's data differs from its peers', by the metadata of a Status response.
+#[cfg(feature = "grpc")]
+pub fn mismatches(metadata: &tonic::metadata::MetadataMap) -> crate::ballast::v1::Mismatches {
+    let bytes = metadata.get_bin(status::MISMATCHES);
+    let bytes = bytes.and_then(|value| value.to_bytes().ok());
+    prost::Message::decode(bytes.unwrap_or_default()).unwrap_or_default()
 }

@@ -6,6 +6,7 @@ pub mod duration;
 mod escape;
 pub mod kube_value;
 pub mod mirror;
+pub mod mismatch;
 pub mod slow;
 pub mod top;
 pub mod yaml;
