@@ -3136,6 +3136,16 @@ spec:
                       description: End of the member's last defragmentation by the operator.
                       format: date-time
                       type: string
+                    mismatch:
+                      description: |-
+                        The member's side while the members' data differs: `Lower` lacks writes that `Higher` has,
+                        and `Outvoted` holds other content than a majority.
+                      enum:
+                      - Lower
+                      - Outvoted
+                      - Higher
+                      - null
+                      type: string
                     name:
                       description: Name of the member and of its pod.
                       type: string

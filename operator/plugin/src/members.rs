@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use ballast_operator_core::crd::labels::{
     DEFRAGMENT_REQUEST, LEAD_REQUEST, REPLACE_REQUEST, RESTART_REQUEST,
 };
-use ballast_operator_core::crd::{MemberStatus, StoreCluster};
+use ballast_operator_core::crd::{MemberStatus, Standing, StoreCluster};
 use ballast_operator_core::pod_state;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
@@ -33,6 +33,7 @@ pub(super) async fn move_leader(
             .status
             .members
             .iter()
+            .filter(|member| !member.mismatch.is_some_and(Standing::is_wrong))
             .find(is_follower)
             .with_context(|| format!("{name} has no ready follower"))?,
     };

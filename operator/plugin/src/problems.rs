@@ -12,7 +12,7 @@ use ballast_operator_core::crd::conditions::{
 };
 use ballast_operator_core::crd::owner;
 use ballast_operator_core::objects::request;
-use ballast_operator_core::store::slow;
+use ballast_operator_core::store::{mismatch, slow};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::api::ListParams;
@@ -88,6 +88,7 @@ fn has_advice(name: &str) -> bool {
     let waits = [
         Reason::AuthorityLost,
         Reason::Corrupt,
+        Reason::DataMismatch,
         Reason::Hibernated,
         Reason::LowDiskSpace,
         Reason::MemberLost,
@@ -119,6 +120,19 @@ fn has_advice(name: &str) -> bool {
         reason::PROOF_OVERDUE,
     ];
     waits.map(Reason::name).contains(&name) || others.contains(&name)
+}
+
+/// The mismatches that the members report and the `known` problems lack, as when the operator is
+/// down or cannot reach the members.
+pub(super) fn mismatches(live: &Live, known: &[Problem]) -> Vec<Problem> {
+    let reported = live.reports().flat_map(|report| &report.mismatches);
+    let texts = mismatch::distinct(reported)
+        .into_iter()
+        .map(mismatch::describe);
+    texts
+        .filter(|text| !known.iter().any(|problem| problem.message.contains(text)))
+        .map(|text| Problem::new(Reason::DataMismatch.name(), text))
+        .collect()
 }
 
 /// What the members find slow, with its figures; or else what the operator last heard from them.

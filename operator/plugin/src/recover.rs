@@ -3,7 +3,9 @@
 use anyhow::{Result, ensure};
 use ballast_operator_core::cluster::wait::Reason;
 use ballast_operator_core::crd::conditions::{self, READY};
-use ballast_operator_core::crd::{DataSource, RestorePhase, StoreRestore, SurvivorSource};
+use ballast_operator_core::crd::{
+    DataSource, RestorePhase, Standing, StoreRestore, SurvivorSource,
+};
 use clap::Args;
 
 use super::output::Output;
@@ -41,12 +43,23 @@ pub(super) async fn recover(session: &Session<'_>, args: &RecoverArgs) -> Result
     }
     restores.ensure_free()?;
     ensure!(
-        !conditions::is_true(&restores.store.status.conditions, READY),
+        !conditions::is_true(&restores.store.status.conditions, READY)
+            || !silent_higher_side(&restores.store).is_empty(),
         "{name} has a quorum, so there is nothing to recover; see `kubectl ballast status {name}`. \
          To go back in time, run `kubectl ballast restore {name} --in-place --at POINT`"
     );
     let plan = plan(&restores.store, args.ignore_archive);
     restores.start(session, &plan, control).await
+}
+
+/// The members with writes that the others lack, unless one of them serves.
+fn silent_higher_side(store: &Store) -> Vec<&str> {
+    let members = store.status.members.iter();
+    let higher = members.filter(|member| member.mismatch == Some(Standing::Higher));
+    if higher.clone().any(|member| member.ready) {
+        return Vec::new();
+    }
+    higher.map(|member| member.name.as_str()).collect()
 }
 
 fn plan(store: &Store, ignore_archive: bool) -> Plan {
@@ -59,7 +72,7 @@ fn plan(store: &Store, ignore_archive: bool) -> Plan {
     };
     let ready = conditions::get(&store.status.conditions, READY);
     let since = ready.map(|c| format!(", at about {}", c.last_transition_time.0));
-    let lines = vec![
+    let mut lines = vec![
         format!(
             "All members of {} are stopped, and the store goes on with the newest data on their \
              volumes{archive}.",
@@ -73,6 +86,14 @@ fn plan(store: &Store, ignore_archive: bool) -> Plan {
         "If a majority of the members can come back, bring it back instead: that loses nothing."
             .to_owned(),
     ];
+    if let higher @ [_, ..] = &silent_higher_side(store)[..] {
+        lines.push(format!(
+            "The members' revisions differ, so the data of {} comes first. ALSO LOST: the writes \
+             that only the lower side took.",
+            higher.join(" or ")
+        ));
+    }
+
     let survivor = SurvivorSource {
         ignore_archive: ignore_archive.then_some(true),
     };

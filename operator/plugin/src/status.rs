@@ -45,6 +45,7 @@ pub(super) async fn status(session: &Session<'_>, args: &StatusArgs) -> Result<O
     let archive = Archive::of(session, &store).await;
     let (restore, restoring) = store_restore::in_progress(session, name).await.unzip();
     let mut problems = problems::find(session, &store).await;
+    problems.extend(problems::mismatches(&live, &problems));
     problems.extend(problems::slowness(&store, &live));
     problems.extend(problems::ahead_of_clock(&live));
     let rows = [

@@ -17,8 +17,8 @@ use crate::cluster::desired::{Desired, Destination};
 use crate::crd::conditions::{self, READY, backup_reason};
 use crate::crd::labels::HASH_ANNOTATION;
 use crate::crd::{
-    BackupLocation, BackupProof, MemberStatus, StoreBackup, StoreBackupStatus, StoreClusterStatus,
-    role,
+    BackupLocation, BackupProof, MemberStatus, Standing, StoreBackup, StoreBackupStatus,
+    StoreClusterStatus, role,
 };
 use crate::objects::{is_owned_by, is_terminating};
 use crate::pod_state;
@@ -217,12 +217,17 @@ fn begin(view: &View) -> BackupStep {
     }
 }
 
-/// The member to read from: one that has caught up. If possible it is not the member of the
-/// previous attempt, and not the leader.
+/// The member to read from: one that has caught up, and whose data is not wrong. If possible it is
+/// not the member of the previous attempt, and not the leader.
 fn source<'a>(members: &'a [MemberStatus], previous: Option<&String>) -> Option<&'a MemberStatus> {
     let corrupt = AlarmType::Corrupt.as_str_name();
+    // Where there is a higher side, a member that was not compared may be on the lower one.
+    let higher = (members.iter().map(|member| member.mismatch))
+        .find(|standing| *standing == Some(Standing::Higher));
+
     members
         .iter()
+        .filter(|member| member.mismatch == higher.flatten())
         .filter(|m| m.ready && m.alarms.iter().all(|alarm| alarm != corrupt))
         .min_by_key(|m| {
             (
@@ -316,8 +321,12 @@ fn attempt(
     let member = match view.backup.survivor() {
         Some(name) => (members.iter().find(|member| member.name == *name))
             .ok_or_else(|| format!("StoreCluster {store} has no member {name:?}")),
-        None => source(members, status.member.as_ref())
-            .ok_or_else(|| format!("no member of StoreCluster {store} is ready")),
+        None => source(members, status.member.as_ref()).ok_or_else(|| {
+            if members.iter().any(|member| member.mismatch.is_some()) {
+                return format!("no member of StoreCluster {store} with the right data is ready");
+            }
+            format!("no member of StoreCluster {store} is ready")
+        }),
     };
     let (member, cluster_id) = match (member, &view.store.cluster_id) {
         (Ok(member), Some(id)) => (member, id),

@@ -20,6 +20,7 @@ use crate::cluster::memory::{QUICK_RETRIES, StoreMemory};
 use crate::cluster::plan::{IDLE_SECS, Step};
 use crate::cluster::validate::validate;
 use crate::cluster::view::Defragmentation;
+use crate::cluster::wait::Reason;
 use crate::cluster::{cleanup, observe, status};
 use crate::crd::conditions::{
     self, ARCHIVING, BACKUP_VERIFIED, CERTIFICATE_WARNING, CLIENT_RESTART_NEEDED, COMPACTING,
@@ -265,7 +266,12 @@ async fn publish_condition_changes(
             continue;
         };
         let is = condition.status == "True";
-        if was == is {
+        // A store that is Degraded already must not hide that its members' data differs.
+        let is_new_mismatch = type_ == DEGRADED
+            && condition.reason == Reason::DataMismatch.name()
+            && conditions::get(&old.conditions, type_)
+                .is_none_or(|before| before.reason != condition.reason);
+        if was == is && !is_new_mismatch {
             continue;
         }
         let reason = &condition.reason;

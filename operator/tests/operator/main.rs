@@ -16,6 +16,7 @@ mod labels;
 mod leader;
 mod limits;
 mod members;
+mod mismatch;
 mod neighbours;
 mod placement;
 mod plan;

@@ -12,10 +12,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::LazyLock;
 use std::thread;
 
+use ballast_operator::cluster::desired::names::Ordinal;
 use ballast_operator::cluster::plan::Step;
 use rand::prelude::*;
 use serde_json::json;
 
+use crate::adversary::FAULTS;
 use crate::model::World;
 use crate::model::restore::bootstrap;
 use crate::{moves, takeover};
@@ -154,6 +156,34 @@ fn play(world: &mut World) {
     }
 }
 
+/// Only the invariants are checked, because such a store converges only by a person's choice.
+fn play_with_lost_writes(world: &mut World) {
+    let replicas = world.pick(&[3, 3, 5]);
+    world.edit(json!({ "replicas": replicas }));
+    world.run();
+    if world.census() != (replicas as usize, replicas as usize) {
+        return;
+    }
+
+    let mut lower: Vec<u32> = (0..replicas).collect();
+    lower.shuffle(&mut world.rng);
+    lower.truncate(world.rng.random_range(1..replicas) as usize);
+    world.lose_writes(&lower);
+
+    for _ in 0..world.rng.random_range(2..=7) {
+        let ordinal = Ordinal(world.rng.random_range(0..replicas));
+        if world.rng.random() {
+            let fault = world.pick(FAULTS);
+            world.hit(ordinal, fault);
+        } else {
+            let patch = world.random_edit(ordinal);
+            world.edit(patch);
+        }
+        let end = world.operator.passes + world.rng.random_range(0..=30);
+        world.run_until(|world| world.operator.passes >= end);
+    }
+}
+
 fn kind(step: &Step) -> String {
     match step {
         Step::CreatePod { stable: true, .. } => "CreatePod stable".to_owned(),
@@ -227,6 +257,11 @@ fn random_histories_with_restores_in_place_keep_the_invariants_and_converge() {
     run_histories(takeover::play, takeover::KINDS, 1);
 }
 
+#[test]
+fn random_histories_with_lost_writes_give_up_the_higher_side_only_on_request() {
+    run_histories(play_with_lost_writes, &[], 2);
+}
+
 /// Each pass builds the archiver's pod, so there are fewer of these.
 #[test]
 fn random_histories_with_an_archiver_confirm_their_restores_and_converge() {
@@ -274,7 +309,8 @@ fn run_histories(play: Play, kinds: &[&str], share: u64) {
     if let Some((why, _, seed)) = failures.iter().min_by_key(|(.., seed)| *seed) {
         panic!("history {seed}: {why}; repeat it with BALLAST_SIM_SEED={seed}");
     }
-    if histories * share >= FULL_RUN {
+    // A play that names no kinds makes no promise to converge either.
+    if histories * share >= FULL_RUN && !kinds.is_empty() {
         let missed: Vec<_> = kinds
             .iter()
             .filter(|kind| !counts.contains_key(**kind))

@@ -62,6 +62,7 @@ impl World {
     pub(crate) fn check_step(&self, view: &View, step: &Step) -> Verdict {
         ensure(!self.desired.paused, "a paused store is changed")?;
         self.check_takeover_step(view, step)?;
+        self.check_mismatch_step(step)?;
         let claim = |name: &str| &self.claims[self.claim_index(name).unwrap()];
         match step {
             Step::DeletePod(n, cause) => self.check_stop(*n, *cause),
@@ -114,6 +115,41 @@ impl World {
                 "CORRUPT is disarmed for a listed member",
             ),
             _ => self.check_tls_step(step),
+        }
+    }
+
+    /// While members report that revisions differ, only a person may give up the higher side.
+    fn check_mismatch_step(&self, step: &Step) -> Verdict {
+        let sides = &self.raft.sides;
+        if sides.found.is_empty() {
+            return Ok(());
+        }
+
+        match step {
+            Step::RemoveMember(ordinal, _) => ensure(
+                (self.claims.iter())
+                    .any(|claim| claim.facts.ordinal == *ordinal && claim.facts.replace_requested),
+                "a member is removed unasked while revisions differ",
+            ),
+            Step::DeleteVolume(name) => {
+                let claim = &self.claims[self.claim_index(name).unwrap()];
+                let is_higher = claim.disk.id.is_some_and(|id| !sides.lower.contains(&id));
+                ensure(
+                    !is_higher || claim.facts.replace_requested || claim.facts.is_staged(),
+                    "a claim of the higher side is deleted unasked",
+                )
+            }
+            Step::AddLearner { .. } => ensure(
+                self.raft
+                    .leader
+                    .is_some_and(|id| !sides.lower.contains(&id)),
+                "the lower side fills a learner",
+            ),
+            Step::MoveLeader(ordinal) => ensure(
+                !sides.is_stopped(self.raft.at(*ordinal).unwrap().entry.id),
+                "the lower side is made to lead",
+            ),
+            _ => Ok(()),
         }
     }
 
@@ -212,8 +248,10 @@ impl World {
             "a removal leaves no working majority",
         )?;
         if let Some(claim) = self.intact_claim(peer) {
+            // The lower side never serves, so a request cannot wait for all members.
+            let is_urgent = claim.facts.replace_requested && !self.raft.sides.found.is_empty();
             ensure(
-                !self.works(peer) || working == voters,
+                !self.works(peer) || working == voters || is_urgent,
                 "a working voter is removed while another is down",
             )?;
             let replicas = self.desired.replicas;
@@ -253,7 +291,10 @@ impl World {
 
     fn check_handover(&self, peer: &Peer) -> Verdict {
         let could_lead = |other: &Peer| {
-            other.ordinal != peer.ordinal && self.works(other) && self.intact_claim(other).is_some()
+            other.ordinal != peer.ordinal
+                && self.works(other)
+                && self.intact_claim(other).is_some()
+                && self.raft.sides.is_right(other.entry.id)
         };
         ensure(
             Some(peer.entry.id) != self.raft.leader || !self.raft.voters().any(could_lead),

@@ -153,6 +153,8 @@ impl World {
             trust: tls.then(|| pod.files.trust.to_string()),
             index_memory: None,
             slow: Vec::new(),
+            mismatches: self.raft.mismatches_of(process.id),
+            stopped: self.raft.sides.is_stopped(process.id),
         })
     }
 

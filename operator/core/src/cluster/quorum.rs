@@ -22,6 +22,12 @@ pub fn is_majority(count: usize, voters: usize) -> bool {
 /// would allow two at once. A single voter can only be stopped by interrupting the store.
 pub fn may_stop(view: &View, group: &Group, slot: &Slot) -> Result<(), Wait> {
     let voters = group.voters();
+    // Clients lose nothing with a member that refuses them, so the others need only vote.
+    if slot.refuses_clients() {
+        let needed = majority(voters).max(voters.saturating_sub(1));
+        return require(view, "stop", Some(slot), needed, |other| other.healthy);
+    }
+
     let needed = if voters == 1 {
         0
     } else {

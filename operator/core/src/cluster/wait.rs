@@ -55,7 +55,7 @@ reasons! {
         PodFailing, UpdateCheckFailed, RollStopped, WrongCluster, Corrupt, QuorumLost, MemberDown,
         MemberLost, UnknownMember, CertificateInvalid, CertificateExpiring, AuthorityLost,
         ReplicasNotSupported, LowDiskSpace, VolumeAtMaxSize, MirrorFailed, CutoverRefused,
-        OldStoreAnswers, FencedByMirror;
+        OldStoreAnswers, FencedByMirror, DataMismatch;
 }
 
 /// Why the store is not in its desired state, and what the user can do about it.

@@ -44,7 +44,7 @@ pub use store_cluster::{
 };
 pub use store_cluster_status::{
     BucketCheck, CertificateStatus, Columns, LastBackup, LastDefragmentation, MemberStatus,
-    Operation, RestoreStatus, StoreClusterStatus, StoreSizes, role,
+    Operation, RestoreStatus, Standing, StoreClusterStatus, StoreSizes, role,
 };
 pub use store_restore::{
     DataSource, Evictions, KEEP_OLD_VOLUMES_SECS, RestorePhase, RestoredData, StoreRestore,

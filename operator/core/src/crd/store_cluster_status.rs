@@ -224,12 +224,32 @@ pub struct MemberStatus {
     /// Alarms that name this member.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub alarms: Vec<String>,
+    /// The member's side while the members' data differs: `Lower` lacks writes that `Higher` has,
+    /// and `Outvoted` holds other content than a majority.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mismatch: Option<Standing>,
     /// Sizes of the member's database, refreshed after significant changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sizes: Option<StoreSizes>,
     /// End of the member's last defragmentation by the operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_defragmentation_time: Option<Time>,
+}
+
+/// A side of a mismatch. A member that is on several sides counts as the first of them.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+pub enum Standing {
+    Lower,
+    Outvoted,
+    Higher,
+}
+
+impl Standing {
+    pub fn is_wrong(self) -> bool {
+        self != Self::Higher
+    }
 }
 
 /// A Secret that the operator maintains.

@@ -146,6 +146,7 @@ async fn status(channel: Channel) -> Result<MemberReport, Status> {
         .await?;
     let (extra, status, _) = response.into_parts();
     let timings = supervision::timings(&extra).unwrap_or_default();
+    let compared = supervision::mismatches(&extra);
     let extra = |key: &str| Some(extra.get(key)?.to_str().ok()?.to_owned());
     let number = |key: &str| extra(key)?.parse().ok();
     let header = status.header.unwrap_or_default();
@@ -173,6 +174,8 @@ async fn status(channel: Channel) -> Result<MemberReport, Status> {
         trust: extra(metadata::CA_SHA256),
         index_memory: number(metadata::INDEX_BYTES).zip(number(metadata::INDEX_LIMIT_BYTES)),
         slow: timings.slow,
+        mismatches: compared.mismatches,
+        stopped: compared.stopped,
     })
 }
 

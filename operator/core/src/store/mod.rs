@@ -13,12 +13,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use ballast_api::ballast::v1::Slowness;
+use ballast_api::ballast::v1::{Mismatch, Slowness};
 pub use ballast_api::etcdserverpb::AlarmType;
 use ballast_api::{ClusterId, MemberId};
 use ballast_archive::report::State;
 use ballast_text::mirror::is_of_mirror;
 pub use ballast_text::mirror::{Phase as MirrorStage, State as MirrorState};
+pub use ballast_text::mismatch;
 pub use grpc::{GrpcStoreClient, root_cause};
 pub use pool::endpoint;
 pub use progress::Progress;
@@ -114,6 +115,10 @@ pub struct MemberReport {
     pub index_memory: Option<(i64, i64)>,
     /// What the member finds slow. Release cc67d14 reports nothing.
     pub slow: Vec<Slowness>,
+    /// How the member's data differs from its peers'. Releases before 0.4.0 report nothing.
+    pub mismatches: Vec<Mismatch>,
+    /// The member serves no keys because of a mismatch. It still votes.
+    pub stopped: bool,
 }
 
 impl MemberReport {

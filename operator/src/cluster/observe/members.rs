@@ -77,7 +77,10 @@ async fn read_usage(store: &dyn StoreClient, view: &mut View, live: &Live) {
     let for_space = usage_source(view);
     let has_quotas = view.desired.options.contains_key(PREFIX_QUOTA);
     let able = |slot: &&Slot| slot.healthy && slot.report().is_some_and(|it| it.history.is_some());
-    let for_quotas = view.voters().filter(|_| has_quotas).find(able);
+    let for_quotas = (view
+        .voters()
+        .filter(|slot| has_quotas && !slot.refuses_clients()))
+    .find(able);
     let source = for_space.or(for_quotas.map(|slot| slot.ordinal));
     if let Some(target) = source.and_then(|ordinal| live.targets.get(&ordinal))
         && let Ok(usage) = store.usage(target).await

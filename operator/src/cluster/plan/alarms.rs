@@ -43,7 +43,9 @@ pub(super) fn no_space(view: &View) -> Option<Step> {
         has_headroom(quota, defrag::expected_size(view, report))
             && (is_raised || !has_too_much_data(report))
     };
+    // Where revisions differ, the history may be all that shows which writes a side lacks.
     let compact = view.desired.defragmentation.compact_on_no_space
+        && !view.revisions_differ()
         && view.last_status.compacted_revision < Some(revision)
         && !view.reports().all(would_fit);
     compact.then(|| saving(view, revision).unwrap_or(Step::Compact(revision)))
@@ -93,7 +95,8 @@ pub fn usage_source(view: &View) -> Option<Ordinal> {
         || auto_grow::needs_room(view, None);
     let able = (view.voters().filter(|_| matters))
         .filter(|slot| slot.report().is_some_and(|report| report.history.is_some()));
-    Some(able.max_by_key(|slot| slot.healthy)?.ordinal)
+    let best = able.max_by_key(|slot| (!slot.refuses_clients(), slot.healthy))?;
+    Some(best.ordinal)
 }
 
 /// Reports a volume on which NOSPACE could not be ended.

@@ -10,7 +10,7 @@ use super::{Step, blocker};
 use crate::clock::{self, is_in_future};
 use crate::cluster::build::archive::build_archiver;
 use crate::cluster::ownership::is_ours;
-use crate::cluster::view::{Presence, Slot, View};
+use crate::cluster::view::{Presence, View};
 use crate::crd::ProofOutcome;
 use crate::crd::labels::HASH_ANNOTATION;
 use crate::pod_state;
@@ -19,7 +19,7 @@ pub(super) fn plan(view: &View) -> Option<Step> {
     let is_wanted = view.desired.archive().is_some() && view.desired.replicas > 0;
     let Some(pod) = view.archiver.pod.as_deref() else {
         // A member serves only once the status names the store, and what it was restored from.
-        let serves = view.voters().any(Slot::is_serving);
+        let serves = (view.voters()).any(|slot| slot.is_serving() && view.is_trusted(slot));
         return (is_wanted && serves).then_some(Step::StartArchiver);
     };
     let wait = |presence| blocker(presence, "Pod", || pod.name_any()).filter(|_| is_wanted);

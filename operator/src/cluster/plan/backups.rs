@@ -29,7 +29,7 @@ const HIBERNATION_GRACE_SECS: i64 = 30;
 /// A member to take a backup from, unless the store's data is in doubt.
 pub(super) fn serving(view: &View) -> Option<&Slot> {
     view.voters()
-        .find(|slot| slot.is_serving())
+        .find(|slot| slot.is_serving() && view.is_trusted(slot))
         .filter(|_| !view.has_alarm(AlarmType::Corrupt))
 }
 
@@ -57,13 +57,22 @@ pub(super) fn none_running(view: &View) -> Result<(), Wait> {
         })
 }
 
-/// Without a quorum, the answering voter that has applied the most.
+/// Without a quorum, the answering voter that has applied the most. After a mismatch it must be of
+/// the best side that still has a volume.
 pub(super) fn survivor(view: &View) -> Option<(&Slot, &MemberReport)> {
     if view.group.is_some() {
         return None;
     }
+
+    let has_data = |slot: &&Slot| {
+        view.has_member(slot) && slot.volume.as_ref().is_some_and(|volume| !volume.lost)
+    };
+    let with_data = view.slots.values().filter(has_data);
+    let best_rank = with_data.map(|slot| view.data_rank(slot)).max();
+
     view.slots
         .values()
+        .filter(|slot| Some(view.data_rank(slot)) >= best_rank)
         .filter_map(|slot| Some((slot, slot.report()?)))
         .filter(|(_, r)| !r.learner && r.applied > 0 && view.cluster_id() == Some(r.cluster_id))
         .max_by_key(|(_, report)| (report.applied, report.term))
@@ -159,7 +168,8 @@ fn is_rolling(view: &View) -> bool {
 }
 
 pub(super) fn prune(view: &View) -> Option<Step> {
-    serving(view)?;
+    // The newest backups may have been read from the lower side before it was found.
+    serving(view).filter(|_| !view.revisions_differ())?;
     expired_backups(view)
         .into_iter()
         .map(ResourceExt::name_any)

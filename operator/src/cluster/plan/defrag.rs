@@ -20,9 +20,10 @@ const OVERHEAD_SAMPLE_BYTES_MIN: i64 = 1 << 20;
 const OVERHEAD_FACTOR_MAX: i64 = 3;
 
 pub(super) fn plan(view: &View) -> Option<Step> {
+    // A member that refuses clients never becomes ready, and NOSPACE ends only if all have room.
     let due = view
         .voters()
-        .filter(|slot| slot.is_serving())
+        .filter(|slot| slot.is_serving() || (slot.healthy && slot.refuses_clients()))
         .filter_map(|slot| Some((slot, cause(view, slot)?)));
     let (slot, cause) = due.min_by_key(|(slot, _)| view.is_leader(slot))?;
     if is_defragmenting(view)

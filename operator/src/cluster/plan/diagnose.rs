@@ -8,6 +8,7 @@ use super::{ReasonExt, Step, backups, blocker, grow};
 use crate::cluster::desired::names::{Ordinal, ordinal_of};
 use crate::cluster::view::{MemberPod, PodState, Presence, Response, Slot, View};
 use crate::cluster::wait::Reason;
+use crate::crd::Standing;
 use crate::crd::labels::OTHER_CLUSTER_ANNOTATION;
 use crate::store::{Alarm, AlarmType, Group};
 
@@ -124,7 +125,8 @@ fn data_problem(view: &View, slot: &Slot) -> Option<Step> {
             replace_advice(view, slot)
         )));
     }
-    let repairable = view.voters().count() > 1 && view.desired.replicas > 0;
+    let repairable =
+        view.voters().count() > 1 && view.desired.replicas > 0 && !view.revisions_differ();
     if repairable && view.desired.repair.automatic {
         return None;
     }
@@ -153,6 +155,10 @@ fn pod_problem(view: &View, slot: &Slot, pod: &MemberPod) -> Option<Step> {
         return Some(failing(view, slot, Some(exit::DISK_FULL), why));
     }
     if slot.healthy && (pod.state == PodState::Ready || slot.is_learner()) {
+        return None;
+    }
+    // The pod will not become ready, and `mismatch.rs` says why.
+    if slot.healthy && slot.refuses_clients() && view.is_wrong(slot) {
         return None;
     }
     let name = view.name(slot);
@@ -270,6 +276,9 @@ fn is_overdue(view: &View, pod: &MemberPod) -> bool {
 fn replace_advice(view: &View, slot: &Slot) -> String {
     if view.group.is_none() {
         return restore_advice(view);
+    }
+    if view.standing(slot) == Some(Standing::Higher) {
+        return "keep its volume, which holds writes that other members lack".to_owned();
     }
     format!(
         "replace it with `kubectl ballast replace {} {}`",

@@ -5,7 +5,7 @@
 //! ```
 
 use super::questions::{has_certificates, is_outdated, is_unsuitable};
-use super::{Next, Step, blocker, marks};
+use super::{Next, Step, blocker, leader, marks};
 use crate::cluster::desired::names::Ordinal;
 use crate::cluster::quorum::{self, FAULT_TOLERANT_SIZE};
 use crate::cluster::view::{Slot, View};
@@ -69,6 +69,13 @@ pub(super) fn plan(view: &View, group: &Group) -> Next {
     // Until then the first pod would found a second cluster on a disk that came back empty.
     if !view.pods().any(|pod| pod.marks.serving) {
         return wait("the first member's pod to be labelled");
+    }
+    // The leader fills the learner, and would pass wrong data on.
+    if let Some(wrong) = view.leader().filter(|slot| !view.is_trusted(slot)) {
+        return match leader::successor(view, wrong) {
+            Some(successor) => Ok(Some(Step::MoveLeader(successor.ordinal))),
+            None => wait("a member with the right data to lead"),
+        };
     }
     quorum::may_add(view, group)?;
     let slot = view.slots.get(&ordinal);

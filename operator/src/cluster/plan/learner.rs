@@ -36,11 +36,22 @@ pub(super) fn plan(view: &View, group: &Group) -> Next {
             view.name(slot)
         )));
     }
+    if let Some(slot) = learners().find(|slot| view.is_wrong(slot)) {
+        return Err(Reason::WaitingForMembers.because(format!(
+            "not promoting learner {}, because its data is wrong",
+            view.name(slot)
+        )));
+    }
     quorum::may_promote(view, group, first)?;
     Ok(Some(Step::PromoteLearner(first.ordinal)))
 }
 
 fn reason_to_evict(view: &View, slot: &Slot, size: u32) -> Option<&'static str> {
+    // A learner may have got the higher side's data, and be the last to hold it.
+    if view.revisions_differ() && !slot.replace_requested() {
+        return None;
+    }
+
     if !slot.ordinal.is_below(size) {
         return Some("the learner is no longer needed");
     }

@@ -44,6 +44,10 @@ pub(super) fn volume(view: &View, slot: &Slot) -> Option<Step> {
             && !volume.marks.learner
             || volume.marks.cluster_id != Some(group.cluster_id)
             || volume.marks.other_cluster.is_some();
+        // The claim may be of the higher side. A new member gets another one meanwhile.
+        if !keep && view.revisions_differ() {
+            return None;
+        }
         let step = if keep {
             Step::RetainVolume
         } else {

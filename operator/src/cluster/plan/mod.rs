@@ -20,6 +20,7 @@ mod learner;
 mod leftovers;
 mod marks;
 mod mirror;
+mod mismatch;
 mod network;
 mod pods;
 mod preflight;
@@ -75,6 +76,7 @@ enum Procedure {
 
 /// The procedures, in order of precedence.
 const PROCEDURES: &[Procedure] = &[
+    Single(mismatch::report),
     Single(diagnose::store),
     Several(volumes::protection),
     PerSlot(volumes::owner),

@@ -4,6 +4,7 @@ use ballast_api::supervision::exit;
 
 use crate::cluster::desired::names::{Holder, Ordinal};
 use crate::cluster::view::{PodState, Slot, View, Volume};
+use crate::crd::Standing;
 use crate::store::{Alarm, AlarmType};
 
 /// A file system that has not been expanded online after this long needs a new mount.
@@ -74,12 +75,9 @@ pub(super) fn evidence_of_loss(view: &View, slot: &Slot) -> Option<&'static str>
         member: Some(m.id),
         kind: AlarmType::Corrupt,
     });
-    if view
-        .group
-        .as_ref()
-        .zip(corrupt)
-        .is_some_and(|(group, alarm)| group.alarms.contains(&alarm))
-    {
+    let is_named = (view.group.as_ref().zip(corrupt))
+        .is_some_and(|(group, alarm)| group.alarms.contains(&alarm));
+    if is_named || view.standing(slot) == Some(Standing::Outvoted) {
         return Some("its data differs from the majority's");
     }
     if slot.healthy {

@@ -6,6 +6,9 @@
 //!
 //! A member counts as lost only with evidence that it cannot return. A full disk, a lack of memory,
 //! a missing image and a node that is not ready are no such evidence.
+//!
+//! While revisions differ, only a request removes a member: even a damaged volume may hold the only
+//! copy of some writes.
 
 use super::questions::{evidence_of_loss, is_unsuitable};
 use super::{Next, Step, backups, grow, leader};
@@ -17,7 +20,13 @@ const REQUESTED: &str = "its replacement was requested";
 
 /// Removes a voter that no longer works.
 pub(super) fn lost(view: &View, group: &Group) -> Next {
+    let revisions_differ = view.revisions_differ();
     let cause = |slot: &Slot| {
+        // A request cannot wait for all others to serve, because the lower side never will.
+        if revisions_differ {
+            return slot.replace_requested().then_some(REQUESTED);
+        }
+
         let evidence = evidence_of_loss(view, slot);
         if slot.replace_requested() && (!slot.healthy || evidence.is_some()) {
             return Some(REQUESTED);
@@ -41,6 +50,10 @@ pub(super) fn lost(view: &View, group: &Group) -> Next {
 
 /// Removes a working voter whose volume must go. It runs after growth, so one goes at a time.
 pub(super) fn volumes(view: &View, group: &Group) -> Next {
+    if view.revisions_differ() {
+        return Ok(None);
+    }
+
     let cause = |slot: &Slot| {
         if slot.replace_requested() {
             Some(REQUESTED)

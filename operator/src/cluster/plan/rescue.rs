@@ -19,7 +19,8 @@ pub(super) fn plan(view: &View) -> Option<Step> {
 }
 
 fn save_from_deleted_claims(view: &View) -> Option<Step> {
-    serving(view).filter(|_| view.voters().all(Slot::volume_is_terminating))?;
+    let mut trusted = view.voters().filter(|slot| view.is_trusted(slot));
+    serving(view).filter(|_| trusted.all(Slot::volume_is_terminating))?;
     // The members that replace these may lose their claims too, and then need a new backup.
     let member = view.voters().filter_map(Slot::marked_id).min();
     let name = next_rescue(

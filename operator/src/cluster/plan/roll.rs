@@ -34,13 +34,18 @@ pub(super) fn unreachable_single(view: &View) -> Option<Step> {
 
 /// The outdated member whose turn it is. The temporary members of a surge are not updated.
 fn next_member(view: &View) -> Option<&Slot> {
+    // A higher member that falls behind in a restart refuses the lower side's snapshot, and then
+    // answers nobody. Only a person may take that risk.
+    let revisions_differ = view.revisions_differ();
+    let is_requested = |slot: &Slot| slot.usable_pod().is_some_and(|pod| pod.requests.restart);
+
     view.slots
         .values()
         .rev()
         .filter(|slot| {
             slot.ordinal.is_below(view.desired.replicas) && slot.usable_volume().is_some()
         })
-        .filter(|slot| is_outdated(view, slot))
+        .filter(|slot| is_outdated(view, slot) && (!revisions_differ || is_requested(slot)))
         .min_by_key(|slot| (slot.is_serving(), view.is_leader(slot)))
 }
 

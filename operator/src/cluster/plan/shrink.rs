@@ -12,6 +12,11 @@ use crate::cluster::view::View;
 use crate::store::Group;
 
 pub(super) fn plan(view: &View, group: &Group) -> Next {
+    // A surplus member may hold the only copy of some writes.
+    if view.revisions_differ() {
+        return Ok(None);
+    }
+
     let size = grow::size(view);
     let surplus = view
         .voters()

@@ -95,6 +95,7 @@ fn member(view: &View, slot: &Slot, done: Option<&Step>) -> MemberStatus {
         endpoint: view.desired.client_url(slot.ordinal, view.client_scheme()),
         node: slot.pod.as_ref().and_then(|pod| pod.node.clone()),
         volume: slot.volume.as_ref().map(|volume| volume.name.clone()),
+        mismatch: view.standing(slot),
         sizes: earlier.sizes.filter(|_| slot.volume.is_some()),
         ..earlier
     };

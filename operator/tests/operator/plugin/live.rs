@@ -7,9 +7,11 @@ use axum::extract::Request;
 use axum::response::IntoResponse;
 use ballast_api::MemberId;
 use ballast_api::ballast::v1::slowness::Cause;
-use ballast_api::ballast::v1::{PrefixUsage, Timings, UsageResponse, Writer, WritersResponse};
+use ballast_api::ballast::v1::{
+    Mismatches, PrefixUsage, Timings, UsageResponse, Writer, WritersResponse,
+};
 use ballast_api::etcdserverpb::{ResponseHeader, StatusResponse};
-use ballast_api::supervision::status::TIMINGS;
+use ballast_api::supervision::status::{MISMATCHES, TIMINGS};
 use prost::Message as _;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -18,6 +20,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic_prost::ProstCodec;
 
 use super::{assert_has, run, run_with};
+use crate::mismatch::lower;
 use crate::slow::slowness;
 use crate::support::backup;
 use crate::support::world::{BACKUPS, CLAIMS, PODS, World};
@@ -30,6 +33,8 @@ echo "Forwarding from 127.0.0.1:$port -> 2379"
 
 /// A member at this revision reports a slow name look-up.
 const SLOW_REVISION: i64 = 77;
+/// A member at this revision reports that `sample-0` lacks writes.
+const LOWER_REVISION: i64 = 78;
 
 /// A store of three members in plain text, of which none is reachable yet.
 struct Store {
@@ -91,6 +96,16 @@ async fn answer(header: ResponseHeader, request: Request) -> axum::response::Res
                 };
                 let mut metadata = MetadataMap::new();
                 metadata.insert_bin(TIMINGS, MetadataValue::from_bytes(&timings.encode_to_vec()));
+                response.headers_mut().extend(metadata.into_headers());
+            }
+            if header.is_some_and(|header| header.revision == LOWER_REVISION) {
+                let reported = Mismatches {
+                    mismatches: vec![lower(0, 2)],
+                    stopped: true,
+                };
+                let value = MetadataValue::from_bytes(&reported.encode_to_vec());
+                let mut metadata = MetadataMap::new();
+                metadata.insert_bin(MISMATCHES, value);
                 response.headers_mut().extend(metadata.into_headers());
             }
             response
@@ -216,6 +231,25 @@ async fn status_names_what_is_slow_from_the_members_or_else_from_the_condition()
         "SlowNameLookup: sample-0 is slow to look up the name of sample-2: a look-up takes \
          1200 ms; check the name server\n",
     );
+}
+
+#[tokio::test]
+async fn status_names_both_sides_of_a_mismatch_once_with_or_without_the_operator() {
+    const FINDING: &str = "sample-0 lacks writes that sample-2 has: at log index 9, sample-0 had \
+                           revision 3 with 2 keys and sample-2 had revision 700 with 500 keys";
+    let store = Store::new().await;
+    store.serve("sample-0", 0xabc, LOWER_REVISION).await;
+    let status = store.run("status sample").await.unwrap();
+    assert_has(&status, &format!("DataMismatch: {FINDING}\n"));
+
+    store.world.store.state().mismatches = vec![lower(0, 2)];
+    store.world.settle().await;
+    let status = store.run("status sample").await.unwrap();
+    assert_has(
+        &status,
+        &format!("DataMismatch: {FINDING}; sample-2 may hold"),
+    );
+    assert_eq!(status.matches(FINDING).count(), 1, "{status}");
 }
 
 #[tokio::test]

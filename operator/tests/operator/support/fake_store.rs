@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard};
 
 use async_trait::async_trait;
-use ballast_api::ballast::v1::Slowness;
+use ballast_api::ballast::v1::{Mismatch, Slowness};
 use ballast_api::{ClusterId, MemberId};
 use ballast_archive::report;
 use ballast_operator::clock;
@@ -18,6 +18,8 @@ use ballast_operator::store::{
     StoreClient, StoreError, Target, Usage,
 };
 use ballast_operator::tls::{self, Credentials};
+
+use crate::mismatch::with_mismatches;
 
 /// What all members report.
 #[derive(Clone, Debug)]
@@ -54,6 +56,8 @@ impl StoreReport {
             trust: None,
             index_memory: None,
             slow: Vec::new(),
+            mismatches: Vec::new(),
+            stopped: false,
         }
     }
 
@@ -94,6 +98,10 @@ pub(crate) struct State {
     pub(crate) index_memory: Option<(i64, i64)>,
     /// What each member finds slow.
     pub(crate) slow: BTreeMap<MemberId, Vec<Slowness>>,
+    /// Both ends report each of these.
+    pub(crate) mismatches: Vec<Mismatch>,
+    /// Members with wrong data go on serving.
+    pub(crate) only_warns: bool,
 }
 
 #[derive(Default)]
@@ -194,8 +202,9 @@ impl StoreClient for FakeStore {
             .iter()
             .find(|m| m.peer_url.contains(&target.host))
             .ok_or_else(refused)?;
-        let report = report.of_member(member.id, state.leader);
+        let report = with_mismatches(report.of_member(member.id, state.leader), &state.mismatches);
         Ok(MemberReport {
+            stopped: report.stopped && !state.only_warns,
             learner: member.learner,
             index_memory: state.index_memory,
             slow: state.slow.get(&member.id).cloned().unwrap_or_default(),

@@ -5,6 +5,7 @@
 mod dead_ends;
 mod maintenance;
 mod members;
+mod mismatch;
 mod moves;
 mod takeover;
 mod updates;

@@ -10,6 +10,7 @@ use ballast_operator::store::{Alarm, AlarmType, Change, Member, Scheme};
 use rand::prelude::*;
 
 use super::kubelet::{Claim, Defect, Disk, Node, Pod};
+use super::mismatch::Sides;
 use super::{MIB, World};
 
 pub(crate) const LOG_END: u64 = 200_000;
@@ -31,6 +32,7 @@ pub(crate) struct Raft {
     /// None without a quorum.
     pub leader: Option<MemberId>,
     pub alarms: Vec<Alarm>,
+    pub sides: Sides,
     pub revision: i64,
     /// Bytes of live data.
     pub live: i64,

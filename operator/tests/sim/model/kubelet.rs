@@ -313,10 +313,12 @@ impl World {
     pub(super) fn probe_pods(&mut self) {
         let now = self.clock.now;
         for pod in self.pods.values_mut() {
-            if pod
-                .process
-                .is_some_and(|p| p.is_working() && p.disk.applied == LOG_END)
-            {
+            let serves = |process: Process| {
+                process.is_working()
+                    && process.disk.applied == LOG_END
+                    && !self.raft.sides.is_stopped(process.id)
+            };
+            if pod.process.is_some_and(serves) {
                 pod.unready_at = None;
                 pod.set_state(PodState::Ready, now);
             } else if pod.is_ready()

@@ -4,6 +4,7 @@ pub(crate) mod archiver;
 pub(crate) mod group;
 pub(crate) mod kubelet;
 pub(crate) mod mirror;
+pub(crate) mod mismatch;
 pub(crate) mod restore;
 pub(crate) mod secrets;
 pub(crate) mod takeover;
@@ -206,6 +207,7 @@ impl World {
         self.run_pods();
         self.run_volumes();
         self.run_group(secs);
+        self.compare_members();
         self.run_takeover(secs);
         self.probe_pods();
         self.run_backups();

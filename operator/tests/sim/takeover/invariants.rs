@@ -134,6 +134,10 @@ impl World {
             self.is_listed(claim)
                 && claim.facts.presence.is_usable()
                 && claim.disk.applied == LOG_END
+                && !claim
+                    .disk
+                    .id
+                    .is_some_and(|id| self.raft.sides.is_stopped(id))
                 && claim.disk.defect != Some(Defect::Damaged)
                 && !self.is_declared(restore, claim)
         });

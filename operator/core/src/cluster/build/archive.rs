@@ -20,7 +20,7 @@ use super::pod::{
 use super::scratch::size_for_archive;
 use super::{BACKUP_COMPONENT, COMPONENT_LABEL, hash, owned, set_hash};
 use crate::agent::{ArchiveNote, TERMINATION_LOG};
-use crate::cluster::desired::names::{Holder, METRICS_PORT, Ordinal};
+use crate::cluster::desired::names::{Holder, METRICS_PORT, Ordinal, member_port};
 use crate::cluster::desired::pod_settings::PodSettings;
 use crate::cluster::desired::{Desired, DesiredArchive};
 use crate::cluster::view::View;
@@ -161,7 +161,7 @@ fn archiver_flags(view: &View, archive: &DesiredArchive) -> Vec<String> {
         format!("--keep-daily={}", archive.keep_daily),
         format!("--keep-weekly={}", archive.keep_weekly),
         format!("--listen=0.0.0.0:{METRICS_PORT}"),
-        format!("--endpoints={}", view.endpoints().join(",")),
+        format!("--endpoints={}", sources(view).join(",")),
     ];
     let replaced = &view.last_status.replaced_cluster_ids;
     if !replaced.is_empty() {
@@ -320,4 +320,20 @@ fn grant_archive(pod: &mut Pod, bucket: &BucketTarget, to: &Destination<'_>) {
     mount_bucket(pod, bucket);
     let identity = to.identity.map(|secret| mount_identity(pod, secret));
     add_flags(pod, identity);
+}
+
+/// The store's endpoints, but for those of members with wrong data: under
+/// `--data-mismatch-action=warn` such a member would go on feeding the archive.
+fn sources(view: &View) -> Vec<String> {
+    let wrong = view.slots.values().filter(|slot| view.is_wrong(slot));
+    let ports: Vec<_> = wrong
+        .map(|slot| format!(":{}", member_port(slot.ordinal)))
+        .collect();
+
+    let mut right = view.endpoints();
+    right.retain(|endpoint| !ports.iter().any(|port| endpoint.ends_with(port)));
+    if right.is_empty() {
+        return view.endpoints();
+    }
+    right
 }

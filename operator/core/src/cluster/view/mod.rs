@@ -8,6 +8,7 @@
 
 mod chores;
 mod facts;
+mod mismatch;
 mod slot;
 mod takeover;
 mod transport;

@@ -106,11 +106,18 @@ impl Slot {
             || self.report().is_some_and(|report| report.disk_full)
     }
 
+    /// Whether the member refuses clients because its data is wrong. It still votes, so it may
+    /// be healthy.
+    pub fn refuses_clients(&self) -> bool {
+        self.report().is_some_and(|report| report.stopped)
+    }
+
     /// Whether this is a healthy voter to which the client Service routes.
     pub fn is_serving(&self) -> bool {
         self.healthy
             && self.is_voter()
             && self.pod_is_ready()
+            && !self.refuses_clients()
             && self.pod.as_ref().is_some_and(|pod| pod.marks.serving)
     }
 

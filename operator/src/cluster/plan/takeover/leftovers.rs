@@ -79,6 +79,9 @@ pub(super) fn expired(view: &View) -> Option<Step> {
     let is_due = |retention: Retention| view.now >= retention.until && is_saved(view, retention);
     let mut old = view.old_volumes().filter(|v| v.presence.is_usable());
     let volume = old.find(|volume| volume.replaced.is_some_and(is_due))?;
+    if view.revisions_differ() {
+        return None;
+    }
     // A mistyped schedule looks like a store that takes no backups.
     (view.takeover.restores.is_empty() && is_rolled_out(view) && view.desired.findings.is_empty())
         .then(|| Step::DeleteVolume(volume.name.clone()))

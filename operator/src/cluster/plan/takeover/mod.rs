@@ -17,6 +17,8 @@ mod leftovers;
 mod report;
 mod survey;
 
+use std::cmp::Reverse;
+
 use ballast_api::ClusterId;
 use kube::ResourceExt;
 
@@ -164,7 +166,7 @@ fn objection(restore: &Restore<'_>, active: Option<&Restore<'_>>) -> Option<Stri
             "the restored store starts with {name}: remove it from spec.fenced first"
         ));
     }
-    (restore.is_recovery() && view.group.is_some())
+    (restore.is_recovery() && view.group.is_some() && !view.lacks_higher_side())
         .then(|| format!("{store} has a quorum, so there is nothing to recover"))
 }
 
@@ -172,14 +174,15 @@ fn objection(restore: &Restore<'_>, active: Option<&Restore<'_>>) -> Option<Stri
 fn prepare(restore: &Restore<'_>) -> Result<Step, Halt> {
     let (view, mut status) = (restore.view, restore.status.clone());
     let ready = view.slots.values().find(|slot| slot.pod_is_ready());
-    if let Some(slot) = ready.filter(|_| restore.is_recovery()) {
+    if let Some(slot) = ready.filter(|_| restore.is_recovery() && !view.lacks_higher_side()) {
         let name = view.name(slot);
         return Err(Halt::wait(format!(
             "{name} is still ready, so the store may have a quorum"
         )));
     }
-    // A store that is down loses nothing if it is closed first.
-    if view.group.is_some() || ready.is_some() {
+    // A store that is down loses nothing if it is closed first, and a recovery reads the volumes
+    // only once their members have stopped.
+    if !restore.is_recovery() && (view.group.is_some() || ready.is_some()) {
         let (volume, filled) = fill::filled(restore)?;
         let is_overtaken = !stays_below(view.known_revision(), STOPPING_SECS, filled);
         if is_overtaken || volume.marks.transport != Some(view.transport) {
@@ -206,7 +209,13 @@ fn prepare(restore: &Restore<'_>) -> Result<Step, Halt> {
 /// The voters' claims. The leader's has every acknowledged write, and one that is down may lag.
 fn newest_first(view: &View) -> Vec<String> {
     let mut slots: Vec<&Slot> = view.slots.values().collect();
-    slots.sort_by_key(|slot| (!view.is_leader(slot), !slot.healthy));
+    slots.sort_by_key(|slot| {
+        (
+            Reverse(view.data_rank(slot)),
+            !view.is_leader(slot),
+            !slot.healthy,
+        )
+    });
     let claims = slots.into_iter().filter_map(Slot::usable_volume);
     let of_voters = claims.filter(|it| it.marks.member_id.is_some() && !it.marks.learner);
     of_voters.map(|volume| volume.name.clone()).collect()

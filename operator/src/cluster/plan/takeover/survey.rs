@@ -1,11 +1,12 @@
 //! Finds the stopped member with the newest log, as an election would: by term, then by index.
 //!
 //! The members are read offline, because one that restarts without a leader answers no call. A
-//! database's revision would mislead, since the log may be ahead of it.
+//! database's revision would mislead, since the log may be ahead of it. After a mismatch the
+//! member's side counts first, because a newer log says nothing of the data below it.
 
 use super::{Halt, Restore, TakeoverStep, fill};
 use crate::cluster::plan::Step;
-use crate::cluster::view::{JobState, Presence, Slot, Survey};
+use crate::cluster::view::{JobState, Presence, Slot, Survey, View};
 use crate::cluster::wait::Reason;
 use crate::crd::{RestorePhase, SurveyStatus};
 
@@ -81,13 +82,28 @@ pub(super) fn compare(restore: &Restore<'_>, closed_secs: i64) -> Result<Step, H
         let why = "comparing the members' logs".to_owned();
         return Err(Halt::Wait(Reason::StoreClosed, why, Vec::new()));
     }
-    found.best_volume = usable.into_iter().max().map(|(_, claim)| claim.clone());
+    found.best_volume = best(view, usable);
     let message = match &found.best_volume {
+        Some(claim) if view.slots.values().any(|slot| view.is_wrong(slot)) => {
+            format!("volume {claim} has the best data of members that differ")
+        }
         Some(claim) => format!("volume {claim} has the newest log"),
         None => "no member's volume can be used".to_owned(),
     };
     status.survey = Some(found);
     Ok(restore.record(status, RestorePhase::Stopping, message))
+}
+
+/// The claim with the newest log, among those of the best side of a mismatch.
+fn best<Log: Ord>(view: &View, usable: Vec<(Log, &String)>) -> Option<String> {
+    let rank = |claim: &String| {
+        let is_own = |slot: &&Slot| slot.volume.iter().any(|volume| volume.name == *claim);
+        let slot = view.slots.values().find(is_own)?;
+        Some(view.data_rank(slot))
+    };
+
+    let ranked = (usable.into_iter()).map(|(log, claim)| (rank(claim), log, claim));
+    ranked.max().map(|(.., claim)| claim.clone())
 }
 
 /// The state of the pod that reads the slot's volume. Halts to create it.

@@ -1,0 +1,118 @@
+//! Explains how the members' data differs, and what the user can do. It plans no action.
+//!
+//! ```text
+//! revisions differ   (repair.rs: remove only on request) -> (grow.rs: fill from the higher side)
+//! content differs    (repair.rs: replace the member that a majority contradicts)
+//! ```
+//!
+//! The lower side may be a majority, so where revisions differ no count of votes says which data to
+//! keep. Each procedure that could lose the higher side asks `View::revisions_differ` itself.
+
+use std::collections::BTreeSet;
+
+use ballast_api::ballast::v1::Mismatch;
+
+use super::{ReasonExt, Step};
+use crate::cluster::view::{Slot, View};
+use crate::cluster::wait::Reason;
+use crate::crd::Standing;
+use crate::store::mismatch::{describe, sides};
+
+pub(super) fn report(view: &View) -> Option<Step> {
+    let mismatches = view.mismatches();
+    if mismatches.is_empty() {
+        return None;
+    }
+
+    let advice = if view.revisions_differ() {
+        revision_advice(view)
+    } else {
+        content_advice(view)
+    };
+    let findings = findings(&mismatches);
+    Some(Reason::DataMismatch.wait(format!("{findings}; {advice}")))
+}
+
+/// Describes each wrong member once, so that the advice still fits into the note of an event.
+fn findings(mismatches: &[&Mismatch]) -> String {
+    let mut described = BTreeSet::new();
+    let texts = mismatches.iter().filter_map(|mismatch| {
+        let (wrong, _) = sides(mismatch);
+        let is_new = described.insert((wrong.member_id, mismatch.kind, mismatch.undecided));
+        is_new.then(|| describe(mismatch))
+    });
+    texts.collect::<Vec<_>>().join("; ")
+}
+
+fn members_with(view: &View, standing: Standing) -> Vec<&Slot> {
+    let slots = view.slots.values();
+    slots
+        .filter(|slot| view.standing(slot) == Some(standing))
+        .collect()
+}
+
+/// The remedy that keeps the data is first.
+fn revision_advice(view: &View) -> String {
+    const HELD: &str = "until then the operator repairs, removes and updates no member by itself";
+    let store = &view.desired.name;
+    let higher = members_with(view, Standing::Higher);
+    let Some(best) = higher.iter().min_by_key(|slot| !slot.is_serving()) else {
+        return format!("{}, and restore the best; {HELD}", save_each(view));
+    };
+
+    let name = view.name(best);
+    let remedy = if best.is_serving() {
+        let save = match view.desired.backup {
+            Some(_) => format!("kubectl ballast backup {store}"),
+            None => format!("kubectl ballast shell {store} {name} -- etcdctl snapshot save FILE"),
+        };
+        let replace = replace_commands(view, Standing::Lower);
+        format!("save it with `{save}`, then run {replace}")
+    } else {
+        format!(
+            "delete no claim, and see `kubectl describe pod {name}`; if {name} does not become \
+             ready, go on from its volume with `kubectl ballast recover {store}`"
+        )
+    };
+
+    match higher.len() {
+        1 => format!(
+            "{name} may hold the only copy of the data: {remedy}; replacing {name} instead loses \
+             those writes; {HELD}"
+        ),
+        _ => format!("keep the data of {name}: {remedy}; {HELD}"),
+    }
+}
+
+fn content_advice(view: &View) -> String {
+    if members_with(view, Standing::Outvoted).is_empty() {
+        return format!(
+            "{}, and bring back any member that is down, so that a majority can decide",
+            save_each(view)
+        );
+    }
+
+    let replace = replace_commands(view, Standing::Outvoted);
+    if view.desired.repair.automatic {
+        format!("the operator replaces what differs from the majority, as {replace} would")
+    } else {
+        format!("run {replace}")
+    }
+}
+
+fn save_each(view: &View) -> String {
+    let store = &view.desired.name;
+    format!(
+        "save each side with `kubectl ballast shell {store} MEMBER -- etcdctl snapshot save FILE`"
+    )
+}
+
+fn replace_commands(view: &View, standing: Standing) -> String {
+    let store = &view.desired.name;
+    let command = |slot| format!("`kubectl ballast replace {store} {}`", view.name(slot));
+    let commands: Vec<_> = members_with(view, standing)
+        .into_iter()
+        .map(command)
+        .collect();
+    commands.join(" and then ")
+}
