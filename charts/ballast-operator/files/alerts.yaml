@@ -127,6 +127,25 @@
     summary: >-
       Clients of store {{ $labels.namespace }}/{{ $labels.name }} must restart to load a new
       certificate authority.
+- alert: BallastStoreDataMismatch
+  # Both members report a mismatch, and one alert is enough.
+  expr: |-
+    max by (
+      namespace, job, kind, decided,
+      wrong, wrong_revision, wrong_keys, other, other_revision, other_keys
+    ) (ballast_data_mismatch{job=~"ballast-etcd/.*"}) == 1
+  for: 1m
+  labels: {severity: critical}
+  annotations:
+    summary: >-
+      Members of {{ $labels.job }} hold different data:
+      {{ $labels.wrong }} had revision {{ $labels.wrong_revision }}
+      with {{ $labels.wrong_keys }} keys, and
+      {{ $labels.other }} had revision {{ $labels.other_revision }}
+      with {{ $labels.other_keys }} keys.
+      {{ if eq $labels.kind "revision" }}Keep the volume of {{ $labels.other }}, which may hold the
+      only copy.{{ else if eq $labels.decided "true" }}A majority contradicts
+      {{ $labels.wrong }}.{{ else }}Neither has a majority.{{ end }}
 - alert: BallastMemberDataNearlyFull
   expr: |-
     ballast_data_bytes{job=~"ballast-etcd/.*"}

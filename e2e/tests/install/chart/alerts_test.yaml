@@ -228,6 +228,56 @@ tests:
     exp_samples:
     - {labels: '{alertname="BallastMemberLowMemory", instance="ill"}', value: 1}
     - {labels: '{alertname="BallastPrefixQuotaNearlyFull"}', value: 1}
+- name: members whose data differs
+  interval: 1m
+  input_series:
+  - series: up{job="ballast-operator"}
+    values: 1x30
+  - series: ballast_data_mismatch{job="ballast-etcd/a/b", instance="m0", kind="revision", decided="true", wrong="m0", wrong_revision="3", wrong_keys="2", other="m2", other_revision="700", other_keys="500"}
+    values: 1x30
+  - series: ballast_data_mismatch{job="ballast-etcd/a/b", instance="m2", kind="revision", decided="true", wrong="m0", wrong_revision="3", wrong_keys="2", other="m2", other_revision="700", other_keys="500"}
+    values: 1x30
+  - series: ballast_data_mismatch{job="ballast-etcd/a/c", instance="m0", kind="content", decided="true", wrong="m0", wrong_revision="700", wrong_keys="499", other="m2", other_revision="700", other_keys="500"}
+    values: 1x30
+  - series: ballast_data_mismatch{job="ballast-etcd/a/d", instance="m0", kind="content", decided="false", wrong="m0", wrong_revision="700", wrong_keys="499", other="m2", other_revision="700", other_keys="500"}
+    values: 1x30
+  - series: ballast_data_mismatch{job="ballast-etcd/a/repaired", instance="m0", kind="content", decided="true", wrong="m0", wrong_revision="700", wrong_keys="499", other="m2", other_revision="700", other_keys="500"}
+    values: 1x10 stale
+  - series: ballast_data_mismatch{job="etcd", instance="m0", kind="revision", decided="true", wrong="m0", wrong_revision="3", wrong_keys="2", other="m2", other_revision="700", other_keys="500"}
+    values: 1x30
+  promql_expr_test:
+  - expr: count by (alertname) (ALERTS{alertstate="firing"})
+    eval_time: 30m
+    exp_samples:
+    - {labels: '{alertname="BallastStoreDataMismatch"}', value: 3}
+  alert_rule_test:
+  - alertname: BallastStoreDataMismatch
+    eval_time: 30m
+    exp_alerts:
+    - exp_labels: {
+        severity: critical, job: ballast-etcd/a/b, kind: revision, decided: "true",
+        wrong: m0, wrong_revision: "3", wrong_keys: "2",
+        other: m2, other_revision: "700", other_keys: "500"}
+      exp_annotations:
+        summary: >-
+          Members of ballast-etcd/a/b hold different data: m0 had revision 3 with 2 keys, and
+          m2 had revision 700 with 500 keys. Keep the volume of m2, which may hold the only copy.
+    - exp_labels: {
+        severity: critical, job: ballast-etcd/a/c, kind: content, decided: "true",
+        wrong: m0, wrong_revision: "700", wrong_keys: "499",
+        other: m2, other_revision: "700", other_keys: "500"}
+      exp_annotations:
+        summary: >-
+          Members of ballast-etcd/a/c hold different data: m0 had revision 700 with 499 keys, and
+          m2 had revision 700 with 500 keys. A majority contradicts m0.
+    - exp_labels: {
+        severity: critical, job: ballast-etcd/a/d, kind: content, decided: "false",
+        wrong: m0, wrong_revision: "700", wrong_keys: "499",
+        other: m2, other_revision: "700", other_keys: "500"}
+      exp_annotations:
+        summary: >-
+          Members of ballast-etcd/a/d hold different data: m0 had revision 700 with 499 keys, and
+          m2 had revision 700 with 500 keys. Neither has a majority.
 - name: slow members
   interval: 1m
   input_series:

@@ -22,6 +22,8 @@ use super::harness::{items, render, text};
 const JOB: &str = "ballast-etcd/default/sample";
 const OPERATOR_PREFIX: &str = "ballast_operator_";
 const ARCHIVER_PREFIX: &str = "ballast_archive_";
+/// Members that agree export no such series.
+const MISMATCH_METRIC: &str = "ballast_data_mismatch";
 /// The files that define the metrics of the operator and of the archiver.
 const DEFINITIONS: [&str; 2] = [
     "operator/src/controller/metrics.rs",
@@ -151,6 +153,7 @@ async fn alerts_and_dashboards_select_only_series_that_are_exported() -> Result<
     let expressions = all_expressions()?;
     let (of_others, of_members): (BTreeSet<_>, BTreeSet<_>) = (expressions.iter())
         .flat_map(|expression| selectors(expression))
+        .filter(|selector| !selector.starts_with(MISMATCH_METRIC))
         .partition(|selector| {
             selector.starts_with(OPERATOR_PREFIX) || selector.starts_with(ARCHIVER_PREFIX)
         });
