@@ -106,6 +106,9 @@ impl Catalogue {
         time: Timestamp,
     ) -> Result<&'a Timeline, Error> {
         let mut all: Vec<_> = found.iter().map(|it| Around::new(it, time)).collect();
+        for around in &mut all {
+            around.is_marked &= !self.has_jumped_past(around.timeline, time);
+        }
         if all.iter().any(|it| it.is_marked) {
             all.retain(|it| it.is_marked);
         }
@@ -123,6 +126,18 @@ impl Catalogue {
             "a clock was wrong, so that time is uncertain; --at=revision:N is exact",
             &doubted,
         ))
+    }
+
+    /// Whether a timeline that had a successor by `time` reaches that time only by a long step. Its
+    /// clock was ahead for that step, however shortly before `time` it was still right.
+    fn has_jumped_past(&self, timeline: &Timeline, time: Timestamp) -> bool {
+        let times = timeline.moments().map(|moment| moment.time);
+        let next = times.filter(|next| *next > time).min();
+        let is_long_step = next.is_some_and(|next| clock::between(time, next) > SILENCE_MAX);
+
+        let history = self.history(&timeline.about.lineage).into_iter();
+        let later = history.skip_while(|other| other.name() != timeline.name());
+        is_long_step && later.skip(1).any(|next| next.name().time <= time)
     }
 
     /// Whether an earlier timeline of the same history ends after `time`, or a later one begins
@@ -177,6 +192,15 @@ mod tests {
         let archive = catalogue([ahead, timeline(200, 300, &[200])]);
         assert_eq!((at(&archive, 50), at(&archive, 250)), (Ok(0), Ok(200)));
         assert!(at(&archive, 400).unwrap_err().contains("a clock was wrong"));
+    }
+
+    #[test]
+    fn a_clock_that_was_ahead_for_seconds_answers_for_no_time_just_after_that() {
+        let mut ahead = timeline(0, 100, &[1]);
+        ahead.segments.last_mut().unwrap().time = name(9000).time;
+        let archive = catalogue([ahead, timeline(100, 120, &[100])]);
+        assert_eq!((at(&archive, 97), at(&archive, 103)), (Ok(0), Ok(100)));
+        assert!(at(&archive, 125).unwrap_err().contains("a clock was wrong"));
     }
 
     #[test]
