@@ -279,6 +279,7 @@ impl Applier {
                 Answer::Txn(txn::apply(&view, txn, &self.lessor, request, reads)?)
             }
             Command::DeleteRange(delete) => {
+                reads.keep_store(&self.store);
                 Answer::DeleteRange(kv::delete_range(txn, &self.lessor, delete, reads)?)
             }
             Command::Compaction(request) => {

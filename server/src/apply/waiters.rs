@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use ballast_api::etcdserverpb as pb;
 use ballast_storage::ReadError;
+use ballast_storage::mvcc::{Cursor, Store, View};
 use parking_lot::Mutex;
 
 /// The memory for one response.
@@ -26,6 +27,16 @@ pub enum Wanted {
     /// At most one value, which is no larger than the request that wrote it.
     OneValue,
     Within(Arc<dyn Room>),
+    /// The store as it was before a delete, from which the caller reads the values itself.
+    StoreBefore(Arc<Mutex<Option<StoreBefore>>>),
+}
+
+/// A view that stays readable although the very next entry may compact its revision.
+#[derive(Debug)]
+pub struct StoreBefore {
+    pub view: Arc<View>,
+    /// Delays the deletion of the view's records. The newest revision always has a cursor.
+    _cursor: Option<Cursor>,
 }
 
 /// The callers on this member whose response reads from the store, by request ID.
@@ -75,14 +86,31 @@ impl<'a> Reads<'a> {
         }
     }
 
+    /// Hands the store as it is now to a caller that waits for it.
+    pub(super) fn keep_store(&mut self, store: &Store) {
+        self.look_up();
+        if let Some(Wanted::StoreBefore(kept)) = &self.wanted {
+            let view = store.view();
+            let cursor = store.cursor(view.revision() + 1).ok();
+            *kept.lock() = Some(StoreBefore {
+                view,
+                _cursor: cursor,
+            });
+        }
+    }
+
+    fn look_up(&mut self) {
+        if let Some(waiters) = self.waiters.take() {
+            self.wanted = waiters.0.lock().get(&self.id).cloned();
+        }
+    }
+
     /// Whether to make a read of `bytes`.
     pub(super) fn admit(
         &mut self,
         bytes: impl FnOnce() -> Result<u64, ReadError>,
     ) -> Result<bool, ReadError> {
-        if let Some(waiters) = self.waiters.take() {
-            self.wanted = waiters.0.lock().get(&self.id).cloned();
-        }
+        self.look_up();
         if let Some(Wanted::Within(room)) = &self.wanted
             && !room.extend(bytes()?)
         {

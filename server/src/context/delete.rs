@@ -1,7 +1,10 @@
 //! Serves DeleteRange. Many previous values are not collected by apply, but read afterwards, in
 //! pieces, at the revision before the delete.
 //!
-//! Promises: the wait for memory comes before the delete, so a refusal has no effect.
+//! Promises: the wait for memory comes before the delete, so a refusal has no effect. A compaction
+//! waits for the pieces as it does for those of a range, however soon it follows the delete.
+
+use std::sync::Arc;
 
 use ballast_api::etcdserverpb as pb;
 use tonic::Status;
@@ -12,6 +15,7 @@ use super::pieces::{HELD_BYTES, Outline};
 use super::read::{Answer, Answered};
 use crate::apply::demand::Part;
 use crate::apply::selection::select;
+use crate::apply::waiters::Wanted;
 use crate::auth::{Access, Need, Principal};
 use crate::caller::Caller;
 use crate::metrics::RANGES;
@@ -43,7 +47,10 @@ impl Context {
     ) -> Answered<pb::DeleteRangeResponse> {
         let share = self.budget.take(HELD_BYTES, &caller.account).await?;
         request.prev_kv = false;
-        let response = self.propose_as(caller, user, request.clone()).await?;
+        let kept = Arc::default();
+        let wanted = Some(Wanted::StoreBefore(Arc::clone(&kept)));
+        let deleting = self.propose_wanting(caller, user, request.clone(), wanted);
+        let (response, _) = deleting.await?;
         RANGES.inc();
         if response.deleted == 0 {
             return Ok(Answer::Whole(response, None));
@@ -58,14 +65,15 @@ impl Context {
         let pieces = async {
             let need = Need::Range(Access::Read, &request.key, &request.range_end);
             self.authorize(caller, need).await?;
-            let before = pb::RangeRequest {
+
+            let before = kept.lock().take();
+            let before = before.expect("apply keeps the store before it answers a delete");
+            let deleted = pb::RangeRequest {
                 key: request.key,
                 range_end: request.range_end,
-                revision: revision - 1,
                 ..Default::default()
             };
-            let _permit = self.large_ranges.acquire().await?;
-            let selected = tokio::task::block_in_place(|| select(&self.store.view(), &before, 0));
+            let selected = tokio::task::block_in_place(|| select(&before.view, &deleted, 0));
             let (_, selection) = selected.map_err(super::status::from_read)?;
             let outline = Outline::of_delete(&response, selection);
             self.read_in_pieces(outline, share, &caller.account, lost("they were cut off"))

@@ -159,11 +159,23 @@ impl Context {
     }
 
     /// Like [`Self::propose_as`], for a request whose response can be large.
-    pub async fn propose_within_budget<P: Proposal>(
+    pub fn propose_within_budget<P: Proposal>(
         &self,
         caller: &Caller,
         user: Principal,
         request: P,
+    ) -> impl Future<Output = Result<(P::Response, Option<Share>), Status>> {
+        self.propose_wanting(caller, user, request, None)
+    }
+
+    /// Like [`Self::propose_within_budget`]. `instead` replaces what the request itself would have
+    /// apply read.
+    pub(super) async fn propose_wanting<P: Proposal>(
+        &self,
+        caller: &Caller,
+        user: Principal,
+        request: P,
+        instead: Option<Wanted>,
     ) -> Result<(P::Response, Option<Share>), Status> {
         let mut command = self.command(user, request.into_command())?;
         let mut first_refused = None;
@@ -191,6 +203,7 @@ impl Context {
             }
             let bytes = command.encoded_len();
             let window = self.wait_to_propose(bytes, &caller.account).await?;
+            let wanted = instead.clone().or(wanted);
             let _waiter = wanted.map(|wanted| self.waiters.add(&command, wanted));
             self.insight.proposed(caller, name, &command);
             let applied = self.replicate(&command, (admission, window)).await?;

@@ -3,6 +3,7 @@
 use ballast_api::etcdserverpb as pb;
 use ballast_api::mvccpb::KeyValue;
 use base64::prelude::*;
+use pb::kv_client::KvClient;
 use pb::request_op::Request;
 use pb::response_op::Response;
 use serde_json::{Value, json};
@@ -221,6 +222,38 @@ async fn a_delete_beyond_the_budget_gives_all_previous_values_to_its_caller_and_
             previous.extend(events.map(|event| event.prev_kv.unwrap()));
         }
         assert!(previous == all);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_delete_returns_its_values_although_a_compaction_follows_at_once() {
+    let server = Server::start_with(&[]);
+    let mut kv = server.kv().await.max_decoding_message_size(usize::MAX);
+    for round in 0..20 {
+        let mut revision = 0;
+        for n in 0..5 {
+            let written = kv.put(put(format!("p/{n}"), vec![round; VALUE_BYTES]));
+            revision = written.await.unwrap().into_inner().header.unwrap().revision + 1;
+        }
+
+        // Each compaction fails until the delete has made its revision.
+        let compact = |mut kv: KvClient<_>| async move {
+            let physical = false;
+            let request = pb::CompactionRequest { revision, physical };
+            while let Err(status) = kv.compact(request).await
+                && status.message().contains("future revision")
+            {}
+        };
+        let compactions = futures::future::join_all(vec![kv.clone(); 16].into_iter().map(compact));
+        let request = pb::DeleteRangeRequest {
+            prev_kv: true,
+            ..delete_prefix("p/")
+        };
+        let (deleted, _) = tokio::join!(kv.delete_range(request), compactions);
+
+        let values = deleted.unwrap().into_inner().prev_kvs.into_iter();
+        let whole = values.filter(|previous| previous.value == vec![round; VALUE_BYTES]);
+        assert_eq!(whole.count(), 5);
     }
 }
 
