@@ -18,7 +18,7 @@ pub enum MvccError {
 /// The disk or its data cannot be trusted. The node stops; this never becomes a gRPC response.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
-    #[error("{op} {path}: {source}")]
+    #[error("{op} {path}: {source}{}", remedy(op, source))]
     Io {
         op: &'static str,
         path: PathBuf,
@@ -57,6 +57,19 @@ pub enum StorageError {
     /// The data is intact but must not be used; `why` says what to do.
     #[error("refusing {path}: {why}")]
     Refused { path: PathBuf, why: String },
+}
+
+/// What to add to the system's error if the volume itself is unfit: advice, or nothing.
+pub fn remedy(op: &str, error: &std::io::Error) -> &'static str {
+    match error.kind() {
+        ErrorKind::ReadOnlyFilesystem => {
+            "; if the kernel made the volume read-only after an error (see dmesg), copy the data elsewhere before you repair it; otherwise mount it for writing"
+        }
+        ErrorKind::InvalidInput | ErrorKind::Unsupported if op == "sync" => {
+            "; this file system cannot sync, so a power cut would lose data: move the directory to a local one, such as ext4 or XFS"
+        }
+        _ => "",
+    }
 }
 
 /// What is known about the cause of a [`StorageError`].

@@ -17,10 +17,15 @@
 //!
 //! etcd: server/storage/mvcc/hash.go; Hash in server/storage/backend/backend.go.
 
+use std::iter::Peekable;
+
 use parking_lot::Mutex;
 
+use crate::background::{self, Priority};
 use crate::error::{MvccError, ReadError, StorageError};
-use crate::mvcc::store::{Keyspace, Store};
+use crate::mvcc::fetch::StoredRecord;
+use crate::mvcc::sorted::Revisions;
+use crate::mvcc::store::{Keyspace, Shared, Store};
 use crate::revision::Revision;
 use crate::schema::{FIRST_FORMAT, Table, meta};
 use crate::sums::Sum;
@@ -29,6 +34,10 @@ use crate::sums::Sum;
 const TABLE_NAME: &[u8] = b"key";
 /// The number of compaction hashes kept, as in etcd.
 pub(super) const STORED_MAX: usize = 10;
+/// Record bytes hashed per step: a few milliseconds.
+const STEP_BYTES: usize = 1 << 20;
+/// After each step, a hash in the background pauses this many times as long as the step took.
+const PAUSE_PER_WORK: u32 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
@@ -198,44 +207,122 @@ impl Store {
         // Keep compactions from deleting records during the scan.
         let _hold = shared.holds.hold();
         let keyspace = shared.newest.load_full();
-        let compact_revision = keyspace.compact_revision;
-        if revision > 0 && revision < compact_revision {
-            return Err(MvccError::Compacted { compact_revision }.into());
-        }
-        if revision > keyspace.revision {
-            return Err(MvccError::FutureRevision {
-                current: keyspace.revision,
-            }
-            .into());
-        }
-        let at = if revision <= 0 {
-            keyspace.revision
-        } else {
-            revision
-        };
+        let mut scan = HashScan::new(shared, &keyspace, revision)?;
+        while scan.step()? {}
+        Ok(scan.finish())
+    }
 
-        let mut kept = shared
-            .sorter
-            .revisions(|kept| gather_kept(&keyspace, at, kept))
-            .peekable();
-        let mut hasher = Hasher::new(compact_revision, at);
-        for record in shared.records(Revision::default(), at) {
-            let record = record?;
-            if record.revision.main <= compact_revision {
-                while kept.next_if(|kept| *kept < record.revision).is_some() {}
-                if kept.next_if_eq(&record.revision).is_none() {
-                    continue;
-                }
-            }
-            let key = record.key();
-            hasher.write(record.revision, record.tombstone, &key, &record.value);
+    /// Like [`Self::hash_kv`], but always reads the records, on at most a quarter of a core. It
+    /// delays nothing: it returns None as soon as a compaction or a defragmentation runs, the store
+    /// closes, or `is_wanted` says no. Blocking.
+    pub fn hash_kv_in_background(
+        &self,
+        revision: i64,
+        is_wanted: &(dyn Fn() -> bool + Sync),
+    ) -> Result<Option<HashKv>, ReadError> {
+        let shared = &self.shared;
+        let keyspace = shared.newest.load_full();
+        let compact_revision = keyspace.compact_revision;
+        // Only a later compaction deletes records that the hash covers, so no hold is needed.
+        let may_go_on = || {
+            shared.newest.load().compact_revision == compact_revision
+                && !self.is_compacting()
+                && shared.defrag_progress.lock().is_none()
+                && is_wanted()
+        };
+        if !may_go_on() {
+            return Ok(None);
         }
-        Ok(HashKv {
-            hash: hasher.finish(),
-            compact_revision,
-            hash_revision: at,
-            current_revision: keyspace.revision,
+
+        let mut started = crate::clock::now();
+        let mut scan = HashScan::new(shared, &keyspace, revision)?;
+        // An old index keeps every node alive that is replaced meanwhile.
+        drop(keyspace);
+
+        background::run("hash", Priority::Lowest, || {
+            loop {
+                let has_more = scan.step()?;
+                if !may_go_on() {
+                    return Ok(None);
+                }
+                if !has_more {
+                    return Ok(Some(scan.finish()));
+                }
+                let pause = started.elapsed() * PAUSE_PER_WORK;
+                if !shared.compact_queue.pause(pause) {
+                    return Ok(None);
+                }
+                started = crate::clock::now();
+            }
         })
+    }
+}
+
+/// Computes HashKV from the records, step by step.
+struct HashScan<'a> {
+    records: Box<dyn Iterator<Item = Result<StoredRecord, StorageError>> + Send + 'a>,
+    /// The records at or before the compact revision that the hash covers.
+    kept: Peekable<Revisions>,
+    hasher: Hasher,
+    current_revision: i64,
+}
+
+impl<'a> HashScan<'a> {
+    /// A revision of 0 or less means the current one.
+    fn new(shared: &'a Shared, keyspace: &Keyspace, revision: i64) -> Result<Self, MvccError> {
+        let (compact_revision, current) = (keyspace.compact_revision, keyspace.revision);
+        if revision > 0 && revision < compact_revision {
+            return Err(MvccError::Compacted { compact_revision });
+        }
+        if revision > current {
+            return Err(MvccError::FutureRevision { current });
+        }
+
+        let at = if revision <= 0 { current } else { revision };
+        let kept = shared
+            .sorter
+            .revisions(|kept| gather_kept(keyspace, at, kept));
+        Ok(Self {
+            records: Box::new(shared.records(Revision::default(), at)),
+            kept: kept.peekable(),
+            hasher: Hasher::new(compact_revision, at),
+            current_revision: current,
+        })
+    }
+
+    /// Hashes the next records. Returns false if none is left.
+    fn step(&mut self) -> Result<bool, StorageError> {
+        let mut bytes = 0;
+        while bytes < STEP_BYTES {
+            let Some(record) = self.records.next().transpose()? else {
+                return Ok(false);
+            };
+            let key = record.key();
+            bytes += key.len() + record.value.len();
+            if self.covers(record.revision) {
+                let hasher = &mut self.hasher;
+                hasher.write(record.revision, record.tombstone, &key, &record.value);
+            }
+        }
+        Ok(true)
+    }
+
+    /// To be called with ascending revisions.
+    fn covers(&mut self, revision: Revision) -> bool {
+        if revision.main > self.hasher.compact_revision {
+            return true;
+        }
+        while self.kept.next_if(|kept| *kept < revision).is_some() {}
+        self.kept.next_if_eq(&revision).is_some()
+    }
+
+    fn finish(&self) -> HashKv {
+        HashKv {
+            hash: self.hasher.finish(),
+            compact_revision: self.hasher.compact_revision,
+            hash_revision: self.hasher.revision,
+            current_revision: self.current_revision,
+        }
     }
 }
 

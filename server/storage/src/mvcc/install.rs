@@ -145,6 +145,7 @@ impl Store {
         }
         let report = restore::complete_install(&file, &streamed, loader, more)?;
         let dir = &shared.options.dir;
+        check_revision(dir, report.revision, shared.newest.load().revision)?;
         let old = *shared.database.lock();
         let next = old.next(received.kind);
         current::remove_database(dir, next)?; // left over from an earlier attempt
@@ -248,6 +249,20 @@ impl Drop for IncomingSnapshot {
             }
         });
     }
+}
+
+/// Checks that the snapshot does not take the store back. Its sender is further in the log, so a
+/// lower revision means that the sender lacks writes which this store has.
+fn check_revision(dir: &Path, received: i64, own: i64) -> Result<(), StorageError> {
+    if received >= own {
+        return Ok(());
+    }
+    Err(StorageError::Refused {
+        path: dir.to_owned(),
+        why: format!(
+            "the leader's snapshot has revision {received}, and this member has revision {own}: the leader lacks writes, and this directory may hold their only copy; keep it, and see \"Data mismatch\" in docs/server/recovery.md"
+        ),
+    })
 }
 
 /// Checks that the file is at the position its sender claims. Entries in between would be lost for

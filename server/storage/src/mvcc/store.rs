@@ -179,6 +179,17 @@ impl Store {
         name.path(&self.shared.options.dir)
     }
 
+    /// The file that holds the records. It exists for as long as it is named here, unless somebody
+    /// else removes it.
+    pub fn open_file(&self) -> PathBuf {
+        let name = *self.shared.database.lock();
+        let path = name.path(&self.shared.options.dir);
+        match name.kind {
+            EngineKind::Redb => path,
+            EngineKind::Sled => path.join("db"),
+        }
+    }
+
     /// The last entry applied in memory.
     pub fn applied(&self) -> LogPosition {
         *self.shared.applied.lock()

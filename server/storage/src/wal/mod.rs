@@ -443,6 +443,17 @@ impl Wal {
         segment.map_or(0, |segment| segment.metadata.previous.index)
     }
 
+    /// The segments that hold the entries and the vote. Each exists for as long as it is listed
+    /// here, unless somebody else removes it.
+    pub fn open_files(&self) -> Vec<PathBuf> {
+        let state = self.shared.state.lock();
+        let begins_in_purged =
+            |segment: &Arc<Segment>| segment.metadata.previous.index <= state.purged.index;
+        let first = state.segments.iter().rposition(begins_in_purged);
+        let needed = state.segments.range(first.unwrap_or(0)..);
+        needed.map(|segment| segment.path.clone()).collect()
+    }
+
     /// The size of the log's files, including a preallocated segment. Blocking.
     pub fn disk_bytes(&self) -> std::io::Result<u64> {
         let files = std::fs::read_dir(&self.shared.options.dir)?;

@@ -303,6 +303,9 @@ impl Run {
         // hash of a compaction at revision 0.
         let hash = || self.store.hash_kv(-1).unwrap().hash;
         assert_eq!(hash(), hash());
+        if let Some(slow) = self.store.hash_kv_in_background(-1, &|| true).unwrap() {
+            assert_eq!(slow.hash, hash());
+        }
     }
 
     fn check_range(&mut self, revision: i64) {

@@ -484,6 +484,15 @@ fn hash_kv_is_etcds_before_during_and_after_compactions(kind: EngineKind) {
         }))
     ));
     assert_eq!(hash(&store, 6), (3_315_412_638, -1, 6));
+
+    // In the background the records are read, also where a compaction has stored its hash.
+    let read = |revision, is_wanted: &(dyn Fn() -> bool + Sync)| {
+        let found = store.hash_kv_in_background(revision, is_wanted).unwrap();
+        found.map(|found| (found.hash, found.compact_revision))
+    };
+    assert_eq!(read(16, &|| true), Some((2_180_145_497, 6)));
+    assert_eq!(read(6, &|| true).unwrap().1, 6);
+    assert_eq!(read(16, &|| false), None);
     assert_eq!(hash(&store, 7), (2_056_901_753, 6, 7));
     compact(&store, 14);
     assert_eq!(hash(&store, 0), (3_986_828_997, 14, 16));
