@@ -213,6 +213,11 @@ sim: packages ## simulate a cluster with SIM_SEEDS seeds, starting at a random o
 sim-slow: packages ## simulate slow disks, links and names for longer than `make test` does
 	cargo test --locked -p ballast-features -p ballast-server --test sim -- --ignored
 
+.PHONY: administrator
+administrator: packages build-mixed ## play 500 histories of an administrator's mistakes on real members
+	BALLAST_TEST_SERVER=$(CARGO_TARGET_DIR)/mixed/ballast \
+		cargo test --workspace --locked --test cluster administrator:: -- --ignored --nocapture
+
 BALLAST_HISTORIES ?= 10000
 .PHONY: histories
 histories: packages ## simulate the operator with BALLAST_HISTORIES random histories of each kind

@@ -15,6 +15,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use ballast_storage::error::remedy;
 use ballast_storage::wal::foreign;
 use ballast_storage::{StorageError, dirs};
 use rustix::fs::{FlockOperation, flock};
@@ -89,7 +90,7 @@ fn write_note(path: &Path) -> Result<(), DataDirError> {
 /// Why a directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DataDirError {
-    #[error("{op} {path}: {source}")]
+    #[error("{op} {path}: {source}{}", remedy(op, source))]
     Io {
         op: &'static str,
         path: PathBuf,
@@ -171,6 +172,35 @@ impl DataDir {
     /// The file that `context/data_limit.rs` keeps.
     pub(crate) fn quota_baseline(&self) -> PathBuf {
         self.db.with_file_name("quota-baseline")
+    }
+
+    /// The file that `context/mismatches.rs` keeps.
+    pub(crate) fn mismatches(&self) -> PathBuf {
+        self.db.with_file_name("mismatches")
+    }
+
+    /// The file that `raft/guards/rolled_back.rs` leaves.
+    pub(crate) fn rolled_back(&self) -> PathBuf {
+        self.db.with_file_name("rolled-back")
+    }
+
+    /// Removes the log and the database. Without a log the member still starts, so that goes first.
+    pub(crate) fn discard(&self) -> Result<(), StorageError> {
+        // The log's directory may be a mount point.
+        let failed = |error| StorageError::io("empty", &self.wal, error);
+        for file in fs::read_dir(&self.wal).map_err(failed)? {
+            let path = file.map_err(failed)?.path();
+            if path.is_file() {
+                fs::remove_file(path).map_err(failed)?;
+            }
+        }
+        dirs::sync(&self.wal)?;
+
+        // Half of a database would count as damage.
+        let discarded = self.db.with_extension("discarded");
+        let failed = |error| StorageError::io("remove", &self.db, error);
+        fs::rename(&self.db, &discarded).map_err(failed)?;
+        fs::remove_dir_all(&discarded).map_err(failed)
     }
 
     /// Turns `snap/db` into a file. Some start scripts remove a member from its cluster if that

@@ -1,7 +1,8 @@
 //! Determines the cluster id and member id at startup: from the data, the flags or the cluster.
 //!
 //!     data with an identity                       the stored ids; the flags are ignored
-//!     none, --initial-cluster-state=new           each founder derives the ids from the flags
+//!     none, --initial-cluster-state=new           each founder derives the ids from the flags,
+//!                                                 but joins a founder that was restored
 //!     none, --initial-cluster-state=existing      looked up in the cluster by peer URL
 //!
 //! Promises: a member that lost its data does not rejoin under its old id. A joining member does
@@ -190,14 +191,38 @@ async fn new_cluster(
         .map_or(0, |member| member.id);
     let cluster_id = cluster::cluster_id(&founders, &[]);
     let asked = fetch_views(others(config, listed), dial).await;
+
+    // A restored cluster has another id, but the same founders.
+    let is_same_cluster = |known: &&ClusterView| {
+        let is_listed = |founder: &Member| known.members.iter().any(|row| row.id == founder.id);
+        known.cluster_id == cluster_id
+            || (known.members.len() == founders.len() && founders.iter().all(is_listed))
+    };
     let started = asked
         .iter()
-        .filter(|known| known.cluster_id == cluster_id)
+        .filter(is_same_cluster)
         .flat_map(|known| &known.members)
         .any(|member| member.id == own && has_run(member));
     if started {
         return Err(BootstrapError::AlreadyBootstrapped { id: MemberId(own) });
     }
+
+    let is_restored = |known: &&ClusterView| {
+        known.started_with_data
+            && known
+                .members
+                .iter()
+                .any(|member| member.id == own && !has_run(member))
+    };
+    if let Some(restored) = asked.iter().find(is_restored) {
+        return Ok(Identity {
+            cluster_id: restored.cluster_id,
+            member_id: MemberId(own),
+            founds: false,
+            known: restored.members.clone(),
+        });
+    }
+
     Ok(Identity {
         cluster_id,
         member_id: MemberId(own),
@@ -275,6 +300,7 @@ struct ClusterView {
     cluster_id: ClusterId,
     members: Vec<Member>,
     removed: Vec<u64>,
+    started_with_data: bool,
 }
 
 /// Drops each member that any reply lists as removed, because the other replies may be stale.
@@ -297,7 +323,8 @@ fn others(config: &Config, listed: &Members) -> Vec<Url> {
     others.flat_map(|(_, urls)| urls.clone()).collect()
 }
 
-/// Queries all URLs concurrently, and returns the replies that arrive in time.
+/// Queries all URLs concurrently, and returns the replies that arrive in time. Those of members with
+/// data come first, because an empty founder may have yet to learn of a restored one.
 async fn fetch_views(urls: Vec<Url>, dial: &Dial) -> Vec<ClusterView> {
     let asked = urls.into_iter().map(|url| async move {
         match tokio::time::timeout(dial.patience, fetch_view(&url, dial)).await {
@@ -312,6 +339,7 @@ async fn fetch_views(urls: Vec<Url>, dial: &Dial) -> Vec<ClusterView> {
     let views = futures::future::join_all(asked).await;
     let mut views: Vec<_> = views.into_iter().flatten().collect();
     drop_removed(&mut views);
+    views.sort_by_key(|known| !known.started_with_data);
     views
 }
 
@@ -323,6 +351,7 @@ async fn fetch_view(url: &Url, dial: &Dial) -> Result<ClusterView, tonic::Status
         cluster_id: ClusterId(reply.cluster_id),
         members: reply.members,
         removed: reply.removed,
+        started_with_data: reply.data.is_some_and(|data| data.started_with_data),
     })
 }
 
@@ -361,6 +390,7 @@ mod tests {
             cluster_id: ClusterId(cluster_id),
             members: members.iter().copied().map(member).collect(),
             removed: removed.to_vec(),
+            started_with_data: false,
         };
         let mut views = [
             known(1, &[7, 8], &[]),

@@ -34,10 +34,7 @@ pub(super) fn run(args: &Args) -> Result<String> {
         skip_unknown: args.skip_unknown,
         ..RestoreOptions::default()
     };
-    import(
-        &args.source,
-        args.source_wal_dir.as_deref(),
-        options,
-        &target,
-    )
+    let wal_dir = args.source_wal_dir.as_deref();
+    let imported = import(&args.source, wal_dir, options, &target)?;
+    Ok(imported + &target.advice_on_others())
 }

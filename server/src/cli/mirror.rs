@@ -234,13 +234,14 @@ pub(super) fn run(command: &Command) -> Result<String> {
             let options = args.how.options(args.pod.owner.is_some());
             args.source.with(async |endpoints, monitor| {
                 let inward = args.pod.inward(endpoints, monitor);
+                let others = target.advice_on_others();
                 if args.how.dry_run {
-                    args.how.print_plan(&target.data_dir, endpoints).await
+                    Ok(args.how.print_plan(&target.data_dir, endpoints).await? + &others)
                 } else if let Some(result) = &args.pod.result_file {
                     inward.cut_over_for_owner(&target, &options).await?;
                     write_result(result, monitor)
                 } else {
-                    inward.cut_over(&target, &options).await
+                    Ok(inward.cut_over(&target, &options).await? + &others)
                 }
             })
         }

@@ -15,7 +15,7 @@ use rustix::process::{Resource, getrlimit};
 use rustix::thread::CapabilitySet;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::output::print_error;
+use super::output::{print_error, with_causes};
 use super::{exit_status, systemd};
 use crate::config::Config;
 use crate::config::options::MemoryLock;
@@ -28,6 +28,7 @@ use crate::{data_dir, logging};
 
 /// Set when the process has re-executed itself: one-time start options must not apply again.
 const REEXECED: &str = "BALLAST_REEXECED";
+const OPEN_SNAPSHOT: &str = "open the installed snapshot";
 /// Up to this `--memory-bytes`, freed memory is returned at once, which costs some CPU.
 const SMALL_BUDGET_BYTES: u64 = 512 << 20;
 /// How long the exit waits for blocking tasks that are still running.
@@ -67,7 +68,7 @@ pub(super) fn run(mut config: Config) -> ExitCode {
         Ok(Some(received)) => exit_by_signal(received),
         Ok(None) => Exit::Removed.into(),
         Err(error) => {
-            tracing::error!(error = %format!("{error:#}"), "failed to run");
+            tracing::error!(error = %with_causes(&error), "failed to run");
             exit_status::of(&error).into()
         }
     }
@@ -110,7 +111,7 @@ fn prepare(config: &Config) -> Result<(), ExitCode> {
         tracing::warn!("{warning}");
     }
     if let Err(error) = adopt::prepare(config) {
-        tracing::error!(error = %format!("{error:#}"), "failed to start");
+        tracing::error!(error = %with_causes(&error), "failed to start");
         return Err(Exit::Failure.into());
     }
     // Checked before the directory is created, so that an invalid list leaves nothing behind.
@@ -141,7 +142,8 @@ async fn serve(config: Config) -> anyhow::Result<Option<SignalKind>> {
                 tracing::error!("{}; its data may be deleted", End::Removed);
                 return Ok(None);
             }
-            Err(StartError::Ended(End::RestartRequired)) => re_exec(),
+            Err(StartError::Ended(End::RestartRequired)) => re_exec(OPEN_SNAPSHOT),
+            Err(StartError::StartOver) => re_exec("join a founder that was restored"),
             node => node?,
         },
         _ = interrupt.recv() => return Ok(Some(SignalKind::interrupt())),
@@ -159,7 +161,7 @@ async fn serve(config: Config) -> anyhow::Result<Option<SignalKind>> {
                 node.stop().await?;
                 return Ok(None);
             }
-            End::RestartRequired => re_exec(),
+            End::RestartRequired => re_exec(OPEN_SNAPSHOT),
         },
     };
     tracing::info!(
@@ -170,10 +172,10 @@ async fn serve(config: Config) -> anyhow::Result<Option<SignalKind>> {
     Ok(Some(received))
 }
 
-/// Replaces this process with the same program and arguments, because an installed snapshot has
-/// made the state in memory obsolete.
-fn re_exec() -> ! {
-    tracing::info!("restarting to open the installed snapshot");
+/// Replaces this process with the same program and arguments, because another database has made
+/// the state in memory obsolete.
+fn re_exec(purpose: &str) -> ! {
+    tracing::info!("restarting to {purpose}");
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_default();
     // This is always the running binary, even if an upgrade has replaced its file.

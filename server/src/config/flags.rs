@@ -173,6 +173,7 @@ flags! {
     UNSAFE_IGNORE_AUTH = flag("unsafe-ignore-auth", "false", Bool, Used);
     LEASE_CHECKPOINT_INTERVAL = flag("lease-checkpoint-interval", "5m", Duration, Used);
     LEADER_LEASE_READS = flag("leader-lease-reads", "false", Bool, Used);
+    DATA_MISMATCH_ACTION = flag("data-mismatch-action", "stop", Choice(&["stop", "warn"]), Used);
     DETAILED_EXIT_STATUS = flag("detailed-exit-status", "false", Bool, Used);
     SNAP_DB_PLACEHOLDER = flag("snap-db-placeholder", "false", Bool, Used);
     ADOPT_ETCD_DATA = flag("adopt-etcd-data", "false", Bool, Used);

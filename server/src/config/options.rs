@@ -37,6 +37,8 @@ pub enum MemoryLock {
 /// Which corruption checks run, and how often.
 #[derive(Clone, Copy, Debug)]
 pub struct CorruptionChecks {
+    /// Whether a member whose data is found to be wrong stops serving keys, or only warns.
+    pub stops_on_mismatch: bool,
     /// The interval of the periodic check. None disables it.
     pub periodic_interval: Option<Duration>,
     /// The interval of `CompactHashCheck`. None disables it.

@@ -385,6 +385,7 @@ fn corruption(
         return Err("--compact-hash-check-time must be >0 (set to 0s)".to_owned());
     }
     Ok(CorruptionChecks {
+        stops_on_mismatch: values.text(flags::DATA_MISMATCH_ACTION) == "stop",
         periodic_interval: Some(values.duration(flags::CORRUPT_CHECK_TIME))
             .filter(|time| !time.is_zero()),
         compaction_interval: gates

@@ -11,12 +11,14 @@ pub(crate) mod fair_share;
 pub(crate) mod header;
 mod limits;
 mod memory;
+pub(crate) mod mismatches;
 pub(crate) mod pieces;
 pub(crate) mod prefix_quota;
 pub(crate) mod propose;
 pub(crate) mod read;
 mod request_ids;
 pub(crate) mod samples;
+pub(crate) mod startup;
 pub(crate) mod status;
 mod timings;
 
@@ -37,6 +39,7 @@ use crate::context::compactions::Compactions;
 use crate::context::fair_share::FairShares;
 use crate::context::header::Headers;
 use crate::context::memory::MemoryUse;
+use crate::context::mismatches::KnownMismatches;
 use crate::context::samples::Samples;
 use crate::defrag::Defragmenter;
 use crate::insight::Insight;
@@ -78,6 +81,9 @@ pub struct Context {
     pub defragmenter: Arc<Defragmenter>,
     pub full_scans: FullScanLimit,
     pub followers: FollowerLimit,
+    /// Held while a hash is computed in the background, so that their share of the CPU is bounded.
+    pub(crate) background_hash: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) mismatches: KnownMismatches,
     pub(crate) samples: Samples,
     pub(crate) compactions: Compactions,
     fair_shares: Option<Arc<FairShares>>,
@@ -122,6 +128,8 @@ impl Context {
             large_ranges: LargeRangeLimit::new(limits.memory.cores()),
             full_scans: FullScanLimit::default(),
             followers: FollowerLimit::default(),
+            background_hash: Arc::default(),
+            mismatches: KnownMismatches::default(),
             samples: Samples::default(),
             compactions: Compactions::default(),
             fair_shares: limits

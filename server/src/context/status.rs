@@ -22,6 +22,7 @@ pub(crate) fn from_propose(error: ProposeError) -> Status {
         ProposeError::Overloaded => Error::RequestTooManyRequests.into(),
         // The closest of etcd's errors. No alarm is raised: writes resume once the disk has space.
         ProposeError::NoSpace => Error::NoSpace.into(),
+        ProposeError::FilesGone => Status::unavailable(format!("ballast: {error}")),
         ProposeError::Unreadable => Status::failed_precondition(format!("ballast: {error}")),
         ProposeError::Stopping => Error::Stopped.into(),
     }

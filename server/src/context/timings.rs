@@ -57,7 +57,9 @@ impl Context {
         } else if let took @ Some(_) = round_trips.median_above(heartbeat, clock::now()) {
             note(Cause::Link, took);
         }
+        let silence = peers.silent().into_iter().find(|silence| silence.id == id);
         timings.peers.push(PeerTimings {
+            failure: silence.map(|silence| silence.error).unwrap_or_default(),
             peer,
             round_trip_us: round_trips.median().map(micros),
             clock_ahead_ms: probed.clock_ahead_ms,
@@ -65,7 +67,8 @@ impl Context {
         });
     }
 
-    fn name_of(&self, id: MemberId) -> String {
+    /// A member's name, or its ID if it has never run.
+    pub(crate) fn name_of(&self, id: MemberId) -> String {
         let name = self.cluster.member(id).map(|member| member.name);
         name.filter(|name| !name.is_empty())
             .unwrap_or_else(|| id.to_string())

@@ -3,6 +3,7 @@
 //! etcd: server/etcdserver/api/etcdhttp/health.go.
 
 use std::fmt::Write;
+use std::time::Duration;
 
 use ballast_api::etcdserverpb as pb;
 use bytes::Bytes;
@@ -13,6 +14,10 @@ use super::{Http, Reply, not_found, text};
 use crate::clock;
 use crate::metrics;
 use crate::net::account::Account;
+use crate::raft::DiskFault;
+
+/// A probe does not wait for a disk that hangs.
+const FILE_CHECK_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The checks of /livez and /readyz, in the order in which they are reported.
 pub(super) const LIVEZ: [Check; 1] = [Check::SerializableRead];
@@ -118,6 +123,15 @@ impl Http {
                 return format!("ALARM {name}");
             }
         }
+        // With `serializable` this is a liveness probe, and a restart would mend neither of these.
+        if !query.serializable {
+            if let Some(refusal) = self.context.mismatches.refusal() {
+                return refusal.message().to_owned();
+            }
+            if let Some(fault @ DiskFault::FilesGone) = self.disk_fault().await {
+                return fault.to_string();
+            }
+        }
         if !query.serializable && self.context.raft.status().leader.is_none() {
             return "RAFT NO LEADER".to_owned();
         }
@@ -127,7 +141,17 @@ impl Http {
         }
     }
 
+    /// Looks for the member's files first, so that their loss shows at once.
+    async fn disk_fault(&self) -> Option<DiskFault> {
+        let raft = &self.context.raft;
+        let _ = tokio::time::timeout(FILE_CHECK_TIMEOUT, raft.check_files()).await;
+        raft.disk_fault()
+    }
+
     async fn read(&self, serializable: bool) -> Result<(), String> {
+        if !serializable && let Some(wait) = self.startup.wait() {
+            return Err(wait.to_string());
+        }
         let request = pb::RangeRequest {
             key: Bytes::from_static(b"\0"),
             keys_only: true,
@@ -154,19 +178,24 @@ impl Http {
     async fn run(&self, kind: &str, checks: &[Check], query: &Query) -> Reply {
         let mut report = String::new();
         let mut all_ok = true;
-        let fault = self.context.raft.disk_fault();
-        let disk = fault.map_or(Ok(()), |fault| Err(fault.to_string()));
+        let mut disk = Ok(());
+        if checks.contains(&Check::Disk)
+            && let Some(fault) = self.disk_fault().await
+        {
+            disk = Err(fault.to_string());
+        }
         for check in checks {
             let outcome = match check {
                 Check::SerializableRead => self.read(true).await,
                 // The read would wait for the disk longer than a probe waits for the answer.
-                Check::LinearizableRead if checks.contains(&Check::Disk) && disk.is_err() => {
-                    Err("not tried".to_owned())
-                }
+                Check::LinearizableRead if disk.is_err() => Err("not tried".to_owned()),
                 Check::LinearizableRead => self.read(false).await,
                 Check::Disk => disk.clone(),
                 Check::DataCorruption if self.context.alarms.corrupt() => {
                     Err("alarm activated: CORRUPT".to_owned())
+                }
+                Check::DataCorruption if let Some(refusal) = self.context.mismatches.refusal() => {
+                    Err(refusal.message().to_owned())
                 }
                 Check::NonLearner if self.context.raft.status().is_learner => {
                     Err("not supported for learner".to_owned())

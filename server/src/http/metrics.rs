@@ -3,18 +3,41 @@
 use std::sync::LazyLock;
 
 use ballast_api::MemberId;
-use ballast_api::ballast::v1::Timings;
 use ballast_api::ballast::v1::slowness::Cause;
+use ballast_api::ballast::v1::{Mismatch, Timings};
 use ballast_api::etcdserverpb as pb;
 use ballast_storage::mvcc::RangeOptions;
+use ballast_text::mismatch;
 use ballast_text::slow::label;
 use parking_lot::Mutex;
 use prometheus::{Gauge, GaugeVec};
 
 use crate::context::Context;
+use crate::context::startup::Startup;
 use crate::metrics::{self, FD_LIMIT, FD_USED, add, gauges_of, peer};
 
+const MISMATCH_LABELS: [&str; 8] = [
+    "kind",
+    "decided",
+    "wrong",
+    "wrong_revision",
+    "wrong_keys",
+    "other",
+    "other_revision",
+    "other_keys",
+];
+
 static STATE: LazyLock<State> = LazyLock::new(State::new);
+/// Not part of [`STATE`], whose gauges would all say 0 before the member has any state.
+static STARTUP_WAIT: LazyLock<GaugeVec> = LazyLock::new(|| {
+    gauges_of(
+        "ballast_startup_wait_seconds",
+        "The time since the start of a member that is not ready yet, and what it waits for.",
+        &["waits_for"],
+    )
+});
+/// A scrape must not see the series that another has just removed to set them again.
+static SCRAPE: Mutex<()> = Mutex::new(());
 
 /// The gauges that are set from the member's state at each scrape.
 struct State {
@@ -35,6 +58,7 @@ struct State {
     keys: Gauge,
     alarms: GaugeVec,
     slow: GaugeVec,
+    mismatches: GaugeVec,
     prefix_quotas: GaugeVec,
 }
 
@@ -56,6 +80,11 @@ impl State {
                 "ballast_slow",
                 "1 while this member's disk, its link to a peer or its look-up of a peer's name is slow.",
                 &["member", "cause", "peer"],
+            ),
+            mismatches: gauges_of(
+                "ballast_data_mismatch",
+                "1 for each peer whose data differs from this member's, with both sides as they were found.",
+                &MISMATCH_LABELS,
             ),
             prefix_quotas: gauges_of(
                 "ballast_prefix_quota_used_ratio",
@@ -124,9 +153,7 @@ impl State {
 }
 
 /// Updates the gauges and returns the body of a scrape.
-pub(super) fn render(context: &Context) -> Vec<u8> {
-    // A scrape must not see the series that another has just removed to set them again.
-    static SCRAPE: Mutex<()> = Mutex::new(());
+pub(super) fn render(context: &Context, startup: &Startup) -> Vec<u8> {
     let _alone = SCRAPE.lock();
     let flag = |is: bool| if is { 1.0 } else { 0.0 };
     let raft = context.raft.status();
@@ -179,8 +206,37 @@ pub(super) fn render(context: &Context) -> Vec<u8> {
         gauge.set(fullest.used_percent as f64 / 100.0);
     }
     set_slow(&context.timings());
+    set_mismatches(&context.mismatches.get().mismatches);
+    set_startup_wait(startup);
     count_files();
     metrics::encode()
+}
+
+pub(super) fn render_while_starting(startup: &Startup) -> Vec<u8> {
+    let _alone = SCRAPE.lock();
+    set_startup_wait(startup);
+    metrics::encode()
+}
+
+fn set_startup_wait(startup: &Startup) {
+    STARTUP_WAIT.reset();
+    if let Some(wait) = startup.wait() {
+        let gauge = STARTUP_WAIT.with_label_values(&[wait.label]);
+        gauge.set(startup.elapsed().as_secs_f64());
+    }
+}
+
+/// The figures are labels, so that an alert can name them. They do not change while it lasts.
+fn set_mismatches(known: &[Mismatch]) {
+    STATE.mismatches.reset();
+    for found in known {
+        let kind = mismatch::label(found.kind()).to_owned();
+        let mut labels = vec![kind, (!found.undecided).to_string()];
+        for side in <[_; 2]>::from(mismatch::sides(found)) {
+            labels.extend([side.name, side.revision.to_string(), side.keys.to_string()]);
+        }
+        STATE.mismatches.with_label_values(&labels).set(1.0);
+    }
 }
 
 /// Every possible cause has a series, and a removed peer has none.

@@ -24,6 +24,7 @@ use crate::auth::Need;
 use crate::caller::Caller;
 use crate::config::options::HttpAccess;
 use crate::context::Context;
+use crate::context::startup::Startup;
 use crate::logging;
 use crate::metrics::grpc;
 use crate::threads::may_block;
@@ -48,6 +49,7 @@ const LEVEL_BYTES_MAX: usize = 1024;
 #[derive(Debug)]
 pub struct Http {
     context: Arc<Context>,
+    startup: Arc<Startup>,
     /// How long a health check waits for its read: the normal request timeout.
     request_timeout: Duration,
     access: HttpAccess,
@@ -56,9 +58,15 @@ pub struct Http {
 type Reply = Response<Body>;
 
 impl Http {
-    pub fn new(context: Arc<Context>, request_timeout: Duration, access: HttpAccess) -> Self {
+    pub fn new(
+        context: Arc<Context>,
+        startup: Arc<Startup>,
+        request_timeout: Duration,
+        access: HttpAccess,
+    ) -> Self {
         Self {
             context,
+            startup,
             request_timeout,
             access,
         }
@@ -99,7 +107,7 @@ impl Http {
             "/members" => self.members(),
             "/metrics" => {
                 let mut reply = text(StatusCode::OK, String::new());
-                let metrics = may_block(|| metrics::render(&self.context));
+                let metrics = may_block(|| metrics::render(&self.context, &self.startup));
                 *reply.body_mut() = Body::new(Full::new(Bytes::from(metrics)));
                 reply
             }
@@ -234,6 +242,25 @@ impl Http {
             r#"{{"etcdserver":"{API_VERSION}","etcdcluster":"{cluster}","storage":"{storage}","ballast":"{own}"}}"#
         )
     }
+}
+
+/// Answers on a metrics URL while the member has yet to open its data and start Raft.
+pub(crate) fn answer_while_starting(startup: &Startup, path: &str, caller: &Caller) -> Reply {
+    if !caller.scope.allows_http(path) {
+        return text(StatusCode::FORBIDDEN, "Forbidden\n".to_owned());
+    }
+    if path == "/metrics" {
+        let body = metrics::render_while_starting(startup);
+        return reply(StatusCode::OK, "text/plain; charset=utf-8", body);
+    }
+
+    let reason = startup.wait().map(|wait| wait.to_string());
+    let reason = reason.unwrap_or_default();
+    let body = match path {
+        "/health" => serde_json::json!({"health": "false", "reason": reason}).to_string(),
+        _ => reason,
+    };
+    text(StatusCode::SERVICE_UNAVAILABLE, body + "\n")
 }
 
 /// One member in the response of `/members`.

@@ -2,8 +2,11 @@
 
 use std::sync::Arc;
 
+use tokio_util::sync::DropGuard;
+
 use super::{Node, StartError};
 use crate::config::Config;
+use crate::context::startup::Startup;
 use crate::http::{Endpoints, Http};
 use crate::net::connection_limit::ConnectionLimit;
 use crate::net::stream::Security;
@@ -11,6 +14,7 @@ use crate::net::url::{Endpoint, Url};
 use crate::peer::{Purpose, channel};
 use crate::rpc::peer::PeerMux;
 use crate::serve::{ConnectionSettings, Listener, Routes, Served};
+use crate::tasks::Group;
 use crate::tls::{Tls, TlsError};
 
 impl Node {
@@ -18,9 +22,11 @@ impl Node {
         &self,
         security: &TlsSides,
         config: &Config,
+        startup: &Arc<Startup>,
     ) -> Result<Arc<Http>, StartError> {
         let http = Arc::new(Http::new(
             Arc::clone(&self.context),
+            Arc::clone(startup),
             config.request_timeout(),
             config.http_access.clone(),
         ));
@@ -61,12 +67,7 @@ impl Node {
     ) {
         let split = !config.listen_client_http_urls.is_empty();
         let routes = Routes::new(&self.context, http, config);
-        let settings = ConnectionSettings {
-            concurrent_streams_max: config.concurrent_streams_max,
-            keepalive_interval: config.keepalive_interval,
-            keepalive_timeout: config.keepalive_timeout,
-            keepalive_min_time: Some(config.keepalive_min_time),
-        };
+        let settings = client_settings(config);
         for Bound {
             listener,
             urls,
@@ -90,6 +91,15 @@ impl Node {
                 traffic.log(&url, split);
             }
         }
+    }
+}
+
+fn client_settings(config: &Config) -> ConnectionSettings {
+    ConnectionSettings {
+        concurrent_streams_max: config.concurrent_streams_max,
+        keepalive_interval: config.keepalive_interval,
+        keepalive_timeout: config.keepalive_timeout,
+        keepalive_min_time: Some(config.keepalive_min_time),
     }
 }
 
@@ -168,7 +178,7 @@ impl TlsSides {
 
 /// An open listener and its URLs. There are two if one address is given with and without TLS.
 struct Bound {
-    listener: Listener,
+    listener: Arc<Listener>,
     urls: Vec<Url>,
     traffic: Traffic,
 }
@@ -210,7 +220,7 @@ impl Listeners {
             {
                 Some(same) => same.urls.push(url.clone()),
                 None => bound.push(Bound {
-                    listener: Self::bind_one(url, config)?,
+                    listener: Arc::new(Self::bind_one(url, config)?),
                     urls: vec![url.clone()],
                     traffic,
                 }),
@@ -224,6 +234,28 @@ impl Listeners {
         let is_metrics = |bound: &Bound| bound.traffic == Traffic::Http(Endpoints::Metrics);
         let (metrics, clients) = self.0.into_iter().partition(is_metrics);
         (Self(metrics), Self(clients))
+    }
+
+    /// Answers with what the member waits for, until the returned guard is dropped.
+    pub(super) fn serve_while_starting(
+        &self,
+        startup: &Arc<Startup>,
+        connection_limit: &ConnectionLimit,
+        security: &TlsSides,
+        config: &Config,
+    ) -> DropGuard {
+        let group = Group::default();
+        for bound in &self.0 {
+            group.tasks.spawn(Arc::clone(&bound.listener).serve(
+                Served::Starting(Arc::clone(startup), config.limited_names.clone()),
+                security.of(&bound.urls, bound.traffic),
+                client_settings(config),
+                connection_limit.clone(),
+                group.tasks.clone(),
+                group.stop.clone(),
+            ));
+        }
+        group.stop.drop_guard()
     }
 
     fn bind_one(url: &Url, config: &Config) -> Result<Listener, StartError> {

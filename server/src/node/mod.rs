@@ -5,6 +5,7 @@
 mod listeners;
 mod open_store;
 mod publish;
+mod start_over;
 mod start_raft;
 
 use std::sync::Arc;
@@ -16,11 +17,14 @@ use ballast_storage::StorageError;
 use crate::bootstrap::{self, BootstrapError};
 use crate::config::Config;
 use crate::config::gates::GATES;
+use crate::context::startup::{Stage, Startup};
 use crate::context::{AuthSettings, Context, Limits, MemberRules};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::defrag::{self, Cause};
+use crate::jobs::corruption_check::alarms;
+use crate::jobs::corruption_check::mutual::MutualCheck;
 use crate::jobs::membership::{follow_members, probe_peers};
-use crate::jobs::{self, auto_compaction, cluster_version, corruption_check, lease_expiry};
+use crate::jobs::{self, auto_compaction, cluster_version, lease_expiry};
 use crate::lease::Lessor;
 use crate::logging;
 use crate::metrics::{self, GateState};
@@ -70,6 +74,9 @@ pub(crate) enum StartError {
     Stopped(String),
     #[error(transparent)]
     Ended(End),
+    /// The process must restart, to join a founder that was restored.
+    #[error("the member has given up the ID of an empty cluster")]
+    StartOver,
 }
 
 /// A running member.
@@ -87,16 +94,28 @@ pub(crate) struct Node {
 impl Node {
     /// Opens the data and starts the member. Returns once it serves clients.
     pub(crate) async fn start(config: Config) -> Result<Self, StartError> {
+        let startup = Startup::new(&config.initial_cluster.advertised);
+        tokio::select! {
+            started = Self::start_in_stages(config, &startup) => started,
+            never = startup.warn_regularly() => match never {},
+        }
+    }
+
+    async fn start_in_stages(config: Config, startup: &Arc<Startup>) -> Result<Self, StartError> {
         let connection_limit = ConnectionLimit::for_clients(config.client_limits.connections_max)?;
-        let listeners = Listeners::bind(&config)?;
+        let (metrics, clients) = Listeners::bind(&config)?.split();
         let spans = config.tracing.as_ref().map(Exporter::start).transpose();
         let spans = spans.map_err(StartError::Tracing)?;
         let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
         let auth = AuthSettings::load(&config.auth).map_err(StartError::Auth)?;
         entry::refuse_newer_log(&data_dir.wal)?;
         let security = TlsSides::load(&config)?;
+        let starting = metrics.serve_while_starting(startup, &connection_limit, &security, &config);
+
         let store = open_store(&config, &data_dir).await?;
+        startup.enter(Stage::FindingCluster);
         let identity = bootstrap::identity(&config, &security.peer, &store, &data_dir.db).await?;
+        startup.enter(Stage::OpeningData);
         if config.snap_db_placeholder {
             data_dir.create_snap_db_placeholder()?;
         }
@@ -108,21 +127,8 @@ impl Node {
             &gate_states(&config),
         );
 
-        let raft = start_raft(&replica, &config, &identity, &security.peer, &data_dir).await?;
-        let limits = Limits {
-            memory: config.memory,
-            receive_timeout: config.client_limits.receive_timeout,
-            txn_ops_max: config.txn_ops_max,
-            request_bytes_max: config.request_bytes_max,
-            quota_bytes: config.quota_bytes,
-            quota_reported: config.quota_reported,
-            prefix_quotas: config.prefix_quotas.clone(),
-            request_timeout: config.request_timeout(),
-            lease_ttl_secs_min: config.lease_ttl_secs_min(),
-            slow_request: config.warn_request_after,
-            slow_apply: config.warn_apply_after,
-            client_share: config.client_share,
-        };
+        let tls = &security.peer;
+        let raft = start_raft(&replica, &config, &identity, tls, &data_dir, startup).await?;
         let rules = MemberRules {
             strict: config.strict_reconfig_check,
             learners_max: config.learners_max,
@@ -131,7 +137,7 @@ impl Node {
         let context = Context::new(
             replica,
             raft,
-            limits,
+            limits(&config),
             rules,
             config.watch_config(),
             tls,
@@ -144,17 +150,26 @@ impl Node {
             spans,
             data_dir,
         };
+        node.start_corruption_checks(&config)?;
         node.start_loops(&config);
+        startup.enter(Stage::Following(Arc::downgrade(&node.context)));
+
         // Peers must reach this member before there can be a leader.
-        let http = node.serve_peers(&security, &config)?;
+        let http = node.serve_peers(&security, &config, startup)?;
         // Probes and scrapes must work while there is no leader.
-        let (metrics, clients) = listeners.split();
+        drop(starting);
         node.serve(metrics, &connection_limit, &security, &config, &http);
         tokio::select! {
             published = node.publish(&config) => published?,
             end = node.failed() => return Err(StartError::Ended(end)),
+            () = node.find_restored_founder() => {
+                node.start_over().await?;
+                return Err(StartError::StartOver);
+            }
         }
+
         node.load_data_limit();
+        startup.enter(Stage::Ready);
         node.serve(clients, &connection_limit, &security, &config, &http);
         tracing::info!(
             etcd_version = API_VERSION,
@@ -176,6 +191,18 @@ impl Node {
             let (path, held) = (self.data_dir.quota_baseline(), context.store.data_bytes());
             context.data_limit.load(&path, quota, held);
         }
+    }
+
+    fn start_corruption_checks(&self, config: &Config) -> Result<(), StorageError> {
+        let (context, checks) = (|| Arc::clone(&self.context), config.corruption);
+        let Group { tasks, stop, .. } = &self.serving;
+
+        let path = self.data_dir.mismatches();
+        let mutual = MutualCheck::load(context(), path.clone(), checks.stops_on_mismatch);
+        let mutual = mutual.map_err(|error| StorageError::io("read", &path, error))?;
+        tasks.spawn(mutual.run(stop.clone()));
+        tasks.spawn(alarms::run(context(), checks, stop.clone()));
+        Ok(())
     }
 
     fn start_loops(&self, config: &Config) {
@@ -226,11 +253,6 @@ impl Node {
             config.downgrade_check_interval,
             self.serving.stop.clone(),
         ));
-        self.serving.tasks.spawn(corruption_check::run(
-            Arc::clone(context),
-            config.corruption,
-            self.serving.stop.clone(),
-        ));
         self.serving.tasks.spawn(auto_compaction::run(
             Arc::clone(context),
             config.auto_compaction,
@@ -275,7 +297,11 @@ impl Node {
     }
 
     /// Hands over leadership, drains requests, and flushes everything to disk.
-    pub(crate) async fn stop(mut self) -> Result<(), StorageError> {
+    pub(crate) async fn stop(self) -> Result<(), StorageError> {
+        self.stop_keeping_lock().await.map(drop)
+    }
+
+    async fn stop_keeping_lock(mut self) -> Result<DataDir, StorageError> {
         tracing::info!("stopping");
         self.context.raft.hand_over().await;
         self.context.raft.fail_requests_if_removed();
@@ -299,7 +325,24 @@ impl Node {
         .await;
         closed.unwrap_or(Ok(()))?;
         tracing::info!("stopped");
-        Ok(())
+        Ok(self.data_dir)
+    }
+}
+
+fn limits(config: &Config) -> Limits {
+    Limits {
+        memory: config.memory,
+        receive_timeout: config.client_limits.receive_timeout,
+        txn_ops_max: config.txn_ops_max,
+        request_bytes_max: config.request_bytes_max,
+        quota_bytes: config.quota_bytes,
+        quota_reported: config.quota_reported,
+        prefix_quotas: config.prefix_quotas.clone(),
+        request_timeout: config.request_timeout(),
+        lease_ttl_secs_min: config.lease_ttl_secs_min(),
+        slow_request: config.warn_request_after,
+        slow_apply: config.warn_apply_after,
+        client_share: config.client_share,
     }
 }
 

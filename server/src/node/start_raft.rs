@@ -8,8 +8,9 @@ use ballast_api::etcdserverpb as pb;
 use super::StartError;
 use crate::bootstrap::Identity;
 use crate::config::{Config, gates};
+use crate::context::startup::{Stage, Startup};
 use crate::data_dir::DataDir;
-use crate::jobs::corruption_check;
+use crate::jobs::corruption_check::alarms;
 use crate::metrics;
 use crate::peer::identity::MemberIdentity;
 use crate::peer::{Dial, Peers};
@@ -24,6 +25,7 @@ pub(super) async fn start_raft(
     identity: &Identity,
     tls: &Arc<Tls>,
     data_dir: &DataDir,
+    startup: &Startup,
 ) -> Result<Arc<RaftNode>, StartError> {
     let applier = Arc::new(replica.applier());
     let local = MemberIdentity {
@@ -40,9 +42,10 @@ pub(super) async fn start_raft(
         let own_id = replica.cluster.member_id;
         let ids = replica.cluster.other_ids();
         let timeout = config.corruption.timeout;
-        let checked =
-            corruption_check::check_at_start(own_id, &replica.store, &peers, &ids, timeout);
+        startup.enter(Stage::ComparingHashes);
+        let checked = alarms::check_at_start(own_id, &replica.store, &peers, &ids, timeout);
         checked.await.map_err(StartError::Corrupt)?;
+        startup.enter(Stage::OpeningData);
     }
     let founders = identity.founds.then(|| {
         let node =
@@ -52,6 +55,7 @@ pub(super) async fn start_raft(
     let options = RaftOptions {
         founders,
         peers,
+        rolled_back_path: data_dir.rolled_back(),
         max_wals: config.wals_max.map(|count| count as usize),
         unsafe_no_fsync: config.unsafe_no_fsync,
         heartbeat: config.heartbeat,

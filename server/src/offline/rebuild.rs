@@ -1,7 +1,8 @@
 //! Replaces a stopped member's data with the leader's.
 //!
 //!     1 lock and open the member's data   for its identity and its peers' URLs
-//!     2 compare the members' hashes       a majority must agree with the leader
+//!     2 compare the members' hashes       a majority must agree with the leader, unless the
+//!                                         member is known to lack writes that the leader has
 //!     3 stream the leader's snapshot      checksums are verified
 //!     4 install it                        takes effect when CURRENT names the new database
 //!
@@ -25,10 +26,12 @@ use ballast_api::{ClusterId, MemberId};
 use ballast_storage::mvcc::{IncomingSnapshot, InstallOptions, Store};
 use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, StorageError};
+use ballast_text::mismatch::describe;
 use prost::Message as _;
 use tonic::{Status, Streaming};
 
 use crate::config::Config;
+use crate::context::mismatches::{self, lacks_writes_of};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::jobs::corruption_check;
 use crate::node;
@@ -62,6 +65,11 @@ pub(crate) enum RebuildError {
          or move leadership to a healthy member; a rebuild needs at least three members"
     )]
     LeaderWrong { leader: MemberId },
+    #[error(
+        "this member may hold the only copy of some writes, so it is not rebuilt: {0}. Rebuild the \
+         other side; or, to give those writes up, remove this member and add it again"
+    )]
+    LeaderLacksWrites(String),
     #[error("failed to receive the leader's snapshot: {0}")]
     Snapshot(String),
     #[error("the leader's applied index is behind this member's: retry once it has caught up")]
@@ -83,7 +91,7 @@ async fn open_and_replace(config: &Config) -> Result<LogPosition, RebuildError> 
     let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
     let tls = Tls::load(config.peer_tls.clone(), &config.data_dir, &[])?;
     let store = node::open_store(config, &data_dir).await?;
-    let replaced = replace(config, &store, &tls).await;
+    let replaced = replace(config, &data_dir, &store, &tls).await;
     let closing = Arc::clone(&store);
     // A failure to close the old database does not affect the result.
     let _ = tokio::task::spawn_blocking(move || closing.close()).await;
@@ -92,6 +100,7 @@ async fn open_and_replace(config: &Config) -> Result<LogPosition, RebuildError> 
 
 async fn replace(
     config: &Config,
+    data_dir: &DataDir,
     store: &Arc<Store>,
     tls: &Arc<Tls>,
 ) -> Result<LogPosition, RebuildError> {
@@ -110,13 +119,22 @@ async fn replace(
             others.push(id);
         }
     }
-    let own_applied = store.applied();
+    let path = data_dir.mismatches();
+    let known = mismatches::load(&path).map_err(|error| StorageError::io("read", &path, error))?;
+
+    let (own_id, own_applied) = (identity.member_id, store.applied());
     for attempt in 0..ATTEMPTS_MAX {
         if attempt > 0 {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         let (leader, mut parts) = request_snapshot(&peers, &others).await?;
-        check_leader(&peers, leader, &others, config.corruption.timeout).await?;
+        if let Some(mismatch) = lacks_writes_of(&known, leader, own_id) {
+            return Err(RebuildError::LeaderLacksWrites(describe(mismatch)));
+        }
+        if lacks_writes_of(&known, own_id, leader).is_none() {
+            check_leader(&peers, leader, &others, config.corruption.timeout).await?;
+        }
+
         let head = read_head(&mut parts).await?;
         let applied = head.applied.unwrap_or_default();
         let applied = LogPosition {

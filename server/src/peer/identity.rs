@@ -20,7 +20,7 @@ const TO: &str = "ballast-to";
 
 /// The error text from which a member learns that it was removed.
 pub const REMOVED: &str = "the member has been permanently removed from the cluster";
-const CLUSTER_ID_MISMATCH: &str = "cluster ID mismatch";
+pub(crate) const CLUSTER_ID_MISMATCH: &str = "cluster ID mismatch";
 const MEMBER_ID_MISMATCH: &str = "member ID mismatch";
 
 /// A member of a cluster.
@@ -86,6 +86,8 @@ pub fn check(
             remote_peer_id = %from,
             remote_cluster_id = %cluster,
             local_cluster_id = %own.cluster_id,
+            advice = "another cluster lists this member's peer URL; if this member alone was restored, clients now see two stores: stop it and \
+                replace it in that cluster, or stop that cluster and restore all of its members",
             "request cluster ID mismatch"
         );
         return Err(Status::failed_precondition(CLUSTER_ID_MISMATCH));

@@ -2,6 +2,7 @@
 //!
 //! - `channel.rs` connects to a member by its URLs, whose names `addresses.rs` looks up.
 //! - `identity.rs` identifies the sender of a request, and checks that it belongs to this cluster.
+//! - `founders.rs` finds a founder that was restored, for one that starts empty.
 //! - `liveness.rs` closes a silent connection, and `flow.rs` tells both ends whether bytes move.
 //! - `probe.rs` measures reachability and round-trip time, and `timings.rs` keeps the results.
 //!
@@ -15,6 +16,7 @@
 pub mod addresses;
 pub mod channel;
 mod flow;
+pub(crate) mod founders;
 pub mod identity;
 mod liveness;
 pub mod probe;
@@ -23,13 +25,14 @@ mod timings;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use ballast_api::MemberId;
 use ballast_api::ballastpeerpb::PingReply;
 use ballast_api::ballastpeerpb::peer_client::PeerClient;
 use parking_lot::RwLock;
+use tokio::sync::Notify;
 use tonic::Status;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
@@ -133,6 +136,8 @@ pub struct Peers {
     dial: Dial,
     known: RwLock<HashMap<MemberId, PeerState>>,
     requests_received: AtomicU64,
+    has_heard_itself: AtomicBool,
+    probe_answered: Notify,
 }
 
 #[derive(Debug)]
@@ -145,8 +150,8 @@ struct PeerState {
     probed: Probed,
     /// When the peer became reachable.
     active_since: Option<Instant>,
-    /// A request to the peer failed, and none has succeeded since.
-    unanswered: bool,
+    /// Why a request to the peer failed, if none has succeeded since.
+    failure: Option<String>,
     /// A request has reached another member since the last probe.
     misdirected: bool,
     /// From the last reply to a ping.
@@ -161,6 +166,8 @@ impl Peers {
             dial,
             known: RwLock::default(),
             requests_received: AtomicU64::default(),
+            has_heard_itself: AtomicBool::default(),
+            probe_answered: Notify::new(),
         }
     }
 
@@ -208,7 +215,7 @@ impl Peers {
                 flow,
                 probed: Probed::default(),
                 active_since: None,
-                unanswered: false,
+                failure: None,
                 misdirected: false,
                 supports_auth: None,
                 metrics: PeerMetrics::new(self.identity.member_id, id),
@@ -291,6 +298,13 @@ impl Peers {
         Some(known.get(&id)?.clients[purpose as usize].clone())
     }
 
+    /// A client with a connection of its own, for a member that need not be a peer.
+    pub fn client_at(&self, id: MemberId, urls: &[String]) -> Client {
+        let urls: Vec<Url> = urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
+        let channel = channel::open(&urls, &self.dial);
+        PeerClient::with_interceptor(channel, IdentityHeader::new(self.identity, id))
+    }
+
     pub fn ids(&self) -> Vec<MemberId> {
         self.known.read().keys().copied().collect()
     }
@@ -303,8 +317,16 @@ impl Peers {
     /// Records a request from a member. It proves only the inbound direction, so after a failed
     /// request only a reply makes the member active again.
     pub fn record_request(&self, id: MemberId) {
+        if id == self.identity.member_id {
+            return self.has_heard_itself.store(true, Ordering::Release);
+        }
         self.requests_received.fetch_add(1, Ordering::Relaxed);
         self.mark_active(id, false);
+    }
+
+    /// Whether a request under this member's own id has arrived.
+    pub fn has_heard_itself(&self) -> bool {
+        self.has_heard_itself.load(Ordering::Acquire)
     }
 
     /// The number of requests from all members since the start.
@@ -314,7 +336,7 @@ impl Peers {
 
     fn mark_active(&self, id: MemberId, answered: bool) {
         let becomes_active =
-            |peer: &PeerState| peer.active_since.is_none() && (answered || !peer.unanswered);
+            |peer: &PeerState| peer.active_since.is_none() && (answered || peer.failure.is_none());
         if !self.known.read().get(&id).is_some_and(becomes_active) {
             return;
         }
@@ -322,7 +344,7 @@ impl Peers {
             && becomes_active(peer)
         {
             peer.active_since = Some(clock::now());
-            peer.unanswered = false;
+            peer.failure = None;
             peer.metrics.became_active();
             tracing::info!(peer_id = %id, "peer became active");
         }
@@ -331,7 +353,7 @@ impl Peers {
     /// Records that a request to a member failed.
     pub fn record_failure(&self, id: MemberId, why: &Status) {
         if let Some(peer) = self.known.write().get_mut(&id) {
-            peer.unanswered = true;
+            peer.failure = Some(why.message().to_owned());
             peer.misdirected |= identity::is_unknown_member(why);
             peer.metrics.send_failed();
             if peer.active_since.take().is_some() {
@@ -361,6 +383,7 @@ impl Peers {
             peer.probed.record(took, reply);
             peer.metrics.answered_in(took);
         }
+        self.probe_answered.notify_one();
     }
 
     /// When the member became reachable. None if it is unreachable.
@@ -371,7 +394,7 @@ impl Peers {
     /// The members that did not answer the last request to them.
     pub fn unreachable(&self) -> Vec<MemberId> {
         let known = self.known.read();
-        let silent = known.iter().filter(|(_, peer)| peer.unanswered);
+        let silent = known.iter().filter(|(_, peer)| peer.failure.is_some());
         silent.map(|(id, _)| *id).collect()
     }
 

@@ -20,6 +20,8 @@ use crate::clock;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The peers' names are looked up again after this many rounds of probes.
 const ROUNDS_PER_LOOK_UP: u32 = 10;
+/// A peer that stays silent is logged this often.
+const SILENCE_WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The longest time between two probes from a member that runs.
 pub(crate) fn gap_max(peers: &Peers) -> Duration {
@@ -31,6 +33,7 @@ pub async fn run(peers: Arc<Peers>) {
     // A silent peer must not delay the probes of the others, which bring their counts of bytes.
     let mut ticks = interval_at(Instant::from_std(clock::now()) + INTERVAL, INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut warned_at = clock::now();
     loop {
         for _ in 0..ROUNDS_PER_LOOK_UP {
             ticks.tick().await;
@@ -39,6 +42,23 @@ pub async fn run(peers: Arc<Peers>) {
             }
         }
         peers.refresh_names();
+
+        if clock::now() - warned_at >= SILENCE_WARNING_INTERVAL {
+            warned_at = clock::now();
+            warn_of_silent_peers(&peers);
+        }
+    }
+}
+
+/// A peer that has never answered this process appears in no other warning.
+fn warn_of_silent_peers(peers: &Peers) {
+    for silence in peers.silent() {
+        tracing::warn!(
+            peer_id = %silence.id,
+            urls = silence.urls,
+            error = silence.error,
+            "peer does not answer; check that it runs, and that these are its peer URLs"
+        );
     }
 }
 
@@ -86,7 +106,7 @@ pub async fn supports_auth(peers: &Peers, id: MemberId, ask: bool) -> Option<boo
         let known = peers.known.read();
         known
             .get(&id)
-            .map(|peer| (peer.supports_auth, peer.unanswered))
+            .map(|peer| (peer.supports_auth, peer.failure.is_some()))
     };
     let (supports, is_down) = last()?;
     if supports != Some(true) && (ask || !is_down) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ballast_api::MemberId;
-use ballast_api::ballastpeerpb::PingReply;
+use ballast_api::ballastpeerpb::{DataReport, PingReply};
 
 use super::addresses::LookUpState;
 use super::{PeerState, Peers};
@@ -17,6 +17,18 @@ pub(crate) struct Probed {
     pub(crate) round_trips: Recent,
     /// How far the peer's wall clock is ahead. Earlier releases do not tell their time.
     pub(crate) clock_ahead_ms: Option<i64>,
+    /// None before release 0.4.0.
+    pub(crate) data: Option<DataReport>,
+    /// Counts the replies, so that a reader knows a new one.
+    pub(crate) replies: u64,
+}
+
+/// A peer that did not answer the last request to it.
+#[derive(Clone, Debug)]
+pub(crate) struct Silence {
+    pub(crate) id: MemberId,
+    pub(crate) urls: String,
+    pub(crate) error: String,
 }
 
 impl Probed {
@@ -24,6 +36,8 @@ impl Probed {
         self.round_trips.record(clock::now(), took);
         let halfway = clock::wall_ms() - took.as_millis() as i64 / 2;
         self.clock_ahead_ms = reply.time_ms.map(|time| time.saturating_sub(halfway));
+        self.data.clone_from(&reply.data);
+        self.replies += 1;
     }
 }
 
@@ -33,6 +47,25 @@ impl Peers {
         let known = self.known.read();
         let peer = known.get(&id)?;
         peer.active_since.map(|_| peer.probed.clone())
+    }
+
+    /// Returns once a peer has replied to a probe since the last call. For one caller only.
+    pub(crate) async fn probe_answered(&self) {
+        self.probe_answered.notified().await;
+    }
+
+    /// The peers that do not answer, by ascending id.
+    pub(crate) fn silent(&self) -> Vec<Silence> {
+        let silence = |(id, peer): (&MemberId, &PeerState)| {
+            Some(Silence {
+                id: *id,
+                urls: peer.urls.join(","),
+                error: peer.failure.clone()?,
+            })
+        };
+        let mut silent: Vec<_> = self.known.read().iter().filter_map(silence).collect();
+        silent.sort_by_key(|silence| silence.id);
+        silent
     }
 
     /// The slowest look-up among the member's URLs. None if they have no host names.

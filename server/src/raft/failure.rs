@@ -29,6 +29,9 @@ pub enum ProposeError {
     /// The disk has no space for the next segment of the log.
     #[error("no space left for the log")]
     NoSpace,
+    /// A write would last only as long as the leader's process, so it was not made.
+    #[error("the leader's files were deleted or replaced; see its log")]
+    FilesGone,
     /// The leader could not decode the forwarded request, so it had no effect.
     #[error("the leader cannot decode this request; it may run an older release")]
     Unreadable,
@@ -43,6 +46,8 @@ pub enum StartError {
     Storage(#[from] StorageError),
     #[error(transparent)]
     State(#[from] StateError),
+    #[error("{0}")]
+    RolledBack(String),
     #[error("raft: {0}")]
     Raft(String),
 }

@@ -157,10 +157,6 @@ impl RaftNode {
         group: &mut Group<'_>,
         change: &Change,
     ) -> Result<u64, ProposeError> {
-        if matches!(change, Change::AddVoter { .. } | Change::AddLearner { .. }) {
-            let prepared = timeout(self.timeouts.request, self.prepare_for_new_member()).await;
-            prepared.map_err(|_| ProposeError::Timeout)??;
-        }
         // openraft would still append for a while after the quorum is lost.
         if !self.is_leader() {
             return Err(ProposeError::NoLeader);
@@ -293,7 +289,7 @@ impl RaftNode {
     }
 
     /// Whether `counts` holds for a quorum of the effective membership.
-    pub(super) fn is_quorum(&self, counts: impl Fn(MemberId) -> bool) -> bool {
+    pub(crate) fn is_quorum(&self, counts: impl Fn(MemberId) -> bool) -> bool {
         is_quorum(
             self.group_in_effect().membership().get_joint_config(),
             counts,

@@ -7,7 +7,8 @@
 //!   membership, `leadership.rs` and `transfer.rs` follow and move the leader, `election/` decides
 //!   on votes, and `pace.rs` keeps the time. `role.rs` wakes them when this member's role changes.
 //! - `log/` and `state_machine.rs` are openraft's storage, `peer/` and `snapshot/` its network.
-//! - `guards/` handles faults that openraft does not.
+//! - `guards/` handles faults that openraft does not, and `revisions.rs` remembers what members
+//!   compare.
 //!
 //! etcd: server/etcdserver/raft.go and the raft library.
 
@@ -25,6 +26,7 @@ mod options;
 mod pace;
 mod peer;
 mod read;
+pub mod revisions;
 mod role;
 pub(crate) mod snapshot;
 pub mod state_machine;

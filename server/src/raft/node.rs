@@ -26,12 +26,13 @@ use crate::apply::{Applied, Apply};
 use crate::clock;
 use crate::peer::Peers;
 use crate::raft::election::Elections;
-use crate::raft::entry::{Nodes, SharedCommand, TypeConfig, committed_leader};
+use crate::raft::entry::{SharedCommand, TypeConfig, committed_leader};
 use crate::raft::failure::{StopSignal, raft_error};
 use crate::raft::guards::disk::DiskWatch;
 use crate::raft::guards::diverged::HistoryGuard;
 use crate::raft::guards::empty_log::EmptyLogGuard;
-use crate::raft::guards::initial_state;
+use crate::raft::guards::files::FileWatch;
+use crate::raft::guards::rolled_back::{Acknowledged, RollbackGuard};
 use crate::raft::leadership::Leadership;
 use crate::raft::log::LogStore;
 use crate::raft::log::cutoff::LogCutoff;
@@ -44,7 +45,8 @@ use crate::raft::peer::heartbeat::HeartbeatRelay;
 use crate::raft::peer::transport::{AppendStreams, Transport};
 use crate::raft::read::acks::HeartbeatAcks;
 use crate::raft::read::barrier::Barrier;
-use crate::raft::read::lease::{LeaseReads, VoteDelay, lease_duration};
+use crate::raft::read::lease::{LeaseReads, VoteDelay, lease_duration, promise};
+use crate::raft::revisions::Revisions;
 use crate::raft::snapshot::OutgoingSnapshots;
 use crate::raft::state_machine::StateMachine;
 use crate::raft::{End, ProposeError, RaftOptions, RaftStatus, StartError, role};
@@ -80,8 +82,8 @@ pub struct RaftNode {
     pub(super) disk: DiskWatch,
     pub(super) history: HistoryGuard,
     pub(crate) empty_log: EmptyLogGuard,
-    /// At startup, the database held no data.
-    pub(super) database_was_blank: bool,
+    pub(super) rollback: RollbackGuard,
+    pub(super) files: FileWatch,
 
     /// The temporary file for the pages of an incoming snapshot that hold no records.
     pub(super) snapshot_path: PathBuf,
@@ -119,10 +121,10 @@ impl RaftNode {
         store: Arc<Store>,
         apply: Arc<dyn Apply>,
     ) -> Result<Arc<Self>, StartError> {
-        let database_was_blank = initial_state::is_blank(&store)?;
         let parts = open_parts(&options, &store, apply).await?;
         let applied = parts.machine.applied();
         let history = HistoryGuard::new(&parts);
+        let rollback = RollbackGuard::new(&parts, &options);
         let empty_log = EmptyLogGuard::new(&parts, &options);
         let timeouts = options.timeouts();
         let snapshots = OutgoingSnapshots::default();
@@ -131,19 +133,21 @@ impl RaftNode {
         let shortest_election = timeouts.shortest_election;
         let lease = options
             .lease_reads
-            .then(|| lease_duration(shortest_election));
-        let has_run = parts.wal.last().index > 0;
+            .then(|| lease_duration(promise(shortest_election)));
         let retention = Retention::of(&options);
         let config = options.config().validate().map_err(raft_error)?;
         let transport = Transport {
             peers: Arc::clone(&options.peers),
             store: Arc::clone(&store),
             log: parts.log.clone(),
+            revisions: parts.machine.revisions(),
             snapshots: snapshots.clone(),
             log_cutoff: log_cutoff.clone(),
             heartbeat_acks: heartbeat_acks.clone(),
             heartbeats_allowed: Arc::default(),
             append_streams: AppendStreams::default(),
+            acknowledged: Acknowledged::default(),
+            started_with_data: parts.started_with_data,
             election: timeouts.election,
             stop: parts.stop.clone(),
         };
@@ -157,23 +161,15 @@ impl RaftNode {
         .await
         .map_err(raft_error)?;
 
-        if let Some(founders) = &options.founders
-            && !raft.is_initialized().await.map_err(raft_error)?
-        {
-            let nodes = founders.iter().map(|(id, node)| (id.0, node.clone()));
-            raft.initialize(nodes.collect::<Nodes>())
-                .await
-                .map_err(raft_error)?;
-        }
-
         let node = Arc::new(Self {
             role_changes: role::signal_changes(&raft),
             raft,
+            files: FileWatch::new(Arc::clone(&parts.wal), Arc::clone(&store)),
             wal: parts.wal,
             log: parts.log,
             history,
             empty_log,
-            database_was_blank,
+            rollback,
             member_id: options.member_id,
             forwarder: Forwarder::new(Arc::clone(&options.peers), Arc::clone(&parts.forwarded)),
             peers: options.peers,
@@ -181,7 +177,7 @@ impl RaftNode {
             barrier: Barrier::default(),
             heartbeat_acks,
             lease_reads: LeaseReads::new(lease),
-            vote_delay: VoteDelay::new(has_run, shortest_election),
+            vote_delay: VoteDelay::new(parts.has_run, shortest_election),
             leadership: Leadership::default(),
             elections: Elections::default(),
             transport,
@@ -211,14 +207,25 @@ impl RaftNode {
     fn spawn_tasks(self: &Arc<Self>, store: Arc<Store>) {
         tokio::spawn(Arc::clone(self).follow_leadership());
         tokio::spawn(Arc::clone(self).keep_pace());
+        tokio::spawn(Arc::clone(self).stop_with_openraft());
         tokio::spawn(Arc::clone(self).relay_heartbeats());
         tokio::spawn(Arc::clone(self).run_barriers());
         tokio::spawn(Arc::clone(self).watch_disks(Arc::clone(&store)));
         tokio::spawn(Arc::clone(self).watch_inbound());
         tokio::spawn(Arc::clone(self).watch_links());
-        tokio::spawn(Arc::clone(self).prepare_for_learners());
+        tokio::spawn(Arc::clone(self).watch_for_original());
+        tokio::spawn(Arc::clone(self).watch_files());
         tokio::spawn(Arc::clone(self).promote_pending_voters());
         tokio::spawn(Arc::clone(self).purge_regularly(store));
+    }
+
+    /// Without openraft's loop this member could only refuse every call, for ever.
+    async fn stop_with_openraft(self: Arc<Self>) {
+        let mut role_changes = self.role_changes();
+        while role_changes.changed().await.is_ok() {}
+        if !*self.stopping.borrow() {
+            self.stop.set(&"Raft has ended; see the errors above");
+        }
     }
 
     /// Replicates a command through the current leader and waits until it is applied here.
@@ -342,6 +349,9 @@ impl RaftNode {
             Some(Outcome::Refused(Reason::NoSpace)) => {
                 Err(NotApplied::Error(ProposeError::NoSpace))
             }
+            Some(Outcome::Refused(Reason::FilesGone)) => {
+                Err(NotApplied::Error(ProposeError::FilesGone))
+            }
             Some(Outcome::Refused(Reason::Unreadable)) => {
                 Err(NotApplied::Error(ProposeError::Unreadable))
             }
@@ -399,14 +409,11 @@ impl RaftNode {
     }
 
     fn check_log_writable(&self) -> Result<(), ProposeError> {
-        let has_room = self.wal.has_room();
+        let refusal = self.disk_refusal();
         if !self.is_leader() || self.is_resigning() {
             return Err(ProposeError::NoLeader);
         }
-        if !has_room {
-            return Err(ProposeError::NoSpace);
-        }
-        Ok(())
+        refusal.map_or(Ok(()), Err)
     }
 
     /// Waits until a leader is known, and returns its id.
@@ -424,6 +431,11 @@ impl RaftNode {
     /// Watches this member's applied index.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.applied.clone()
+    }
+
+    /// The store's revision after each entry that this process has applied.
+    pub fn revisions(&self) -> &Revisions {
+        &self.transport.revisions
     }
 
     /// Entries up to this index are gone from the log.

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use crate::apply::Apply;
 use crate::raft::entry::{KIND_MEMBERSHIP, PeerNode, single_voter_payload};
 use crate::raft::failure::{StopSignal, raft_error};
+use crate::raft::guards::{initial_state, rolled_back};
 use crate::raft::log::LogStore;
 use crate::raft::peer::forward::ForwardedProposals;
 use crate::raft::state_machine::StateMachine;
@@ -38,6 +39,9 @@ pub(crate) struct Parts {
     pub(crate) machine: StateMachine,
     pub(crate) forwarded: Arc<ForwardedProposals>,
     pub(crate) stop: StopSignal,
+    /// The log had entries before this start.
+    pub(crate) has_run: bool,
+    pub(crate) started_with_data: bool,
 }
 
 pub(crate) async fn open_parts(
@@ -45,6 +49,7 @@ pub(crate) async fn open_parts(
     store: &Arc<Store>,
     apply: Arc<dyn Apply>,
 ) -> Result<Parts, StartError> {
+    rolled_back::check_at_start(options)?;
     let opening = options.clone();
     let has_entries = store.applied().index > 0;
     let wal = blocking(move || open_wal(&opening, has_entries))
@@ -52,9 +57,17 @@ pub(crate) async fn open_parts(
         .map_err(raft_error)??;
     align_log_with_snapshot(&wal, store, options).await?;
     check_log_covers_applied(&wal, store, options)?;
-    if options.force_alone && wal.last() != LogPosition::default() {
+
+    let has_run = wal.last().index > 0;
+    if options.force_alone && has_run {
         force_alone(&wal, store, options).await?;
     }
+    initial_state::found(&wal, options).await?;
+    let started_with_data = initial_state::holds_data(store)?;
+    if started_with_data {
+        initial_state::purge_first_entry(&wal, store, &*apply, options).await?;
+    }
+
     let stop = StopSignal::new();
     let on_failure = stop.clone();
     store.on_failure(Box::new(move |error| on_failure.set_storage(&error)));
@@ -77,6 +90,8 @@ pub(crate) async fn open_parts(
         machine,
         forwarded,
         stop,
+        has_run,
+        started_with_data,
     })
 }
 
@@ -94,7 +109,7 @@ fn open_wal(options: &RaftOptions, has_entries: bool) -> Result<Arc<Wal>, Storag
 }
 
 /// Starts a WAL operation and waits until it is synced.
-async fn synced(
+pub(super) async fn synced(
     options: &RaftOptions,
     op: &'static str,
     act: impl FnOnce(Done),
@@ -154,7 +169,11 @@ pub async fn open_storage(
     store: &Arc<Store>,
     apply: Arc<dyn Apply>,
 ) -> Result<(LogStore, StateMachine), StartError> {
-    let parts = open_parts(options, store, apply).await?;
+    let without_first_entry = RaftOptions {
+        founders: None,
+        ..options.clone()
+    };
+    let parts = open_parts(&without_first_entry, store, apply).await?;
     Ok((parts.log, parts.machine))
 }
 

@@ -41,6 +41,8 @@ pub struct RaftOptions {
     pub wal_dir: PathBuf,
     /// The temporary file for a snapshot that is being received.
     pub snapshot_path: PathBuf,
+    /// The file that keeps a member from starting once it was found to be rolled back.
+    pub rolled_back_path: PathBuf,
     pub wal_segment_bytes: u64,
     /// `--max-wals`, if it is given. Otherwise a small store keeps fewer segments than its default.
     pub max_wals: Option<usize>,
@@ -85,6 +87,7 @@ impl RaftOptions {
             member_id,
             cluster_id,
             snapshot_path: wal_dir.with_file_name("snapshot.received"),
+            rolled_back_path: wal_dir.with_file_name("rolled-back"),
             founders: Some(BTreeMap::from([(member_id, PeerNode::default())])),
             peers: Arc::new(Peers::new(identity, dial)),
             force_alone: false,

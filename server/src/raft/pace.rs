@@ -51,10 +51,7 @@ impl RaftNode {
                         self.send_heartbeats().await;
                     }
                     Pace::Follows(time) => sleep(time).await,
-                    Pace::Campaigns => {
-                        let round = timeout(self.timeouts.election, self.ask_for_pre_votes());
-                        return round.await.ok()?;
-                    }
+                    Pace::Campaigns => return self.campaign().await,
                 }
                 None
             };
@@ -74,6 +71,17 @@ impl RaftNode {
                 Pace::Rests | Pace::Follows(_) => {}
             }
         }
+    }
+
+    /// Returns the term in which this member may stand, and would win. It may be cancelled.
+    async fn campaign(&self) -> Option<u64> {
+        self.vote_delay.wait().await;
+        if self.must_leave_the_lead().await {
+            return None;
+        }
+
+        let round = timeout(self.timeouts.election, self.ask_for_pre_votes());
+        round.await.ok()?
     }
 
     async fn send_heartbeats(&self) {

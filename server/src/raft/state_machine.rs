@@ -36,6 +36,7 @@ use crate::raft::log::LogStore;
 use crate::raft::log::placeholders::Resolver;
 use crate::raft::observe::ApplyObserver;
 use crate::raft::peer::forward::ForwardedProposals;
+use crate::raft::revisions::{Point, Revisions};
 use crate::tasks::blocking;
 
 /// Watchers are notified, and the thread's other tasks run, after this many entries or this time,
@@ -76,6 +77,7 @@ pub struct StateMachine {
     current: Arc<Mutex<Option<SnapshotMetaOf<TypeConfig>>>>,
     /// Publishes the applied index.
     applied: watch::Sender<u64>,
+    revisions: Arc<Revisions>,
     stop: StopSignal,
     /// A snapshot was installed, so the state in memory is obsolete.
     superseded: bool,
@@ -97,7 +99,10 @@ impl StateMachine {
             .map(|(_, bytes)| decode_stored(&bytes))
             .transpose()?
             .unwrap_or_default();
-        let (applied, _) = watch::channel(store.applied().index);
+
+        let (index, revision) = (store.applied().index, store.view().revision());
+        let revisions = Arc::new(Revisions::default());
+        revisions.record(Point { index, revision });
         Ok(Self {
             store,
             resolver: Resolver::new(log),
@@ -106,7 +111,8 @@ impl StateMachine {
             forwarded,
             membership,
             current: Arc::default(),
-            applied,
+            applied: watch::Sender::new(index),
+            revisions,
             stop,
             superseded: false,
         })
@@ -114,6 +120,18 @@ impl StateMachine {
 
     pub(crate) fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
+    }
+
+    pub(crate) fn revisions(&self) -> Arc<Revisions> {
+        Arc::clone(&self.revisions)
+    }
+
+    fn record_revision(&self, index: u64, reply: &Reply) {
+        let revision = match &reply.0 {
+            Some(applied) => applied.revision,
+            None => self.store.view().revision(),
+        };
+        self.revisions.record(Point { index, revision });
     }
 
     /// Waits for the committer on a blocking thread, because this one also handles heartbeats and
@@ -207,6 +225,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 }
             };
             debug_assert_eq!(self.store.applied(), at, "apply moves the position");
+            self.record_revision(at.index, &reply);
             last = Some(at.index);
             // Update the index before responding, so that the client finds it in Status. Waiters
             // are woken once per batch, below.

@@ -51,6 +51,15 @@ const LEARNER_METHODS: [&str; 3] = [
     "/etcdserverpb.Maintenance/Snapshot",
 ];
 
+/// The services that a member still has when its data is wrong: those that an administrator needs
+/// to see that, to save the data and to replace the member.
+const SERVICES_WITHOUT_KEYS: [&str; 4] = [
+    "/etcdserverpb.Maintenance/",
+    "/etcdserverpb.Cluster/",
+    "/etcdserverpb.Auth/",
+    "/grpc.reflection.",
+];
+
 /// A request body, straight from the connection or recoded from gzip or JSON.
 pub(crate) type RequestBody = http_body_util::Either<ReceivedBody, Body>;
 
@@ -153,12 +162,45 @@ impl Mux {
             .headers()
             .get(&deadline::TIMEOUT)
             .and_then(deadline::parse);
-        let mut handler = self.serve(request, caller);
+        let kind = method.map(|method| method.kind);
+        let mut handler = self.serve_if_right(request, caller, kind);
         if let Some(timeout) = timeout {
-            let streams = method.is_some_and(|method| method.kind != Kind::Unary);
+            let streams = kind.is_some_and(|kind| kind != Kind::Unary);
             handler = deadline::limit(handler, timeout, streams);
         }
         Handling::new(handler, call)
+    }
+
+    /// Serves a call, unless it concerns keys and this member's data is wrong. A call that lasts
+    /// also ends when that is found.
+    fn serve_if_right(
+        &self,
+        request: Request<LimitedBody<RequestBody>>,
+        caller: Caller,
+        kind: Option<Kind>,
+    ) -> ResponseFuture {
+        let (path, mismatches) = (request.uri().path(), &self.context.mismatches);
+        let is_brief = path.starts_with("/etcdserverpb.KV/");
+        if !is_brief
+            && SERVICES_WITHOUT_KEYS
+                .iter()
+                .any(|name| path.starts_with(name))
+        {
+            return self.serve(request, caller);
+        }
+        if let Some(refusal) = mismatches.refusal() {
+            return refuse(request, refusal);
+        }
+
+        let handler = self.serve(request, caller);
+        if is_brief {
+            return handler;
+        }
+        deadline::end_with(
+            handler,
+            mismatches.next_refusal(),
+            kind != Some(Kind::Unary),
+        )
     }
 
     fn serve(

@@ -30,6 +30,7 @@ use crate::clock;
 use crate::cluster::has_run;
 use crate::context::Context;
 use crate::http::{Endpoints, Http};
+use crate::jobs::corruption_check::answers;
 use crate::metrics::peer::SnapshotTimer;
 use crate::net::grpc_frames::is_grpc;
 use crate::peer::identity::{self, MemberIdentity};
@@ -181,12 +182,13 @@ impl Peer for PeerService {
         let from = self.check_sender(&request)?;
         self.context.raft.empty_log.check_never_ran(from).await?;
         let timed = SnapshotTimer::receiving(from);
-        let received = self
-            .context
-            .raft
-            .receive_snapshot(&self.context.store, from, request.into_inner())
-            .await;
-        match received {
+        let receiving = async {
+            answers::admit_snapshot(&self.context, from).await?;
+            let Context { raft, store, .. } = &*self.context;
+            raft.receive_snapshot(store, from, request.into_inner())
+                .await
+        };
+        match receiving.await {
             Ok(reply) => {
                 timed.done();
                 Ok(Response::new(reply))
@@ -270,6 +272,7 @@ impl Peer for PeerService {
             auth: true,
             unreachable: numbers(&peers.unreachable()),
             time_ms: Some(clock::wall_ms()),
+            data: Some(answers::report(&self.context)),
             ..peers.flow_report(from)
         }))
     }
@@ -312,6 +315,9 @@ impl Peer for PeerService {
         if self.context.raft.confirmed_index().await.is_none() {
             return Err(Error::NotLeader.into());
         }
+        if let Some(refusal) = self.context.mismatches.refusal() {
+            return Err(refusal);
+        }
         let store = Arc::clone(&self.context.store);
         let format_max = request.get_ref().format;
         let parts = self.context.raft.snapshot_for_rebuild(store, format_max);
@@ -330,10 +336,14 @@ impl Peer for PeerService {
 
     async fn hash_kv(
         &self,
-        request: Request<pb::HashKvRequest>,
+        request: Request<peerpb::HashRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
         let request = self.admit(request)?;
-        let response = maintenance::hash_kv(&self.context, request.revision).await?;
+        let response = if request.in_background {
+            answers::hash_in_background(&self.context, request.revision).await?
+        } else {
+            maintenance::hash_kv(&self.context, request.revision).await?
+        };
         Ok(Response::new(response))
     }
 
@@ -354,6 +364,7 @@ impl Peer for PeerService {
             cluster_id: cluster.cluster_id.0,
             members: cluster.members(),
             removed: numbers(&cluster.removed()),
+            data: Some(answers::report(&self.context)),
         }))
     }
 }

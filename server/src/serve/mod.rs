@@ -87,7 +87,7 @@ impl Listener {
 
     /// Accepts connections within `limit` until `stop`, and spawns a task for each.
     pub(crate) async fn serve(
-        self,
+        self: Arc<Self>,
         served: Served,
         security: Security,
         settings: ConnectionSettings,

@@ -19,8 +19,9 @@ use crate::caller::{Caller, LimitedNames};
 use crate::config::Config;
 use crate::context::Context;
 use crate::context::call::Handling;
+use crate::context::startup::Startup;
 use crate::gateway::{self, Gateway, websocket};
-use crate::http::{Endpoints, Http, pprof};
+use crate::http::{Endpoints, Http, answer_while_starting, pprof};
 use crate::metrics::grpc::{self, Kind};
 use crate::net::account::MemoryAccounts;
 use crate::net::grpc_frames::is_grpc;
@@ -39,6 +40,8 @@ pub(crate) enum Served {
     HttpOnly(Arc<Routes>, Endpoints),
     /// The peer API.
     Peer(Box<PeerMux>),
+    /// A metrics URL, until the member has started Raft.
+    Starting(Arc<Startup>, LimitedNames),
 }
 
 /// The handlers for client requests.
@@ -168,6 +171,7 @@ impl Served {
                 caller.account = routes.accounts.open();
                 caller
             }
+            Served::Starting(_, limited) => limited.caller(address, common_name),
             Served::Peer(_) => LimitedNames::default().caller(address, common_name),
         }
     }
@@ -203,6 +207,10 @@ impl Served {
             Served::Grpc(routes) => routes.http(request, Endpoints::Client, client),
             Served::HttpOnly(routes, endpoints) => routes.http(request, *endpoints, client),
             Served::Peer(mux) => mux.answer(request, &client.caller),
+            Served::Starting(startup, _) => {
+                let reply = answer_while_starting(startup, request.uri().path(), &client.caller);
+                std::future::ready(Ok(reply)).boxed()
+            }
         })
     }
 

@@ -1,4 +1,4 @@
-//! Corruption checks, and `ballast rebuild`.
+//! etcd's corruption checks, and `ballast rebuild`.
 //!
 //! One of three members has altered data with valid checksums. Each check must name that member and
 //! no other.
@@ -19,7 +19,9 @@ use crate::binary::ballast;
 use crate::harness::{Cluster, Member};
 
 const AT_START: &str = "--feature-gates=InitialCorruptCheck=true";
-const ALTERED: usize = 2;
+pub(crate) const ALTERED: usize = 2;
+/// Keeps the check that always runs from stopping the altered member.
+pub(crate) const ONLY_WARN: &str = "--data-mismatch-action=warn";
 
 /// Changes the value of `key` in a stopped member's database. The write goes through the engine, so
 /// the checksums stay valid.
@@ -44,7 +46,7 @@ pub(crate) fn alter(member: &Member, key: &str) {
 }
 
 /// Starts three members, then stops the last and alters its data. Returns that member's id.
-async fn cluster_with_altered_member(flags: &[&str]) -> (Cluster, u64) {
+pub(crate) async fn cluster_with_altered_member(flags: &[&str]) -> (Cluster, u64) {
     let mut cluster = Cluster::start(3, flags).await;
     for i in 0..20 {
         let writer = &cluster.members[0];
@@ -65,7 +67,7 @@ fn alarm(action: AlarmAction, member_id: u64) -> pb::AlarmRequest {
     }
 }
 
-async fn alarmed_members(member: &Member) -> Vec<u64> {
+pub(crate) async fn alarmed_members(member: &Member) -> Vec<u64> {
     let response = member.maintenance().alarm(alarm(AlarmAction::Get, 0)).await;
     let alarms = response.map(|response| response.into_inner().alarms);
     let alarms = alarms.unwrap_or_default();
@@ -79,7 +81,7 @@ async fn wait_for_alarm(cluster: &Cluster) -> Vec<u64> {
     .await
 }
 
-fn rebuild(cluster: &Cluster, index: usize) -> Output {
+pub(crate) fn rebuild(cluster: &Cluster, index: usize) -> Output {
     let member = &cluster.members[index];
     ballast()
         .arg("rebuild")
@@ -89,14 +91,14 @@ fn rebuild(cluster: &Cluster, index: usize) -> Output {
         .unwrap()
 }
 
-fn stderr(output: &Output) -> String {
+pub(crate) fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 #[tokio::test]
 async fn altered_data_refuses_the_start_is_found_at_intervals_and_is_rebuilt() {
     let (mut cluster, altered_id) =
-        cluster_with_altered_member(&["--corrupt-check-time=1s", AT_START]).await;
+        cluster_with_altered_member(&["--corrupt-check-time=1s", AT_START, ONLY_WARN]).await;
     cluster.run(ALTERED, "new");
     let status = cluster.members[ALTERED].wait_exit().await;
     assert_eq!(status.code(), Some(1));
@@ -160,6 +162,7 @@ async fn altered_data_is_found_at_a_compaction_also_when_the_leader_has_it() {
     let flags = [
         "--feature-gates=CompactHashCheck=true",
         "--compact-hash-check-time=1s",
+        ONLY_WARN,
     ];
     let (mut cluster, altered_id) = cluster_with_altered_member(&flags).await;
     cluster.run(ALTERED, "new");

@@ -1,8 +1,8 @@
 //! Runs the testkit's cluster on the binary that cargo built, with calls that panic on failure.
 
 use std::ops::{Deref, DerefMut};
-use std::path::PathBuf;
-use std::process::ExitStatus;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use ballast_api::ballastpeerpb::peer_client::PeerClient;
@@ -159,6 +159,11 @@ impl Member {
         text
     }
 
+    /// The status code and the body of a page on the client port.
+    pub(crate) async fn page(&self, path: &str) -> (u16, String) {
+        get(&format!("{}{path}", self.client_url())).await.unwrap()
+    }
+
     /// The member's `HashKV`, and its current revision.
     pub(crate) async fn hash(&self) -> Option<(u32, i64)> {
         let request = pb::HashKvRequest { revision: 0 };
@@ -221,6 +226,11 @@ impl Member {
         )
     }
 
+    /// Copies the data directory of a stopped or paused member.
+    pub(crate) fn copy_data(&self, to: &Path) {
+        copy_dir(&self.data_dir(), to);
+    }
+
     /// Switches to an empty data directory, as if the disk had been replaced.
     pub(crate) fn lose_data(&mut self) {
         self.server
@@ -228,7 +238,56 @@ impl Member {
     }
 }
 
+/// Runs one of the program's commands, and returns whether it succeeded and all that it printed.
+pub(crate) fn tool(arguments: &[&str]) -> (bool, String) {
+    let output = ballast().args(arguments).output().unwrap();
+    let printed = [output.stdout, output.stderr].concat();
+    let printed = String::from_utf8_lossy(&printed).into_owned();
+    (output.status.success(), printed)
+}
+
+/// Like [`tool`], for a command that must succeed.
+#[track_caller]
+pub(crate) fn run_tool(arguments: &[&str]) -> String {
+    let (has_succeeded, printed) = tool(arguments);
+    assert!(has_succeeded, "{arguments:?}: {printed}");
+    printed
+}
+
+/// Replaces `to` with a copy of `from`.
+pub(crate) fn copy_dir(from: &Path, to: &Path) {
+    if to.exists() {
+        std::fs::remove_dir_all(to).unwrap();
+    }
+    let copied = Command::new("cp").arg("-a").args([from, to]).status();
+    assert!(copied.unwrap().success());
+}
+
 impl Cluster {
+    /// Creates a member's data directory by a command such as `restore --from FILE`, with the list
+    /// of all members.
+    pub(crate) fn create_data(&self, index: usize, command: &[&str]) {
+        let member = &self.members[index];
+        let flags = [
+            format!("--name={}", member.name),
+            format!("--data-dir={}", member.data_dir().display()),
+            format!("--initial-cluster={}", self.members.initial_cluster()),
+            format!("--initial-cluster-token={}", self.token),
+            format!("--initial-advertise-peer-urls={}", member.peer_url()),
+        ];
+        run_tool(&[command, &flags.each_ref().map(String::as_str)].concat());
+    }
+
+    /// What `ballast doctor` prints about these members, if it finds a problem.
+    pub(crate) fn problems(&self, indexes: &[usize]) -> Option<String> {
+        let urls: Vec<_> = indexes
+            .iter()
+            .map(|&index| self.members[index].client_url())
+            .collect();
+        let (is_sound, printed) = tool(&["doctor", "--endpoints", &urls.join(",")]);
+        (!is_sound).then_some(printed)
+    }
+
     /// Configures `count` initial members without starting them.
     pub(crate) fn prepare(count: usize, flags: &[&str]) -> Self {
         Self::prepare_at(count, flags, false)

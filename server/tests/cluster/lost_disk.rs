@@ -1,11 +1,11 @@
-//! Initial members that return with an empty or outdated disk while the others are down.
+//! Members whose data directory is emptied, set back, copied or deleted.
 //!
 //! `BALLAST_ROUNDS=50` repeats the restarts, each round in the next order.
 
 use ballast_api::supervision::exit;
-use std::process::Command;
+use ballast_testkit::wait::eventually;
 
-use crate::harness::{Cluster, Member};
+use crate::harness::{Cluster, Member, copy_dir, run_tool};
 
 const WIPED: usize = 0;
 const LAGS: usize = 1;
@@ -19,6 +19,7 @@ const ORDERS: [[usize; 3]; 6] = [
     [COMPLETE, LAGS, WIPED],
 ];
 const BOOTSTRAPPED: (&str, u8) = ("has already been bootstrapped", exit::DATA_LOST);
+const ROLLED_BACK: (&str, u8) = ("has lost log entries that it acknowledged", exit::DATA_LOST);
 /// Not reported as damage: this member may hold the only good copy.
 const CONFLICT: (&str, u8) = ("conflict with committed entry", 1);
 
@@ -109,8 +110,7 @@ async fn a_member_stops_when_an_old_copy_of_a_disk_has_outvoted_its_writes() {
     cluster.stop(WIPED).await;
     let dir = cluster.members[WIPED].data_dir();
     let copy = dir.with_extension("copy");
-    let copied = Command::new("cp").arg("-a").args([&dir, &copy]).status();
-    assert!(copied.unwrap().success());
+    cluster.members[WIPED].copy_data(&copy);
     cluster.run(WIPED, "new");
     write_while_one_is_down(&mut cluster).await;
     std::fs::remove_dir_all(&dir).unwrap();
@@ -133,4 +133,97 @@ async fn a_member_stops_when_an_old_copy_of_a_disk_has_outvoted_its_writes() {
     let kept = &cluster.members[COMPLETE];
     kept.put_eventually("after", "v").await;
     assert_eq!(kept.get("k").await.unwrap().as_deref(), Some("19"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_was_rolled_back_exits_and_stays_out_under_the_next_leader() {
+    // A leader that is elected later does not know what the follower has acknowledged.
+    let flags = ["--detailed-exit-status", "--election-timeout=5000"];
+    let mut cluster = Cluster::start(3, &flags).await;
+    let leader = cluster.leader().await;
+    let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let copy = cluster.members[follower].folder().join("copy");
+    cluster.stop(follower).await;
+    cluster.members[follower].copy_data(&copy);
+    cluster.run(follower, "new");
+
+    // Without the other follower, a write needs this one's acknowledgement.
+    cluster.stop(other).await;
+    cluster.members[leader].put_eventually("k", "v").await;
+    cluster.run(other, "new");
+    cluster.ready().await;
+    cluster.members[follower].kill();
+    copy_dir(&copy, &cluster.members[follower].data_dir());
+    cluster.run(follower, "new");
+    assert_fails_with(&mut cluster.members[follower], ROLLED_BACK).await;
+    cluster.members[leader].put_eventually("k", "later").await;
+
+    cluster.members[leader].kill();
+    cluster.run(follower, "new");
+    assert_fails_with(&mut cluster.members[follower], ROLLED_BACK).await;
+
+    // As the last survivor it is still of use.
+    cluster.members[other].kill();
+    cluster.add_flag("--force-new-cluster");
+    cluster.run(follower, "new");
+    cluster.members[follower].put_eventually("k", "alone").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_on_a_copy_of_anothers_directory_exits_and_the_original_goes_on() {
+    let mut cluster = bootstrapped_cluster().await;
+    cluster.stop(0).await;
+    cluster.stop(1).await;
+    cluster.members[0].copy_data(&cluster.members[1].data_dir());
+
+    cluster.run(1, "existing");
+    cluster.run(0, "existing");
+
+    assert_fails_with(&mut cluster.members[1], ("is a copy of that member's", 1)).await;
+    cluster.members[0].put_eventually("k", "v").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_whose_files_are_deleted_say_so_take_no_writes_and_give_a_snapshot() {
+    for engine in ["--storage-engine=redb", "--storage-engine=sled"] {
+        let mut cluster = Cluster::start(3, &[engine]).await;
+        let leader = cluster.leader().await;
+        cluster.members[leader].put_eventually("kept", "v").await;
+
+        // One member alone loses only its log, and hands over.
+        let first = &mut cluster.members[leader];
+        std::fs::remove_dir_all(first.data_dir().join("member/wal")).unwrap();
+        first
+            .wait_for_log("do not stop or restart this member")
+            .await;
+        let (code, body) = first.page("/readyz").await;
+        assert!(code == 503 && body.contains("snapshot save"), "{body}");
+        assert_eq!(first.page("/livez").await.0, 200);
+        first.put_eventually("also kept", "v").await;
+        assert_ne!(cluster.leader().await, leader);
+
+        for member in &mut cluster.members.all {
+            std::fs::remove_dir_all(member.data_dir()).unwrap();
+            member.wait_for_log("files were deleted or replaced").await;
+            assert_eq!(member.page("/health").await.0, 503);
+        }
+        eventually("a refusal that names the files", || async {
+            let refusal = cluster.members[0].put("k", "v").await.unwrap_err();
+            refusal
+                .message()
+                .contains("files were deleted")
+                .then_some(())
+        })
+        .await;
+        assert!(cluster.problems(&[0]).unwrap().contains("snapshot save"));
+
+        let mut saved = Cluster::prepare(1, &[]);
+        let file = saved.members[0].folder().join("saved.db");
+        let (file, endpoint) = (file.to_str().unwrap(), cluster.members[0].client_url());
+        run_tool(&["snapshot", "save", "--endpoints", &endpoint, file]);
+        saved.create_data(0, &["snapshot", "restore", file]);
+        saved.run(0, "new");
+        saved.ready().await;
+        assert!(saved.members[0].get("kept").await.unwrap().is_some());
+    }
 }

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod administrator;
 mod archive;
 mod auth;
 #[path = "../common/authority.rs"]
@@ -17,7 +18,9 @@ mod inbound;
 mod large_requests;
 mod lost_disk;
 mod membership;
+mod mismatch;
 mod no_majority;
+mod not_ready;
 mod replication;
 mod restored;
 mod rolling;

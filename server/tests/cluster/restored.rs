@@ -1,43 +1,87 @@
 //! Tests that a member which joins a restored cluster gets the data that no log entry wrote.
 
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::process::READY;
 
-use crate::binary::ballast;
-use crate::harness::Cluster;
+use crate::harness::{Cluster, run_tool};
 
-/// Starts `count` members from a snapshot that holds the key `old`.
-async fn restored(count: usize) -> Cluster {
-    let run = |command: &mut std::process::Command| {
-        let output = command.output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-    };
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("backup.db");
+pub(crate) const SERVES_PEERS: &str = "serving peer traffic";
+
+/// The first keeps the cluster ID that the founders' flags give, and the second makes another.
+pub(crate) const RESTORE: &[&str] = &["snapshot", "restore"];
+pub(crate) const IMPORT: &[&str] = &["import"];
+
+/// Prepares `count` members, and restores these from a snapshot that holds the key `old`.
+pub(crate) async fn with_restored(
+    count: usize,
+    restored: &[usize],
+    command: &[&str],
+    flags: &[&str],
+) -> Cluster {
     let source = Cluster::start(1, &[]).await;
     source.members[0].put("old", "v").await.unwrap();
-    let endpoint = source.members[0].client_url();
-    run(ballast()
-        .args(["snapshot", "save", "--endpoints", &endpoint])
-        .arg(&file));
+    let file = source.members[0].folder().join("backup.db");
+    let (file, endpoint) = (file.to_str().unwrap(), source.members[0].client_url());
+    run_tool(&["snapshot", "save", "--endpoints", &endpoint, file]);
 
-    let mut cluster = Cluster::prepare(count, &["--strict-reconfig-check=false"]);
-    let all: Vec<_> = cluster
-        .members
-        .iter()
-        .map(|m| format!("{}={}", m.name, m.peer_url()))
-        .collect();
-    for index in 0..count {
-        let member = &cluster.members[index];
-        run(ballast()
-            .args(["snapshot", "restore", "--name", &member.name])
-            .args(["--initial-cluster", &all.join(",")])
-            .args(["--initial-advertise-peer-urls", &member.peer_url()])
-            .arg("--data-dir")
-            .args([&member.data_dir(), &file]));
+    let cluster = Cluster::prepare(count, &[flags, &["--strict-reconfig-check=false"]].concat());
+    for index in restored {
+        cluster.create_data(*index, &[command, &[file]].concat());
+    }
+    cluster
+}
+
+/// Starts `count` members, all from the snapshot.
+async fn restored(count: usize) -> Cluster {
+    let all: Vec<usize> = (0..count).collect();
+    let mut cluster = with_restored(count, &all, RESTORE, &[]).await;
+    for index in all {
         cluster.run(index, "existing");
     }
     cluster.ready().await;
     cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn founders_that_start_empty_get_the_keys_of_the_one_that_was_restored() {
+    for (command, state, order) in [
+        (RESTORE, "existing", [0, 1, 2]),
+        (RESTORE, "new", [1, 0, 2]),
+        (IMPORT, "new", [0, 1, 2]),
+        (IMPORT, "new", [1, 0, 2]),
+    ] {
+        let mut cluster = with_restored(3, &[0], command, &[]).await;
+        for index in order {
+            cluster.run(index, state);
+            cluster.members[index].wait_for_log(SERVES_PEERS).await;
+        }
+
+        for member in &mut cluster.members.all {
+            member.wait_for_log(READY).await;
+            let old = member.get_serializable("old").await.unwrap();
+            assert_eq!(old.as_deref(), Some("v"), "{command:?}, {state}, {order:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_finds_a_member_that_was_restored_as_a_store_of_its_own() {
+    let mut cluster = Cluster::start(3, &[]).await;
+    cluster.stop(2).await;
+    let old = cluster.members[2].data_dir();
+    cluster.members[2].lose_data();
+    let own = cluster.members[2].restore_flags();
+    let command = ["restore", "--from", old.to_str().unwrap()];
+    run_tool(&[&command[..], &own.each_ref().map(String::as_str)].concat());
+
+    cluster.run(2, "existing");
+    cluster.members[2].wait_for_log(READY).await;
+    cluster.members[2]
+        .wait_for_log("clients now see two stores")
+        .await;
+
+    let problems = cluster.problems(&[0, 1, 2]).unwrap();
+    assert!(problems.contains("in different clusters"), "{problems}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

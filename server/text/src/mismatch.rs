@@ -34,6 +34,9 @@ pub fn advice(mismatch: &Mismatch) -> String {
     let (wrong, other) = sides(mismatch);
     let (wrong, other) = (name_of(&wrong), name_of(&other));
     match mismatch.kind() {
+        Kind::Revision if mismatch.founded_apart => format!(
+            "{wrong} was started empty before {other}, which was restored; save a snapshot of {wrong} if clients have written to it; then stop all members that started empty, empty their data directories, and start them again"
+        ),
         Kind::Revision => format!(
             "keep the data of {other}, which may be the only copy, and save a snapshot of it; then stop {wrong} and run `ballast rebuild` on it"
         ),

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use ballast_api::ballast::v1::Timings;
+use ballast_api::ballast::v1::{Mismatch, Timings};
 use ballast_api::etcdserverpb::StatusRequest;
 use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
-use ballast_api::supervision;
-use ballast_text::escape_controls;
+use ballast_api::{ClusterId, supervision};
 use ballast_text::slow::milliseconds;
+use ballast_text::{escape_controls, mismatch};
 use futures::future::join_all;
 use tonic::Response;
 
@@ -32,7 +32,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
     long_about = "Measures a disk or a running store, and says whether the timeouts suit it.\n\n\
         In DIR it writes and syncs a temporary file for a few seconds, also beside a running\n\
         member. With --endpoints it shows what each of those members has measured: its syncs,\n\
-        and each peer's round trip, clock difference and name look-up.\n\
+        and each peer's round trip, clock difference and name look-up. It also reports\n\
+        members whose data differs, or whose files are gone.\n\
         Exit code: 0 if nothing must change, 1 otherwise."
 )]
 pub(super) struct Args {
@@ -87,20 +88,40 @@ fn examine(dir: &Path, verdict: &mut Verdict) -> Result<()> {
     Ok(())
 }
 
-/// The timings of each member that answers, once. The others become findings.
+/// What one member says of itself.
+struct Answer {
+    cluster_id: ClusterId,
+    timings: Option<Timings>,
+    mismatches: Vec<Mismatch>,
+    /// Those of its Status that are Ballast's own.
+    errors: Vec<String>,
+}
+
+/// The timings of each member that answers, once. The rest becomes findings.
 async fn ask_all(client: &ClientArgs, verdict: &mut Verdict) -> Result<Vec<Timings>, ClientError> {
     client.check().await?;
     let urls = client.urls().await?;
     let ask = |url| tokio::time::timeout(ANSWER_TIMEOUT, ask(client, url));
-    let mut members = Vec::new();
+
+    let mut answers = Vec::new();
     for (url, answer) in urls.iter().zip(join_all(urls.iter().map(ask)).await) {
         match answer {
-            Ok(Ok(Some(timings))) => members.push(timings),
-            Ok(Ok(None)) => verdict.add_problem(format!(
+            Ok(Ok(answer)) => answers.push((url, answer)),
+            Ok(Err(error)) => verdict.add_problem(escape_controls(error.to_string())),
+            Err(_) => verdict.add_problem(format!(
+                "{url}: no answer within {ANSWER_TIMEOUT:?}; a member that is not ready says why in its log, and at /readyz on its metrics port"
+            )),
+        }
+    }
+    judge_data(&answers, verdict);
+
+    let mut members = Vec::new();
+    for (url, answer) in answers {
+        match answer.timings {
+            Some(timings) => members.push(timings),
+            None => verdict.add_problem(format!(
                 "{url} reports no timings: it is etcd, or a release of Ballast before 0.3.0"
             )),
-            Ok(Err(error)) => verdict.add_problem(escape_controls(error.to_string())),
-            Err(_) => verdict.add_problem(format!("{url}: no answer within {ANSWER_TIMEOUT:?}")),
         }
     }
     members.sort_by(|one, other| one.member.cmp(&other.member));
@@ -108,13 +129,46 @@ async fn ask_all(client: &ClientArgs, verdict: &mut Verdict) -> Result<Vec<Timin
     Ok(members)
 }
 
-async fn ask(client: &ClientArgs, url: &Url) -> Result<Option<Timings>, ClientError> {
+/// Finds the reasons why these endpoints may give different answers, or lose their data.
+fn judge_data(answers: &[(&Url, Answer)], verdict: &mut Verdict) {
+    let reported = answers.iter().flat_map(|(_, answer)| &answer.mismatches);
+    for found in mismatch::distinct(reported) {
+        let (what, advice) = (mismatch::describe(found), mismatch::advice(found));
+        verdict.add_problem(format!("data mismatch: {what}; {advice}"));
+    }
+
+    for (url, answer) in answers {
+        for error in &answer.errors {
+            verdict.add_problem(escape_controls(format!("{url}: {error}")));
+        }
+    }
+
+    let differ = |pair: &[(&Url, Answer)]| pair[0].1.cluster_id != pair[1].1.cluster_id;
+    if answers.windows(2).any(differ) {
+        let clusters = answers.iter();
+        let clusters = clusters.map(|(url, answer)| format!("{url} in {}", answer.cluster_id));
+        verdict.add_problem(format!(
+            "the endpoints are in different clusters, so their clients see different data: {}; if one member was restored alone, replace it, or restore all",
+            clusters.collect::<Vec<_>>().join(", ")
+        ));
+    }
+}
+
+async fn ask(client: &ClientArgs, url: &Url) -> Result<Answer, ClientError> {
     let connection = client.connect_to(url).await?;
     let call = async |channel| {
         let status = MaintenanceClient::new(channel)
             .status(StatusRequest {})
             .await?;
-        Ok(Response::new(supervision::timings(status.metadata())))
+        let (metadata, status, _) = status.into_parts();
+        let errors = status.errors.iter();
+        let errors = errors.filter_map(|error| error.strip_prefix("ballast: "));
+        Ok(Response::new(Answer {
+            cluster_id: ClusterId(status.header.unwrap_or_default().cluster_id),
+            timings: supervision::timings(&metadata),
+            mismatches: supervision::mismatches(&metadata).mismatches,
+            errors: errors.map(str::to_owned).collect(),
+        }))
     };
     connection.call(call).await
 }

@@ -85,7 +85,11 @@ impl Verdict {
             for peer in &member.peers {
                 let name = escape_controls(peer.peer.clone());
                 let Some(round_trip_us) = peer.round_trip_us else {
-                    problems.insert(format!("{own} gets no answer from {name}"));
+                    let problem = match escape_controls(peer.failure.clone()).as_str() {
+                        "" => format!("{own} gets no answer from {name}"),
+                        failure => format!("{own} gets no answer from {name}: {failure}"),
+                    };
+                    problems.insert(problem);
                     continue;
                 };
                 self.round_trip_us = self.round_trip_us.max(round_trip_us);

@@ -1,4 +1,4 @@
-//! Monitors this member's disks, and transfers the leadership when one is full or stalled.
+//! Monitors this member's disks, and transfers the leadership when one cannot keep new writes.
 //!
 //! openraft commits once a quorum has synced, with or without the leader. So a leader with a bad
 //! disk keeps sending heartbeats, is never voted out, and ends up rejecting every write.
@@ -15,8 +15,10 @@ use std::time::Duration;
 use ballast_api::MemberId;
 use ballast_storage::mvcc::Store;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use crate::peer::{Purpose, probe};
+use crate::raft::ProposeError;
 use crate::raft::members::is_quorum_without_this_member;
 use crate::raft::node::RaftNode;
 
@@ -29,6 +31,10 @@ pub enum DiskFault {
     LogHangs,
     #[error("writes wait for a database commit that takes longer than two election timeouts")]
     DatabaseHangs,
+    #[error(
+        "the member's files were deleted or replaced; do not stop it before you have saved its data with `etcdctl snapshot save`"
+    )]
+    FilesGone,
 }
 
 /// The results of the disk checks.
@@ -37,6 +43,14 @@ pub(in crate::raft) struct DiskWatch {
     hang: Mutex<Option<DiskFault>>,
     /// This member is the leader, has a disk fault, and found no successor.
     no_successor: AtomicBool,
+    wake: Notify,
+}
+
+impl DiskWatch {
+    /// Has an idle member look at its disks.
+    pub(super) fn look_again(&self) {
+        self.wake.notify_one();
+    }
 }
 
 /// How long pending work has made no progress. It adds up check intervals instead of reading a
@@ -63,8 +77,15 @@ impl Stall {
 
 impl RaftNode {
     pub fn disk_fault(&self) -> Option<DiskFault> {
+        let gone = self.files.are_gone().then_some(DiskFault::FilesGone);
         let full = (!self.wal.has_room()).then_some(DiskFault::LogFull);
-        full.or(*self.disk.hang.lock())
+        gone.or(full).or(*self.disk.hang.lock())
+    }
+
+    /// Why this member, as the leader, appends no proposal to its log.
+    pub(in crate::raft) fn disk_refusal(&self) -> Option<ProposeError> {
+        let gone = self.files.are_gone().then_some(ProposeError::FilesGone);
+        gone.or((!self.wal.has_room()).then_some(ProposeError::NoSpace))
     }
 
     /// Whether proposals should wait for the next leader. openraft cannot report this, because it
@@ -72,7 +93,7 @@ impl RaftNode {
     pub(in crate::raft) fn is_resigning(&self) -> bool {
         let term = self.leadership.status().term;
         self.leadership.has_resigned_in(term)
-            || (!self.wal.has_room() && !self.disk.no_successor.load(Ordering::Acquire))
+            || (self.disk_refusal().is_some() && !self.disk.no_successor.load(Ordering::Acquire))
     }
 
     pub(in crate::raft) async fn watch_disks(self: Arc<Self>, store: Arc<Store>) {
@@ -80,7 +101,7 @@ impl RaftNode {
         let (mut log, mut database) = (Stall::default(), Stall::default());
         let mut logged = None;
         loop {
-            // Only a write can give an idle member a fault.
+            // Only a write, or the loss of its files, can give an idle member a fault.
             let is_idle = logged.is_none()
                 && self.wal.has_room()
                 && self.log.pending_progress().is_none()
@@ -88,7 +109,10 @@ impl RaftNode {
                 && store.has_room();
             let next = async {
                 if is_idle {
-                    self.log.write_begun().await;
+                    tokio::select! {
+                        () = self.log.write_begun() => {}
+                        () = self.disk.wake.notified() => {}
+                    }
                 }
                 tokio::time::sleep(self.timeouts.heartbeat).await;
             };

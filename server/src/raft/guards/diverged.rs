@@ -1,4 +1,5 @@
-//! Stops a member whose leader contradicts an entry that the member has committed.
+//! Stops a member whose leader contradicts an entry that the member has committed, or has another
+//! command at the same term and index.
 //!
 //! Raft rules this out as long as every member keeps its data. It happens when members that lost or
 //! rolled back their disks form a quorum. openraft does not check: it assumes that it already has
@@ -6,7 +7,7 @@
 //!
 //! Positions are compared in every message. A cluster that was bootstrapped twice can repeat terms,
 //! so commands are also compared by checksum: the one that precedes each append stream, and those
-//! that are sent again.
+//! that are sent again. What that misses shows as a mismatch of the data (`jobs/corruption_check`).
 //!
 //! etcd: the raft library panics with "conflict with committed entry" or "tocommit is out of
 //! range".

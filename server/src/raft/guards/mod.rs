@@ -3,15 +3,21 @@
 //! | file | fault | remedy |
 //! |---|---|---|
 //! | `disk.rs` | the leader's disk is full or stalled | it resigns |
+//! | `files.rs` | a member's files are deleted under it | it says so, and has a disk fault |
 //! | `inbound.rs` | no member can connect to the leader | it resigns |
 //! | `stalled.rs` | the leader's links pass heartbeats, and no data | it resigns |
 //! | `empty_log.rs` | a member returns without its data | it stops |
-//! | `diverged.rs` | the leader contradicts a committed entry | the follower stops |
-//! | `initial_state.rs` | the log lacks restored data | a new member gets a snapshot |
+//! | `rolled_back.rs` | a member returns with an old copy of its data | it stops |
+//! | `copy.rs` | a member runs twice, once on a copy of its data | the copy stops |
+//! | `diverged.rs` | the leader contradicts an entry of a follower | the follower stops |
+//! | `initial_state.rs` | the log lacks restored data | an empty member gets a snapshot |
 
+mod copy;
 pub(super) mod disk;
 pub(super) mod diverged;
 pub(super) mod empty_log;
+pub(super) mod files;
 mod inbound;
 pub(super) mod initial_state;
+pub(super) mod rolled_back;
 mod stalled;

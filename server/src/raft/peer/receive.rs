@@ -9,7 +9,7 @@ use std::sync::Arc;
 use ballast_api::ballastpeerpb as pb;
 use futures::future::ready;
 use futures::stream::BoxStream;
-use futures::{Stream, StreamExt};
+use futures::{FutureExt, Stream, StreamExt, stream};
 use openraft::errors::ClientWriteError;
 use openraft::raft::{AppendEntriesRequest, WriteOption};
 use pb::refusal::Reason;
@@ -23,6 +23,7 @@ use crate::raft::entry::{TypeConfig, decode_command};
 use crate::raft::node::RaftNode;
 use crate::raft::peer::merge_appends::merge_appends;
 use crate::raft::peer::wire::{self, WireError};
+use crate::raft::read::lease::promise;
 
 /// Refusals queued for sending.
 const REFUSALS_MAX: usize = 1024;
@@ -51,7 +52,25 @@ impl RaftNode {
         S: Stream<Item = Result<pb::AppendRequest, Status>> + Send + 'static,
     {
         // The first broken or rejected request ends the stream, and the leader opens a new one.
-        let requests = merge_appends(requests.scan((), |(), request| ready(request.ok())));
+        let requests = requests.scan((), |(), request| ready(request.ok()));
+        let mut requests = Box::pin(requests.peekable());
+        let replies = async move {
+            let first = requests.as_mut().peek().await;
+            match first.and_then(|first| self.ask_for_initial_data(first)) {
+                Some(conflict) => stream::iter([Ok(conflict)]).left_stream(),
+                None => self.append_all(merge_appends(requests)).right_stream(),
+            }
+        };
+        replies.flatten_stream()
+    }
+
+    fn append_all<S>(
+        self: Arc<Self>,
+        requests: S,
+    ) -> impl Stream<Item = Result<pb::AppendReply, Status>> + Send + 'static
+    where
+        S: Stream<Item = pb::AppendRequest> + Send + 'static,
+    {
         let window = Arc::new(Semaphore::new(UNSYNCED_BYTES_MAX));
         // openraft answers each request in turn, which frees its part of the window.
         let (taken, mut unanswered) = mpsc::unbounded_channel();
@@ -96,8 +115,13 @@ impl RaftNode {
         let request = self.decode_append(request)?;
         let previous = request.prev_log_id;
         if self.accept_heartbeat(&request).await {
-            return Ok(wire::append_reply_to_pb(&Ok(previous)));
+            return Ok(pb::AppendReply {
+                promise_ms: promise(self.timeouts.shortest_election).as_millis() as u32,
+                ..wire::append_reply_to_pb(&Ok(previous))
+            });
         }
+
+        self.rollback.check_heartbeat(&request).await?;
         let answer = self.raft().append_entries(request).await.map_err(stopped)?;
         Ok(wire::append_reply_to_pb(&answer))
     }
@@ -176,6 +200,7 @@ impl RaftNode {
             Ok(()) => None,
             Err(ProposeError::Overloaded) => Some(Reason::Overloaded),
             Err(ProposeError::NoSpace) => Some(Reason::NoSpace),
+            Err(ProposeError::FilesGone) => Some(Reason::FilesGone),
             Err(_) => Some(Reason::NotLeader),
         };
         let mut numbers = Vec::with_capacity(batch.proposals.len());

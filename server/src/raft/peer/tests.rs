@@ -118,7 +118,7 @@ fn append_after(vote: pb::Vote, previous: pb::LogPosition) -> pb::AppendRequest 
         previous: Some(previous),
         committed: Some(at(entry.term, entry.index)),
         entries: vec![entry],
-        previous_checksum: None,
+        ..pb::AppendRequest::default()
     }
 }
 

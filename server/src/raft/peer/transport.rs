@@ -24,7 +24,7 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
@@ -41,12 +41,14 @@ use crate::peer::identity::{is_removed_member, is_unknown_member};
 use crate::peer::{Client, Peers, Purpose, probe};
 use crate::raft::entry::{PeerNode, TypeConfig, position};
 use crate::raft::failure::StopSignal;
+use crate::raft::guards::rolled_back::Acknowledged;
 use crate::raft::log::LogStore;
 use crate::raft::log::cutoff::{FollowerLag, LogCutoff};
 use crate::raft::peer::coalesce_commits::coalesce_commits;
 use crate::raft::peer::heartbeat::HeartbeatStream;
 use crate::raft::peer::wire::{self, WireError};
-use crate::raft::read::acks::HeartbeatAcks;
+use crate::raft::read::acks::{Ack, HeartbeatAcks};
+use crate::raft::revisions::Revisions;
 use crate::raft::snapshot::{self, OutgoingSnapshots};
 use crate::raft::state_machine::SnapshotData;
 use crate::spool;
@@ -68,11 +70,14 @@ pub(crate) struct Transport {
     pub(crate) peers: Arc<Peers>,
     pub(crate) store: Arc<Store>,
     pub(crate) log: LogStore,
+    pub(crate) revisions: Arc<Revisions>,
     pub(crate) snapshots: OutgoingSnapshots,
     pub(crate) log_cutoff: LogCutoff,
     pub(crate) heartbeat_acks: HeartbeatAcks,
     pub(crate) heartbeats_allowed: Arc<AtomicBool>,
     pub(crate) append_streams: AppendStreams,
+    pub(crate) acknowledged: Acknowledged,
+    pub(crate) started_with_data: bool,
     /// `--election-timeout`.
     pub(crate) election: Duration,
     pub(crate) stop: StopSignal,
@@ -84,11 +89,14 @@ pub(crate) struct Peer {
     peers: Arc<Peers>,
     store: Arc<Store>,
     log: LogStore,
+    revisions: Arc<Revisions>,
     snapshots: OutgoingSnapshots,
     log_cutoff: LogCutoff,
     heartbeat_acks: HeartbeatAcks,
     heartbeats_allowed: Arc<AtomicBool>,
     append_streams: AppendStreams,
+    acknowledged: Acknowledged,
+    started_with_data: bool,
     election: Duration,
     stop: StopSignal,
     target: MemberId,
@@ -96,6 +104,7 @@ pub(crate) struct Peer {
     heartbeats: Option<HeartbeatStream>,
     /// The delay after the next failed snapshot.
     snapshot_backoff: Duration,
+    has_warned_of_rollback: bool,
 }
 
 /// Keeps at most one append stream open to each member.
@@ -146,17 +155,21 @@ impl Transport {
             peers: Arc::clone(&self.peers),
             store: Arc::clone(&self.store),
             log: self.log.clone(),
+            revisions: Arc::clone(&self.revisions),
             snapshots: self.snapshots.clone(),
             log_cutoff: self.log_cutoff.clone(),
             heartbeat_acks: self.heartbeat_acks.clone(),
             heartbeats_allowed: Arc::clone(&self.heartbeats_allowed),
             append_streams: self.append_streams.clone(),
+            acknowledged: self.acknowledged.clone(),
+            started_with_data: self.started_with_data,
             election: self.election,
             stop: self.stop.clone(),
             target,
             purpose,
             heartbeats: None,
             snapshot_backoff: SNAPSHOT_BACKOFF,
+            has_warned_of_rollback: false,
         }
     }
 }
@@ -186,6 +199,29 @@ impl Peer {
 
     fn record_reply(&self) {
         self.peers.record_reply(self.target);
+    }
+
+    /// Refuses to send a snapshot that would open the store to everybody, or destroy writes.
+    fn check_snapshot_receiver(&self, receiver: &pb::PingReply) -> Result<(), Status> {
+        if !receiver.auth && self.store.has_auth_enabled() {
+            return Err(Status::failed_precondition(
+                "the member's release cannot enforce authentication; upgrade it",
+            ));
+        }
+
+        // The receiver cannot see this itself once this member's revision has overtaken its own.
+        if let Some(data) = &receiver.data
+            && let Some(own) = self.revisions.at(data.log_index)
+            && data.revision > *own.end()
+        {
+            return Err(Status::failed_precondition(format!(
+                "the member keeps its data because of a data mismatch: at log index {} it has revision {}, and the leader at most {}",
+                data.log_index,
+                data.revision,
+                own.end()
+            )));
+        }
+        Ok(())
     }
 
     /// Logs the failure, and delays openraft's next attempt.
@@ -222,6 +258,10 @@ impl Peer {
 
 fn unreadable(error: &WireError) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::from_string(error))
+}
+
+fn rolled_back() -> RPCError<TypeConfig> {
+    Unreachable::from_string("the member has lost entries that it acknowledged").into()
 }
 
 /// Gives up a call after the time that openraft allows it. A late reply is no sign that the member
@@ -300,10 +340,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             tracing::debug!(to = %self.target, error = %status, "no snapshot for a member that is unreachable");
             StreamingError::Unreachable(self.unreachable(&status))
         })?;
-        if !answer.auth && self.store.has_auth_enabled() {
-            let status = Status::failed_precondition(
-                "the member's release cannot enforce authentication; upgrade it",
-            );
+        if let Err(status) = self.check_snapshot_receiver(&answer) {
             return Err(self.snapshot_failed(&status, cancel).await);
         }
         let log_hold = self.snapshots.hold_log();
@@ -364,6 +401,7 @@ impl Peer {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        (self.acknowledged).record(self.target, request.prev_log_id.as_ref());
         let mut client = self.client(Purpose::Control)?;
         // A member that hears heartbeats does not vote, so one whose replies are lost gets none.
         if self.peers.active_since(self.target).is_none() {
@@ -386,13 +424,36 @@ impl Peer {
         let (heartbeats, reply) = exchanged.map_err(|status| self.unreachable(&status))?;
         self.heartbeats = Some(heartbeats);
         self.record_reply();
+
+        let promise = Duration::from_millis(reply.promise_ms.into());
         let answer = wire::append_reply_from_pb(reply).map_err(|error| unreadable(&error))?;
+        if matches!(answer, Err(AppendError::Conflict { .. })) {
+            self.warn_of_rollback();
+            return Err(rolled_back());
+        }
+
         // After a pause of this process, an old reply would look new.
         let answered = clock::now();
         if answer.is_ok() && answered - sent <= self.election {
-            (self.heartbeat_acks).record(self.target, term, sent, answered);
+            let ack = Ack {
+                term,
+                sent,
+                answered,
+                promise,
+            };
+            self.heartbeat_acks.record(self.target, ack);
         }
         Ok(answer)
+    }
+
+    /// Only a member of a release before 0.4.0 goes on running without those entries.
+    fn warn_of_rollback(&mut self) {
+        if !std::mem::replace(&mut self.has_warned_of_rollback, true) {
+            tracing::warn!(
+                remote_peer_id = %self.target,
+                "member has lost log entries that it acknowledged; replace it"
+            );
+        }
     }
 
     /// Pipelines append requests, as far as flow control allows. Replies arrive in request order,
@@ -410,10 +471,11 @@ impl Peer {
 
         let mut client = self.client(Purpose::Log)?;
         let (peers, target) = (Arc::clone(&self.peers), self.target);
-        let mut log = Some(self.log.clone());
+        let (mut log, started_with_data) = (Some(self.log.clone()), self.started_with_data);
         let requests = coalesce_commits(input).map(move |request| {
             let first = log.take().zip(request.prev_log_id);
             let request = pb::AppendRequest {
+                started_with_data: started_with_data && first.is_some(),
                 previous_checksum: first.and_then(|(log, at)| log.checksum(position(&at))),
                 ..wire::append_to_pb(&request)
             };
@@ -483,8 +545,14 @@ impl AppendReplies<'_> {
                 Ok(answer) => answer,
                 Err(error) => return Some(Err(unreadable(&error))),
             };
-            if let Ok(matching) = &answer {
-                self.matched = matching.as_ref().map_or(0, |at| position(at).index);
+            match &answer {
+                Ok(matching) => self.matched = matching.as_ref().map_or(0, |at| position(at).index),
+                Err(AppendError::Conflict { log_id, .. })
+                    if self.peer.acknowledged.includes(self.peer.target, log_id) =>
+                {
+                    return Some(Err(rolled_back()));
+                }
+                Err(_) => {}
             }
             return Some(Ok(answer));
         }

@@ -86,6 +86,7 @@ pub(crate) fn append_to_pb(request: &AppendEntriesRequest<TypeConfig>) -> pb::Ap
         committed: position_to_pb(request.leader_commit.as_ref()),
         entries: request.entries.iter().map(entry).collect(),
         previous_checksum: None,
+        started_with_data: false,
     }
 }
 

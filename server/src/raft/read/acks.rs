@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ballast_api::MemberId;
 use parking_lot::Mutex;
@@ -19,20 +19,17 @@ use crate::raft::node::RaftNode;
 pub(crate) struct HeartbeatAcks(Arc<Mutex<HashMap<MemberId, Ack>>>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Ack {
-    term: u64,
-    sent: Instant,
-    answered: Instant,
+pub(crate) struct Ack {
+    pub(crate) term: u64,
+    pub(crate) sent: Instant,
+    pub(crate) answered: Instant,
+    /// For how long after the heartbeat the member votes for no other leader. Zero if its release
+    /// does not say.
+    pub(crate) promise: Duration,
 }
 
 impl HeartbeatAcks {
-    pub(crate) fn record(&self, member: MemberId, term: u64, sent: Instant, answered: Instant) {
-        let ack = Ack {
-            term,
-            sent,
-            answered,
-        };
-
+    pub(crate) fn record(&self, member: MemberId, ack: Ack) {
         // A heartbeat worker of an earlier term or membership may finish late.
         let mut all = self.0.lock();
         let last = all.entry(member).or_insert(ack);
@@ -58,36 +55,35 @@ impl HeartbeatAcks {
             .max()
     }
 
-    /// Whether a majority of each voter set acknowledged a heartbeat of this term that was not sent
-    /// before `since`. The leader counts itself.
+    /// Whether a majority of each voter set has an acknowledgement of this term that `counts`. The
+    /// leader counts itself.
     fn has_quorum(
         &self,
         sets: &[BTreeSet<u64>],
         leader: MemberId,
         term: u64,
-        since: Instant,
+        counts: impl Fn(&Ack) -> bool,
     ) -> bool {
         let all = self.0.lock();
         is_quorum(sets, |id| {
             let ack = all.get(&id);
-            id == leader || ack.is_some_and(|ack| ack.term == term && ack.sent >= since)
+            id == leader || ack.is_some_and(|ack| ack.term == term && counts(ack))
         })
     }
 }
 
 impl RaftNode {
-    /// Whether a quorum has shown that this member led `term` at or after `since`.
-    pub(super) fn has_led_since(&self, term: u64, since: Instant) -> bool {
+    /// Whether a quorum has given this member, as the leader of `term`, an acknowledgement that
+    /// `counts`.
+    pub(super) fn has_quorum_of_acks(&self, term: u64, counts: impl Fn(&Ack) -> bool) -> bool {
         let group = self.group_in_effect();
         let sets = group.membership().get_joint_config();
-        (self.heartbeat_acks).has_quorum(sets, self.member_id(), term, since)
+        (self.heartbeat_acks).has_quorum(sets, self.member_id(), term, counts)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::clock;
 
@@ -97,10 +93,18 @@ mod tests {
         let now = clock::now();
         let at = |millis| now + Duration::from_millis(millis);
         let sets = [BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 4])];
-        let holds = |sets, term, since| acks.has_quorum(sets, MemberId(1), term, at(since));
+        let holds = |sets, term, since| {
+            acks.has_quorum(sets, MemberId(1), term, |ack| ack.sent >= at(since))
+        };
+        let ack = |sent, answered| Ack {
+            term: 7,
+            sent: at(sent),
+            answered: at(answered),
+            promise: Duration::ZERO,
+        };
         assert!(!holds(&sets[..1], 7, 0));
-        acks.record(MemberId(2), 7, at(10), at(30));
-        acks.record(MemberId(2), 7, at(5), at(40));
+        acks.record(MemberId(2), ack(10, 30));
+        acks.record(MemberId(2), ack(5, 40));
         assert!(holds(&sets[..1], 7, 10));
         assert!(!holds(&sets[..1], 7, 11), "it was sent too early");
         assert!(!holds(&sets[..1], 8, 9), "it belongs to an earlier term");
@@ -108,7 +112,7 @@ mod tests {
         let answered = |sets, term| acks.quorum_answered_at(sets, MemberId(1), term);
         assert_eq!(answered(&sets[..1], 7), Some(at(30)));
         assert_eq!((answered(&sets[..1], 8), answered(&sets, 7)), (None, None));
-        acks.record(MemberId(4), 7, at(11), at(20));
+        acks.record(MemberId(4), ack(11, 20));
         assert!(holds(&sets, 7, 9));
         assert_eq!(answered(&sets, 7), Some(at(20)));
     }

@@ -1,17 +1,18 @@
 //! Serves linearizable reads from the leader lease, without a ReadIndex round.
 //!
 //! ```text
-//!  leader     s: a heartbeat is sent ---------------- s + lease: the lease expires
-//!  follower        t >= s: accepts it, and grants no vote before t + 0.6 election timeouts
+//!  leader     s: a heartbeat is sent ---------------- s + 3/4 promise: the lease expires
+//!  follower        t >= s: accepts it, and promises to grant no vote before t + promise
 //! ```
 //!
-//! While a quorum has acknowledged a heartbeat sent less than [`lease_duration`] ago, no other
-//! leader can have been elected, so the commit index covers every acknowledged write. The lease
-//! lasts 0.3 election timeouts, three quarters of the shortest wait below:
+//! While a quorum's promises hold, no other leader can have been elected, so the commit index
+//! covers every acknowledged write. Each follower names its [`promise`] in its reply, because the
+//! members' election timeouts may differ. A follower of a release before 0.4.0 promises nothing.
 //!
 //! - A follower neither votes nor stands for 0.6 election timeouts after a heartbeat (`election/`).
-//! - A restarted follower has forgotten its last heartbeat, so it votes and campaigns only after
-//!   0.4 election timeouts ([`VoteDelay`]). Every member does so, with or without lease reads.
+//! - A restarted follower has forgotten its last heartbeat, and may have another election timeout
+//!   now. So it votes and campaigns only after the longest promise that any member gives
+//!   ([`VoteDelay`]). Every member does so, with or without lease reads.
 //! - openraft serves no reads once the leader has begun a leadership transfer.
 //! - Suspending a machine stops the monotonic clock, which measures all these times. A follower
 //!   then waits longer than promised, which is safe. A leader ignores heartbeats that it sent
@@ -34,16 +35,25 @@ use parking_lot::Mutex;
 use crate::clock;
 use crate::raft::entry::position;
 use crate::raft::node::RaftNode;
+use crate::raft::read::acks::Ack;
 
-/// How long the lease lasts, from the send time of a heartbeat that a quorum acknowledged.
-pub(crate) fn lease_duration(shortest_election: Duration) -> Duration {
-    shortest_election * 3 / 4
+/// The promise at the default election timeout. It is also the shortest wait after a restart.
+const PROMISE_MAX: Duration = Duration::from_millis(400);
+
+/// For how long after a heartbeat a member with this setting votes for no other leader.
+pub(crate) fn promise(shortest_election: Duration) -> Duration {
+    shortest_election.min(PROMISE_MAX)
+}
+
+/// How long the leader relies on a promise, from the send time of the heartbeat.
+pub(crate) fn lease_duration(promise: Duration) -> Duration {
+    promise * 3 / 4
 }
 
 /// The state that decides whether the leader lease is valid.
 #[derive(Debug)]
 pub(crate) struct LeaseReads {
-    /// None when lease reads are off.
+    /// The longest lease, by the leader's own promise. None when lease reads are off.
     lease: Option<Duration>,
     awake: Mutex<SuspendTracker>,
 }
@@ -92,10 +102,14 @@ impl RaftNode {
         let lease = reads.lease?;
         let option = LinearizerOption::new(Some(lease), false).with_wait_timeout(Duration::ZERO);
         let linearizer = self.raft().get_read_linearizer(option).await.ok()?;
-        // If the lease is valid now, no other leader existed when the index was read.
-        let since = reads.awake_since()?.max(clock::now().checked_sub(lease)?);
         let at = position(linearizer.read_log_id().log_id());
-        self.has_led_since(at.term, since).then_some(at.index)
+
+        // If the lease is valid now, no other leader existed when the index was read.
+        let (awake_since, now) = (reads.awake_since()?, clock::now());
+        let holds = |ack: &Ack| {
+            ack.sent >= awake_since && now < ack.sent + lease.min(lease_duration(ack.promise))
+        };
+        self.has_quorum_of_acks(at.term, holds).then_some(at.index)
     }
 }
 
@@ -107,7 +121,9 @@ impl VoteDelay {
     /// A member acknowledges a leader before it has stored that leader's term, so every member that
     /// `has_run` waits.
     pub(crate) fn new(has_run: bool, shortest_election: Duration) -> Self {
-        Self(has_run.then(|| tokio::time::Instant::now() + shortest_election))
+        // A leader of a release before 0.4.0 counts on the whole of `shortest_election`.
+        let delay = shortest_election.max(PROMISE_MAX);
+        Self(has_run.then(|| tokio::time::Instant::now() + delay))
     }
 
     /// Returns when this member may vote.

@@ -3,10 +3,11 @@
 use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use ballast_api::{MemberId, ballastpeerpb as pb};
+use ballast_testkit::wait::eventually;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -49,6 +50,7 @@ impl Held {
 struct Follower {
     is_cut_off: Arc<AtomicBool>,
     heartbeat_delay: Duration,
+    promise_ms: Arc<AtomicU32>,
     held: UnboundedSender<Held>,
 }
 
@@ -59,7 +61,10 @@ impl Follower {
             let last = request.entries.last().map(|entry| entry.log_id);
             let held = Held {
                 has_entries: last.is_some(),
-                reply: wire::append_reply_to_pb(&Ok(last.or(request.prev_log_id))),
+                reply: pb::AppendReply {
+                    promise_ms: self.promise_ms.load(Ordering::SeqCst),
+                    ..wire::append_reply_to_pb(&Ok(last.or(request.prev_log_id)))
+                },
                 to: to.clone(),
             };
             if !is_log {
@@ -124,6 +129,7 @@ async fn start(
     let follower = Follower {
         is_cut_off: Arc::default(),
         heartbeat_delay,
+        promise_ms: Arc::default(),
         held,
     };
     tokio::spawn(follower.clone().serve(listener));
@@ -132,13 +138,12 @@ async fn start(
     let options = RaftOptions {
         founders: Some([(MemberId(7), PeerNode::default()), (MemberId(8), node)].into()),
         election: Duration::from_secs(30),
+        lease_reads: true,
         ..options
     };
-    (
-        Arc::new(start_with(dir, options).await),
-        follower,
-        in_network,
-    )
+    let member = start_with(dir, options).await;
+    member.node.raft().trigger().elect(false).await.unwrap();
+    (Arc::new(member), follower, in_network)
 }
 
 /// A read that lacks its quorum would wait for the request timeout.
@@ -226,4 +231,29 @@ async fn a_voter_of_the_leaders_term_confirms_its_own_read() {
     );
     assert_eq!(answers, (Some(status.applied_index), None, None, None));
     member.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_lease_is_no_longer_than_the_followers_promise() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, follower, _held) = start(dir.path(), Duration::from_millis(20)).await;
+    let node = &member.node;
+    node.read_barrier().await.unwrap();
+
+    // An earlier release promises nothing, and 20 ms are over when the reply arrives.
+    for promise_ms in [0, 20] {
+        follower.promise_ms.store(promise_ms, Ordering::SeqCst);
+        for _ in 0..5 {
+            node.confirmed_index().await.unwrap();
+            assert_eq!(node.index_by_lease().await, None, "{promise_ms} ms");
+        }
+    }
+
+    follower.promise_ms.store(u32::MAX, Ordering::SeqCst);
+    eventually("a lease", || node.index_by_lease()).await;
+
+    // A follower may restart with a short timeout, so the leader's long one does not count either.
+    follower.is_cut_off.store(true, Ordering::SeqCst);
+    tokio::time::sleep(Duration::from_millis(400)).await;
+    assert_eq!(node.index_by_lease().await, None);
 }

@@ -383,6 +383,7 @@ impl RaftNode {
             },
             snapshot: SnapshotData::received(receiving),
         };
+        self.rollback.expect_snapshot(applied.index);
         let answer = self
             .raft()
             .install_full_snapshot(vote, snapshot)

@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use ballast_api::MemberId;
 use ballast_api::ballast::v1::{WitnessRequest, WitnessResponse};
+use ballast_api::ballastpeerpb::HashRequest;
 use ballast_api::error::Error;
-use ballast_api::etcdserverpb::{HashKvRequest, HashKvResponse};
+use ballast_api::etcdserverpb::HashKvResponse;
 use rand::seq::SliceRandom as _;
 use tonic::Status;
 
 use crate::context::Context;
+use crate::context::mismatches::blames;
 use crate::peer::Purpose;
 use crate::rpc::maintenance;
 
@@ -29,6 +31,8 @@ pub(super) async fn find(
     let peers = context.raft.peers();
     let (mut others, unreachable) = (peers.ids(), peers.unreachable());
     others.retain(|id| *id != context.cluster.member_id && !unreachable.contains(id));
+    let known = context.mismatches.get().mismatches;
+    others.retain(|id| !known.iter().any(|mismatch| blames(mismatch, *id)));
     // So that one corrupt member is not the witness of every base.
     others.shuffle(&mut rand::rng());
     for id in others {
@@ -79,8 +83,9 @@ async fn hash_kv(context: &Context, id: MemberId, revision: i64) -> Result<HashK
     }
     let client = context.raft.peers().client(id, Purpose::Forward);
     let mut client = client.ok_or(Error::MemberNotFound)?;
-    Ok(client
-        .hash_kv(HashKvRequest { revision })
-        .await?
-        .into_inner())
+    let request = HashRequest {
+        revision,
+        in_background: false,
+    };
+    Ok(client.hash_kv(request).await?.into_inner())
 }

@@ -23,6 +23,7 @@ use crate::context::{Context, status};
 use crate::defrag::Cause;
 use crate::jobs::cluster_version;
 use crate::metrics::disk as metrics;
+use crate::raft::DiskFault;
 use crate::version::{self, Version};
 
 /// The Maintenance service.
@@ -84,6 +85,11 @@ impl Maintenance for MaintenanceService {
                 .iter()
                 .map(alarm_text),
         );
+        let refusal = context.mismatches.refusal();
+        errors.extend(refusal.map(|refusal| refusal.message().to_owned()));
+        if let Some(fault @ DiskFault::FilesGone) = context.raft.disk_fault() {
+            errors.push(format!("ballast: {fault}"));
+        }
         let mut response = Response::new(pb::StatusResponse {
             header: Some(context.headers.at(context.store.view().revision())),
             version: API_VERSION.to_owned(),

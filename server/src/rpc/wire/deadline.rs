@@ -7,9 +7,11 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use http::{HeaderName, HeaderValue};
 use http_body::{Body as _, Frame};
-use tokio::time::{Instant, Sleep};
+use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -41,31 +43,51 @@ pub(in crate::rpc) fn limit(
     streams: bool,
 ) -> ResponseFuture {
     let end = Instant::from_std(clock::now()) + timeout;
-    Box::pin(async move {
-        Ok(match tokio::time::timeout_at(end, handler).await {
-            Ok(Ok(response)) if streams && !response.body().is_end_stream() => {
-                let end = Box::pin(tokio::time::sleep_until(end));
-                response.map(|body| {
-                    Body::new(LimitedStream {
-                        body: Some(body),
-                        end,
-                    })
-                })
-            }
-            Ok(Ok(response)) => response,
-            Err(_) => exceeded().into_http(),
-        })
-    })
+    let exceeded = async move {
+        tokio::time::sleep_until(end).await;
+        Status::deadline_exceeded("context deadline exceeded")
+    };
+    end_with(handler, exceeded, streams)
 }
 
-fn exceeded() -> Status {
-    Status::deadline_exceeded("context deadline exceeded")
+/// Ends the handler with the status of `end` when that comes first. If the call `streams`, the same
+/// holds for the response body.
+pub(in crate::rpc) fn end_with(
+    handler: ResponseFuture,
+    end: impl Future<Output = Status> + Send + 'static,
+    streams: bool,
+) -> ResponseFuture {
+    if !streams {
+        return Box::pin(async move {
+            tokio::select! {
+                biased;
+                response = handler => response,
+                status = end => Ok(status.into_http()),
+            }
+        });
+    }
+
+    let mut end = end.boxed();
+    Box::pin(async move {
+        let Ok(response) = tokio::select! {
+            biased;
+            response = handler => response,
+            status = &mut end => Ok(status.into_http()),
+        };
+        if response.body().is_end_stream() {
+            return Ok(response);
+        }
+        Ok(response.map(|body| {
+            let body = Some(body);
+            Body::new(LimitedStream { body, end })
+        }))
+    })
 }
 
 struct LimitedStream {
     /// None after the trailers.
     body: Option<Body>,
-    end: Pin<Box<Sleep>>,
+    end: BoxFuture<'static, Status>,
 }
 
 impl http_body::Body for LimitedStream {
@@ -80,10 +102,9 @@ impl http_body::Body for LimitedStream {
         let Some(body) = &mut this.body else {
             return Poll::Ready(None);
         };
-        let frame = if this.end.as_mut().poll(cx).is_ready() {
-            Some(status_frame(&exceeded()))
-        } else {
-            ready!(Pin::new(body).poll_frame(cx))
+        let frame = match this.end.poll_unpin(cx) {
+            Poll::Ready(status) => Some(status_frame(&status)),
+            Poll::Pending => ready!(Pin::new(body).poll_frame(cx)),
         };
         if !matches!(&frame, Some(Ok(frame)) if frame.is_data()) {
             this.body = None;

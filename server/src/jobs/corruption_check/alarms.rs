@@ -1,13 +1,13 @@
-//! Compares HashKV among the members and raises the CORRUPT alarm on a mismatch.
+//! etcd's checks, which are off by default, and raise the CORRUPT alarm on a mismatch.
 //!
 //! - At start (gate InitialCorruptCheck): a member that the others contradict does not start.
 //! - Periodically (`--corrupt-check-time`): the leader compares hashes at its current revision.
 //! - After compactions (gate CompactHashCheck): the leader compares each compaction's hash.
 //!
-//! Promises: a majority of all members decides which member is corrupt; without a majority the
-//! alarm names member 0. Hashes are compared only at equal revision and compact revision. etcd
-//! differs: its periodic check trusts the leader, and its initial check refuses on any mismatch.
-//! Not here: what the alarm forbids (`apply/quota.rs`), and the repair (`offline/rebuild.rs`).
+//! Promises: without a majority the alarm names member 0. etcd differs: its periodic check trusts
+//! the leader, and its initial check refuses on any mismatch.
+//!
+//! Not here: what the alarm forbids (`apply/quota.rs`).
 //!
 //! etcd: server/etcdserver/corrupt.go.
 
@@ -21,117 +21,13 @@ use ballast_storage::mvcc::{HashKv, Store};
 use pb::alarm_request::AlarmAction;
 use tokio_util::sync::CancellationToken;
 
+use super::{Answer, Verdict, ask, compare_hashes};
 use crate::config::options::CorruptionChecks;
 use crate::context::Context;
-use crate::peer::{Peers, Purpose};
+use crate::peer::Peers;
 
 /// The member of an alarm when no majority says which one is corrupt.
 const UNDECIDED: MemberId = MemberId(0);
-
-/// One member's hash, or the reason why it gave none.
-#[derive(Clone, Debug)]
-pub(crate) struct Answer {
-    pub member_id: MemberId,
-    pub hash: Result<PeerHash, String>,
-}
-
-/// A member's hash at the revision it was asked for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct PeerHash {
-    pub hash: u32,
-    pub compact_revision: i64,
-    /// The member's latest revision.
-    pub current_revision: i64,
-}
-
-/// The result of comparing hashes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Verdict {
-    /// All members that answered agree.
-    Equal,
-    Corrupt(Vec<MemberId>),
-    /// No hash has a majority.
-    Undecided,
-}
-
-/// Finds the members that differ from the majority of a cluster of size `members`. All `hashes`
-/// must have the same revision and compact revision.
-fn compare_hashes(hashes: &[(MemberId, u32)], members: usize) -> Verdict {
-    let votes = |of: u32| hashes.iter().filter(|(_, hash)| *hash == of).count();
-    if hashes.iter().all(|(_, hash)| *hash == hashes[0].1) {
-        return Verdict::Equal;
-    }
-    let right = hashes
-        .iter()
-        .find(|(_, hash)| votes(*hash) > members / 2)
-        .map(|(_, hash)| *hash);
-    match right {
-        Some(right) => Verdict::Corrupt(
-            hashes
-                .iter()
-                .filter(|(_, hash)| *hash != right)
-                .map(|(id, _)| *id)
-                .collect(),
-        ),
-        None => Verdict::Undecided,
-    }
-}
-
-/// Asks the members for their hash at a revision, all at once.
-pub(crate) async fn ask(
-    peers: &Peers,
-    ids: &[MemberId],
-    revision: i64,
-    timeout: Duration,
-) -> Vec<Answer> {
-    let asked = ids.iter().map(|&member_id| async move {
-        let hash = match peers.client(member_id, Purpose::Forward) {
-            None => Err("no peer URL is known for the member".to_owned()),
-            Some(mut client) => {
-                let asked = client.hash_kv(pb::HashKvRequest { revision });
-                match tokio::time::timeout(timeout, asked).await {
-                    Ok(Ok(answer)) => Ok(peer_hash(answer.into_inner())),
-                    Ok(Err(status)) => Err(status.message().to_owned()),
-                    Err(_) => Err("request timed out".to_owned()),
-                }
-            }
-        };
-        if let Err(why) = &hash {
-            tracing::warn!(
-                remote_peer_id = %member_id,
-                requested_revision = revision,
-                error = %why,
-                "failed hash kv request"
-            );
-        }
-        Answer { member_id, hash }
-    });
-    futures::future::join_all(asked).await
-}
-
-fn peer_hash(answer: pb::HashKvResponse) -> PeerHash {
-    PeerHash {
-        hash: answer.hash,
-        compact_revision: answer.compact_revision,
-        current_revision: answer.header.map_or(0, |header| header.revision),
-    }
-}
-
-/// Counts the members, `id` included, that have the same hash as member `id`.
-pub(crate) fn agreeing_with(id: MemberId, answers: &[Answer]) -> usize {
-    let of = |answer: &Answer| {
-        let hash = answer.hash.as_ref().ok()?;
-        Some((hash.hash, hash.compact_revision))
-    };
-    let wanted = answers.iter().find(|answer| answer.member_id == id);
-    match wanted.and_then(of) {
-        Some(wanted) => answers
-            .iter()
-            .filter(|answer| of(answer) == Some(wanted))
-            .count(),
-        None => 0,
-    }
-}
 
 /// Returns `own` and the answers that have the same compact revision.
 fn comparable(own_id: MemberId, own: &HashKv, answers: &[Answer]) -> Vec<(MemberId, u32)> {
@@ -399,48 +295,7 @@ async fn hash(store: &Arc<Store>, revision: i64) -> Result<HashKv, ReadError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn with_ids(hashes: &[(u64, u32)]) -> Vec<(MemberId, u32)> {
-        hashes
-            .iter()
-            .map(|&(id, hash)| (MemberId(id), hash))
-            .collect()
-    }
-
-    #[test]
-    fn a_majority_of_all_members_decides_which_is_corrupt() {
-        for (hashes, members, expected) in [
-            (&[(1, 7)][..], 1, Verdict::Equal),
-            (&[(1, 7), (2, 7)], 3, Verdict::Equal),
-            (
-                &[(1, 7), (2, 7), (3, 8)],
-                3,
-                Verdict::Corrupt(vec![MemberId(3)]),
-            ),
-            // The leader itself may be corrupt.
-            (
-                &[(1, 8), (2, 7), (3, 7)],
-                3,
-                Verdict::Corrupt(vec![MemberId(1)]),
-            ),
-            (&[(1, 7), (2, 8)], 2, Verdict::Undecided),
-            (&[(1, 7), (2, 8)], 3, Verdict::Undecided),
-            (&[(1, 7), (2, 8), (3, 9)], 3, Verdict::Undecided),
-            (
-                &[(1, 7), (2, 8), (3, 7), (4, 9), (5, 7)],
-                5,
-                Verdict::Corrupt(vec![MemberId(2), MemberId(4)]),
-            ),
-            // Two that do not answer could be on either side.
-            (&[(1, 7), (2, 8), (3, 7)], 5, Verdict::Undecided),
-        ] {
-            assert_eq!(
-                compare_hashes(&with_ids(hashes), members),
-                expected,
-                "{hashes:?} of {members}"
-            );
-        }
-    }
+    use crate::jobs::corruption_check::PeerHash;
 
     #[test]
     fn hashes_are_compared_at_the_same_compact_revision_only() {
@@ -465,7 +320,7 @@ mod tests {
         let answers = [answer(2, 7, 3), answer(3, 8, 4), silent];
         assert_eq!(
             comparable(MemberId(1), &own, &answers),
-            with_ids(&[(1, 7), (2, 7)])
+            [(MemberId(1), 7), (MemberId(2), 7)]
         );
     }
 }

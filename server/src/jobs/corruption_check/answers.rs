@@ -1,0 +1,107 @@
+//! What a member tells its peers of its data, and whose snapshots it refuses.
+
+use std::sync::Arc;
+
+use ballast_api::MemberId;
+use ballast_api::ballastpeerpb::DataReport;
+use ballast_api::error::Error;
+use ballast_api::etcdserverpb::HashKvResponse;
+use ballast_storage::mvcc::{HashKv, Store};
+use ballast_storage::{ReadError, StorageError};
+use ballast_text::mismatch::describe;
+use tokio::sync::oneshot;
+use tonic::Status;
+
+use crate::context::mismatches::lacks_writes_of;
+use crate::context::{Context, status};
+use crate::peer::probe;
+use crate::tasks::blocking;
+
+/// The part of each reply to a probe that the peers compare.
+pub(crate) fn report(context: &Context) -> DataReport {
+    let point = context.raft.revisions().last();
+    let compaction = context.store.compaction_hashes().into_iter().next();
+    DataReport {
+        log_index: point.map_or(0, |point| point.index),
+        revision: point.map_or(0, |point| point.revision),
+        keys: count_keys(&context.store),
+        started_with_data: context.raft.started_with_data(),
+        compaction: compaction.map(without_header),
+        mismatches: Some(context.mismatches.get()),
+    }
+}
+
+pub(super) fn count_keys(store: &Store) -> u64 {
+    store.view().usage_under(b"").live.into()
+}
+
+fn without_header(hash: HashKv) -> HashKvResponse {
+    HashKvResponse {
+        header: None,
+        hash: hash.hash,
+        compact_revision: hash.compact_revision,
+        hash_revision: hash.hash_revision,
+    }
+}
+
+/// Reads all records up to `revision` on a small share of the CPU, after any other such read.
+/// Dropping the future ends the read.
+pub(crate) async fn hash_in_background(
+    context: &Context,
+    revision: i64,
+) -> Result<HashKvResponse, Status> {
+    // The member that asks may be a few entries ahead.
+    let mut applied = context.raft.applied();
+    let reached = applied.wait_for(|_| context.store.view().revision() >= revision);
+    let has_reached = tokio::time::timeout(context.limits.request_timeout, reached).await;
+    has_reached.map(drop).map_err(|_| Error::FutureRev)?;
+
+    let turn = Arc::clone(&context.background_hash).lock_owned().await;
+    let store = Arc::clone(&context.store);
+    let (caller, _waits) = oneshot::channel::<()>();
+    let hashing = blocking(move || {
+        let _turn = turn;
+        store.hash_kv_in_background(revision, &|| !caller.is_closed())
+    });
+
+    let hash = hashing.await.map_err(|_| Error::Stopped)?;
+    match hash {
+        Ok(Some(hash)) => Ok(without_header(hash)),
+        // A member that shuts down has closed its database, which is no damage.
+        Ok(None) | Err(ReadError::Storage(StorageError::Stopped { .. })) => Err(Status::aborted(
+            "the hash has yielded to a compaction, a defragmentation or a shutdown",
+        )),
+        Err(error) => Err(status::from_read(error)),
+    }
+}
+
+/// Refuses the snapshot of a leader that lacks writes which this member has, or that serves no keys
+/// itself. A snapshot may come before the first probes, so the leader is asked now.
+pub(crate) async fn admit_snapshot(context: &Context, leader: MemberId) -> Result<(), Status> {
+    let peers = context.raft.peers();
+    probe::refresh(peers, leader).await;
+    let report = peers.probed(leader).and_then(|probed| probed.data);
+    let report = report.unwrap_or_default();
+    let theirs = report.mismatches.unwrap_or_default();
+
+    let mut known = context.mismatches.get().mismatches;
+    known.extend(theirs.mismatches);
+    let own_revisions = context.raft.revisions().at(report.log_index);
+    let why = if let Some(mismatch) = lacks_writes_of(&known, leader, context.cluster.member_id) {
+        describe(mismatch)
+    } else if let Some(own) = own_revisions.filter(|own| report.revision < *own.start()) {
+        format!(
+            "at log index {} the leader has revision {}, and this member at least {}",
+            report.log_index,
+            report.revision,
+            own.start()
+        )
+    } else if theirs.stopped {
+        "the leader serves no keys".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(Status::failed_precondition(format!(
+        "the member keeps its data because of a data mismatch: {why}"
+    )))
+}

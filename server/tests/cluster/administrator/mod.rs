@@ -1,0 +1,76 @@
+//! Plays an administrator who wipes, copies, rolls back, restores and moves members, under writes.
+//!
+//! A history founds three or five real members, makes a few mistakes, and repairs each as the
+//! manual says (`actions.rs`). `oracle.rs` judges the cluster after every step. The seed fixes the
+//! steps, but not their timing. `BALLAST_ADMIN_SEED` repeats one history.
+
+mod actions;
+mod oracle;
+mod world;
+
+use std::ops::Range;
+use std::panic::AssertUnwindSafe;
+use std::time::Duration;
+
+use ballast_testkit::wait::TIMEOUT;
+use futures::{FutureExt, StreamExt};
+
+use world::World;
+
+/// The promise for a machine that is not overloaded.
+const DIFFERENCE_ENDS_WITHIN: Duration = Duration::from_secs(10);
+/// A history mostly waits, so several share a core.
+const HISTORIES_PER_CORE: usize = 3;
+
+/// Returns for how long the members' answers differed at the most. None if the history has failed.
+async fn play(seed: u64) -> Option<Duration> {
+    let mut world = World::new(seed);
+    let outcome = AssertUnwindSafe(world.play()).catch_unwind().await;
+    if outcome.is_err() {
+        eprintln!("BALLAST_ADMIN_SEED={seed} has failed:\n{}", world.story());
+    }
+    outcome.ok().map(|()| world.longest_difference)
+}
+
+async fn play_all(seeds: Range<u64>, at_once: usize, difference_max: Duration) {
+    let seeds = number("BALLAST_ADMIN_SEED").map_or(seeds, |seed| seed..seed + 1);
+    let runtime = tokio::runtime::Handle::current();
+    // A history blocks while it runs a command, so each has a thread.
+    let histories = futures::stream::iter(seeds).map(|seed| {
+        let runtime = runtime.clone();
+        tokio::task::spawn_blocking(move || (seed, runtime.block_on(play(seed))))
+    });
+    let played = histories.buffer_unordered(at_once).map(Result::unwrap);
+    let played: Vec<(u64, Option<Duration>)> = played.collect().await;
+
+    let longest = played.iter().filter_map(|(_, took)| *took).max();
+    eprintln!(
+        "{} histories; answers differed for at most {longest:?}",
+        played.len()
+    );
+    let failed = played
+        .iter()
+        .filter(|(_, took)| took.is_none_or(|took| took > difference_max));
+    assert_eq!(
+        failed.collect::<Vec<_>>(),
+        Vec::<&(u64, Option<Duration>)>::new()
+    );
+}
+
+fn number(variable: &str) -> Option<u64> {
+    Some(std::env::var(variable).ok()?.parse().unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_few_histories_give_one_answer_and_lose_nothing() {
+    play_all(0..6, 2, TIMEOUT).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes long; `make administrator` runs it"]
+async fn many_histories_give_one_answer_within_ten_seconds_and_lose_nothing() {
+    let first = number("BALLAST_ADMIN_FIRST").unwrap_or(0);
+    let count = number("BALLAST_ADMIN_HISTORIES").unwrap_or(500);
+    let at_once = HISTORIES_PER_CORE * std::thread::available_parallelism().unwrap().get();
+    play_all(first..first + count, at_once, DIFFERENCE_ENDS_WITHIN).await;
+}
