@@ -124,26 +124,36 @@ pub(crate) fn idle_with_high_latency(seed: u64) -> Result<[usize; 2], String> {
     Ok([before, world.findings.terms()])
 }
 
-/// Hangs a follower's disk. Returns how many entries the leader's log retains when its last index
-/// reaches `entries`.
+/// Hangs a follower's disk, and runs until the leader has purged `entries`. Returns the most
+/// entries that the leader kept before it gave the follower up.
+///
+/// What it keeps later is no measure, because a snapshot holds the log for a time on purpose.
 pub(crate) fn retained_log_with_hung_follower(seed: u64, entries: u64) -> Result<u64, String> {
     let mut world = World::new(seed, 3, NEAR);
     world.run_for(CALM)?;
     let leader = world.leader().ok_or("no leader")?;
     world.hang_disk((leader + 1) % 3, true);
+
+    let mut hung_at = None;
+    let mut most_kept = 0;
     loop {
         world.step()?;
         if world.now() > FILL_TIMEOUT {
-            return Err(format!("there are too few entries: {}", world.statuses()));
+            return Err(format!("too little was purged: {}", world.statuses()));
         }
         let Some(leader) = world.leader() else {
             continue;
         };
         let running = world.machines[leader].running.lock();
         let Some(context) = &*running else { continue };
+
         let last = context.raft.status().last_index;
-        if last >= entries {
-            return Ok(last - context.raft.purged_index());
+        let purged = context.raft.purged_index();
+        if purged <= *hung_at.get_or_insert(last) {
+            most_kept = most_kept.max(last - purged);
+        }
+        if purged >= entries {
+            return Ok(most_kept);
         }
     }
 }
