@@ -218,14 +218,34 @@ fn a_new_member_is_filled_only_by_a_leader_with_the_right_data() {
 }
 
 #[test]
+fn no_member_is_added_while_no_content_has_a_majority() {
+    // The new member would be a copy of the leader, and outvote the other side with it.
+    let view = store(json!({ "replicas": 5 }), &[content(0, 2, true)]);
+    assert_eq!(actions(&view), []);
+}
+
+#[test]
+fn a_member_of_a_release_that_compares_nothing_is_to_be_replaced_first() {
+    let mut view = store(three(), &[lower(1, 2)]);
+    if let Response::Report(report) = &mut slot(&mut view, 0).response {
+        report.release = Some("0.3.0".to_owned());
+    }
+
+    let advice = "`kubectl ballast replace sample sample-0` and then \
+                  `kubectl ballast replace sample sample-1`";
+    assert!(message(&view).contains(advice), "{}", message(&view));
+    assert!(message(&view).contains("sample-0 may be wrong too"));
+}
+
+#[test]
 fn the_advice_names_both_sides_and_keeps_the_data_first() {
     let mut view = lower_majority(three());
     assert_eq!(
         message(&view),
-        "sample-0 lacks writes that sample-2 has: at log index 9, sample-0 had revision 3 with 2 \
-         keys and sample-2 had revision 700 with 500 keys; sample-1 lacks writes that sample-2 \
-         has: at log index 9, sample-1 had revision 3 with 2 keys and sample-2 had revision 700 \
-         with 500 keys; sample-2 may hold the only copy of the data: save it with `kubectl \
+        "sample-0 lacks writes that sample-2 has: at log index 9 they had revisions 3 and 700, and \
+         when that was found, 2 and 500 keys; sample-1 lacks writes that sample-2 has: at log \
+         index 9 they had revisions 3 and 700, and when that was found, 2 and 500 keys; sample-2 \
+         may hold the only copy of the data: save it with `kubectl \
          ballast backup sample`, then run `kubectl ballast replace sample sample-0` and then \
          `kubectl ballast replace sample sample-1`; replacing sample-2 instead loses those \
          writes; until then the operator repairs, removes and updates no member by itself"

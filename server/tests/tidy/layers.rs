@@ -59,7 +59,7 @@ const PLANNER: Layers = Layers {
     folder: "operator/src/cluster/plan/",
     modules: "
         takeover bootstrap restore mirror
-        rescue diagnose
+        rescue diagnose mismatch
         pods certificates roll preflight
         repair shrink learner leftovers grow
         alarms defrag auto_grow volumes

@@ -40,6 +40,11 @@ pub fn may_follow(from: &str, to: &str) -> bool {
         || ((major, from), to) == ((0, 1), (0, 3))
 }
 
+/// Whether members of this release are known not to compare their data with the others'.
+pub fn compares_no_data(release: &str) -> bool {
+    minor(release).is_some_and(|minor| minor < (0, 4))
+}
+
 fn minor(release: &str) -> Option<(u32, u32)> {
     let mut numbers = release
         .trim_start_matches('v')

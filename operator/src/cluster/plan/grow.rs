@@ -70,7 +70,10 @@ pub(super) fn plan(view: &View, group: &Group) -> Next {
     if !view.pods().any(|pod| pod.marks.serving) {
         return wait("the first member's pod to be labelled");
     }
-    // The leader fills the learner, and would pass wrong data on.
+    // The leader fills the learner, and would pass wrong data on, or win a majority for its own.
+    if view.has_undecided_mismatch() {
+        return wait("a decision on which member's content is right");
+    }
     if let Some(wrong) = view.leader().filter(|slot| !view.is_trusted(slot)) {
         return match leader::successor(view, wrong) {
             Some(successor) => Ok(Some(Step::MoveLeader(successor.ordinal))),

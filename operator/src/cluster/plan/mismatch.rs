@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use ballast_api::ballast::v1::Mismatch;
 
 use super::{ReasonExt, Step};
+use crate::cluster::version::compares_no_data;
 use crate::cluster::view::{Slot, View};
 use crate::cluster::wait::Reason;
 use crate::crd::Standing;
@@ -51,6 +52,14 @@ fn members_with(view: &View, standing: Standing) -> Vec<&Slot> {
         .collect()
 }
 
+fn uncompared_members(view: &View) -> Vec<&Slot> {
+    let is_uncompared = |slot: &&Slot| {
+        let release = slot.report().and_then(|report| report.release.as_deref());
+        release.is_some_and(compares_no_data) && view.standing(slot).is_none()
+    };
+    view.slots.values().filter(is_uncompared).collect()
+}
+
 /// The remedy that keeps the data is first.
 fn revision_advice(view: &View) -> String {
     const HELD: &str = "until then the operator repairs, removes and updates no member by itself";
@@ -66,8 +75,16 @@ fn revision_advice(view: &View) -> String {
             Some(_) => format!("kubectl ballast backup {store}"),
             None => format!("kubectl ballast shell {store} {name} -- etcdctl snapshot save FILE"),
         };
-        let replace = replace_commands(view, Standing::Lower);
-        format!("save it with `{save}`, then run {replace}")
+        // These go first, because the mismatch ends with the last member that reports it.
+        let uncompared = uncompared_members(view);
+        let doubt = |slot: &&Slot| {
+            let name = view.name(slot);
+            format!("; {name} may be wrong too, because its release compares no data")
+        };
+        let doubts: String = uncompared.iter().map(doubt).collect();
+        let suspects = [uncompared, members_with(view, Standing::Lower)].concat();
+        let replace = replace_commands(view, &suspects);
+        format!("save it with `{save}`, then run {replace}{doubts}")
     } else {
         format!(
             "delete no claim, and see `kubectl describe pod {name}`; if {name} does not become \
@@ -85,14 +102,16 @@ fn revision_advice(view: &View) -> String {
 }
 
 fn content_advice(view: &View) -> String {
-    if members_with(view, Standing::Outvoted).is_empty() {
+    let outvoted = members_with(view, Standing::Outvoted);
+    if outvoted.is_empty() {
         return format!(
-            "{}, and bring back any member that is down, so that a majority can decide",
+            "{}, and bring back any member that is down, so that a majority can decide; until \
+             then the operator adds no member",
             save_each(view)
         );
     }
 
-    let replace = replace_commands(view, Standing::Outvoted);
+    let replace = replace_commands(view, &outvoted);
     if view.desired.repair.automatic {
         format!("the operator replaces what differs from the majority, as {replace} would")
     } else {
@@ -107,12 +126,9 @@ fn save_each(view: &View) -> String {
     )
 }
 
-fn replace_commands(view: &View, standing: Standing) -> String {
+fn replace_commands(view: &View, members: &[&Slot]) -> String {
     let store = &view.desired.name;
-    let command = |slot| format!("`kubectl ballast replace {store} {}`", view.name(slot));
-    let commands: Vec<_> = members_with(view, standing)
-        .into_iter()
-        .map(command)
-        .collect();
+    let command = |slot: &&Slot| format!("`kubectl ballast replace {store} {}`", view.name(slot));
+    let commands: Vec<_> = members.iter().map(command).collect();
     commands.join(" and then ")
 }

@@ -235,8 +235,8 @@ async fn status_names_what_is_slow_from_the_members_or_else_from_the_condition()
 
 #[tokio::test]
 async fn status_names_both_sides_of_a_mismatch_once_with_or_without_the_operator() {
-    const FINDING: &str = "sample-0 lacks writes that sample-2 has: at log index 9, sample-0 had \
-                           revision 3 with 2 keys and sample-2 had revision 700 with 500 keys";
+    const FINDING: &str = "sample-0 lacks writes that sample-2 has: at log index 9 they had \
+                           revisions 3 and 700, and when that was found, 2 and 500 keys";
     let store = Store::new().await;
     store.serve("sample-0", 0xabc, LOWER_REVISION).await;
     let status = store.run("status sample").await.unwrap();

@@ -40,6 +40,12 @@ impl View {
         (self.mismatches().iter()).any(|mismatch| mismatch.kind() == Kind::Revision)
     }
 
+    /// Whether two members hold different content, and nothing says that either is wrong.
+    pub fn has_undecided_mismatch(&self) -> bool {
+        let mismatches = self.mismatches();
+        !mismatches.is_empty() && mismatches.iter().all(|mismatch| mismatch.undecided)
+    }
+
     /// The side of a mismatch that the slot's member is on. An undecided mismatch has no sides.
     pub fn standing(&self, slot: &Slot) -> Option<Standing> {
         let listed = slot.member.as_ref().map(|member| member.id);
