@@ -16,7 +16,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use ballast_storage::error::remedy;
-use ballast_storage::wal::foreign;
+use ballast_storage::wal::{Wal, foreign};
 use ballast_storage::{StorageError, dirs};
 use rustix::fs::{FlockOperation, flock};
 
@@ -179,6 +179,11 @@ impl DataDir {
         self.db.with_file_name("mismatches")
     }
 
+    /// The file that `raft/landmarks.rs` keeps.
+    pub(crate) fn landmarks(&self) -> PathBuf {
+        self.db.with_file_name("landmarks")
+    }
+
     /// The file that `raft/guards/rolled_back.rs` leaves.
     pub(crate) fn rolled_back(&self) -> PathBuf {
         self.db.with_file_name("rolled-back")
@@ -186,19 +191,14 @@ impl DataDir {
 
     /// Removes the log and the database. Without a log the member still starts, so that goes first.
     pub(crate) fn discard(&self) -> Result<(), StorageError> {
-        // The log's directory may be a mount point.
-        let failed = |error| StorageError::io("empty", &self.wal, error);
-        for file in fs::read_dir(&self.wal).map_err(failed)? {
-            let path = file.map_err(failed)?.path();
-            if path.is_file() {
-                fs::remove_file(path).map_err(failed)?;
-            }
-        }
-        dirs::sync(&self.wal)?;
+        Wal::remove(&self.wal)?;
 
         // Half of a database would count as damage.
         let discarded = self.db.with_extension("discarded");
         let failed = |error| StorageError::io("remove", &self.db, error);
+        if discarded.exists() {
+            fs::remove_dir_all(&discarded).map_err(failed)?;
+        }
         fs::rename(&self.db, &discarded).map_err(failed)?;
         fs::remove_dir_all(&discarded).map_err(failed)
     }

@@ -2,7 +2,7 @@
 //!
 //!     data with an identity                       the stored ids; the flags are ignored
 //!     none, --initial-cluster-state=new           each founder derives the ids from the flags,
-//!                                                 but joins a founder that was restored
+//!                                                 but joins a founder that has data
 //!     none, --initial-cluster-state=existing      looked up in the cluster by peer URL
 //!
 //! Promises: a member that lost its data does not rejoin under its old id. A joining member does
@@ -34,6 +34,7 @@ use crate::config::Config;
 use crate::config::discovery::Discovery;
 use crate::config::initial_cluster::{self, Members};
 use crate::net::url::Url;
+use crate::peer::founders::awaits;
 use crate::peer::{Dial, channel};
 use crate::tls::Tls;
 
@@ -207,19 +208,14 @@ async fn new_cluster(
         return Err(BootstrapError::AlreadyBootstrapped { id: MemberId(own) });
     }
 
-    let is_restored = |known: &&ClusterView| {
-        known.started_with_data
-            && known
-                .members
-                .iter()
-                .any(|member| member.id == own && !has_run(member))
-    };
-    if let Some(restored) = asked.iter().find(is_restored) {
+    let has_data =
+        |known: &&ClusterView| known.started_with_data && awaits(&known.members, MemberId(own));
+    if let Some(known) = asked.iter().find(has_data) {
         return Ok(Identity {
-            cluster_id: restored.cluster_id,
+            cluster_id: known.cluster_id,
             member_id: MemberId(own),
             founds: false,
-            known: restored.members.clone(),
+            known: known.members.clone(),
         });
     }
 
@@ -323,8 +319,8 @@ fn others(config: &Config, listed: &Members) -> Vec<Url> {
     others.flat_map(|(_, urls)| urls.clone()).collect()
 }
 
-/// Queries all URLs concurrently, and returns the replies that arrive in time. Those of members with
-/// data come first, because an empty founder may have yet to learn of a restored one.
+/// Queries all URLs concurrently, and returns the replies that arrive in time. Those of members
+/// with data come first, because an empty founder may have yet to learn of a restored one.
 async fn fetch_views(urls: Vec<Url>, dial: &Dial) -> Vec<ClusterView> {
     let asked = urls.into_iter().map(|url| async move {
         match tokio::time::timeout(dial.patience, fetch_view(&url, dial)).await {

@@ -12,7 +12,7 @@ Usage: ballast rebuild <the member's own flags>
 
 Pass --data-dir and any --wal-dir and peer TLS flags, or --config-file. ETCD_ variables are ignored.
 A majority of the stored member list must agree with the leader. The ID, log and vote are kept.
-Afterwards start the member, and disarm the alarm: etcdctl alarm disarm.
+Afterwards start the member, and disarm any CORRUPT alarm: etcdctl alarm disarm.
 ";
 
 pub(super) fn run(flags: &[String]) -> Result<String> {
@@ -24,7 +24,7 @@ pub(super) fn run(flags: &[String]) -> Result<String> {
     let dir = config.data_dir.display();
     let at = rebuild(&config).map_err(|error| anyhow!("cannot rebuild {dir}: {error}"))?;
     Ok(format!(
-        "rebuilt {dir} at log index {}; start the member, then disarm the alarm\n",
+        "rebuilt {dir} at log index {}; start the member, and disarm any CORRUPT alarm\n",
         at.index
     ))
 }

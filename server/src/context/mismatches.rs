@@ -11,7 +11,7 @@ use std::path::Path;
 use ballast_api::MemberId;
 use ballast_api::ballast::v1::mismatch::Kind;
 use ballast_api::ballast::v1::{Mismatch, Mismatches};
-use ballast_storage::dirs;
+use ballast_storage::{StorageError, dirs};
 use ballast_text::mismatch::{describe, sides};
 use prost::Message;
 use tokio::sync::watch;
@@ -31,6 +31,10 @@ impl KnownMismatches {
         self.0.send_replace(mismatches);
     }
 
+    pub(crate) fn changes(&self) -> watch::Receiver<Mismatches> {
+        self.0.subscribe()
+    }
+
     /// The error for calls that concern keys, while this member serves none.
     pub(crate) fn refusal(&self) -> Option<Status> {
         refusal(&self.0.borrow())
@@ -38,7 +42,7 @@ impl KnownMismatches {
 
     /// Resolves with [`Self::refusal`] as soon as there is one.
     pub(crate) fn next_refusal(&self) -> impl Future<Output = Status> + Send + use<> {
-        let mut changes = self.0.subscribe();
+        let mut changes = self.changes();
         async move {
             loop {
                 if let Some(status) = refusal(&changes.borrow_and_update()) {
@@ -52,7 +56,7 @@ impl KnownMismatches {
     }
 }
 
-/// Unavailable, because clients then try another member.
+/// Unavailable, because etcd's clients then repeat a read at another member.
 fn refusal(known: &Mismatches) -> Option<Status> {
     let cause = known.mismatches.first().filter(|_| known.stopped)?;
     Some(Status::unavailable(format!(
@@ -81,12 +85,13 @@ pub(crate) fn lacks_writes_of(
 }
 
 /// Reads what [`save`] has written. Blocking.
-pub(crate) fn load(path: &Path) -> io::Result<Vec<Mismatch>> {
-    match std::fs::read(path) {
+pub(crate) fn load(path: &Path) -> Result<Vec<Mismatch>, StorageError> {
+    let read = || match std::fs::read(path) {
         Ok(bytes) => Ok(Mismatches::decode(&bytes[..])?.mismatches),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
         Err(error) => Err(error),
-    }
+    };
+    read().map_err(|error| StorageError::io("read", path, error))
 }
 
 /// Replaces the file atomically, or removes it if there are no mismatches. Blocking.

@@ -196,5 +196,7 @@ fn wait_for_right_leader(context: &Context) -> Option<Wait> {
         "a leader with the right data: {}",
         mismatch::describe(cause)
     );
-    Some(Wait::new("mismatch", what, mismatch::advice(cause)))
+    let advice = "keep this data directory, which may hold the only copy; save a snapshot of the leader for the writes that it took; then \
+        stop all members, and build a new cluster with `ballast restore --from` and this directory";
+    Some(Wait::new("mismatch", what, advice))
 }

@@ -68,6 +68,14 @@ fn gauge(name: &str, help: &str) -> Gauge {
     gauge
 }
 
+fn mismatch_gauges() -> GaugeVec {
+    gauges_of(
+        "ballast_data_mismatch",
+        "1 for each peer whose data differs from this member's, with both sides as they were found.",
+        &MISMATCH_LABELS,
+    )
+}
+
 impl State {
     fn new() -> Self {
         Self {
@@ -81,11 +89,7 @@ impl State {
                 "1 while this member's disk, its link to a peer or its look-up of a peer's name is slow.",
                 &["member", "cause", "peer"],
             ),
-            mismatches: gauges_of(
-                "ballast_data_mismatch",
-                "1 for each peer whose data differs from this member's, with both sides as they were found.",
-                &MISMATCH_LABELS,
-            ),
+            mismatches: mismatch_gauges(),
             prefix_quotas: gauges_of(
                 "ballast_prefix_quota_used_ratio",
                 "How much of its quota, or of its bound on history, the fullest prefix of a rule uses.",

@@ -38,8 +38,9 @@ pub(crate) async fn run(context: Arc<Context>, rule: AutoCompaction, stop: Cance
             () = stop.cancelled() => return,
             () = tokio::time::sleep(schedule.step()) => {}
         }
-        // A follower keeps sampling revisions, because it may become the leader.
-        if !context.raft.is_leader() {
+        // A follower keeps sampling revisions, because it may become the leader. The revisions of a
+        // leader with the wrong data mean nothing to the other side.
+        if !context.raft.is_leader() || context.mismatches.refusal().is_some() {
             continue;
         }
         let Some(revision) = schedule.due(clock::now(), context.store.view().revision()) else {

@@ -12,7 +12,7 @@ use ballast_api::etcdserverpb as pb;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use crate::context::RequestIds;
+use crate::context::{Context, RequestIds};
 use crate::lease::Lessor;
 use crate::lease::lessor::REVOKES_PER_SECOND_MAX;
 use crate::raft::RaftNode;
@@ -23,14 +23,11 @@ const REVOKES_IN_FLIGHT_MAX: usize = 16;
 /// Checkpoints per log entry, as in etcd.
 const CHECKPOINTS_PER_ENTRY_MAX: usize = 1000;
 
-/// Promotes and demotes the lessor as leadership changes, until `stop`.
-pub async fn follow_leadership(
-    lessor: Arc<Lessor>,
-    raft: Arc<RaftNode>,
-    extend: Duration,
-    stop: CancellationToken,
-) {
-    let mut changes = raft.changes();
+/// Promotes and demotes the lessor as leadership changes, until `stop`. A leader that serves no
+/// keys takes no keepalives, so it lets no lease expire either.
+pub async fn follow_leadership(context: Arc<Context>, extend: Duration, stop: CancellationToken) {
+    let Context { lessor, raft, .. } = &*context;
+    let (mut changes, mut mismatches) = (raft.changes(), context.mismatches.changes());
     let mut led_term = None;
     let mut leader = None;
     loop {
@@ -42,7 +39,8 @@ pub async fn follow_leadership(
             tracing::info!(%leader_id, "raft leader changed");
         }
         leader = now;
-        let term = raft.is_leader().then(|| raft.status().term);
+        let is_stopped = mismatches.borrow_and_update().stopped;
+        let term = (raft.is_leader() && !is_stopped).then(|| raft.status().term);
         if term != led_term {
             match term {
                 Some(term) => may_block(|| lessor.promote(term, extend)),
@@ -53,6 +51,7 @@ pub async fn follow_leadership(
         tokio::select! {
             () = stop.cancelled() => return,
             changed = changes.changed() => if changed.is_err() { return },
+            _ = mismatches.changed() => {}
         }
     }
 }

@@ -198,8 +198,7 @@ impl Node {
         let Group { tasks, stop, .. } = &self.serving;
 
         let path = self.data_dir.mismatches();
-        let mutual = MutualCheck::load(context(), path.clone(), checks.stops_on_mismatch);
-        let mutual = mutual.map_err(|error| StorageError::io("read", &path, error))?;
+        let mutual = MutualCheck::load(context(), path, checks.stops_on_mismatch)?;
         tasks.spawn(mutual.run(stop.clone()));
         tasks.spawn(alarms::run(context(), checks, stop.clone()));
         Ok(())
@@ -217,8 +216,7 @@ impl Node {
             self.serving.stop.clone(),
         ));
         self.serving.tasks.spawn(lease_expiry::follow_leadership(
-            Arc::clone(&context.lessor),
-            Arc::clone(&context.raft),
+            Arc::clone(context),
             config.election,
             self.serving.stop.clone(),
         ));

@@ -1,7 +1,7 @@
 //! Lets a member that started empty, and before a founder that was restored, join that founder.
 //!
-//! Such a member has taken the ID of an empty cluster (`peer/founders.rs`). It gives that ID up, and
-//! then starts as if it had come later.
+//! Such a member has taken the ID of an empty cluster (`peer/founders.rs`). It gives that ID up,
+//! and then starts as if it had come later.
 //!
 //! Promises: only a member that has no data, and no entry of any leader, discards its files.
 
@@ -20,7 +20,9 @@ impl Node {
         let raft = &self.context.raft;
         while raft.is_unused() {
             let founders = raft.peers().founders_with_data(&raft.peers().ids()).await;
-            if raft.is_unused() && founders.iter().any(|founder| founder.is_in_other_cluster) {
+            // Founders that were restored from different data are in different clusters.
+            let is_apart = founders.iter().all(|founder| founder.is_in_other_cluster);
+            if is_apart && !founders.is_empty() && raft.is_unused() {
                 return;
             }
             tokio::time::sleep(LOOK_INTERVAL).await;

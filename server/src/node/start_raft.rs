@@ -56,6 +56,7 @@ pub(super) async fn start_raft(
         founders,
         peers,
         rolled_back_path: data_dir.rolled_back(),
+        landmarks_path: data_dir.landmarks(),
         max_wals: config.wals_max.map(|count| count as usize),
         unsafe_no_fsync: config.unsafe_no_fsync,
         heartbeat: config.heartbeat,

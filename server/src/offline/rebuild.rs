@@ -31,13 +31,13 @@ use prost::Message as _;
 use tonic::{Status, Streaming};
 
 use crate::config::Config;
-use crate::context::mismatches::{self, lacks_writes_of};
+use crate::context::mismatches::{self, blames, lacks_writes_of};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::jobs::corruption_check;
 use crate::node;
 use crate::peer::identity::MemberIdentity;
 use crate::peer::{Dial, Peers, Purpose};
-use crate::raft::snapshot;
+use crate::raft::{landmarks, snapshot};
 use crate::tls::{Tls, TlsError};
 
 /// Attempts to get a snapshot that is not behind this member's applied index.
@@ -119,8 +119,7 @@ async fn replace(
             others.push(id);
         }
     }
-    let path = data_dir.mismatches();
-    let known = mismatches::load(&path).map_err(|error| StorageError::io("read", &path, error))?;
+    let known = mismatches::load(&data_dir.mismatches())?;
 
     let (own_id, own_applied) = (identity.member_id, store.applied());
     for attempt in 0..ATTEMPTS_MAX {
@@ -146,13 +145,26 @@ async fn replace(
         }
         let file = config.data_dir.join("member/snapshot.received");
         let received = snapshot::receive(store, &file, head.clone(), parts).await;
-        let received =
+        let mut received =
             received.map_err(|status| RebuildError::Snapshot(status.message().to_owned()))?;
         let options = InstallOptions {
             applied,
             membership: head.membership,
         };
-        return install(store, received, options).await.map(|()| applied);
+        if known.iter().any(|mismatch| blames(mismatch, own_id)) {
+            received.allow_lower_revision();
+        }
+
+        // The landmarks are those of the old history, and must never stand beside the new one.
+        let path = data_dir.landmarks();
+        let save_landmarks = |landmarks| {
+            landmarks::save(&path, landmarks)
+                .map_err(|error| StorageError::io("write", &path, error))
+        };
+        save_landmarks(&[])?;
+        install(store, received, options).await?;
+        save_landmarks(&head.landmarks)?;
+        return Ok(applied);
     }
     Err(RebuildError::LeaderBehind)
 }

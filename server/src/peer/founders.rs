@@ -5,7 +5,7 @@
 //! member ID, but another cluster ID than a founder that was restored. Only `Members` is answered
 //! across that difference.
 
-use ballast_api::ballastpeerpb::{DataReport, MembersReply, MembersRequest};
+use ballast_api::ballastpeerpb::{DataReport, MembersRequest};
 use ballast_api::etcdserverpb::Member;
 use ballast_api::{ClusterId, MemberId};
 
@@ -19,14 +19,10 @@ pub(crate) struct FounderWithData {
     pub(crate) report: DataReport,
 }
 
-/// Whether the member that sent this list started with data, and has never seen `own_id` run.
-fn has_data_for(reply: &MembersReply, own_id: MemberId) -> bool {
-    let is_awaited = |member: &Member| member.id == own_id.0 && member.client_ur_ls.is_empty();
-    let has_data = reply
-        .data
-        .as_ref()
-        .is_some_and(|data| data.started_with_data);
-    has_data && reply.members.iter().any(is_awaited)
+/// Whether the list has this member, which has never published its client URLs.
+pub(crate) fn awaits(members: &[Member], id: MemberId) -> bool {
+    let is_awaited = |member: &Member| member.id == id.0 && member.client_ur_ls.is_empty();
+    members.iter().any(is_awaited)
 }
 
 impl Peers {
@@ -37,10 +33,11 @@ impl Peers {
             let reply = tokio::time::timeout(self.patience(), client.members(MembersRequest {}));
             let reply = reply.await.ok()?.ok()?.into_inner();
 
-            has_data_for(&reply, self.identity.member_id).then(|| FounderWithData {
+            let report = reply.data.filter(|report| report.started_with_data)?;
+            awaits(&reply.members, self.identity.member_id).then(|| FounderWithData {
                 id: *id,
                 is_in_other_cluster: ClusterId(reply.cluster_id) != self.identity.cluster_id,
-                report: reply.data.unwrap_or_default(),
+                report,
             })
         };
         let replies = futures::future::join_all(ids.iter().map(ask)).await;

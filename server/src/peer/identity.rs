@@ -86,8 +86,8 @@ pub fn check(
             remote_peer_id = %from,
             remote_cluster_id = %cluster,
             local_cluster_id = %own.cluster_id,
-            advice = "another cluster lists this member's peer URL; if this member alone was restored, clients now see two stores: stop it and \
-                replace it in that cluster, or stop that cluster and restore all of its members",
+            advice = "another cluster lists this member's peer URL; if only some members were restored, clients now see two stores: save a \
+                snapshot of each, keep one, and add the other's members to it with empty directories",
             "request cluster ID mismatch"
         );
         return Err(Status::failed_precondition(CLUSTER_ID_MISMATCH));

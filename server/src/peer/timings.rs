@@ -19,6 +19,7 @@ pub(crate) struct Probed {
     pub(crate) clock_ahead_ms: Option<i64>,
     /// None before release 0.4.0.
     pub(crate) data: Option<DataReport>,
+    pub(crate) files_gone: bool,
     /// Counts the replies, so that a reader knows a new one.
     pub(crate) replies: u64,
 }
@@ -37,6 +38,7 @@ impl Probed {
         let halfway = clock::wall_ms() - took.as_millis() as i64 / 2;
         self.clock_ahead_ms = reply.time_ms.map(|time| time.saturating_sub(halfway));
         self.data.clone_from(&reply.data);
+        self.files_gone = reply.files_gone;
         self.replies += 1;
     }
 }

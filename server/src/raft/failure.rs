@@ -29,8 +29,10 @@ pub enum ProposeError {
     /// The disk has no space for the next segment of the log.
     #[error("no space left for the log")]
     NoSpace,
-    /// A write would last only as long as the leader's process, so it was not made.
-    #[error("the leader's files were deleted or replaced; see its log")]
+    /// No majority of disks could keep the write, so it was not made.
+    #[error(
+        "no majority can keep a write, because members' files were deleted or replaced; see their logs"
+    )]
     FilesGone,
     /// The leader could not decode the forwarded request, so it had no effect.
     #[error("the leader cannot decode this request; it may run an older release")]

@@ -7,8 +7,8 @@
 //!   membership, `leadership.rs` and `transfer.rs` follow and move the leader, `election/` decides
 //!   on votes, and `pace.rs` keeps the time. `role.rs` wakes them when this member's role changes.
 //! - `log/` and `state_machine.rs` are openraft's storage, `peer/` and `snapshot/` its network.
-//! - `guards/` handles faults that openraft does not, and `revisions.rs` remembers what members
-//!   compare.
+//! - `guards/` handles faults that openraft does not, and `revisions.rs` and `landmarks.rs`
+//!   remember what members compare.
 //!
 //! etcd: server/etcdserver/raft.go and the raft library.
 
@@ -16,6 +16,7 @@ mod election;
 pub mod entry;
 mod failure;
 mod guards;
+pub(crate) mod landmarks;
 mod leadership;
 pub mod log;
 pub mod members;

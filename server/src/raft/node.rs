@@ -141,6 +141,7 @@ impl RaftNode {
             store: Arc::clone(&store),
             log: parts.log.clone(),
             revisions: parts.machine.revisions(),
+            landmarks: Arc::clone(&parts.landmarks),
             snapshots: snapshots.clone(),
             log_cutoff: log_cutoff.clone(),
             heartbeat_acks: heartbeat_acks.clone(),
@@ -207,6 +208,7 @@ impl RaftNode {
     fn spawn_tasks(self: &Arc<Self>, store: Arc<Store>) {
         tokio::spawn(Arc::clone(self).follow_leadership());
         tokio::spawn(Arc::clone(self).keep_pace());
+        tokio::spawn(Arc::clone(self).store_landmarks());
         tokio::spawn(Arc::clone(self).stop_with_openraft());
         tokio::spawn(Arc::clone(self).relay_heartbeats());
         tokio::spawn(Arc::clone(self).run_barriers());
@@ -217,6 +219,14 @@ impl RaftNode {
         tokio::spawn(Arc::clone(self).watch_files());
         tokio::spawn(Arc::clone(self).promote_pending_voters());
         tokio::spawn(Arc::clone(self).purge_regularly(store));
+    }
+
+    async fn store_landmarks(self: Arc<Self>) {
+        let mut stopping = self.stopping();
+        tokio::select! {
+            () = self.transport.landmarks.store_changes() => {}
+            _ = stopping.wait_for(|stopping| *stopping) => {}
+        }
     }
 
     /// Without openraft's loop this member could only refuse every call, for ever.
@@ -294,6 +304,9 @@ impl RaftNode {
             Ok(()) => {}
             Err(ProposeError::NoLeader) => return Err(NotApplied::Refused),
             Err(error) => return Err(NotApplied::Error(error)),
+        }
+        if self.files.refuses(&command.0) {
+            return Err(NotApplied::Error(ProposeError::FilesGone));
         }
         let written = self.raft.client_write(command).await;
         self.write_outcome(written)
@@ -409,11 +422,14 @@ impl RaftNode {
     }
 
     fn check_log_writable(&self) -> Result<(), ProposeError> {
-        let refusal = self.disk_refusal();
+        let has_room = self.wal.has_room();
         if !self.is_leader() || self.is_resigning() {
             return Err(ProposeError::NoLeader);
         }
-        refusal.map_or(Ok(()), Err)
+        if !has_room {
+            return Err(ProposeError::NoSpace);
+        }
+        Ok(())
     }
 
     /// Waits until a leader is known, and returns its id.

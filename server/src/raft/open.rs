@@ -5,9 +5,8 @@
 use std::sync::Arc;
 
 use ballast_api::etcdserverpb::Member;
-use ballast_storage::committer::decode_position;
 use ballast_storage::mvcc::Store;
-use ballast_storage::schema::{Table, meta};
+use ballast_storage::schema::Table;
 use ballast_storage::wal::{Done, Wal, WalEntry, WalVote};
 use ballast_storage::{LogPosition, StorageError};
 use prost::Message;
@@ -17,6 +16,7 @@ use crate::apply::Apply;
 use crate::raft::entry::{KIND_MEMBERSHIP, PeerNode, single_voter_payload};
 use crate::raft::failure::{StopSignal, raft_error};
 use crate::raft::guards::{initial_state, rolled_back};
+use crate::raft::landmarks::Landmarks;
 use crate::raft::log::LogStore;
 use crate::raft::peer::forward::ForwardedProposals;
 use crate::raft::state_machine::StateMachine;
@@ -38,6 +38,7 @@ pub(crate) struct Parts {
     pub(crate) log: LogStore,
     pub(crate) machine: StateMachine,
     pub(crate) forwarded: Arc<ForwardedProposals>,
+    pub(crate) landmarks: Arc<Landmarks>,
     pub(crate) stop: StopSignal,
     /// The log had entries before this start.
     pub(crate) has_run: bool,
@@ -76,12 +77,15 @@ pub(crate) async fn open_parts(
     let log = LogStore::new(Arc::clone(&wal), Arc::clone(store), stop.clone());
     let observer = Arc::clone(&options.apply_observer);
     let forwarded = Arc::default();
+    let landmarks = Landmarks::load(&options.landmarks_path, store.applied().index);
+    let landmarks = Arc::new(landmarks);
     let machine = StateMachine::new(
         Arc::clone(store),
         log.clone(),
         apply,
         observer,
         Arc::clone(&forwarded),
+        Arc::clone(&landmarks),
         stop.clone(),
     )?;
     Ok(Parts {
@@ -89,6 +93,7 @@ pub(crate) async fn open_parts(
         log,
         machine,
         forwarded,
+        landmarks,
         stop,
         has_run,
         started_with_data,
@@ -185,12 +190,8 @@ async fn align_log_with_snapshot(
     store: &Store,
     options: &RaftOptions,
 ) -> Result<(), StorageError> {
-    let mut tables = store.table(Table::Meta)?.into_iter();
-    let installed = tables
-        .find(|(name, _)| name == meta::INSTALLED)
-        .and_then(|(_, bytes)| decode_position(&bytes));
     let last = wal.last();
-    let Some(installed) = installed else {
+    let Some(installed) = store.installed()? else {
         return Ok(());
     };
     let differs = wal

@@ -43,6 +43,7 @@ pub struct RaftOptions {
     pub snapshot_path: PathBuf,
     /// The file that keeps a member from starting once it was found to be rolled back.
     pub rolled_back_path: PathBuf,
+    pub landmarks_path: PathBuf,
     pub wal_segment_bytes: u64,
     /// `--max-wals`, if it is given. Otherwise a small store keeps fewer segments than its default.
     pub max_wals: Option<usize>,
@@ -88,6 +89,7 @@ impl RaftOptions {
             cluster_id,
             snapshot_path: wal_dir.with_file_name("snapshot.received"),
             rolled_back_path: wal_dir.with_file_name("rolled-back"),
+            landmarks_path: wal_dir.with_file_name("landmarks"),
             founders: Some(BTreeMap::from([(member_id, PeerNode::default())])),
             peers: Arc::new(Peers::new(identity, dial)),
             force_alone: false,

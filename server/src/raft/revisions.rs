@@ -38,7 +38,7 @@ impl Point {
     }
 }
 
-/// The points since this member's start, ascending.
+/// The landmarks from before this member's start, and the points since then, ascending.
 #[derive(Debug, Default)]
 pub struct Revisions(Mutex<VecDeque<Point>>);
 
@@ -50,6 +50,7 @@ impl Revisions {
         }
 
         let mut points = self.0.lock();
+        points.pop_back_if(|last| last.index == point.index);
         let before_last = points.iter().rev().nth(1);
         if before_last.is_some_and(|before_last| before_last.begins_run_to(point)) {
             points.pop_back();

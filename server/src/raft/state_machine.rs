@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::MemberId;
+use ballast_api::ballastpeerpb::Landmark;
 use ballast_storage::LogPosition;
 use ballast_storage::error::Cause;
 use ballast_storage::mvcc::{IncomingSnapshot, InstallOptions, Store};
@@ -32,6 +33,7 @@ use crate::raft::entry::{
     position,
 };
 use crate::raft::failure::StopSignal;
+use crate::raft::landmarks::Landmarks;
 use crate::raft::log::LogStore;
 use crate::raft::log::placeholders::Resolver;
 use crate::raft::observe::ApplyObserver;
@@ -78,6 +80,7 @@ pub struct StateMachine {
     /// Publishes the applied index.
     applied: watch::Sender<u64>,
     revisions: Arc<Revisions>,
+    landmarks: Arc<Landmarks>,
     stop: StopSignal,
     /// A snapshot was installed, so the state in memory is obsolete.
     superseded: bool,
@@ -90,6 +93,7 @@ impl StateMachine {
         apply: Arc<dyn Apply>,
         observer: Arc<dyn ApplyObserver>,
         forwarded: Arc<ForwardedProposals>,
+        landmarks: Arc<Landmarks>,
         stop: StopSignal,
     ) -> Result<Self, StateError> {
         let membership = store
@@ -100,9 +104,18 @@ impl StateMachine {
             .transpose()?
             .unwrap_or_default();
 
-        let (index, revision) = (store.applied().index, store.view().revision());
+        let (at, revision) = (store.applied(), store.view().revision());
         let revisions = Arc::new(Revisions::default());
+        for Landmark {
+            index, revision, ..
+        } in landmarks.get()
+        {
+            revisions.record(Point { index, revision });
+        }
+        let index = at.index;
         revisions.record(Point { index, revision });
+        landmarks.record(at, revision);
+
         Ok(Self {
             store,
             resolver: Resolver::new(log),
@@ -113,6 +126,7 @@ impl StateMachine {
             current: Arc::default(),
             applied: watch::Sender::new(index),
             revisions,
+            landmarks,
             stop,
             superseded: false,
         })
@@ -126,12 +140,14 @@ impl StateMachine {
         Arc::clone(&self.revisions)
     }
 
-    fn record_revision(&self, index: u64, reply: &Reply) {
+    fn record_revision(&self, at: LogPosition, reply: &Reply) {
         let revision = match &reply.0 {
             Some(applied) => applied.revision,
             None => self.store.view().revision(),
         };
+        let index = at.index;
         self.revisions.record(Point { index, revision });
+        self.landmarks.record(at, revision);
     }
 
     /// Waits for the committer on a blocking thread, because this one also handles heartbeats and
@@ -225,7 +241,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 }
             };
             debug_assert_eq!(self.store.applied(), at, "apply moves the position");
-            self.record_revision(at.index, &reply);
+            self.record_revision(at, &reply);
             last = Some(at.index);
             // Update the index before responding, so that the client finds it in Status. Waiters
             // are woken once per batch, below.

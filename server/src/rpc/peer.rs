@@ -35,7 +35,7 @@ use crate::metrics::peer::SnapshotTimer;
 use crate::net::grpc_frames::is_grpc;
 use crate::peer::identity::{self, MemberIdentity};
 use crate::peer::{Peers, probe};
-use crate::raft::snapshot;
+use crate::raft::{DiskFault, snapshot};
 use crate::version::Version;
 
 /// A peer message may exceed `--max-request-bytes` by this much. A batch adds about 1 MiB to its
@@ -266,9 +266,11 @@ impl Peer for PeerService {
         if request.get_ref().call_back {
             probe::refresh(peers, from).await;
         }
+        let disk_fault = self.context.raft.disk_fault();
         Ok(Response::new(peerpb::PingReply {
             snapshot_format: snapshot::FORMAT,
-            disk_fault: self.context.raft.disk_fault().is_some(),
+            disk_fault: disk_fault.is_some(),
+            files_gone: disk_fault == Some(DiskFault::FilesGone),
             auth: true,
             unreachable: numbers(&peers.unreachable()),
             time_ms: Some(clock::wall_ms()),

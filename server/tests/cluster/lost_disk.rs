@@ -200,21 +200,28 @@ async fn members_whose_files_are_deleted_say_so_take_no_writes_and_give_a_snapsh
         assert!(code == 503 && body.contains("snapshot save"), "{body}");
         assert_eq!(first.page("/livez").await.0, 200);
         first.put_eventually("also kept", "v").await;
-        assert_ne!(cluster.leader().await, leader);
+        let successor = eventually("another leader", || async {
+            Some(cluster.leader().await).filter(|successor| *successor != leader)
+        })
+        .await;
 
-        for member in &mut cluster.members.all {
-            std::fs::remove_dir_all(member.data_dir()).unwrap();
-            member.wait_for_log("files were deleted or replaced").await;
-            assert_eq!(member.page("/health").await.0, 503);
-        }
+        // The new leader has its files, but no majority does.
+        let second = 3 - leader - successor;
+        std::fs::remove_dir_all(cluster.members[second].data_dir()).unwrap();
         eventually("a refusal that names the files", || async {
-            let refusal = cluster.members[0].put("k", "v").await.unwrap_err();
+            let refusal = cluster.members[0].put("k", "v").await.err()?;
             refusal
                 .message()
                 .contains("files were deleted")
                 .then_some(())
         })
         .await;
+
+        for member in &mut cluster.members.all {
+            let _ = std::fs::remove_dir_all(member.data_dir());
+            member.wait_for_log("files were deleted or replaced").await;
+            assert_eq!(member.page("/health").await.0, 503);
+        }
         assert!(cluster.problems(&[0]).unwrap().contains("snapshot save"));
 
         let mut saved = Cluster::prepare(1, &[]);
@@ -226,4 +233,45 @@ async fn members_whose_files_are_deleted_say_so_take_no_writes_and_give_a_snapsh
         saved.ready().await;
         assert!(saved.members[0].get("kept").await.unwrap().is_some());
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_snapshot_of_a_restored_majority_overwrites_the_member_that_has_later_writes() {
+    let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=2"];
+    let mut cluster = Cluster::start(3, &flags).await;
+    cluster.members[COMPLETE].put_eventually("k", "saved").await;
+    let file = cluster.members[COMPLETE].folder().join("backup.db");
+    let (file, endpoint) = (
+        file.to_str().unwrap(),
+        cluster.members[COMPLETE].client_url(),
+    );
+    run_tool(&["snapshot", "save", "--endpoints", &endpoint, file]);
+    cluster.members[COMPLETE].put_eventually("k", "later").await;
+    cluster.stop(COMPLETE).await;
+
+    for index in [WIPED, LAGS] {
+        cluster.members[index].kill();
+        cluster.members[index].lose_data();
+        cluster.create_data(index, &["snapshot", "restore", file]);
+    }
+    // After the purge and a restart, neither their logs nor their memory show where they began.
+    for _ in 0..2 {
+        for index in [WIPED, LAGS] {
+            cluster.members[index].kill();
+            cluster.run(index, "new");
+        }
+        for _ in 0..40 {
+            cluster.members[LAGS].put_eventually("other", "v").await;
+        }
+    }
+
+    cluster.run(COMPLETE, "new");
+    assert_fails_with(&mut cluster.members[COMPLETE], CONFLICT).await;
+    cluster.members[WIPED].kill();
+    cluster.members[LAGS].kill();
+    cluster.add_flag("--force-new-cluster");
+    cluster.run(COMPLETE, "new");
+    let kept = &cluster.members[COMPLETE];
+    kept.put_eventually("after", "v").await;
+    assert_eq!(kept.get("k").await.unwrap().as_deref(), Some("later"));
 }

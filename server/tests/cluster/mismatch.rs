@@ -18,7 +18,8 @@ const STOPPED: &str = "data mismatch; this member serves no keys";
 const WARNED: &str = "data mismatch between members";
 const EQUAL: &str = "compared all records with the peers'; they are equal";
 
-/// Two empty founders have taken writes before the restored one, member 0, is started.
+/// Two empty founders have taken writes, and have restarted since. The restored one, member 0, has
+/// yet to start.
 async fn empty_majority(command: &[&str], flags: &[&str], writes: usize) -> Cluster {
     let mut cluster = with_restored(3, &[0], command, flags).await;
     cluster.run(1, "new");
@@ -27,7 +28,13 @@ async fn empty_majority(command: &[&str], flags: &[&str], writes: usize) -> Clus
         let writer = &cluster.members[1];
         writer.put_eventually("new", &number.to_string()).await;
     }
-    cluster.members[2].wait_for_log(READY).await;
+
+    for index in [1, 2] {
+        cluster.members[index].wait_for_log(READY).await;
+        cluster.stop(index).await;
+        cluster.run(index, "new");
+        cluster.members[index].wait_for_log(READY).await;
+    }
     cluster
 }
 
@@ -79,7 +86,7 @@ async fn a_majority_with_a_lower_revision_stops_serving_keys_until_it_is_rebuilt
     assert!(alarmed_members(&cluster.members[0]).await.is_empty());
 
     // Both sides are named wherever an administrator looks.
-    let sides = "m2 had revision 4 with 1 key and m1 had revision 5 with 2 keys";
+    let sides = "revisions 4 and 5, and when that was found, 1 and 2 keys";
     let problems = cluster.problems(&[1]).unwrap();
     assert!(
         problems.contains("m2 lacks writes that m1 has"),

@@ -294,11 +294,15 @@ impl Machine {
     }
 }
 
-fn run_leases(context: &Context, election: Duration) {
-    let (lessor, raft) = (|| Arc::clone(&context.lessor), || Arc::clone(&context.raft));
+fn run_leases(context: &Arc<Context>, election: Duration) {
+    let (lessor, raft) = (Arc::clone(&context.lessor), Arc::clone(&context.raft));
     let (ids, stop) = (Arc::clone(&context.ids), CancellationToken::new());
-    tokio::spawn(follow_leadership(lessor(), raft(), election, stop.clone()));
-    tokio::spawn(revoke_expired(lessor(), raft(), ids, stop));
+    tokio::spawn(follow_leadership(
+        Arc::clone(context),
+        election,
+        stop.clone(),
+    ));
+    tokio::spawn(revoke_expired(lessor, raft, ids, stop));
 }
 
 fn is_still_needed(context: &Context, change: &Change) -> bool {

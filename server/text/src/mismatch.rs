@@ -11,10 +11,8 @@ use crate::escape_controls;
 pub fn describe(mismatch: &Mismatch) -> String {
     let (wrong, other) = sides(mismatch);
     let figures = format!(
-        "at log index {}, {} and {}",
-        mismatch.log_index,
-        figures_of(&wrong),
-        figures_of(&other)
+        "at log index {} they had revisions {} and {}, and when that was found, {} and {} keys",
+        mismatch.log_index, wrong.revision, other.revision, wrong.keys, other.keys
     );
 
     let (wrong, other) = (name_of(&wrong), name_of(&other));
@@ -35,10 +33,10 @@ pub fn advice(mismatch: &Mismatch) -> String {
     let (wrong, other) = (name_of(&wrong), name_of(&other));
     match mismatch.kind() {
         Kind::Revision if mismatch.founded_apart => format!(
-            "{wrong} was started empty before {other}, which was restored; save a snapshot of {wrong} if clients have written to it; then stop all members that started empty, empty their data directories, and start them again"
+            "{wrong} was started empty before {other}, which was restored; save a snapshot of {wrong} if clients have written to it; then stop all members that started empty, empty their data and WAL directories, and start them again; or, to keep their data instead, remove {other} from their cluster"
         ),
         Kind::Revision => format!(
-            "keep the data of {other}, which may be the only copy, and save a snapshot of it; then stop {wrong} and run `ballast rebuild` on it"
+            "keep the data of {other}, which may be the only copy, and save a snapshot of it; then stop {wrong} and run `ballast rebuild` on it; if {other} is not ready, follow the advice in its own log"
         ),
         Kind::Content if mismatch.undecided => {
             format!("save a snapshot of both {wrong} and {other}, and start all other members")
@@ -89,12 +87,6 @@ fn name_of(side: &Side) -> String {
     escape_controls(side.name.clone())
 }
 
-fn figures_of(side: &Side) -> String {
-    let unit = if side.keys == 1 { "key" } else { "keys" };
-    let (name, revision, keys) = (name_of(side), side.revision, side.keys);
-    format!("{name} had revision {revision} with {keys} {unit}")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -117,8 +109,8 @@ mod tests {
     #[test]
     fn a_description_names_both_sides_with_their_figures_on_one_line() {
         let text = describe(&found(7, 1, 2));
-        assert!(text.contains("revision 10 with 1 key and m2"), "{text}");
-        assert!(text.ends_with("revision 20 with 2 keys"), "{text}");
+        assert!(text.contains("revisions 10 and 20"), "{text}");
+        assert!(text.ends_with("1 and 2 keys"), "{text}");
         assert!(text.starts_with("m1") && !text.contains('\n'), "{text}");
     }
 

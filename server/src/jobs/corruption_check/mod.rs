@@ -1,7 +1,7 @@
 //! Compares the members' data, so that one cluster never gives two answers.
 //!
 //! - `mutual.rs` always runs. Each member compares revisions and hashes with its peers, and stops
-//!   serving keys if it is on the wrong side. `ledger.rs` makes its decisions, and `answers.rs` is
+//!   serving keys if it is on the wrong side. `ledger/` makes its decisions, and `answers.rs` is
 //!   what a member tells the others.
 //! - `alarms.rs` has etcd's checks, which raise the CORRUPT alarm for the whole cluster.
 //!

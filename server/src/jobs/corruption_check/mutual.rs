@@ -10,7 +10,6 @@
 //! Not here: the decisions (`ledger`), and the refusal of calls (`rpc/mux.rs`).
 
 use std::collections::HashMap;
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +17,7 @@ use std::time::Duration;
 use ballast_api::MemberId;
 use ballast_api::ballast::v1::{Mismatch, Mismatches};
 use ballast_api::ballastpeerpb::HashRequest;
+use ballast_storage::StorageError;
 use ballast_text::mismatch::{advice, describe, sides};
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::answers::{count_keys, hash_in_background};
 use super::ask_quietly;
-use super::ledger::{Hashes, Ledger, Own};
+use super::ledger::{Hashes, Ledger, Own, Start};
 use crate::clock;
 use crate::cluster::has_run;
 use crate::context::Context;
@@ -64,9 +64,14 @@ impl MutualCheck {
         context: Arc<Context>,
         path: PathBuf,
         stops_on_mismatch: bool,
-    ) -> io::Result<Self> {
-        let (own_id, revision) = (context.cluster.member_id, context.store.view().revision());
-        let mut ledger = Ledger::new(own_id, revision, mismatches::load(&path)?);
+    ) -> Result<Self, StorageError> {
+        let store = &context.store;
+        let start = Start {
+            revision: store.view().revision(),
+            replaced_at: store.installed()?.map_or(0, |installed| installed.index),
+        };
+        let stored = mismatches::load(&path)?;
+        let mut ledger = Ledger::new(context.cluster.member_id, start, stored);
         ledger.set_peers(&context.cluster.other_ids());
 
         let check = Self {
@@ -147,11 +152,13 @@ impl MutualCheck {
             let absent = members.iter().filter(|member| !has_run(member));
             let absent: Vec<_> = absent.map(|member| MemberId(member.id)).collect();
             // The list of a member that joins is empty at first.
-            if raft.started_with_data() || (absent.is_empty() && !members.is_empty()) {
+            if absent.is_empty() && !members.is_empty() {
                 return;
             }
 
-            for founder in raft.peers().founders_with_data(&absent).await {
+            let began_empty = raft.revisions().at(1) == Some(1..=1);
+            let absent = if began_empty { &absent[..] } else { &[] };
+            for founder in raft.peers().founders_with_data(absent).await {
                 if founder.is_in_other_cluster && founder.report.log_index == 1 {
                     let (id, report, own) = (founder.id, &founder.report, self.own());
                     (self.ledger.lock()).record_founder_apart(id, report, own, raft.revisions());
@@ -176,7 +183,7 @@ impl MutualCheck {
         let mut mismatches = self.ledger.lock().mismatches();
         for mismatch in &mut mismatches {
             for side in mismatch.wrong.iter_mut().chain(&mut mismatch.other) {
-                side.name = context.name_of(MemberId(side.member_id));
+                side.name = self.name_of(MemberId(side.member_id));
             }
         }
         let is_wrong = |mismatch: &Mismatch| blames(mismatch, context.cluster.member_id);
@@ -196,10 +203,18 @@ impl MutualCheck {
                 self.warn(mismatch, now.stopped);
             }
         }
-        if now.mismatches.is_empty() || (before.stopped && !now.stopped) {
-            tracing::info!("a data mismatch has ended, and this member serves keys");
+        if now.mismatches.len() < before.mismatches.len() {
+            tracing::info!(serves_keys = !now.stopped, "a data mismatch has ended");
         }
         Some(now)
+    }
+
+    /// A founder that has never run here has no name yet, and is known by its address.
+    fn name_of(&self, id: MemberId) -> String {
+        match self.context.cluster.member(id) {
+            Some(member) if member.name.is_empty() => member.peer_ur_ls.join(","),
+            _ => self.context.name_of(id),
+        }
     }
 
     fn warn(&self, mismatch: &Mismatch, is_stopped: bool) {
@@ -233,13 +248,17 @@ impl MutualCheck {
             }
 
             let (began, own) = (clock::now(), self.own());
-            let must_confirm = if let Some(hashes) = self.read_records(&ids).await {
+            let hashes = self.read_records(&ids).await;
+            if hashes
+                .as_ref()
+                .is_none_or(|hashes| hashes.peers.len() < ids.len())
+            {
+                self.ledger.lock().record_unfinished_reading();
+            }
+            let must_confirm = hashes.is_some_and(|hashes| {
                 log_reading(&hashes, clock::now() - began);
                 self.ledger.lock().record_reading(&hashes, own)
-            } else {
-                self.ledger.lock().record_unfinished_reading();
-                false
-            };
+            });
             self.recorded.notify_one();
 
             if !must_confirm {

@@ -52,7 +52,7 @@ impl RaftNode {
         if !peers.has_heard_itself() {
             self.stop.set(&format!(
                 "another process runs as member {} at {}, so this data directory is a copy of that member's. A member cannot be copied: \
-                 empty this directory, and add the member with `etcdctl member add`",
+                 empty this directory and any --wal-dir, and add the member with `etcdctl member add`",
                 self.member_id,
                 urls.join(",")
             ));

@@ -18,7 +18,6 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::peer::{Purpose, probe};
-use crate::raft::ProposeError;
 use crate::raft::members::is_quorum_without_this_member;
 use crate::raft::node::RaftNode;
 
@@ -82,18 +81,12 @@ impl RaftNode {
         gone.or(full).or(*self.disk.hang.lock())
     }
 
-    /// Why this member, as the leader, appends no proposal to its log.
-    pub(in crate::raft) fn disk_refusal(&self) -> Option<ProposeError> {
-        let gone = self.files.are_gone().then_some(ProposeError::FilesGone);
-        gone.or((!self.wal.has_room()).then_some(ProposeError::NoSpace))
-    }
-
     /// Whether proposals should wait for the next leader. openraft cannot report this, because it
     /// blocks while it saves the successor's term to a stalled disk.
     pub(in crate::raft) fn is_resigning(&self) -> bool {
         let term = self.leadership.status().term;
         self.leadership.has_resigned_in(term)
-            || (self.disk_refusal().is_some() && !self.disk.no_successor.load(Ordering::Acquire))
+            || (!self.wal.has_room() && !self.disk.no_successor.load(Ordering::Acquire))
     }
 
     pub(in crate::raft) async fn watch_disks(self: Arc<Self>, store: Arc<Store>) {
@@ -130,10 +123,13 @@ impl RaftNode {
             };
             let fault = self.disk_fault();
             if fault != std::mem::replace(&mut logged, fault) {
-                if let Some(fault) = fault {
-                    tracing::warn!(%fault, "disk is not accepting writes; check its free space and latency");
-                } else {
-                    tracing::info!("disk is accepting writes again");
+                match fault {
+                    // `files.rs` has better advice.
+                    Some(DiskFault::FilesGone) => {}
+                    Some(fault) => {
+                        tracing::warn!(%fault, "disk is not accepting writes; check its free space and latency");
+                    }
+                    None => tracing::info!("disk is accepting writes again"),
                 }
             }
             let stuck = match fault.zip(self.term_to_resign()) {

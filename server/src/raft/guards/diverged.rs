@@ -7,7 +7,8 @@
 //!
 //! Positions are compared in every message. A cluster that was bootstrapped twice can repeat terms,
 //! so commands are also compared by checksum: the one that precedes each append stream, and those
-//! that are sent again. What that misses shows as a mismatch of the data (`jobs/corruption_check`).
+//! that are sent again. A snapshot is compared by its sender's landmarks. What all that misses
+//! shows as a mismatch of the data (`jobs/corruption_check`).
 //!
 //! etcd: the raft library panics with "conflict with committed entry" or "tocommit is out of
 //! range".
@@ -24,6 +25,7 @@ use tonic::Status;
 use crate::raft::failure::StopSignal;
 use crate::raft::log::LogStore;
 use crate::raft::open::Parts;
+use crate::raft::revisions::Revisions;
 
 /// What a message reveals about an entry in the leader's log.
 #[derive(Clone, Copy, Debug)]
@@ -52,6 +54,7 @@ pub(crate) struct HistoryGuard {
     wal: Arc<Wal>,
     log: LogStore,
     applied: watch::Receiver<u64>,
+    revisions: Arc<Revisions>,
     stop: StopSignal,
 }
 
@@ -61,6 +64,7 @@ impl HistoryGuard {
             wal: Arc::clone(&parts.wal),
             log: parts.log.clone(),
             applied: parts.machine.applied(),
+            revisions: parts.machine.revisions(),
             stop: parts.stop.clone(),
         }
     }
@@ -84,9 +88,44 @@ impl HistoryGuard {
         self.check_history(request.vote, named.into_iter().flatten().chain(resent))
     }
 
-    /// Like [`Self::check_append`], for a snapshot.
+    /// Like [`Self::check_append`], for a snapshot and its sender's landmarks.
     pub(crate) fn check_snapshot(&self, head: &pb::SnapshotHead) -> Result<(), Status> {
-        self.check_history(head.vote, LeaderEntry::at(head.applied, None).into_iter())
+        if let Some(why) = head
+            .landmarks
+            .iter()
+            .find_map(|theirs| self.other_revision(theirs))
+        {
+            return Err(self.stop_for(&why));
+        }
+
+        let position = |&pb::Landmark { term, index, .. }| pb::LogPosition { term, index };
+        let named = head.landmarks.iter().map(position).chain(head.applied);
+        self.check_history(
+            head.vote,
+            named.filter_map(|at| LeaderEntry::at(Some(at), None)),
+        )
+    }
+
+    /// Says how this member's revision differs at the leader's landmark, if it does. Terms alone do
+    /// not show that, because a cluster that was restored repeats them.
+    fn other_revision(&self, theirs: &pb::Landmark) -> Option<String> {
+        let own = self.revisions.at(theirs.index)?;
+        let nearest = theirs.revision.max(*own.start()).min(*own.end());
+        (nearest != theirs.revision).then(|| {
+            format!(
+                "at entry {} the leader's history has revision {}, and this member's has {nearest} or one further from that",
+                theirs.index, theirs.revision
+            )
+        })
+    }
+
+    fn stop_for(&self, conflict: &str) -> Status {
+        let why = format!(
+            "conflict with committed entry: {conflict}. Members that lost their data, or were restored, have formed a majority; this data \
+             directory may hold the only copy of acknowledged writes"
+        );
+        self.stop.set(&why);
+        Status::data_loss(why)
     }
 
     fn committed_index(&self) -> u64 {
@@ -110,17 +149,14 @@ impl HistoryGuard {
         if self.wal.vote().is_some_and(|own| own.term > leader.term) {
             return Ok(());
         }
-        let why = format!(
-            "conflict with committed entry: this member has entry {} of term {}, and leader {} has another history, with entry {} of \
-             term {}. Members that lost their data have formed a majority; this data directory may hold the only copy of acknowledged writes",
+        Err(self.stop_for(&format!(
+            "this member has entry {} of term {}, and leader {} has another history, with entry {} of term {}",
             ours.index,
             ours.term,
             MemberId(leader.voted_for),
             theirs.index,
             theirs.term
-        );
-        self.stop.set(&why);
-        Err(Status::data_loss(why))
+        )))
     }
 
     /// Returns the position of a local entry that conflicts with the leader's entry.

@@ -91,7 +91,7 @@ impl EmptyLogGuard {
         }
         let why = format!(
             "member {} has already been bootstrapped, and its data is gone: rejoining could lose acknowledged writes. Remove the member, empty \
-             its data directory, and add it again",
+             its data and WAL directories, and add it again",
             self.member_id
         );
         self.stop.set_as(Exit::DataLost, &why);

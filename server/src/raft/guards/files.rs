@@ -4,6 +4,8 @@
 //! succeed, and everything is lost when the process ends. The member therefore keeps running, so
 //! that a snapshot can save the data. It has a disk fault meanwhile (`disk.rs`).
 //!
+//! Promises: the leader takes no write while the voters with intact files are no quorum.
+//!
 //! etcd: exits when its next purge finds no directory.
 
 use std::collections::HashMap;
@@ -11,8 +13,11 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use ballast_api::MemberId;
+use ballast_api::etcdserverpb::InternalRaftRequest;
 use ballast_storage::mvcc::Store;
 use ballast_storage::wal::Wal;
 use parking_lot::Mutex;
@@ -32,6 +37,8 @@ pub(in crate::raft) struct FileWatch {
     /// The inode that each name had when it was first seen. It is locked for a whole check.
     inodes: Arc<tokio::sync::Mutex<HashMap<PathBuf, u64>>>,
     gone: Mutex<Option<PathBuf>>,
+    /// Some voters have lost their files, and the others are no quorum.
+    lacks_quorum: AtomicBool,
 }
 
 impl FileWatch {
@@ -41,12 +48,21 @@ impl FileWatch {
             store,
             inodes: Arc::default(),
             gone: Mutex::default(),
+            lacks_quorum: AtomicBool::default(),
         }
     }
 
     /// Whether the last check found a file missing.
     pub(in crate::raft) fn are_gone(&self) -> bool {
         self.gone.lock().is_some()
+    }
+
+    /// Whether the leader refuses this command. An administrator must still be able to log in, and
+    /// to replace members.
+    pub(in crate::raft) fn refuses(&self, request: &InternalRaftRequest) -> bool {
+        self.lacks_quorum.load(Ordering::Acquire)
+            && request.authenticate.is_none()
+            && request.cluster_member_attr_set.is_none()
     }
 
     fn open_files(&self) -> Vec<PathBuf> {
@@ -86,6 +102,22 @@ impl RaftNode {
             *node.files.gone.lock() = gone;
         })
         .await;
+
+        let lacks_quorum = self.lacks_quorum_of_files();
+        (self.files.lacks_quorum).store(lacks_quorum, Ordering::Release);
+    }
+
+    fn lacks_quorum_of_files(&self) -> bool {
+        // None for a member that does not answer.
+        let are_gone = |id: MemberId| {
+            if id == self.member_id {
+                return Some(self.files.are_gone());
+            }
+            Some(self.peers().probed(id)?.files_gone)
+        };
+        let mut voters = self.other_voters().into_iter().chain([self.member_id]);
+        voters.any(|id| are_gone(id) == Some(true))
+            && !self.is_quorum(|id| are_gone(id) == Some(false))
     }
 
     pub(in crate::raft) async fn watch_files(self: Arc<Self>) {

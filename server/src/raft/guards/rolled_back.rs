@@ -1,4 +1,4 @@
-//! Stops a member whose log lacks entries that it has acknowledged, as after a rollback of its disk.
+//! Stops a member whose log lacks entries that it has acknowledged, as after a disk's rollback.
 //!
 //! Each heartbeat names the last entry that the leader knows the follower to have synced. A member
 //! without that entry has also forgotten its votes, and could help to elect a leader that lacks
@@ -48,7 +48,7 @@ pub(in crate::raft) fn check_at_start(options: &RaftOptions) -> Result<(), Start
 fn with_advice(finding: &str) -> String {
     format!(
         "this member has lost log entries that it acknowledged, as when its disk is set back to a copy: {finding}. Going on could lose \
-         acknowledged writes, so replace the member: remove it, empty its data directory, and add it again"
+         acknowledged writes, so replace the member: remove it, empty its data and WAL directories, and add it again"
     )
 }
 

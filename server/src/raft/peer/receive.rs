@@ -200,13 +200,13 @@ impl RaftNode {
             Ok(()) => None,
             Err(ProposeError::Overloaded) => Some(Reason::Overloaded),
             Err(ProposeError::NoSpace) => Some(Reason::NoSpace),
-            Err(ProposeError::FilesGone) => Some(Reason::FilesGone),
             Err(_) => Some(Reason::NotLeader),
         };
         let mut numbers = Vec::with_capacity(batch.proposals.len());
         let mut commands = Vec::with_capacity(batch.proposals.len());
         for proposal in batch.proposals {
             let reason = match (refused, decode_command(proposal.request)) {
+                (None, Ok(command)) if self.files.refuses(&command.0) => Reason::FilesGone,
                 (None, Ok(command)) => {
                     numbers.push(proposal.number);
                     commands.push(command);

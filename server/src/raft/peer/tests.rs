@@ -81,7 +81,11 @@ impl Follower {
         let voters = Nodes::from([ME, ONE, OTHER].map(|id| (id, PeerNode::default())));
         let founded = log_id(LogPosition { term: 0, index: 1 });
         let membership = encode_stored(&Stored::new(founded, voters.into()));
-        let parts = snapshot::parts(Arc::clone(&leader), leader_vote(1, ONE), snapshot::FORMAT);
+        let from = snapshot::Sender {
+            vote: leader_vote(1, ONE),
+            landmarks: Vec::new(),
+        };
+        let parts = snapshot::parts(Arc::clone(&leader), from, snapshot::FORMAT);
         let parts = ReceiverStream::new(parts).map(|mut part| {
             if let Some(head) = &mut part.head {
                 head.membership = membership.clone();

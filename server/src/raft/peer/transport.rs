@@ -42,6 +42,7 @@ use crate::peer::{Client, Peers, Purpose, probe};
 use crate::raft::entry::{PeerNode, TypeConfig, position};
 use crate::raft::failure::StopSignal;
 use crate::raft::guards::rolled_back::Acknowledged;
+use crate::raft::landmarks::Landmarks;
 use crate::raft::log::LogStore;
 use crate::raft::log::cutoff::{FollowerLag, LogCutoff};
 use crate::raft::peer::coalesce_commits::coalesce_commits;
@@ -71,6 +72,7 @@ pub(crate) struct Transport {
     pub(crate) store: Arc<Store>,
     pub(crate) log: LogStore,
     pub(crate) revisions: Arc<Revisions>,
+    pub(crate) landmarks: Arc<Landmarks>,
     pub(crate) snapshots: OutgoingSnapshots,
     pub(crate) log_cutoff: LogCutoff,
     pub(crate) heartbeat_acks: HeartbeatAcks,
@@ -90,6 +92,7 @@ pub(crate) struct Peer {
     store: Arc<Store>,
     log: LogStore,
     revisions: Arc<Revisions>,
+    landmarks: Arc<Landmarks>,
     snapshots: OutgoingSnapshots,
     log_cutoff: LogCutoff,
     heartbeat_acks: HeartbeatAcks,
@@ -156,6 +159,7 @@ impl Transport {
             store: Arc::clone(&self.store),
             log: self.log.clone(),
             revisions: Arc::clone(&self.revisions),
+            landmarks: Arc::clone(&self.landmarks),
             snapshots: self.snapshots.clone(),
             log_cutoff: self.log_cutoff.clone(),
             heartbeat_acks: self.heartbeat_acks.clone(),
@@ -349,7 +353,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let started = clock::now();
         let timed = SnapshotTimer::sending(self.target);
         let store = Arc::clone(&self.store);
-        let parts = snapshot::parts(store, wire::vote_to_pb(&vote), answer.snapshot_format);
+        let sender = snapshot::Sender {
+            vote: wire::vote_to_pb(&vote),
+            landmarks: self.landmarks.get(),
+        };
+        let parts = snapshot::parts(store, sender, answer.snapshot_format);
         let (parts, relayed) = spool::relay(Arc::clone(&self.store), parts);
         tokio::pin!(cancel);
         let reply = tokio::select! {

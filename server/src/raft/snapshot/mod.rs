@@ -149,18 +149,25 @@ impl Drop for LogHold {
     }
 }
 
+/// What a snapshot says of the member that sends it.
+#[derive(Debug, Default)]
+pub(crate) struct Sender {
+    pub(crate) vote: pb::Vote,
+    pub(crate) landmarks: Vec<pb::Landmark>,
+}
+
 /// Streams a snapshot of the current store, for a member that supports formats up to `format_max`.
 pub(crate) fn parts(
     store: Arc<Store>,
-    vote: pb::Vote,
+    from: Sender,
     format_max: u32,
 ) -> mpsc::Receiver<pb::SnapshotPart> {
     let (sender, parts) = mpsc::channel(CHUNKS_AHEAD_MAX);
     tokio::spawn(async move {
         let read = if format_max == FORMAT_SEQUENTIAL {
-            read_file(store, vote, &sender).await
+            read_file(store, from, &sender).await
         } else {
-            read_pages(store, vote, format_max.min(FORMAT), &sender).await
+            read_pages(store, from, format_max.min(FORMAT), &sender).await
         };
         if let Err(error) = read {
             tracing::error!(%error, "failed to read the database for a peer snapshot; check the disk");
@@ -188,14 +195,15 @@ pub(crate) async fn wait_for_failure(
 type Parts = mpsc::Sender<pb::SnapshotPart>;
 
 fn head(
-    vote: pb::Vote,
+    from: Sender,
     applied: LogPosition,
     membership: Bytes,
     size: u64,
     format: u32,
 ) -> pb::SnapshotPart {
     let head = pb::SnapshotHead {
-        vote: Some(vote),
+        vote: Some(from.vote),
+        landmarks: from.landmarks,
         applied: Some(pb::LogPosition {
             term: applied.term,
             index: applied.index,
@@ -213,7 +221,7 @@ fn head(
 /// Sends the store in format 1 or 2. Stops early if the receiver is dropped.
 async fn read_pages(
     store: Arc<Store>,
-    vote: pb::Vote,
+    from: Sender,
     format: u32,
     sender: &Parts,
 ) -> Result<(), StorageError> {
@@ -229,7 +237,7 @@ async fn read_pages(
             return Ok(());
         }
     };
-    let first = head(vote, pages.applied(), pages.membership(), 0, format);
+    let first = head(from, pages.applied(), pages.membership(), 0, format);
     if sender.send(first).await.is_err() {
         return Ok(());
     }
@@ -290,7 +298,7 @@ fn fill(
 }
 
 /// Sends the store in format 0. Stops early if the receiver is dropped.
-async fn read_file(store: Arc<Store>, vote: pb::Vote, sender: &Parts) -> Result<(), StorageError> {
+async fn read_file(store: Arc<Store>, from: Sender, sender: &Parts) -> Result<(), StorageError> {
     let wanted = sender.clone();
     // An error means that the runtime is shutting down, and None that the receiver was dropped.
     let Ok(made) = blocking(move || store.snapshot(&|| !wanted.is_closed())).await else {
@@ -300,7 +308,7 @@ async fn read_file(store: Arc<Store>, vote: pb::Vote, sender: &Parts) -> Result<
         return Ok(());
     };
     let (applied, membership) = (stream.applied(), stream.membership());
-    let mut part = head(vote, applied, membership, stream.size(), FORMAT_SEQUENTIAL);
+    let mut part = head(from, applied, membership, stream.size(), FORMAT_SEQUENTIAL);
     while sender.send(part).await.is_ok() {
         let read = blocking(move || {
             let chunk = stream.next_chunk(CHUNK_BYTES);
@@ -330,7 +338,11 @@ impl RaftNode {
         format_max: u32,
     ) -> impl Stream<Item = Result<pb::SnapshotPart, Status>> + Send + use<> {
         let log_hold = self.snapshots.hold_log();
-        let parts = parts(Arc::clone(&store), pb::Vote::default(), format_max);
+        let from = Sender {
+            vote: pb::Vote::default(),
+            landmarks: self.transport.landmarks.get(),
+        };
+        let parts = parts(Arc::clone(&store), from, format_max);
         let (parts, relayed) = spool::relay(store, parts);
         tokio::spawn(async move {
             match relayed.await {
@@ -389,6 +401,9 @@ impl RaftNode {
             .install_full_snapshot(vote, snapshot)
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
+        if answer.vote == vote {
+            self.transport.landmarks.replace(head.landmarks).await;
+        }
         Ok(pb::SnapshotReply {
             vote: Some(wire::vote_to_pb(&answer.vote)),
         })

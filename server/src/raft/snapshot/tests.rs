@@ -21,7 +21,7 @@ fn filled(dir: &Path) -> Arc<Store> {
 
 /// The head and the other parts, for a member that supports formats up to `format_max`.
 async fn sent(store: &Arc<Store>, format_max: u32) -> (pb::SnapshotHead, Vec<pb::SnapshotPart>) {
-    let mut receiver = parts(Arc::clone(store), pb::Vote::default(), format_max);
+    let mut receiver = parts(Arc::clone(store), Sender::default(), format_max);
     let head = receiver.recv().await.unwrap().head.unwrap();
     let mut all = Vec::new();
     while let Some(part) = receiver.recv().await {

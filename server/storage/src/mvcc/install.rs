@@ -27,7 +27,7 @@ use crate::backend::current::Name;
 use crate::backend::{EngineKind, current};
 use crate::bolt::etcd::{self, meta_key};
 use crate::bolt::{BoltFile, PageReceiver, Value};
-use crate::committer::encode_position;
+use crate::committer::{decode_position, encode_position};
 use crate::disk_waits;
 use crate::error::StorageError;
 use crate::index_file;
@@ -55,6 +55,7 @@ pub struct IncomingSnapshot {
     kind: EngineKind,
     file: PathBuf,
     database: PathBuf,
+    may_lower_revision: bool,
     /// Released last, after the files are removed or published.
     _permit: ReceivePermit,
 }
@@ -115,8 +116,16 @@ impl Store {
             kind,
             file: file.to_owned(),
             database,
+            may_lower_revision: false,
             _permit: permit,
         })
+    }
+
+    /// The position of the last snapshot that was installed, if there was one.
+    pub fn installed(&self) -> Result<Option<LogPosition>, StorageError> {
+        let mut rows = self.table(Table::Meta)?.into_iter();
+        let row = rows.find(|(name, _)| name == meta::INSTALLED);
+        Ok(row.and_then(|(_, bytes)| decode_position(&bytes)))
     }
 
     /// Makes the snapshot the live database. Blocking.
@@ -145,7 +154,9 @@ impl Store {
         }
         let report = restore::complete_install(&file, &streamed, loader, more)?;
         let dir = &shared.options.dir;
-        check_revision(dir, report.revision, shared.newest.load().revision)?;
+        if !received.may_lower_revision {
+            check_revision(dir, report.revision, shared.newest.load().revision)?;
+        }
         let old = *shared.database.lock();
         let next = old.next(received.kind);
         current::remove_database(dir, next)?; // left over from an earlier attempt
@@ -204,6 +215,11 @@ impl Shared {
 }
 
 impl IncomingSnapshot {
+    /// For a store that is known to be wrong, whose revision may have overtaken the right one.
+    pub fn allow_lower_revision(&mut self) {
+        self.may_lower_revision = true;
+    }
+
     /// Adds the next pages, after [`Store::receive_pages`]. Blocking.
     pub fn take_pages(&mut self, pages: &Pages) -> Result<(), StorageError> {
         self.check_space()?;

@@ -259,6 +259,21 @@ impl Wal {
         Ok(!segment::list(dir)?.is_empty())
     }
 
+    /// Removes a closed log. The directory, which may be a mount point, stays with any other files.
+    pub fn remove(dir: &Path) -> Result<(), StorageError> {
+        let segments = segment::list(dir)?.into_iter().map(|(_, path)| path);
+        let others = [sidecar::NAME, segment::TMP_NAME].map(|name| dir.join(name));
+        for path in others
+            .into_iter()
+            .chain(segments)
+            .filter(|path| path.exists())
+        {
+            std::fs::remove_file(&path)
+                .map_err(|error| StorageError::io("remove", &path, error))?;
+        }
+        crate::dirs::sync(dir)
+    }
+
     /// Appends entries, which must follow the last one. They are readable at once, and durable when
     /// `done` is called with Ok.
     pub fn append(&self, entries: Vec<WalEntry>, done: Done) {

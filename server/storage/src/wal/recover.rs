@@ -306,7 +306,8 @@ fn check_identity(segment: &Segment, wanted: Identity) -> Result<(), StorageErro
     }
     let why = format!(
         "the log belongs to member {:x} of cluster {:x}, not to member {:x} of cluster {:x}; check --data-dir \
-         and --wal-dir, or start with the --initial-cluster and --initial-cluster-token it was made with",
+         and --wal-dir, or start with the --initial-cluster and --initial-cluster-token it was made with; \
+         a member that was replaced or restored needs an empty --wal-dir",
         found.member_id, found.cluster_id, wanted.member_id, wanted.cluster_id
     );
     let path = segment.path.clone();

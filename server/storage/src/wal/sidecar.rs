@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 use crate::error::StorageError;
 
-const NAME: &str = "synced.mark";
+pub(super) const NAME: &str = "synced.mark";
 const MAGIC: [u8; 8] = *b"blstsyn\x01";
 const BYTES: usize = 64;
 

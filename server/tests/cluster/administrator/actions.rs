@@ -264,7 +264,7 @@ impl World {
         let mut restored = self.shuffled();
         restored.truncate(self.random.random_range(1..=3));
         let command = *[RESTORE, IMPORT].choose(&mut self.random).unwrap();
-        // Imports of different data are different clusters, which no member can tell from a mistake.
+        // Imports of different data would found different clusters, so all use one snapshot.
         let has_older = command == RESTORE && restored.len() > 1 && self.random.random_ratio(1, 3);
         for (nth, &index) in restored.iter().enumerate() {
             let snapshot = if has_older && nth == 1 {

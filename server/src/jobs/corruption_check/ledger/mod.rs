@@ -34,6 +34,8 @@ pub(super) struct Ledger {
     own_id: MemberId,
     /// The records up to here come from the disk or from a snapshot, and not from this process.
     revision_at_start: i64,
+    /// No finding from this log index or before is about the data that this member has now.
+    replaced_at: u64,
     /// A reading has not finished. Where compactions are frequent, none ever may.
     has_yielded: bool,
     peers: BTreeMap<MemberId, Peer>,
@@ -50,6 +52,8 @@ struct Peer {
     /// The hash of the peer's latest compaction, and the revision of the last that was compared.
     compaction: Option<HashKvResponse>,
     compared_compaction: i64,
+    /// The members that the peer itself has found to be right, where it is wrong.
+    blamed_by: Vec<MemberId>,
     /// The log index at which the two last had the same records.
     agreed_at: u64,
     mismatch: Option<Mismatch>,
@@ -63,6 +67,14 @@ enum Content {
     /// The hashes have differed once.
     Suspect,
     Different,
+}
+
+/// This member's data at its start.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Start {
+    pub(super) revision: i64,
+    /// The log index of the snapshot that last replaced it, or 0.
+    pub(super) replaced_at: u64,
 }
 
 /// This member at the moment of a comparison.
@@ -82,7 +94,8 @@ pub(super) struct Hashes {
 
 impl Ledger {
     /// `stored` are the mismatches that were known before the start.
-    pub(super) fn new(own_id: MemberId, revision_at_start: i64, stored: Vec<Mismatch>) -> Self {
+    pub(super) fn new(own_id: MemberId, start: Start, mut stored: Vec<Mismatch>) -> Self {
+        stored.retain(|mismatch| mismatch.log_index > start.replaced_at);
         let with_peer = |mismatch: Mismatch| {
             let id = peer_in(&mismatch, own_id)?;
             let peer = Peer {
@@ -93,7 +106,8 @@ impl Ledger {
         };
         Self {
             own_id,
-            revision_at_start,
+            revision_at_start: start.revision,
+            replaced_at: start.replaced_at,
             has_yielded: false,
             peers: stored.into_iter().filter_map(with_peer).collect(),
         }
@@ -103,7 +117,8 @@ impl Ledger {
     pub(super) fn set_peers(&mut self, ids: &[MemberId]) {
         self.peers.retain(|id, _| ids.contains(id));
         for id in ids {
-            self.peers.entry(*id).or_default();
+            let peer = self.peers.entry(*id).or_default();
+            peer.agreed_at = peer.agreed_at.max(self.replaced_at);
         }
     }
 
@@ -130,8 +145,12 @@ impl Ledger {
         };
         (peer.keys, peer.compaction) = (report.keys, report.compaction);
 
-        let mut theirs = report.mismatches.iter().flat_map(|all| &all.mismatches);
-        if let Some(theirs) = theirs.find(|theirs| peer_in(theirs, id) == Some(own_id)) {
+        let theirs = || report.mismatches.iter().flat_map(|all| &all.mismatches);
+        let blaming = theirs().filter(|mismatch| blames(mismatch, id));
+        peer.blamed_by = blaming
+            .filter_map(|mismatch| peer_in(mismatch, id))
+            .collect();
+        if let Some(theirs) = theirs().find(|theirs| peer_in(theirs, id) == Some(own_id)) {
             peer.adopt(theirs);
         }
 
@@ -185,10 +204,13 @@ impl Ledger {
             return false;
         }
 
-        let own_side = side(self.own_id, nearest, own.keys);
+        let (own_side, has_overtaken) = (
+            side(self.own_id, nearest, own.keys),
+            self.has_wrong_side_overtaken(id, order),
+        );
         let peer = self.peer(id);
         let is_confirmed = peer.revisions.replace(order) == Some(order);
-        if order.is_ne() && is_confirmed {
+        if order.is_ne() && is_confirmed && !has_overtaken {
             let their_side = side(id, theirs.revision, peer.keys);
             let (lower, higher) = match order {
                 Ordering::Less => (own_side, their_side),
@@ -203,6 +225,22 @@ impl Ledger {
             });
         }
         true
+    }
+
+    /// Whether the higher of the two is known to be wrong, so that its revision proves nothing. A
+    /// member that joins the right side later has no earlier finding that would say so. The lower
+    /// one decides, because it knows whose side it is on.
+    fn has_wrong_side_overtaken(&self, id: MemberId, order: Ordering) -> bool {
+        let is_own_side =
+            |right: &MemberId| self.peers.get(right).is_some_and(Peer::has_equal_revisions);
+        let blames_this_member = |peer: &Peer| {
+            (peer.mismatch.as_ref()).is_some_and(|mismatch| blames(mismatch, self.own_id))
+        };
+        match order {
+            Ordering::Less => self.peers[&id].blamed_by.iter().any(is_own_side),
+            Ordering::Greater => self.peers.values().any(blames_this_member),
+            Ordering::Equal => false,
+        }
     }
 
     fn compare_compactions(&mut self, id: MemberId, own: Own, compactions: &[HashKv]) {
@@ -229,15 +267,18 @@ impl Ledger {
         };
         self.peer(id).compared_compaction = hashes.revision;
 
+        if theirs != hashes.own {
+            return self.record_other_hash(id, &hashes, own);
+        }
+
         // An equal hash says nothing of later records, so it ends no mismatch. It can stand in for
         // the reading after the start, because the store checks the checksums that it is made of.
-        if theirs != hashes.own {
-            self.record_other_hash(id, &hashes, own);
-        } else if self.has_yielded && hashes.revision >= self.revision_at_start {
-            let content = &mut self.peer(id).content;
-            if *content == Content::Unchecked {
-                *content = Content::Equal;
-            }
+        let stands_in = self.has_yielded && hashes.revision >= self.revision_at_start;
+        let content = &mut self.peer(id).content;
+        match content {
+            Content::Unchecked if stands_in => *content = Content::Equal,
+            Content::Suspect if stands_in => *content = Content::Unchecked,
+            _ => {}
         }
     }
 

@@ -62,7 +62,7 @@ impl World {
             content,
             applied: 0,
             revisions: Revisions::default(),
-            ledger: Ledger::new(MemberId(id), 1, Vec::new()),
+            ledger: Ledger::new(MemberId(id), Start::default(), Vec::new()),
         };
         Self {
             log: vec![1, 1],
@@ -74,7 +74,7 @@ impl World {
     /// The member forgets all but its stored mismatches.
     fn restart(&mut self, index: usize) {
         let member = &mut self.members[index];
-        member.ledger = Ledger::new(member.id, 1, member.ledger.mismatches());
+        member.ledger = Ledger::new(member.id, Start::default(), member.ledger.mismatches());
         member.revisions = Revisions::default();
         member.revisions.record(Point {
             index: member.applied,
@@ -210,6 +210,36 @@ fn a_lower_side_that_overtakes_the_other_stays_wrong_until_that_is_removed() {
 }
 
 #[test]
+fn a_member_that_joins_the_right_side_does_not_yield_to_a_wrong_one_that_has_overtaken() {
+    let mut world = World::new(1, &[(3, 7), (0, 8), (3, 7)]);
+    assert_eq!(world.settle(), [false, true, false]);
+    world.members[1].offset = 9;
+    world.restart(1);
+
+    let newcomer = &mut world.members[2];
+    newcomer.id = MemberId(9);
+    newcomer.ledger = Ledger::new(newcomer.id, Start::default(), Vec::new());
+    assert_eq!(world.settle(), [false, true, false]);
+}
+
+#[test]
+fn a_finding_from_before_a_rebuild_does_not_stop_the_rebuilt_member() {
+    let mut world = World::new(1, &[(0, 8), (0, 7), (0, 7)]);
+    assert_eq!(world.settle(), [true, false, false]);
+
+    let (stale, rebuilt) = (world.members[1].report(), &mut world.members[0]);
+    let start = Start {
+        revision: 1,
+        replaced_at: world.log.len() as u64,
+    };
+    rebuilt.ledger = Ledger::new(rebuilt.id, start, rebuilt.ledger.mismatches());
+    rebuilt.ledger.set_peers(&[MemberId(1), MemberId(2)]);
+    let own = rebuilt.own();
+    (rebuilt.ledger).record_report(MemberId(1), &stale, own, &rebuilt.revisions, &[]);
+    assert!(!rebuilt.is_stopped());
+}
+
+#[test]
 fn a_difference_that_is_seen_once_stops_nobody() {
     let mut world = World::new(1, &[(0, 7), (0, 7), (0, 7)]);
     world.settle();
@@ -246,7 +276,14 @@ fn the_hashes_of_compactions_decide_even_if_no_reading_ever_finishes() {
         revision: 9,
     });
     let (mut ledger, peers) = (
-        Ledger::new(MemberId(0), 4, Vec::new()),
+        Ledger::new(
+            MemberId(0),
+            Start {
+                revision: 4,
+                replaced_at: 0,
+            },
+            Vec::new(),
+        ),
         [1, 2].map(MemberId),
     );
     ledger.set_peers(&peers);
