@@ -131,6 +131,15 @@ fn has_lock_limit() -> bool {
     !is_exempt && getrlimit(Resource::Memlock).current.is_some()
 }
 
+/// A member cannot tell `member remove` from a peer's `--force-new-cluster`, which may lack writes.
+fn log_removal() {
+    tracing::error!(
+        advice = "if another member was started with --force-new-cluster, keep this data directory, which may hold writes that it \
+            lacks; after `member remove`, the data may be deleted",
+        "the member has been permanently removed from the cluster"
+    );
+}
+
 /// Runs the member. Returns the signal that stopped it, or None if it was removed from the cluster.
 async fn serve(config: Config) -> anyhow::Result<Option<SignalKind>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -139,7 +148,7 @@ async fn serve(config: Config) -> anyhow::Result<Option<SignalKind>> {
     let node = tokio::select! {
         node = starting => match node {
             Err(StartError::Ended(End::Removed)) => {
-                tracing::error!("{}; its data may be deleted", End::Removed);
+                log_removal();
                 return Ok(None);
             }
             Err(StartError::Ended(End::RestartRequired)) => re_exec(OPEN_SNAPSHOT),
@@ -157,7 +166,7 @@ async fn serve(config: Config) -> anyhow::Result<Option<SignalKind>> {
         end = node.failed() => match end {
             End::Failed { .. } => return Err(end).context("this member cannot continue"),
             End::Removed => {
-                tracing::error!("{end}; its data may be deleted");
+                log_removal();
                 node.stop().await?;
                 return Ok(None);
             }
