@@ -27,7 +27,7 @@ impl Node {
             }
             tokio::time::sleep(LOOK_INTERVAL).await;
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 
     /// Stops the member and discards its identity. The process must restart afterwards.

@@ -31,8 +31,9 @@ pub(crate) fn report(context: &Context) -> DataReport {
     }
 }
 
+/// Leaves out the empty key, under which a restore records its bump of the revision.
 pub(super) fn count_keys(store: &Store) -> u64 {
-    store.view().usage_under(b"").live.into()
+    store.view().usage(b"\0", b"\0").live.into()
 }
 
 fn without_header(hash: HashKv) -> HashKvResponse {

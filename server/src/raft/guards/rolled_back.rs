@@ -48,7 +48,8 @@ pub(in crate::raft) fn check_at_start(options: &RaftOptions) -> Result<(), Start
 fn with_advice(finding: &str) -> String {
     format!(
         "this member has lost log entries that it acknowledged, as when its disk is set back to a copy: {finding}. Going on could lose \
-         acknowledged writes, so replace the member: remove it, empty its data and WAL directories, and add it again"
+         acknowledged writes, so replace the member: remove it, empty its data and WAL directories, and add it again. If no \
+         majority is left for that, build a new cluster with `ballast restore --from` on the directory of the member that is furthest ahead"
     )
 }
 

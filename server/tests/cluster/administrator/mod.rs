@@ -4,6 +4,8 @@
 //! manual says (`actions.rs`). `oracle.rs` judges the cluster after every step. The seed fixes the
 //! steps, but not their timing. `BALLAST_ADMIN_SEED` repeats one history.
 
+#![expect(clippy::print_stderr, reason = "a failed history tells its steps")]
+
 mod actions;
 mod oracle;
 mod world;
