@@ -116,6 +116,11 @@ pub fn is_removed_member(status: &Status) -> bool {
     status.code() == Code::FailedPrecondition && status.message() == REMOVED
 }
 
+/// True when the status says that the request was meant for another member of the same cluster.
+pub(crate) fn is_other_member(status: &Status) -> bool {
+    status.code() == Code::FailedPrecondition && status.message() == MEMBER_ID_MISMATCH
+}
+
 /// True when the peer reports a cluster or member ID mismatch, which a retry cannot fix.
 pub fn is_unknown_member(status: &Status) -> bool {
     status.code() == Code::FailedPrecondition

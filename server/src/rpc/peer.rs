@@ -58,12 +58,27 @@ impl PeerService {
         Ok(request.into_inner())
     }
 
+    /// Takes the result of [`Self::check_sender`] for a call that only a leader makes.
+    async fn admit_leader(&self, sender: Result<MemberId, Status>) -> Result<MemberId, Status> {
+        let raft = &self.context.raft;
+        // A leader that knows this address under another member ID is of the same cluster too.
+        if sender.as_ref().err().is_none_or(identity::is_other_member) {
+            raft.check_other_leader().await?;
+        }
+
+        let from = sender?;
+        raft.empty_log.check_never_ran(from).await?;
+        Ok(from)
+    }
+
     async fn admit_candidate(
         &self,
         request: Request<peerpb::VoteRequest>,
     ) -> Result<peerpb::VoteRequest, Status> {
         let from = self.check_sender(&request)?;
         let request = request.into_inner();
+        self.context.raft.check_other_candidate().await?;
+
         // A candidate with only the bootstrap entry knows of no member that has started before.
         if request.last.is_some_and(|last| last.term > 0) {
             self.context.raft.empty_log.check_never_ran(from).await?;
@@ -121,8 +136,7 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<peerpb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
-        let from = self.check_sender(&request)?;
-        self.context.raft.empty_log.check_never_ran(from).await?;
+        let from = self.admit_leader(self.check_sender(&request)).await?;
         let peers = Arc::clone(self.context.raft.peers());
         let requests = request.into_inner().inspect(move |request| {
             log_if_too_large(from, request);
@@ -140,8 +154,7 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<peerpb::AppendRequest>>,
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
-        let from = self.check_sender(&request)?;
-        self.context.raft.empty_log.check_never_ran(from).await?;
+        self.admit_leader(self.check_sender(&request)).await?;
         let requests = request.into_inner();
         let raft = Arc::clone(&self.context.raft);
         let replies = requests.then(move |request| {
@@ -179,8 +192,7 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<peerpb::SnapshotPart>>,
     ) -> Result<Response<peerpb::SnapshotReply>, Status> {
-        let from = self.check_sender(&request)?;
-        self.context.raft.empty_log.check_never_ran(from).await?;
+        let from = self.admit_leader(self.check_sender(&request)).await?;
         let timed = SnapshotTimer::receiving(from);
         let receiving = async {
             answers::admit_snapshot(&self.context, from).await?;
@@ -266,6 +278,9 @@ impl Peer for PeerService {
         if request.get_ref().call_back {
             probe::refresh(peers, from).await;
         }
+
+        // The sender then has another log, whose indexes say nothing about this member's data.
+        let is_apart = self.context.raft.has_always_been_alone().await;
         let disk_fault = self.context.raft.disk_fault();
         Ok(Response::new(peerpb::PingReply {
             snapshot_format: snapshot::FORMAT,
@@ -274,7 +289,7 @@ impl Peer for PeerService {
             auth: true,
             unreachable: numbers(&peers.unreachable()),
             time_ms: Some(clock::wall_ms()),
-            data: Some(answers::report(&self.context)),
+            data: (!is_apart).then(|| answers::report(&self.context)),
             ..peers.flow_report(from)
         }))
     }

@@ -2,6 +2,7 @@
 //!
 //! `BALLAST_ROUNDS=50` repeats the restarts, each round in the next order.
 
+use ballast_api::etcdserverpb as pb;
 use ballast_api::supervision::exit;
 use ballast_testkit::wait::eventually;
 
@@ -22,6 +23,7 @@ const BOOTSTRAPPED: (&str, u8) = ("has already been bootstrapped", exit::DATA_LO
 const ROLLED_BACK: (&str, u8) = ("has lost log entries that it acknowledged", exit::DATA_LOST);
 /// Not reported as damage: this member may hold the only good copy.
 const CONFLICT: (&str, u8) = ("conflict with committed entry", 1);
+const FOUNDED_AGAIN: (&str, u8) = ("a cluster with the same ID runs", 1);
 
 /// Leaves all members down, with `LAGS` missing writes that the other two acknowledged.
 async fn write_while_one_is_down(cluster: &mut Cluster) {
@@ -274,4 +276,87 @@ async fn no_snapshot_of_a_restored_majority_overwrites_the_member_that_has_later
     let kept = &cluster.members[COMPLETE];
     kept.put_eventually("after", "v").await;
     assert_eq!(kept.get("k").await.unwrap().as_deref(), Some("later"));
+}
+
+/// Three members as kubeadm makes them, of which the first is down. Returns a snapshot too.
+async fn grown_from_one() -> (Cluster, String) {
+    let mut cluster = Cluster::start(1, &[]).await;
+    cluster.members[0].put_eventually("k", "saved").await;
+    cluster.grow().await;
+    cluster.grow().await;
+
+    let file = cluster.members[0].folder().join("backup.db");
+    let (file, endpoint) = (file.display().to_string(), cluster.members[0].client_url());
+    run_tool(&["snapshot", "save", "--endpoints", &endpoint, &file]);
+
+    cluster.stop(0).await;
+    cluster.members[1].put_eventually("k", "later").await;
+    (cluster, file)
+}
+
+fn lists_only_itself(member: &Member) -> String {
+    format!("--initial-cluster={}={}", member.name, member.peer_url())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sole_founder_that_is_emptied_or_restored_exits_and_the_others_go_on() {
+    let (mut cluster, file) = grown_from_one().await;
+    let first = &cluster.members[0];
+    let alone = [lists_only_itself(first)];
+    let restore = [
+        format!("--name={}", first.name),
+        format!("--data-dir={}", first.data_dir().display()),
+        format!("--initial-cluster-token={}", cluster.token()),
+        format!("--initial-advertise-peer-urls={}", first.peer_url()),
+        lists_only_itself(first),
+    ];
+    let restore = restore.each_ref().map(String::as_str);
+
+    for is_restored in [false, true] {
+        std::fs::remove_dir_all(cluster.members[0].data_dir()).unwrap();
+        if is_restored {
+            run_tool(&[&["snapshot", "restore", &file], &restore[..]].concat());
+        }
+        // A supervisor starts it again, and by then its log is not empty.
+        for _ in 0..2 {
+            cluster.run_with(0, "new", &alone);
+            assert_fails_with(&mut cluster.members[0], FOUNDED_AGAIN).await;
+        }
+    }
+
+    for member in &cluster.members.all[1..] {
+        assert_eq!(member.get("k").await.unwrap().as_deref(), Some("later"));
+        assert!(!member.log().contains("data mismatch"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_sole_founder_is_found_by_doctor_and_exits_when_its_address_is_added() {
+    let (mut cluster, _) = grown_from_one().await;
+    let mut client = cluster.members[1].cluster();
+    let peer_ur_ls = vec![cluster.members[0].peer_url()];
+    let listed = client.member_list(pb::MemberListRequest::default()).await;
+    let mut listed = listed.unwrap().into_inner().members.into_iter();
+    let id = listed.find(|row| row.peer_ur_ls == peer_ur_ls).unwrap().id;
+    eventually("the removal", || async {
+        let request = pb::MemberRemoveRequest { id };
+        client.clone().member_remove(request).await.ok()
+    })
+    .await;
+
+    cluster.members[0].lose_data();
+    cluster.run_with(0, "new", &[lists_only_itself(&cluster.members[0])]);
+    cluster.members[0].put_eventually("k", "apart").await;
+    let problems = cluster.problems(&[0, 1, 2]).unwrap();
+    assert!(problems.contains("two stores"), "{problems}");
+
+    let request = pb::MemberAddRequest {
+        peer_ur_ls,
+        is_learner: true,
+    };
+    eventually("the addition", || async {
+        client.clone().member_add(request.clone()).await.ok()
+    })
+    .await;
+    assert_fails_with(&mut cluster.members[0], FOUNDED_AGAIN).await;
 }

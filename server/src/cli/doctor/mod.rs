@@ -9,7 +9,7 @@ use anyhow::{Result, bail};
 use ballast_api::ballast::v1::{Mismatch, Timings};
 use ballast_api::etcdserverpb::StatusRequest;
 use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
-use ballast_api::{ClusterId, supervision};
+use ballast_api::{ClusterId, MemberId, supervision};
 use ballast_text::slow::milliseconds;
 use ballast_text::{escape_controls, mismatch};
 use futures::future::join_all;
@@ -91,6 +91,7 @@ fn examine(dir: &Path, verdict: &mut Verdict) -> Result<()> {
 /// What one member says of itself.
 struct Answer {
     cluster_id: ClusterId,
+    leader: Option<MemberId>,
     timings: Option<Timings>,
     mismatches: Vec<Mismatch>,
     /// Those of its Status that are Ballast's own.
@@ -143,15 +144,33 @@ fn judge_data(answers: &[(&Url, Answer)], verdict: &mut Verdict) {
         }
     }
 
+    if let Some(problem) = second_store(answers) {
+        verdict.add_problem(problem);
+    }
+}
+
+/// Says why these endpoints are not members of one store, if they are not.
+fn second_store(answers: &[(&Url, Answer)]) -> Option<String> {
     let differ = |pair: &[(&Url, Answer)]| pair[0].1.cluster_id != pair[1].1.cluster_id;
     if answers.windows(2).any(differ) {
         let clusters = answers.iter();
         let clusters = clusters.map(|(url, answer)| format!("{url} in {}", answer.cluster_id));
-        verdict.add_problem(format!(
+        return Some(format!(
             "the endpoints are in different clusters, so their clients see different data: {}; if one member was restored alone, replace it, or restore all",
             clusters.collect::<Vec<_>>().join(", ")
         ));
     }
+
+    // A first member that was removed and emptied founds a cluster with its old ID.
+    let leaders = answers.iter();
+    let leaders = leaders.filter_map(|(url, answer)| Some((url, answer.leader?)));
+    let leaders: Vec<_> = leaders.collect();
+    leaders.windows(2).find(|pair| pair[0].1 != pair[1].1).map(|pair| {
+        format!(
+            "{} follows leader {}, and {} follows leader {}; if that lasts, they are two stores with one cluster ID: compare `etcdctl member list` on each",
+            pair[0].0, pair[0].1, pair[1].0, pair[1].1
+        )
+    })
 }
 
 async fn ask(client: &ClientArgs, url: &Url) -> Result<Answer, ClientError> {
@@ -165,6 +184,7 @@ async fn ask(client: &ClientArgs, url: &Url) -> Result<Answer, ClientError> {
         let errors = errors.filter_map(|error| error.strip_prefix("ballast: "));
         Ok(Response::new(Answer {
             cluster_id: ClusterId(status.header.unwrap_or_default().cluster_id),
+            leader: (status.leader != 0).then_some(MemberId(status.leader)),
             timings: supervision::timings(&metadata),
             mismatches: supervision::mismatches(&metadata).mismatches,
             errors: errors.map(str::to_owned).collect(),

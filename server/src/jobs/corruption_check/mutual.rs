@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use ballast_api::MemberId;
 use ballast_api::ballast::v1::{Mismatch, Mismatches};
-use ballast_api::ballastpeerpb::HashRequest;
+use ballast_api::ballastpeerpb::{DataReport, HashRequest};
 use ballast_storage::StorageError;
 use ballast_text::mismatch::{advice, describe, sides};
 use futures::FutureExt;
@@ -135,11 +135,19 @@ impl MutualCheck {
             if let Some(probed) = raft.peers().probed(id)
                 && replies_seen.insert(id, probed.replies) != Some(probed.replies)
                 && let Some(report) = probed.data
+                && !self.has_begun_again(id, &report)
             {
                 let compactions = store.compaction_hashes();
                 ledger.record_report(id, &report, self.own(), raft.revisions(), &compactions);
             }
         }
+    }
+
+    /// Whether a member that has run here is back at the first entry. It was emptied or restored,
+    /// and exits when a leader calls it. Until then, restored data would look like the higher side.
+    fn has_begun_again(&self, id: MemberId, report: &DataReport) -> bool {
+        let member = || self.context.cluster.member(id);
+        report.log_index <= 1 && member().is_some_and(|member| has_run(&member))
     }
 
     /// A founder that was restored under another cluster ID answers no probe. If this cluster began

@@ -7,6 +7,7 @@
 //! | `inbound.rs` | no member can connect to the leader | it resigns |
 //! | `stalled.rs` | the leader's links pass heartbeats, and no data | it resigns |
 //! | `empty_log.rs` | a member returns without its data | it stops |
+//! | `founded_again.rs` | a sole founder begins again while its cluster runs | it stops |
 //! | `rolled_back.rs` | a member returns with an old copy of its data | it stops |
 //! | `copy.rs` | a member runs twice, once on a copy of its data | the copy stops |
 //! | `diverged.rs` | the leader contradicts an entry of a follower | the follower stops |
@@ -17,6 +18,7 @@ pub(super) mod disk;
 pub(super) mod diverged;
 pub(super) mod empty_log;
 pub(super) mod files;
+mod founded_again;
 mod inbound;
 pub(super) mod initial_state;
 pub(super) mod rolled_back;
