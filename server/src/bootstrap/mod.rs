@@ -241,6 +241,8 @@ async fn join(config: &Config, listed: &Members, dial: &Dial) -> Result<Identity
         return Err(BootstrapError::NoPeers);
     }
     let asked = texts(&others).join(",");
+    let founders = cluster::founders(listed, &config.initial_cluster_token);
+
     let mut answered = false;
     for attempt in 0..JOIN_ATTEMPTS_MAX {
         if attempt > 0 {
@@ -258,16 +260,20 @@ async fn join(config: &Config, listed: &Members, dial: &Dial) -> Result<Identity
                 id: MemberId(me.id),
             });
         }
-        for known in views {
-            let me = known.members.iter().find(is_me);
-            if let Some(member_id) = me.map(|me| MemberId(me.id)) {
-                return Ok(Identity {
-                    cluster_id: known.cluster_id,
-                    member_id,
-                    founds: false,
-                    known: known.members,
-                });
-            }
+
+        // A member that was restored alone lists this one as a founder of its own cluster. The
+        // cluster to which this one was added by `member add` is the one that is meant.
+        let places = views
+            .iter()
+            .filter_map(|known| Some((known, known.members.iter().find(is_me)?.id)));
+        let is_founder = |id| founders.iter().any(|founder| founder.id == id);
+        if let Some((known, id)) = places.min_by_key(|(_, id)| is_founder(*id)) {
+            return Ok(Identity {
+                cluster_id: known.cluster_id,
+                member_id: MemberId(id),
+                founds: false,
+                known: known.members.clone(),
+            });
         }
         if answered {
             break;
