@@ -9,7 +9,8 @@ use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::oracle::{
-    Answer, COPY, DATA_GONE, Expect, MISMATCH, MOVED, NO_MAJORITY, OUTVOTED, ROLLED_BACK, State,
+    Answer, COPY, DATA_GONE, Expect, MISMATCH, MOVED, NO_MAJORITY, OUTVOTED, REMOVED, ROLLED_BACK,
+    State,
 };
 use super::world::World;
 use crate::harness::{copy_dir, run_tool, tool};
@@ -43,8 +44,8 @@ const ACTIONS: [Action; 10] = [
 ];
 
 /// A member without a log has its old ID only if the list of members is still that of the founding.
-/// Otherwise it takes itself for the founder of another cluster.
-const STARTED_OVER: [&str; 2] = [DATA_GONE, "ID mismatch"];
+/// Otherwise it takes itself for the founder of another cluster, or for a member that was replaced.
+const STARTED_OVER: [&str; 3] = [DATA_GONE, "ID mismatch", REMOVED];
 
 impl World {
     pub(super) async fn play(&mut self) {

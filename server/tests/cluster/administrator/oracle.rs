@@ -21,6 +21,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// Parts of the reasons that a member gives.
 pub(super) const DATA_GONE: &str = "has already been bootstrapped";
 pub(super) const ROLLED_BACK: &str = "has lost log entries that it acknowledged";
+pub(super) const REMOVED: &str = "has been permanently removed";
 pub(super) const COPY: &str = "is a copy of that member's";
 pub(super) const MOVED: &str = "the cluster knows this member as";
 pub(super) const MISMATCH: &str = "serves no keys because of a data mismatch";
@@ -111,7 +112,8 @@ async fn state_of(machine: &mut Machine) -> State {
     let server = &mut machine.server;
     if !server.is_started() || server.ended().unwrap().is_some() {
         let log = server.latest_log();
-        let last = log.lines().rfind(|line| line.contains("failed to run"));
+        let is_reason = |line: &&str| line.contains("failed to run") || line.contains(REMOVED);
+        let last = log.lines().rfind(is_reason);
         return State::Exited(last.unwrap_or("without a word").to_owned());
     }
 
