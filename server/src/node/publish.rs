@@ -8,6 +8,7 @@ use ballast_api::{etcdserverpb as pb, membershippb};
 
 use super::{Node, StartError};
 use crate::config::Config;
+use crate::context::Context;
 use crate::jobs::cluster_version;
 use crate::net::url::Url;
 use crate::raft::ProposeError;
@@ -15,6 +16,9 @@ use crate::version::Version;
 
 /// The delay between attempts while there is no leader.
 const PUBLISH_RETRY: Duration = Duration::from_millis(100);
+const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+/// A member that can serve does so after this time, even if it lags too far to be promoted.
+const PROMOTION_PATIENCE: Duration = Duration::from_secs(10);
 
 impl Node {
     /// Publishes this member's name and client URLs if they changed. A single member also sets the
@@ -49,7 +53,39 @@ impl Node {
             self.wait_for_leader().await?;
             cluster_version::set(&self.context, Version::own()).await;
         }
-        self.wait_for_leader().await
+        self.wait_for_leader().await?;
+
+        self.wait_to_be_reached(config).await;
+        self.wait_for_promotion().await;
+        Ok(())
+    }
+
+    /// A member at a new address can pass a read barrier while nothing is written, because it
+    /// calls the leader. It would then be ready, and never get another entry.
+    async fn wait_to_be_reached(&self, config: &Config) {
+        let Context { raft, cluster, .. } = &*self.context;
+        let advertised = texts(&config.initial_cluster.advertised);
+        let may_have_moved = cluster
+            .member(cluster.member_id)
+            .is_some_and(|own| !own.peer_ur_ls.iter().any(|url| advertised.contains(url)));
+
+        while may_have_moved
+            && !raft.other_voters().is_empty()
+            && raft.peers().requests_received() == 0
+        {
+            tokio::time::sleep(LOOK_INTERVAL).await;
+        }
+    }
+
+    /// Whoever replaces members in turn stops the next one when this one is ready, so by then it
+    /// should count towards the quorum.
+    async fn wait_for_promotion(&self) {
+        let promoted = async {
+            while self.context.raft.awaits_promotion() {
+                tokio::time::sleep(LOOK_INTERVAL).await;
+            }
+        };
+        let _ = tokio::time::timeout(PROMOTION_PATIENCE, promoted).await;
     }
 
     /// Waits for a leader. etcd publishes at every start and so is never ready without one; a

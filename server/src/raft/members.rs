@@ -358,6 +358,13 @@ impl RaftNode {
         promoted.map(drop)
     }
 
+    /// Whether this member was added as a voter and is none yet, or a change is under way.
+    pub(crate) fn awaits_promotion(&self) -> bool {
+        let group = self.group_in_effect();
+        let is_joint = group.membership().get_joint_config().len() > 1;
+        is_joint || pending_voters(group.membership()).contains(&self.member_id)
+    }
+
     fn pending_voters(&self) -> Vec<MemberId> {
         pending_voters(self.group_in_effect().membership())
     }
