@@ -122,6 +122,9 @@ async fn replace(
     let known = mismatches::load(&data_dir.mismatches())?;
 
     let (own_id, own_applied) = (identity.member_id, store.applied());
+    let mut higher = others.clone();
+    higher.retain(|id| lacks_writes_of(&known, own_id, *id).is_some());
+
     for attempt in 0..ATTEMPTS_MAX {
         if attempt > 0 {
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -130,8 +133,8 @@ async fn replace(
         if let Some(mismatch) = lacks_writes_of(&known, leader, own_id) {
             return Err(RebuildError::LeaderLacksWrites(describe(mismatch)));
         }
-        if lacks_writes_of(&known, own_id, leader).is_none() {
-            check_leader(&peers, leader, &others, config.corruption.timeout).await?;
+        if !higher.contains(&leader) {
+            check_leader(&peers, leader, &others, &higher, config.corruption.timeout).await?;
         }
 
         let head = read_head(&mut parts).await?;
@@ -207,11 +210,13 @@ async fn request_snapshot(
     Err(RebuildError::NoLeader(refusals.join("; ")))
 }
 
-/// Checks that a majority of members have the leader's hash at the leader's revision.
+/// Checks that a majority of members have the leader's hash at the leader's revision, or one of the
+/// `higher` members, whose writes this member lacks. The majority may lack them too.
 async fn check_leader(
     peers: &Peers,
     leader: MemberId,
     others: &[MemberId],
+    higher: &[MemberId],
     timeout: Duration,
 ) -> Result<(), RebuildError> {
     // Ask the leader first, to learn the revision.
@@ -221,10 +226,16 @@ async fn check_leader(
         Some(Err(why)) => return Err(RebuildError::NoLeader(why.clone())),
         None => return Err(RebuildError::NoLeader(String::new())),
     };
-    let answers = corruption_check::ask(peers, others, revision, timeout).await;
+
+    let mut answers = corruption_check::ask(peers, others, revision, timeout).await;
     let agreeing = corruption_check::agreeing_with(leader, &answers);
     // A majority of all members, counting this one as disagreeing.
     if agreeing > others.len().div_ceil(2) {
+        return Ok(());
+    }
+
+    answers.retain(|answer| answer.member_id == leader || higher.contains(&answer.member_id));
+    if corruption_check::agreeing_with(leader, &answers) > 1 {
         return Ok(());
     }
     Err(RebuildError::LeaderWrong { leader })
