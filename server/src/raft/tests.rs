@@ -560,11 +560,32 @@ async fn a_leader_with_another_command_at_a_committed_position_stops_the_member(
             ..Default::default()
         })
     };
-    check(at.term, checksum).unwrap();
+    check(at.term + 1, checksum).unwrap();
     check(at.term - 1, !checksum).expect("openraft itself rejects a deposed leader");
-    check(at.term, !checksum).unwrap_err();
+    check(at.term + 1, !checksum).unwrap_err();
     let why = member.node.failed().await.to_string();
     assert!(why.contains("conflict with committed entry"), "{why}");
+    member.stop().await;
+}
+
+#[tokio::test]
+async fn a_second_leader_of_one_term_stops_the_member() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = start(dir.path()).await;
+    member.put("k", "v").await.unwrap();
+
+    let heartbeat = pb::AppendRequest {
+        vote: Some(pb::Vote {
+            term: member.store.applied().term,
+            voted_for: 8,
+            committed: true,
+        }),
+        ..Default::default()
+    };
+    member.node.history.check_append(&heartbeat).unwrap_err();
+
+    let why = member.node.failed().await.to_string();
+    assert!(why.contains("and now has leader 8"), "{why}");
     member.stop().await;
 }
 

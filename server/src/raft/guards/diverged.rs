@@ -1,5 +1,5 @@
-//! Stops a member whose leader contradicts an entry that the member has committed, or has another
-//! command at the same term and index.
+//! Stops a member whose leader contradicts an entry that the member has committed, has another
+//! command at the same term and index, or is the second leader of its term.
 //!
 //! Raft rules this out as long as every member keeps its data. It happens when members that lost or
 //! rolled back their disks form a quorum. openraft does not check: it assumes that it already has
@@ -138,6 +138,14 @@ impl HistoryGuard {
         mut remote: impl Iterator<Item = LeaderEntry>,
     ) -> Result<(), Status> {
         let Some(leader) = leader else { return Ok(()) };
+        if let Some(other) = self.other_leader_of_term(leader) {
+            return Err(self.stop_for(&format!(
+                "term {} had leader {other}, and now has leader {}",
+                leader.term,
+                MemberId(leader.voted_for)
+            )));
+        }
+
         let committed = self.committed_index();
         let found =
             remote.find_map(|remote| Some((remote.at, self.conflicting_entry(remote, committed)?)));
@@ -157,6 +165,17 @@ impl HistoryGuard {
             theirs.index,
             theirs.term
         )))
+    }
+
+    /// Voters that have forgotten their votes can elect a second leader in one term. openraft would
+    /// turn down its messages for as long as it leads, and nobody would say why.
+    fn other_leader_of_term(&self, leader: pb::Vote) -> Option<MemberId> {
+        let own = self.wal.vote()?;
+        let are_elected = own.committed && leader.committed && own.term == leader.term;
+        let other = own
+            .voted_for
+            .filter(|id| are_elected && *id != leader.voted_for);
+        other.map(MemberId)
     }
 
     /// Returns the position of a local entry that conflicts with the leader's entry.
