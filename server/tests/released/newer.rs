@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use ballast_api::ballastpeerpb as peerpb;
+use ballast_api::etcdserverpb::MemberAddRequest;
 use ballast_storage::wal::{self, Wal, WalEntry, WalOptions};
 use ballast_storage::{LogPosition, StorageError};
 use ballast_testkit::client::peer_request;
+use ballast_testkit::ports::{free_port, local_url};
 use ballast_testkit::wait::TIMEOUT;
 use futures::StreamExt as _;
 use prost::encoding::{self, DecodeContext};
@@ -162,6 +164,13 @@ async fn a_leader_refuses_a_proposal_that_it_cannot_apply_whole() {
 async fn a_member_stops_when_its_leader_sends_a_newer_entry() {
     let fixture = Fixture::unpack(V0_1, "closed");
     let member = Member::start(&fixture.path("m0"), &[]).await;
+    // A founder that has never added a member accepts no other leader.
+    let learner = MemberAddRequest {
+        peer_ur_ls: vec![local_url(free_port())],
+        is_learner: true,
+    };
+    member.client().cluster.member_add(learner).await.unwrap();
+
     let status = member.status().await;
     let (term, index) = (status.raft_term, status.raft_index);
     let append = peerpb::AppendRequest {

@@ -84,7 +84,9 @@ async fn proofs_under_writes_compactions_and_retention_raise_no_false_alarm() {
 
 #[tokio::test]
 async fn a_source_with_one_changed_value_fails_the_proof_and_another_member_takes_its_place() {
-    let (mut cluster, bucket) = (Cluster::start(3, &[]).await, Bucket::new());
+    // Otherwise the members may find the change first, and the source would serve no keys.
+    let flags = ["--data-mismatch-action=warn"];
+    let (mut cluster, bucket) = (Cluster::start(3, &flags).await, Bucket::new());
     cluster.members[0].put_eventually("k", "right").await;
     cluster.members[0].put_eventually("later", "v").await;
     cluster.wait_for_equal_hashes().await;
