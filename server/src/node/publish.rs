@@ -77,8 +77,8 @@ impl Node {
         }
     }
 
-    /// Whoever replaces members in turn stops the next one when this one is ready, so by then it
-    /// should count towards the quorum.
+    /// An administrator who replaces members in turn stops the next one when this one is ready. By
+    /// then this member should count towards the quorum.
     async fn wait_for_promotion(&self) {
         let promoted = async {
             while self.context.raft.awaits_promotion() {

@@ -2,7 +2,7 @@
 //!
 //!     1 lock and open the member's data   for its identity and its peers' URLs
 //!     2 compare the members' hashes       a majority must agree with the leader, unless the
-//!                                         member is known to lack writes that the leader has
+//!                                         leader has the data of a member known to be higher
 //!     3 stream the leader's snapshot      checksums are verified
 //!     4 install it                        takes effect when CURRENT names the new database
 //!
