@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use ballast_api::error::Error;
-use ballast_api::{LeaseId, MemberId, ballastpeerpb as peerpb, etcdserverpb as pb};
+use ballast_api::{MemberId, ballastpeerpb as peerpb, etcdserverpb as pb};
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, StreamExt, stream};
 use http::{Request as HttpRequest, Response as HttpResponse};
@@ -23,6 +23,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use tower::Service;
 
 use super::cluster::members;
+use super::lease::keep_alive::renew_as_leader;
 use super::{lease, maintenance};
 use crate::audit::{Action, Event, StreamedAction};
 use crate::caller::Caller;
@@ -240,13 +241,25 @@ impl Peer for PeerService {
         }
     }
 
+    async fn renew_leases(
+        &self,
+        request: Request<peerpb::RenewLeasesRequest>,
+    ) -> Result<Response<peerpb::RenewLeasesReply>, Status> {
+        let ttls = renew_as_leader(&self.context, &self.admit(request)?.ids).await?;
+        Ok(Response::new(peerpb::RenewLeasesReply { ttls }))
+    }
+
     async fn lease_keep_alive(
         &self,
         request: Request<pb::LeaseKeepAliveRequest>,
     ) -> Result<Response<pb::LeaseKeepAliveResponse>, Status> {
-        let request = self.admit(request)?;
-        let answer = lease::keep_alive_as_leader(&self.context, LeaseId(request.id)).await?;
-        Ok(Response::new(answer))
+        let id = self.admit(request)?.id;
+        let ttls = renew_as_leader(&self.context, &[id]).await?;
+        Ok(Response::new(pb::LeaseKeepAliveResponse {
+            header: None,
+            id,
+            ttl: ttls[0],
+        }))
     }
 
     async fn lease_time_to_live(

@@ -6,14 +6,12 @@
 //! Promises: a unary handler runs only after the whole request has arrived.
 //! Not here: the limit on a message's size, which the body enforces (`limit.rs`).
 
-use std::future::ready;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
 use ballast_api::codec::{ENCODED_BYTES, encode_framed};
 use bytes::Bytes;
-use futures::future::{Either, select};
 use futures::{StreamExt, TryFutureExt, stream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
@@ -24,7 +22,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::GRPC_CONTENT_TYPE;
 
-use super::messages::{Part, Reader, status_frame};
+use super::messages::{Part, Reader};
 use super::{Requests, ResponseFuture};
 use crate::context::pieces::Pieces;
 use crate::context::read::{Answer, Answered};
@@ -100,43 +98,10 @@ fn in_pieces(pieces: Pieces) -> Response<Body> {
     response
 }
 
-/// Serves a stream that gets one response for each request, in turn. The first error ends it, and
-/// so does `interrupt`, even while a request is being handled.
-pub(in crate::rpc) fn one_for_one<Asked: Message + Default, Sent: Message, Handling>(
-    body: impl Requests,
-    interrupt: impl Future<Output = Status> + Send + Unpin + 'static,
-    handle: impl FnMut(Asked) -> Handling + Send + 'static,
-) -> ResponseFuture
-where
-    Handling: Future<Output = Result<Sent, Status>> + Send,
-{
-    let open = Some((Reader::new(body, usize::MAX), interrupt, handle));
-    let frames = stream::unfold(open, |mut open| async move {
-        let (reader, interrupt, handle) = open.as_mut()?;
-        let next = {
-            let answer = pin!(async {
-                let Some(message) = next_message(reader).await? else {
-                    return Ok(None);
-                };
-                let handling = handle(decode(message)?);
-                encode_framed(&handling.await?).map(Some)
-            });
-            match select(interrupt, answer).await {
-                Either::Left((status, _)) => Err(status),
-                Either::Right((next, _)) => next,
-            }
-        };
-        Some(match next {
-            Ok(Some(message)) => (Ok(Frame::data(message)), open),
-            Ok(None) => (Ok(success()), None),
-            Err(status) => (status_frame(&status), None),
-        })
-    });
-    Box::pin(ready(Ok(response(Body::new(StreamBody::new(frames))))))
-}
-
 /// Returns `None` at the end of the requests.
-async fn next_message(reader: &mut Reader<impl Requests>) -> Result<Option<Bytes>, Status> {
+pub(super) async fn next_message(
+    reader: &mut Reader<impl Requests>,
+) -> Result<Option<Bytes>, Status> {
     match reader.next().await? {
         Some(Part::Message {
             compressed: true, ..
@@ -157,11 +122,11 @@ async fn only_message(reader: &mut Reader<impl Requests>) -> Result<Bytes, Statu
     first.ok_or_else(|| Status::internal("Missing request message."))
 }
 
-fn decode<Asked: Message + Default>(message: Bytes) -> Result<Asked, Status> {
+pub(super) fn decode<Asked: Message + Default>(message: Bytes) -> Result<Asked, Status> {
     Asked::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
-fn response(body: Body) -> Response<Body> {
+pub(super) fn response(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     response
         .headers_mut()
@@ -169,7 +134,7 @@ fn response(body: Body) -> Response<Body> {
     response
 }
 
-fn success() -> Frame<Bytes> {
+pub(super) fn success() -> Frame<Bytes> {
     let mut trailers = HeaderMap::with_capacity(1);
     trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
     Frame::trailers(trailers)
@@ -269,53 +234,5 @@ mod tests {
     async fn a_request_whose_body_fails_after_the_message_is_not_served() {
         let chunks = vec![Ok(put("key")), Err(Status::cancelled(""))];
         assert_eq!(echo(chunks).await, Err(Code::Cancelled));
-    }
-
-    /// Streams `sent` to a method that returns its request, and never responds to the key "hang".
-    /// Returns the responses and the status.
-    async fn echo_each(sent: &[Bytes], interrupted: bool) -> (Bytes, Code) {
-        let chunks = stream::iter([Bytes::from(sent.concat())]);
-        let body = StreamBody::new(chunks.map(|chunk| Ok(Frame::data(chunk))));
-        let interrupt = Box::pin(async move {
-            if !interrupted {
-                std::future::pending::<()>().await;
-            }
-            tokio::task::yield_now().await;
-            Status::unavailable("")
-        });
-        let handle = async |request: PutRequest| match &request.key[..] {
-            b"hang" => std::future::pending().await,
-            b"refuse" => Err(Status::permission_denied("")),
-            _ => Ok(request),
-        };
-        let Ok(response) = one_for_one(body, interrupt, handle).await;
-        let body = response.into_body().collect().await.unwrap();
-        let status = Status::from_header_map(body.trailers().unwrap()).unwrap();
-        (body.to_bytes(), status.code())
-    }
-
-    #[tokio::test]
-    async fn a_stream_is_answered_in_order_until_its_end_or_its_first_error() {
-        let (a, b) = (put("a"), put("b"));
-        let both = [a.clone(), b.clone()];
-        assert_eq!(
-            echo_each(&both, false).await,
-            (both.concat().into(), Code::Ok)
-        );
-        assert_eq!(echo_each(&[], false).await, (Bytes::new(), Code::Ok));
-        for (bad, code) in [
-            (put("refuse"), Code::PermissionDenied),
-            (framed(false, &[0xff]), Code::Internal),
-            (framed(true, b""), Code::Internal),
-        ] {
-            let sent = [a.clone(), bad, b.clone()];
-            assert_eq!(echo_each(&sent, false).await, (a.clone(), code));
-        }
-    }
-
-    #[tokio::test]
-    async fn an_interrupt_ends_a_stream_whose_request_is_being_handled() {
-        let ended = echo_each(&[put("hang")], true).await;
-        assert_eq!(ended, (Bytes::new(), Code::Unavailable));
     }
 }

@@ -1,8 +1,9 @@
 //! Handles what gRPC calls have in common, below the services: framing, limits and refusals.
 //!
-//! - `messages.rs` frames messages, and `direct.rs` serves KV and Lease calls with it.
+//! - `messages.rs` frames messages, and `direct.rs` and `batches.rs` serve KV and Lease calls.
 //! - `gzip.rs`, `limit.rs`, `deadline.rs` and `require_leader.rs` apply to every client call.
 
+pub(super) mod batches;
 pub(crate) mod deadline;
 pub(crate) mod direct;
 pub(super) mod gzip;
