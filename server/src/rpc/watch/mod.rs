@@ -12,6 +12,7 @@
 //! etcd: server/etcdserver/api/v3rpc/watch.go.
 
 mod batch;
+mod checks;
 mod deferred;
 mod session;
 

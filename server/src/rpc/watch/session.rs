@@ -17,7 +17,6 @@ use std::time::Duration;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 use ballast_api::etcdserverpb::watch_create_request::FilterType;
-use ballast_api::etcdserverpb::watch_request::RequestUnion;
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
@@ -26,8 +25,9 @@ use tonic::{Status, Streaming};
 
 use super::Shared;
 use super::batch::{Batch, ResponseSettings};
+use super::checks::{Checked, Checks};
 use super::deferred::Deferred;
-use crate::auth::{Access, Epoch, Need, Principal};
+use crate::auth::{Access, Epoch, Need};
 use crate::caller::Caller;
 use crate::net::account::Charge;
 use crate::net::ticks::Ticker;
@@ -130,9 +130,6 @@ impl Watchers {
     }
 }
 
-/// A create request and the user that may make it, or the `cancel_reason`.
-type Authorized = Result<(pb::WatchCreateRequest, Principal), String>;
-
 /// Clients compare this text, which is how grpc-go prints a status.
 fn cancel_reason(status: &Status) -> String {
     let (code, message) = (status.code(), status.message());
@@ -147,8 +144,8 @@ pub(super) struct Session {
     owner: Caller,
     /// The epoch at which all watchers were last checked.
     checked: Option<Epoch>,
-    /// A pending check of a create request. Later requests wait for it; events do not.
-    authorizing: Option<BoxFuture<'static, Authorized>>,
+    /// Requests wait for the check of an earlier one; events do not.
+    checks: Checks,
     /// `None` once the client has half-closed the stream. Events are still sent.
     inbound: Option<Streaming<pb::WatchRequest>>,
     stream: StreamHandle,
@@ -196,11 +193,11 @@ impl Session {
                     .fuse()
                     .boxed()
             }),
+            checks: Checks::new(shared.member.clone()),
             shared,
             owner: caller.clone(),
             checked: None,
             caller,
-            authorizing: None,
             inbound: Some(inbound),
             watchers: Watchers::default(),
             taken: Vec::new(),
@@ -265,23 +262,21 @@ impl Session {
 
     fn poll_requests(&mut self, cx: &mut Context<'_>, out: &mut BytesMut) -> Result<(), Status> {
         while out.len() < CHUNK_BYTES {
-            if let Some(authorizing) = &mut self.authorizing {
-                let Poll::Ready(request) = authorizing.poll_unpin(cx) else {
-                    return Ok(());
-                };
-                self.authorizing = None;
-                // Users and roles may have changed since that check.
-                if request.is_ok() {
+            if let Some(request) = self.checks.next(cx) {
+                // Users and roles may have changed while the request waited.
+                if matches!(request, Checked::Create(..)) {
                     self.checked = None;
                 }
-                self.answer_create(request, out);
+                self.handle(request, out);
+                continue;
             }
-            let Some(inbound) = &mut self.inbound else {
+
+            let has_room = self.checks.has_room(&self.caller.account);
+            let Some(inbound) = self.inbound.as_mut().filter(|_| has_room) else {
                 return Ok(());
             };
             match Pin::new(inbound).poll_next(cx) {
-                Poll::Ready(Some(Ok(request))) => self.handle(request, out),
-                Poll::Ready(Some(Err(status))) => return Err(status),
+                Poll::Ready(Some(request)) => self.receive(request?, out),
                 Poll::Ready(None) => self.inbound = None,
                 Poll::Pending => return Ok(()),
             }
@@ -289,21 +284,29 @@ impl Session {
         Ok(())
     }
 
-    fn handle(&mut self, request: pb::WatchRequest, out: &mut BytesMut) {
-        match request.request_union {
-            Some(RequestUnion::CreateRequest(request)) => match self.authorize(&request) {
-                Ok(user) => self.answer_create(Ok((request, user)), out),
-                Err(check) => self.authorizing = Some(check),
-            },
-            Some(RequestUnion::CancelRequest(request)) => {
-                self.cancel(request.watch_id, String::new(), out);
+    fn receive(&mut self, request: pb::WatchRequest, out: &mut BytesMut) {
+        let Some(request) = request.request_union else {
+            // etcd also ignores unknown request types.
+            return tracing::info!("ignoring watch request of unknown type");
+        };
+        if let Some(request) = self.checks.submit(request, &self.caller) {
+            self.handle(request, out);
+        }
+    }
+
+    fn handle(&mut self, request: Checked, out: &mut BytesMut) {
+        match request {
+            Checked::Create(request, user) => {
+                self.owner.keep_user(user.name(), user.token_revision());
+                let created = self.create(request);
+                self.answer_create(created, out);
             }
-            Some(RequestUnion::ProgressRequest(_)) => {
+            Checked::RefusedCreate(status) => self.answer_create(Err(cancel_reason(&status)), out),
+            Checked::Cancel { watch_id } => self.cancel(watch_id, String::new(), out),
+            Checked::Progress => {
                 self.progress_requests = (self.progress_requests + 1).min(PROGRESS_REQUESTS_MAX);
                 self.progress_target = self.stream.hub().revision();
             }
-            // etcd also ignores unknown request types.
-            None => tracing::info!("ignoring watch request of unknown type"),
         }
     }
 
@@ -347,33 +350,8 @@ impl Session {
         }
     }
 
-    /// Returns the user if it may read the range, and otherwise a check that is final.
-    fn authorize(
-        &self,
-        request: &pb::WatchCreateRequest,
-    ) -> Result<Principal, BoxFuture<'static, Authorized>> {
-        let Some(member) = &self.shared.member else {
-            return Ok(Principal::Server);
-        };
-        let need = Need::Range(Access::Read, &request.key, &request.range_end);
-        if let Ok(user) = member.authorize_locally(&self.caller, need) {
-            return Ok(user);
-        }
-        let (member, caller, request) = (Arc::clone(member), self.caller.clone(), request.clone());
-        Err(Box::pin(async move {
-            let need = Need::Range(Access::Read, &request.key, &request.range_end);
-            match member.authorize(&caller, need).await {
-                Ok(user) => Ok((request, user)),
-                Err(status) => Err(cancel_reason(&status)),
-            }
-        }))
-    }
-
-    fn answer_create(&mut self, request: Authorized, out: &mut BytesMut) {
-        let created = request.and_then(|(request, user)| {
-            self.owner.keep_user(user.name(), user.token_revision());
-            self.create(request)
-        });
+    /// The error is the `cancel_reason`.
+    fn answer_create(&mut self, created: Result<Head, String>, out: &mut BytesMut) {
         let head = created.unwrap_or_else(|reason| Head {
             revision: self.stream.hub().revision(),
             watch_id: INVALID_WATCH_ID,
