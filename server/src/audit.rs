@@ -1,37 +1,51 @@
 //! Writes the audit log: a JSON line for each maintenance action, auth change and denied request.
 //!
 //! Promises: an action is written when its call ends, also if the client disconnects. Denials are
-//! rate-limited, and the next line counts those left out. No line holds a value or a secret. A line
-//! that cannot be written goes to the server's log instead.
+//! rate-limited, and the next line counts those left out. No line holds a value or a secret. No
+//! call waits for the output. A line that the output does not take goes to the server's log instead,
+//! and a later line counts those.
 
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use ballast_text::escape_controls;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tonic::Status;
+use tracing::Level;
 
 use crate::caller::Caller;
 use crate::clock;
-use crate::logging::output::LogFile;
+use crate::logging::file::LogFile;
+use crate::logging::queue::{self, Output, Queue};
 use crate::logging::{Limit, Rotation};
-use crate::threads::may_block;
+use crate::metrics;
 
 const DENIALS_PER_SECOND_MAX: u32 = 10;
 /// Text that a client chooses is cut at this length.
 const TEXT_BYTES_MAX: usize = 1024;
 /// The lines name keys and users.
 const FILE_MODE: u32 = 0o600;
+/// A fraction of the queue of the server's log, which must take these lines at an exit.
+const QUEUE_BYTES_MAX: usize = 512 << 10;
+/// A write that takes this long is warned of.
+const STALL_WARNING_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub struct AuditLog {
-    /// `None` for standard output.
-    file: Option<Mutex<LogFile>>,
+    queue: Queue,
     denials: Limit<DENIALS_PER_SECOND_MAX>,
+    is_stalled: AtomicBool,
+}
+
+#[derive(Debug)]
+enum Destination {
+    Stdout,
+    File(Mutex<LogFile>),
 }
 
 /// Who asked for what.
@@ -122,20 +136,29 @@ impl Drop for StreamedAction {
 impl AuditLog {
     /// Opens a file for appending, or standard output for `stdout`.
     pub fn open(path: &Path, rotation: Rotation) -> io::Result<Self> {
-        let file = if path == "stdout" {
-            None
+        let destination = if path == "stdout" {
+            Destination::Stdout
         } else if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
             // Rotation would rename it.
             return Err(io::Error::other(
                 "not a regular file; give a file, or `stdout`",
             ));
         } else {
-            Some(Mutex::new(LogFile::open(path, Some(rotation), FILE_MODE)?))
+            Destination::File(Mutex::new(LogFile::open(path, Some(rotation), FILE_MODE)?))
         };
         Ok(Self {
-            file,
+            queue: Queue::start(destination, QUEUE_BYTES_MAX)?,
             denials: Limit::new(),
+            is_stalled: AtomicBool::new(false),
         })
+    }
+
+    /// Warns once for each stall of the output, because a kill would now lose the queued lines.
+    pub(crate) fn warn_if_stalled(&self) {
+        let is_stalled = self.queue.stalled_for() >= STALL_WARNING_AFTER;
+        if !self.is_stalled.swap(is_stalled, Relaxed) && is_stalled {
+            tracing::error!("the audit log takes no lines; they wait in memory");
+        }
     }
 
     /// `event` is called only if the line is written.
@@ -146,9 +169,8 @@ impl AuditLog {
     }
 
     fn write(&self, kind: Kind, event: &Event, outcome: &Status) {
-        let now = jiff::Timestamp::try_from(clock::wall()).unwrap_or_default();
         let line = Line {
-            ts: format!("{now:.6}"),
+            ts: timestamp(),
             kind,
             event,
             code: format!("{:?}", outcome.code()),
@@ -156,14 +178,40 @@ impl AuditLog {
         };
         let line = serde_json::to_string(&line).expect("its keys are strings");
         let line = escape_controls(line) + "\n";
-        let written = may_block(|| match &self.file {
-            Some(file) => file.lock().write(line.as_bytes()),
-            None => io::stdout().write_all(line.as_bytes()),
-        });
-        if let Err(error) = written {
-            tracing::error!(%error, line = line.trim_end(), "failed to write to the audit log");
+        self.queue
+            .push(queue::Line::new(Level::INFO, line.as_bytes()));
+    }
+}
+
+impl Output for Destination {
+    fn write(&self, line: &queue::Line) -> io::Result<()> {
+        match self {
+            Self::Stdout => io::stdout().write_all(&line.text),
+            Self::File(file) => file.lock().write(&line.text),
         }
     }
+
+    fn lose(&self, line: &queue::Line, error: &io::Error) {
+        metrics::AUDIT_LINES_DROPPED.inc();
+        let line = String::from_utf8_lossy(line.text.trim_ascii_end());
+        tracing::error!(%error, %line, "failed to write to the audit log");
+    }
+
+    fn report_losses(&self, count: u64) {
+        let text = format!(
+            r#"{{"ts":"{}","event":"dropped","count":{count}}}"#,
+            timestamp()
+        );
+        let line = queue::Line::new(Level::INFO, (text + "\n").as_bytes());
+        if let Err(error) = self.write(&line) {
+            self.lose(&line, &error);
+        }
+    }
+}
+
+fn timestamp() -> String {
+    let now = jiff::Timestamp::try_from(clock::wall()).unwrap_or_default();
+    format!("{now:.6}")
 }
 
 fn cut(text: &str) -> String {

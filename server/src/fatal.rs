@@ -75,11 +75,17 @@ pub(crate) fn stop_on_storage_error(error: &StorageError) {
 /// Logs a storage failure and exits, before anything is acknowledged on top of damaged data.
 pub(crate) fn stop_on_damage(error: &StorageError) -> ! {
     tracing::error!(error = %error, "storage failed; stopping this member");
-    std::process::exit(Exit::from(error.cause()).status().into());
+    exit_now(Exit::from(error.cause()));
 }
 
 /// Exits because the cluster version has risen above what this build supports.
 pub(crate) fn stop_as_too_old(error: TooOld) -> ! {
     tracing::error!(%error, "stopping this member");
-    std::process::exit(1);
+    exit_now(Exit::Failure);
+}
+
+/// Ends the process from any thread, once the log has said why.
+pub(crate) fn exit_now(exit: Exit) -> ! {
+    crate::logging::flush();
+    std::process::exit(exit.status().into());
 }

@@ -1,8 +1,8 @@
 //! Starts, signals and stops a server process, and reads its log.
 //!
 //! Promises: dropping a [`ServerProcess`] kills it. No signal goes to a process id that may have
-//! been reused. Output goes straight to a file, so a line that the server wrote before it responded
-//! or exited can be read without waiting.
+//! been reused. A line that the server logged before it responded or exited is in its log when
+//! that is read here.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -13,11 +13,12 @@ use anyhow::{Context as _, Result, bail, ensure};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tempfile::{NamedTempFile, TempPath};
 
-use crate::wait::{Retry, TIMEOUT};
+use crate::wait::{Retry, TIMEOUT, now};
 
 /// The line that etcd and Ballast log when they start to serve.
 pub const READY: &str = "ready to serve client requests";
 const TAIL_LINES: usize = 20;
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The flags that make a member listen on these URLs and advertise its client URL.
 pub fn listen_flags(client_url: &str, peer_url: &str) -> [String; 3] {
@@ -68,8 +69,28 @@ impl ServerProcess {
 
     /// This run's standard output and standard error so far.
     pub fn log(&self) -> String {
+        self.wait_for_outputs();
         let bytes = fs::read(&self.log).unwrap_or_default();
         String::from_utf8_lossy(bytes.get(self.log_start..).unwrap_or_default()).into_owned()
+    }
+
+    /// Waits until the server has written the lines that it has queued, for its log and its audit
+    /// log. The threads that write them sleep only with an empty queue, or on a stalled output.
+    pub fn wait_for_outputs(&self) {
+        let is_writing = |thread: fs::DirEntry| {
+            let stat = fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
+            stat.contains("(log-output) R") || stat.contains("(log-output) D")
+        };
+        let any_writes = || {
+            let threads = fs::read_dir(format!("/proc/{}/task", self.id()));
+            threads.is_ok_and(|threads| threads.flatten().any(is_writing))
+        };
+
+        // A server that logs without a pause is not waited for to the end.
+        let deadline = now() + OUTPUT_TIMEOUT;
+        while self.status.is_none() && any_writes() && now() < deadline {
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 
     /// The exit status, or `None` while the process runs.
@@ -143,6 +164,7 @@ impl ServerProcess {
 
     /// Sends SIGKILL and waits for the exit. Does nothing if the process has already exited.
     pub fn kill(&mut self) -> Result<()> {
+        self.wait_for_outputs();
         self.child.kill()?;
         self.status = Some(self.child.wait()?);
         Ok(())

@@ -275,6 +275,9 @@ impl<P: AsRef<Path> + Clone> Server<P> {
 
     /// The output of all starts of this member.
     pub fn log(&self) -> String {
+        if let Some(process) = &self.process {
+            process.wait_for_outputs();
+        }
         read_log(&self.log_path())
     }
 

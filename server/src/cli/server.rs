@@ -19,7 +19,7 @@ use super::output::{print_error, with_causes};
 use super::{exit_status, systemd};
 use crate::config::Config;
 use crate::config::options::MemoryLock;
-use crate::fatal::Exit;
+use crate::fatal::{Exit, exit_now};
 use crate::migrate::import::adopt;
 use crate::node::{Node, StartError};
 use crate::raft::End;
@@ -35,7 +35,13 @@ const SMALL_BUDGET_BYTES: u64 = 512 << 20;
 const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Serves until a signal, a failure or the member's removal.
-pub(super) fn run(mut config: Config) -> ExitCode {
+pub(super) fn run(config: Config) -> ExitCode {
+    let code = run_member(config);
+    logging::flush();
+    code
+}
+
+fn run_member(mut config: Config) -> ExitCode {
     // Ignore `--force-new-cluster` after a re-exec: a snapshot was received, so there are other
     // members.
     if std::env::var_os(REEXECED).is_some() {
@@ -190,9 +196,10 @@ fn re_exec(purpose: &str) -> ! {
     // This is always the running binary, even if an upgrade has replaced its file.
     let mut command = std::process::Command::new("/proc/self/exe");
     command.arg0(name).args(args).env(REEXECED, "1");
+    logging::flush();
     let error = crate::http::pprof::without_sampler(|| command.exec());
     tracing::error!(%error, "failed to restart after installing a snapshot; start this member again");
-    std::process::exit(1)
+    exit_now(Exit::Failure)
 }
 
 /// The kernel calls a re-executed process "exe", which `pgrep ballast` would miss.
@@ -212,6 +219,7 @@ fn restore_process_name() {
 /// PID 1, which exits with success instead.
 fn exit_by_signal(received: SignalKind) -> ExitCode {
     if std::process::id() != 1 {
+        logging::flush();
         // Returns only on failure.
         let _ = signal_hook::low_level::emulate_default_handler(received.as_raw_value());
     }

@@ -1,4 +1,5 @@
 //! Warns of a slow disk, link or name look-up: when it begins, and once a minute while it lasts.
+//! Also warns of an audit log that has stalled.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,6 +19,10 @@ pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
     let mut warned_at = HashMap::new();
     let pause = || stop.run_until_cancelled(tokio::time::sleep(INTERVAL));
     while pause().await.is_some() {
+        if let Some(audit) = &context.auth_settings.audit {
+            audit.warn_if_stalled();
+        }
+
         let (timings, now) = (context.timings(), clock::now());
         warned_at.retain(|_, at| now - *at < REPEAT_AFTER);
         for slowness in &timings.slow {

@@ -5,13 +5,10 @@
 use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use tracing::Level;
 
 pub(super) const SOCKET: &str = "/run/systemd/journal/socket";
-/// How long a stalled journald may block a log line.
-const SEND_TIMEOUT: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(super) struct Journal {
@@ -28,7 +25,6 @@ impl Journal {
             io::Error::other(format!("can't find journal at {}: {error}", path.display()))
         })?;
         let socket = UnixDatagram::unbound()?;
-        socket.set_write_timeout(Some(SEND_TIMEOUT))?;
         let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
         let name = program.file_name().unwrap_or_default();
         Ok(Self {

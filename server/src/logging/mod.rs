@@ -4,9 +4,12 @@
 //!
 //! etcd: client/pkg/logutil.
 
+pub(crate) mod file;
 mod journal;
 pub(crate) mod output;
+pub(crate) mod queue;
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -19,13 +22,15 @@ use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::{Layer, Registry, reload};
 
 use crate::clock;
-pub(crate) use output::{Outputs, Rotation, Target};
+pub(crate) use file::Rotation;
+pub(crate) use output::{Outputs, Target};
+pub(crate) use queue::flush;
 
 /// `--log-format`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -156,22 +161,45 @@ fn json(value: impl Into<Value>) -> String {
     escape_controls(value.into().to_string())
 }
 
-/// Logs to stderr with the default level and format, for commands that have no log flags.
+/// Logs to stderr with the default level and format, for commands that have no log flags. A command
+/// writes each line itself, in order with what else it prints.
 pub(crate) fn start_default() {
-    start(LevelFilter::INFO, LogFormat::Json, Outputs::stderr());
+    install(LevelFilter::INFO, PLAIN_JSON, std::io::stderr);
 }
 
 /// Like [`start_default`], for commands that show their progress in another way.
 pub(crate) fn start_quiet() {
-    start(LevelFilter::WARN, LogFormat::Json, Outputs::stderr());
+    install(LevelFilter::WARN, PLAIN_JSON, std::io::stderr);
+}
+
+/// Starts the server's log, whose lines are queued. Call [`flush`] before the process ends.
+pub(crate) fn start(level: LevelFilter, format: LogFormat, outputs: Outputs) {
+    let colour = format == LogFormat::Console && outputs.are_terminals();
+    install(level, EtcdFormat { format, colour }, outputs);
+
+    // The standard hook writes to stderr, where the thread might wait for ever with its locks held.
+    std::panic::set_hook(Box::new(|panic| {
+        let backtrace = Backtrace::capture();
+        let is_captured = backtrace.status() == BacktraceStatus::Captured;
+        tracing::error!(
+            thread = std::thread::current().name(),
+            error = %panic,
+            backtrace = is_captured.then(|| backtrace.to_string()),
+            "a thread panicked"
+        );
+        // The process may abort next.
+        queue::wait_until_written();
+    }));
 }
 
 /// Installs the global logger. A second call has no effect.
-pub(crate) fn start(level: LevelFilter, format: LogFormat, output: Outputs) {
-    let colour = format == LogFormat::Console && output.are_terminals();
+fn install<W>(level: LevelFilter, format: EtcdFormat, writer: W)
+where
+    W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
+{
     let lines = tracing_subscriber::fmt::layer()
-        .with_writer(output)
-        .event_format(EtcdFormat { format, colour });
+        .with_writer(writer)
+        .event_format(format);
     let (filter, handle) = reload::Layer::new(filter(level, false));
     let subscriber = tracing_subscriber::registry().with(lines.with_filter(filter));
     // Only tests start twice in a process.
@@ -186,6 +214,11 @@ struct EtcdFormat {
     format: LogFormat,
     colour: bool,
 }
+
+const PLAIN_JSON: EtcdFormat = EtcdFormat {
+    format: LogFormat::Json,
+    colour: false,
+};
 
 impl<S, N> FormatEvent<S, N> for EtcdFormat
 where

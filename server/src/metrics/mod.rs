@@ -25,6 +25,7 @@ use prometheus::{
 };
 
 use crate::logging::Limit;
+use crate::logging::output::DROPPED_LINES;
 use grpc::{Kind, Method};
 
 /// Limits the warnings about slow applies.
@@ -36,6 +37,9 @@ const CLIENT_VERSION_BYTES_MAX: usize = 256;
 
 static REGISTRY: LazyLock<Registry> = LazyLock::new(|| {
     let registry = Registry::new();
+    registry
+        .register(Box::new(DROPPED_LINES.clone()))
+        .expect("the registry is empty");
     #[cfg(target_os = "linux")]
     registry
         .register(Box::new(
@@ -103,6 +107,7 @@ counters! {
     SHARE_DELAYED = "ballast_client_share_delayed_total", "Requests that waited for room in their --client-share.";
     SHARE_REFUSED = "ballast_client_share_refused_total", "Requests refused because their --client-share stayed full.";
     PREFIX_REFUSED = "ballast_prefix_quota_refused_total", "Writes refused because of a --prefix-quota.";
+    AUDIT_LINES_DROPPED = "ballast_audit_dropped_lines_total", "Audit lines that went to the server's log, because the audit log did not take them.";
     HEALTH_SUCCESS = "etcd_server_health_success", "The total number of successful health checks.";
     HEALTH_FAILURES = "etcd_server_health_failures", "The total number of failed health checks.";
 }

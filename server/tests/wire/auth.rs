@@ -22,6 +22,7 @@ use crate::security::Secured;
 pub(crate) const AUDIT: &str = "--audit-log-file={dir}/audit/log";
 
 pub(crate) fn audit_lines(store: &Secured) -> Vec<Value> {
+    store.server.wait_for_outputs();
     let text = fs::read_to_string(store.server.data_dir().join("../audit/log")).unwrap();
     text.lines().map(|line| line.parse().unwrap()).collect()
 }
@@ -124,6 +125,7 @@ async fn the_audit_log_rotates_without_losing_a_line() {
             .await
             .unwrap_err();
     }
+    store.server.wait_for_outputs();
     let files = fs::read_dir(store.server.data_dir().join("../audit")).unwrap();
     let texts: Vec<_> = files
         .map(|file| fs::read_to_string(file.unwrap().path()).unwrap())

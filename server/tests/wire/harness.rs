@@ -65,6 +65,10 @@ impl Server {
         self.process.log()
     }
 
+    pub(crate) fn wait_for_outputs(&self) {
+        self.process.wait_for_outputs();
+    }
+
     pub(crate) fn pid(&self) -> u32 {
         self.process.id()
     }

@@ -88,6 +88,7 @@ async fn no_control_character_of_a_client_reaches_a_log_or_the_change_feed() {
         let user = store.plain.login(ODD).await.unwrap();
         user.call("KV/Put", json!({"key": "k"})).await.unwrap_err();
 
+        store.server.wait_for_outputs();
         let audit = fs::read_to_string(store.server.data_dir().join("../audit/log"));
         for text in [changes.log(), audit.unwrap(), store.server.log()] {
             let is_raw = |it: char| it.is_control() && !matches!(it, '\n' | '\t');
