@@ -7,8 +7,6 @@
 //!
 //! Not here: applying the shares (`context/memory.rs`).
 
-use std::num::NonZero;
-
 use super::{Values, flags, memory};
 
 const MIB: u64 = 1 << 20;
@@ -87,8 +85,7 @@ impl MemoryPlan {
 
     /// The cores that the budget has room for.
     pub fn cores(&self) -> usize {
-        let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
-        cores.min((self.total / BYTES_PER_CORE).max(2) as usize)
+        crate::threads::cores().min((self.total / BYTES_PER_CORE).max(2) as usize)
     }
 
     /// The size of the pool for clients.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures::TryFutureExt;
 use rustix::net::RecvFlags;
 use rustls::server::Acceptor;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
@@ -22,7 +23,7 @@ use crate::tls::names::Names;
 use crate::tls::options::Side;
 use crate::tls::{self, Tls};
 
-/// How long a client may take to start and complete the TLS handshake.
+/// How long a client may take to start the TLS handshake, and again to complete it.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first byte of every TLS connection. No HTTP connection starts with it.
 const HANDSHAKE_RECORD: u8 = 0x16;
@@ -133,18 +134,14 @@ impl Stream {
         };
         let remote = socket.remote();
         let mut server_name = String::new();
-        let opening = async {
-            if either && !socket.begins_with_handshake().await? {
+        let opened = async {
+            if either && !in_time(socket.begins_with_handshake()).await? {
                 return Ok(Stream::Plain(socket));
             }
             let secure = handshake(socket, &tls, &mut server_name).await?;
             Ok(Stream::Tls(Box::new(secure)))
         };
-        let opened: io::Result<Stream> =
-            match tokio::time::timeout(HANDSHAKE_TIMEOUT, opening).await {
-                Ok(opened) => opened,
-                Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout")),
-            };
+        let opened: io::Result<Stream> = opened.await;
         match opened {
             Ok(stream) => Some(stream),
             Err(error) => {
@@ -161,22 +158,32 @@ async fn handshake(
     server_name: &mut String,
 ) -> io::Result<TlsStream<Socket>> {
     let remote = socket.remote();
-    let hello = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
+    let hello = in_time(LazyConfigAcceptor::new(Acceptor::default(), socket)).await?;
     if let Some(name) = hello.client_hello().server_name() {
         name.clone_into(server_name);
     }
     let offered = hello.client_hello().named_groups().map(<[_]>::to_vec);
     let config = tls.server(&offered.unwrap_or_default()).await?;
-    let stream = hello.into_stream(config).await?;
+
+    // The wait for a turn has no timeout. In a crowd, one would end each handshake just after the
+    // member had paid for it.
+    let answered = tls.handshakes.begin(|| hello.into_stream(config)).await;
+    let stream = in_time(tls.handshakes.finish(answered)).await?;
+
     if let Some(remote) = remote
         && tls.checks_addresses()
         && let Some(presented) = stream.get_ref().1.peer_certificates()
         && let Some(names) = presented.first().and_then(Names::of)
     {
-        let checked = tls.confirmed.check(names, remote.ip()).await;
-        checked.map_err(io::Error::other)?;
+        let checked = tls.confirmed.check(names, remote.ip());
+        in_time(checked.map_err(io::Error::other)).await?;
     }
     Ok(stream.into())
+}
+
+async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let timed = tokio::time::timeout(HANDSHAKE_TIMEOUT, step).await;
+    timed.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout")))
 }
 
 fn log_rejection(side: Side, remote: Option<SocketAddr>, server_name: &str, error: &io::Error) {

@@ -30,7 +30,7 @@ use crate::net::ping_limit::PingLimiter;
 use crate::net::stream::{Security, Socket, Stream};
 use crate::net::url::{Endpoint, Url};
 use crate::tasks::Tasks;
-use crate::threads::{Movable, noticing_moves};
+use crate::threads::{noticing_moves, spawn_movable};
 use authority::AnyAuthority;
 use charged::ChargedBody;
 use route::Client;
@@ -157,7 +157,7 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Spawner {
         if self.is_peer {
             tokio::spawn(task);
         } else {
-            tokio::spawn(Movable::new(task));
+            spawn_movable(task);
         }
     }
 }

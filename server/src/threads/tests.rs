@@ -5,7 +5,9 @@ use std::sync::{Barrier, mpsc};
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
+use super::load::{BUSY_WINDOW, CALM_WINDOW};
 use super::*;
+use crate::clock;
 
 const PATIENCE: Duration = Duration::from_mins(1);
 
@@ -28,11 +30,15 @@ async fn rest_until_on_main() {
     }
 }
 
+fn spawn(threads: &Threads, task: impl Future<Output = ()> + Send + 'static) {
+    let _on_main = threads.main.enter();
+    spawn_movable(task);
+}
+
 /// Runs a movable task to its end.
 fn run<T: Send + 'static>(threads: &Threads, task: impl Future<Output = T> + Send + 'static) -> T {
     let (ended, end) = mpsc::channel();
-    let task = Movable::new(async move { drop(ended.send(task.await)) });
-    threads.main.spawn(task);
+    spawn(threads, async move { drop(ended.send(task.await)) });
     end.recv_timeout(PATIENCE).unwrap()
 }
 
@@ -57,17 +63,56 @@ fn a_task_follows_the_load_and_its_timer_still_wakes_it() {
 }
 
 #[test]
-fn other_tasks_go_on_beside_one_that_may_block() {
-    let threads = Threads::start(Some(2)).unwrap();
-    let answer = run(&threads, async {
-        let (answered, answer) = mpsc::channel();
-        tokio::spawn(async move {
-            sleep(Duration::from_millis(1)).await;
-            answered.send(()).unwrap();
+fn other_tasks_go_on_beside_one_that_may_block_on_either_side_of_one_core() {
+    for is_busy in [false, true] {
+        let threads = Threads::start(Some(1)).unwrap();
+        let answer = run(&threads, async move {
+            if is_busy {
+                work_until_on_pool().await;
+            }
+            let (answered, answer) = mpsc::channel();
+            tokio::spawn(async move {
+                sleep(Duration::from_millis(1)).await;
+                answered.send(()).unwrap();
+            });
+            may_block(|| answer.recv_timeout(PATIENCE / 2))
         });
-        may_block(|| answer.recv_timeout(PATIENCE / 2))
+        assert_eq!(answer, Ok(()));
+    }
+}
+
+#[test]
+fn clients_that_block_without_a_limit_get_bounded_threads_and_leave_the_main_thread_free() {
+    let threads = Threads::start(Some(1)).unwrap();
+    let bound = BLOCKING_THREADS + BLOCKING_THREADS_PER_CORE * cores();
+    let disk = Arc::new(parking_lot::Mutex::new(()));
+    let stall = disk.lock();
+    for _ in 0..10 * bound {
+        let disk = Arc::clone(&disk);
+        spawn(&threads, async move { may_block(|| drop(disk.lock())) });
+    }
+
+    // This is queued behind all of them, and may block too, as apply does.
+    let (beat, heartbeat) = mpsc::channel();
+    threads
+        .main
+        .spawn(async move { may_block(|| beat.send(())) });
+    assert_eq!(heartbeat.recv_timeout(PATIENCE), Ok(()));
+    // Each thread holds one in its `Place`.
+    assert!(Arc::strong_count(&threads.shared) < 2 * bound);
+    drop(stall);
+}
+
+#[test]
+fn a_future_that_waits_for_input_holds_no_permit() {
+    let threads = Threads::start(Some(1)).unwrap();
+    let received = run(&threads, async {
+        let (permits, (sender, receiver)) = (Semaphore::new(1), tokio::sync::oneshot::channel());
+        let waits = poll_blocking(&permits, receiver);
+        let sends = poll_blocking(&permits, async { sender.send(7) });
+        futures::join!(waits, sends).0
     });
-    assert_eq!(answer, Ok(()));
+    assert_eq!(received, Ok(7));
 }
 
 #[test]
@@ -93,13 +138,6 @@ fn the_threads_of_a_burst_end_although_some_work_goes_on_blocking() {
 }
 
 #[test]
-fn a_member_with_one_core_has_no_pool() {
-    let threads = Threads::start(Some(1)).unwrap();
-    assert!(threads.pool.is_none());
-    assert!(!run(&threads, async { may_block(is_on_pool) }));
-}
-
-#[test]
 fn a_task_with_a_timer_of_the_pool_is_dropped_at_the_stop_without_a_panic() {
     struct Report(mpsc::Sender<bool>);
     impl Drop for Report {
@@ -109,7 +147,7 @@ fn a_task_with_a_timer_of_the_pool_is_dropped_at_the_stop_without_a_panic() {
     }
     let threads = Threads::start(Some(2)).unwrap();
     let (report, reports) = mpsc::channel();
-    threads.main.spawn(Movable::new(async move {
+    spawn(&threads, async move {
         let report = Report(report);
         work_until_on_pool().await;
         let mut made_on_pool = Box::pin(sleep(10 * PATIENCE));
@@ -117,7 +155,7 @@ fn a_task_with_a_timer_of_the_pool_is_dropped_at_the_stop_without_a_panic() {
         let _ = futures::poll!(&mut made_on_pool);
         report.0.send(false).unwrap();
         made_on_pool.await;
-    }));
+    });
     reports.recv_timeout(PATIENCE).unwrap();
     threads.stop(PATIENCE);
     assert_eq!(reports.recv_timeout(PATIENCE), Ok(false));

@@ -15,11 +15,13 @@
 pub(crate) mod auto;
 mod chain;
 pub(crate) mod digests;
+mod handshakes;
 mod key_exchange;
 mod keys;
 pub(crate) mod names;
 pub(crate) mod options;
 pub(crate) mod pem;
+mod reload;
 mod revoked;
 pub(crate) mod suites;
 mod verify;
@@ -40,7 +42,9 @@ use tokio_rustls::{TlsConnector, client};
 
 use crate::tls::options::{Side, TlsOptions};
 use chain::Certificate;
+use handshakes::Handshakes;
 use keys::Key;
+use reload::Reloads;
 use revoked::Revoked;
 use verify::Verifier;
 
@@ -86,6 +90,8 @@ pub enum TlsError {
 pub struct Tls {
     options: TlsOptions,
     current: Mutex<Arc<Loaded>>,
+    reloads: Reloads,
+    pub(crate) handshakes: Handshakes,
     pub(crate) confirmed: names::Confirmed,
 }
 
@@ -150,6 +156,8 @@ impl Tls {
         Ok(Arc::new(Self {
             options,
             current: Mutex::new(Arc::new(loaded)),
+            reloads: Reloads::default(),
+            handshakes: Handshakes::default(),
             confirmed: names::Confirmed::default(),
         }))
     }
@@ -212,33 +220,8 @@ impl Tls {
         let config = Arc::clone(&loaded.client);
         let name = ServerName::try_from(host.to_owned())
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        TlsConnector::from(config).connect(name, stream).await
-    }
-
-    /// The configurations from the current files, or the previous ones if the files are unusable.
-    async fn reload_or_keep(self: &Arc<Self>) -> Arc<Loaded> {
-        let this = Arc::clone(self);
-        let reading = tokio::task::spawn_blocking(move || this.reload());
-        match reading.await {
-            Ok(Ok(loaded)) => loaded,
-            Ok(Err(error)) => {
-                tracing::warn!(%error, "failed to reload TLS files; using the previous ones until the files are fixed");
-                Arc::clone(&self.current.lock())
-            }
-            Err(_) => Arc::clone(&self.current.lock()),
-        }
-    }
-
-    fn reload(&self) -> Result<Arc<Loaded>, TlsError> {
-        let files = Files::read(&self.options)?;
-        let current = Arc::clone(&self.current.lock());
-        if current.files == files {
-            return Ok(current);
-        }
-        let loaded = Arc::new(Loaded::new(&self.options, files)?);
-        *self.current.lock() = Arc::clone(&loaded);
-        tracing::info!(side = self.options.side.name(), "reloaded TLS files");
-        Ok(loaded)
+        let handshake = TlsConnector::from(config).connect(name, stream);
+        self.handshakes.finish(handshake).await
     }
 }
 

@@ -6,10 +6,11 @@
 //! etcd: client/pkg/transport/listener_tls.go (checkCertSAN).
 
 use std::collections::VecDeque;
-use std::net::IpAddr;
+use std::net::{IpAddr, ToSocketAddrs};
 
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
+use tokio::sync::Semaphore;
 use x509_parser::asn1_rs::Tag;
 use x509_parser::prelude::{AttributeTypeAndValue, FromDer, GeneralName, X509Certificate};
 
@@ -23,6 +24,9 @@ pub(crate) struct Names {
 
 /// How many pairs of names and address [`Confirmed`] keeps.
 const CONFIRMED_MAX: usize = 64;
+
+/// The checks that may ask the name server at once. A silent one holds a thread for each.
+static LOOK_UPS: Semaphore = Semaphore::const_new(8);
 
 /// The names and addresses that have passed [`Names::check`]. A peer that has connected once can
 /// then connect again while the name server is away.
@@ -111,20 +115,20 @@ impl Names {
 
     /// Tries a reverse lookup, which is the only way to match a wildcard, and then forward lookups.
     async fn matches_by_dns(&self, remote: IpAddr) -> bool {
-        let looked_up = tokio::task::spawn_blocking(move || dns_lookup::lookup_addr(&remote));
-        if let Ok(Ok(name)) = looked_up.await
-            && self.hosts.iter().any(|host| covers(host, &name))
-        {
-            return true;
-        }
-        for host in self.hosts.iter().filter(|host| !host.starts_with("*.")) {
-            if let Ok(mut found) = tokio::net::lookup_host((host.as_str(), 0)).await
-                && found.any(|at| at.ip().to_canonical() == remote)
-            {
+        // The permit goes with the work, which outlasts a handshake that times out.
+        let (hosts, permit) = (self.hosts.clone(), LOOK_UPS.acquire().await);
+        let looking_up = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            let name = dns_lookup::lookup_addr(&remote);
+            if name.is_ok_and(|name| hosts.iter().any(|host| covers(host, &name))) {
                 return true;
             }
-        }
-        false
+
+            let plain_hosts = hosts.iter().filter(|host| !host.starts_with("*."));
+            let found = plain_hosts.flat_map(|host| (host.as_str(), 0).to_socket_addrs());
+            found.flatten().any(|at| at.ip().to_canonical() == remote)
+        });
+        looking_up.await.unwrap_or(false)
     }
 }
 

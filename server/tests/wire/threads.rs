@@ -29,7 +29,6 @@ async fn a_busy_member_uses_its_pool_and_an_open_watch_misses_nothing() {
     let mut revision = watch.create(create).await.header.unwrap().revision;
     let kv = server.kv().await;
     let puts = txn((0..100).map(|key| Request::RequestPut(put(key.to_string(), "v"))));
-    let has_one_core = std::thread::available_parallelism().unwrap().get() == 1;
     let rounds = async {
         loop {
             let writes = (0..100).map(|_| async { kv.clone().txn(puts.clone()).await });
@@ -40,7 +39,7 @@ async fn a_busy_member_uses_its_pool_and_an_open_watch_misses_nothing() {
                     assert_eq!(event.kv.unwrap().mod_revision, revision);
                 }
             }
-            if has_one_core || has_used_pool(&server) {
+            if has_used_pool(&server) {
                 break;
             }
         }
