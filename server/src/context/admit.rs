@@ -30,8 +30,8 @@ impl Context {
         }
         let mut response_bytes = 0;
         if write.reached_bytes(&self.store.view()) > SMALL_RESPONSE_BYTES {
-            let _permit = self.large_ranges.acquire().await?;
-            response_bytes = tokio::task::block_in_place(|| self.check_large_write(write))?;
+            let check = || self.check_large_write(write);
+            response_bytes = self.large_ranges.run(check).await?;
         }
         Ok(Arc::new(self.budget.reserve(response_bytes).await?))
     }

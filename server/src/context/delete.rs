@@ -73,8 +73,8 @@ impl Context {
                 range_end: request.range_end,
                 ..Default::default()
             };
-            let selected = tokio::task::block_in_place(|| select(&before.view, &deleted, 0));
-            let (_, selection) = selected.map_err(super::status::from_read)?;
+            let selected = self.large_ranges.run(|| select(&before.view, &deleted, 0));
+            let (_, selection) = selected.await.map_err(super::status::from_read)?;
             let outline = Outline::of_delete(&response, selection);
             self.read_in_pieces(outline, share, &caller.account, lost("they were cut off"))
         };

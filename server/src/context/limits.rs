@@ -1,4 +1,4 @@
-//! The bounds on requests: those set by flags, and those on concurrent large reads.
+//! The bounds on requests: those set by flags, and those on blocking work.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,11 +10,16 @@ use tonic::Status;
 use crate::config::client_share::ClientShare;
 use crate::config::memory_plan::MemoryPlan;
 use crate::config::prefix_quota::PrefixQuota;
+use crate::threads::may_block;
 
 /// Concurrent scans of the whole database. Each occupies a thread of the shared blocking pool.
 const FULL_SCANS_MAX: usize = 8;
 /// Concurrent large ranges per core. More would only compete for the core.
 const LARGE_RANGES_PER_CORE: usize = 4;
+/// Concurrent small reads. Only those that wait for the disk ever take their permit for long.
+const SMALL_READS_MAX: usize = 16;
+/// Concurrent scrapes, calls of Status and lists of leases.
+const REPORTS_MAX: usize = 4;
 /// Archivers that follow one member. Each holds a chunk, and the rows that changed in a second.
 const FOLLOWERS_MAX: usize = 16;
 
@@ -85,17 +90,43 @@ impl FollowerLimit {
     }
 }
 
-/// Limits concurrent large ranges. A running read cannot be cancelled, so the others queue here,
-/// where a cancelled request costs nothing.
+/// Limits one kind of work that may block, and so the threads that it takes. Running work cannot be
+/// cancelled, so the rest queues here, where a cancelled request costs nothing.
+///
+/// Each kind has a queue of its own, so that none waits behind a slower one.
 #[derive(Clone, Debug)]
-pub struct LargeRangeLimit(Arc<Semaphore>);
+pub struct WorkLimit(Arc<Semaphore>);
 
-impl LargeRangeLimit {
-    pub(super) fn new(cores: usize) -> Self {
-        Self(Arc::new(Semaphore::new(cores * LARGE_RANGES_PER_CORE)))
+impl WorkLimit {
+    pub(super) fn for_large_ranges(cores: usize) -> Self {
+        Self::new(cores * LARGE_RANGES_PER_CORE)
     }
 
-    pub async fn acquire(&self) -> Result<SemaphorePermit<'_>, Status> {
-        self.0.acquire().await.map_err(|_| Error::Stopped.into())
+    pub(super) fn for_small_reads() -> Self {
+        Self::new(SMALL_READS_MAX)
+    }
+
+    pub(super) fn for_reports() -> Self {
+        Self::new(REPORTS_MAX)
+    }
+
+    fn new(permits: usize) -> Self {
+        Self(Arc::new(Semaphore::new(permits)))
+    }
+
+    /// Waits for a permit, and runs `work` beside the other tasks.
+    pub async fn run<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _permit = self.acquire().await;
+        may_block(work)
+    }
+
+    /// For work that seldom blocks, and says so itself when it does.
+    pub(super) async fn acquire(&self) -> SemaphorePermit<'_> {
+        let permit = self.0.acquire().await;
+        permit.expect("the semaphore is never closed")
+    }
+
+    pub(super) fn try_acquire(&self) -> Option<SemaphorePermit<'_>> {
+        self.0.try_acquire().ok()
     }
 }

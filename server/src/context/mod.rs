@@ -51,7 +51,7 @@ use crate::tls::Tls;
 use crate::watch::Hub;
 pub use authorize::AuthSettings;
 pub use data_limit::DataLimit;
-pub use limits::{FollowerLimit, FullScanLimit, LargeRangeLimit, Limits, MemberRules};
+pub use limits::{FollowerLimit, FullScanLimit, Limits, MemberRules, WorkLimit};
 pub use request_ids::RequestIds;
 
 /// The state that all services and jobs share.
@@ -77,7 +77,9 @@ pub struct Context {
     waiters: Arc<Waiters>,
     pub data_limit: DataLimit,
     pub watch: WatchConfig,
-    pub large_ranges: LargeRangeLimit,
+    pub large_ranges: WorkLimit,
+    small_reads: WorkLimit,
+    pub reports: WorkLimit,
     pub defragmenter: Arc<Defragmenter>,
     pub full_scans: FullScanLimit,
     pub followers: FollowerLimit,
@@ -125,7 +127,9 @@ impl Context {
             growing: prefix_quota::InFlight::default(),
             waiters,
             data_limit: DataLimit::default(),
-            large_ranges: LargeRangeLimit::new(limits.memory.cores()),
+            large_ranges: WorkLimit::for_large_ranges(limits.memory.cores()),
+            small_reads: WorkLimit::for_small_reads(),
+            reports: WorkLimit::for_reports(),
             full_scans: FullScanLimit::default(),
             followers: FollowerLimit::default(),
             background_hash: Arc::default(),

@@ -21,6 +21,7 @@ use super::budget::{Share, holding};
 use super::{Context, status};
 use crate::apply::selection::Selection;
 use crate::net::account::{Account, Charge};
+use crate::threads::spawn_movable;
 
 /// A piece ends after the key that brings it to this size. mimalloc shares larger blocks among all
 /// threads, whereas for smaller ones each thread would keep pages of 4 MiB.
@@ -201,14 +202,13 @@ impl Context {
         let cursor = (outline.oldest_revision()).and_then(|at| self.store.cursor(at + 1).ok());
         let (large_ranges, account) = (self.large_ranges.clone(), account.clone());
         let (pieces, read) = mpsc::channel(1);
-        tokio::spawn(async move {
+        spawn_movable(async move {
             let (unwritten, mut written) = mpsc::channel::<()>(1);
             while !outline.segments.is_empty() {
                 let Some(Ok(slot)) = share.wait_for_client(pieces.reserve()).await else {
                     return;
                 };
-                let _permit = large_ranges.acquire().await;
-                match tokio::task::block_in_place(|| outline.read_piece()) {
+                match large_ranges.run(|| outline.read_piece()).await {
                     Ok(piece) => {
                         let charge = account.charge_response(piece.len());
                         slot.send((holding(piece, unwritten.clone()), charge));

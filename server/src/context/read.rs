@@ -6,7 +6,8 @@ use std::time::Instant;
 
 use ballast_api::etcdserverpb as pb;
 use ballast_storage::ReadError;
-use ballast_storage::mvcc::View;
+use ballast_storage::mvcc::{Span, View};
+use pb::range_request::SortTarget;
 use prost::Message;
 use tonic::Status;
 
@@ -23,9 +24,10 @@ use crate::net::account::Account;
 use crate::threads::may_block;
 use crate::{clock, spans};
 
-/// A range that may return more keys counts as large, and runs as blocking work.
-const INLINE_KEYS_MAX: i64 = 256;
-const INLINE_VISITS_MAX: u32 = 4096;
+/// A range that visits more keys runs as blocking work.
+const BRIEF_KEYS_MAX: usize = 256;
+/// A range that visits more keys waits its turn among the large ones.
+const SMALL_KEYS_MAX: usize = 4096;
 
 pub(crate) type Answered<T> = Result<Answer<T>, Status>;
 
@@ -107,14 +109,7 @@ impl Context {
         // A single value needs no budget: it is no larger than the request that wrote it.
         let many = !request.range_end.is_empty() && !request.count_only;
         let bytes_max = if many { SMALL_RESPONSE_BYTES } else { 0 };
-        let answer = if is_large(request) {
-            let _permit = self.large_ranges.acquire().await?;
-            tokio::task::block_in_place(|| read(bytes_max))
-        } else if may_visit_many_keys(request, &self.store.view()) {
-            may_block(|| read(bytes_max))
-        } else {
-            read(bytes_max)
-        };
+        let answer = self.in_turn(request, || read(bytes_max)).await;
         if !matches!(answer, Err(ReadError::TooLarge { .. })) {
             let mut response = answer.map_err(status::from_read)?;
             let sizes = response.kvs.iter().map(|kv| kv.key.len() + kv.value.len());
@@ -128,6 +123,30 @@ impl Context {
         }
         // Boxed, so that small ranges do not carry this future.
         Box::pin(self.range_in_pieces(request, account)).await
+    }
+
+    /// Runs the read of a range, where it waits only behind reads of its own size.
+    pub(crate) async fn in_turn<T>(
+        &self,
+        request: &pb::RangeRequest,
+        read: impl FnOnce() -> T,
+    ) -> T {
+        let keys = keys_visited(request, &self.store.view());
+        if keys > SMALL_KEYS_MAX {
+            return self.large_ranges.run(read).await;
+        }
+
+        let _permit = match self.small_reads.try_acquire() {
+            Some(permit) => permit,
+            // The permits are held by reads that wait for the disk, and this one needs none.
+            None if is_in_memory(request, keys, &self.store.view()) => return read(),
+            None => self.small_reads.acquire().await,
+        };
+        if keys > BRIEF_KEYS_MAX {
+            may_block(read)
+        } else {
+            read()
+        }
     }
 
     fn finish_range(&self, request: &pb::RangeRequest, response: &mut pb::RangeResponse) {
@@ -165,13 +184,13 @@ impl Context {
         held: impl FnOnce(&View) -> Result<u64, Status>,
         outline: impl FnOnce(&View) -> Result<Outline, Status>,
     ) -> Answered<T> {
-        let permit = self.large_ranges.acquire().await?;
-        let held = tokio::task::block_in_place(|| held(&self.store.view()))?;
-        drop(permit);
+        let held = self.large_ranges.run(|| held(&self.store.view())).await?;
         let share = self.budget.take(pieces::HELD_BYTES + held, account).await?;
         self.divide_memory();
-        let _permit = self.large_ranges.acquire().await?;
-        let outline = tokio::task::block_in_place(|| outline(&self.store.view()))?;
+        let outline = self
+            .large_ranges
+            .run(|| outline(&self.store.view()))
+            .await?;
         let pieces = self.read_in_pieces(outline, share, account, status::cut_off())?;
         Ok(Answer::InPieces(pieces))
     }
@@ -213,14 +232,15 @@ impl Context {
         }
         let is_large = Part::Txn(request).reach() == Reach::Many
             && Part::Txn(request).reached_bytes(&self.store.view()) > SMALL_RESPONSE_BYTES;
-        let mut permit = None;
-        if is_large {
-            permit = Some(self.large_ranges.acquire().await?);
-        }
-        if let Some(response) = tokio::task::block_in_place(|| self.small_txn(request, is_large))? {
+        let limit = if is_large {
+            &self.large_ranges
+        } else {
+            &self.small_reads
+        };
+        if let Some(response) = limit.run(|| self.small_txn(request, is_large)).await? {
             return Ok(Answer::Whole(response, None));
         }
-        drop(permit);
+
         let values_max = self.budget.response_bytes_max();
         let failed = |error| select_failed(error, values_max);
         let held = |view: &View| {
@@ -313,16 +333,31 @@ fn select_failed(failure: Failure, values_max: u64) -> Status {
     }
 }
 
-fn is_large(request: &pb::RangeRequest) -> bool {
-    !request.range_end.is_empty()
-        && !request.count_only
-        && (request.limit <= 0 || request.limit > INLINE_KEYS_MAX)
+/// How many keys of the index a range visits.
+fn keys_visited(request: &pb::RangeRequest, view: &View) -> usize {
+    if request.range_end.is_empty() {
+        return 1;
+    }
+
+    // The index has the counts of the current revision. For an old one, each key may be visited.
+    let all = || view.usage(&request.key, &request.range_end).all as usize;
+    match apply::range::store_limit(request) {
+        _ if request.revision > 0 => all(),
+        _ if request.count_only => 0,
+        0 => all(),
+        limit @ ..=BRIEF_KEYS_MAX => limit,
+        limit => limit.min(all()),
+    }
 }
 
-/// A range with a small result visits all its keys to sort or filter them, or to count old ones.
-fn may_visit_many_keys(request: &pb::RangeRequest, view: &View) -> bool {
-    let is_unlimited = !request.count_only && apply::range::store_limit(request) == 0;
-    !request.range_end.is_empty()
-        && (is_unlimited || request.revision > 0)
-        && view.usage(&request.key, &request.range_end).all > INLINE_VISITS_MAX
+/// Whether the index and the value cache hold all that a range of this many keys returns.
+fn is_in_memory(request: &pb::RangeRequest, keys: usize, view: &View) -> bool {
+    let is_sorted_by_value = request.sort_target == SortTarget::Value as i32;
+    if request.count_only || (request.keys_only && !is_sorted_by_value) {
+        return true;
+    }
+
+    let live = view.live_keys(Span::new(&request.key, &request.range_end));
+    let mut records = live.take(keys).map(|(_, index)| index.head().revision());
+    request.revision <= 0 && records.all(|record| view.cached_bytes(record).is_some())
 }

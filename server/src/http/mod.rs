@@ -27,7 +27,6 @@ use crate::context::Context;
 use crate::context::startup::Startup;
 use crate::logging;
 use crate::metrics::grpc;
-use crate::threads::may_block;
 use health::{LIVEZ, Query, READYZ};
 
 /// Which endpoints a listener has.
@@ -107,7 +106,8 @@ impl Http {
             "/members" => self.members(),
             "/metrics" => {
                 let mut reply = text(StatusCode::OK, String::new());
-                let metrics = may_block(|| metrics::render(&self.context, &self.startup));
+                let render = || metrics::render(&self.context, &self.startup);
+                let metrics = self.context.reports.run(render).await;
                 *reply.body_mut() = Body::new(Full::new(Bytes::from(metrics)));
                 reply
             }

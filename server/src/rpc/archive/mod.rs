@@ -24,13 +24,13 @@ use ballast_storage::mvcc::SnapshotStream;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-use tokio::task::block_in_place;
 use tokio::time::{Interval, MissedTickBehavior};
 use tonic::{Request, Response, Status};
 
 use super::maintenance::snapshot;
 use crate::caller::Caller;
 use crate::context::{Context, status};
+use crate::threads::may_block;
 use feed::Feed;
 
 const MARK_INTERVAL: Duration = Duration::from_secs(1);
@@ -67,7 +67,7 @@ impl Archive for ArchiveService {
         }
         let permit = context.followers.admit()?;
         confirm_current(&context).await?;
-        let (start, feed) = block_in_place(|| open(&context, request.revision))?;
+        let (start, feed) = may_block(|| open(&context, request.revision))?;
         let first = FollowResponse {
             start: Some(start),
             chunk: None,
@@ -230,7 +230,7 @@ impl Session {
             let stopping = &context.insight.stopping;
             is_early = (stopping.run_until_cancelled(due).await).ok_or(Error::Stopped)??;
         }
-        let chunk = block_in_place(|| {
+        let chunk = may_block(|| {
             if is_early {
                 return feed.early_chunk(context.store.view().revision());
             }

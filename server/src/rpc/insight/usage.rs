@@ -41,12 +41,12 @@ pub(super) async fn report(
     let (tally, window_seconds) =
         measure(context, meters, grouping.clone(), request.window_ms).await?;
 
-    let _permit = context.large_ranges.acquire().await?;
     let view = context.store.view();
-    let mut rows = tokio::task::block_in_place(|| match rows(&view, &grouping, tally) {
+    let count = || match rows(&view, &grouping, tally) {
         rows if request.by_resource => resources::fold(&view, rows),
         rows => rows,
-    });
+    };
+    let mut rows = context.large_ranges.run(count).await;
     let sum = |field: fn(&PrefixUsage) -> u64| rows.iter().map(field).sum();
     let total = PrefixUsage {
         prefix: grouping.prefix,
@@ -68,7 +68,7 @@ pub(super) async fn report(
         };
         Reverse((size, row.bytes))
     });
-    let (quotas, largest_keys) = tokio::task::block_in_place(|| {
+    let details = context.large_ranges.run(|| {
         let keys = request
             .keys
             .then(|| largest_keys(&view, &request.prefix, order, limit));
@@ -77,6 +77,7 @@ pub(super) async fn report(
             keys.unwrap_or_default(),
         )
     });
+    let (quotas, largest_keys) = details.await;
     let omitted = rows.len().saturating_sub(limit) as u32;
     rows.truncate(limit);
     Ok(UsageResponse {

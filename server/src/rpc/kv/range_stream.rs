@@ -57,8 +57,7 @@ pub(super) async fn send_parts(
         let part = async {
             let work = Work::Range(&reading.request);
             let _admission = context.wait_for_share(caller, user, work).await?;
-            let _permit = context.large_ranges.acquire().await?;
-            tokio::task::block_in_place(|| reading.next(context))
+            context.large_ranges.run(|| reading.next(context)).await
         };
         let Some(mut part) = part.await.transpose() else {
             return;

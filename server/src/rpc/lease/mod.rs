@@ -20,7 +20,6 @@ use crate::apply::quota as cost;
 use crate::auth::{Access, Need};
 use crate::caller::Caller;
 use crate::context::Context;
-use crate::threads::may_block;
 use leader::call_leader;
 
 /// The Lease service.
@@ -101,7 +100,7 @@ impl LeaseService {
             let timeout = self.context.watch.election_timeout / 2;
             let _ = tokio::time::timeout(timeout, self.context.raft.read_barrier()).await;
         }
-        let leases = may_block(|| self.context.lessor.ids());
+        let leases = self.context.reports.run(|| self.context.lessor.ids()).await;
         let need = Need::Leases(Access::Read, &leases);
         self.context.authorize(caller, need).await?;
         Ok(pb::LeaseLeasesResponse {
@@ -140,7 +139,7 @@ pub(super) async fn time_to_live_as_leader(
     context.confirm_leads().await?;
     let describe = || context.lessor.describe(LeaseId(request.id), request.keys);
     let lease = if request.keys {
-        may_block(describe)
+        context.reports.run(describe).await
     } else {
         describe()
     };

@@ -7,7 +7,6 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use crate::clock;
 use crate::context::Context;
 use crate::raft::DiskFault;
-use crate::threads::may_block;
 
 pub(super) async fn status_metadata(context: &Context) -> MetadataMap {
     let mut metadata = MetadataMap::new();
@@ -21,12 +20,13 @@ pub(super) async fn status_metadata(context: &Context) -> MetadataMap {
     let disk_full = context.raft.disk_fault() == Some(DiskFault::LogFull);
     set(status::DISK_FULL, &disk_full.to_string());
     let store = &context.store;
-    let (free, log_growth) = may_block(|| {
+    let disk = context.reports.run(|| {
         (
             store.disk_free_bytes(),
             context.raft.log_growth_bytes(store),
         )
     });
+    let (free, log_growth) = disk.await;
     if let Ok(bytes) = free {
         set(status::DISK_FREE, &bytes.to_string());
     }
