@@ -32,6 +32,8 @@ pub(crate) struct Selection {
     pub(crate) count: usize,
     /// The size of all keys as fields of the response.
     pub(crate) bytes: u64,
+    /// The size of the largest of them.
+    pub(crate) largest_bytes: usize,
     /// Its `key` moves on as an ascending range is read.
     request: pb::RangeRequest,
     keys: Keys,
@@ -89,6 +91,7 @@ pub(crate) fn select(
         at: view.read_revision(request.revision)?,
         count: 0,
         bytes: 0,
+        largest_bytes: 0,
         request: request.clone(),
         keys: Keys::Ascending(0),
     };
@@ -190,6 +193,7 @@ fn field_bytes(content: usize) -> usize {
 impl Selection {
     fn add(&mut self, encoded_bytes: usize) {
         self.count += 1;
+        self.largest_bytes = self.largest_bytes.max(encoded_bytes);
         self.bytes += field_bytes(encoded_bytes) as u64;
     }
 

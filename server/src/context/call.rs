@@ -19,9 +19,11 @@ use tonic::{Code, Status};
 
 use crate::audit::Action;
 use crate::clock;
-use crate::context::budget::{HeldBody, Share};
+use crate::context::budget::Share;
+use crate::context::held_body::HeldBody;
 use crate::logging::Limit;
 use crate::metrics::grpc::{CountedBody, Kind, Method, code_in};
+use crate::net::last_read::LastRead;
 use crate::spans::{CallSpan, Child, Description};
 
 /// Limits the warnings, so that logging does not make a general slowdown worse.
@@ -237,11 +239,13 @@ impl Future for Handling {
 
 /// Makes the body of a large response hold its share of the budget. The share also stays in the
 /// extensions until the headers are sent, so a layer that re-encodes the body can call this again.
-pub(crate) fn within_budget(response: Response<Body>) -> Response<Body> {
-    match response.extensions().get::<Share>().cloned() {
-        Some(share) => response.map(|body| Body::new(HeldBody::new(body, share))),
-        None => response,
-    }
+pub(crate) fn within_budget(mut response: Response<Body>) -> Response<Body> {
+    let Some(share) = response.extensions().get::<Share>().cloned() else {
+        return response;
+    };
+    let extensions = response.extensions_mut();
+    let last_read = extensions.get_or_insert_default::<LastRead>().clone();
+    response.map(|body| Body::new(HeldBody::new(body, share, last_read)))
 }
 
 impl Drop for Handling {

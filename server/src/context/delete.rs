@@ -76,6 +76,7 @@ impl Context {
             let selected = self.large_ranges.run(|| select(&before.view, &deleted, 0));
             let (_, selection) = selected.await.map_err(super::status::from_read)?;
             let outline = Outline::of_delete(&response, selection);
+            share.shrink_to(outline.buffer_bytes());
             self.read_in_pieces(outline, share, &caller.account, lost("they were cut off"))
         };
         let pieces = pieces.await.map_err(|status| lost(status.message()))?;

@@ -9,6 +9,7 @@ mod data_limit;
 mod delete;
 pub(crate) mod fair_share;
 pub(crate) mod header;
+pub(crate) mod held_body;
 mod limits;
 mod memory;
 pub(crate) mod mismatches;

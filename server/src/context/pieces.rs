@@ -7,26 +7,32 @@
 //! them, or if the client stalls, they end early, with an error.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use ballast_api::etcdserverpb as pb;
 use ballast_storage::{MvccError, ReadError};
 use bytes::Bytes;
+use futures::future::join;
 use pb::response_op::Response;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, message};
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tonic::Status;
 
-use super::budget::{Share, holding};
+use super::budget::Share;
+use super::held_body::holding;
 use super::{Context, status};
 use crate::apply::selection::Selection;
 use crate::net::account::{Account, Charge};
+use crate::net::last_read::LastRead;
 use crate::threads::spawn_movable;
 
 /// A piece ends after the key that brings it to this size. mimalloc shares larger blocks among all
 /// threads, whereas for smaller ones each thread would keep pages of 4 MiB.
 const PIECE_BYTES: usize = 520 << 10;
-/// What the budget counts for a response: a piece with a large value, and the stream's send buffer.
+/// One piece is read while another is written.
+const UNWRITTEN_PIECES_MAX: u32 = 2;
+/// What the budget counts for a response until the sizes of its values are known.
 pub(super) const HELD_BYTES: u64 = 2 << 20;
 
 /// Field numbers: of `RangeResponse`, `DeleteRangeResponse` and `TxnResponse`, and two of
@@ -43,6 +49,8 @@ pub(super) struct Outline {
     segments: VecDeque<Segment>,
     bytes: u64,
     keys: usize,
+    /// The size of the largest key with its value.
+    largest_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -76,6 +84,7 @@ impl Outline {
         Self {
             bytes: selection.bytes,
             keys: selection.count,
+            largest_bytes: selection.largest_bytes,
             segments: [Segment::Keys(field, Box::new(selection))].into(),
         }
     }
@@ -127,6 +136,12 @@ impl Outline {
         self.segments.append(&mut other.segments);
         self.bytes += other.bytes;
         self.keys += other.keys;
+        self.largest_bytes = self.largest_bytes.max(other.largest_bytes);
+    }
+
+    /// The most that the unwritten pieces hold.
+    pub(super) fn buffer_bytes(&self) -> u64 {
+        u64::from(UNWRITTEN_PIECES_MAX) * (PIECE_BYTES + self.largest_bytes) as u64
     }
 
     fn oldest_revision(&self) -> Option<i64> {
@@ -164,6 +179,7 @@ impl Outline {
 pub struct Pieces {
     pub(crate) bytes: u32,
     pub(super) keys: usize,
+    pub(crate) last_read: LastRead,
     left: u64,
     read: mpsc::Receiver<(Bytes, Charge)>,
     /// The error if they end early.
@@ -201,27 +217,34 @@ impl Context {
         // There is none if a compaction has just passed. A missing record then ends the pieces.
         let cursor = (outline.oldest_revision()).and_then(|at| self.store.cursor(at + 1).ok());
         let (large_ranges, account) = (self.large_ranges.clone(), account.clone());
-        let (pieces, read) = mpsc::channel(1);
+        let (pieces, read) = mpsc::channel(UNWRITTEN_PIECES_MAX as usize);
+        let last_read = LastRead::default();
+        let progress = last_read.clone();
         spawn_movable(async move {
-            let (unwritten, mut written) = mpsc::channel::<()>(1);
+            // Each piece holds a permit until the connection has written it, or has dropped it.
+            let unwritten = Arc::new(Semaphore::new(UNWRITTEN_PIECES_MAX as usize));
             while !outline.segments.is_empty() {
-                let Some(Ok(slot)) = share.wait_for_client(pieces.reserve()).await else {
+                let room = join(pieces.reserve(), Arc::clone(&unwritten).acquire_owned());
+                let Some((Ok(slot), permit)) = share.wait_for_client(&progress, room).await else {
                     return;
                 };
                 match large_ranges.run(|| outline.read_piece()).await {
                     Ok(piece) => {
                         let charge = account.charge_response(piece.len());
-                        slot.send((holding(piece, unwritten.clone()), charge));
+                        slot.send((holding(piece, permit), charge));
                     }
                     Err(error) => return report(error),
                 }
             }
-            drop((cursor, unwritten));
-            share.wait_for_client(written.recv()).await;
+
+            drop(cursor);
+            let all_written = unwritten.acquire_many(UNWRITTEN_PIECES_MAX);
+            share.wait_for_client(&progress, all_written).await;
         });
         Ok(Pieces {
             bytes,
             keys,
+            last_read,
             left,
             read,
             cut_off,

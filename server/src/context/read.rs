@@ -109,18 +109,30 @@ impl Context {
         // A single value needs no budget: it is no larger than the request that wrote it.
         let many = !request.range_end.is_empty() && !request.count_only;
         let bytes_max = if many { SMALL_RESPONSE_BYTES } else { 0 };
-        let answer = self.in_turn(request, || read(bytes_max)).await;
-        if !matches!(answer, Err(ReadError::TooLarge { .. })) {
-            let mut response = answer.map_err(status::from_read)?;
+        let mut share = None;
+        loop {
+            let mut response = match self.in_turn(request, || read(bytes_max)).await {
+                Err(ReadError::TooLarge { .. }) => break,
+                answer => answer.map_err(status::from_read)?,
+            };
+
             let sizes = response.kvs.iter().map(|kv| kv.key.len() + kv.value.len());
-            let bytes = if many { sizes.sum::<usize>() as u64 } else { 0 };
-            let share = (bytes > TINY_RESPONSE_BYTES).then(|| self.budget.try_take(bytes, account));
-            // Without room it is dropped, and read again after a wait.
-            if !matches!(share, Some(None)) {
-                self.finish_range(request, &mut response);
-                return Ok(Answer::Whole(response, share.flatten()));
+            let bytes = sizes.sum::<usize>() as u64;
+            if many && bytes > TINY_RESPONSE_BYTES && share.is_none() {
+                share = self.budget.try_take_small(bytes, account);
+                if share.is_none() {
+                    // The list must hold no memory while it waits, so it is read again afterwards.
+                    drop(response);
+                    share = Some(Box::pin(self.budget.take_small(bytes, account)).await?);
+                    continue;
+                }
             }
+
+            self.finish_range(request, &mut response);
+            return Ok(Answer::Whole(response, share));
         }
+
+        drop(share);
         // Boxed, so that small ranges do not carry this future.
         Box::pin(self.range_in_pieces(request, account)).await
     }
@@ -191,6 +203,7 @@ impl Context {
             .large_ranges
             .run(|| outline(&self.store.view()))
             .await?;
+        share.shrink_to(outline.buffer_bytes() + held);
         let pieces = self.read_in_pieces(outline, share, account, status::cut_off())?;
         Ok(Answer::InPieces(pieces))
     }

@@ -92,7 +92,9 @@ impl Gateway {
         let Ok(answer) = self.grpc.answer(call, caller).await;
         let (head, body) = answer.into_parts();
         if let Some(InPieces { bytes }) = head.extensions.get() {
-            return Ok(in_pieces(body, Encoder::awaiting(method.output(), *bytes)));
+            let mut response = in_pieces(body, Encoder::awaiting(method.output(), *bytes));
+            *response.extensions_mut() = head.extensions;
+            return Ok(response);
         }
         let mut responses = JsonResponses {
             reader: Reader::new(body, usize::MAX),
@@ -143,7 +145,12 @@ async fn requests(mut objects: Objects, method: &'static MethodDescriptor) -> Re
     };
     if !method.is_client_streaming() {
         let object = objects.only().await?;
-        return Ok(Body::new(Full::new(encode(object).await?)));
+        let (message, intake) = (encode(object).await?, objects.into_intake());
+        // The handler keeps the body until it has answered, and so the turn.
+        return Ok(Body::new(Full::new(message).map_frame(move |frame| {
+            let _kept = &intake;
+            frame
+        })));
     }
     let frames = stream::try_unfold(objects, move |mut objects| async move {
         match objects.next().await? {

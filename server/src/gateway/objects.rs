@@ -6,11 +6,13 @@
 use std::future::poll_fn;
 
 use bytes::{Buf, Bytes};
+use http_body::Body as _;
 use http_body_util::BodyExt;
 use tonic::Status;
 use tonic::body::Body;
 
 use crate::net::account::{Account, Charge};
+use crate::net::intake::Intake;
 use crate::net::receive::ReceiveTimer;
 
 /// Editors on Windows put it at the start of a file.
@@ -23,6 +25,7 @@ pub(super) struct Objects {
     bytes_max: usize,
     charge: Charge,
     timer: ReceiveTimer,
+    intake: Intake,
     /// A stream is between two objects, where the timer does not run.
     may_idle: bool,
 }
@@ -35,6 +38,7 @@ impl Objects {
             bytes_max,
             charge: account.charge(0),
             timer: account.receive_timer(),
+            intake: Intake::Free,
             may_idle: true,
         }
     }
@@ -69,7 +73,10 @@ impl Objects {
     /// Returns the object of a unary call; an empty body counts as `{}`. The timeout covers the
     /// whole body, which is read so that an HTTP/1 connection can take the next request.
     pub(super) async fn only(&mut self) -> Result<Bytes, Status> {
+        let announced_bytes = self.body.size_hint().lower() as usize;
+        self.intake = Intake::new(announced_bytes.min(self.bytes_max), self.charge.account());
         self.may_idle = false;
+
         let object = self.read_object().await?;
         let mut discarded = 0;
         while self.fill().await? {
@@ -77,6 +84,11 @@ impl Objects {
             self.check_size(discarded)?;
         }
         Ok(object.unwrap_or(Bytes::from_static(b"{}")))
+    }
+
+    /// The turn of a large request, which its call must keep.
+    pub(super) fn into_intake(self) -> Intake {
+        self.intake
     }
 
     fn check_size(&self, bytes: usize) -> Result<(), Status> {
@@ -114,7 +126,13 @@ impl Objects {
     /// Waits until there are unread bytes. Returns false at the end of the body.
     async fn fill(&mut self) -> Result<bool, Status> {
         while self.unread.is_empty() {
-            let expired = poll_fn(|cx| self.timer.poll_expired(cx));
+            let account = self.charge.account();
+            poll_fn(|cx| self.intake.poll_ready(cx, account, &mut self.timer)).await?;
+
+            let expired = poll_fn(|cx| {
+                self.intake.wait_for_client(cx);
+                self.timer.poll_expired(cx)
+            });
             let frame = tokio::select! {
                 biased;
                 frame = self.body.frame() => frame,

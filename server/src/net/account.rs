@@ -7,7 +7,7 @@
 //!
 //! Promises: a charge touches shared state only when its connection crosses a multiple of
 //! [`UNIT_BYTES`], so small requests do not contend.
-//! Not here: large reads, which wait for memory before they run (`context/budget.rs`).
+//! Not here: large reads and writes, which wait for memory (`context/budget.rs`, `intake.rs`).
 //!
 //! etcd has no such bound.
 
@@ -19,15 +19,21 @@ use std::time::Duration;
 
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 use tonic::Status;
 
+use super::lane::{Halves, Kind, Lane, Permit};
 use super::receive::ReceiveTimer;
 
 /// Connections count in whole units. The remainder is part of a connection's fixed cost.
 const UNIT_BYTES: usize = 32 * 1024;
-/// The large responses of one connection hold at most this many turns together.
-pub(crate) const TURNS: u32 = 1024;
+/// A stream's window is this fraction of the limit, so that hundreds of large requests can wait on
+/// one connection. It stays between HTTP/2's default and what a request of the default maximum size
+/// needs.
+const WINDOWS_PER_LIMIT: usize = 1024;
+const WINDOW_BYTES_MIN: usize = 65_535;
+const WINDOW_BYTES_MAX: usize = 2 << 20;
+/// The fraction of the limit that the large requests which have a turn may hold.
+const LARGE_REQUESTS_DIVISOR: usize = 8;
 
 /// The accounts of all client connections.
 #[derive(Debug)]
@@ -37,6 +43,7 @@ pub(crate) struct MemoryAccounts {
     units: AtomicUsize,
     next_id: AtomicUsize,
     open: Mutex<HashMap<usize, Weak<State>>>,
+    large_requests: Arc<Lane>,
 }
 
 /// One connection's account. The default has no limits. Cheap to clone.
@@ -53,7 +60,8 @@ struct State {
     /// Not a `CancellationToken`, which takes a lock to be read: every response reads this.
     evicted: AtomicBool,
     connection: AtomicWaker,
-    turns: Arc<Semaphore>,
+    halves: Halves,
+    stream_window_bytes: usize,
 }
 
 /// Bytes that count against an account until this is dropped.
@@ -65,13 +73,16 @@ pub struct Charge {
 
 impl MemoryAccounts {
     pub(crate) fn new(bytes_max: usize, receive_timeout: Duration) -> Arc<Self> {
-        Arc::new(Self {
-            bytes_max: bytes_max.into(),
+        let accounts = Self {
+            bytes_max: AtomicUsize::new(0),
             receive_timeout,
             units: AtomicUsize::new(0),
             next_id: AtomicUsize::new(0),
             open: Mutex::default(),
-        })
+            large_requests: Lane::new(Kind::LargeRequests, 0),
+        };
+        accounts.limit(bytes_max);
+        Arc::new(accounts)
     }
 
     pub(crate) fn open(self: &Arc<Self>) -> Account {
@@ -82,7 +93,9 @@ impl MemoryAccounts {
             unparsed: AtomicUsize::new(0),
             evicted: AtomicBool::new(false),
             connection: AtomicWaker::new(),
-            turns: Arc::new(Semaphore::new(TURNS as usize)),
+            halves: Halves::default(),
+            stream_window_bytes: (self.bytes_max() / WINDOWS_PER_LIMIT)
+                .clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX),
         });
         self.open.lock().insert(state.id, Arc::downgrade(&state));
         Account(Some(state))
@@ -91,6 +104,8 @@ impl MemoryAccounts {
     /// Takes effect with the next charge.
     pub(crate) fn limit(&self, bytes_max: usize) {
         self.bytes_max.store(bytes_max, Relaxed);
+        let large_requests_bytes = bytes_max / LARGE_REQUESTS_DIVISOR;
+        self.large_requests.resize(large_requests_bytes as u64);
     }
 
     fn bytes_max(&self) -> usize {
@@ -192,9 +207,32 @@ impl Account {
         )
     }
 
-    /// The connection's [`TURNS`]. None without a connection.
-    pub fn turns(&self) -> Option<Arc<Semaphore>> {
-        Some(Arc::clone(&self.0.as_ref()?.turns))
+    /// None without a connection.
+    pub(crate) fn halves(&self) -> Option<&Halves> {
+        Some(&self.0.as_ref()?.halves)
+    }
+
+    /// What the client may send on an HTTP/2 stream before the member reads it.
+    pub(crate) fn stream_window_bytes(&self) -> usize {
+        let state = self.0.as_ref();
+        state.map_or(WINDOW_BYTES_MAX, |state| state.stream_window_bytes)
+    }
+
+    /// Whether large requests must take turns: this connection holds what its turns would give it,
+    /// or all connections twice that of all turns.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.0.as_ref().is_some_and(|state| {
+            let turns_bytes = state.all.bytes_max() / LARGE_REQUESTS_DIVISOR;
+            state.bytes.load(Relaxed) > turns_bytes / 2 || state.all.rough_bytes() > turns_bytes * 2
+        })
+    }
+
+    /// Waits for the turn of a large request. Meanwhile its client fills the stream's window.
+    pub(super) async fn wait_to_receive(self, request_bytes: usize) -> Result<Permit, Status> {
+        let state = self.0.as_ref().expect("only a connection is crowded");
+        let _unread = self.charge(state.stream_window_bytes);
+        let lane = &state.all.large_requests;
+        lane.take(request_bytes as u64, self.halves()).await
     }
 
     /// Fails if the connection holds too much to start another call or watcher.

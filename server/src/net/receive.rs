@@ -2,7 +2,8 @@
 //!
 //! Promises: the timeout covers a whole request or stream message, so trickling bytes does not
 //! extend it. A stream may be idle between messages for ever. A request that has already arrived
-//! starts no timer. A connection with too many large requests loses some, and stays open.
+//! starts no timer. Large requests wait (`intake.rs`); a connection with too many even for that
+//! loses some, and stays open.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -15,7 +16,8 @@ use tokio::time::Sleep;
 use tonic::Status;
 
 use super::account::{Account, Charge};
-use super::grpc_frames::FrameFollower;
+use super::grpc_frames::{FRAME_HEADER_BYTES, FrameFollower};
+use super::intake::Intake;
 
 /// A request up to this size never waits for memory, and is not refused once it has begun.
 pub(crate) const SMALL_REQUEST_BYTES: usize = 16 << 10;
@@ -57,42 +59,66 @@ impl ReceiveTimer {
 #[derive(Debug)]
 pub(crate) struct ReceivedBody {
     body: Incoming,
-    /// Set for a stream of gRPC messages, which are timed and charged one by one.
-    messages: Option<FrameFollower>,
+    framing: Framing,
+    messages: FrameFollower,
     charge: Charge,
     timer: ReceiveTimer,
+    intake: Intake,
+}
+
+/// What a request body holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Framing {
+    /// Anything but gRPC.
+    Plain,
+    OneMessage,
+    /// The messages are timed and charged one by one.
+    Stream,
 }
 
 impl ReceivedBody {
-    pub(crate) fn new(body: Incoming, account: &Account, is_stream: bool) -> Self {
+    pub(crate) fn new(body: Incoming, account: &Account, framing: Framing) -> Self {
         Self {
             body,
-            messages: is_stream.then(FrameFollower::default),
+            framing,
+            messages: FrameFollower::default(),
             charge: account.charge(0),
             timer: account.receive_timer(),
+            intake: Intake::Free,
         }
     }
 
     fn is_idle(&self) -> bool {
-        self.messages
-            .as_ref()
-            .is_some_and(FrameFollower::is_between_messages)
+        self.framing == Framing::Stream && self.messages.is_between_messages()
     }
 
     fn received(&mut self, data: &[u8]) -> Result<(), Status> {
         self.charge.account().clear_unparsed();
-        let mut began_message = false;
-        if let Some(messages) = &mut self.messages {
-            messages.follow(data, |_| began_message = true);
+        let mut began_bytes = None;
+        if self.framing != Framing::Plain {
+            self.messages
+                .follow(data, |bytes| began_bytes = Some(bytes));
         }
-        if began_message || self.is_idle() {
-            self.timer.reset();
-            self.charge.set(0);
+
+        if self.framing == Framing::Stream {
+            if began_bytes.is_some() || self.is_idle() {
+                self.timer.reset();
+                self.charge.set(0);
+            }
+            if !self.is_idle() {
+                self.charge.add(data.len());
+            }
+            return Ok(());
         }
-        if !self.is_idle() {
-            self.charge.add(data.len());
+
+        // Only the first message counts, because a wait restarts the timer.
+        if let Some(bytes) = began_bytes
+            && self.charge.bytes() < FRAME_HEADER_BYTES
+        {
+            self.intake = Intake::new(bytes, self.charge.account());
         }
-        if self.messages.is_none() && self.charge.bytes() > SMALL_REQUEST_BYTES {
+        self.charge.add(data.len());
+        if self.charge.bytes() > SMALL_REQUEST_BYTES {
             return self.charge.admit_beside();
         }
         Ok(())
@@ -107,13 +133,22 @@ impl Body for ReceivedBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        let this = &mut *self;
+        ready!(
+            this.intake
+                .poll_ready(cx, this.charge.account(), &mut this.timer)
+        )?;
+
+        let polled = Pin::new(&mut this.body).poll_frame(cx);
         match &polled {
             Poll::Ready(Some(Ok(frame))) => {
-                self.received(frame.data_ref().map_or(&[], |data| data))?;
+                this.received(frame.data_ref().map_or(&[], |data| data))?;
             }
-            Poll::Pending if !self.is_idle() => {
-                return self.timer.poll_expired(cx).map(|status| Some(Err(status)));
+            // The handler has the request now. It may keep this body, and with it the turn.
+            Poll::Ready(None) => this.charge.set(0),
+            Poll::Pending if !this.is_idle() => {
+                this.intake.wait_for_client(cx);
+                return this.timer.poll_expired(cx).map(|status| Some(Err(status)));
             }
             _ => {}
         }

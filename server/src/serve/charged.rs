@@ -1,16 +1,18 @@
 //! Charges each open call, and each response chunk until it is written, to its connection.
+//! Also tells a large response when its bytes are written.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
-use http::Request;
+use http::{Request, Response};
 use http_body::{Frame, SizeHint};
 use tonic::Status;
 use tonic::body::Body;
 
 use crate::net::account::{Account, Charge};
 use crate::net::coalesce::OpenCalls;
+use crate::net::last_read::LastRead;
 
 /// An estimate of a call's task, handler and HTTP/2 stream.
 const CALL_BYTES: usize = 8 * 1024;
@@ -29,16 +31,29 @@ pub(super) fn call<B>(request: &Request<B>, account: &Account) -> Charge {
 
 /// A response body that keeps its call charged, and counted as open.
 pub(super) struct ChargedBody {
-    pub(super) body: Body,
-    pub(super) call: Charge,
-    #[expect(dead_code, reason = "it counts for as long as it exists")]
-    pub(super) open: OpenCalls,
+    body: Body,
+    call: Charge,
+    _open: OpenCalls,
+    last_read: Option<LastRead>,
+}
+
+impl ChargedBody {
+    pub(super) fn wrap(response: Response<Body>, call: Charge, open: OpenCalls) -> Response<Self> {
+        let last_read = response.extensions().get().cloned();
+        response.map(|body| Self {
+            body,
+            call,
+            _open: open,
+            last_read,
+        })
+    }
 }
 
 /// hyper drops a chunk once it has written it.
 pub(super) struct Chunk {
     bytes: Bytes,
     _charge: Charge,
+    last_read: Option<LastRead>,
 }
 
 impl http_body::Body for ChargedBody {
@@ -60,6 +75,7 @@ impl http_body::Body for ChargedBody {
             frame.map_data(|bytes| Chunk {
                 _charge: account.charge_response(ITEM_BYTES + bytes.len()),
                 bytes,
+                last_read: self.last_read.clone(),
             })
         })
     }
@@ -84,5 +100,8 @@ impl Buf for Chunk {
 
     fn advance(&mut self, count: usize) {
         self.bytes.advance(count);
+        if let Some(last_read) = &self.last_read {
+            last_read.note();
+        }
     }
 }

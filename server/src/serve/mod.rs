@@ -18,12 +18,14 @@ use hyper::rt::Executor;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use socket2::SockRef;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
+use crate::net::account::Account;
 use crate::net::coalesce::{self, CoalescingWriter, OpenCalls};
 use crate::net::connection_limit::ConnectionLimit;
 use crate::net::ping_limit::PingLimiter;
@@ -40,11 +42,15 @@ pub(crate) use route::{Routes, Served};
 const METADATA_BYTES_MAX: u32 = 16 * 1024 * 1024;
 /// The head of one HTTP/1 request: the limit of Go's HTTP server.
 const HTTP1_HEAD_BYTES_MAX: usize = 1024 * 1024 + 4096;
-/// Enough for a request of the default maximum size. The connection's window holds several.
-const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
+/// The streams' windows that fit a connection's. On a client's connection they are more than the
+/// large requests that may wait, whose unread bytes would otherwise hold up all other streams.
+const CLIENT_STREAM_WINDOWS: u32 = 512;
+const PEER_STREAM_WINDOWS: u32 = 4;
 /// Fits a snapshot chunk, because each frame costs a system call on both sides.
 const PEER_FRAME_BYTES: u32 = 512 * 1024;
-const CONNECTION_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
+/// `TCP_NOTSENT_LOWAT`. With the kernel's default, a socket takes more only after megabytes were
+/// read, so a client that reads slowly would seem to have stalled.
+const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 /// The limit of one stream's send buffer.
 const SEND_BUFFER_BYTES: usize = 1024 * 1024;
 /// How many stream resets count as an attack. High, because ordinary clients reset a stream
@@ -139,6 +145,8 @@ impl Listener {
             Listener::Tcp(listener) => {
                 let (stream, _) = listener.accept().await?;
                 stream.set_nodelay(true)?;
+                // A kernel without the option only shows a reader's progress later.
+                let _ = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
                 Ok(Socket::Tcp(stream))
             }
             Listener::Unix(listener) => Ok(Socket::Unix(listener.accept().await?.0)),
@@ -162,10 +170,20 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Spawner {
     }
 }
 
-fn http_builder(settings: ConnectionSettings, is_peer: bool) -> auto::Builder<Spawner> {
+fn http_builder(
+    settings: ConnectionSettings,
+    is_peer: bool,
+    account: &Account,
+) -> auto::Builder<Spawner> {
     // h2 remembers twice as many of the streams that it has reset as may be open, or 8,192 if that
     // number is not set. So the default, which means no limit, must not be passed on.
     let streams_max = Some(settings.concurrent_streams_max).filter(|max| *max != u32::MAX);
+    let window = account.stream_window_bytes() as u32;
+    let windows = if is_peer {
+        PEER_STREAM_WINDOWS
+    } else {
+        CLIENT_STREAM_WINDOWS
+    };
 
     let mut builder = auto::Builder::new(Spawner { is_peer });
     builder
@@ -177,8 +195,8 @@ fn http_builder(settings: ConnectionSettings, is_peer: bool) -> auto::Builder<Sp
         .timer(TokioTimer::new())
         // gRPC has no use for a date.
         .auto_date_header(false)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_stream_window_size(window)
+        .initial_connection_window_size(window * windows)
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .max_concurrent_streams(streams_max)
         .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
@@ -208,7 +226,6 @@ async fn connection(
         return;
     };
     let is_peer = matches!(served, Served::Peer(_));
-    let builder = http_builder(settings, is_peer);
     let client = Client {
         caller: served.caller(remote, stream.common_name()),
         secure: stream.is_secure(),
@@ -216,6 +233,7 @@ async fn connection(
         upgrade: Arc::default(),
     };
     let account = client.caller.account.clone();
+    let builder = http_builder(settings, is_peer, &account);
     let upgrade = Arc::clone(&client.upgrade);
     let ping_min_time = settings
         .keepalive_min_time
@@ -228,7 +246,7 @@ async fn connection(
         let call = charged::call(&request, &account);
         let answer = served.answer(request, &client);
         let open = calls.clone();
-        answer.map_ok(|response| response.map(|body| ChargedBody { body, call, open }))
+        answer.map_ok(|response| ChargedBody::wrap(response, call, open))
     });
     let mut stream = CoalescingWriter::new(stream);
     let ping_limited = PingLimiter::new(stream.clone(), ping_min_time);

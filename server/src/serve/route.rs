@@ -25,7 +25,7 @@ use crate::http::{Endpoints, Http, answer_while_starting, pprof};
 use crate::metrics::grpc::{self, Kind};
 use crate::net::account::MemoryAccounts;
 use crate::net::grpc_frames::is_grpc;
-use crate::net::receive::ReceivedBody;
+use crate::net::receive::{Framing, ReceivedBody};
 use crate::net::url::Url;
 use crate::rpc::mux::{Mux, RequestBody};
 use crate::rpc::peer::PeerMux;
@@ -110,8 +110,9 @@ impl Routes {
                     routes.http.guard(request, client.secure, answer).await
                 }
                 Endpoints::Metrics => {
+                    let account = &client.caller.account;
                     let request =
-                        request.map(|body| ReceivedBody::new(body, &client.caller.account, false));
+                        request.map(|body| ReceivedBody::new(body, account, Framing::Plain));
                     routes.http.answer_operator(request, &client.caller).await
                 }
                 Endpoints::Peer => routes.http.serve(request, endpoints).await,
@@ -191,12 +192,9 @@ impl Served {
         }
         Either::Right(match self {
             Served::Grpc(routes) if is_grpc(&request) => {
-                let (account, is_stream) = (
-                    &client.caller.account,
-                    streams_requests(request.uri().path()),
-                );
+                let (account, framing) = (&client.caller.account, framing(request.uri().path()));
                 let request = request
-                    .map(|body| RequestBody::Left(ReceivedBody::new(body, account, is_stream)));
+                    .map(|body| RequestBody::Left(ReceivedBody::new(body, account, framing)));
                 return Either::Left(routes.grpc.answer(request, &client.caller));
             }
             Served::Grpc(routes) if routes.split => {
@@ -233,8 +231,12 @@ impl Served {
 }
 
 /// Whether a gRPC method may take more than one request.
-fn streams_requests(path: &str) -> bool {
+fn framing(path: &str) -> Framing {
     let names = path.trim_start_matches('/').split_once('/');
     let method = names.and_then(|(service, name)| grpc::method(service, name));
-    method.is_none_or(|method| method.kind == Kind::BidiStream)
+    if method.is_none_or(|method| method.kind == Kind::BidiStream) {
+        Framing::Stream
+    } else {
+        Framing::OneMessage
+    }
 }

@@ -7,17 +7,15 @@ mod range_stream;
 
 use std::sync::Arc;
 
-use ballast_api::codec::Codec;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
-use http::Request;
-use tokio::sync::{mpsc, oneshot};
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::server::Grpc;
-use tonic::{Response, Status};
+use http::{Request, Response};
+use tokio::sync::oneshot;
+use tonic::Status;
+use tonic::body::Body;
 
 use super::quota;
-use super::wire::direct::{unary, unary_read};
+use super::wire::direct::{streaming, unary, unary_read};
 use super::wire::{Requests, ResponseFuture, unknown_method};
 use crate::apply::demand::Part;
 use crate::apply::{self, quota as cost};
@@ -28,9 +26,6 @@ use crate::context::prefix_quota::Growth;
 use crate::context::read::{Answer, Answered};
 use crate::context::{Context, call, status};
 use crate::spans;
-use range_stream::{send_parts, take_share};
-
-type Parts = ReceiverStream<Result<pb::RangeStreamResponse, Status>>;
 
 /// The KV service.
 #[derive(Clone, Debug)]
@@ -63,18 +58,11 @@ impl KvService {
             "/etcdserverpb.KV/Compact" => unary(call.into_body(), |it| async move {
                 self.compact(&caller, it).await
             }),
-            "/etcdserverpb.KV/RangeStream" => self.serve_range_stream(call, caller),
+            "/etcdserverpb.KV/RangeStream" => streaming(call.into_body(), |request| {
+                self.range_stream(caller, request)
+            }),
             _ => unknown_method(call),
         }
-    }
-
-    fn serve_range_stream(self, call: Request<impl Requests>, caller: Caller) -> ResponseFuture {
-        let handler = tower::service_fn(move |request: tonic::Request<pb::RangeRequest>| {
-            self.clone()
-                .range_stream(caller.clone(), request.into_inner())
-        });
-        let mut grpc = Grpc::new(Codec::default()).max_decoding_message_size(usize::MAX);
-        Box::pin(async move { Ok(grpc.server_streaming(handler, call).await) })
     }
 
     /// Admits a write, with etcd's order of errors: quota, validity, permissions. The quota is not
@@ -121,7 +109,7 @@ impl KvService {
         self,
         caller: Caller,
         request: pb::RangeRequest,
-    ) -> Result<Response<Parts>, Status> {
+    ) -> Result<Response<Body>, Status> {
         check::range_stream(&request)?;
         let span = call::child(|| spans::range_stream(&request));
         if !request.serializable {
@@ -133,18 +121,13 @@ impl KvService {
         }
         let need = Need::Range(Access::Read, &request.key, &request.range_end);
         let user = self.context.authorize(&caller, need).await?;
-        let share = take_share(&self.context, &caller, &request).await?;
-        // Buffer one part, so that the next is read while this one is sent.
-        let (parts, stream) = mpsc::channel(1);
-        tokio::spawn(async move {
-            let _span = span;
-            send_parts(&self.context, &caller, user.name(), request, &parts).await;
-        });
-        let mut response = Response::new(ReceiverStream::new(stream));
-        if let Some(share) = share {
-            response.extensions_mut().insert(share);
-        }
-        Ok(response)
+        Ok(range_stream::respond(
+            self.context,
+            caller,
+            user,
+            request,
+            span,
+        ))
     }
 
     async fn put(

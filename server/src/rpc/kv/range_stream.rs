@@ -1,77 +1,155 @@
 //! Splits the response to a RangeStream call into parts that are all read at one revision.
+//!
+//! Promises: each part waits for its own share of the budget, and gives it back when it is written.
+//! The next part is read when the connection has taken the last chunk of this one.
 
+use std::sync::Arc;
+
+use ballast_api::codec::encode_framed;
 use ballast_api::etcdserverpb as pb;
 use ballast_storage::ReadError;
 use bytes::Bytes;
+use futures::{StreamExt, stream};
+use http::Response;
+use http_body_util::{BodyStream, Full, StreamBody};
 use prost::Message;
-use tokio::sync::mpsc;
 use tonic::Status;
+use tonic::body::Body;
 
-use crate::apply::{self, demand};
-use crate::auth::{Access, Need};
+use crate::apply;
+use crate::auth::{Access, Epoch, Need, Principal};
 use crate::caller::Caller;
-use crate::context::budget::{Share, TINY_RESPONSE_BYTES};
+use crate::context::budget::{SMALL_RESPONSE_BYTES, Share, TINY_RESPONSE_BYTES};
 use crate::context::fair_share::Work;
+use crate::context::held_body::HeldBody;
 use crate::context::{Context, status};
+use crate::net::last_read::LastRead;
+use crate::rpc::wire::direct::{response, success};
+use crate::rpc::wire::gzip::Uncompressed;
+use crate::rpc::wire::messages::status_frame;
+use crate::spans::Child;
 
 /// Keys in the first part. Later parts adapt to the size of the previous one.
 const STREAM_FIRST_KEYS: i64 = 10;
 /// A part is read with fewer keys if it would exceed this multiple of `--max-request-bytes`.
 const PART_FACTOR_MAX: u64 = 4;
 
-type Part = Result<pb::RangeStreamResponse, Status>;
+/// One call, between two parts.
+struct Sender {
+    context: Arc<Context>,
+    caller: Caller,
+    user: Principal,
+    /// The whole range, as the client asked for it.
+    asked: pb::RangeRequest,
+    /// The epoch at which the caller's permission was last checked.
+    checked: Option<Epoch>,
+    /// The whole range is no more than a small list.
+    is_small: bool,
+    last_read: LastRead,
+    parts: Parts,
+    _span: Option<Child>,
+}
 
-/// Waits until the budget has room for the stream's largest part. None if all parts are small.
-pub(super) async fn take_share(
-    context: &Context,
-    caller: &Caller,
-    request: &pb::RangeRequest,
-) -> Result<Option<Share>, Status> {
-    let reached = demand::Part::Range(request).reached_bytes(&context.store.view());
-    if request.count_only || reached <= TINY_RESPONSE_BYTES {
-        return Ok(None);
+pub(super) fn respond(
+    context: Arc<Context>,
+    caller: Caller,
+    user: Principal,
+    request: pb::RangeRequest,
+    span: Option<Child>,
+) -> Response<Body> {
+    let usage = context.store.view().usage(&request.key, &request.range_end);
+    let (is_small, last_read) = (
+        usage.live_bytes <= SMALL_RESPONSE_BYTES,
+        LastRead::default(),
+    );
+    let sender = Sender {
+        context,
+        caller,
+        user,
+        asked: request.clone(),
+        checked: None,
+        is_small,
+        last_read: last_read.clone(),
+        parts: Parts::new(request),
+        _span: span,
+    };
+
+    // Each part is a body of its own, and so is the status that follows the last.
+    let bodies = stream::unfold(Some(sender), |sender| async {
+        let mut sender = sender?;
+        let trailers = match sender.next_part().await {
+            Ok(Some(part)) => return Some((part, Some(sender))),
+            Ok(None) => Ok(success()),
+            Err(status) => status_frame(&status),
+        };
+        Some((Body::new(StreamBody::new(stream::iter([trailers]))), None))
+    });
+
+    let mut response = response(Body::new(StreamBody::new(bodies.flat_map(BodyStream::new))));
+    response.extensions_mut().insert(last_read);
+    if !is_small {
+        response.extensions_mut().insert(Uncompressed);
     }
-    let bytes = reached.min(part_bytes_max(context));
-    let share = context.budget.take(bytes, &caller.account).await?;
-    context.divide_memory();
-    Ok(Some(share))
+    response
+}
+
+impl Sender {
+    /// Returns `None` after the last part.
+    async fn next_part(&mut self) -> Result<Option<Body>, Status> {
+        if self.parts.done {
+            return Ok(None);
+        }
+        let read = self.read_within_budget().await;
+
+        // Users and roles may have changed since the last part.
+        let epoch = self.context.auth.epoch();
+        if self.checked.replace(epoch) != Some(epoch) {
+            let need = Need::Range(Access::Read, &self.asked.key, &self.asked.range_end);
+            self.context.authorize(&self.caller, need).await?;
+        }
+
+        let (encoded, share) = read?;
+        let body = Body::new(Full::new(encoded));
+        Ok(Some(match share {
+            Some(share) => Body::new(HeldBody::new(body, share, self.last_read.clone())),
+            None => body,
+        }))
+    }
+
+    async fn read_within_budget(&mut self) -> Result<(Bytes, Option<Share>), Status> {
+        let (context, account) = (&*self.context, &self.caller.account);
+        let (mut share, mut bytes_max) = (None, TINY_RESPONSE_BYTES);
+        loop {
+            let request = self.parts.request.clone();
+            let work = Work::Range(&request);
+            let admission = context.wait_for_share(&self.caller, self.user.name(), work);
+            let admission = admission.await?;
+            let read = || self.parts.next(context, bytes_max);
+            let next = if self.is_small {
+                context.in_turn(&request, read).await
+            } else {
+                context.large_ranges.run(read).await
+            };
+
+            bytes_max = match next? {
+                Next::Encoded(part) => return Ok((part, share)),
+                Next::Needs { bytes } => bytes,
+            };
+
+            // A part that waits holds nothing that others need.
+            drop((admission, share.take()));
+            share = Some(if self.is_small && bytes_max <= SMALL_RESPONSE_BYTES {
+                context.budget.take_small(bytes_max, account).await?
+            } else {
+                context.budget.take(bytes_max, account).await?
+            });
+            context.divide_memory();
+        }
+    }
 }
 
 fn part_bytes_max(context: &Context) -> u64 {
     PART_FACTOR_MAX * context.limits.request_bytes_max as u64
-}
-
-/// Reads and sends the parts. A client that stops reading holds at most two parts and no thread.
-pub(super) async fn send_parts(
-    context: &Context,
-    caller: &Caller,
-    user: &str,
-    request: pb::RangeRequest,
-    parts: &mpsc::Sender<Part>,
-) {
-    let (key, range_end) = (request.key.clone(), request.range_end.clone());
-    let need = Need::Range(Access::Read, &key, &range_end);
-    let mut checked = None;
-    let mut reading = Parts::new(request);
-    while let Ok(slot) = parts.reserve().await {
-        let part = async {
-            let work = Work::Range(&reading.request);
-            let _admission = context.wait_for_share(caller, user, work).await?;
-            context.large_ranges.run(|| reading.next(context)).await
-        };
-        let Some(mut part) = part.await.transpose() else {
-            return;
-        };
-        let epoch = context.auth.epoch();
-        if checked.replace(epoch) != Some(epoch) {
-            part = context.authorize(caller, need).await.and(part);
-        }
-        let is_error = part.is_err();
-        slot.send(part);
-        if is_error || reading.done {
-            return;
-        }
-    }
 }
 
 fn count_part(
@@ -100,6 +178,15 @@ struct Parts {
     done: bool,
 }
 
+/// The outcome of an attempt to read a part.
+enum Next {
+    Encoded(Bytes),
+    /// The part is larger than the memory that it was given, and was not read.
+    Needs {
+        bytes: u64,
+    },
+}
+
 impl Parts {
     fn new(mut request: pb::RangeRequest) -> Self {
         let total = match request.limit {
@@ -119,17 +206,17 @@ impl Parts {
         }
     }
 
-    /// Returns `None` after the last part.
-    fn next(&mut self, context: &Context) -> Result<Option<pb::RangeStreamResponse>, Status> {
-        if self.done {
-            return Ok(None);
-        }
+    fn next(&mut self, context: &Context, bytes_max: u64) -> Result<Next, Status> {
         if self.request.count_only {
             self.done = true;
-            return count_part(context, &self.request).map(Some);
+            return encode_framed(&count_part(context, &self.request)?).map(Next::Encoded);
         }
+
         let request = &mut self.request;
-        let answer = read_part(context, request).map_err(status::from_read)?;
+        let answer = match read_part(context, request, bytes_max) {
+            Err(ReadError::TooLarge { bytes }) => return Ok(Next::Needs { bytes }),
+            answer => answer.map_err(status::from_read)?,
+        };
         let head = answer.header.map_or(0, |header| header.revision);
         let revision = *self.revision.get_or_insert(head);
         if request.revision == 0 {
@@ -168,26 +255,29 @@ impl Parts {
             }
             request.limit = request.limit.min(self.total - self.sent);
         }
-        Ok(Some(part(response)))
+        encode_framed(&part(response)).map(Next::Encoded)
     }
 }
 
-/// Lowers the request's limit until the part fits. The index has the sizes, so nothing is read for
-/// a part that is too large.
+/// Lowers the request's limit until the part has a size that is allowed, and fails with `TooLarge`
+/// if that is over `bytes_max`. The index has the sizes, so nothing is read for such a part.
 fn read_part(
     context: &Context,
     request: &mut pb::RangeRequest,
+    bytes_max: u64,
 ) -> Result<pb::RangeResponse, ReadError> {
     loop {
-        let bytes_max = match request.limit {
-            1 => 0,
+        let allowed = match request.limit {
+            1 => u64::MAX,
             _ => part_bytes_max(context),
         };
-        match apply::range::range_within(&*context.store.view(), request, bytes_max) {
-            Err(ReadError::TooLarge { .. }) if request.limit < 0 => {
-                request.limit = STREAM_FIRST_KEYS;
+        match apply::range::range_within(&*context.store.view(), request, allowed.min(bytes_max)) {
+            Err(ReadError::TooLarge { bytes }) if bytes > allowed => {
+                request.limit = match request.limit {
+                    ..0 => STREAM_FIRST_KEYS,
+                    limit => limit / 2,
+                };
             }
-            Err(ReadError::TooLarge { .. }) => request.limit /= 2,
             answer => return answer,
         }
     }

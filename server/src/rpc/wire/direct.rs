@@ -22,6 +22,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::GRPC_CONTENT_TYPE;
 
+use super::gzip::Uncompressed;
 use super::messages::{Part, Reader};
 use super::{Requests, ResponseFuture};
 use crate::context::pieces::Pieces;
@@ -54,7 +55,7 @@ where
             Ok(request) => request,
             Err(status) => return Ok(status.into_http()),
         };
-        drop(reader);
+        // `reader` is kept meanwhile, because a large request's turn ends with its body.
         let answered = handle(request).await.and_then(|answer| {
             let (answer, share) = match answer {
                 Answer::Whole(answer, share) => (answer, share),
@@ -78,7 +79,7 @@ pub(crate) struct InPieces {
 }
 
 fn in_pieces(pieces: Pieces) -> Response<Body> {
-    let bytes = pieces.bytes as usize;
+    let (bytes, last_read) = (pieces.bytes as usize, pieces.last_read.clone());
     let prefix = [&[0][..], &pieces.bytes.to_be_bytes()].concat();
     let rest = stream::try_unfold(Some(pieces), |pieces| async {
         let Some(mut pieces) = pieces else {
@@ -95,7 +96,24 @@ fn in_pieces(pieces: Pieces) -> Response<Body> {
     let frames = stream::iter([Ok(Frame::data(prefix.into()))]).chain(rest);
     let mut response = response(Body::new(StreamBody::new(frames)));
     response.extensions_mut().insert(InPieces { bytes });
+    response.extensions_mut().insert(Uncompressed);
+    response.extensions_mut().insert(last_read);
     response
+}
+
+/// Serves a call of one request and a stream of responses.
+pub(in crate::rpc) fn streaming<Asked: Message + Default, Handling>(
+    body: impl Requests,
+    handle: impl FnOnce(Asked) -> Handling + Send + 'static,
+) -> ResponseFuture
+where
+    Handling: Future<Output = Result<Response<Body>, Status>> + Send,
+{
+    let mut reader = Reader::new(body, usize::MAX);
+    Box::pin(async move {
+        let answered = async { handle(decode(only_message(&mut reader).await?)?).await };
+        Ok(answered.await.unwrap_or_else(Status::into_http))
+    })
 }
 
 /// Returns `None` at the end of the requests.
@@ -126,7 +144,7 @@ pub(super) fn decode<Asked: Message + Default>(message: Bytes) -> Result<Asked, 
     Asked::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
-pub(super) fn response(body: Body) -> Response<Body> {
+pub(in crate::rpc) fn response(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     response
         .headers_mut()
@@ -134,7 +152,7 @@ pub(super) fn response(body: Body) -> Response<Body> {
     response
 }
 
-pub(super) fn success() -> Frame<Bytes> {
+pub(in crate::rpc) fn success() -> Frame<Bytes> {
     let mut trailers = HeaderMap::with_capacity(1);
     trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
     Frame::trailers(trailers)

@@ -19,11 +19,15 @@ use http_body_util::StreamBody;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::direct::InPieces;
 use super::messages::{Part, Reader, framed, recode};
 use crate::context::call::within_budget;
 
 static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+
+/// In the extensions of a large response that is sent as it is read. Compressing it would hold
+/// memory that the budget does not know of. gRPC allows plain messages in any call.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::rpc) struct Uncompressed;
 
 /// Returns whether the call uses gzip. Removes the header, since services see only plain messages.
 pub(in crate::rpc) fn take_encoding(headers: &mut HeaderMap) -> Result<bool, Status> {
@@ -68,8 +72,7 @@ pub(in crate::rpc) fn compress(mut response: Response<Body>) -> Response<Body> {
     if response.body().is_end_stream() {
         return response;
     }
-    // Its compressed length would not be known in advance. gRPC allows plain messages here.
-    if response.extensions().get::<InPieces>().is_some() {
+    if response.extensions().get::<Uncompressed>().is_some() {
         return response;
     }
     response
