@@ -27,7 +27,9 @@ impl Context {
             ..Timings::default()
         };
         // A full disk has reports of its own.
-        if let Some(DiskFault::LogHangs | DiskFault::DatabaseHangs) = self.raft.disk_fault() {
+        if let Some(DiskFault::LogHangs | DiskFault::DatabaseHangs | DiskFault::ApplyHangs) =
+            self.raft.disk_fault()
+        {
             timings.slow.push(slowness(Cause::Disk, "", None));
         } else if let took @ Some(_) = syncs.median_above(heartbeat, clock::now()) {
             timings.slow.push(slowness(Cause::Disk, "", took));

@@ -13,6 +13,7 @@ use std::time::Duration;
 use ballast_api::MemberId;
 use ballast_api::ballastpeerpb::refusal::Reason;
 use ballast_api::etcdserverpb::InternalRaftRequest;
+use ballast_storage::activity::WorkingThread;
 use ballast_storage::mvcc::Store;
 use ballast_storage::wal::Wal;
 use openraft::Raft;
@@ -122,7 +123,7 @@ impl RaftNode {
         apply: Arc<dyn Apply>,
     ) -> Result<Arc<Self>, StartError> {
         let parts = open_parts(&options, &store, apply).await?;
-        let applied = parts.machine.applied();
+        let (applied, applying) = (parts.machine.applied(), parts.machine.applying());
         let history = HistoryGuard::new(&parts);
         let rollback = RollbackGuard::new(&parts, &options);
         let empty_log = EmptyLogGuard::new(&parts, &options);
@@ -194,7 +195,7 @@ impl RaftNode {
             stop: parts.stop,
             timeouts,
         });
-        node.spawn_tasks(store);
+        node.spawn_tasks(store, applying);
         node.campaign_if_only_voter().await?;
         Ok(node)
     }
@@ -205,14 +206,14 @@ impl RaftNode {
     }
 
     /// Starts the background tasks, which end at [`Self::shutdown`].
-    fn spawn_tasks(self: &Arc<Self>, store: Arc<Store>) {
+    fn spawn_tasks(self: &Arc<Self>, store: Arc<Store>, applying: Arc<WorkingThread>) {
         tokio::spawn(Arc::clone(self).follow_leadership());
         tokio::spawn(Arc::clone(self).keep_pace());
         tokio::spawn(Arc::clone(self).store_landmarks());
         tokio::spawn(Arc::clone(self).stop_with_openraft());
         tokio::spawn(Arc::clone(self).relay_heartbeats());
         tokio::spawn(Arc::clone(self).run_barriers());
-        tokio::spawn(Arc::clone(self).watch_disks(Arc::clone(&store)));
+        tokio::spawn(Arc::clone(self).watch_disks(Arc::clone(&store), applying));
         tokio::spawn(Arc::clone(self).watch_inbound());
         tokio::spawn(Arc::clone(self).watch_links());
         tokio::spawn(Arc::clone(self).watch_for_original());

@@ -8,13 +8,16 @@
 //! etcd: the apply loop of server/etcdserver/server.go.
 
 use std::collections::BTreeSet;
+use std::future::poll_fn;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::MemberId;
 use ballast_api::ballastpeerpb::Landmark;
 use ballast_storage::LogPosition;
+use ballast_storage::activity::WorkingThread;
 use ballast_storage::error::Cause;
 use ballast_storage::mvcc::{IncomingSnapshot, InstallOptions, Store};
 use ballast_storage::schema::{Table, meta};
@@ -79,6 +82,7 @@ pub struct StateMachine {
     current: Arc<Mutex<Option<SnapshotMetaOf<TypeConfig>>>>,
     /// Publishes the applied index.
     applied: watch::Sender<u64>,
+    applying: Arc<WorkingThread>,
     revisions: Arc<Revisions>,
     landmarks: Arc<Landmarks>,
     stop: StopSignal,
@@ -125,6 +129,7 @@ impl StateMachine {
             membership,
             current: Arc::default(),
             applied: watch::Sender::new(index),
+            applying: Arc::default(),
             revisions,
             landmarks,
             stop,
@@ -134,6 +139,11 @@ impl StateMachine {
 
     pub(crate) fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
+    }
+
+    /// The thread that applies entries, while one does.
+    pub(crate) fn applying(&self) -> Arc<WorkingThread> {
+        Arc::clone(&self.applying)
     }
 
     pub(crate) fn revisions(&self) -> Arc<Revisions> {
@@ -160,50 +170,10 @@ impl StateMachine {
         blocking(move || store.wait_for_room()).await
     }
 
-    fn apply_membership(&mut self, at: LogPosition, id: LogId, membership: Membership) {
-        self.membership = StoredMembership::new(Some(id), membership);
-        let members = group_members(self.membership.membership());
-        self.apply
-            .apply_membership(at, &members, encode_stored(&self.membership));
-    }
-}
-
-/// Converts a membership into the types that `apply` uses.
-pub(crate) fn group_members(membership: &Membership) -> Vec<GroupMember> {
-    let voters: BTreeSet<u64> = membership.voter_ids().collect();
-    membership
-        .nodes()
-        .map(|(id, node)| GroupMember {
-            id: MemberId(*id),
-            peer_urls: node.urls.clone(),
-            is_learner: !node.votes && !voters.contains(id),
-        })
-        .collect()
-}
-
-type Membership = openraft::Membership<u64, PeerNode>;
-
-/// The Raft membership cannot be loaded from the database.
-#[derive(Debug, thiserror::Error)]
-pub enum StateError {
-    #[error(transparent)]
-    Storage(#[from] ballast_storage::StorageError),
-    #[error("cannot decode the membership in the database: {0}")]
-    Membership(#[from] DecodeError),
-}
-
-impl RaftStateMachine<TypeConfig> for StateMachine {
-    type SnapshotData = SnapshotData;
-    type SnapshotBuilder = SnapshotBuilder;
-
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, Stored), io::Error> {
-        Ok((log_id(self.store.applied()), self.membership.clone()))
-    }
-
-    async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
-    where
-        Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
-    {
+    async fn apply_entries(
+        &mut self,
+        mut entries: impl Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin,
+    ) -> io::Result<()> {
         if self.superseded {
             std::future::pending::<()>().await;
         }
@@ -272,6 +242,60 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             return Err(io::Error::other(error));
         }
         Ok(())
+    }
+
+    fn apply_membership(&mut self, at: LogPosition, id: LogId, membership: Membership) {
+        self.membership = StoredMembership::new(Some(id), membership);
+        let members = group_members(self.membership.membership());
+        self.apply
+            .apply_membership(at, &members, encode_stored(&self.membership));
+    }
+}
+
+/// Converts a membership into the types that `apply` uses.
+pub(crate) fn group_members(membership: &Membership) -> Vec<GroupMember> {
+    let voters: BTreeSet<u64> = membership.voter_ids().collect();
+    membership
+        .nodes()
+        .map(|(id, node)| GroupMember {
+            id: MemberId(*id),
+            peer_urls: node.urls.clone(),
+            is_learner: !node.votes && !voters.contains(id),
+        })
+        .collect()
+}
+
+type Membership = openraft::Membership<u64, PeerNode>;
+
+/// The Raft membership cannot be loaded from the database.
+#[derive(Debug, thiserror::Error)]
+pub enum StateError {
+    #[error(transparent)]
+    Storage(#[from] ballast_storage::StorageError),
+    #[error("cannot decode the membership in the database: {0}")]
+    Membership(#[from] DecodeError),
+}
+
+impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = SnapshotData;
+    type SnapshotBuilder = SnapshotBuilder;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, Stored), io::Error> {
+        Ok((log_id(self.store.applied()), self.membership.clone()))
+    }
+
+    async fn apply<Strm>(&mut self, entries: Strm) -> Result<(), io::Error>
+    where
+        Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
+    {
+        // Each poll may be on another thread.
+        let thread = Arc::clone(&self.applying);
+        let mut applying = pin!(self.apply_entries(entries));
+        poll_fn(|cx| {
+            let _working = thread.enter();
+            applying.as_mut().poll(cx)
+        })
+        .await
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
@@ -389,7 +413,7 @@ mod tests {
         let (_log, mut machine) = opened.unwrap();
         let blank = |index| Entry::new_blank(log_id(LogPosition { term: 1, index }).unwrap());
         let entries = futures::stream::iter((1..=1000).map(|index| Ok((blank(index), None))));
-        let mut applying = std::pin::pin!(machine.apply(entries));
+        let mut applying = pin!(machine.apply(entries));
         assert!(futures::poll!(&mut applying).is_pending());
         assert!(store.applied().index <= u64::from(SETTLE_ENTRIES));
         applying.await.unwrap();

@@ -12,6 +12,7 @@
 //!
 //! etcd: server/storage.
 
+pub mod activity;
 pub mod backend;
 pub mod background;
 pub mod bolt;

@@ -35,7 +35,7 @@ const STORAGE: Layers = Layers {
         index_file sums record
         unsynced backend
         schema revision
-        background runner observer disk_waits
+        background runner observer disk_waits activity
         space dirs files error clock",
 };
 

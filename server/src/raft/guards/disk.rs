@@ -3,8 +3,9 @@
 //! openraft commits once a quorum has synced, with or without the leader. So a leader with a bad
 //! disk keeps sending heartbeats, is never voted out, and ends up rejecting every write.
 //!
-//! Promises: the leadership moves only when the other voters with healthy disks form a quorum by
-//! themselves, so it does not bounce between bad disks.
+//! Promises: the leadership does not bounce between bad disks. A leader that cannot write its log
+//! gives way only if the other voters with healthy disks form a quorum by themselves. One that
+//! cannot apply gives way only to a member that has applied further.
 //!
 //! etcd: exits on a full disk, and sends no heartbeats while it waits for a sync.
 
@@ -13,10 +14,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ballast_api::MemberId;
+use ballast_storage::activity::WorkingThread;
 use ballast_storage::mvcc::Store;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::apply::{ApplyStall, ApplyState};
 use crate::peer::{Purpose, probe};
 use crate::raft::members::is_quorum_without_this_member;
 use crate::raft::node::RaftNode;
@@ -30,6 +33,8 @@ pub enum DiskFault {
     LogHangs,
     #[error("writes wait for a database commit that takes longer than two election timeouts")]
     DatabaseHangs,
+    #[error("the log has waited to be applied for two election timeouts, probably for a read")]
+    ApplyHangs,
     #[error(
         "the member's files were deleted or replaced; do not stop it before you have saved its data with `etcdctl snapshot save`"
     )]
@@ -72,6 +77,30 @@ impl Stall {
         };
         self.duration
     }
+
+    /// In place of a check, for work that is found computing. That takes back some of its wait.
+    fn ease(&mut self, interval: Duration) -> Duration {
+        self.duration = self.duration.saturating_sub(interval);
+        self.duration
+    }
+}
+
+/// The work that a disk can stall.
+#[derive(Debug, Default)]
+struct Stalls {
+    log: Stall,
+    database: Stall,
+    apply: ApplyStall,
+}
+
+/// A voter that answers, and has no disk fault.
+#[derive(Clone, Copy, Debug)]
+struct Healthy {
+    id: MemberId,
+    /// The end of its log.
+    matched: u64,
+    /// None for a release before 0.4.0.
+    applied: Option<u64>,
 }
 
 impl RaftNode {
@@ -89,9 +118,13 @@ impl RaftNode {
             || (!self.wal.has_room() && !self.disk.no_successor.load(Ordering::Acquire))
     }
 
-    pub(in crate::raft) async fn watch_disks(self: Arc<Self>, store: Arc<Store>) {
+    pub(in crate::raft) async fn watch_disks(
+        self: Arc<Self>,
+        store: Arc<Store>,
+        applying: Arc<WorkingThread>,
+    ) {
         let mut stopping = self.stopping();
-        let (mut log, mut database) = (Stall::default(), Stall::default());
+        let mut stalls = Stalls::default();
         let mut logged = None;
         loop {
             // Only a write, or the loss of its files, can give an idle member a fault.
@@ -113,14 +146,9 @@ impl RaftNode {
                 () = next => {}
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
-            let log = log.check(self.log.pending_progress(), self.timeouts.heartbeat);
-            let pending_progress = (!store.has_room()).then(|| store.durable().index);
-            let database = database.check(pending_progress, self.timeouts.heartbeat);
-            *self.disk.hang.lock() = if log >= self.timeouts.election {
-                Some(DiskFault::LogHangs)
-            } else {
-                (database >= 2 * self.timeouts.election).then_some(DiskFault::DatabaseHangs)
-            };
+
+            let hang = self.find_hang(&mut stalls, &store, &applying);
+            *self.disk.hang.lock() = hang;
             let fault = self.disk_fault();
             if fault != std::mem::replace(&mut logged, fault) {
                 match fault {
@@ -132,11 +160,46 @@ impl RaftNode {
                     None => tracing::info!("disk is accepting writes again"),
                 }
             }
+
             let stuck = match fault.zip(self.term_to_resign()) {
                 Some((fault, term)) => !self.resign(term, fault).await,
                 None => false,
             };
             self.disk.no_successor.store(stuck, Ordering::Release);
+        }
+    }
+
+    /// Called once for each heartbeat interval.
+    fn find_hang(
+        &self,
+        stalls: &mut Stalls,
+        store: &Store,
+        applying: &WorkingThread,
+    ) -> Option<DiskFault> {
+        let (interval, election) = (self.timeouts.heartbeat, self.timeouts.election);
+        let log = stalls.log.check(self.log.pending_progress(), interval);
+
+        // One large entry is one commit, which may compute for seconds.
+        let pending_progress = (!store.has_room()).then(|| store.durable().index);
+        let committer = pending_progress.and_then(|_| store.committer_activity());
+        let database = match committer {
+            Some(thread) if thread.is_running => stalls.database.ease(interval),
+            _ => stalls.database.check(pending_progress, interval),
+        };
+
+        let apply = ApplyState {
+            applied: *self.applied.borrow(),
+            committed: self.log.committed_index(),
+            activity: applying.activity(),
+        };
+        let apply_hangs = stalls.apply.check(apply, interval, 2 * election);
+
+        if log >= election {
+            Some(DiskFault::LogHangs)
+        } else if database >= 2 * election {
+            Some(DiskFault::DatabaseHangs)
+        } else {
+            apply_hangs.then_some(DiskFault::ApplyHangs)
         }
     }
 
@@ -153,24 +216,40 @@ impl RaftNode {
         self.resign_to(term, successor).await
     }
 
-    /// The healthy voter with the longest log, if the healthy voters form a quorum.
+    /// The healthy voter that is furthest ahead, if the cluster would be better off with it.
     async fn successor(&self, fault: DiskFault) -> Option<MemberId> {
         let others = self.other_voters();
-        let pings = others.iter().map(|&id| async move {
-            self.peers().active_since(id)?;
-            let mut client = self.peers().client(id, Purpose::Control)?;
-            let answer = probe::ping(&mut client, self.timeouts.election / 2)
-                .await
-                .ok()?;
-            let (matched, _) = self.progress_of(id)?;
-            (!answer.disk_fault).then_some((matched, id))
-        });
+        let pings = others.iter().map(|&id| self.ask_if_healthy(id));
         let healthy = futures::future::join_all(pings).await;
-        let healthy: Vec<(u64, MemberId)> = healthy.into_iter().flatten().collect();
-        let &(matched, id) = healthy.iter().max()?;
-        // The successor's disk may be stalled too without having noticed, so it must be ahead.
-        let is_ahead = fault != DiskFault::LogHangs || matched > self.wal.synced_index();
-        (is_quorum_without_this_member(healthy.len(), &others) && is_ahead).then_some(id)
+        let healthy: Vec<Healthy> = healthy.into_iter().flatten().collect();
+
+        let have_quorum = is_quorum_without_this_member(healthy.len(), &others);
+        let is_better = |voter: &&Healthy| {
+            let has_applied_further = voter.applied.map(|index| index > *self.applied.borrow());
+            match fault {
+                DiskFault::LogFull | DiskFault::FilesGone => have_quorum,
+                // The successor's disk may be stalled too without having noticed.
+                DiskFault::LogHangs => have_quorum && voter.matched > self.wal.synced_index(),
+                // This member still writes its log, so the successor's quorum may include it.
+                DiskFault::DatabaseHangs => has_applied_further.unwrap_or(have_quorum),
+                DiskFault::ApplyHangs => has_applied_further == Some(true),
+            }
+        };
+        let better = healthy.iter().filter(is_better);
+        Some(better.max_by_key(|voter| (voter.matched, voter.id))?.id)
+    }
+
+    async fn ask_if_healthy(&self, id: MemberId) -> Option<Healthy> {
+        self.peers().active_since(id)?;
+        let mut client = self.peers().client(id, Purpose::Control)?;
+        let answer = probe::ping(&mut client, self.timeouts.election / 2).await;
+        let answer = answer.ok().filter(|answer| !answer.disk_fault)?;
+
+        Some(Healthy {
+            id,
+            matched: self.progress_of(id)?.0,
+            applied: answer.data.map(|report| report.log_index),
+        })
     }
 }
 

@@ -3,6 +3,7 @@
 //! | file | fault | remedy |
 //! |---|---|---|
 //! | `disk.rs` | the leader's disk is full or stalled | it resigns |
+//! | `apply.rs` | a member cannot apply its log | it has a disk fault |
 //! | `files.rs` | a member's files are deleted under it | it says so, and has a disk fault |
 //! | `inbound.rs` | no member can connect to the leader | it resigns |
 //! | `stalled.rs` | the leader's links pass heartbeats, and no data | it resigns |
@@ -13,6 +14,7 @@
 //! | `diverged.rs` | the leader contradicts an entry of a follower | the follower stops |
 //! | `initial_state.rs` | the log lacks restored data | an empty member gets a snapshot |
 
+mod apply;
 mod copy;
 pub(super) mod disk;
 pub(super) mod diverged;

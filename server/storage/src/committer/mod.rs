@@ -29,6 +29,7 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, RwLock};
 
 use crate::LogPosition;
+use crate::activity::{Activity, WorkingThread};
 use crate::backend::{Batch, Engine, EngineSize};
 use crate::clock;
 use crate::error::StorageError;
@@ -134,6 +135,7 @@ pub struct Committer {
     observer: OnceLock<Arc<dyn StoreObserver>>,
     /// The directory in which to mark a failed write for the next open.
     dir: Option<PathBuf>,
+    thread: WorkingThread,
 }
 
 #[derive(Default)]
@@ -188,6 +190,7 @@ impl Committer {
             index_file: Mutex::default(),
             observer: OnceLock::new(),
             dir: None,
+            thread: WorkingThread::default(),
         }
     }
 
@@ -202,6 +205,10 @@ impl Committer {
 
     pub(crate) fn index_file(&self) -> &Mutex<IndexFile> {
         &self.index_file
+    }
+
+    pub fn activity(&self) -> Option<Activity> {
+        self.thread.activity()
     }
 
     pub fn engine(&self) -> Arc<dyn Engine> {
@@ -514,6 +521,7 @@ impl Committer {
 
     /// Writes at most one batch. Returns false when the committer has finished.
     pub fn step(&self, wait: Wait) -> bool {
+        let _working = self.thread.enter();
         let Some(entries) = self.next_entries(wait) else {
             self.abandon();
             return false;

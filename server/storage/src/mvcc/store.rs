@@ -26,6 +26,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::LogPosition;
+use crate::activity::Activity;
 use crate::backend::current::Name;
 use crate::backend::{Closed, EngineKind, EngineSize};
 use crate::committer::{Committer, FlushCall};
@@ -241,6 +242,11 @@ impl Store {
     /// Whether [`Self::begin`] would return without waiting for the committer.
     pub fn has_room(&self) -> bool {
         self.shared.committer.has_room()
+    }
+
+    /// What the thread is doing that writes to the engine.
+    pub fn committer_activity(&self) -> Option<Activity> {
+        self.shared.committer.activity()
     }
 
     /// Waits until [`Self::has_room`], which also holds once the store has failed or is closed.
