@@ -237,7 +237,8 @@ impl Context {
                 }
             }
 
-            drop(cursor);
+            // A piece that was sent after the response had ended is freed only with the channel.
+            drop((cursor, pieces));
             let all_written = unwritten.acquire_many(UNWRITTEN_PIECES_MAX);
             share.wait_for_client(&progress, all_written).await;
         });

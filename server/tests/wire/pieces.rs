@@ -173,16 +173,23 @@ async fn a_frozen_reader_makes_way_for_another_and_is_told_to_retry() {
 }
 
 #[tokio::test]
-async fn a_frozen_range_stream_holds_a_share_of_the_budget_and_makes_way() {
+async fn a_frozen_range_stream_makes_way_and_is_whole_or_ends_with_an_error() {
     let server = Server::start_with(&["--response-memory-bytes=4194304"]);
     let all = filled(&server).await;
     let mut parts: Streaming<pb::RangeStreamResponse> =
         frozen(&server, "/etcdserverpb.KV/RangeStream").await;
     let mut kv = server.kv().await.max_decoding_message_size(usize::MAX);
     assert!(kv.range(prefix("p/")).await.unwrap().into_inner().kvs == all);
+
+    // It is cut off only if it had stopped within a part.
+    let mut streamed = Vec::new();
     while let Ok(part) = parts.message().await {
-        assert!(part.is_some(), "the frozen stream was kept to its end");
+        match part {
+            Some(part) => streamed.extend(part.range_response.unwrap().kvs),
+            None => return assert!(streamed == all),
+        }
     }
+    assert!(all.starts_with(&streamed));
 }
 
 #[tokio::test]
