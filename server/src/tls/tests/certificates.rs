@@ -139,6 +139,7 @@ fn member(presented: &[&Issued], trusted: &[&Issued], version: &str) -> (Arc<Tls
 #[track_caller]
 fn assert_verdicts(presented: &[&Issued], trusted: &[&Issued], expected: [Option<&str>; 2]) {
     let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
         .build()
         .unwrap();
     let own = request("judge", HOST).self_signed();
