@@ -23,6 +23,7 @@ use crate::fatal::{Exit, exit_now};
 use crate::migrate::import::adopt;
 use crate::node::{Node, StartError};
 use crate::raft::End;
+use crate::serve::Ports;
 use crate::threads::Threads;
 use crate::{data_dir, logging};
 
@@ -150,15 +151,16 @@ fn log_removal() {
 async fn serve(config: Config) -> anyhow::Result<Option<SignalKind>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let starting = Node::start(config);
-    let node = tokio::select! {
+    let mut ports = inherited_ports();
+    let starting = Node::start(config, &mut ports);
+    let mut node = tokio::select! {
         node = starting => match node {
             Err(StartError::Ended(End::Removed)) => {
                 log_removal();
                 return Ok(None);
             }
-            Err(StartError::Ended(End::RestartRequired)) => re_exec(OPEN_SNAPSHOT),
-            Err(StartError::StartOver) => re_exec("join a founder that was restored"),
+            Err(StartError::Ended(End::RestartRequired)) => re_exec(OPEN_SNAPSHOT, &ports),
+            Err(StartError::StartOver) => re_exec("join a founder that was restored", &ports),
             node => node?,
         },
         _ = interrupt.recv() => return Ok(Some(SignalKind::interrupt())),
@@ -173,29 +175,51 @@ async fn serve(config: Config) -> anyhow::Result<Option<SignalKind>> {
             End::Failed { .. } => return Err(end).context("this member cannot continue"),
             End::Removed => {
                 log_removal();
+                drop(ports);
                 node.stop().await?;
                 return Ok(None);
             }
-            End::RestartRequired => re_exec(OPEN_SNAPSHOT),
+            End::RestartRequired => {
+                node.end_calls_for_restart(&ports).await;
+                re_exec(OPEN_SNAPSHOT, &ports)
+            }
         },
     };
     tracing::info!(
         signal = received.as_raw_value(),
         "received signal; shutting down"
     );
+    // New clients are then refused as soon as the listeners stop, and turn to another member.
+    drop(ports);
     node.stop().await?;
     Ok(Some(received))
 }
 
+/// The ports that [`re_exec`] has handed over, if it has started this program.
+fn inherited_ports() -> Ports {
+    if std::env::var_os(REEXECED).is_none() {
+        return Ports::default();
+    }
+    Ports::inherit(std::io::stdin()).unwrap_or_else(|error| {
+        tracing::info!(%error, "found no ports from before the restart; opening them again");
+        Ports::default()
+    })
+}
+
 /// Replaces this process with the same program and arguments, because another database has made
 /// the state in memory obsolete.
-fn re_exec(purpose: &str) -> ! {
+fn re_exec(purpose: &str, ports: &Ports) -> ! {
     tracing::info!("restarting to {purpose}");
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_default();
     // This is always the running binary, even if an upgrade has replaced its file.
     let mut command = std::process::Command::new("/proc/self/exe");
     command.arg0(name).args(args).env(REEXECED, "1");
+    match ports.hand_over() {
+        Ok(input) => _ = command.stdin(input),
+        Err(error) => tracing::warn!(%error, "failed to keep the ports open during the restart"),
+    }
+
     logging::flush();
     let error = crate::http::pprof::without_sampler(|| command.exec());
     tracing::error!(%error, "failed to restart after installing a snapshot; start this member again");

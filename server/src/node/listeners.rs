@@ -1,5 +1,6 @@
 //! Binds the URLs that the flags name, picks the TLS of each, and starts serving on them.
 
+use std::io;
 use std::sync::Arc;
 
 use tokio_util::sync::DropGuard;
@@ -13,7 +14,7 @@ use crate::net::stream::Security;
 use crate::net::url::{Endpoint, Url};
 use crate::peer::{Purpose, channel};
 use crate::rpc::peer::PeerMux;
-use crate::serve::{ConnectionSettings, Listener, Routes, Served};
+use crate::serve::{ConnectionSettings, Listener, Ports, Routes, Served};
 use crate::tasks::Group;
 use crate::tls::{Tls, TlsError};
 
@@ -40,7 +41,8 @@ impl Node {
             keepalive_min_time: None,
         };
         let traffic = Traffic::Http(Endpoints::Peer);
-        for bound in Listeners::bind_all(&config.listen_peer_urls, traffic, config)? {
+        let bind = |url: &Url| Listener::bind(url, config);
+        for bound in Listeners::bind_all(&config.listen_peer_urls, traffic, bind)? {
             let serving = bound.listener.serve(
                 Served::Peer(Box::new(mux.clone())),
                 security.of(&bound.urls, traffic),
@@ -187,14 +189,8 @@ struct Bound {
 pub(super) struct Listeners(Vec<Bound>);
 
 impl Listeners {
-    pub(super) fn bind(config: &Config) -> Result<Self, StartError> {
-        let mut bound: Vec<Bound> = Vec::new();
-        // Only check that the peer addresses are free. Until this member can answer, peers should
-        // be refused rather than left waiting.
-        for url in &config.listen_peer_urls {
-            Self::bind_one(url, config)?;
-        }
-        for (urls, traffic) in [
+    pub(super) fn bind(config: &Config, ports: &mut Ports) -> Result<Self, StartError> {
+        let lists = [
             (&config.listen_client_urls, Traffic::Grpc),
             (
                 &config.listen_client_http_urls,
@@ -204,14 +200,30 @@ impl Listeners {
                 &config.listen_metrics_urls,
                 Traffic::Http(Endpoints::Metrics),
             ),
-        ] {
-            bound.extend(Self::bind_all(urls, traffic, config)?);
+        ];
+        ports.keep_only(&Vec::from_iter(lists.iter().flat_map(|(urls, _)| *urls)));
+
+        // Only check that the peer addresses are free. Until this member can answer, peers should
+        // be refused rather than left waiting.
+        for url in &config.listen_peer_urls {
+            Listener::bind(url, config).map_err(cannot_listen(url))?;
+        }
+
+        let mut bound: Vec<Bound> = Vec::new();
+        for (urls, traffic) in lists {
+            bound.extend(Self::bind_all(urls, traffic, |url| {
+                ports.listen(url, config)
+            })?);
         }
         Ok(Self(bound))
     }
 
     /// Opens one listener for each address in `urls`.
-    fn bind_all(urls: &[Url], traffic: Traffic, config: &Config) -> Result<Vec<Bound>, StartError> {
+    fn bind_all(
+        urls: &[Url],
+        traffic: Traffic,
+        mut listen: impl FnMut(&Url) -> io::Result<Listener>,
+    ) -> Result<Vec<Bound>, StartError> {
         let mut bound: Vec<Bound> = Vec::new();
         for url in urls {
             match bound
@@ -220,7 +232,7 @@ impl Listeners {
             {
                 Some(same) => same.urls.push(url.clone()),
                 None => bound.push(Bound {
-                    listener: Arc::new(Self::bind_one(url, config)?),
+                    listener: Arc::new(listen(url).map_err(cannot_listen(url))?),
                     urls: vec![url.clone()],
                     traffic,
                 }),
@@ -257,12 +269,12 @@ impl Listeners {
         }
         group.stop.drop_guard()
     }
+}
 
-    fn bind_one(url: &Url, config: &Config) -> Result<Listener, StartError> {
-        Listener::bind(url, config).map_err(|source| StartError::Listen {
-            url: url.clone(),
-            source,
-        })
+fn cannot_listen(url: &Url) -> impl FnOnce(io::Error) -> StartError {
+    |source| StartError::Listen {
+        url: url.clone(),
+        source,
     }
 }
 

@@ -32,6 +32,7 @@ use crate::net::connection_limit::{ConnectionLimit, TooFewFiles};
 use crate::net::url::Url;
 use crate::raft::{End, entry};
 use crate::replica::{LoadError, Replica};
+use crate::serve::Ports;
 use crate::spans::Exporter;
 use crate::tasks::Group;
 use crate::tls::TlsError;
@@ -44,6 +45,10 @@ pub(crate) use open_store::open_store;
 const DRAIN: Duration = Duration::from_secs(2);
 /// How long peer requests may continue after that.
 const PEERS_DRAIN: Duration = Duration::from_millis(200);
+/// Before a restart, the time for a connection that was just accepted to send its first request.
+const FIRST_REQUEST_TIME: Duration = Duration::from_millis(100);
+/// How long a restart waits for clients to take the ends of their calls.
+const RESTART_DRAIN: Duration = Duration::from_secs(1);
 
 /// Why a member does not start.
 #[derive(Debug, thiserror::Error)]
@@ -93,17 +98,21 @@ pub(crate) struct Node {
 
 impl Node {
     /// Opens the data and starts the member. Returns once it serves clients.
-    pub(crate) async fn start(config: Config) -> Result<Self, StartError> {
+    pub(crate) async fn start(config: Config, ports: &mut Ports) -> Result<Self, StartError> {
         let startup = Startup::new(&config.initial_cluster.advertised);
         tokio::select! {
-            started = Self::start_in_stages(config, &startup) => started,
+            started = Self::start_in_stages(config, ports, &startup) => started,
             never = startup.warn_regularly() => match never {},
         }
     }
 
-    async fn start_in_stages(config: Config, startup: &Arc<Startup>) -> Result<Self, StartError> {
+    async fn start_in_stages(
+        config: Config,
+        ports: &mut Ports,
+        startup: &Arc<Startup>,
+    ) -> Result<Self, StartError> {
         let connection_limit = ConnectionLimit::for_clients(config.client_limits.connections_max)?;
-        let (metrics, clients) = Listeners::bind(&config)?.split();
+        let (metrics, clients) = Listeners::bind(&config, ports)?.split();
         let spans = config.tracing.as_ref().map(Exporter::start).transpose();
         let spans = spans.map_err(StartError::Tracing)?;
         let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
@@ -143,7 +152,7 @@ impl Node {
             tls,
             auth,
         );
-        let node = Self {
+        let mut node = Self {
             context,
             serving: Group::default(),
             peering: Group::default(),
@@ -161,7 +170,12 @@ impl Node {
         node.serve(metrics, &connection_limit, &security, &config, &http);
         tokio::select! {
             published = node.publish(&config) => published?,
-            end = node.failed() => return Err(StartError::Ended(end)),
+            end = node.failed() => {
+                if matches!(end, End::RestartRequired) {
+                    node.end_calls_for_restart(ports).await;
+                }
+                return Err(StartError::Ended(end));
+            }
             () = node.find_restored_founder() => {
                 node.start_over().await?;
                 return Err(StartError::StartOver);
@@ -292,6 +306,21 @@ impl Node {
                 ),
             }
         });
+    }
+
+    /// Leaves new connections to the next process, and ends the open calls with errors that clients
+    /// retry. Nothing is written, because the database in memory is obsolete.
+    pub(crate) async fn end_calls_for_restart(&mut self, ports: &Ports) {
+        ports.stop_accepting();
+        tokio::time::sleep(FIRST_REQUEST_TIME).await;
+
+        // The connections are told first, so that a client does not retry on one of them.
+        let serving = std::mem::take(&mut self.serving);
+        serving.stop.cancel();
+        self.context.raft.fail_requests();
+        self.context.hub.close();
+        self.context.insight.stopping.cancel();
+        serving.end(RESTART_DRAIN).await;
     }
 
     /// Hands over leadership, drains requests, and flushes everything to disk.

@@ -522,8 +522,13 @@ impl RaftNode {
     /// A removed member gets no more entries, so the requests that wait for one can only fail.
     pub fn fail_requests_if_removed(&self) {
         if matches!(*self.stop.subscribe().borrow(), Some(End::Removed)) {
-            self.stopping.send_replace(true);
+            self.fail_requests();
         }
+    }
+
+    /// Ends the proposals and reads that wait, and all later ones, with `Stopping`.
+    pub fn fail_requests(&self) {
+        self.stopping.send_replace(true);
     }
 
     /// Stops Raft and closes the WAL. Proposals in flight fail with `Stopping`.

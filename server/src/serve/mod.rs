@@ -4,11 +4,11 @@
 
 mod authority;
 mod charged;
+mod listener;
+mod ports;
 mod route;
 pub(crate) mod tcp;
 
-use std::os::unix::fs::FileTypeExt;
-use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,23 +18,21 @@ use hyper::rt::Executor;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use socket2::SockRef;
 use tokio::io::AsyncWriteExt;
-use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::Config;
 use crate::net::account::Account;
 use crate::net::coalesce::{self, CoalescingWriter, OpenCalls};
 use crate::net::connection_limit::ConnectionLimit;
 use crate::net::ping_limit::PingLimiter;
 use crate::net::stream::{Security, Socket, Stream};
-use crate::net::url::{Endpoint, Url};
 use crate::tasks::Tasks;
 use crate::threads::{noticing_moves, spawn_movable};
 use authority::AnyAuthority;
 use charged::ChargedBody;
+pub(crate) use listener::Listener;
+pub(crate) use ports::Ports;
 use route::Client;
 pub(crate) use route::{Routes, Served};
 
@@ -48,9 +46,6 @@ const CLIENT_STREAM_WINDOWS: u32 = 512;
 const PEER_STREAM_WINDOWS: u32 = 4;
 /// Fits a snapshot chunk, because each frame costs a system call on both sides.
 const PEER_FRAME_BYTES: u32 = 512 * 1024;
-/// `TCP_NOTSENT_LOWAT`. With the kernel's default, a socket takes more only after megabytes were
-/// read, so a client that reads slowly would seem to have stalled.
-const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 /// The limit of one stream's send buffer.
 const SEND_BUFFER_BYTES: usize = 1024 * 1024;
 /// How many stream resets count as an attack. High, because ordinary clients reset a stream
@@ -63,13 +58,6 @@ const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const OVER_LIMIT_CONNECTIONS_MAX: usize = 8;
 const OVER_LIMIT_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// An open listener.
-#[derive(Debug)]
-pub(crate) enum Listener {
-    Tcp(TcpListener),
-    Unix(UnixListener),
-}
-
 /// Settings of every connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConnectionSettings {
@@ -81,16 +69,6 @@ pub(crate) struct ConnectionSettings {
 }
 
 impl Listener {
-    pub(crate) fn bind(url: &Url, config: &Config) -> std::io::Result<Self> {
-        let endpoint = url
-            .endpoint()
-            .map_err(|why| std::io::Error::new(std::io::ErrorKind::InvalidInput, why))?;
-        match endpoint {
-            Endpoint::Unix(path) => listen_unix(path.as_ref()).map(Listener::Unix),
-            Endpoint::Tcp { host, port } => tcp::listen(&host, port, config).map(Listener::Tcp),
-        }
-    }
-
     /// Accepts connections within `limit` until `stop`, and spawns a task for each.
     pub(crate) async fn serve(
         self: Arc<Self>,
@@ -137,19 +115,6 @@ impl Listener {
                 }
             });
             Spawner { is_peer }.execute(serving);
-        }
-    }
-
-    async fn accept(&self) -> std::io::Result<Socket> {
-        match self {
-            Listener::Tcp(listener) => {
-                let (stream, _) = listener.accept().await?;
-                stream.set_nodelay(true)?;
-                // A kernel without the option only shows a reader's progress later.
-                let _ = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
-                Ok(Socket::Tcp(stream))
-            }
-            Listener::Unix(listener) => Ok(Socket::Unix(listener.accept().await?.0)),
         }
     }
 }
@@ -284,33 +249,5 @@ async fn connection(
     if let Err(error) = outcome {
         // Clients may disconnect at any time.
         tracing::debug!(error = %error, "connection closed with an error");
-    }
-}
-
-/// Replaces the socket that a previous run left at `path`, or a link or an empty file, but no data.
-fn listen_unix(path: &Path) -> std::io::Result<UnixListener> {
-    if let Ok(existing) = path.symlink_metadata() {
-        let kind = existing.file_type();
-        if !(kind.is_socket() || kind.is_symlink() || (kind.is_file() && existing.len() == 0)) {
-            return Err(std::io::Error::other("the path exists and is not a socket"));
-        }
-        std::fs::remove_file(path)?;
-    }
-    UnixListener::bind(path)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_unix_listener_replaces_an_old_socket_but_not_a_file() {
-        let dir = tempfile::tempdir().unwrap();
-        let (socket, file) = (dir.path().join("socket"), dir.path().join("file"));
-        drop(listen_unix(&socket).unwrap());
-        listen_unix(&socket).unwrap();
-        std::fs::write(&file, "kept").unwrap();
-        assert!(listen_unix(&file).is_err());
-        assert_eq!(std::fs::read(&file).unwrap(), b"kept");
     }
 }

@@ -26,6 +26,7 @@ mod relay;
 mod replication;
 mod restored;
 mod rolling;
+mod snapshot_restart;
 mod storage_suite;
 mod supervision;
 mod tls;

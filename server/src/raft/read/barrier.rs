@@ -122,10 +122,16 @@ impl RaftNode {
     }
 
     async fn answer_when_applied(self: Arc<Self>, round: Vec<Waiter>, index: u64) {
-        let mut applied = self.applied();
-        let reached = applied.wait_for(|applied| *applied >= index).await;
-        let result = reached.map(drop).map_err(|_| ProposeError::Stopping);
-        answer(round, result);
+        let (mut applied, mut stopping) = (self.applied(), self.stopping());
+        let is_applied = tokio::select! {
+            biased;
+            reached = applied.wait_for(|applied| *applied >= index) => reached.is_ok(),
+            _ = stopping.wait_for(|stopping| *stopping) => false,
+        };
+        answer(
+            round,
+            is_applied.then_some(()).ok_or(ProposeError::Stopping),
+        );
     }
 
     /// Asks the leader for the index that must be applied before a read. None on failure.

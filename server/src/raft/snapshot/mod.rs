@@ -9,7 +9,8 @@
 //! incomplete snapshot is discarded. The leader keeps its log during the transfer and for a while
 //! after, so that the follower can continue from the snapshot.
 //!
-//! The restart rebuilds the index, leases and watchers from the new database. Clients reconnect.
+//! The restart rebuilds the index, leases and watchers from the new database. Clients reconnect,
+//! to ports that stay open (`serve/ports.rs`).
 //!
 //! etcd: server/etcdserver/api/rafthttp/snapshot_sender.go, snapshotHandler in http.go, and the
 //! inflightSnapshots of the server.
