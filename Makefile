@@ -218,6 +218,16 @@ administrator: packages build-mixed ## play 500 histories of an administrator's 
 	BALLAST_TEST_SERVER=$(CARGO_TARGET_DIR)/mixed/ballast \
 		cargo test --workspace --locked --test cluster administrator:: -- --ignored --nocapture
 
+.PHONY: stalls test-one-cpu
+stalls: needs-test build-mixed ## stall or overload what real members wait for, in 200 seeded runs
+	BALLAST_TEST_SERVER=$(CARGO_TARGET_DIR)/mixed/ballast \
+		cargo test --workspace --locked --test cluster stalls:: -- --ignored --nocapture
+
+test-one-cpu: needs-test ## the tests of clusters, with all their members on one CPU
+	cargo test --workspace --locked --test cluster --no-run
+	cpu=$$(taskset --cpu-list --pid $$$$ | grep -oE '[0-9]+$$'); \
+		taskset --cpu-list $$cpu cargo test --workspace --locked --test cluster -- --test-threads 2
+
 BALLAST_HISTORIES ?= 10000
 .PHONY: histories
 histories: packages ## simulate the operator with BALLAST_HISTORIES random histories of each kind

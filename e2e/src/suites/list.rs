@@ -180,6 +180,8 @@ pub(super) const SUITES: &[Suite] = {
     suite(Long, "archive_places", Wire, 1_800, Tests("wire/archive_places")),
     suite(Long, "archive_rounds", Wire, 1_800, Make("archive-rounds")),
     suite(Long, "administrator", Wire, 5_400, Make("administrator")),
+    suite(Long, "stalls", Wire, 3_600, Make("stalls")),
+    suite(Long, "cluster_one_cpu", Wire, 3_600, Make("test-one-cpu")),
     suite(Long, "cluster_growth", Wire, 300, Tests("wire/cluster_growth")),
     suite(Long, "mixed_releases", Wire, 3_600, Tests("wire/mixed_releases")),
     suite(Long, "nemesis_lease_reads", Wire, 900,

@@ -27,6 +27,7 @@ mod replication;
 mod restored;
 mod rolling;
 mod snapshot_restart;
+mod stalls;
 mod storage_suite;
 mod supervision;
 mod tls;
