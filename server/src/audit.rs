@@ -2,7 +2,7 @@
 //!
 //! Promises: an action is written when its call ends, also if the client disconnects. Denials are
 //! rate-limited, and the next line counts those left out. No line holds a value or a secret. No
-//! call waits for the output. A line that the output does not take goes to the server's log instead,
+//! call waits for the output. A line that the output does not take goes to the server's log,
 //! and a later line counts those.
 
 use std::io::{self, Write as _};

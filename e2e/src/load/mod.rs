@@ -4,6 +4,7 @@
 //! responses, and counts its latency from then. A server that stalls is therefore charged for every
 //! request queued behind the stall. The generator uses little CPU, so the server is the bottleneck.
 
+pub mod leases;
 pub mod requests;
 pub mod service;
 

@@ -152,7 +152,7 @@ impl Node {
             tls,
             auth,
         );
-        let mut node = Self {
+        let node = Self {
             context,
             serving: Group::default(),
             peering: Group::default(),
@@ -168,19 +168,7 @@ impl Node {
         // Probes and scrapes must work while there is no leader.
         drop(starting);
         node.serve(metrics, &connection_limit, &security, &config, &http);
-        tokio::select! {
-            published = node.publish(&config) => published?,
-            end = node.failed() => {
-                if matches!(end, End::RestartRequired) {
-                    node.end_calls_for_restart(ports).await;
-                }
-                return Err(StartError::Ended(end));
-            }
-            () = node.find_restored_founder() => {
-                node.start_over().await?;
-                return Err(StartError::StartOver);
-            }
-        }
+        let node = node.join_cluster(&config, ports).await?;
 
         node.load_data_limit();
         startup.enter(Stage::Ready);
@@ -192,6 +180,23 @@ impl Node {
         );
         node.convert();
         Ok(node)
+    }
+
+    /// Returns once the member can serve, unless it must stop or restart first.
+    async fn join_cluster(mut self, config: &Config, ports: &Ports) -> Result<Self, StartError> {
+        tokio::select! {
+            published = self.publish(config) => published.map(|()| self),
+            end = self.failed() => {
+                if matches!(end, End::RestartRequired) {
+                    self.end_calls_for_restart(ports).await;
+                }
+                Err(StartError::Ended(end))
+            }
+            () = self.find_restored_founder() => {
+                self.start_over().await?;
+                Err(StartError::StartOver)
+            }
+        }
     }
 
     /// Resolves when the member cannot go on, and says why.

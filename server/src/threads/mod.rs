@@ -1,4 +1,4 @@
-//! Runs a member's tasks on one thread, and lends its clients a pool while that thread is in demand.
+//! Runs a member's tasks on one thread, and lends its clients a pool when they would delay it.
 //!
 //! A write passes through a dozen tasks on each member. With several workers, tokio wakes an idle
 //! one whenever two tasks are ready, and the write goes on with another core's cold caches.

@@ -22,8 +22,8 @@ const SERVER: Layers = Layers {
         insight
         client peer defrag spool data_dir config
         audit metrics spans command
-        caller net tls logging
-        fatal signals version test_seams tasks threads progress clock",
+        caller net tls fatal logging
+        signals version test_seams tasks threads progress clock",
 };
 
 const STORAGE: Layers = Layers {

@@ -31,6 +31,7 @@ mod memory;
 mod observe;
 mod offline;
 mod old_flags;
+mod outputs;
 mod pieces;
 mod prefix_quota;
 mod process;

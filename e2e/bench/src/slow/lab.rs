@@ -5,10 +5,12 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use ballast_e2e::faults::network::{Links, Network};
 use ballast_e2e::faults::throttle::ThrottledVolume;
+use ballast_e2e::load::leases;
 use ballast_e2e::load::service::{self, Service};
 use ballast_e2e::servers::members::{Members, Setup};
 use ballast_e2e::servers::store_server::{Client, Program};
 use ballast_e2e::wait;
+use futures::future::OptionFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::time::{sleep, timeout};
 
@@ -32,6 +34,8 @@ pub(super) struct Outcome {
     pub(super) caught_up: Option<Duration>,
     /// The follower's anonymous memory, if the row asks.
     pub(super) memory_bytes: Option<u64>,
+    /// The leases that are left of [`leases::LEASES`], if the row asks.
+    pub(super) leases_kept: Option<usize>,
 }
 
 struct Lab {
@@ -103,7 +107,15 @@ impl Lab {
             service::grant(&leader, LEASE_TTL_SECS).await?,
             self.term().await,
         );
+        let holder = (row.extra == Extra::Leases).then(|| self.client(row.at));
+        let holder = holder.transpose()?;
+        if holder.is_some() {
+            leases::grant(&leader).await?;
+        }
+
         self.take(row.before).await?;
+        let hold_leases =
+            OptionFuture::from(holder.map(|client| leases::hold(client, row.offer.time)));
         let catch_up = async {
             let caught_up = timeout(row.offer.time, catch_up(&leader, &one));
             if row.extra == Extra::CatchUp {
@@ -118,7 +130,8 @@ impl Lab {
         let load = tokio::task::spawn_blocking(move || {
             runtime.block_on(service::measure(&clients, offer, lease))
         });
-        let (taken, caught_up) = tokio::join!(self.take(row.during), catch_up);
+        let (taken, caught_up, leases_kept) =
+            tokio::join!(self.take(row.during), catch_up, hold_leases);
         let service = load.await?;
         taken?;
         let memory = || anyhow::Ok(Cost::of(self.members[self.one()].pid()?)?.anonymous);
@@ -127,6 +140,7 @@ impl Lab {
             memory_bytes: (row.extra == Extra::Memory).then(memory).transpose()?,
             new_terms: self.term().await.saturating_sub(term),
             caught_up,
+            leases_kept: leases_kept.transpose()?,
         })
     }
 

@@ -1,7 +1,8 @@
 //! Measures what the server and etcd serve while disks, links or names are slow.
 //!
 //! Promises: both stores meet a fault at the same time, each in its own network. The run fails if,
-//! in any row, the server serves less than nine tenths of what etcd serves of any kind of request.
+//! in any row, the server serves less than nine tenths of what etcd serves of any kind of request,
+//! or loses a lease that the promise of service covers.
 
 mod lab;
 mod rows;
@@ -12,6 +13,7 @@ use std::sync::Mutex;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use ballast_e2e::faults::throttle::ThrottledVolume;
 use ballast_e2e::host::tools;
+use ballast_e2e::load::leases::LEASES;
 use ballast_e2e::load::milliseconds;
 use ballast_e2e::load::service::{Served, Service};
 use ballast_e2e::markdown::wrap;
@@ -75,7 +77,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let behind: Vec<&str> = behind.map(|(row, _)| row.name).collect();
     ensure!(
         behind.is_empty(),
-        "less than {SERVED_PERCENT_MIN}% of etcd's service in {behind:?}"
+        "less than {SERVED_PERCENT_MIN}% of etcd's service, or a lost lease, in {behind:?}"
     );
     Ok(())
 }
@@ -155,6 +157,7 @@ fn is_behind(own: &Outcome, etcd: &Outcome) -> bool {
     let mut pairs = kinds(&own.service).into_iter().zip(kinds(&etcd.service));
     pairs.any(|(own, etcd)| own.served * 100 < etcd.served * SERVED_PERCENT_MIN)
         || (etcd.caught_up.is_some() && own.caught_up.is_none())
+        || own.leases_kept.is_some_and(|kept| kept < LEASES)
 }
 
 fn line(row: &Row, [own, etcd]: &[Outcome; 2]) -> String {
@@ -183,6 +186,7 @@ fn cell(row: &Row, outcome: &Outcome) -> String {
         (Extra::CatchUp, Some(time), _) => format!("; caught up in {} s", time.as_secs()),
         (Extra::CatchUp, None, _) => "; did not catch up".to_owned(),
         (_, _, Some(bytes)) => format!("; it holds {:.0} MiB", bytes as f64 / MIB),
+        _ if let Some(kept) = outcome.leases_kept => format!("; {kept} kept"),
         _ => String::new(),
     };
     format!(

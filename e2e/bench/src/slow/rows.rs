@@ -47,6 +47,8 @@ pub(super) enum Extra {
     CatchUp,
     /// The one follower's memory at the end.
     Memory,
+    /// How many leases a client keeps, which renews thousands on one stream.
+    Leases,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -115,7 +117,7 @@ const STALL_MS: u64 = 600_000;
 
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = {
-    use Extra::{CatchUp, Memory};
+    use Extra::{CatchUp, Leases, Memory};
     use Step::{Compact, Cut, Fill, ForgetConnections, FreezeLeader, Iops, Kill, Names, Narrow};
     use Step::{RoundTrip, Start, Syncs, WrongMtuOfLeader};
     use Who::{All, AllButOne, Followers, Leader, One};
@@ -138,6 +140,14 @@ pub(super) const ROWS: &[Row] = {
         ..row("round-trip-120", "round trips of 120 ms, a write every 3 s", All, QUIET) },
     Row { before: &[RoundTrip(300)],
         ..row("round-trip-300", "round trips of 300 ms, a write every 3 s", All, QUIET) },
+    Row { before: &[RoundTrip(20)], extra: Leases,
+        ..row("leases-20-leader", "round trips of 20 ms; 5,000 leases at the leader", Leader, usual(30)) },
+    Row { before: &[RoundTrip(20)], extra: Leases,
+        ..row("leases-20-follower", "round trips of 20 ms; 5,000 leases at a follower", One, usual(30)) },
+    Row { before: &[RoundTrip(300)], extra: Leases,
+        ..row("leases-300-leader", "round trips of 300 ms; 5,000 leases at the leader", Leader, usual(30)) },
+    Row { before: &[RoundTrip(300)], extra: Leases,
+        ..row("leases-300-follower", "round trips of 300 ms; 5,000 leases at a follower", One, usual(30)) },
     Row { flags: RAISED, before: &[RoundTrip(600)],
         ..row("raised-round-trip", "timeouts raised fivefold; round trips of 600 ms", All, patient(20)) },
     Row { before: &[Narrow(All, 4000)],

@@ -3,6 +3,7 @@
 mod released;
 
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::ballastpeerpb::FetchSnapshotRequest;
@@ -10,6 +11,7 @@ use ballast_api::ballastpeerpb::peer_client::PeerClient;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb::ResponseHeader;
 use ballast_e2e::host::command;
+use ballast_e2e::load::leases;
 use ballast_e2e::servers::archiver::{Archive, output};
 use ballast_e2e::servers::store_server::{MemberConfig, Program, StoreServer};
 use ballast_e2e::wait::{TIMEOUT, wait_for};
@@ -495,5 +497,18 @@ async fn a_cluster_that_the_first_release_restored_with_users_can_be_upgraded() 
         cluster.assert_enforces_auth(index).await?;
         cluster.wait_until_equal().await?;
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn thousands_of_leases_are_kept_through_a_leader_of_the_previous_release() -> Result<()> {
+    let (fourth, tree) = (released::server(FOURTH)?, Program::under_test()?);
+    let cluster = Mixed::start(&[&fourth, &tree, &tree], &[]).await?;
+    cluster.make_leader(0).await?;
+
+    let follower = cluster.members[1].client()?;
+    leases::grant(&follower).await?;
+    let kept = leases::hold(follower, Duration::from_secs(15)).await?;
+    ensure!(kept == leases::LEASES, "{kept} leases are left");
     Ok(())
 }

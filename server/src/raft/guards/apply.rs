@@ -1,4 +1,4 @@
-//! Finds that this member cannot apply its log, which is usually because a read from the disk hangs.
+//! Finds that this member cannot apply its log, usually because a read from the disk hangs.
 //!
 //! Such a leader still sends heartbeats, and the others still commit. But it answers no read and no
 //! keepalive, and soon refuses every write.

@@ -6,7 +6,7 @@
 //! each, it could hold only a few leases on a slow link.
 //!
 //! Promises: a batch is complete before it joins a read barrier, so a deposed leader acknowledges
-//! no keepalive. Only a deadline in the leader's memory changes, unless a checkpoint must be cleared.
+//! no keepalive. Only a deadline in the leader's memory changes, unless a lease has a checkpoint.
 //!
 //! etcd: LeaseRenew in server/etcdserver/v3_server.go, which has no barrier.
 

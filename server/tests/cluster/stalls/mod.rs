@@ -1,4 +1,4 @@
-//! Stalls or overloads each thing that a member waits for, and checks that a small client is served.
+//! Stalls or floods each thing that a member waits for, and checks that a small client is served.
 //!
 //! A run starts three real members on one CPU each, or on two. It causes one or two troubles that
 //! never end (`plan.rs` lists them), and then stops a member. `oracle.rs` judges before and after
