@@ -43,6 +43,9 @@ const RECENT_ENTRIES_MAX: usize = 2048;
 const RECENT_BYTES_MAX: usize = 16 << 20;
 /// An entry keeps its request's buffers alive, so at an ordinary rate it leaves much sooner.
 const RECENT_AGE_MAX: Duration = Duration::from_secs(2);
+/// A pause between two entries ages the others by at most this. A new leader and its followers need
+/// the entries from before the election, and must not depend on a read from the disk for them.
+const PAUSE_COUNTED_MAX: Duration = Duration::from_millis(100);
 /// The size limit of one read for replication or for apply.
 const READ_BYTES_MAX: usize = 1 << 20;
 
@@ -53,13 +56,17 @@ struct EntryCache {
     /// The membership entries that were appended since the start, by index. They are few, and stay
     /// for as long as the log has them (`placeholders.rs`).
     memberships: BTreeMap<u64, Entry>,
+    /// For how long entries have been arriving, without the long pauses.
+    active_time: Duration,
+    pushed_at: Option<Instant>,
 }
 
 #[derive(Debug)]
 struct Cached {
     entry: Entry,
     bytes: usize,
-    at: Instant,
+    /// The cache's `active_time` when the entry arrived.
+    at: Duration,
 }
 
 impl Cached {
@@ -69,11 +76,16 @@ impl Cached {
 }
 
 impl EntryCache {
-    fn push(&mut self, entry: Entry, bytes: usize, at: Instant) {
+    fn push(&mut self, entry: Entry, bytes: usize, now: Instant) {
         if matches!(entry.payload, EntryPayload::Membership(_)) {
             let index = position(&entry.log_id).index;
             self.memberships.insert(index, entry.clone());
         }
+
+        let pause = self.pushed_at.replace(now).map(|before| now - before);
+        self.active_time += pause.unwrap_or_default().min(PAUSE_COUNTED_MAX);
+        let at = self.active_time;
+
         self.entries.push_back(Cached { entry, bytes, at });
         self.bytes += bytes;
         loop {
@@ -415,6 +427,23 @@ mod tests {
         assert_eq!(count(1, 350), Some(3));
         assert_eq!(count(9, 50), Some(1));
         assert_eq!(count(11, 350), None);
+    }
+
+    #[test]
+    fn entries_leave_the_cache_with_age_but_not_for_the_pause_of_an_election() {
+        let (mut recent, began) = (EntryCache::default(), clock::now());
+        let oldest = |recent: &EntryCache| recent.entries[0].index();
+        for index in 1..=300 {
+            recent.push(
+                blank(1, index),
+                100,
+                began + Duration::from_millis(10 * index),
+            );
+        }
+        assert_eq!(oldest(&recent), 100);
+
+        recent.push(blank(2, 301), 100, began + Duration::from_mins(1));
+        assert_eq!(oldest(&recent), 110);
     }
 
     #[tokio::test]
