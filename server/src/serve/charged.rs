@@ -10,6 +10,7 @@ use http_body::{Frame, SizeHint};
 use tonic::Status;
 use tonic::body::Body;
 
+use super::unread::{Pause, Unread};
 use crate::net::account::{Account, Charge};
 use crate::net::coalesce::OpenCalls;
 use crate::net::last_read::LastRead;
@@ -35,16 +36,26 @@ pub(super) struct ChargedBody {
     call: Charge,
     _open: OpenCalls,
     last_read: Option<LastRead>,
+    /// Set for a call that takes a stream of requests, which it reads only when this is polled.
+    unread: Option<Unread>,
+    pause: Option<Pause>,
 }
 
 impl ChargedBody {
-    pub(super) fn wrap(response: Response<Body>, call: Charge, open: OpenCalls) -> Response<Self> {
+    pub(super) fn wrap(
+        response: Response<Body>,
+        call: Charge,
+        open: OpenCalls,
+        unread: Option<Unread>,
+    ) -> Response<Self> {
         let last_read = response.extensions().get().cloned();
         response.map(|body| Self {
             body,
             call,
             _open: open,
             last_read,
+            unread,
+            pause: None,
         })
     }
 }
@@ -69,7 +80,14 @@ impl http_body::Body for ChargedBody {
             let why = "ballast: client connections exceed --connection-memory-bytes";
             return Poll::Ready(Some(Err(Status::resource_exhausted(why))));
         }
+
+        // hyper polls again as soon as the client has room for a chunk. Until then nothing is read.
+        self.pause = None;
         let polled = Pin::new(&mut self.body).poll_frame(cx);
+        if polled.is_ready() {
+            self.pause = self.unread.as_ref().map(Unread::pause_stream);
+        }
+
         let account = self.call.account();
         polled.map_ok(|frame| {
             frame.map_data(|bytes| Chunk {

@@ -8,24 +8,29 @@ mod listener;
 mod ports;
 mod route;
 pub(crate) mod tcp;
+mod unread;
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryFutureExt;
+use http::Request;
+use hyper::body::Incoming;
 use hyper::rt::Executor;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Semaphore;
+use tokio_util::io::InspectReader;
 use tokio_util::sync::CancellationToken;
 
 use crate::net::account::Account;
 use crate::net::coalesce::{self, CoalescingWriter, OpenCalls};
 use crate::net::connection_limit::ConnectionLimit;
 use crate::net::ping_limit::PingLimiter;
+use crate::net::receive::Framing;
 use crate::net::stream::{Security, Socket, Stream};
 use crate::tasks::Tasks;
 use crate::threads::{noticing_moves, spawn_movable};
@@ -33,8 +38,9 @@ use authority::AnyAuthority;
 use charged::ChargedBody;
 pub(crate) use listener::Listener;
 pub(crate) use ports::Ports;
-use route::Client;
+use route::{Client, framing};
 pub(crate) use route::{Routes, Served};
+use unread::Unread;
 
 /// The headers of one HTTP/2 request: grpc-go's limit.
 const METADATA_BYTES_MAX: u32 = 16 * 1024 * 1024;
@@ -203,19 +209,23 @@ async fn connection(
     let ping_min_time = settings
         .keepalive_min_time
         .filter(|_| served.limits_pings(&client));
-    let calls = OpenCalls::default();
-    let service = service_fn(|request| {
+    let (calls, unread) = (OpenCalls::default(), Unread::new(&account));
+    let service = service_fn(|request: Request<Incoming>| {
         if over_limit {
             stop.cancel();
         }
         let call = charged::call(&request, &account);
-        let answer = served.answer(request, &client);
+        let framing = framing(request.uri().path());
+        let unread = (framing == Framing::Stream).then(|| unread.clone());
+        let answer = served.answer(request, framing, &client);
         let open = calls.clone();
-        answer.map_ok(|response| ChargedBody::wrap(response, call, open))
+        answer.map_ok(|response| ChargedBody::wrap(response, call, open, unread))
     });
     let mut stream = CoalescingWriter::new(stream);
     let ping_limited = PingLimiter::new(stream.clone(), ping_min_time);
-    let io = TokioIo::new(AnyAuthority::new(ping_limited, !is_peer, &account));
+    let receiving = unread.clone();
+    let counted = InspectReader::new(ping_limited, move |bytes| receiving.receive(bytes.len()));
+    let io = TokioIo::new(AnyAuthority::new(counted, !is_peer, &account));
     let connection = builder.serve_connection_with_upgrades(io, service);
     let moving = stream.clone();
     let serving = pin!(coalesce::drive(stream.clone(), &calls, async {

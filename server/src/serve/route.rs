@@ -180,6 +180,7 @@ impl Served {
     pub(super) fn answer(
         &self,
         request: Request<Incoming>,
+        framing: Framing,
         client: &Client,
     ) -> Either<Handling, ResponseFuture> {
         if let Err(status) = self.admit(client) {
@@ -192,7 +193,7 @@ impl Served {
         }
         Either::Right(match self {
             Served::Grpc(routes) if is_grpc(&request) => {
-                let (account, framing) = (&client.caller.account, framing(request.uri().path()));
+                let account = &client.caller.account;
                 let request = request
                     .map(|body| RequestBody::Left(ReceivedBody::new(body, account, framing)));
                 return Either::Left(routes.grpc.answer(request, &client.caller));
@@ -231,7 +232,7 @@ impl Served {
 }
 
 /// Whether a gRPC method may take more than one request.
-fn framing(path: &str) -> Framing {
+pub(super) fn framing(path: &str) -> Framing {
     let names = path.trim_start_matches('/').split_once('/');
     let method = names.and_then(|(service, name)| grpc::method(service, name));
     if method.is_none_or(|method| method.kind == Kind::BidiStream) {
