@@ -27,13 +27,15 @@ use super::receive::ReceiveTimer;
 /// Connections count in whole units. The remainder is part of a connection's fixed cost.
 const UNIT_BYTES: usize = 32 * 1024;
 /// A stream's window is this fraction of the limit, so that hundreds of large requests can wait on
-/// one connection. It stays between HTTP/2's default and what a request of the default maximum size
-/// needs.
+/// one connection. The smallest passes a request of the default maximum size in twelve round trips,
+/// and the largest in one.
 const WINDOWS_PER_LIMIT: usize = 1024;
-const WINDOW_BYTES_MIN: usize = 65_535;
+const WINDOW_BYTES_MIN: usize = 128 << 10;
 const WINDOW_BYTES_MAX: usize = 2 << 20;
 /// The fraction of the limit that the large requests which have a turn may hold.
 const LARGE_REQUESTS_DIVISOR: usize = 8;
+/// A connection that holds less than this fraction of the limit is no cause of a shortage.
+const BUSY_DIVISOR: usize = 64;
 
 /// The accounts of all client connections.
 #[derive(Debug)]
@@ -158,6 +160,15 @@ impl State {
         self.bytes.load(Relaxed) / UNIT_BYTES
     }
 
+    fn admit_holding(&self, bytes: usize) -> Result<(), Status> {
+        if bytes > self.all.bytes_max() / 2 {
+            return Err(Status::resource_exhausted(
+                "ballast: this connection's calls, watchers and unread responses hold over half of --connection-memory-bytes",
+            ));
+        }
+        Ok(())
+    }
+
     fn add(&self, bytes: usize) {
         let before = self.bytes.fetch_add(bytes, Relaxed);
         let units = (before + bytes) / UNIT_BYTES - before / UNIT_BYTES;
@@ -237,18 +248,9 @@ impl Account {
 
     /// Fails if the connection holds too much to start another call or watcher.
     pub fn admit(&self) -> Result<(), Status> {
-        self.admit_beside(0)
-    }
-
-    fn admit_beside(&self, own_bytes: usize) -> Result<(), Status> {
-        let others = |state: &State| state.bytes.load(Relaxed).saturating_sub(own_bytes);
         match &self.0 {
-            Some(state) if others(state) > state.all.bytes_max() / 2 => {
-                Err(Status::resource_exhausted(
-                    "ballast: this connection's calls, watchers and unread responses hold over half of --connection-memory-bytes",
-                ))
-            }
-            _ => Ok(()),
+            Some(state) => state.admit_holding(state.bytes.load(Relaxed)),
+            None => Ok(()),
         }
     }
 
@@ -313,9 +315,23 @@ impl Charge {
         self.bytes
     }
 
-    /// Like [`Account::admit`], counting only the connection's other charges.
-    pub(super) fn admit_beside(&self) -> Result<(), Status> {
-        self.account.admit_beside(self.bytes)
+    /// Like [`Account::admit`], for a request of over 16 KiB that this charge is for. It counts only
+    /// the connection's other charges.
+    pub(super) fn admit_large_request(&self) -> Result<(), Status> {
+        let Some(state) = &self.account.0 else {
+            return Ok(());
+        };
+        let others = state.bytes.load(Relaxed).saturating_sub(self.bytes);
+        state.admit_holding(others)?;
+
+        // The bursts of several connections lose some requests, before one loses its connection.
+        let bytes_max = state.all.bytes_max();
+        if state.all.rough_bytes() > bytes_max / 4 * 3 && others > bytes_max / BUSY_DIVISOR {
+            return Err(Status::resource_exhausted(
+                "ballast: client connections hold over three quarters of --connection-memory-bytes, and this one has many requests in flight",
+            ));
+        }
+        Ok(())
     }
 
     pub fn add(&mut self, bytes: usize) {

@@ -79,6 +79,10 @@ impl Intake {
         Poll::Ready(Ok(()))
     }
 
+    pub(crate) fn has_turn(&self) -> bool {
+        matches!(self, Self::InTurn { .. })
+    }
+
     /// Call this while the client has sent nothing more.
     pub(crate) fn wait_for_client(&mut self, cx: &mut Context<'_>) {
         if let Self::InTurn { end, .. } = self

@@ -118,8 +118,8 @@ impl ReceivedBody {
             self.intake = Intake::new(bytes, self.charge.account());
         }
         self.charge.add(data.len());
-        if self.charge.bytes() > SMALL_REQUEST_BYTES {
-            return self.charge.admit_beside();
+        if self.charge.bytes() > SMALL_REQUEST_BYTES && !self.intake.has_turn() {
+            return self.charge.admit_large_request();
         }
         Ok(())
     }
