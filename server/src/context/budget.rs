@@ -3,7 +3,7 @@
 //!     request --> take(bytes) --> read, encode, send --> release
 //!
 //! Promises: all large responses fit the budget, and those of one connection half of it. Small
-//! lists have a lane beside it, which large responses cannot take. A client that takes no bytes
+//! lists have lanes beside it, which large responses cannot take. A client that takes no bytes
 //! loses its response after a minute, or sooner if others wait.
 //! Not here: tiny responses, watches, and the body that holds a share (`held_body.rs`).
 //!
@@ -26,9 +26,12 @@ pub(crate) const SMALL_RESPONSE_BYTES: u64 = 1 << 20;
 pub(crate) const TINY_RESPONSE_BYTES: u64 = 64 << 10;
 /// A response is in memory twice: as values and as encoded bytes.
 const COPIES: u64 = 2;
-/// The lane of small lists is this fraction of the budget. It needs no memory of its own, because a
-/// small list is charged to its connection as a whole.
-const SMALL_LANE_DIVISOR: u64 = 4;
+/// Small lists have two lanes, for those up to this size and for the others. A slow reader takes a
+/// few seconds for one of the first kind, and many for one of the second.
+const SHORT_LIST_BYTES: u64 = 256 << 10;
+/// Each of them is this fraction of the budget. They need no memory of their own, because a small
+/// list is charged to its connection as a whole.
+const LIST_LANE_DIVISOR: u64 = 8;
 /// A client that reads nothing for this long loses its response.
 const STALL_MAX: Duration = Duration::from_secs(60);
 /// The same while other responses wait for memory.
@@ -38,54 +41,70 @@ pub(super) const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The budget of a member. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Budget {
-    small: Arc<Lane>,
-    large: Arc<Lane>,
+    /// Each lane is for larger responses than the one before.
+    lanes: [Arc<Lane>; 3],
 }
 
 impl Budget {
     pub fn new(bytes: u64) -> Self {
-        Self {
-            small: Lane::new(Kind::SmallResponses, bytes / SMALL_LANE_DIVISOR),
-            large: Lane::new(Kind::LargeResponses, bytes),
-        }
+        let kinds = [Kind::ShortLists, Kind::Lists, Kind::LargeResponses];
+        let budget = Self {
+            lanes: kinds.map(|kind| Lane::new(kind, 0)),
+        };
+        budget.resize(bytes);
+        budget
     }
 
     /// Shrinks only by what is not in use, so it must be called again later.
     pub(super) fn resize(&self, bytes: u64) {
-        self.small.resize(bytes / SMALL_LANE_DIVISOR);
-        self.large.resize(bytes);
+        let [short_lists, lists, large] = &self.lanes;
+        short_lists.resize(bytes / LIST_LANE_DIVISOR);
+        lists.resize(bytes / LIST_LANE_DIVISOR);
+        large.resize(bytes);
     }
 
     pub fn used_bytes(&self) -> u64 {
-        self.small.used_bytes() + self.large.used_bytes()
+        self.lanes.iter().map(|lane| lane.used_bytes()).sum()
+    }
+
+    fn large(&self) -> &Arc<Lane> {
+        &self.lanes[2]
+    }
+
+    /// The lane of a small list, and then those of larger responses.
+    fn lanes_for(&self, list_bytes: u64) -> &[Arc<Lane>] {
+        &self.lanes[usize::from(list_bytes > SHORT_LIST_BYTES)..]
     }
 
     /// The largest response that fits.
     pub fn response_bytes_max(&self) -> u64 {
-        (self.large.bytes_max() / COPIES).max(SMALL_RESPONSE_BYTES)
+        (self.large().bytes_max() / COPIES).max(SMALL_RESPONSE_BYTES)
     }
 
     /// Waits for room for a large response, or for a part of one.
     pub async fn take(&self, response_bytes: u64, account: &Account) -> Result<Share, Status> {
-        let taking = self.large.take(memory_of(response_bytes), account.halves());
+        let taking = self
+            .large()
+            .take(memory_of(response_bytes), account.halves());
         taking.await.map(Share::new)
     }
 
-    /// Waits for room for a small list, behind other small lists only.
+    /// Waits for room for a small list, behind lists of about its size only.
     pub async fn take_small(&self, list_bytes: u64, account: &Account) -> Result<Share, Status> {
         if let Some(share) = self.try_take_small(list_bytes, account) {
             return Ok(share);
         }
-        let taking = self.small.take(memory_of(list_bytes), account.halves());
+        let taking = self.lanes_for(list_bytes)[0].take(memory_of(list_bytes), account.halves());
         taking.await.map(Share::new)
     }
 
     /// Like [`Self::take_small`], but None in place of a wait. A small list may also use the room
-    /// that no large response wants.
+    /// that no larger response wants.
     pub(super) fn try_take_small(&self, list_bytes: u64, account: &Account) -> Option<Share> {
         let take = |lane: &Arc<Lane>| lane.try_take(memory_of(list_bytes), account.halves());
-        take(&self.small)
-            .or_else(|| take(&self.large))
+        self.lanes_for(list_bytes)
+            .iter()
+            .find_map(take)
             .map(Share::new)
     }
 
@@ -93,10 +112,10 @@ impl Budget {
     pub async fn reserve(&self, estimate: u64) -> Result<Reservation, Status> {
         let mut state = Reserved::default();
         if estimate > SMALL_RESPONSE_BYTES {
-            state.permit = Some(self.large.take(memory_of(estimate), None).await?);
+            state.permit = Some(self.large().take(memory_of(estimate), None).await?);
         }
         Ok(Reservation {
-            lane: Arc::clone(&self.large),
+            lane: Arc::clone(self.large()),
             state: Mutex::new(state),
         })
     }
@@ -224,8 +243,9 @@ mod tests {
         let mut queued = Box::pin(budget.take(MIB / 8, &first));
         assert!(poll!(&mut queued).is_pending());
 
-        let small = budget.take_small(MIB, &first).now_or_never();
-        assert!(small.unwrap().is_ok());
+        let list = budget.take_small(MIB, &first).now_or_never().unwrap();
+        assert!(list.is_ok() && budget.try_take_small(MIB, &second).is_none());
+        assert!(budget.try_take_small(SHORT_LIST_BYTES, &first).is_some());
     }
 
     #[tokio::test(start_paused = true)]

@@ -22,7 +22,8 @@ const HALF_PARTS: u32 = 1024;
 /// The messages that a lane is for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Kind {
-    SmallResponses,
+    ShortLists,
+    Lists,
     LargeResponses,
     LargeRequests,
 }
@@ -37,11 +38,11 @@ pub(crate) struct Lane {
 
 /// One connection's halves of the lanes, in the order of [`Kind`].
 #[derive(Debug)]
-pub(crate) struct Halves([Arc<Semaphore>; 3]);
+pub(crate) struct Halves([Arc<Semaphore>; 4]);
 
 impl Default for Halves {
     fn default() -> Self {
-        Self([(); 3].map(|()| Arc::new(Semaphore::new(HALF_PARTS as usize))))
+        Self([(); 4].map(|()| Arc::new(Semaphore::new(HALF_PARTS as usize))))
     }
 }
 
