@@ -134,6 +134,35 @@ impl<'a> Part<'a> {
         })
     }
 
+    /// Whether a read needs only the index and the value cache. It visits the keys that the read
+    /// would, so the caller must know that they are few.
+    pub(crate) fn is_in_memory(self, view: &View) -> bool {
+        let lacks_values = |key, end, revision, limit| {
+            let (mut visited, mut is_lacking) = (0, false);
+            // A revision that cannot be read is refused without the disk.
+            if let Ok(at) = view.read_revision(revision) {
+                view.visit(Span::new(key, end), at, |_, record| {
+                    visited += 1;
+                    is_lacking = view.cached_bytes(record.revision()).is_none();
+                    !is_lacking && visited != limit
+                });
+            }
+            is_lacking
+        };
+
+        let mut needs_disk = |part| match part {
+            Self::Compare(compare) if is_of_value(compare) => {
+                lacks_values(&compare.key, &compare.range_end, 0, 0).into()
+            }
+            Self::Range(read) if range::reads_values(read) => {
+                let limit = range::store_limit(read);
+                lacks_values(&read.key, &read.range_end, read.revision, limit).into()
+            }
+            _ => 0,
+        };
+        self.sum(&mut needs_disk) == 0
+    }
+
     /// The work that neither the response nor the written records account for, beyond that of
     /// reading the whole store once.
     pub(crate) fn repeated_work(self, view: &View) -> u64 {

@@ -129,6 +129,11 @@ fn options(request: &pb::RangeRequest) -> RangeOptions {
     }
 }
 
+/// Whether the range needs more than the index.
+pub(super) fn reads_values(request: &pb::RangeRequest) -> bool {
+    !(request.count_only || options(request).keys_only)
+}
+
 /// True when the request wants keys in the store's own order, ascending.
 pub(crate) fn is_default_order(request: &pb::RangeRequest) -> bool {
     request.sort_order == SortOrder::None as i32

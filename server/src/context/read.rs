@@ -6,8 +6,7 @@ use std::time::Instant;
 
 use ballast_api::etcdserverpb as pb;
 use ballast_storage::ReadError;
-use ballast_storage::mvcc::{Span, View};
-use pb::range_request::SortTarget;
+use ballast_storage::mvcc::View;
 use prost::Message;
 use tonic::Status;
 
@@ -148,17 +147,23 @@ impl Context {
             return self.large_ranges.run(read).await;
         }
 
+        let is_brief = keys <= BRIEF_KEYS_MAX;
+        self.small_read(Part::Range(request), is_brief, read).await
+    }
+
+    async fn small_read<T>(
+        &self,
+        request: Part<'_>,
+        is_brief: bool,
+        read: impl FnOnce() -> T,
+    ) -> T {
         let _permit = match self.small_reads.try_acquire() {
             Some(permit) => permit,
             // The permits are held by reads that wait for the disk, and this one needs none.
-            None if is_in_memory(request, keys, &self.store.view()) => return read(),
+            None if request.is_in_memory(&self.store.view()) => return read(),
             None => self.small_reads.acquire().await,
         };
-        if keys > BRIEF_KEYS_MAX {
-            may_block(read)
-        } else {
-            read()
-        }
+        if is_brief { read() } else { may_block(read) }
     }
 
     fn finish_range(&self, request: &pb::RangeRequest, response: &mut pb::RangeResponse) {
@@ -245,12 +250,14 @@ impl Context {
         }
         let is_large = Part::Txn(request).reach() == Reach::Many
             && Part::Txn(request).reached_bytes(&self.store.view()) > SMALL_RESPONSE_BYTES;
-        let limit = if is_large {
-            &self.large_ranges
+        let read = || self.small_txn(request, is_large);
+        let whole = if is_large {
+            self.large_ranges.run(read).await
         } else {
-            &self.small_reads
+            let is_brief = Part::Txn(request).reach() != Reach::Many;
+            self.small_read(Part::Txn(request), is_brief, read).await
         };
-        if let Some(response) = limit.run(|| self.small_txn(request, is_large)).await? {
+        if let Some(response) = whole? {
             return Ok(Answer::Whole(response, None));
         }
 
@@ -361,16 +368,4 @@ fn keys_visited(request: &pb::RangeRequest, view: &View) -> usize {
         limit @ ..=BRIEF_KEYS_MAX => limit,
         limit => limit.min(all()),
     }
-}
-
-/// Whether the index and the value cache hold all that a range of this many keys returns.
-fn is_in_memory(request: &pb::RangeRequest, keys: usize, view: &View) -> bool {
-    let is_sorted_by_value = request.sort_target == SortTarget::Value as i32;
-    if request.count_only || (request.keys_only && !is_sorted_by_value) {
-        return true;
-    }
-
-    let live = view.live_keys(Span::new(&request.key, &request.range_end));
-    let mut records = live.take(keys).map(|(_, index)| index.head().revision());
-    request.revision <= 0 && records.all(|record| view.cached_bytes(record).is_some())
 }

@@ -50,8 +50,20 @@ pub(super) async fn expect_service(world: &World, time_min: Duration) {
 async fn round(member: &Member, can_list: bool) -> anyhow::Result<()> {
     // Each round has a key of its own, because a put that has timed out may still be applied.
     let key = format!("round/{}", rand::random::<u64>());
-    member.put(&key, "written").await?;
+    let revision = member.put(&key, "written").await?;
     assert_eq!(member.get(&key).await?.as_deref(), Some("written"));
+
+    let read = pb::RangeRequest {
+        key: key.into(),
+        revision,
+        ..Default::default()
+    };
+    let request = Some(pb::request_op::Request::RequestRange(read));
+    let txn = pb::TxnRequest {
+        success: vec![pb::RequestOp { request }],
+        ..Default::default()
+    };
+    member.kv().txn(txn).await?;
 
     if can_list {
         let list = pb::RangeRequest {
