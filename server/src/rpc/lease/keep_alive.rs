@@ -10,16 +10,19 @@
 //!
 //! etcd: LeaseRenew in server/etcdserver/v3_server.go, which has no barrier.
 
+use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ballast_api::LeaseId;
 use ballast_api::ballastpeerpb::RenewLeasesRequest;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::future::try_join_all;
 use http::Request;
-use tokio::time::timeout;
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use super::leader::call_leader;
@@ -32,8 +35,11 @@ use crate::rpc::wire::batches::{Answers, in_batches};
 use crate::rpc::wire::{Requests, ResponseFuture, require_leader};
 use crate::{metrics, spans};
 
-/// The calls that one batch has open at a leader that renews only one lease in each.
-const SINGLE_RENEWALS_MAX: usize = 256;
+/// Well below the shortest TTL, which is a second.
+const PUT_OFF_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The calls that this member has open at a leader that renews only one lease in each.
+static SINGLE_RENEWALS: Semaphore = Semaphore::const_new(4096);
 
 pub(super) fn serve(
     context: Arc<Context>,
@@ -121,15 +127,15 @@ async fn renew_at(mut leader: Client, ids: &[i64]) -> Result<Vec<i64>, Status> {
     }
 
     // The leader runs a release before 0.4.0. Calls that are open together share its barriers too.
-    let renew_one = move |id| {
+    let renew_one = |&id: &i64| {
         let mut leader = leader.clone();
         async move {
+            let _permit = SINGLE_RENEWALS.acquire().await;
             let reply = leader.lease_keep_alive(pb::LeaseKeepAliveRequest { id });
             Ok(reply.await?.into_inner().ttl)
         }
     };
-    let renewals = stream::iter(ids.to_vec()).map(renew_one);
-    renewals.buffered(SINGLE_RENEWALS_MAX).try_collect().await
+    try_join_all(ids.iter().map(renew_one)).await
 }
 
 /// Like [`renew`], on the leader.
@@ -137,12 +143,11 @@ pub(in crate::rpc) async fn renew_as_leader(
     context: &Context,
     ids: &[i64],
 ) -> Result<Vec<i64>, Status> {
-    // The barrier may wait behind a large entry, and no lease must expire for that. This only puts
-    // off the expiry: the renewal that the client is told of follows the barrier.
-    for id in ids {
-        context.lessor.renew(LeaseId(*id));
+    tokio::select! {
+        biased;
+        never = put_off_expiry(context, ids) => match never {},
+        confirmed = context.confirm_leads() => confirmed?,
     }
-    context.confirm_leads().await?;
 
     let mut ttls = vec![None; ids.len()];
     loop {
@@ -167,6 +172,17 @@ pub(in crate::rpc) async fn renew_as_leader(
         } else {
             return Ok(ttls.into_iter().flatten().collect());
         }
+    }
+}
+
+/// Keeps leases from expiring while their keepalives wait for the barrier, as behind a large entry.
+/// Nobody is told of these renewals.
+async fn put_off_expiry(context: &Context, ids: &[i64]) -> Infallible {
+    loop {
+        for id in ids {
+            context.lessor.renew(LeaseId(*id));
+        }
+        sleep(PUT_OFF_INTERVAL).await;
     }
 }
 
