@@ -5,7 +5,7 @@
 //! call waits for the output. A line that the output does not take goes to the server's log,
 //! and a later line counts those.
 
-use std::io::{self, Write as _};
+use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::caller::Caller;
 use crate::clock;
 use crate::logging::file::LogFile;
 use crate::logging::queue::{self, Output, Queue};
-use crate::logging::{Limit, Rotation};
+use crate::logging::{Limit, Rotation, stdio};
 use crate::metrics;
 
 const DENIALS_PER_SECOND_MAX: u32 = 10;
@@ -186,7 +186,7 @@ impl AuditLog {
 impl Output for Destination {
     fn write(&self, line: &queue::Line) -> io::Result<()> {
         match self {
-            Self::Stdout => io::stdout().write_all(&line.text),
+            Self::Stdout => stdio::write_all(io::stdout().lock(), &line.text),
             Self::File(file) => file.lock().write(&line.text),
         }
     }

@@ -8,6 +8,7 @@ pub(crate) mod file;
 mod journal;
 pub(crate) mod output;
 pub(crate) mod queue;
+pub(crate) mod stdio;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt;

@@ -17,6 +17,7 @@ use tracing_subscriber::fmt::MakeWriter;
 use super::file::{LogFile, Rotation};
 use super::journal::{self, Journal};
 use super::queue::{Line, Output, Queue};
+use super::stdio;
 
 /// The server's log leaves its permissions to the umask.
 const LOG_MODE: u32 = 0o666;
@@ -91,11 +92,11 @@ impl Sink {
 impl Output for Sink {
     fn write(&self, line: &Line) -> io::Result<()> {
         match self {
-            Self::Stderr => io::stderr().write_all(&line.text),
-            Self::Stdout => io::stdout().write_all(&line.text),
+            Self::Stderr => stdio::write_all(io::stderr().lock(), &line.text),
+            Self::Stdout => stdio::write_all(io::stdout().lock(), &line.text),
             Self::Journal(journal) => journal
                 .send(line.level, &line.text)
-                .or_else(|_| io::stderr().write_all(&line.text)),
+                .or_else(|_| stdio::write_all(io::stderr().lock(), &line.text)),
             Self::File(_, file) => file.lock().write(&line.text),
         }
     }
