@@ -7,6 +7,8 @@
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -34,6 +36,9 @@ const OPEN_SNAPSHOT: &str = "open the installed snapshot";
 const SMALL_BUDGET_BYTES: u64 = 512 << 20;
 /// How long the exit waits for blocking tasks that are still running.
 const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The number of the last SIGINT or SIGTERM, or 0.
+static STOP_SIGNAL: LazyLock<Arc<AtomicUsize>> = LazyLock::new(Arc::default);
 
 /// Serves until a signal, a failure or the member's removal.
 pub(super) fn run(config: Config) -> ExitCode {
@@ -151,6 +156,11 @@ fn log_removal() {
 async fn serve(config: Config) -> anyhow::Result<Option<SignalKind>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
+    for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
+        let number = kind.as_raw_value();
+        signal_hook::flag::register_usize(number, Arc::clone(&STOP_SIGNAL), number as usize)?;
+    }
+
     let mut ports = inherited_ports();
     let starting = Node::start(config, &mut ports);
     let mut node = tokio::select! {
@@ -221,6 +231,12 @@ fn re_exec(purpose: &str, ports: &Ports) -> ! {
     }
 
     logging::flush();
+    // The new program would not know of a signal that came while this one prepared the restart.
+    if let number @ 1.. = STOP_SIGNAL.load(Ordering::Relaxed) {
+        exit_by_signal(SignalKind::from_raw(number as i32));
+        std::process::exit(0);
+    }
+
     let error = crate::http::pprof::without_sampler(|| command.exec());
     tracing::error!(%error, "failed to restart after installing a snapshot; start this member again");
     exit_now(Exit::Failure)
