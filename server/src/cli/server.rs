@@ -190,7 +190,7 @@ async fn serve(config: Config) -> anyhow::Result<Option<SignalKind>> {
                 return Ok(None);
             }
             End::RestartRequired => {
-                node.end_calls_for_restart(&ports).await;
+                node.end_calls_for_restart().await;
                 re_exec(OPEN_SNAPSHOT, &ports)
             }
         },

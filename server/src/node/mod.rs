@@ -45,8 +45,6 @@ pub(crate) use open_store::open_store;
 const DRAIN: Duration = Duration::from_secs(2);
 /// How long peer requests may continue after that.
 const PEERS_DRAIN: Duration = Duration::from_millis(200);
-/// Before a restart, the time for a connection that was just accepted to send its first request.
-const FIRST_REQUEST_TIME: Duration = Duration::from_millis(100);
 /// How long a restart waits for clients to take the ends of their calls.
 const RESTART_DRAIN: Duration = Duration::from_secs(1);
 
@@ -168,7 +166,7 @@ impl Node {
         // Probes and scrapes must work while there is no leader.
         drop(starting);
         node.serve(metrics, &connection_limit, &security, &config, &http);
-        let node = node.join_cluster(&config, ports).await?;
+        let node = node.join_cluster(&config).await?;
 
         node.load_data_limit();
         startup.enter(Stage::Ready);
@@ -183,12 +181,12 @@ impl Node {
     }
 
     /// Returns once the member can serve, unless it must stop or restart first.
-    async fn join_cluster(mut self, config: &Config, ports: &Ports) -> Result<Self, StartError> {
+    async fn join_cluster(mut self, config: &Config) -> Result<Self, StartError> {
         tokio::select! {
             published = self.publish(config) => published.map(|()| self),
             end = self.failed() => {
                 if matches!(end, End::RestartRequired) {
-                    self.end_calls_for_restart(ports).await;
+                    self.end_calls_for_restart().await;
                 }
                 Err(StartError::Ended(end))
             }
@@ -315,10 +313,7 @@ impl Node {
 
     /// Leaves new connections to the next process, and ends the open calls with errors that clients
     /// retry. Nothing is written, because the database in memory is obsolete.
-    pub(crate) async fn end_calls_for_restart(&mut self, ports: &Ports) {
-        ports.stop_accepting();
-        tokio::time::sleep(FIRST_REQUEST_TIME).await;
-
+    pub(crate) async fn end_calls_for_restart(&mut self) {
         // The connections are told first, so that a client does not retry on one of them.
         let serving = std::mem::take(&mut self.serving);
         serving.stop.cancel();

@@ -7,7 +7,6 @@ use std::path::Path;
 
 use socket2::SockRef;
 use tokio::net::{TcpListener, UnixListener};
-use tokio_util::sync::CancellationToken;
 
 use super::tcp;
 use crate::config::Config;
@@ -20,53 +19,28 @@ const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 
 /// An open listener.
 #[derive(Debug)]
-pub(crate) struct Listener {
-    socket: ListeningSocket,
-    paused: CancellationToken,
-}
-
-#[derive(Debug)]
-enum ListeningSocket {
+pub(crate) enum Listener {
     Tcp(TcpListener),
     Unix(UnixListener),
 }
 
 impl Listener {
     pub(crate) fn bind(url: &Url, config: &Config) -> io::Result<Self> {
-        Ok(Self::new(match endpoint(url)? {
-            Endpoint::Unix(path) => ListeningSocket::Unix(listen_unix(path.as_ref())?),
-            Endpoint::Tcp { host, port } => ListeningSocket::Tcp(tcp::listen(&host, port, config)?),
-        }))
+        Ok(match endpoint(url)? {
+            Endpoint::Unix(path) => Self::Unix(listen_unix(path.as_ref())?),
+            Endpoint::Tcp { host, port } => Self::Tcp(tcp::listen(&host, port, config)?),
+        })
     }
 
     /// `socket` is that of an earlier listener for `url`.
     pub(super) fn from_socket(url: &Url, socket: OwnedFd) -> io::Result<Self> {
-        Ok(Self::new(match endpoint(url)? {
-            Endpoint::Unix(_) => ListeningSocket::Unix(UnixListener::from_std(socket.into())?),
-            Endpoint::Tcp { .. } => ListeningSocket::Tcp(TcpListener::from_std(socket.into())?),
-        }))
-    }
-
-    fn new(socket: ListeningSocket) -> Self {
-        let paused = CancellationToken::new();
-        Self { socket, paused }
-    }
-
-    /// The listener accepts no connection once `paused` is cancelled.
-    pub(super) fn paused_by(self, paused: CancellationToken) -> Self {
-        Self { paused, ..self }
+        Ok(match endpoint(url)? {
+            Endpoint::Unix(_) => Self::Unix(UnixListener::from_std(socket.into())?),
+            Endpoint::Tcp { .. } => Self::Tcp(TcpListener::from_std(socket.into())?),
+        })
     }
 
     pub(super) async fn accept(&self) -> io::Result<Socket> {
-        match self.paused.run_until_cancelled(self.socket.accept()).await {
-            Some(accepted) => accepted,
-            None => std::future::pending().await,
-        }
-    }
-}
-
-impl ListeningSocket {
-    async fn accept(&self) -> io::Result<Socket> {
         match self {
             Self::Tcp(listener) => {
                 let (stream, _) = listener.accept().await?;
@@ -82,9 +56,9 @@ impl ListeningSocket {
 
 impl AsFd for Listener {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        match &self.socket {
-            ListeningSocket::Tcp(listener) => listener.as_fd(),
-            ListeningSocket::Unix(listener) => listener.as_fd(),
+        match self {
+            Self::Tcp(listener) => listener.as_fd(),
+            Self::Unix(listener) => listener.as_fd(),
         }
     }
 }

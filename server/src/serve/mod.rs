@@ -4,12 +4,15 @@
 
 mod authority;
 mod charged;
+mod closing;
 mod listener;
 mod ports;
 mod route;
 pub(crate) mod tcp;
 mod unread;
 
+use std::fmt::Display;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +39,7 @@ use crate::tasks::Tasks;
 use crate::threads::{noticing_moves, spawn_movable};
 use authority::AnyAuthority;
 use charged::ChargedBody;
+use closing::Closing;
 pub(crate) use listener::Listener;
 pub(crate) use ports::Ports;
 use route::{Client, framing};
@@ -108,7 +112,7 @@ impl Listener {
                 served.clone(),
                 settings,
                 over_limit,
-                stop.child_token(),
+                Closing::new(stop.child_token()),
             );
             // Boxed, because each future that wraps this large one would hold another copy of it.
             let serving = Box::pin(serving);
@@ -182,20 +186,23 @@ fn http_builder(
     builder
 }
 
-/// Serves one connection. `stop` belongs to it alone, and ends it gracefully.
+/// Serves one connection, until its client or `closing` ends it.
 async fn connection(
     socket: Socket,
     security: Security,
     served: Served,
     settings: ConnectionSettings,
     over_limit: bool,
-    stop: CancellationToken,
+    closing: Closing,
 ) {
     let remote = socket.remote();
     let opening = Box::pin(Stream::open(socket, security));
-    let Some(stream) = stop.run_until_cancelled(opening).await.flatten() else {
-        return;
+    let opened = tokio::select! {
+        opened = opening => opened,
+        () = closing.wait() => None,
     };
+    let Some(stream) = opened else { return };
+
     let is_peer = matches!(served, Served::Peer(_));
     let client = Client {
         caller: served.caller(remote, stream.common_name()),
@@ -209,10 +216,12 @@ async fn connection(
     let ping_min_time = settings
         .keepalive_min_time
         .filter(|_| served.limits_pings(&client));
+
     let (calls, unread) = (OpenCalls::default(), Unread::new(&account));
     let service = service_fn(|request: Request<Incoming>| {
+        closing.note_request();
         if over_limit {
-            stop.cancel();
+            closing.stop.cancel();
         }
         let call = charged::call(&request, &account);
         let framing = framing(request.uri().path());
@@ -221,43 +230,49 @@ async fn connection(
         let open = calls.clone();
         answer.map_ok(|response| ChargedBody::wrap(response, call, open, unread))
     });
+
     let mut stream = CoalescingWriter::new(stream);
     let ping_limited = PingLimiter::new(stream.clone(), ping_min_time);
     let receiving = unread.clone();
     let counted = InspectReader::new(ping_limited, move |bytes| receiving.receive(bytes.len()));
     let io = TokioIo::new(AnyAuthority::new(counted, !is_peer, &account));
     let connection = builder.serve_connection_with_upgrades(io, service);
+
     let moving = stream.clone();
     let serving = pin!(coalesce::drive(stream.clone(), &calls, async {
         tokio::pin!(connection);
         let outcome = tokio::select! {
             outcome = connection.as_mut() => outcome,
-            () = stop.cancelled() => {
+            () = closing.wait() => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
         };
         let session = upgrade.lock().take();
         if let (Ok(()), Some(session)) = (&outcome, session) {
-            stop.run_until_cancelled(session).await;
+            closing.stop.run_until_cancelled(session).await;
             // Sends the bytes that are still buffered.
             stream.shutdown().await?;
         }
         outcome
     }));
     let serving = noticing_moves(serving, || moving.with_stream(Stream::register_here));
-    let outcome = tokio::select! {
-        outcome = serving => outcome,
-        held_bytes = account.evicted() => {
-            tracing::warn!(
-                "remote-addr" = remote.map(tracing::field::display), held_bytes,
-                "client connections exceed --connection-memory-bytes; closing the largest"
-            );
-            return;
-        }
-    };
-    if let Err(error) = outcome {
-        // Clients may disconnect at any time.
-        tracing::debug!(error = %error, "connection closed with an error");
+    until_evicted(serving, &account, remote).await;
+}
+
+async fn until_evicted<E: Display>(
+    serving: impl Future<Output = Result<(), E>>,
+    account: &Account,
+    remote: Option<SocketAddr>,
+) {
+    tokio::select! {
+        outcome = serving => if let Err(error) = outcome {
+            // Clients may disconnect at any time.
+            tracing::debug!(error = %error, "connection closed with an error");
+        },
+        held_bytes = account.evicted() => tracing::warn!(
+            "remote-addr" = remote.map(tracing::field::display), held_bytes,
+            "client connections exceed --connection-memory-bytes; closing the largest"
+        ),
     }
 }

@@ -17,7 +17,6 @@ use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
-use tokio_util::sync::CancellationToken;
 
 use super::listener::Listener;
 use crate::config::Config;
@@ -34,7 +33,6 @@ pub(crate) struct Ports {
     /// From the program before this one, and not listened on yet.
     inherited: Vec<Port>,
     open: Vec<Port>,
-    paused: CancellationToken,
 }
 
 #[derive(Debug)]
@@ -89,12 +87,7 @@ impl Ports {
 
         let socket = listener.as_fd().try_clone_to_owned()?;
         self.open.push(Port { url: text, socket });
-        Ok(listener.paused_by(self.paused.clone()))
-    }
-
-    /// From now on, new connections wait in the kernel.
-    pub(crate) fn stop_accepting(&self) {
-        self.paused.cancel();
+        Ok(listener)
     }
 
     /// Returns the standard input for the program that replaces this one.
