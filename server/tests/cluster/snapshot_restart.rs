@@ -1,6 +1,7 @@
 //! A member restarts in place to open a snapshot, while clients use it.
 
 use std::error::Error as _;
+use std::os::unix::process::ExitStatusExt;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -10,6 +11,8 @@ use ballast_testkit::process::READY;
 use ballast_testkit::wait::{TIMEOUT, eventually};
 use futures::{StreamExt, stream};
 use pb::watch_request::RequestUnion;
+use rustix::fs::{CWD, Mode, OFlags, mkfifoat};
+use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -130,4 +133,34 @@ async fn a_connection_to_a_member_that_starts_far_behind_waits_and_is_served() {
         member.log().contains(RESTART).then_some(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_signal_during_the_restart_stops_the_member() {
+    let mut cluster = Cluster::start(3, &SHORT_LOG).await;
+    let (leader, index) = (
+        cluster.leader().await,
+        cluster.members.follower().await.unwrap(),
+    );
+    cluster.members[index].kill();
+    outrun(&mut cluster.members[leader]).await;
+
+    // A second log, into a full pipe, keeps the member from restarting at once.
+    let path = cluster.members[index].folder().join("pipe");
+    mkfifoat(CWD, &path, Mode::RUSR | Mode::WUSR).unwrap();
+    let pipe = rustix::fs::open(&path, OFlags::RDWR | OFlags::NONBLOCK, Mode::empty()).unwrap();
+    while rustix::io::write(&pipe, b"\n").is_ok() {}
+    cluster.run_with(
+        index,
+        "existing",
+        &[format!("--log-outputs=stderr,{}", path.display())],
+    );
+
+    let member = &mut cluster.members[index];
+    member.wait_for_log(RESTART).await;
+    member.signal(Signal::TERM);
+    assert_eq!(
+        member.wait_exit().await.signal(),
+        Some(Signal::TERM.as_raw())
+    );
 }

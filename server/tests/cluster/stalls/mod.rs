@@ -7,6 +7,7 @@
 #![expect(clippy::print_stderr, reason = "a failed run tells its plan")]
 
 mod clients;
+mod held_lease;
 mod oracle;
 mod plan;
 mod troubles;

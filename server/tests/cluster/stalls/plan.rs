@@ -150,6 +150,12 @@ impl Plan {
         }
     }
 
+    /// The first run that has this trouble.
+    pub(super) fn of(wanted: Trouble) -> Self {
+        let position = TROUBLES.iter().position(|trouble| *trouble == wanted);
+        Self::draw(position.unwrap() as u64)
+    }
+
     pub(super) fn has(&self, is_meant: impl Fn(Trouble) -> bool) -> bool {
         self.troubles.iter().any(|(trouble, _)| is_meant(*trouble))
     }

@@ -92,14 +92,14 @@ async fn make_audited_calls(member: &Member) {
 }
 
 /// See `gates.c`.
-fn close_gate(world: &mut World, index: usize, name: &str) {
+pub(super) fn close_gate(world: &mut World, index: usize, name: &str) {
     let gate = File::create(world.cluster.members[index].folder().join(name)).unwrap();
     gate.lock().unwrap();
     world.held_files.push(gate);
 }
 
 /// Commits an entry for which every member must read from its disk.
-async fn compare_cold_values(member: &Member) {
+pub(super) async fn compare_cold_values(member: &Member) {
     let compare = pb::Compare {
         key: "cold/".into(),
         range_end: "cold0".into(),
