@@ -241,9 +241,14 @@ impl Account {
     /// Waits for the turn of a large request. Meanwhile its client fills the stream's window.
     pub(super) async fn wait_to_receive(self, request_bytes: usize) -> Result<Permit, Status> {
         let state = self.0.as_ref().expect("only a connection is crowded");
+        let (lane, bytes) = (&state.all.large_requests, request_bytes as u64);
+        if let Some(turn) = lane.try_take(bytes, self.halves()) {
+            return Ok(turn);
+        }
+
+        self.admit_large_request(0)?;
         let _unread = self.charge(state.stream_window_bytes);
-        let lane = &state.all.large_requests;
-        lane.take(request_bytes as u64, self.halves()).await
+        lane.take(bytes, self.halves()).await
     }
 
     /// Fails if the connection holds too much to start another call or watcher.
@@ -252,6 +257,24 @@ impl Account {
             Some(state) => state.admit_holding(state.bytes.load(Relaxed)),
             None => Ok(()),
         }
+    }
+
+    /// Like [`Self::admit`], for a request of over 16 KiB whose own charge does not count.
+    pub(super) fn admit_large_request(&self, own_bytes: usize) -> Result<(), Status> {
+        let Some(state) = &self.0 else {
+            return Ok(());
+        };
+        let others = state.bytes.load(Relaxed).saturating_sub(own_bytes);
+        state.admit_holding(others)?;
+
+        // The bursts of several connections lose some requests, before one loses its connection.
+        let bytes_max = state.all.bytes_max();
+        if state.all.rough_bytes() > bytes_max / 4 * 3 && others > bytes_max / BUSY_DIVISOR {
+            return Err(Status::resource_exhausted(
+                "ballast: client connections hold over three quarters of --connection-memory-bytes, and this one has many requests in flight",
+            ));
+        }
+        Ok(())
     }
 
     /// Charges bytes that an HTTP/1 or WebSocket parser buffers, until [`Self::clear_unparsed`].
@@ -315,25 +338,6 @@ impl Charge {
         self.bytes
     }
 
-    /// Like [`Account::admit`], for a request of over 16 KiB that this charge is for. It counts only
-    /// the connection's other charges.
-    pub(super) fn admit_large_request(&self) -> Result<(), Status> {
-        let Some(state) = &self.account.0 else {
-            return Ok(());
-        };
-        let others = state.bytes.load(Relaxed).saturating_sub(self.bytes);
-        state.admit_holding(others)?;
-
-        // The bursts of several connections lose some requests, before one loses its connection.
-        let bytes_max = state.all.bytes_max();
-        if state.all.rough_bytes() > bytes_max / 4 * 3 && others > bytes_max / BUSY_DIVISOR {
-            return Err(Status::resource_exhausted(
-                "ballast: client connections hold over three quarters of --connection-memory-bytes, and this one has many requests in flight",
-            ));
-        }
-        Ok(())
-    }
-
     pub fn add(&mut self, bytes: usize) {
         self.set(self.bytes + bytes);
     }
@@ -359,6 +363,24 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
+
+    #[tokio::test]
+    async fn the_bursts_of_many_connections_wait_or_are_refused_and_evict_nobody() {
+        let all = MemoryAccounts::new(32 << 20, Duration::MAX);
+        let accounts: Vec<_> = (0..6).map(|_| all.open()).collect();
+        let (mut turns, mut waiting, mut refused) = (Vec::new(), Vec::new(), 0);
+        for account in accounts.iter().cycle().take(1000) {
+            let mut request = Box::pin(account.clone().wait_to_receive(1 << 20));
+            match futures::poll!(&mut request) {
+                Poll::Ready(Ok(turn)) => turns.push(turn),
+                Poll::Ready(Err(_)) => refused += 1,
+                Poll::Pending => waiting.push(request),
+            }
+        }
+
+        assert_eq!((turns.len(), waiting.len(), refused), (4, 193, 803));
+        assert!(!accounts.iter().any(Account::is_evicted));
+    }
 
     #[test]
     fn only_the_largest_holder_is_refused_and_then_evicted() {

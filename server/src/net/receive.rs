@@ -119,7 +119,8 @@ impl ReceivedBody {
         }
         self.charge.add(data.len());
         if self.charge.bytes() > SMALL_REQUEST_BYTES && !self.intake.has_turn() {
-            return self.charge.admit_large_request();
+            let account = self.charge.account();
+            return account.admit_large_request(self.charge.bytes());
         }
         Ok(())
     }
