@@ -14,6 +14,7 @@ use tonic::body::Body;
 use crate::net::account::{Account, Charge};
 use crate::net::intake::Intake;
 use crate::net::receive::ReceiveTimer;
+use crate::net::unread::Event;
 
 /// Editors on Windows put it at the start of a file.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -138,11 +139,12 @@ impl Objects {
                 frame = self.body.frame() => frame,
                 status = expired, if !self.may_idle => return Err(status),
             };
-            self.charge.account().clear_unparsed();
+            account.clear_unparsed();
             let Some(frame) = frame else {
                 return Ok(false);
             };
             self.unread = frame?.into_data().unwrap_or_default();
+            account.note_unread(Event::Consumed(self.unread.len()));
         }
         Ok(true)
     }

@@ -23,6 +23,7 @@ use tonic::Status;
 
 use super::lane::{Halves, Kind, Lane, Permit};
 use super::receive::ReceiveTimer;
+use super::unread::{Event, Unread};
 
 /// Connections count in whole units. The remainder is part of a connection's fixed cost.
 const UNIT_BYTES: usize = 32 * 1024;
@@ -62,6 +63,7 @@ struct State {
     /// Not a `CancellationToken`, which takes a lock to be read: every response reads this.
     evicted: AtomicBool,
     connection: AtomicWaker,
+    unread: Mutex<Unread>,
     halves: Halves,
     stream_window_bytes: usize,
 }
@@ -95,6 +97,7 @@ impl MemoryAccounts {
             unparsed: AtomicUsize::new(0),
             evicted: AtomicBool::new(false),
             connection: AtomicWaker::new(),
+            unread: Mutex::default(),
             halves: Halves::default(),
             stream_window_bytes: (self.bytes_max() / WINDOWS_PER_LIMIT)
                 .clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX),
@@ -275,6 +278,20 @@ impl Account {
             ));
         }
         Ok(())
+    }
+
+    /// Keeps the charge for requests that no call has read in step with their estimate.
+    pub(crate) fn note_unread(&self, event: Event) {
+        let Some(state) = &self.0 else { return };
+        let mut unread = state.unread.lock();
+        let before = unread.bytes();
+        unread.note(event, state.stream_window_bytes);
+
+        match unread.bytes() {
+            now if now > before => state.add(now - before),
+            now if now < before => state.subtract(before - now),
+            _ => {}
+        }
     }
 
     /// Charges bytes that an HTTP/1 or WebSocket parser buffers, until [`Self::clear_unparsed`].

@@ -14,4 +14,5 @@ pub(crate) mod srv;
 pub(crate) mod status_port;
 pub mod stream;
 pub(crate) mod ticks;
+pub(crate) mod unread;
 pub mod url;

@@ -18,6 +18,7 @@ use tonic::Status;
 use super::account::{Account, Charge};
 use super::grpc_frames::{FRAME_HEADER_BYTES, FrameFollower};
 use super::intake::Intake;
+use super::unread::Event;
 
 /// A request up to this size never waits for memory, and is not refused once it has begun.
 pub(crate) const SMALL_REQUEST_BYTES: usize = 16 << 10;
@@ -93,7 +94,10 @@ impl ReceivedBody {
     }
 
     fn received(&mut self, data: &[u8]) -> Result<(), Status> {
-        self.charge.account().clear_unparsed();
+        let account = self.charge.account();
+        account.clear_unparsed();
+        account.note_unread(Event::Consumed(data.len()));
+
         let mut began_bytes = None;
         if self.framing != Framing::Plain {
             self.messages

@@ -10,10 +10,11 @@ use http_body::{Frame, SizeHint};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::unread::{Pause, Unread};
 use crate::net::account::{Account, Charge};
 use crate::net::coalesce::OpenCalls;
 use crate::net::last_read::LastRead;
+use crate::net::receive::Framing;
+use crate::net::unread::Event;
 
 /// An estimate of a call's task, handler and HTTP/2 stream.
 const CALL_BYTES: usize = 8 * 1024;
@@ -36,9 +37,9 @@ pub(super) struct ChargedBody {
     call: Charge,
     _open: OpenCalls,
     last_read: Option<LastRead>,
-    /// Set for a call that takes a stream of requests, which it reads only when this is polled.
-    unread: Option<Unread>,
-    pause: Option<Pause>,
+    /// A call reads a stream of requests only while this body is polled.
+    requests: Framing,
+    is_paused: bool,
 }
 
 impl ChargedBody {
@@ -46,7 +47,7 @@ impl ChargedBody {
         response: Response<Body>,
         call: Charge,
         open: OpenCalls,
-        unread: Option<Unread>,
+        requests: Framing,
     ) -> Response<Self> {
         let last_read = response.extensions().get().cloned();
         response.map(|body| Self {
@@ -54,9 +55,26 @@ impl ChargedBody {
             call,
             _open: open,
             last_read,
-            unread,
-            pause: None,
+            requests,
+            is_paused: false,
         })
+    }
+
+    fn set_paused(&mut self, is_paused: bool) {
+        if self.requests == Framing::Stream && self.is_paused != is_paused {
+            self.is_paused = is_paused;
+            self.call.account().note_unread(if is_paused {
+                Event::StreamPaused
+            } else {
+                Event::StreamResumed
+            });
+        }
+    }
+}
+
+impl Drop for ChargedBody {
+    fn drop(&mut self) {
+        self.set_paused(false);
     }
 }
 
@@ -82,11 +100,8 @@ impl http_body::Body for ChargedBody {
         }
 
         // hyper polls again as soon as the client has room for a chunk. Until then nothing is read.
-        self.pause = None;
         let polled = Pin::new(&mut self.body).poll_frame(cx);
-        if polled.is_ready() {
-            self.pause = self.unread.as_ref().map(Unread::pause_stream);
-        }
+        self.set_paused(polled.is_ready());
 
         let account = self.call.account();
         polled.map_ok(|frame| {

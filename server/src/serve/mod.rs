@@ -9,7 +9,6 @@ mod listener;
 mod ports;
 mod route;
 pub(crate) mod tcp;
-mod unread;
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -33,8 +32,8 @@ use crate::net::account::Account;
 use crate::net::coalesce::{self, CoalescingWriter, OpenCalls};
 use crate::net::connection_limit::ConnectionLimit;
 use crate::net::ping_limit::PingLimiter;
-use crate::net::receive::Framing;
 use crate::net::stream::{Security, Socket, Stream};
+use crate::net::unread::Event;
 use crate::tasks::Tasks;
 use crate::threads::{noticing_moves, spawn_movable};
 use authority::AnyAuthority;
@@ -44,7 +43,6 @@ pub(crate) use listener::Listener;
 pub(crate) use ports::Ports;
 use route::{Client, framing};
 pub(crate) use route::{Routes, Served};
-use unread::Unread;
 
 /// The headers of one HTTP/2 request: grpc-go's limit.
 const METADATA_BYTES_MAX: u32 = 16 * 1024 * 1024;
@@ -217,7 +215,7 @@ async fn connection(
         .keepalive_min_time
         .filter(|_| served.limits_pings(&client));
 
-    let (calls, unread) = (OpenCalls::default(), Unread::new(&account));
+    let calls = OpenCalls::default();
     let service = service_fn(|request: Request<Incoming>| {
         closing.note_request();
         if over_limit {
@@ -225,16 +223,17 @@ async fn connection(
         }
         let call = charged::call(&request, &account);
         let framing = framing(request.uri().path());
-        let unread = (framing == Framing::Stream).then(|| unread.clone());
         let answer = served.answer(request, framing, &client);
         let open = calls.clone();
-        answer.map_ok(|response| ChargedBody::wrap(response, call, open, unread))
+        answer.map_ok(move |response| ChargedBody::wrap(response, call, open, framing))
     });
 
     let mut stream = CoalescingWriter::new(stream);
     let ping_limited = PingLimiter::new(stream.clone(), ping_min_time);
-    let receiving = unread.clone();
-    let counted = InspectReader::new(ping_limited, move |bytes| receiving.receive(bytes.len()));
+    let receiving = account.clone();
+    let counted = InspectReader::new(ping_limited, move |bytes| {
+        receiving.note_unread(Event::Arrived(bytes.len()))
+    });
     let io = TokioIo::new(AnyAuthority::new(counted, !is_peer, &account));
     let connection = builder.serve_connection_with_upgrades(io, service);
 
