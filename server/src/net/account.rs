@@ -35,6 +35,8 @@ const WINDOW_BYTES_MIN: usize = 128 << 10;
 const WINDOW_BYTES_MAX: usize = 2 << 20;
 /// The fraction of the limit that the large requests which have a turn may hold.
 const LARGE_REQUESTS_DIVISOR: usize = 8;
+/// Large requests leave this fraction of the limit to their connection's small calls.
+const SMALL_CALLS_DIVISOR: usize = 16;
 /// A connection that holds less than this fraction of the limit is no cause of a shortage.
 const BUSY_DIVISOR: usize = 64;
 
@@ -268,10 +270,10 @@ impl Account {
             return Ok(());
         };
         let others = state.bytes.load(Relaxed).saturating_sub(own_bytes);
-        state.admit_holding(others)?;
+        let bytes_max = state.all.bytes_max();
+        state.admit_holding(others + bytes_max / SMALL_CALLS_DIVISOR)?;
 
         // The bursts of several connections lose some requests, before one loses its connection.
-        let bytes_max = state.all.bytes_max();
         if state.all.rough_bytes() > bytes_max / 4 * 3 && others > bytes_max / BUSY_DIVISOR {
             return Err(Status::resource_exhausted(
                 "ballast: client connections hold over three quarters of --connection-memory-bytes, and this one has many requests in flight",
