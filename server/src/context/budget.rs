@@ -9,10 +9,12 @@
 //!
 //! etcd has no such bound.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::timeout;
 use tonic::Status;
 
 use crate::apply::waiters::Room;
@@ -29,7 +31,9 @@ const COPIES: u64 = 2;
 /// Small lists have two lanes, for those up to this size and for the others. A slow reader takes a
 /// few seconds for one of the first kind, and many for one of the second.
 const SHORT_LIST_BYTES: u64 = 256 << 10;
-/// Each of them is this fraction of the budget. They need no memory of their own, because a small
+/// How long the first kind waits if its connection holds little.
+const SHORT_LIST_WAIT: Duration = Duration::from_millis(500);
+/// Each lane is this fraction of the budget. They need no memory of their own, because a small
 /// list is charged to its connection as a whole.
 const LIST_LANE_DIVISOR: u64 = 8;
 /// A client that reads nothing for this long loses its response.
@@ -94,7 +98,20 @@ impl Budget {
         if let Some(share) = self.try_take_small(list_bytes, account) {
             return Ok(share);
         }
-        let taking = self.lanes_for(list_bytes)[0].take(memory_of(list_bytes), account.halves());
+
+        let lane = &self.lanes_for(list_bytes)[0];
+        let mut taking = pin!(lane.take(memory_of(list_bytes), account.halves()));
+        if let Ok(taken) = timeout(SHORT_LIST_WAIT, &mut taking).await {
+            return taken.map(Share::new);
+        }
+
+        // Hundreds of stalled lists would keep this one out for long. If it is short, and its
+        // connection holds little, it is charged to that connection alone, as a tiny response is.
+        if list_bytes.max(account.bytes() as u64) <= SHORT_LIST_BYTES
+            && let Some(nothing) = lane.try_take(0, None)
+        {
+            return Ok(Share::new(nothing));
+        }
         taking.await.map(Share::new)
     }
 
@@ -191,10 +208,10 @@ impl Share {
         last_read: &LastRead,
         read: impl Future<Output = T>,
     ) -> Option<T> {
-        let mut read = std::pin::pin!(read);
+        let mut read = pin!(read);
         last_read.note();
         loop {
-            if let Ok(done) = tokio::time::timeout(STALL_CHECK_INTERVAL, &mut read).await {
+            if let Ok(done) = timeout(STALL_CHECK_INTERVAL, &mut read).await {
                 return Some(done);
             }
             if self.is_lost(last_read) {
@@ -246,6 +263,22 @@ mod tests {
         let list = budget.take_small(MIB, &first).now_or_never().unwrap();
         assert!(list.is_ok() && budget.try_take_small(MIB, &second).is_none());
         assert!(budget.try_take_small(SHORT_LIST_BYTES, &first).is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_lists_hold_up_a_short_one_for_long_only_if_its_connection_holds_much() {
+        let budget = Budget::new(16 * MIB);
+        let take = || budget.try_take_small(SHORT_LIST_BYTES, &Account::default());
+        let _stalled: Vec<Share> = std::iter::from_fn(take).collect();
+        let (account, since) = (
+            MemoryAccounts::new(usize::MAX, Duration::MAX).open(),
+            clock::now(),
+        );
+
+        budget.take_small(SHORT_LIST_BYTES, &account).await.unwrap();
+        assert_eq!(clock::now() - since, SHORT_LIST_WAIT);
+        let _held = account.charge(MIB as usize);
+        assert!(budget.take_small(SHORT_LIST_BYTES, &account).await.is_err());
     }
 
     #[tokio::test(start_paused = true)]

@@ -223,6 +223,11 @@ impl Account {
         )
     }
 
+    /// The sum of this connection's charges.
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.as_ref().map_or(0, |state| state.bytes.load(Relaxed))
+    }
+
     /// None without a connection.
     pub(crate) fn halves(&self) -> Option<&Halves> {
         Some(&self.0.as_ref()?.halves)
