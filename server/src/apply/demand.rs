@@ -134,8 +134,8 @@ impl<'a> Part<'a> {
         })
     }
 
-    /// Whether a read needs only the index and the value cache. It visits the keys that the read
-    /// would, so the caller must know that they are few.
+    /// Whether a read needs only the index and the value cache. It may visit all the keys that
+    /// the read would.
     pub(crate) fn is_in_memory(self, view: &View) -> bool {
         let lacks_values = |key, end, revision, limit| {
             let (mut visited, mut is_lacking) = (0, false);

@@ -102,6 +102,11 @@ impl WorkLimit {
         Self::new(cores * LARGE_RANGES_PER_CORE)
     }
 
+    /// For large reads that need no disk.
+    pub(super) fn for_index_scans(cores: usize) -> Self {
+        Self::new(cores)
+    }
+
     pub(super) fn for_small_reads() -> Self {
         Self::new(SMALL_READS_MAX)
     }

@@ -144,11 +144,31 @@ impl Context {
     ) -> T {
         let keys = keys_visited(request, &self.store.view());
         if keys > SMALL_KEYS_MAX {
-            return self.large_ranges.run(read).await;
+            return self.large_read(Part::Range(request), read).await;
         }
 
         let is_brief = keys <= BRIEF_KEYS_MAX;
         self.small_read(Part::Range(request), is_brief, read).await
+    }
+
+    async fn large_read<T>(&self, request: Part<'_>, read: impl FnOnce() -> T) -> T {
+        if let Some(_permit) = self.large_ranges.try_acquire() {
+            return may_block(read);
+        }
+
+        // The permits may be held by reads that wait for the disk. One that needs none, such as the
+        // next page of a list, has a queue that never waits for it.
+        let from_memory = self.index_scans.run(|| {
+            if request.is_in_memory(&self.store.view()) {
+                Ok(read())
+            } else {
+                Err(read)
+            }
+        });
+        match from_memory.await {
+            Ok(answer) => answer,
+            Err(read) => self.large_ranges.run(read).await,
+        }
     }
 
     async fn small_read<T>(
@@ -252,7 +272,7 @@ impl Context {
             && Part::Txn(request).reached_bytes(&self.store.view()) > SMALL_RESPONSE_BYTES;
         let read = || self.small_txn(request, is_large);
         let whole = if is_large {
-            self.large_ranges.run(read).await
+            self.large_read(Part::Txn(request), read).await
         } else {
             let is_brief = Part::Txn(request).reach() != Reach::Many;
             self.small_read(Part::Txn(request), is_brief, read).await
