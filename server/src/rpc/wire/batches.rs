@@ -3,13 +3,15 @@
 //! The requests that have arrived form a batch, and several batches are handled at once.
 //!
 //! Promises: the responses are in the order of the requests, and the first error ends them. At
-//! the bound on batches no further request is read.
+//! the bound on batches only one more is read.
 
 use std::future::ready;
+use std::task::Poll;
 
 use ballast_api::codec::encode_framed;
 use bytes::Bytes;
 use futures::future::{Either, select};
+use futures::stream::FuturesOrdered;
 use futures::{FutureExt, Stream, StreamExt, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
@@ -41,8 +43,8 @@ pub(in crate::rpc) fn in_batches<Asked, Sent, Handling>(
     mut handle: impl FnMut(Vec<Asked>) -> Handling + Send + 'static,
 ) -> ResponseFuture
 where
-    Asked: Message + Default + 'static,
-    Sent: Message + 'static,
+    Asked: Message + Default + Send + 'static,
+    Sent: Message + Send + 'static,
     Handling: Future<Output = Answers<Sent>> + Send + 'static,
 {
     let requests = stream::try_unfold(Reader::new(body, usize::MAX), |mut reader| async {
@@ -61,12 +63,39 @@ where
             (answers, charge)
         })
     };
-    let batches = requests.ready_chunks(BATCH_REQUESTS_MAX).map(start_batch);
-    let answered = batches.buffered(BATCHES_MAX);
+    let answered = handle_batches(Box::pin(requests), start_batch);
     let messages = answered.flat_map(|(answers, _charge)| stream::iter(encode(answers)));
 
     let frames = frames(Box::pin(messages), interrupt);
     Box::pin(ready(Ok(response(Body::new(StreamBody::new(frames))))))
+}
+
+/// Returns the results of the batches, in order. Requests are read even while no batch may start,
+/// because some bodies give only one at a time, and each would otherwise be a batch of its own.
+fn handle_batches<T, Handling: Future>(
+    requests: impl Stream<Item = T> + Unpin,
+    mut start_batch: impl FnMut(Vec<T>) -> Handling,
+) -> impl Stream<Item = Handling::Output> {
+    let (mut requests, mut arrived) = (requests.fuse(), Vec::new());
+    let mut batches = FuturesOrdered::new();
+    stream::poll_fn(move |cx| {
+        loop {
+            while arrived.len() < BATCH_REQUESTS_MAX
+                && let Poll::Ready(Some(request)) = requests.poll_next_unpin(cx)
+            {
+                arrived.push(request);
+            }
+            if arrived.is_empty() || batches.len() == BATCHES_MAX {
+                break;
+            }
+            batches.push_back(start_batch(std::mem::take(&mut arrived)));
+        }
+
+        match batches.poll_next_unpin(cx) {
+            Poll::Ready(None) if !requests.is_done() => Poll::Pending,
+            polled => polled,
+        }
+    })
 }
 
 /// The responses of a batch as one chunk, and then its error.
@@ -175,11 +204,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn thousands_of_requests_take_one_round_trip() {
-        let sent = stream::repeat(put("key")).take(5000);
+    async fn thousands_of_requests_take_two_round_trips_even_if_they_come_one_at_a_time() {
+        let sent = stream::repeat(put("key")).take(1000).then(async |request| {
+            tokio::task::yield_now().await;
+            request
+        });
+        let sent = sent.chain(stream::repeat(put("key")).take(4000));
         let handle = |requests| echo(requests, ROUND_TRIP);
         let call = in_batches(body(sent), Account::default(), pending(), handle);
-        let answered = timeout(ROUND_TRIP * 3 / 2, outcome(call)).await;
+        let answered = timeout(ROUND_TRIP * 5 / 2, outcome(call)).await;
         assert_eq!(answered.unwrap().0.len(), 5000 * put("key").len());
     }
 
