@@ -224,15 +224,19 @@ impl RaftNode {
         let healthy: Vec<Healthy> = healthy.into_iter().flatten().collect();
 
         let have_quorum = is_quorum_without_this_member(healthy.len(), &others);
+        let applied = *self.applied.borrow();
+        let halfway = applied.midpoint(self.log.committed_index().max(applied));
+
         let is_better = |voter: &&Healthy| {
-            let has_applied_further = voter.applied.map(|index| index > *self.applied.borrow());
+            let has_applied_further = voter.applied.map(|index| index > applied);
             match fault {
                 DiskFault::LogFull | DiskFault::FilesGone => have_quorum,
                 // The successor's disk may be stalled too without having noticed.
                 DiskFault::LogHangs => have_quorum && voter.matched > self.wal.synced_index(),
                 // This member still writes its log, so the successor's quorum may include it.
                 DiskFault::DatabaseHangs => has_applied_further.unwrap_or(have_quorum),
-                DiskFault::ApplyHangs => has_applied_further == Some(true),
+                // Among equally slow disks, some member is always an entry ahead.
+                DiskFault::ApplyHangs => voter.applied.is_some_and(|index| index > halfway),
             }
         };
         let better = healthy.iter().filter(is_better);
