@@ -201,7 +201,8 @@ impl Listeners {
                 Traffic::Http(Endpoints::Metrics),
             ),
         ];
-        ports.keep_only(&Vec::from_iter(lists.iter().flat_map(|(urls, _)| *urls)));
+        let urls: Vec<&Url> = lists.iter().flat_map(|(urls, _)| *urls).collect();
+        ports.keep_only(&urls);
 
         // Only check that the peer addresses are free. Until this member can answer, peers should
         // be refused rather than left waiting.

@@ -232,7 +232,7 @@ async fn connection(
     let ping_limited = PingLimiter::new(stream.clone(), ping_min_time);
     let receiving = account.clone();
     let counted = InspectReader::new(ping_limited, move |bytes| {
-        receiving.note_unread(Event::Arrived(bytes.len()))
+        receiving.note_unread(Event::Arrived(bytes.len()));
     });
     let io = TokioIo::new(AnyAuthority::new(counted, !is_peer, &account));
     let connection = builder.serve_connection_with_upgrades(io, service);
