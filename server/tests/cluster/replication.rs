@@ -217,12 +217,13 @@ async fn metrics_and_health_are_served_without_a_leader() {
     let flag = format!("--listen-metrics-urls={metrics}");
     let mut cluster = Cluster::prepare(3, &[&flag]);
     cluster.run(0, "new");
-    cluster.members[0]
-        .wait_for_log("serving peer traffic")
-        .await;
-    cluster.members[0].wait_for_log(&metrics).await;
-    let (status, _) = get(&format!("{metrics}/livez")).await.unwrap();
-    assert_eq!(status, 200);
+    // The port answers with 503 until the member has opened its data.
+    eventually("the member is live", || async {
+        let (status, _) = get(&format!("{metrics}/livez")).await.ok()?;
+        (status == 200).then_some(())
+    })
+    .await;
+
     let (status, text) = get(&format!("{metrics}/readyz")).await.unwrap();
     assert_eq!(status, 503, "{text}");
     let (_, text) = get(&format!("{metrics}/metrics")).await.unwrap();
