@@ -22,7 +22,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
-use tonic::Code;
+use tonic::{Code, Status};
 
 use super::plan::Trouble;
 use super::world::COLD_KEYS;
@@ -35,11 +35,13 @@ const RANGE_STREAM: &str = "etcdserverpb.KV/RangeStream";
 
 type Outcome = Result<(), String>;
 
-/// A member's client ports.
+/// The member that a client troubles.
 #[derive(Clone, Debug)]
 pub(super) struct Target {
     pub(super) endpoint: String,
     pub(super) tls_port: u16,
+    /// Other clients hold the memory of its connections.
+    pub(super) is_crowded: bool,
 }
 
 /// The clients of a trouble. Some troubles have none.
@@ -79,7 +81,7 @@ async fn run(trouble: Trouble, target: Target, number: usize) -> Outcome {
         Trouble::Handshakes => repeat(|| send_to_tls_port(&target, client_hello())).await,
         Trouble::RejectedConnections => repeat(|| send_to_tls_port(&target, vec![0; 64])).await,
         Trouble::Lists => repeat(|| async { client.kv.clone().range(cold_range()).await }).await,
-        Trouble::LargeWrites => write_a_burst(client).await,
+        Trouble::LargeWrites => write_a_burst(client, target.is_crowded).await,
         Trouble::LargeDelete => delete_many_keys(client).await,
         Trouble::Keepalives => repeat(|| flood_with_keepalives(client.clone())).await,
         Trouble::WatchCreates => repeat(|| create_watches(client.clone())).await,
@@ -232,14 +234,16 @@ async fn send_to_tls_port(target: &Target, bytes: Vec<u8>) -> std::io::Result<us
     answer
 }
 
-/// The burst is larger than all that the member's connections may hold, and must wait.
-async fn write_a_burst(client: Client) -> Outcome {
+/// The burst is larger than all that the member's connections may hold, and must wait. Only a
+/// crowded member may refuse it, because a write that waits needs memory too.
+async fn write_a_burst(client: Client, is_crowded: bool) -> Outcome {
     let puts = (0..60).map(|number| {
         let mut kv = client.kv.clone();
         async move { kv.put(large_put(number)).await }
     });
     let mut refusals = join_all(puts).await.into_iter().filter_map(Result::err);
-    match refusals.find(|status| status.code() == Code::ResourceExhausted) {
+    let is_excused = |status: &Status| is_crowded && status.message().contains("three quarters");
+    match refusals.find(|status| status.code() == Code::ResourceExhausted && !is_excused(status)) {
         Some(refusal) => Err(format!("a large write: {refusal}")),
         None => Ok(()),
     }

@@ -95,6 +95,14 @@ impl Trouble {
         )
     }
 
+    /// Whether the trouble's clients keep much of what a member's connections may hold.
+    pub(super) fn holds_memory(self) -> bool {
+        matches!(
+            self,
+            Self::UnreadWatches | Self::UnreadLists | Self::UnfinishedRequests
+        )
+    }
+
     fn breaks_member(self) -> bool {
         matches!(
             self,

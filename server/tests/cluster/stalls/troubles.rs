@@ -18,7 +18,9 @@ use super::world::{PIPES, World, make_pipe};
 use crate::harness::Member;
 
 pub(super) async fn begin(world: &mut World, trouble: Trouble, index: usize) {
+    let crowds = |(other, at): &(Trouble, usize)| *at == index && other.holds_memory();
     let target = Target {
+        is_crowded: world.plan.troubles.iter().any(crowds),
         endpoint: world.cluster.members[index].endpoint(),
         tls_port: world.tls_ports[index],
     };
