@@ -299,7 +299,7 @@ mod tests {
         assert!(poll!(&mut other).is_pending());
         let reads_slowly = async {
             for _ in 0..100 {
-                sleep(STALL_MAX_IN_THE_WAY - STALL_CHECK_INTERVAL).await;
+                sleep(STALL_MAX_IN_THE_WAY.saturating_sub(STALL_CHECK_INTERVAL)).await;
                 last_read.note();
             }
         };

@@ -288,7 +288,7 @@ mod tests {
             assert_eq!(*recorder.reported.lock(), lost.len() as u64, "seed {seed}");
             let mut all = [&written[..], &lost[..]].concat();
             all.sort_unstable();
-            assert_eq!(all, Vec::from_iter(0..=LAST), "seed {seed}");
+            assert_eq!(all, (0..=LAST).collect::<Vec<_>>(), "seed {seed}");
         }
     }
 

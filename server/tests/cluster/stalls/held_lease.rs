@@ -42,7 +42,7 @@ async fn a_lease_does_not_expire_while_its_keepalive_waits() {
             drop(gates);
         };
         tokio::join!(compare_cold_values(leader), reopen);
-        eventually("a renewal", || renew()).await
+        eventually("a renewal", &renew).await
     };
 
     tokio::select! {

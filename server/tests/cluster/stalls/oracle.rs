@@ -35,10 +35,12 @@ pub(super) async fn expect_service(world: &World, time_min: Duration) {
         let (deadline, mut served, mut failure) = (counts_from + PATIENCE, 0, None);
 
         while served < ROUNDS {
-            match timeout_at(deadline.into(), round(member, can_list)).await {
-                Ok(Ok(())) => served += usize::from(now() >= counts_from),
-                Ok(Err(error)) => failure = Some(error),
-                Err(_) => panic!("member {index} has served {served} rounds: {failure:?}"),
+            let Ok(outcome) = timeout_at(deadline.into(), round(member, can_list)).await else {
+                panic!("member {index} has served {served} rounds: {failure:?}");
+            };
+            match outcome {
+                Ok(()) => served += usize::from(now() >= counts_from),
+                Err(error) => failure = Some(error),
             }
             sleep(ROUND_INTERVAL).await;
         }

@@ -31,8 +31,6 @@ pub(super) async fn begin(world: &mut World, trouble: Trouble, index: usize) {
             fill_pipe(world, index, "audit").await;
             make_audited_calls(&world.cluster.members[index]).await;
         }
-        // The members have been started with a collector that never answers.
-        Trouble::TraceCollector => {}
         Trouble::ClientReads => close_gate(world, index, "reads"),
         Trouble::ApplyReads => {
             close_gate(world, index, "reads");
@@ -48,7 +46,7 @@ pub(super) async fn begin(world: &mut World, trouble: Trouble, index: usize) {
         Trouble::TlsFiles => hang_tls_files(world, index).await,
         Trouble::Names => close_gate(world, index, "names"),
         Trouble::FrozenPeer => world.cluster.members[index].pause(),
-        // The others are the doing of clients alone.
+        // The trace collector has never answered, and the other troubles are the doing of clients.
         _ => {}
     }
 

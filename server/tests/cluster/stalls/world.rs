@@ -203,7 +203,7 @@ impl World {
 
     async fn fill(&self, prefix: &str, keys: usize, value_bytes: usize) {
         let mut random = StdRng::seed_from_u64(self.plan.seed);
-        let numbers = Vec::from_iter(0..keys);
+        let numbers: Vec<_> = (0..keys).collect();
         for batch in numbers.chunks((1_000_000 / value_bytes).min(5000)) {
             let puts = batch.iter().map(|number| {
                 let mut value = vec![0; value_bytes];
@@ -267,5 +267,6 @@ fn cpus_of(member: usize, plan: &Plan) -> String {
     let allowed = sched_getaffinity(None).unwrap();
     let allowed = (0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu));
     let own = allowed.cycle().skip(plan.seed as usize % 64 + member);
-    Vec::from_iter(own.take(plan.cpus).map(|cpu| cpu.to_string())).join(",")
+    let chosen: Vec<_> = own.take(plan.cpus).map(|cpu| cpu.to_string()).collect();
+    chosen.join(",")
 }
