@@ -71,7 +71,7 @@ impl Machine {
 
 #[test]
 fn a_user_without_dpkg_and_go_gets_as_far_as_the_compiler() -> Result<()> {
-    let machine = Machine::with("cc pkg-config git tar xz diff")?;
+    let machine = Machine::with("cc pkg-config git tar xz diff nsenter unshare taskset")?;
     for (target, reached) in [("run", "cargo build"), ("test", "cargo-test")] {
         let (_, said) = machine.run(NOBODY, &format!("make {target}"))?;
         ensure!(said.contains(reached), "{said}");
