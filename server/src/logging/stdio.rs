@@ -1,6 +1,6 @@
 //! Writes to standard output or standard error, and waits even if it was opened as non-blocking.
 //!
-//! That mode is shared with whoever else has the pipe or the terminal, so it must stay.
+//! Other processes share the non-blocking mode of a pipe or a terminal, so the member leaves it on.
 
 use std::io;
 use std::os::fd::AsFd;
