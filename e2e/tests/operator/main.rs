@@ -16,7 +16,7 @@ mod sim {
     pub(crate) mod model;
     pub(crate) mod observe;
     pub(crate) mod operator;
-    mod takeover {
+    mod in_place {
         mod invariants;
     }
 }

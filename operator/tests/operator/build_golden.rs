@@ -12,12 +12,12 @@ use ballast_operator::cluster::build::archive::{
 use ballast_operator::cluster::build::backup::build_scheduled_backup;
 use ballast_operator::cluster::build::backup_file::BackupFile;
 use ballast_operator::cluster::build::helper::{RestoreSource, build_check_pod, build_restore_pod};
+use ballast_operator::cluster::build::in_place::{Fill, FillSource, build_fill_pod};
 use ballast_operator::cluster::build::inputs::PodInputs;
 use ballast_operator::cluster::build::mirror::{Task, build_mirror};
 use ballast_operator::cluster::build::pod;
 use ballast_operator::cluster::build::pod::Start;
 use ballast_operator::cluster::build::service::{Routes, build_client_service, build_peer_service};
-use ballast_operator::cluster::build::takeover::{Fill, FillSource, build_fill_pod};
 use ballast_operator::cluster::build::volume::{build_backup_volume, build_data_volume};
 use ballast_operator::cluster::desired::Desired;
 use ballast_operator::cluster::desired::names::Ordinal;

@@ -146,7 +146,7 @@ impl World {
                 self.create_backup(build_survivor_backup(desired, name, *ordinal));
             }
             Step::DeleteBackup { name } => self.backups.retain(|backup| backup.name_any() != *name),
-            Step::Takeover(step) => self.take_over(view, step)?,
+            Step::InPlace(step) => self.apply_in_place(view, step)?,
             Step::StartArchiver => self.start_archiver(view),
             Step::StopArchiver(_) => self.stop_archiver(),
             Step::AbandonArchiver => self.remove_archiver(),

@@ -20,7 +20,7 @@ use serde_json::json;
 use crate::adversary::FAULTS;
 use crate::model::World;
 use crate::model::restore::bootstrap;
-use crate::{moves, takeover};
+use crate::{in_place, moves};
 
 const HISTORIES: u64 = 300;
 /// A run of this many, as by `make histories`, must reach every kind of step.
@@ -191,7 +191,7 @@ fn kind(step: &Step) -> String {
         Step::DeletePod(_, cause) => format!("DeletePod {cause:?}"),
         Step::Defragment(_, cause) => format!("Defragment {cause:?}"),
         Step::RemoveMember(_, why) => (*why).to_owned(),
-        Step::Takeover(step) => takeover::kind(step),
+        Step::InPlace(step) => in_place::kind(step),
         _ => step.name().to_owned(),
     }
 }
@@ -212,7 +212,7 @@ impl Totals {
             for (_, step) in &world.steps {
                 totals.count(kind(step), 1);
             }
-            for event in &world.takeover.events {
+            for event in &world.in_place.events {
                 totals.count((*event).to_owned(), 1);
             }
             totals.count("passes".into(), passes);
@@ -254,7 +254,7 @@ fn random_histories_keep_the_invariants_and_converge() {
 
 #[test]
 fn random_histories_with_restores_in_place_keep_the_invariants_and_converge() {
-    run_histories(takeover::play, takeover::KINDS, 1);
+    run_histories(in_place::play, in_place::KINDS, 1);
 }
 
 #[test]
@@ -267,7 +267,7 @@ fn random_histories_with_lost_writes_give_up_the_higher_side_only_on_request() {
 fn random_histories_with_an_archiver_confirm_their_restores_and_converge() {
     let play = |world: &mut World| {
         world.add_archive();
-        takeover::play(world);
+        in_place::play(world);
     };
     run_histories(play, &["StartArchiver", "StopArchiver", "SwitchVolume"], 10);
 }

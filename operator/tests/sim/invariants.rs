@@ -61,7 +61,7 @@ impl World {
     /// the step's arguments.
     pub(crate) fn check_step(&self, view: &View, step: &Step) -> Verdict {
         ensure(!self.desired.paused, "a paused store is changed")?;
-        self.check_takeover_step(view, step)?;
+        self.check_in_place_step(view, step)?;
         self.check_mismatch_step(step)?;
         let claim = |name: &str| &self.claims[self.claim_index(name).unwrap()];
         match step {
@@ -412,7 +412,7 @@ impl World {
             claims.count() == replicas
                 && self.check.is_none()
                 && self.restore.is_none()
-                && self.takeover.jobs.is_empty(),
+                && self.in_place.jobs.is_empty(),
             "an object is left over",
         )?;
         ensure(

@@ -58,7 +58,7 @@ impl World {
             volume
         });
         view.set_volumes(volumes.collect());
-        self.observe_takeover(&mut view);
+        self.observe_in_place(&mut view);
         self.operator.stranded.backdate(&mut view);
         let class = self.desired.storage.storage_class_name.as_deref();
         view.class_is_missing = class == Some(MISSING_CLASS) && view.has_run();

@@ -58,7 +58,7 @@ const CLUSTER: Layers = Layers {
 const PLANNER: Layers = Layers {
     folder: "operator/src/cluster/plan/",
     modules: "
-        takeover bootstrap restore mirror
+        in_place bootstrap restore mirror
         rescue diagnose mismatch
         pods certificates roll preflight
         repair shrink learner leftovers grow
@@ -66,7 +66,7 @@ const PLANNER: Layers = Layers {
         archive backups bucket
         leader transport marks network
         questions headroom
-        step takeover_step",
+        step in_place_step",
 };
 
 const CORE: Layers = Layers {

@@ -3,10 +3,10 @@
 //! No step waits for long work: it starts the work, and a later pass observes the result.
 
 mod claims;
+mod in_place;
 mod members;
 mod pods;
 mod secrets;
-mod takeover;
 
 use std::sync::Arc;
 
@@ -182,7 +182,7 @@ impl Applier<'_> {
                 self.delete(Some(backup)).await
             }
 
-            Step::Takeover(step) => self.take_over(step).await,
+            Step::InPlace(step) => self.restore_in_place(step).await,
 
             Step::StartArchiver => {
                 self.create_helper(&build_archiver(view, required(desired.archive())?))

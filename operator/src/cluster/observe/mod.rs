@@ -9,13 +9,13 @@
 mod archive;
 mod backups;
 mod claims;
+mod in_place;
 mod members;
 mod mirror;
 mod network;
 mod placement;
 mod pods;
 mod secrets;
-mod takeover;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -75,7 +75,7 @@ pub(crate) async fn observe(
     (live.pods, live.claims, restores) = tokio::try_join!(
         labelled(objects, &desired),
         labelled(objects, &desired),
-        takeover::unfinished(objects)
+        in_place::unfinished(objects)
     )?;
     let member_names = || Ordinal::below(desired.replicas).map(|n| desired.member_name(n));
     let recorded = view
@@ -91,7 +91,7 @@ pub(crate) async fn observe(
     .await?;
     claims::observe(objects, &mut view, &mut live).await?;
     backups::observe(objects, cluster, &mut view, &live, &restores).await?;
-    takeover::observe(objects, &mut view, &mut live, restores).await?;
+    in_place::observe(objects, &mut view, &mut live, restores).await?;
 
     let running = live
         .pods

@@ -11,12 +11,12 @@ use crate::cluster::view::{PodMarks, Presence, Slot, View, VolumeMarks};
 
 pub(super) fn of_new_volume(view: &View) -> VolumeMarks {
     VolumeMarks {
-        epoch: view.takeover.epoch,
+        epoch: view.in_place.epoch,
         transport: Some(view.transport),
         // A new member joins with proven settings, and is then updated like the others. A restore
         // in place starts with the spec's, and may have been made by a newer release.
         inputs: (view.stable_inputs.clone()).filter(|stable| {
-            view.takeover.epoch == 0 || view.pods().any(|pod| pod.inputs == *stable)
+            view.in_place.epoch == 0 || view.pods().any(|pod| pod.inputs == *stable)
         }),
         size: Some(view.desired.storage_bytes),
         class: Some(
@@ -41,7 +41,7 @@ pub(super) fn volume(view: &View, slot: &Slot) -> Option<Step> {
         return is_new.then_some(Step::MarkVolume(slot.ordinal, marks));
     }
     let group = view.group.as_ref()?;
-    (marks.epoch, marks.transport) = (view.takeover.epoch, Some(view.transport));
+    (marks.epoch, marks.transport) = (view.in_place.epoch, Some(view.transport));
     if let Some(member) = &slot.member {
         marks.cluster_id = Some(group.cluster_id);
         marks.member_id = Some(member.id);

@@ -15,6 +15,8 @@ mod defrag;
 mod diagnose;
 mod grow;
 mod headroom;
+mod in_place;
+mod in_place_step;
 mod leader;
 mod learner;
 mod leftovers;
@@ -31,8 +33,6 @@ mod restore;
 mod roll;
 mod shrink;
 mod step;
-mod takeover;
-mod takeover_step;
 mod transport;
 mod volumes;
 
@@ -46,10 +46,10 @@ pub use certificates::{
 };
 pub use defrag::{is_defragmenting, may_retry_defragmentation};
 pub use headroom::{has_headroom, has_too_much_data};
+pub use in_place_step::InPlaceStep;
 pub use mirror::has_switched;
 pub use questions::{is_outdated, is_rolled_out};
 pub use step::{DefragCause, Singleton, Step, StopCause};
-pub use takeover_step::TakeoverStep;
 
 use self::Procedure::{Disruptive, PerSlot, Several, Single};
 use self::step::ReasonExt;
@@ -174,13 +174,13 @@ pub fn plan(view: &View, attempts: &[Attempt]) -> Decision {
 
 fn pending(view: &View, attempts: &[Attempt]) -> Vec<Step> {
     // While a restore in place keeps the store closed, the procedures would start its members.
-    let takeover = takeover::plan(view, attempts);
-    let procedures = if takeover.is_exclusive {
+    let in_place = in_place::plan(view, attempts);
+    let procedures = if in_place.is_exclusive {
         &[]
     } else {
         PROCEDURES
     };
-    let mut pending = takeover.steps;
+    let mut pending = in_place.steps;
     // Hibernation keeps the member list, and a new store keeps its one member until it is recorded.
     let recorded = view.last_status.cluster_id.is_some();
     let mut changeable = view

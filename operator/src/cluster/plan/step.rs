@@ -2,7 +2,7 @@
 
 use ballast_api::MemberId;
 
-use super::TakeoverStep;
+use super::InPlaceStep;
 use crate::cluster::build::archive::ArchiveRestore;
 use crate::cluster::build::helper::{Helper, RestoreSource};
 use crate::cluster::build::mirror::Task;
@@ -182,12 +182,12 @@ pub enum Step {
     /// Deletes the archiver's pod although its node does not confirm that it has stopped.
     AbandonArchiver,
 
-    Takeover(Box<TakeoverStep>),
+    InPlace(Box<InPlaceStep>),
 }
 
-impl From<TakeoverStep> for Step {
-    fn from(step: TakeoverStep) -> Self {
-        Self::Takeover(Box::new(step))
+impl From<InPlaceStep> for Step {
+    fn from(step: InPlaceStep) -> Self {
+        Self::InPlace(Box::new(step))
     }
 }
 
@@ -258,14 +258,14 @@ impl Step {
             Self::DeleteBackup { .. } => "DeleteBackup",
             Self::StartArchiver => "StartArchiver",
             Self::StopArchiver(_) | Self::AbandonArchiver => "StopArchiver",
-            Self::Takeover(step) => step.name(),
+            Self::InPlace(step) => step.name(),
         }
     }
 
     /// What an action is part of, for the column STATUS.
     pub fn activity(&self) -> &'static str {
         match self {
-            Self::Takeover(_)
+            Self::InPlace(_)
             | Self::RestorePod(_)
             | Self::RestoreArchive(_)
             | Self::RecordRestore => "restoring",
@@ -341,7 +341,7 @@ impl Step {
             Self::DeleteBackup { name } => format!("deleting expired backup {name}"),
             Self::StartArchiver => format!("creating pod {}", desired.archiver_pod()),
             Self::StopArchiver(why) => format!("deleting pod {}: {why}", desired.archiver_pod()),
-            Self::Takeover(step) => step.message(desired),
+            Self::InPlace(step) => step.message(desired),
             Self::AbandonArchiver => {
                 let pod = desired.archiver_pod();
                 format!("deleting pod {pod}: its node does not answer")
@@ -379,7 +379,7 @@ impl Step {
     pub fn stops(&self, member: Ordinal) -> bool {
         match self {
             Self::DeletePod(ordinal, _) => *ordinal == member,
-            Self::Takeover(step) => **step == TakeoverStep::StopMembers,
+            Self::InPlace(step) => **step == InPlaceStep::StopMembers,
             _ => false,
         }
     }

@@ -6,9 +6,9 @@ use serde_json::json;
 
 use super::store;
 use crate::adversary::Fault;
+use crate::in_place::survivor;
 use crate::model::World;
 use crate::model::kubelet::{Defect, Node};
-use crate::takeover::survivor;
 
 /// Only `s-0` has all writes, and the store says so.
 fn lower_majority() -> World {
@@ -50,7 +50,7 @@ fn a_higher_member_that_cannot_return_is_given_up_only_on_request() {
 fn a_recovery_goes_on_from_a_silent_higher_member_although_its_log_is_older() {
     let mut world = lower_majority();
     let claim = world.pods[&Ordinal::FIRST].facts.claim.clone();
-    world.takeover.write_rate = 200;
+    world.in_place.write_rate = 200;
     world.inject(0, Fault::Node(Node::Partitioned));
     world.inject(0, Fault::Crash);
     world.degrade("DataMismatch");
@@ -60,7 +60,7 @@ fn a_recovery_goes_on_from_a_silent_higher_member_although_its_log_is_older() {
     world.end_outages();
     world.converge();
 
-    let status = world.takeover.restores[0].status.clone().unwrap();
+    let status = world.in_place.restores[0].status.clone().unwrap();
     world.assert(status.phase == Some(RestorePhase::Done));
     world.assert(status.survey.unwrap().best_volume == Some(claim));
 }

@@ -3,11 +3,11 @@
 //! Every invariant is checked throughout, so a scenario asserts only what is particular to it.
 
 mod dead_ends;
+mod in_place;
 mod maintenance;
 mod members;
 mod mismatch;
 mod moves;
-mod takeover;
 mod updates;
 
 use ballast_api::MemberId;

@@ -12,8 +12,8 @@ use ballast_operator::store::Scheme;
 use rand::prelude::*;
 
 use super::group::{LOG_END, Process};
+use super::in_place::Log;
 use super::secrets::Files;
-use super::takeover::Log;
 use super::{Inputs, World, image};
 
 /// No StorageClass has this name.

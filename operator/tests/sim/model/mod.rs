@@ -2,12 +2,12 @@
 
 pub(crate) mod archiver;
 pub(crate) mod group;
+pub(crate) mod in_place;
 pub(crate) mod kubelet;
 pub(crate) mod mirror;
 pub(crate) mod mismatch;
 pub(crate) mod restore;
 pub(crate) mod secrets;
-pub(crate) mod takeover;
 
 use std::collections::BTreeMap;
 use std::fmt::Arguments;
@@ -27,11 +27,11 @@ use serde_json::{Value, json};
 
 use self::archiver::Archiver;
 use self::group::Raft;
+use self::in_place::InPlace;
 use self::kubelet::{CheckPod, Claim, Pod};
 use self::mirror::Move;
 use self::restore::RestorePod;
 use self::secrets::Secrets;
-use self::takeover::Takeover;
 use crate::operator::Operator;
 
 /// A midnight in UTC.
@@ -114,7 +114,7 @@ pub(crate) struct World {
     pub pods: BTreeMap<Ordinal, Pod>,
     pub check: Option<CheckPod>,
     pub restore: Option<RestorePod>,
-    pub takeover: Takeover,
+    pub in_place: InPlace,
     pub archiver: Archiver,
     pub moving: Move,
     pub services: Vec<Singleton>,
@@ -159,7 +159,7 @@ impl World {
             pods: BTreeMap::new(),
             check: None,
             restore: None,
-            takeover: Takeover::default(),
+            in_place: InPlace::default(),
             archiver: Archiver::default(),
             moving: Move::default(),
             services: Vec::new(),
@@ -208,7 +208,7 @@ impl World {
         self.run_volumes();
         self.run_group(secs);
         self.compare_members();
-        self.run_takeover(secs);
+        self.run_in_place(secs);
         self.probe_pods();
         self.run_backups();
         self.run_archiver();

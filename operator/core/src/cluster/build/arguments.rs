@@ -92,7 +92,7 @@ pub(super) fn cluster_args(view: &View, ordinal: Ordinal) -> [String; 3] {
         format!("--initial-cluster={}", members.join(",")),
         format!(
             "--initial-cluster-token={}",
-            desired.cluster_token(view.takeover.epoch)
+            desired.cluster_token(view.in_place.epoch)
         ),
     ]
 }
@@ -101,7 +101,7 @@ pub(super) fn cluster_args(view: &View, ordinal: Ordinal) -> [String; 3] {
 pub(super) fn next_epoch_args(view: &View) -> [String; 3] {
     let desired = &view.desired;
     let url = desired.peer_url(Ordinal::FIRST, view.transport.scheme());
-    let token = desired.cluster_token(view.takeover.epoch + 1);
+    let token = desired.cluster_token(view.in_place.epoch + 1);
     [
         format!("--initial-advertise-peer-urls={url}"),
         format!(

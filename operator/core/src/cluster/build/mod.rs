@@ -9,6 +9,7 @@ pub mod backup;
 pub mod backup_file;
 pub mod budget;
 pub mod helper;
+pub mod in_place;
 pub mod inputs;
 pub mod limits;
 pub mod marks;
@@ -19,7 +20,6 @@ pub mod scratch;
 pub mod secret;
 pub mod service;
 mod spread;
-pub mod takeover;
 pub mod volume;
 
 use std::collections::BTreeMap;

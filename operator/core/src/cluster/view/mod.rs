@@ -8,9 +8,9 @@
 
 mod chores;
 mod facts;
+mod in_place;
 mod mismatch;
 mod slot;
-mod takeover;
 mod transport;
 
 use std::collections::BTreeMap;
@@ -23,9 +23,9 @@ pub use facts::{
     Authority, Cause, Certificates, Check, CheckState, Clients, Expiry, Leaf, MemberPod, PodMarks,
     PodState, Presence, Requests, Supply, Volume, VolumeMarks,
 };
+pub use in_place::{Filled, InPlace, Job, JobState, Retention, Survey};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 pub use slot::{Response, Slot};
-pub use takeover::{Filled, Job, JobState, Retention, Survey, Takeover};
 pub use transport::Transport;
 
 use super::desired::Desired;
@@ -75,7 +75,7 @@ pub struct View {
     pub backups: Backups,
     pub archiver: Archiver,
     pub mirror: Mirror,
-    pub takeover: Takeover,
+    pub in_place: InPlace,
     pub chores: Chores,
     /// The status that the previous pass wrote.
     pub last_status: StoreClusterStatus,
@@ -149,7 +149,7 @@ impl View {
             backups: Backups::default(),
             archiver: Archiver::default(),
             mirror: Mirror::default(),
-            takeover: Takeover::default(),
+            in_place: InPlace::default(),
             chores: Chores::default(),
             last_status,
             defragmentation: None,
@@ -403,7 +403,7 @@ impl View {
     pub fn next_volume_name(&self, ordinal: Ordinal) -> String {
         let slot = self.slots.get(&ordinal).into_iter();
         let taken = slot.flat_map(|slot| slot.former.iter().chain(&slot.volume));
-        let outside = self.takeover.outside.iter();
+        let outside = self.in_place.outside.iter();
         let taken = taken.chain(outside.filter(|volume| volume.ordinal == ordinal));
         let last = taken.map(|volume| volume.serial).max().unwrap_or(0);
         self.desired.volume_name(ordinal, last + 1)

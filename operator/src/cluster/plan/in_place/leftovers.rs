@@ -1,6 +1,6 @@
 //! Clears what restores in place leave: old pods and claims, and what was staged in vain.
 
-use super::{Restore, TakeoverStep, fill};
+use super::{InPlaceStep, Restore, fill};
 use crate::cluster::plan::Step;
 use crate::cluster::plan::questions::is_rolled_out;
 use crate::cluster::view::{Job, Presence, Retention, Slot, View, Volume};
@@ -15,7 +15,7 @@ pub(super) fn of_switch(view: &View) -> Vec<Step> {
         // What another store or a user has left is not ours to delete.
         let is_ours = !volume.inherited && volume.marks.other_cluster.is_none();
         match retention.filter(|_| is_ours) {
-            Some(retention) => TakeoverStep::RetireVolume(volume.name.clone(), retention).into(),
+            Some(retention) => InPlaceStep::RetireVolume(volume.name.clone(), retention).into(),
             None => Step::RetainVolume(volume.name.clone()),
         }
     };
@@ -29,7 +29,7 @@ pub(super) fn of_switch(view: &View) -> Vec<Step> {
     };
     let old_pods = view.slots.values().filter(has_old_pod);
     (unretired.map(retire))
-        .chain(old_pods.map(|slot| TakeoverStep::AbandonPod(slot.ordinal).into()))
+        .chain(old_pods.map(|slot| InPlaceStep::AbandonPod(slot.ordinal).into()))
         .collect()
 }
 
@@ -55,14 +55,14 @@ pub(super) fn of_staging(view: &View, active: Option<&Restore<'_>>) -> (Vec<Step
     };
     let delete = |job: &Job, force| {
         let name = job.name.clone();
-        Step::from(TakeoverStep::DeleteJob { name, force })
+        Step::from(InPlaceStep::DeleteJob { name, force })
     };
-    let jobs = || view.takeover.jobs.iter();
+    let jobs = || view.in_place.jobs.iter();
     let unwanted_jobs = jobs().filter(|job| match job.presence {
         Presence::Current => !is_wanted(job),
         presence => presence == Presence::Differs,
     });
-    let unwanted_claims = (view.takeover.outside.iter())
+    let unwanted_claims = (view.in_place.outside.iter())
         .filter(|v| v.is_staged() && v.presence.is_usable() && Some(*v) != staged)
         .map(|volume| Step::DeleteVolume(volume.name.clone()));
     let stuck = jobs().filter(|job| job.deadline.is_some_and(|deadline| view.now > deadline));
@@ -83,7 +83,7 @@ pub(super) fn expired(view: &View) -> Option<Step> {
         return None;
     }
     // A mistyped schedule looks like a store that takes no backups.
-    (view.takeover.restores.is_empty() && is_rolled_out(view) && view.desired.findings.is_empty())
+    (view.in_place.restores.is_empty() && is_rolled_out(view) && view.desired.findings.is_empty())
         .then(|| Step::DeleteVolume(volume.name.clone()))
 }
 

@@ -6,11 +6,11 @@ use serde_json::json;
 
 use super::{Applied, Applier, required};
 use crate::clock;
+use crate::cluster::build::in_place::{build_fill_pod, build_survey_pod};
 use crate::cluster::build::marks::{present, retention_text, volume_annotations};
-use crate::cluster::build::takeover::{build_fill_pod, build_survey_pod};
 use crate::cluster::build::volume::build_data_volume;
 use crate::cluster::desired::names::Ordinal;
-use crate::cluster::plan::TakeoverStep;
+use crate::cluster::plan::InPlaceStep;
 use crate::crd::StoreRestore;
 use crate::crd::labels::{
     OLD_VOLUMES_ANNOTATION, REPLACED_ANNOTATION, RETIRED_ANNOTATION, STAGED_AFTER_ANNOTATION,
@@ -18,18 +18,18 @@ use crate::crd::labels::{
 };
 
 impl Applier<'_> {
-    pub(super) async fn take_over(&self, step: &TakeoverStep) -> Applied {
+    pub(super) async fn restore_in_place(&self, step: &InPlaceStep) -> Applied {
         let (view, desired, objects) = (self.view, &self.view.desired, self.objects);
         let claim = |name: &String| required(self.live.claims.get(name));
         match step {
-            TakeoverStep::Record { restore, status } => {
-                let mut all = view.takeover.restores.iter();
+            InPlaceStep::Record { restore, status } => {
+                let mut all = view.in_place.restores.iter();
                 let live = required(all.find(|it| it.name_any() == *restore))?;
                 let (old, new) = (json!(live.status), json!(status));
                 let writing = objects.write_status::<StoreRestore>(&live.metadata, old, new);
                 Ok(writing.await?)
             }
-            TakeoverStep::StageVolume {
+            InPlaceStep::StageVolume {
                 restore,
                 closed,
                 marks,
@@ -43,24 +43,24 @@ impl Applier<'_> {
                 ]));
                 self.create(&claim).await
             }
-            TakeoverStep::FillVolume(fill) => self.create_helper(&build_fill_pod(view, fill)).await,
-            TakeoverStep::SurveyVolume { restore, ordinal } => {
+            InPlaceStep::FillVolume(fill) => self.create_helper(&build_fill_pod(view, fill)).await,
+            InPlaceStep::SurveyVolume { restore, ordinal } => {
                 let pod = build_survey_pod(desired, restore, self.volume(*ordinal)?);
                 self.create_helper(&pod).await
             }
-            TakeoverStep::DeleteJob { name, force: false } => {
+            InPlaceStep::DeleteJob { name, force: false } => {
                 self.delete(self.live.pods.get(name)).await
             }
-            TakeoverStep::DeleteJob { name, force: true } => Ok(objects
+            InPlaceStep::DeleteJob { name, force: true } => Ok(objects
                 .force_delete(required(self.live.pods.get(name))?)
                 .await?),
-            TakeoverStep::StopMembers => {
+            InPlaceStep::StopMembers => {
                 let running = view.slots.values().filter(|s| s.usable_pod().is_some());
                 let pods = running.map(|slot| self.live.pods.get(&view.name(slot)));
                 let deletions: Vec<_> = pods.map(|pod| self.delete(pod)).collect();
                 try_join_all(deletions).await.map(drop)
             }
-            TakeoverStep::Switch {
+            InPlaceStep::Switch {
                 claim: name,
                 marks,
                 retention,
@@ -70,14 +70,14 @@ impl Applier<'_> {
                 self.annotate(claim(name)?, annotations).await
             }
             // The claim keeps its owner, so that it follows `whenDeleted`.
-            TakeoverStep::RetireVolume(name, retention) => {
+            InPlaceStep::RetireVolume(name, retention) => {
                 let annotations = json!({
                     RETIRED_ANNOTATION: clock::at(view.now),
                     REPLACED_ANNOTATION: retention_text(*retention),
                 });
                 self.annotate(claim(name)?, annotations).await
             }
-            TakeoverStep::AbandonPod(ordinal) => {
+            InPlaceStep::AbandonPod(ordinal) => {
                 Ok(objects.force_delete(self.pod(*ordinal)?).await?)
             }
         }

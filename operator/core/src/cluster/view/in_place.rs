@@ -14,7 +14,7 @@ const REPLACED_IDS_MAX: usize = 10;
 
 /// The objects that concern a store's restores in place.
 #[derive(Clone, Debug, Default)]
-pub struct Takeover {
+pub struct InPlace {
     pub epoch: u32,
     /// The unfinished StoreRestores of this store.
     pub restores: Vec<StoreRestore>,
@@ -101,7 +101,7 @@ impl View {
         if epoch > recorded {
             self.forget_replaced_cluster(epoch, id);
         }
-        self.takeover.epoch = epoch;
+        self.in_place.epoch = epoch;
         // Release 7e08721 gives a new claim no epoch.
         let id = id.or_else(|| self.cluster_id());
         let has_our_data = |v: &Volume| id.is_some() && v.marks.cluster_id == id;
@@ -110,7 +110,7 @@ impl View {
             if is_current && !volume.is_staged() && volume.replaced.is_none() {
                 self.add_volume(volume);
             } else {
-                self.takeover.outside.push(volume);
+                self.in_place.outside.push(volume);
             }
         }
     }
@@ -133,7 +133,7 @@ impl View {
 
     /// The claims of earlier epochs.
     pub fn old_volumes(&self) -> impl Iterator<Item = &Volume> {
-        let outside = self.takeover.outside.iter();
+        let outside = self.in_place.outside.iter();
         outside.filter(|volume| !volume.is_staged() && volume.presence != Presence::Foreign)
     }
 
@@ -143,7 +143,7 @@ impl View {
         let occupied = (self.slots.values())
             .filter(|slot| slot.volume.is_some() || slot.pod.is_some())
             .map(|slot| slot.ordinal);
-        let is_restoring = !self.takeover.restores.is_empty() && self.takeover.epoch > 0;
+        let is_restoring = !self.in_place.restores.is_empty() && self.in_place.epoch > 0;
         let coming = Ordinal::below(self.desired.replicas).filter(|_| is_restoring);
         let mut all: Vec<_> = occupied.chain(coming).collect();
         all.sort_unstable();
@@ -155,7 +155,7 @@ impl View {
     pub fn known_revision(&self) -> Option<i64> {
         let reports = self.slots.values().filter_map(super::Slot::report);
         let reports = reports.filter(|report| self.is_our_cluster(report.cluster_id));
-        let statuses = self.takeover.restores.iter().flat_map(|it| &it.status);
+        let statuses = self.in_place.restores.iter().flat_map(|it| &it.status);
         (reports.map(|report| report.revision))
             .chain(self.archiver.state().map(|state| state.revision))
             .chain(self.last_status.last_backup.iter().map(|it| it.revision))

@@ -6,9 +6,9 @@
 //! 4. An abort loses no write, and a recovery none that a readable volume holds.
 //! 5. Secrets and Services do not change.
 
-use ballast_operator::cluster::build::takeover::FillSource;
+use ballast_operator::cluster::build::in_place::FillSource;
 use ballast_operator::cluster::desired::names::{Holder, Ordinal};
-use ballast_operator::cluster::plan::{Step, TakeoverStep};
+use ballast_operator::cluster::plan::{InPlaceStep, Step};
 use ballast_operator::cluster::view::View;
 use ballast_operator::crd::{RestorePhase, StoreRestore};
 
@@ -31,8 +31,8 @@ fn reads_archive(source: &FillSource) -> bool {
 }
 
 impl World {
-    pub(crate) fn check_takeover_step(&self, view: &View, step: &Step) -> Verdict {
-        if self.takeover.write_rate == 0 {
+    pub(crate) fn check_in_place_step(&self, view: &View, step: &Step) -> Verdict {
+        if self.in_place.write_rate == 0 {
             return Ok(());
         }
         let claim = |name: &str| &self.claims[self.claim_index(name).unwrap()];
@@ -46,7 +46,7 @@ impl World {
                 )
             }
             Step::DeleteSecret(name) => {
-                let is_restoring = (self.takeover.restores.iter()).any(|it| {
+                let is_restoring = (self.in_place.restores.iter()).any(|it| {
                     matches!(
                         it.phase(),
                         Some(RestorePhase::Switched | RestorePhase::Growing)
@@ -61,17 +61,17 @@ impl World {
                     "a restore in place deletes a Secret",
                 )
             }
-            Step::Takeover(step) => match &**step {
-                TakeoverStep::StopMembers => self.check_closing(),
-                TakeoverStep::FillVolume(fill) if reads_archive(&fill.source) => {
+            Step::InPlace(step) => match &**step {
+                InPlaceStep::StopMembers => self.check_closing(),
+                InPlaceStep::FillVolume(fill) if reads_archive(&fill.source) => {
                     self.check_archive_is_final()
                 }
-                TakeoverStep::Switch { claim: name, .. } => self.check_switch(claim(name)),
-                TakeoverStep::RetireVolume(name, _) => ensure(
+                InPlaceStep::Switch { claim: name, .. } => self.check_switch(claim(name)),
+                InPlaceStep::RetireVolume(name, _) => ensure(
                     !self.is_listed(claim(name)),
                     "an old claim is changed before the switch",
                 ),
-                TakeoverStep::AbandonPod(n) => ensure(
+                InPlaceStep::AbandonPod(n) => ensure(
                     !self.is_listed(claim(&self.pods[n].facts.claim)),
                     "a listed member's pod is force-deleted",
                 ),
@@ -95,7 +95,7 @@ impl World {
 
     fn check_closing(&self) -> Verdict {
         let is_wanted = |it: &&StoreRestore| !it.is_finished() && it.spec.abort != Some(true);
-        let open = || self.takeover.restores.iter().filter(is_wanted);
+        let open = || self.in_place.restores.iter().filter(is_wanted);
         ensure(
             open().next().is_some(),
             "the store is closed after an abort",
@@ -119,10 +119,10 @@ impl World {
     fn check_switch(&self, staged: &Claim) -> Verdict {
         ensure(!self.could_serve(), "two epochs have a quorum")?;
         ensure(
-            self.clock.now - self.takeover.last_served >= CLOSED_SECS,
+            self.clock.now - self.in_place.last_served >= CLOSED_SECS,
             "the store is not closed long enough for its controllers",
         )?;
-        let mut all = self.takeover.restores.iter();
+        let mut all = self.in_place.restores.iter();
         let restore = all.find(|it| it.metadata.uid == staged.facts.staged_for);
         let restore = restore.filter(|it| it.spec.abort != Some(true) && !it.is_finished());
         let restore = restore.ok_or("the store switches after an abort")?;
@@ -151,7 +151,7 @@ impl World {
     }
 
     pub(crate) fn check_serving(&mut self) {
-        let is_new = self.raft.epoch == 0 || self.raft.revision > self.takeover.served_before;
+        let is_new = self.raft.epoch == 0 || self.raft.revision > self.in_place.served_before;
         self.record(ensure(is_new, "a revision is served twice"));
     }
 }

@@ -24,7 +24,7 @@ use kube::ResourceExt;
 
 use self::report::Restore;
 use super::questions::is_rolled_out;
-use super::{Attempt, ReasonExt, Step, TakeoverStep};
+use super::{Attempt, InPlaceStep, ReasonExt, Step};
 use crate::agent::revision_floor;
 use crate::clock;
 use crate::cluster::build::neighbours::VELERO_LABEL;
@@ -68,8 +68,8 @@ impl Halt {
     }
 }
 
-impl From<TakeoverStep> for Halt {
-    fn from(step: TakeoverStep) -> Self {
+impl From<InPlaceStep> for Halt {
+    fn from(step: InPlaceStep) -> Self {
         Self::Step(Box::new(step.into()))
     }
 }
@@ -104,7 +104,7 @@ pub(super) fn plan(view: &View, attempts: &[Attempt]) -> Plan {
 
 /// Returns the restore that may go on, and adds the steps that record the fate of the others.
 fn choose<'a>(view: &'a View, attempts: &[Attempt], steps: &mut Vec<Step>) -> Option<Restore<'a>> {
-    let all = view.takeover.restores.iter();
+    let all = view.in_place.restores.iter();
     let mut all: Vec<_> = all.map(|object| Restore::new(view, object)).collect();
     all.sort_by_key(|it| {
         let meta = &it.object.metadata;
@@ -249,7 +249,7 @@ fn switch(restore: &Restore<'_>) -> Result<Step, Halt> {
     }
     if runs {
         fence::keeps_all_claims(restore)?;
-        return Err(TakeoverStep::StopMembers.into());
+        return Err(InPlaceStep::StopMembers.into());
     }
     fence::is_closed(restore)?;
     let Some(closed) = restore.closed_at() else {
@@ -286,10 +286,10 @@ fn commit(restore: &Restore<'_>, claim: &str, staged: &VolumeMarks, filled: &Fil
     let (view, spec) = (restore.view, &restore.object.spec);
     let keep = spec.keep_old_volumes_seconds;
     let bootstrap = view.desired.restore.as_ref();
-    TakeoverStep::Switch {
+    InPlaceStep::Switch {
         claim: claim.to_owned(),
         marks: VolumeMarks {
-            epoch: view.takeover.epoch + 1,
+            epoch: view.in_place.epoch + 1,
             cluster_id: Some(filled.cluster_id),
             member_id: Some(filled.member_id),
             restored_from: bootstrap.and_then(RestoreSpec::source_name),

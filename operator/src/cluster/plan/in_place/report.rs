@@ -2,7 +2,7 @@
 
 use kube::ResourceExt;
 
-use super::TakeoverStep;
+use super::InPlaceStep;
 use crate::clock;
 use crate::cluster::plan::Step;
 use crate::cluster::view::{Slot, View};
@@ -98,7 +98,7 @@ impl<'a> Restore<'a> {
 
     fn write(&self, status: StoreRestoreStatus) -> Step {
         let (restore, status) = (self.object.name_any(), Box::new(status));
-        TakeoverStep::Record { restore, status }.into()
+        InPlaceStep::Record { restore, status }.into()
     }
 
     /// What was restored, and what may be lost.

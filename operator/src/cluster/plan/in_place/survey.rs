@@ -4,7 +4,7 @@
 //! database's revision would mislead, since the log may be ahead of it. After a mismatch the
 //! member's side counts first, because a newer log says nothing of the data below it.
 
-use super::{Halt, Restore, TakeoverStep, fill};
+use super::{Halt, InPlaceStep, Restore, fill};
 use crate::cluster::plan::Step;
 use crate::cluster::view::{JobState, Presence, Slot, Survey, View};
 use crate::cluster::wait::Reason;
@@ -114,7 +114,7 @@ fn read(restore: &Restore<'_>, slot: &Slot) -> Result<JobState, Halt> {
     }
     match fill::job(view, &view.desired.survey_pod(slot.ordinal))? {
         Some(job) => Ok(job.state.clone()),
-        None => Err(TakeoverStep::SurveyVolume {
+        None => Err(InPlaceStep::SurveyVolume {
             restore: restore.uid.to_owned(),
             ordinal: slot.ordinal,
         }

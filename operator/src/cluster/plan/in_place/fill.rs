@@ -2,10 +2,10 @@
 
 use kube::ResourceExt;
 
-use super::{Halt, Restore, TakeoverStep};
+use super::{Halt, InPlaceStep, Restore};
 use crate::cluster::build::archive::ArchiveRestore;
 use crate::cluster::build::helper::identity_for;
-use crate::cluster::build::takeover::{Fill, FillSource};
+use crate::cluster::build::in_place::{Fill, FillSource};
 use crate::cluster::plan::questions::is_unsuitable;
 use crate::cluster::plan::{blocker, marks, restore};
 use crate::cluster::view::{Filled, Job, JobState, View, Volume, VolumeMarks};
@@ -16,7 +16,7 @@ const EVICTIONS_MAX: i32 = 5;
 
 /// The claim that this restore has staged.
 pub(super) fn staged<'a>(restore: &Restore<'a>) -> Option<&'a Volume> {
-    restore.view.takeover.outside.iter().find(|volume| {
+    restore.view.in_place.outside.iter().find(|volume| {
         volume.is_staged()
             && volume.staged_for.as_deref() == Some(restore.uid)
             && volume.presence.is_usable()
@@ -33,7 +33,7 @@ pub(super) fn filled<'a>(restore: &Restore<'a>) -> Result<(&'a Volume, &'a Fille
     };
     let Some(job) = job(view, &view.desired.fill_pod())? else {
         let (source, identity) = source(restore)?;
-        return Err(TakeoverStep::FillVolume(Box::new(Fill {
+        return Err(InPlaceStep::FillVolume(Box::new(Fill {
             restore: restore.uid.to_owned(),
             claim: volume.name.clone(),
             source,
@@ -81,7 +81,7 @@ fn evicted(restore: &Restore<'_>, job: &Job, pod_uid: &str, message: &str) -> Ha
         ));
     }
     let (name, force) = (job.name.clone(), false);
-    TakeoverStep::DeleteJob { name, force }.into()
+    InPlaceStep::DeleteJob { name, force }.into()
 }
 
 /// A recovery does not go on from data that is known not to be the store's newest.
@@ -130,20 +130,20 @@ fn in_own_words(why: &str) -> String {
 
 /// The pod of this name. Halts if the name is not free, and the pod is not ours to use.
 pub(super) fn job<'a>(view: &'a View, name: &str) -> Result<Option<&'a Job>, Halt> {
-    let job = view.takeover.jobs.iter().find(|job| job.name == name);
+    let job = view.in_place.jobs.iter().find(|job| job.name == name);
     match job.and_then(|job| blocker(job.presence, "Pod", || name.to_owned())) {
         Some(step) => Err(Halt::wait(step.message(&view.desired))),
         None => Ok(job),
     }
 }
 
-fn stage(restore: &Restore<'_>) -> TakeoverStep {
+fn stage(restore: &Restore<'_>) -> InPlaceStep {
     let view = restore.view;
     // Without a quorum no claim is known to be a voter's, and all may have grown beyond the spec.
     let grown = (view.volumes().filter(|v| !is_unsuitable(view, v)))
         .chain(source_volume(restore).and_then(|claim| old_volume(view, claim)))
         .map(|volume| volume.requested);
-    TakeoverStep::StageVolume {
+    InPlaceStep::StageVolume {
         restore: restore.uid.to_owned(),
         closed: restore.closed_at(),
         marks: VolumeMarks {
@@ -169,7 +169,7 @@ type Source = (FillSource, Option<SecretRef>);
 pub(super) fn source(restore: &Restore<'_>) -> Result<Source, Halt> {
     let (view, spec) = (restore.view, &restore.object.spec.source);
     let backup = spec.backup_ref.as_ref().and_then(|wanted| {
-        let mut named = view.takeover.sources.iter();
+        let mut named = view.in_place.sources.iter();
         named.find(|backup| backup.name_any() == wanted.name)
     });
     let source = match (spec.as_bootstrap(), source_volume(restore)) {

@@ -8,7 +8,7 @@ use kube::core::DeserializeGuard;
 use super::{Live, complete};
 use crate::agent::Inspection;
 use crate::cluster::build::helper::{AGENT_CONTAINER, Helper, restored_revision};
-use crate::cluster::build::takeover::{SURVEY_CONTAINER, job_hash};
+use crate::cluster::build::in_place::{SURVEY_CONTAINER, job_hash};
 use crate::cluster::desired::Desired;
 use crate::cluster::ownership::presence;
 use crate::cluster::view::{Filled, Job, JobState, Survey, View};
@@ -39,18 +39,18 @@ pub(super) async fn observe(
     for wanted in restores.iter().flat_map(|it| &it.spec.source.backup_ref) {
         let backup = objects.get::<DeserializeGuard<StoreBackup>>(&wanted.name);
         let backup = backup.await?.and_then(|guard| guard.0.ok());
-        view.takeover.sources.extend(backup);
+        view.in_place.sources.extend(backup);
     }
     let surveys = view.slots.keys().map(|n| desired.survey_pod(*n));
     let names: Vec<String> = surveys.chain([desired.fill_pod()]).collect();
     if !restores.is_empty() {
         complete(objects, &mut live.pods, names.iter().cloned().collect()).await?;
     }
-    view.takeover.restores = restores;
+    view.in_place.restores = restores;
     let jobs = live.pods.iter().filter(|(name, pod)| {
         names.contains(name) || pod.annotations().contains_key(STAGED_FOR_ANNOTATION)
     });
-    view.takeover.jobs = jobs.map(|(_, pod)| summarise(&desired, pod)).collect();
+    view.in_place.jobs = jobs.map(|(_, pod)| summarise(&desired, pod)).collect();
     Ok(())
 }
 

@@ -6,20 +6,20 @@ use serde_json::json;
 
 use super::{running, store};
 use crate::adversary::Fault;
+use crate::in_place::{backup, survivor};
 use crate::model::World;
+use crate::model::in_place::MISSING_KEY;
 use crate::model::kubelet::Node;
-use crate::model::takeover::MISSING_KEY;
-use crate::takeover::{backup, survivor};
 
 fn busy(mut world: World) -> World {
-    world.takeover.write_rate = 200;
+    world.in_place.write_rate = 200;
     world.run_for(10);
     world
 }
 
 impl World {
     fn request(&self) -> &StoreRestoreStatus {
-        self.takeover
+        self.in_place
             .restores
             .last()
             .unwrap()
@@ -112,7 +112,7 @@ fn a_recovery_waits_until_the_user_answers_for_dead_nodes() {
     world.restore_in_place(&survivor());
     world.degrade("RestoreNeedsDecision");
     world.assert(world.request().unreachable_members == ["s-0", "s-1"]);
-    world.takeover.restores[0].spec.stopped_members = vec!["s-0".into(), "s-1".into()];
+    world.in_place.restores[0].spec.stopped_members = vec!["s-0".into(), "s-1".into()];
     world.converge();
     world.assert_phase(
         RestorePhase::Done,
@@ -168,7 +168,7 @@ fn a_restore_names_the_fenced_member_that_it_waits_for() {
 fn old_volumes_stay_for_their_time_and_undo_the_restore() {
     let mut world = busy(store(3));
     world.restore_in_place(&backup("first.db"));
-    world.takeover.restores[0].spec.keep_old_volumes_seconds = Some(3600);
+    world.in_place.restores[0].spec.keep_old_volumes_seconds = Some(3600);
     world.run();
     world.assert(world.old_claims() == 3 && world.request().old_volumes.len() == 3);
     let (claim, revision) = (

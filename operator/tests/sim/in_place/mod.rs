@@ -3,7 +3,7 @@
 mod invariants;
 
 use ballast_operator::cluster::desired::names::{Holder, Ordinal};
-use ballast_operator::cluster::plan::{Step, TakeoverStep};
+use ballast_operator::cluster::plan::{InPlaceStep, Step};
 use ballast_operator::cluster::view::Presence;
 use ballast_operator::crd::{RestorePhase, StoreRestore};
 use rand::prelude::*;
@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use crate::adversary::{FAULTS, Fault};
 use crate::invariants::ensure;
 use crate::model::World;
+use crate::model::in_place::MISSING_KEY;
 use crate::model::kubelet::{Claim, Node};
-use crate::model::takeover::MISSING_KEY;
 
 /// What a full run must reach.
 pub(crate) const KINDS: &[&str] = &[
@@ -56,9 +56,9 @@ const REFUSABLE: &[&str] = &[
 /// One remedy may uncover the next problem.
 const REMEDIES_MAX: usize = 8;
 
-pub(crate) fn kind(step: &TakeoverStep) -> String {
+pub(crate) fn kind(step: &InPlaceStep) -> String {
     match step {
-        TakeoverStep::Record { status, .. } => format!("{:?}", status.phase.unwrap()),
+        InPlaceStep::Record { status, .. } => format!("{:?}", status.phase.unwrap()),
         step => step.name().to_owned(),
     }
 }
@@ -73,7 +73,7 @@ pub(crate) fn survivor() -> Value {
 
 pub(crate) fn play(world: &mut World) {
     // Half the floor's rate lets a restored store overtake a claim that was filled too early.
-    world.takeover.write_rate = world.pick(&[200, 50_000]);
+    world.in_place.write_rate = world.pick(&[200, 50_000]);
     let client = world.secrets.leaves.get(&Holder::Client).copied();
     let (tls, moves) = (world.desired.tls.clone(), world.rng.random_range(3..=9));
     let first = world.rng.random_range(0..3);
@@ -103,13 +103,13 @@ pub(crate) fn play(world: &mut World) {
     world.follow_advice();
     world.check_convergence();
     let is_over = world
-        .takeover
+        .in_place
         .restores
         .iter()
         .all(StoreRestore::is_finished);
     world.record(ensure(is_over, "a restore never ends"));
     if let Some(before) =
-        client.filter(|_| world.desired.tls == tls && !world.takeover.events.contains(&"edit"))
+        client.filter(|_| world.desired.tls == tls && !world.in_place.events.contains(&"edit"))
     {
         let after = world.secrets.leaves[&Holder::Client];
         world.record(ensure(before == after, "the client's Secret changes"));
@@ -161,7 +161,7 @@ impl World {
     /// The user declares only what is true, so a declared member does not run unseen.
     fn hit_unless_declared(&mut self, ordinal: Ordinal, fault: Fault) {
         let name = self.desired.member_name(ordinal);
-        let mut open = self.takeover.restores.iter().filter(|it| !it.is_finished());
+        let mut open = self.in_place.restores.iter().filter(|it| !it.is_finished());
         let is_declared = open.any(|it| it.spec.stopped_members.contains(&name));
         if !(is_declared && matches!(fault, Fault::Node(Node::Silent))) {
             self.hit(ordinal, fault);
@@ -172,7 +172,7 @@ impl World {
     fn declare_stopped(&mut self) -> bool {
         let mut declared = Vec::new();
         for restore in self
-            .takeover
+            .in_place
             .restores
             .iter_mut()
             .filter(|it| !it.is_finished())
@@ -202,7 +202,7 @@ impl World {
     }
 
     fn disturb_request(&mut self, index: usize) {
-        let phase = self.takeover.restores[index].phase();
+        let phase = self.in_place.restores[index].phase();
         match self.rng.random_range(0..8) {
             0..4 => {
                 let event = match (self.abort(index), phase) {
@@ -212,35 +212,35 @@ impl World {
                     (true, Some(RestorePhase::Stopping)) => "abort while stopping",
                     _ => return,
                 };
-                self.takeover.events.push(event);
+                self.in_place.events.push(event);
             }
             4 => {
                 // To the operator, an object that is gone and one that has ended are the same.
                 self.log(format_args!("STORERESTORE r{index} IS DELETED"));
-                let status = self.takeover.restores[index].status.get_or_insert_default();
+                let status = self.in_place.restores[index].status.get_or_insert_default();
                 status.phase = Some(RestorePhase::Aborted);
             }
             5 => {
                 self.log(format_args!("FAULT r{index} loses its status"));
-                self.takeover.restores[index].status = None;
+                self.in_place.restores[index].status = None;
             }
             _ => {
                 self.log(format_args!("THE MANIFEST OF r{index} IS APPLIED AGAIN"));
-                let mut spec = self.takeover.restores[index].spec.clone();
+                let mut spec = self.in_place.restores[index].spec.clone();
                 spec.stopped_members.clear();
                 self.restore_in_place(&json!(spec.source));
-                self.takeover.restores.last_mut().unwrap().spec = spec;
+                self.in_place.restores.last_mut().unwrap().spec = spec;
             }
         }
-        self.operator.pending.push(TakeoverStep::StopMembers.into());
+        self.operator.pending.push(InPlaceStep::StopMembers.into());
     }
 
     fn disturb_restore(&mut self) {
         let claim = self.claims.choose(&mut self.rng);
         let ordinal = claim.map_or(Ordinal::FIRST, |claim| claim.facts.ordinal);
         let (last, jobs) = (
-            self.takeover.restores.len().checked_sub(1),
-            self.takeover.jobs.len(),
+            self.in_place.restores.len().checked_sub(1),
+            self.in_place.jobs.len(),
         );
         match (self.rng.random_range(0..100), last) {
             (0..16, _) => self.ask_for_restore(),
@@ -279,7 +279,7 @@ impl World {
             }
             (75..81, _) => {
                 let patch = self.random_edit(ordinal);
-                self.takeover.events.push("edit");
+                self.in_place.events.push("edit");
                 self.edit(patch);
             }
             (81..92, _) => {
@@ -287,15 +287,15 @@ impl World {
             }
             _ => self.come_back(),
         }
-        if !self.takeover.ghosts.is_empty() && self.raft.leader.is_none() && self.could_serve() {
-            self.takeover.events.push("a majority runs unseen");
+        if !self.in_place.ghosts.is_empty() && self.raft.leader.is_none() && self.could_serve() {
+            self.in_place.events.push("a majority runs unseen");
         }
     }
 
     fn come_back(&mut self) {
         let is_dead = |claim: &&Claim| claim.facts.retired && claim.node == Node::Down;
         if self.claims.iter().filter(is_dead).count() >= 2 {
-            self.takeover
+            self.in_place
                 .events
                 .push("a majority comes back from the dead");
         }
@@ -315,13 +315,13 @@ impl World {
             if self.declare_stopped() {
                 continue;
             }
-            let mut open = self.takeover.restores.iter();
+            let mut open = self.in_place.restores.iter();
             let is_staging =
                 |it: &StoreRestore| !it.is_finished() && it.phase() != Some(RestorePhase::Growing);
             if let Some(index) = open.position(is_staging) {
                 // Its new volume or its source is on a node that is gone for good.
                 self.record(ensure(self.waits_for_lost_node(), "a restore is stuck"));
-                self.takeover.restores[index].status.as_mut().unwrap().phase =
+                self.in_place.restores[index].status.as_mut().unwrap().phase =
                     Some(RestorePhase::Aborted);
             } else if !self.has_lost_majority() {
                 break;

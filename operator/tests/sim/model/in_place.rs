@@ -4,9 +4,9 @@ use ballast_api::MemberId;
 use ballast_archive::floor::AHEAD_BUMP_MIN;
 use ballast_operator::agent::revision_floor;
 use ballast_operator::clock;
-use ballast_operator::cluster::build::takeover::{Fill, FillSource};
+use ballast_operator::cluster::build::in_place::{Fill, FillSource};
 use ballast_operator::cluster::desired::names::Ordinal;
-use ballast_operator::cluster::plan::TakeoverStep;
+use ballast_operator::cluster::plan::InPlaceStep;
 use ballast_operator::cluster::view::{Filled, Job, JobState, Presence, Survey, View};
 use ballast_operator::crd::{RestorePhase, RestoredData, StoreRestore};
 use ballast_operator::store::Scheme;
@@ -25,7 +25,7 @@ const BACKUP_REVISION: i64 = 1000;
 const GRACE_SECS: i64 = 5;
 
 #[derive(Clone, Default)]
-pub(crate) struct Takeover {
+pub(crate) struct InPlace {
     pub restores: Vec<StoreRestore>,
     pub jobs: Vec<JobPod>,
     /// Members that still run on a silent node although their pod was deleted, and their claims.
@@ -63,7 +63,7 @@ pub(crate) struct JobPod {
 impl World {
     /// Applies a StoreRestore for the cluster ID that the user sees.
     pub(crate) fn restore_in_place(&mut self, source: &Value) {
-        let name = format!("r{}", self.takeover.restores.len());
+        let name = format!("r{}", self.in_place.restores.len());
         self.log(format_args!("STORERESTORE {name} {source}"));
         let id = self.status.cluster_id.clone();
         let spec = json!({
@@ -75,13 +75,13 @@ impl World {
         let mut restore = StoreRestore::new(&name, serde_json::from_value(spec).unwrap());
         restore.metadata.uid = Some(format!("{name}-{}", self.rng.random::<u32>()));
         restore.metadata.creation_timestamp = Some(clock::at(self.clock.now));
-        self.takeover.restores.push(restore);
-        self.operator.pending.push(TakeoverStep::StopMembers.into());
+        self.in_place.restores.push(restore);
+        self.operator.pending.push(InPlaceStep::StopMembers.into());
     }
 
     /// Sets `spec.abort`, if the CRD's rule allows that.
     pub(crate) fn abort(&mut self, index: usize) -> bool {
-        let restore = &mut self.takeover.restores[index];
+        let restore = &mut self.in_place.restores[index];
         let phase = restore.phase();
         let is_allowed = !matches!(
             phase,
@@ -94,24 +94,24 @@ impl World {
         is_allowed
     }
 
-    pub(crate) fn observe_takeover(&self, view: &mut View) {
-        let open = self.takeover.restores.iter().filter(|it| !it.is_finished());
-        view.takeover.restores = open.cloned().collect();
-        let jobs = self.takeover.jobs.iter();
-        view.takeover.jobs = jobs.map(|job| job.facts.clone()).collect();
+    pub(crate) fn observe_in_place(&self, view: &mut View) {
+        let open = self.in_place.restores.iter().filter(|it| !it.is_finished());
+        view.in_place.restores = open.cloned().collect();
+        let jobs = self.in_place.jobs.iter();
+        view.in_place.jobs = jobs.map(|job| job.facts.clone()).collect();
     }
 
-    pub(crate) fn take_over(
+    pub(crate) fn apply_in_place(
         &mut self,
         view: &View,
-        step: &TakeoverStep,
+        step: &InPlaceStep,
     ) -> Result<(), &'static str> {
         match step {
-            TakeoverStep::Record { restore, status } => {
-                let mut all = self.takeover.restores.iter_mut();
+            InPlaceStep::Record { restore, status } => {
+                let mut all = self.in_place.restores.iter_mut();
                 all.find(|it| it.name_any() == *restore).unwrap().status = Some(*status.clone());
             }
-            TakeoverStep::StageVolume {
+            InPlaceStep::StageVolume {
                 restore,
                 closed,
                 marks,
@@ -122,23 +122,23 @@ impl World {
                 (facts.staged_for, facts.staged_after) = (Some(restore.clone()), *closed);
                 facts.requested = *bytes;
             }
-            TakeoverStep::FillVolume(fill) => {
+            InPlaceStep::FillVolume(fill) => {
                 let (above, scheme) = (view.known_revision(), view.transport.scheme());
                 let job = self.create_job(view.desired.fill_pod(), &fill.restore, &fill.claim);
-                job.fill = Some((fill.clone(), above, view.takeover.epoch + 1, scheme));
+                job.fill = Some((fill.clone(), above, view.in_place.epoch + 1, scheme));
             }
-            TakeoverStep::SurveyVolume { restore, ordinal } => {
+            InPlaceStep::SurveyVolume { restore, ordinal } => {
                 let claim = &view.slots[ordinal].volume.as_ref().unwrap().name;
                 self.create_job(view.desired.survey_pod(*ordinal), restore, claim);
             }
-            TakeoverStep::DeleteJob { name, force: true } => {
-                self.takeover.jobs.retain(|job| job.facts.name != *name);
+            InPlaceStep::DeleteJob { name, force: true } => {
+                self.in_place.jobs.retain(|job| job.facts.name != *name);
             }
-            TakeoverStep::DeleteJob { name, force: false } => {
-                let mut jobs = self.takeover.jobs.iter();
+            InPlaceStep::DeleteJob { name, force: false } => {
+                let mut jobs = self.in_place.jobs.iter();
                 self.delete_job(jobs.position(|job| job.facts.name == *name).unwrap());
             }
-            TakeoverStep::StopMembers => {
+            InPlaceStep::StopMembers => {
                 let running = view.slots.values().filter(|s| s.usable_pod().is_some());
                 for (n, slot) in running.enumerate() {
                     if n > 0 {
@@ -147,7 +147,7 @@ impl World {
                     self.delete_pod(slot.ordinal);
                 }
             }
-            TakeoverStep::Switch {
+            InPlaceStep::Switch {
                 claim,
                 marks,
                 retention,
@@ -156,27 +156,27 @@ impl World {
                 (facts.marks, facts.old_volumes) = (marks.clone(), Some(*retention));
                 self.hand_over(claim);
             }
-            TakeoverStep::RetireVolume(claim, retention) => {
+            InPlaceStep::RetireVolume(claim, retention) => {
                 let facts = &mut self.claim_mut(claim).facts;
                 (facts.retired, facts.replaced) = (true, Some(*retention));
             }
-            TakeoverStep::AbandonPod(ordinal) => drop(self.pods.remove(ordinal)),
+            InPlaceStep::AbandonPod(ordinal) => drop(self.pods.remove(ordinal)),
         }
         Ok(())
     }
 
     /// Makes the cluster on this claim the one that the model follows.
     fn hand_over(&mut self, claim: &str) {
-        let mut jobs = self.takeover.jobs.iter();
+        let mut jobs = self.in_place.jobs.iter();
         let (.., epoch, scheme) = jobs.find_map(|job| job.fill.clone()).unwrap();
         let index = self.claim_index(claim).unwrap();
         let (disk, had_data) = (self.claims[index].disk, self.raft.has_data);
-        self.takeover.served_before = self.takeover.served_before.max(self.raft.revision);
+        self.in_place.served_before = self.in_place.served_before.max(self.raft.revision);
         self.begin_epoch(epoch, index, scheme);
         // The disk may have been emptied since its check.
         self.claims[index].disk = disk;
         (self.raft.revision, self.raft.has_data) = (disk.log.revision, had_data);
-        self.takeover.leading = None;
+        self.in_place.leading = None;
     }
 
     fn create_job(&mut self, name: String, restore: &str, claim: &str) -> &mut JobPod {
@@ -190,17 +190,17 @@ impl World {
         };
         let acts_at = self.soon();
         let fill = None;
-        self.takeover.jobs.push(JobPod {
+        self.in_place.jobs.push(JobPod {
             facts,
             fill,
             acts_at,
         });
-        self.takeover.jobs.last_mut().unwrap()
+        self.in_place.jobs.last_mut().unwrap()
     }
 
     pub(crate) fn delete_job(&mut self, index: usize) {
         let (now, soon) = (self.clock.now, self.soon());
-        let JobPod { facts, acts_at, .. } = &mut self.takeover.jobs[index];
+        let JobPod { facts, acts_at, .. } = &mut self.in_place.jobs[index];
         (facts.presence, *acts_at) = (Presence::Terminating, soon);
         facts.deadline.get_or_insert(now + GRACE_SECS);
     }
@@ -209,7 +209,7 @@ impl World {
     pub(super) fn leave_ghost(&mut self, ordinal: Ordinal) {
         let pod = &self.pods[&ordinal];
         if let Some(process) = pod.process.filter(|_| self.is_silent(&pod.facts.claim)) {
-            self.takeover
+            self.in_place
                 .ghosts
                 .push((process.id, pod.facts.claim.clone()));
         }
@@ -221,23 +221,23 @@ impl World {
 
     /// Whether the members that really run, seen or not, could take a write.
     pub(crate) fn could_serve(&self) -> bool {
-        let is_ghost = |id| self.takeover.ghosts.iter().any(|ghost| ghost.0 == id);
+        let is_ghost = |id| self.in_place.ghosts.iter().any(|ghost| ghost.0 == id);
         let voters = || self.raft.voters();
         let running = voters().filter(|it| self.process(it).is_some() || is_ghost(it.entry.id));
         running.count() * 2 > voters().count()
     }
 
-    pub(super) fn run_takeover(&mut self, secs: i64) {
-        if self.takeover.write_rate == 0 {
+    pub(super) fn run_in_place(&mut self, secs: i64) {
+        if self.in_place.write_rate == 0 {
             return;
         }
-        let mut ghosts = std::mem::take(&mut self.takeover.ghosts);
+        let mut ghosts = std::mem::take(&mut self.in_place.ghosts);
         ghosts.retain(|(_, claim)| self.is_silent(claim));
-        self.takeover.ghosts = ghosts;
+        self.in_place.ghosts = ghosts;
         self.write(secs);
-        for mut job in std::mem::take(&mut self.takeover.jobs) {
+        for mut job in std::mem::take(&mut self.in_place.jobs) {
             if self.run_job(&mut job) {
-                self.takeover.jobs.push(job);
+                self.in_place.jobs.push(job);
             }
         }
     }
@@ -247,7 +247,7 @@ impl World {
         let leader = self.raft.leader.filter(|_| self.raft.has_data);
         // A leader that is cut off goes on appending entries that are never committed.
         if let Some((_, claim)) = self
-            .takeover
+            .in_place
             .leading
             .take()
             .filter(|it| Some(it.0) != leader)
@@ -256,16 +256,16 @@ impl World {
         {
             self.claims[index].disk.log.index += 1 << 40;
         }
-        let is_haunted = !self.takeover.ghosts.is_empty() && self.could_serve();
+        let is_haunted = !self.in_place.ghosts.is_empty() && self.could_serve();
         if leader.is_none() && !is_haunted {
             return;
         }
         self.check_serving();
-        self.takeover.last_served = self.clock.now;
+        self.in_place.last_served = self.clock.now;
         if self.raft.alarms.is_empty() {
-            self.raft.revision += secs * self.takeover.write_rate;
+            self.raft.revision += secs * self.in_place.write_rate;
         }
-        let (raft, ghosts) = (&self.raft, &self.takeover.ghosts);
+        let (raft, ghosts) = (&self.raft, &self.in_place.ghosts);
         for claim in self
             .claims
             .iter_mut()
@@ -285,11 +285,11 @@ impl World {
                     term: raft.term,
                     index: raft.revision as u64 + raft.term,
                     revision: raft.revision,
-                    stored: raft.revision - self.rng.random_range(0..20) * self.takeover.write_rate,
+                    stored: raft.revision - self.rng.random_range(0..20) * self.in_place.write_rate,
                 };
             }
             if let Some(id) = leader.filter(|id| claim.disk.id == Some(*id)) {
-                self.takeover.leading = Some((id, claim.facts.name.clone()));
+                self.in_place.leading = Some((id, claim.facts.name.clone()));
             }
         }
     }

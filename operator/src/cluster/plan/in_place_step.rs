@@ -1,13 +1,13 @@
 //! The steps that only a restore in place takes. Their names are part of the API.
 
-use crate::cluster::build::takeover::Fill;
+use crate::cluster::build::in_place::Fill;
 use crate::cluster::desired::Desired;
 use crate::cluster::desired::names::Ordinal;
 use crate::cluster::view::{Retention, VolumeMarks};
 use crate::crd::StoreRestoreStatus;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TakeoverStep {
+pub enum InPlaceStep {
     /// Writes the status of the StoreRestore of this name, unless the object has changed.
     Record {
         restore: String,
@@ -45,7 +45,7 @@ pub enum TakeoverStep {
     AbandonPod(Ordinal),
 }
 
-impl TakeoverStep {
+impl InPlaceStep {
     pub fn name(&self) -> &'static str {
         match self {
             Self::Record { .. } => "ReportRestore",
