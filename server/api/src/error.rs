@@ -1,6 +1,6 @@
 //! Lists etcd's errors with their gRPC codes and exact texts, which clients compare.
 //!
-//! These texts are defined only here. The server's `context/status.rs` maps its own errors to them.
+//! These texts are defined only here. The server's `request/status.rs` maps its own errors to them.
 //!
 //! etcd: api/v3rpc/rpctypes/error.go. The two errors with the code `Unknown` have another code
 //! there, but etcd's server loses it before responding (toGRPCErrorMap).

@@ -11,8 +11,8 @@
 //! Promises: objects are never changed, and the listing is the only index. An object of a newer
 //! release is refused as such.
 //!
-//! Not here: following a store and rebuilding one (`server/src/archive`). The operator links this
-//! crate too, so it knows no storage engine. See also docs/internals/archive-format.md.
+//! Not here: following a store and rebuilding one (`server/src/tools/archive`). The operator links
+//! this crate too, so it knows no storage engine. See also docs/internals/archive-format.md.
 
 pub mod bucket;
 pub mod catalogue;

@@ -10,9 +10,9 @@ use ballast_api::MemberId;
 use ballast_storage::backend::EngineKind;
 use ballast_text::duration;
 
-use crate::cluster;
 use crate::config::{Config, flags};
-use crate::offline::target::Target;
+use crate::state::cluster;
+use crate::tools::offline::target::Target;
 
 /// The arguments are invalid or contradict each other, in a way that clap cannot see.
 #[derive(Debug, thiserror::Error)]

@@ -9,8 +9,8 @@ use ballast_storage::check::Problems;
 use serde_json::{Value, json};
 
 use super::output::{EXIT_FAILURE, Reported, print};
-use crate::data_dir::DataDirError;
-use crate::offline::check::{Facts, inspect};
+use crate::config::data_dir::DataDirError;
+use crate::tools::offline::check::{Facts, inspect};
 
 #[derive(Debug, clap::Args)]
 #[command(

@@ -12,11 +12,11 @@ use std::time::Duration;
 use clap::builder::BoolishValueParser;
 use clap::{ArgAction, Args as _};
 
-use crate::client::{ClientError, Connection, Credentials, Endpoints, Options, Secret};
-use crate::net::srv;
-use crate::net::url::Url;
-use crate::tls::Tls;
-use crate::tls::options::TlsOptions;
+use crate::consensus::client::{ClientError, Connection, Credentials, Endpoints, Options, Secret};
+use crate::transport::net::srv;
+use crate::transport::net::url::Url;
+use crate::transport::tls::Tls;
+use crate::transport::tls::options::TlsOptions;
 
 // Not a doc comment, which clap would print as the description of each command that includes it.
 #[derive(Clone, Debug, clap::Args)]

@@ -6,7 +6,7 @@ use anyhow::{Result, anyhow};
 use ballast_storage::backend::EngineKind;
 
 use super::args::storage_engine;
-use crate::offline::defrag::defragment;
+use crate::tools::offline::defrag::defragment;
 
 #[derive(Debug, clap::Args)]
 #[command(

@@ -8,15 +8,15 @@ use std::ffi::OsString;
 use ballast_storage::StorageError;
 use ballast_storage::error::Cause;
 
-use crate::bootstrap::BootstrapError;
 use crate::config::Values;
+use crate::config::data_dir::DataDirError;
 use crate::config::flags::DETAILED_EXIT_STATUS;
-use crate::data_dir::DataDirError;
-use crate::fatal::Exit;
+use crate::consensus::bootstrap::BootstrapError;
+use crate::consensus::raft::{self, End};
+use crate::consensus::replica::LoadError;
 use crate::node::StartError;
-use crate::raft::{self, End};
-use crate::replica::LoadError;
-use crate::tls::TlsError;
+use crate::runtime::fatal::Exit;
+use crate::transport::tls::TlsError;
 
 /// Whether the flag is set in a configuration that is otherwise invalid.
 pub(super) fn is_requested(args: &[String], env: &[(OsString, OsString)]) -> bool {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::Result;
 
 use super::args::TargetArgs;
-use crate::migrate::export::export;
+use crate::tools::migrate::export::export;
 
 /// Creates a data directory for etcd, with the same revisions
 #[derive(Debug, clap::Args)]

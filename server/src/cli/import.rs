@@ -7,7 +7,7 @@ use ballast_storage::backend::EngineKind;
 use ballast_storage::mvcc::RestoreOptions;
 
 use super::args::{TargetArgs, storage_engine};
-use crate::migrate::import::import;
+use crate::tools::migrate::import::import;
 
 /// Creates a data directory from etcd's or kine's data, with the same revisions
 #[derive(Debug, clap::Args)]

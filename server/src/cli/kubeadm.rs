@@ -8,9 +8,9 @@ use ballast_api::API_VERSION;
 use super::args::duration;
 use super::connect::if_set;
 use super::output::print;
-use crate::client;
-use crate::migrate::kubeadm::{self, Store};
-use crate::migrate::mirror::Monitor;
+use crate::consensus::client;
+use crate::tools::migrate::kubeadm::{self, Store};
+use crate::tools::migrate::mirror::Monitor;
 
 /// Moves the store of kubeadm's control-plane machines from etcd to Ballast, or back
 #[derive(Debug, clap::Subcommand)]

@@ -15,15 +15,15 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 use super::args::{TargetArgs, address, duration};
 use super::connect::ClientArgs;
 use super::output::print;
-use crate::client::{self, Endpoints};
 use crate::config::QUOTA_BYTES_DEFAULT;
-use crate::migrate::mirror::back::WayBack;
-use crate::migrate::mirror::inward::Inward;
-use crate::migrate::mirror::inward::own_store::Owner;
-use crate::migrate::mirror::{Monitor, Options, Plan, Report, Stop, watch};
-use crate::net::status_port::{self, Pages as _};
-use crate::offline::syncs;
-use crate::serve::tcp;
+use crate::consensus::client::{self, Endpoints};
+use crate::serve::connections::tcp;
+use crate::tools::migrate::mirror::back::WayBack;
+use crate::tools::migrate::mirror::inward::Inward;
+use crate::tools::migrate::mirror::inward::own_store::Owner;
+use crate::tools::migrate::mirror::{Monitor, Options, Plan, Report, Stop, watch};
+use crate::tools::offline::syncs;
+use crate::transport::net::status_port::{self, Pages as _};
 
 /// Keeps a copy of a running store, with the same revisions, and cuts over to it
 #[derive(Debug, clap::Subcommand)]

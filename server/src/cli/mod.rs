@@ -37,8 +37,8 @@ use ballast_api::API_VERSION;
 
 use crate::config::flags::{Effect, FLAGS};
 use crate::config::{Config, Stop};
-use crate::fatal::Exit;
-use crate::logging;
+use crate::runtime::fatal::Exit;
+use crate::runtime::logging;
 use output::{EXIT_USAGE, print, print_error};
 
 /// The man page is generated from this layout (`packaging/deb/man-page`).

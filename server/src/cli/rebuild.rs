@@ -4,7 +4,7 @@ use anyhow::{Result, anyhow, bail};
 
 use super::args::BadArgs;
 use crate::config::{Config, Stop};
-use crate::offline::rebuild::rebuild;
+use crate::tools::offline::rebuild::rebuild;
 
 const HELP: &str = "Replaces a stopped member's data with the leader's.
 

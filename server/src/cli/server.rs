@@ -20,14 +20,15 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::output::{print_error, with_causes};
 use super::{exit_status, systemd};
 use crate::config::Config;
+use crate::config::data_dir;
 use crate::config::options::MemoryLock;
-use crate::fatal::{Exit, exit_now};
-use crate::migrate::import::adopt;
+use crate::consensus::raft::End;
 use crate::node::{Node, StartError};
-use crate::raft::End;
-use crate::serve::Ports;
-use crate::threads::Threads;
-use crate::{data_dir, logging};
+use crate::runtime::fatal::{Exit, exit_now};
+use crate::runtime::logging;
+use crate::runtime::threads::Threads;
+use crate::serve::connections::Ports;
+use crate::tools::migrate::import::adopt;
 
 /// Set when the process has re-executed itself: one-time start options must not apply again.
 const REEXECED: &str = "BALLAST_REEXECED";
@@ -237,7 +238,7 @@ fn re_exec(purpose: &str, ports: &Ports) -> ! {
         std::process::exit(0);
     }
 
-    let error = crate::http::pprof::without_sampler(|| command.exec());
+    let error = crate::serve::http::pprof::without_sampler(|| command.exec());
     tracing::error!(%error, "failed to restart after installing a snapshot; start this member again");
     exit_now(Exit::Failure)
 }

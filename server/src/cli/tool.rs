@@ -16,7 +16,7 @@ use super::{
     archive, changes, check, defrag, doctor, export, import, kubeadm, mirror, rebuild, snapshot,
     top, wal,
 };
-use crate::logging;
+use crate::runtime::logging;
 
 // No doc comments, which clap would print in place of each tool's own description.
 #[derive(Debug, Parser)]

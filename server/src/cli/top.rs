@@ -13,7 +13,7 @@ use ballast_text::top::{Key, Prefix, Quota, Sort, Writer};
 use super::args::duration;
 use super::connect::ClientArgs;
 use super::output::{human_bytes, print};
-use crate::client::{self, ClientError, Connection};
+use crate::consensus::client::{self, ClientError, Connection};
 
 /// Moves the cursor home and erases the screen.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";

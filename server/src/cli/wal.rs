@@ -13,7 +13,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::output::{EXIT_FAILURE, EXIT_USAGE, Reported, print_error};
-use crate::raft::entry::{KIND_AUTH, KIND_BLANK, KIND_MEMBERSHIP, KIND_REQUEST};
+use crate::consensus::raft::entry::{KIND_AUTH, KIND_BLANK, KIND_MEMBERSHIP, KIND_REQUEST};
 
 const USAGE: &str = "Usage: ballast wal dump DIR
 

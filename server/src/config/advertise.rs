@@ -8,7 +8,7 @@ use super::flags::{self, Flag};
 use super::initial_cluster::{self, InitialCluster};
 use super::values::Values;
 use super::{default_route, discovery};
-use crate::net::url::Url;
+use crate::transport::net::url::Url;
 
 const CLIENTS: &Flag = flags::ADVERTISE_CLIENT_URLS;
 const PEERS: &Flag = flags::INITIAL_ADVERTISE_PEER_URLS;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use ballast_text::duration;
 
 use super::{Values, flags};
-use crate::logging::Rotation;
+use crate::runtime::logging::Rotation;
 
 const BCRYPT_COSTS: RangeInclusive<u64> = 4..=31;
 const BCRYPT_COST_DEFAULT: u32 = 10;

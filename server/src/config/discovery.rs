@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::flags;
 use super::values::Values;
-use crate::net::url::Url;
-use crate::tls::options::{Side, TlsOptions};
+use crate::transport::net::url::Url;
+use crate::transport::tls::options::{Side, TlsOptions};
 
 /// Where a member without data finds the other members.
 #[derive(Clone, Debug)]

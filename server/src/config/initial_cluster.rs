@@ -9,7 +9,7 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::net::url::Url;
+use crate::transport::net::url::Url;
 
 /// A pod's name may resolve only some seconds after the pod has started.
 const RESOLVE_ATTEMPTS_MAX: u32 = 30;

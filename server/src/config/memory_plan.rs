@@ -5,7 +5,7 @@
 //!
 //! The pool is what the index leaves. The value cache borrows the part of it that is not in use.
 //!
-//! Not here: applying the shares (`context/memory.rs`).
+//! Not here: applying the shares (`request/admission/memory.rs`).
 
 use super::{Values, flags, memory};
 
@@ -85,7 +85,7 @@ impl MemoryPlan {
 
     /// The cores that the budget has room for.
     pub fn cores(&self) -> usize {
-        crate::threads::cores().min((self.total / BYTES_PER_CORE).max(2) as usize)
+        crate::runtime::threads::cores().min((self.total / BYTES_PER_CORE).max(2) as usize)
     }
 
     /// The size of the pool for clients.

@@ -9,6 +9,7 @@ mod advertise;
 pub mod auth;
 pub(crate) mod auto_defrag;
 pub(crate) mod client_share;
+pub(crate) mod data_dir;
 mod default_route;
 pub(crate) mod discovery;
 mod file;
@@ -35,14 +36,14 @@ use std::time::Duration;
 use ballast_storage::backend::EngineKind;
 use tracing_subscriber::filter::LevelFilter;
 
-use crate::caller::LimitedNames;
 use crate::config::options::{
     ClientLimits, CorruptionChecks, GRPC_OVERHEAD_BYTES, HttpAccess, MemoryLock, WatchConfig,
 };
-use crate::logging::{LogFormat, Rotation, Target};
-use crate::net::url::Url;
-use crate::spans::Tracing;
-use crate::tls::options::TlsOptions;
+use crate::runtime::logging::{LogFormat, Rotation, Target};
+use crate::telemetry::spans::Tracing;
+use crate::transport::caller::LimitedNames;
+use crate::transport::net::url::Url;
+use crate::transport::tls::options::TlsOptions;
 pub use auto_defrag::AutoDefrag;
 use gates::Gate;
 use initial_cluster::InitialCluster;

@@ -2,7 +2,7 @@
 //!
 //!     /registry/events/=500Mi,/*/=2Gi      `*` is one segment, and gives each its own quota
 //!
-//! Not here: enforcing them (`context/prefix_quota.rs`).
+//! Not here: enforcing them (`request/admission/prefix_quota.rs`).
 
 use super::syntax::parse_bytes;
 

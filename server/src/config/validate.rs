@@ -22,9 +22,9 @@ use super::{
     AutoCompaction, Config, REQUEST_TIMEOUT_BASE, Values, advertise, auto_defrag, client_share,
     discovery, retired, tls,
 };
-use crate::logging::{self, LogFormat, Rotation, Target};
-use crate::net::url::Url;
-use crate::spans::{SAMPLING_RATE_MAX, Tracing};
+use crate::runtime::logging::{self, LogFormat, Rotation, Target};
+use crate::telemetry::spans::{SAMPLING_RATE_MAX, Tracing};
+use crate::transport::net::url::Url;
 
 /// etcd's default quota.
 pub(crate) const QUOTA_BYTES_DEFAULT: i64 = 2 * 1024 * 1024 * 1024;

@@ -9,7 +9,7 @@ use ballast_text::duration;
 use super::flags::{self, AUTO, DEPRECATED, FORMER_DEFAULTS, Flag, Form};
 use super::retired::Setting;
 use super::syntax::{parse_bool, parse_int, parse_uint};
-use crate::net::url::Url;
+use crate::transport::net::url::Url;
 
 const FORM_CHECKED: &str = "the value has the flag's form, and the getter matches that form";
 

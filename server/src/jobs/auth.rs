@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use crate::context::Context;
+use crate::request::Context;
 
 const RELEASE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 

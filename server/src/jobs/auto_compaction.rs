@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 use ballast_api::etcdserverpb as pb;
 use tokio_util::sync::CancellationToken;
 
-use crate::apply::ApplyError;
-use crate::clock;
 use crate::config::AutoCompaction;
-use crate::context::Context;
+use crate::request::Context;
+use crate::runtime::clock;
+use crate::state::apply::ApplyError;
 
 /// The interval between compactions in revision mode.
 const REVISION_INTERVAL: Duration = Duration::from_mins(5);

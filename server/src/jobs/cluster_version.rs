@@ -12,9 +12,9 @@ use std::time::Duration;
 use ballast_api::{MemberId, ballastpeerpb as peerpb, etcdserverpb as pb, membershippb};
 use tokio_util::sync::CancellationToken;
 
-use crate::context::Context;
-use crate::peer::Purpose;
-use crate::version::{Version, is_downgrade};
+use crate::consensus::peer::Purpose;
+use crate::request::Context;
+use crate::runtime::version::{Version, is_downgrade};
 
 /// The interval between checks (etcd's monitorVersionInterval). The short one applies while the
 /// cluster version differs from this member's.
@@ -155,7 +155,7 @@ async fn end_downgrade(context: &Context, versions: &[Option<Version>]) {
 pub(crate) async fn set_downgrade(
     context: &Context,
     target: Option<Version>,
-) -> Result<(), crate::raft::ProposeError> {
+) -> Result<(), crate::consensus::raft::ProposeError> {
     let request = pb::InternalRaftRequest {
         header: Some(context.ids.header()),
         downgrade_info_set: Some(membershippb::DowngradeInfoSetRequest {

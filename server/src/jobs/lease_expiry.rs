@@ -12,11 +12,11 @@ use ballast_api::etcdserverpb as pb;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use crate::context::{Context, RequestIds};
-use crate::lease::Lessor;
-use crate::lease::lessor::REVOKES_PER_SECOND_MAX;
-use crate::raft::RaftNode;
-use crate::threads::may_block;
+use crate::consensus::raft::RaftNode;
+use crate::request::{Context, RequestIds};
+use crate::runtime::threads::may_block;
+use crate::state::lease::Lessor;
+use crate::state::lease::lessor::REVOKES_PER_SECOND_MAX;
 
 const LOOP_INTERVAL: Duration = Duration::from_millis(500);
 const REVOKES_IN_FLIGHT_MAX: usize = 16;
@@ -35,7 +35,7 @@ pub async fn follow_leadership(context: Arc<Context>, extend: Duration, stop: Ca
         if now != leader
             && let Some(leader_id) = now
         {
-            crate::metrics::leader_changed();
+            crate::telemetry::metrics::leader_changed();
             tracing::info!(%leader_id, "raft leader changed");
         }
         leader = now;
@@ -99,7 +99,7 @@ pub async fn revoke_expired(
             tokio::spawn(async move {
                 match raft.propose_as_leader(term, request).await {
                     Ok(_) => {
-                        crate::metrics::LEASE_EXPIRED.inc();
+                        crate::telemetry::metrics::LEASE_EXPIRED.inc();
                         tracing::debug!(lease_id = %id, "revoked expired lease");
                     }
                     Err(error) => {

@@ -6,9 +6,9 @@ use std::time::Duration;
 use ballast_api::MemberId;
 use tokio_util::sync::CancellationToken;
 
-use crate::cluster::Cluster;
-use crate::peer::probe;
-use crate::raft::RaftNode;
+use crate::consensus::peer::probe;
+use crate::consensus::raft::RaftNode;
+use crate::state::cluster::Cluster;
 
 const REMOVED_PROBE_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a removed member waits for another to confirm its removal, in multiples of a probe's

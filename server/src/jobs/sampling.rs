@@ -7,10 +7,10 @@ use std::time::Duration;
 use ballast_storage::mvcc::Span;
 use tokio_util::sync::CancellationToken;
 
-use crate::clock;
-use crate::context::Context;
-use crate::context::compactions::API_SERVER_KEY;
-use crate::context::samples::Sample;
+use crate::request::Context;
+use crate::request::compactions::API_SERVER_KEY;
+use crate::request::samples::Sample;
+use crate::runtime::clock;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const TICKS_PER_TRIM: u64 = 10;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use ballast_text::slow::{Finding, label};
 use tokio_util::sync::CancellationToken;
 
-use crate::clock;
-use crate::context::Context;
+use crate::request::Context;
+use crate::runtime::clock;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 const REPEAT_AFTER: Duration = Duration::from_mins(1);

@@ -7,16 +7,16 @@ use tokio_util::sync::DropGuard;
 
 use super::{Node, StartError};
 use crate::config::Config;
-use crate::context::startup::Startup;
-use crate::http::{Endpoints, Http};
-use crate::net::connection_limit::ConnectionLimit;
-use crate::net::stream::Security;
-use crate::net::url::{Endpoint, Url};
-use crate::peer::{Purpose, channel};
-use crate::rpc::peer::PeerMux;
-use crate::serve::{ConnectionSettings, Listener, Ports, Routes, Served};
-use crate::tasks::Group;
-use crate::tls::{Tls, TlsError};
+use crate::consensus::peer::{Purpose, channel};
+use crate::request::startup::Startup;
+use crate::runtime::tasks::Group;
+use crate::serve::connections::{ConnectionSettings, Listener, Ports, Routes, Served};
+use crate::serve::http::{Endpoints, Http};
+use crate::serve::rpc::peer::PeerMux;
+use crate::transport::net::connection_limit::ConnectionLimit;
+use crate::transport::net::stream::Security;
+use crate::transport::net::url::{Endpoint, Url};
+use crate::transport::tls::{Tls, TlsError};
 
 impl Node {
     pub(super) fn serve_peers(

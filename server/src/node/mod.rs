@@ -14,28 +14,28 @@ use std::time::Duration;
 use ballast_api::API_VERSION;
 use ballast_storage::StorageError;
 
-use crate::bootstrap::{self, BootstrapError};
 use crate::config::Config;
+use crate::config::data_dir::{DataDir, DataDirError};
 use crate::config::gates::GATES;
-use crate::context::startup::{Stage, Startup};
-use crate::context::{AuthSettings, Context, Limits, MemberRules};
-use crate::data_dir::{DataDir, DataDirError};
-use crate::defrag::{self, Cause};
+use crate::consensus::bootstrap::{self, BootstrapError};
+use crate::consensus::raft::{End, entry};
+use crate::consensus::replica::{LoadError, Replica};
 use crate::jobs::corruption_check::alarms;
 use crate::jobs::corruption_check::mutual::MutualCheck;
 use crate::jobs::membership::{follow_members, probe_peers};
 use crate::jobs::{self, auto_compaction, cluster_version, lease_expiry};
-use crate::lease::Lessor;
-use crate::logging;
-use crate::metrics::{self, GateState};
-use crate::net::connection_limit::{ConnectionLimit, TooFewFiles};
-use crate::net::url::Url;
-use crate::raft::{End, entry};
-use crate::replica::{LoadError, Replica};
-use crate::serve::Ports;
-use crate::spans::Exporter;
-use crate::tasks::Group;
-use crate::tls::TlsError;
+use crate::request::startup::{Stage, Startup};
+use crate::request::{AuthSettings, Context, Limits, MemberRules};
+use crate::runtime::logging;
+use crate::runtime::tasks::Group;
+use crate::serve::connections::Ports;
+use crate::state::defrag::{self, Cause};
+use crate::state::lease::Lessor;
+use crate::telemetry::metrics::{self, GateState};
+use crate::telemetry::spans::Exporter;
+use crate::transport::net::connection_limit::{ConnectionLimit, TooFewFiles};
+use crate::transport::net::url::Url;
+use crate::transport::tls::TlsError;
 use listeners::{Listeners, TlsSides};
 use start_raft::start_raft;
 
@@ -62,7 +62,7 @@ pub(crate) enum StartError {
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
     #[error(transparent)]
-    Raft(#[from] crate::raft::StartError),
+    Raft(#[from] crate::consensus::raft::StartError),
     #[error("--enable-distributed-tracing: {0}")]
     Tracing(String),
     #[error("{0}")]

@@ -7,8 +7,8 @@ use ballast_storage::mvcc::{Pace, Store, StoreOptions};
 
 use super::StartError;
 use crate::config::Config;
-use crate::data_dir::DataDir;
-use crate::metrics;
+use crate::config::data_dir::DataDir;
+use crate::telemetry::metrics;
 
 /// The engine's page cache; current values have a separate cache. Half of it is for dirty pages,
 /// enough for all but the committer's largest batches. A miss is served by the kernel's cache.

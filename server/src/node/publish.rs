@@ -8,11 +8,11 @@ use ballast_api::{etcdserverpb as pb, membershippb};
 
 use super::{Node, StartError};
 use crate::config::Config;
-use crate::context::Context;
+use crate::consensus::raft::ProposeError;
 use crate::jobs::cluster_version;
-use crate::net::url::Url;
-use crate::raft::ProposeError;
-use crate::version::Version;
+use crate::request::Context;
+use crate::runtime::version::Version;
+use crate::transport::net::url::Url;
 
 /// The delay between attempts while there is no leader.
 const PUBLISH_RETRY: Duration = Duration::from_millis(100);

@@ -6,18 +6,18 @@ use ballast_api::MemberId;
 use ballast_api::etcdserverpb as pb;
 
 use super::StartError;
-use crate::bootstrap::Identity;
+use crate::config::data_dir::DataDir;
 use crate::config::{Config, gates};
-use crate::context::startup::{Stage, Startup};
-use crate::data_dir::DataDir;
+use crate::consensus::bootstrap::Identity;
+use crate::consensus::peer::identity::MemberIdentity;
+use crate::consensus::peer::{Dial, Peers};
+use crate::consensus::raft::observe::ApplyMetrics;
+use crate::consensus::raft::{PeerNode, RaftNode, RaftOptions};
+use crate::consensus::replica::Replica;
 use crate::jobs::corruption_check::alarms;
-use crate::metrics;
-use crate::peer::identity::MemberIdentity;
-use crate::peer::{Dial, Peers};
-use crate::raft::observe::ApplyMetrics;
-use crate::raft::{PeerNode, RaftNode, RaftOptions};
-use crate::replica::Replica;
-use crate::tls::Tls;
+use crate::request::startup::{Stage, Startup};
+use crate::telemetry::metrics;
+use crate::transport::tls::Tls;
 
 pub(super) async fn start_raft(
     replica: &Replica,

@@ -4,7 +4,8 @@
 //! is still readable. The log is read from its oldest segment and checked by the same rules as at
 //! startup (`wal/recover.rs`).
 //!
-//! Not here: locking (`server/src/offline/check.rs`) and printing (`server/src/cli/check.rs`).
+//! Not here: locking (`server/src/tools/offline/check.rs`) and printing
+//! (`server/src/cli/check.rs`).
 //!
 //! etcd: etcdutl's check, bbolt's check, tools/etcd-dump-db.
 

@@ -8,7 +8,8 @@
 //! Promises: this crate knows neither Raft nor gRPC (invariant 1). A batch carries the position of
 //! its last log entry, so replay after a crash is a no-op (invariant 3).
 //!
-//! Not here: what a request means (`server/src/apply`), request validation (`server/src/rpc`).
+//! Not here: what a request means (`server/src/state/apply`), request validation
+//! (`server/src/serve/rpc`).
 //!
 //! etcd: server/storage.
 

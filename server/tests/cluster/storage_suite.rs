@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use ballast_api::etcdserverpb::InternalRaftRequest;
 use ballast_api::{ClusterId, MemberId};
-use ballast_server::apply::{Answer, Applied, Apply, GroupMember};
-use ballast_server::raft::RaftOptions;
-use ballast_server::raft::entry::TypeConfig;
-use ballast_server::raft::log::LogStore;
-use ballast_server::raft::open::open_storage;
-use ballast_server::raft::state_machine::StateMachine;
+use ballast_server::consensus::raft::RaftOptions;
+use ballast_server::consensus::raft::entry::TypeConfig;
+use ballast_server::consensus::raft::log::LogStore;
+use ballast_server::consensus::raft::open::open_storage;
+use ballast_server::consensus::raft::state_machine::StateMachine;
+use ballast_server::state::apply::{Answer, Applied, Apply, GroupMember};
 use ballast_storage::LogPosition;
 use ballast_storage::backend::EngineKind;
 use ballast_storage::mvcc::{Store, StoreOptions};

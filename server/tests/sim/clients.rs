@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ballast_api::etcdserverpb as pb;
-use ballast_server::net::url::Url;
-use ballast_server::peer::channel;
+use ballast_server::consensus::peer::channel;
+use ballast_server::transport::net::url::Url;
 use parking_lot::Mutex;
 use pb::kv_client::KvClient;
 use rand::rngs::StdRng;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use ballast_server::raft::members::Change;
+use ballast_server::consensus::raft::members::Change;
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

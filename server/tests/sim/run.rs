@@ -11,7 +11,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use ballast_api::MemberId;
 use ballast_api::etcdserverpb::Member;
-use ballast_server::raft::{End, RaftStatus};
+use ballast_server::consensus::raft::{End, RaftStatus};
 use ballast_storage::check::{self, Problems};
 use ballast_storage::wal;
 use rand::rngs::StdRng;

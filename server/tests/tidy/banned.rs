@@ -5,7 +5,7 @@ use crate::source::{assert_none, sources};
 /// A folder, the words that its code must not contain, and the reason.
 const BANNED: [(&str, &[&str], &str); 3] = [
     (
-        "server/src/apply",
+        "server/src/state/apply",
         &[
             "tonic::",
             "SystemTime::",
@@ -32,7 +32,8 @@ const BANNED: [(&str, &[&str], &str); 3] = [
 #[test]
 fn only_the_raft_folder_names_openraft() {
     let outside = sources("rs").into_iter().filter(|source| {
-        source.path.starts_with("server/src/") && !source.path.starts_with("server/src/raft/")
+        source.path.starts_with("server/src/")
+            && !source.path.starts_with("server/src/consensus/raft/")
             // A log filter may name one of its modules in a string.
             && source.code().replace("\"openraft::", "").contains("openraft::")
     });

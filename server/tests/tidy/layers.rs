@@ -14,17 +14,40 @@ struct Layers {
 const SERVER: Layers = Layers {
     folder: "server/src/",
     modules: "
-        cli archive migrate offline node
-        serve gateway rpc http jobs
-        context replica bootstrap
-        raft
-        apply auth watch lease cluster
-        insight
-        client peer defrag spool data_dir config
-        audit metrics spans command
-        caller net tls fatal logging
-        signals version test_seams tasks threads progress clock",
+        cli tools node serve jobs request consensus state config telemetry transport runtime",
 };
+
+/// The order within each of the server's layers.
+const SERVER_FOLDERS: [Layers; 7] = [
+    Layers {
+        folder: "server/src/tools/",
+        modules: "archive migrate offline",
+    },
+    Layers {
+        folder: "server/src/serve/",
+        modules: "connections gateway rpc http",
+    },
+    Layers {
+        folder: "server/src/consensus/",
+        modules: "replica bootstrap raft client peer spool",
+    },
+    Layers {
+        folder: "server/src/state/",
+        modules: "apply auth watch lease cluster insight defrag",
+    },
+    Layers {
+        folder: "server/src/telemetry/",
+        modules: "audit metrics spans command",
+    },
+    Layers {
+        folder: "server/src/transport/",
+        modules: "caller net tls",
+    },
+    Layers {
+        folder: "server/src/runtime/",
+        modules: "fatal logging signals version test_seams tasks threads progress clock",
+    },
+];
 
 const STORAGE: Layers = Layers {
     folder: "server/storage/src/",
@@ -95,16 +118,6 @@ const HARNESS: Layers = Layers {
         host markdown progress",
 };
 
-const ALL: [Layers; 8] = [
-    SERVER,
-    STORAGE,
-    OPERATOR,
-    CLUSTER,
-    PLANNER,
-    CORE,
-    CORE_CLUSTER,
-    HARNESS,
-];
 /// The layers that ARCHITECTURE.md draws.
 const DRAWN: [Layers; 7] = [
     SERVER,
@@ -117,6 +130,10 @@ const DRAWN: [Layers; 7] = [
 ];
 /// In a drawing, the modules follow a label of this width. Three spaces or more end them.
 const LABEL_COLUMNS: usize = 12;
+
+fn all_layers() -> impl Iterator<Item = Layers> {
+    DRAWN.into_iter().chain(SERVER_FOLDERS).chain([HARNESS])
+}
 
 /// The module path of a file or folder within its crate: `["rpc", "kv"]`.
 fn module_path(path: &str) -> Vec<&str> {
@@ -254,7 +271,7 @@ impl Layers {
 #[test]
 fn no_file_names_a_layer_above_its_own() {
     let sources = sources("rs");
-    for layers in ALL {
+    for layers in all_layers() {
         let path = format!("{}mod.rs", layers.folder);
         let root = sources.iter().find(|source| source.path == path);
         let root = root.map(Source::code).unwrap_or_default();
@@ -266,10 +283,10 @@ fn no_file_names_a_layer_above_its_own() {
 #[test]
 fn every_module_has_a_place_in_the_layers() {
     let sources = sources("rs");
-    for layers in ALL {
+    for layers in all_layers() {
         let modules: BTreeSet<_> = sources
             .iter()
-            .filter_map(|it| layers.module_of(it))
+            .filter_map(|source| layers.module_of(source))
             .collect();
         let listed = layers.modules.split_whitespace().collect();
         let wrong = modules.symmetric_difference(&listed);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ballast_api::etcdserverpb as pb;
 use ballast_api::v3electionpb::LeaderRequest;
 use ballast_api::v3electionpb::election_client::ElectionClient;
-use ballast_server::rpc::wire::messages::framed;
+use ballast_server::serve::rpc::wire::messages::framed;
 use ballast_testkit::dynamic::Session;
 use ballast_testkit::ports::{free_port, local_url};
 use ballast_testkit::wait::eventually;

@@ -27,7 +27,7 @@ const MISMATCH_METRIC: &str = "ballast_data_mismatch";
 /// The files that define the metrics of the operator and of the archiver.
 const DEFINITIONS: [&str; 2] = [
     "operator/src/controller/metrics.rs",
-    "server/src/archive/run/http.rs",
+    "server/src/tools/archive/run/http.rs",
 ];
 
 /// Runs a promtool test, with `rules` as the rule file that it names.

@@ -13,10 +13,10 @@ use ballast_archive::retention::Policy;
 use ballast_archive::route::Wish;
 use ballast_text::duration;
 
-use crate::archive::Archive;
-use crate::archive::snapshot::Snapshot;
 use crate::cli::args::BadArgs;
 use crate::cli::connect::if_set;
+use crate::tools::archive::Archive;
+use crate::tools::archive::snapshot::Snapshot;
 
 /// How long a restore or a proof outlasts a bucket that fails, once it has answered.
 const PATIENCE: Duration = Duration::from_mins(2);

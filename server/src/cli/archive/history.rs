@@ -15,11 +15,11 @@ use jiff::Timestamp;
 use serde::Serialize;
 
 use super::args::ReadArgs;
-use crate::archive::history::{Archived, Origin, Output, Question, Reader, Selection};
 use crate::cli::args::BadArgs;
 use crate::cli::connect::ClientArgs;
 use crate::cli::output::print_error;
-use crate::client;
+use crate::consensus::client;
+use crate::tools::archive::history::{Archived, Origin, Output, Question, Reader, Selection};
 
 /// A time may come from another machine's clock, as that of `kubectl ballast` does.
 const CLOCK_SKEW: Duration = Duration::from_mins(1);

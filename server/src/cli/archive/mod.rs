@@ -16,8 +16,8 @@ use ballast_archive::layout::Name;
 use ballast_archive::{clock, discover};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
-use crate::archive::{proof, restore::export};
-use crate::client;
+use crate::consensus::client;
+use crate::tools::archive::{proof, restore::export};
 use args::{BucketArgs, PointArgs, ReadArgs};
 pub(super) use print::proof as print_proof;
 

@@ -16,10 +16,10 @@ use futures::{FutureExt as _, TryFutureExt as _};
 use tokio::process::Command;
 
 use super::args::ReadArgs;
-use crate::archive::proof;
-use crate::archive::run::Prover;
-use crate::archive::scratch::Scratch;
 use crate::config::memory;
+use crate::tools::archive::proof;
+use crate::tools::archive::run::Prover;
+use crate::tools::archive::scratch::Scratch;
 
 /// Of the memory limit, for the archiver and its proof together.
 const MEMORY_PERCENT_MAX: u64 = 85;

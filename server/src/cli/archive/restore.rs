@@ -12,14 +12,14 @@ use ballast_storage::mvcc::RestoreOptions;
 
 use super::args::{PointArgs, ReadArgs};
 use super::print;
-use crate::archive::recover::{CandidateArchive, flag_for_all_hosts, recover};
-use crate::archive::restore::{Plan, Start, flags_for_all_hosts, restore};
-use crate::archive::snapshot::{self, Snapshot};
 use crate::cli::args::{BadArgs, TargetArgs, storage_engine};
-use crate::client;
-use crate::offline::staging;
-use crate::offline::stopped::{Stopped, data_dir_at};
-use crate::offline::target::Target;
+use crate::consensus::client;
+use crate::tools::archive::recover::{CandidateArchive, flag_for_all_hosts, recover};
+use crate::tools::archive::restore::{Plan, Start, flags_for_all_hosts, restore};
+use crate::tools::archive::snapshot::{self, Snapshot};
+use crate::tools::offline::staging;
+use crate::tools::offline::stopped::{Stopped, data_dir_at};
+use crate::tools::offline::target::Target;
 
 /// Creates a data directory from an archive at any time, from a snapshot, or from a stopped member
 #[derive(Debug, clap::Args)]

@@ -18,15 +18,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::args::{DEFAULT_POLICY, ReadArgs, RetentionArgs};
 use super::prover::ChildProver;
-use crate::archive::Archive;
-use crate::archive::run::status::Status;
-use crate::archive::run::{Archiver, Settings};
-use crate::archive::source::Members;
 use crate::cli::args::{BadArgs, address};
 use crate::cli::connect::{ClientArgs, if_set};
-use crate::net::status_port;
-use crate::serve::tcp;
-use crate::signals;
+use crate::runtime::signals;
+use crate::serve::connections::tcp;
+use crate::tools::archive::Archive;
+use crate::tools::archive::run::status::Status;
+use crate::tools::archive::run::{Archiver, Settings};
+use crate::tools::archive::source::Members;
+use crate::transport::net::status_port;
 
 /// How long a stopping archiver tries to upload what it has read. The next one reads it again.
 const DRAIN: Duration = Duration::from_secs(8);

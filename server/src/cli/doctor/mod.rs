@@ -18,9 +18,9 @@ use tonic::Response;
 use super::args::BadArgs;
 use super::connect::ClientArgs;
 use super::output::{EXIT_FAILURE, Reported, print};
-use crate::client::{self, ClientError};
-use crate::net::url::Url;
-use crate::offline::syncs;
+use crate::consensus::client::{self, ClientError};
+use crate::tools::offline::syncs;
+use crate::transport::net::url::Url;
 use verdict::Verdict;
 
 /// For a connection, a login and the answer.

@@ -8,7 +8,7 @@ use ballast_text::escape_controls;
 use ballast_text::slow::{Finding, milliseconds};
 
 use crate::config::ELECTION_MS_MAX;
-use crate::offline::syncs::{HANGS_AFTER, Syncs};
+use crate::tools::offline::syncs::{HANGS_AFTER, Syncs};
 
 /// The promise of service holds for syncs and round trips of up to these parts of the election
 /// timeout, in percent.

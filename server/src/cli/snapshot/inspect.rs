@@ -9,8 +9,8 @@ use ballast_storage::check::Problems;
 use clap::ValueEnum;
 
 use crate::cli::output::human_bytes;
-use crate::offline::snapshot_file::{FileError, length_of, refuse_packed, trailer};
-use crate::progress::Progress;
+use crate::runtime::progress::Progress;
+use crate::tools::offline::snapshot_file::{FileError, length_of, refuse_packed, trailer};
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct StatusArgs {

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use anyhow::Result;
 use ballast_archive::documents::Witness;
 
-use crate::archive::proof::prove_file;
 use crate::cli::archive::print_proof;
+use crate::tools::archive::proof::prove_file;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Exit code: 0 if the proof passed, 1 if it failed or could not run.")]

@@ -9,9 +9,9 @@ use ballast_storage::bolt::BoltFile;
 use ballast_storage::mvcc::{RestoreOptions, RestoreReport, restore_with_progress};
 
 use crate::cli::args::{BadArgs, TargetArgs, storage_engine};
-use crate::offline::snapshot_file::{FileError, check_hash, open_complete, refuse_packed};
-use crate::offline::staging::{Staging, check_free};
-use crate::progress::Progress;
+use crate::runtime::progress::Progress;
+use crate::tools::offline::snapshot_file::{FileError, check_hash, open_complete, refuse_packed};
+use crate::tools::offline::staging::{Staging, check_free};
 
 #[derive(Debug, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]

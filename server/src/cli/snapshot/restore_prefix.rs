@@ -6,8 +6,8 @@ use anyhow::Result;
 use clap::builder::NonEmptyStringValueParser;
 
 use crate::cli::connect::ClientArgs;
-use crate::client;
-use crate::migrate::prefix;
+use crate::consensus::client;
+use crate::tools::migrate::prefix;
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct RestorePrefix {

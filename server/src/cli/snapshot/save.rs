@@ -7,10 +7,10 @@ use anyhow::{Result, bail};
 use clap::builder::NonEmptyStringValueParser;
 
 use crate::cli::connect::ClientArgs;
-use crate::client::{self, ClientError};
-use crate::migrate::prefix;
-use crate::offline::snapshot_file::{FileError, check_hash};
-use crate::offline::staging;
+use crate::consensus::client::{self, ClientError};
+use crate::tools::migrate::prefix;
+use crate::tools::offline::snapshot_file::{FileError, check_hash};
+use crate::tools::offline::staging;
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Save {

@@ -9,10 +9,10 @@ use std::net::IpAddr;
 use super::Config;
 use super::flags::{self, Flag};
 use super::values::Values;
-use crate::caller::LimitedNames;
-use crate::net::url::Url;
-use crate::tls::options::{Side, TlsOptions};
-use crate::tls::suites::{self, Versions};
+use crate::transport::caller::LimitedNames;
+use crate::transport::net::url::Url;
+use crate::transport::tls::options::{Side, TlsOptions};
+use crate::transport::tls::suites::{self, Versions};
 
 /// The flags that exist once for clients and once for peers.
 struct SideFlags {

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::config::tests::config;
-use crate::tls::tests::{Authority, handshake};
-use crate::tls::{Tls, TlsError};
+use crate::transport::tls::tests::{Authority, handshake};
+use crate::transport::tls::{Tls, TlsError};
 
 impl Authority {
     /// Loads peer TLS from the flags in `line`, where `{}` stands for the certificate directory.

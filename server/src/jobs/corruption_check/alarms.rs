@@ -23,8 +23,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Answer, Verdict, ask, compare_hashes};
 use crate::config::options::CorruptionChecks;
-use crate::context::Context;
-use crate::peer::Peers;
+use crate::consensus::peer::Peers;
+use crate::request::Context;
 
 /// The member of an alarm when no majority says which one is corrupt.
 const UNDECIDED: MemberId = MemberId(0);
@@ -285,7 +285,7 @@ async fn hash(store: &Arc<Store>, revision: i64) -> Result<HashKv, ReadError> {
     let store = Arc::clone(store);
     let hashed = tokio::task::spawn_blocking(move || store.hash_kv(revision)).await;
     match hashed {
-        Ok(Err(ReadError::Storage(error))) => crate::fatal::stop_on_damage(&error),
+        Ok(Err(ReadError::Storage(error))) => crate::runtime::fatal::stop_on_damage(&error),
         Ok(hashed) => hashed,
         // The task fails only by panicking.
         Err(error) => std::panic::resume_unwind(error.into_panic()),

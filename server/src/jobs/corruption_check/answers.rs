@@ -12,10 +12,10 @@ use ballast_text::mismatch::describe;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use crate::context::mismatches::lacks_writes_of;
-use crate::context::{Context, status};
-use crate::peer::probe;
-use crate::tasks::blocking;
+use crate::consensus::peer::probe;
+use crate::request::mismatches::lacks_writes_of;
+use crate::request::{Context, status};
+use crate::runtime::tasks::blocking;
 
 /// The part of each reply to a probe that the peers compare.
 pub(crate) fn report(context: &Context) -> DataReport {

@@ -23,7 +23,7 @@ use ballast_api::MemberId;
 use ballast_api::ballastpeerpb::HashRequest;
 use ballast_api::etcdserverpb as pb;
 
-use crate::peer::{Peers, Purpose};
+use crate::consensus::peer::{Peers, Purpose};
 
 /// One member's hash, or the reason why it gave none.
 #[derive(Clone, Debug)]

@@ -28,11 +28,11 @@ use tokio_util::sync::CancellationToken;
 use super::answers::{count_keys, hash_in_background};
 use super::ask_quietly;
 use super::ledger::{Hashes, Ledger, Own, Start};
-use crate::clock;
-use crate::cluster::has_run;
-use crate::context::Context;
-use crate::context::mismatches::{self, blames};
-use crate::tasks::blocking;
+use crate::request::Context;
+use crate::request::mismatches::{self, blames};
+use crate::runtime::clock;
+use crate::runtime::tasks::blocking;
+use crate::state::cluster::has_run;
 
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 /// After a reading, the next waits this many times as long as it took. So a mismatch that lasts, or

@@ -11,8 +11,8 @@
 //! `Store` is obsolete: it creates no further database, and its owner must reopen the directory.
 //! Until then it reads from the old database, which stays readable while open.
 //!
-//! Not here: the transfer (`server/src/raft/snapshot/`), and the log, which now ends before the
-//! database (`server/src/raft/open.rs`).
+//! Not here: the transfer (`server/src/consensus/raft/snapshot/`), and the log, which now ends
+//! before the database (`server/src/consensus/raft/open.rs`).
 //!
 //! etcd: applySnapshot in server/etcdserver/server.go, which swaps the backend in place.
 

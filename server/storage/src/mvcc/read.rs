@@ -7,7 +7,7 @@
 //! specific revision.
 //!
 //! Not here: fetching records (fetch.rs), the other options of a RangeRequest
-//! (server/src/apply/kv.rs).
+//! (server/src/state/apply/kv.rs).
 //!
 //! etcd: server/storage/mvcc/kvstore_txn.go and index.go.
 

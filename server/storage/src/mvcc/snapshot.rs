@@ -11,7 +11,7 @@
 //! snapshot plans at a time.
 //!
 //! Not here: the single-pass stream for other members (`pages.rs`), the file layout (`bolt/`),
-//! restoring (`restore.rs`), sending (`server/src/rpc/maintenance/`).
+//! restoring (`restore.rs`), sending (`server/src/serve/rpc/maintenance/`).
 //!
 //! etcd: Snapshot in server/storage/backend/backend.go and api/v3rpc/maintenance.go.
 

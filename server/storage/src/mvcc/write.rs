@@ -3,7 +3,7 @@
 //! Promises: a dropped transaction changes nothing. A commit queues its records before it publishes
 //! the view, so readers of the view find every record.
 //!
-//! Not here: whether the request is allowed (server/src/apply).
+//! Not here: whether the request is allowed (server/src/state/apply).
 //!
 //! etcd: server/storage/mvcc/kvstore_txn.go.
 

@@ -7,7 +7,7 @@
 //! finds every acknowledged record, or fails with file and offset (`wal/recover.rs`). Nothing is
 //! acknowledged after a failed write or sync.
 //!
-//! Not here: what an entry means and when to purge (`server/src/raft`).
+//! Not here: what an entry means and when to purge (`server/src/consensus/raft`).
 //!
 //! etcd: server/storage/wal, with marks that tell a torn tail from damage.
 

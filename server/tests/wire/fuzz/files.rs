@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ballast_api::etcdserverpb as pb;
 use ballast_server::config::Config;
 use ballast_server::config::flags::FLAGS;
-use ballast_server::tls::Tls;
+use ballast_server::transport::tls::Tls;
 use ballast_storage::check::Problems;
 use ballast_storage::wal::{self, Identity, Wal, WalEntry, WalOptions, WalVote};
 use ballast_storage::{LogPosition, StorageError, bolt};

@@ -2,7 +2,7 @@
 //!
 //! Every request must get a well-formed response, and the member must be able to replay its log.
 
-use ballast_server::rpc::wire::messages::framed;
+use ballast_server::serve::rpc::wire::messages::framed;
 use ballast_testkit::wait::TIMEOUT;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};

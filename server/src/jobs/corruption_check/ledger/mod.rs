@@ -25,8 +25,8 @@ use ballast_storage::mvcc::HashKv;
 use ballast_text::mismatch::{prevails, sides};
 
 use super::{Verdict, compare_hashes};
-use crate::context::mismatches::blames;
-use crate::raft::revisions::{Point, Revisions};
+use crate::consensus::raft::revisions::{Point, Revisions};
+use crate::request::mismatches::blames;
 
 /// What this member has found out about each peer since its start.
 #[derive(Debug)]

@@ -1,0 +1,436 @@
+//! Keeps the URLs, connections and reachability of the other members.
+//!
+//! - `channel.rs` connects to a member by its URLs, whose names `addresses.rs` looks up.
+//! - `identity.rs` identifies the sender of a request, and checks that it belongs to this cluster.
+//! - `founders.rs` finds a founder that was restored, for one that starts empty.
+//! - `liveness.rs` closes a silent connection, and `flow.rs` tells both ends whether bytes move.
+//! - `probe.rs` measures reachability and round-trip time, and `timings.rs` keeps the results.
+//!
+//! Promises: log replication, heartbeats and votes, snapshots, and forwarded requests each have
+//! their own connection, so that none blocks another.
+//!
+//! Not here: Raft messages (`raft/peer/`), the peer service (`rpc/peer.rs`).
+//!
+//! etcd: server/etcdserver/api/rafthttp.
+
+pub mod addresses;
+pub mod channel;
+mod flow;
+pub(crate) mod founders;
+pub mod identity;
+mod liveness;
+pub mod probe;
+mod timings;
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use ballast_api::MemberId;
+use ballast_api::ballastpeerpb::PingReply;
+use ballast_api::ballastpeerpb::peer_client::PeerClient;
+use parking_lot::RwLock;
+use tokio::sync::Notify;
+use tonic::Status;
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::Channel;
+
+use crate::runtime::clock;
+use crate::telemetry::metrics::peer::PeerMetrics;
+use crate::transport::net::url::Url;
+use crate::transport::tls::Tls;
+use addresses::AddressBook;
+use channel::{Network, OperatingSystem};
+use flow::Flow;
+pub use flow::Stall;
+use identity::{IdentityHeader, MemberIdentity};
+use timings::Probed;
+
+/// A gRPC client for one member.
+pub type Client = PeerClient<InterceptedService<Channel, IdentityHeader>>;
+
+/// What a connection is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    Log,
+    /// Heartbeats, votes, transfers.
+    Control,
+    Snapshot,
+    /// Proposals, reads, lease requests and membership changes forwarded to the leader.
+    Forward,
+}
+
+impl Purpose {
+    /// The multiplier for this connection's ping timeout. An interrupted entry or snapshot must
+    /// start over, so their connections wait longer. The control connection detects a dead member.
+    pub const fn ping_timeout_factor(self) -> u32 {
+        match self {
+            Self::Control => 1,
+            Self::Forward => 2,
+            Self::Log => 5,
+            Self::Snapshot => 20,
+        }
+    }
+}
+
+/// In the order of their numbers.
+const PURPOSES: [Purpose; 4] = [
+    Purpose::Log,
+    Purpose::Control,
+    Purpose::Snapshot,
+    Purpose::Forward,
+];
+
+/// A short `--election-timeout` does not shorten [`Dial::patience`] below this.
+const PATIENCE_MIN: Duration = Duration::from_secs(1);
+
+/// The options for connecting to peers.
+#[derive(Clone, Debug)]
+pub struct Dial {
+    /// None if no peer is reached over TLS.
+    pub tls: Option<Arc<Tls>>,
+    /// A connection is closed if it stays silent for this long after a ping.
+    pub ping_timeout: Duration,
+    /// The time for a name's first look-up, for connecting, and for a probe.
+    pub patience: Duration,
+    /// The real network, or a simulated one.
+    pub network: Arc<dyn Network>,
+    pub addresses: Arc<AddressBook>,
+}
+
+impl Dial {
+    /// Uses the operating system's network. A member passes its election timeout.
+    pub fn new(tls: Option<Arc<Tls>>, ping_timeout: Duration) -> Self {
+        Self {
+            tls,
+            ping_timeout,
+            patience: ping_timeout.max(PATIENCE_MIN),
+            network: Arc::new(OperatingSystem::default()),
+            addresses: Arc::default(),
+        }
+    }
+
+    /// Uses the operating system's network, with this source address if one is given.
+    #[must_use]
+    pub fn bound_to(self, source: Option<IpAddr>) -> Self {
+        Self {
+            network: Arc::new(OperatingSystem { source }),
+            ..self
+        }
+    }
+
+    fn refuses(&self, url: &Url) -> bool {
+        !url.is_secure() && self.tls.as_ref().is_some_and(|tls| tls.is_tls_only())
+    }
+}
+
+/// How many of a member's previous URLs are still tried after an update.
+const PREVIOUS_URLS_MAX: usize = 4;
+
+/// The other members, by id.
+#[derive(Debug)]
+pub struct Peers {
+    pub identity: MemberIdentity,
+    dial: Dial,
+    known: RwLock<HashMap<MemberId, PeerState>>,
+    requests_received: AtomicU64,
+    has_heard_itself: AtomicBool,
+    probe_answered: Notify,
+}
+
+#[derive(Debug)]
+struct PeerState {
+    urls: Vec<String>,
+    /// `urls`, followed by the member's previous URLs, newest first.
+    dial_urls: Vec<String>,
+    clients: Vec<Client>,
+    flow: Flow,
+    probed: Probed,
+    /// When the peer became reachable.
+    active_since: Option<Instant>,
+    /// Why a request to the peer failed, if none has succeeded since.
+    failure: Option<String>,
+    /// A request has reached another member since the last probe.
+    misdirected: bool,
+    /// From the last reply to a ping.
+    supports_auth: Option<bool>,
+    metrics: PeerMetrics,
+}
+
+impl Peers {
+    pub fn new(identity: MemberIdentity, dial: Dial) -> Self {
+        Self {
+            identity,
+            dial,
+            known: RwLock::default(),
+            requests_received: AtomicU64::default(),
+            has_heard_itself: AtomicBool::default(),
+            probe_answered: Notify::new(),
+        }
+    }
+
+    /// Sets a member's peer URLs, and reconnects if they changed. The member listens on new URLs
+    /// only after a restart, so this process keeps the previous ones as a fallback.
+    pub fn set(&self, id: MemberId, urls: &[String]) {
+        if id == self.identity.member_id || urls.is_empty() {
+            return;
+        }
+        let mut known = self.known.write();
+        if known.get(&id).is_some_and(|peer| peer.urls == urls) {
+            return;
+        }
+        let before = known.remove(&id);
+        let last = before.iter().flat_map(|peer| &peer.dial_urls);
+        let last = last.filter(|url| !urls.contains(url));
+        let dial_urls = urls.iter().chain(last);
+        let dial_urls = dial_urls.take(urls.len() + PREVIOUS_URLS_MAX);
+        let dial_urls: Vec<String> = dial_urls.cloned().collect();
+        let refused = |url: &String| Url::parse(url).is_ok_and(|url| self.dial.refuses(&url));
+        if urls.iter().all(refused) {
+            tracing::warn!(
+                remote_peer_id = %id,
+                urls = %urls.join(","),
+                "not connecting to a member without a TLS peer URL, because this member requires peer certificates"
+            );
+        }
+        let (clients, flow) = self.new_clients(id, &dial_urls, before.as_ref());
+        let urls = urls.to_vec();
+        let peer = if let Some(before) = before {
+            tracing::info!(remote_peer_id = %id, urls = %urls.join(","), "updated remote peer");
+            PeerState {
+                urls,
+                dial_urls,
+                clients,
+                flow,
+                ..before
+            }
+        } else {
+            tracing::info!(remote_peer_id = %id, urls = %urls.join(","), "added remote peer");
+            PeerState {
+                urls,
+                dial_urls,
+                clients,
+                flow,
+                probed: Probed::default(),
+                active_since: None,
+                failure: None,
+                misdirected: false,
+                supports_auth: None,
+                metrics: PeerMetrics::new(self.identity.member_id, id),
+            }
+        };
+        known.insert(id, peer);
+    }
+
+    /// One client for each purpose, which connects on first use.
+    fn new_clients(
+        &self,
+        id: MemberId,
+        urls: &[String],
+        before: Option<&PeerState>,
+    ) -> (Vec<Client>, Flow) {
+        let flow = before.map_or_else(Flow::default, |peer| peer.flow.for_new_clients());
+        let urls: Vec<Url> = urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
+        let client = |purpose: &Purpose| {
+            let dial = Dial {
+                ping_timeout: self.dial.ping_timeout * purpose.ping_timeout_factor(),
+                ..self.dial.clone()
+            };
+            let header = IdentityHeader::new(self.identity, id);
+            let channel = channel::open_watched(&urls, &dial, flow.liveness(*purpose));
+            PeerClient::with_interceptor(channel, header)
+                .max_decoding_message_size(usize::MAX)
+                .max_encoding_message_size(usize::MAX)
+        };
+        (PURPOSES.iter().map(client).collect(), flow)
+    }
+
+    /// Another member that has taken over this one's address would keep the connections open for
+    /// good. New ones look the name up again.
+    fn reconnect_if_misdirected(&self, id: MemberId) {
+        if let Some(peer) = self.known.write().get_mut(&id)
+            && std::mem::take(&mut peer.misdirected)
+        {
+            (peer.clients, peer.flow) = self.new_clients(id, &peer.dial_urls, Some(peer));
+        }
+    }
+
+    /// How long a member may take to answer a request that waits for no disk. It follows
+    /// `--election-timeout`.
+    pub fn patience(&self) -> Duration {
+        self.dial.patience
+    }
+
+    /// Whether a membership change may name a peer URL without TLS.
+    pub fn admits_plaintext_members(&self) -> bool {
+        let tls = self.dial.tls.as_ref();
+        tls.is_none_or(|tls| tls.admits_plaintext_members())
+    }
+
+    pub fn remove(&self, id: MemberId) {
+        if let Some(peer) = self.known.write().remove(&id) {
+            if peer.active_since.is_some() {
+                peer.metrics.became_inactive();
+            }
+            tracing::info!(removed_remote_peer_id = %id, "removed remote peer");
+        }
+    }
+
+    /// Removes the peers for which `ids` returns false.
+    pub fn retain(&self, ids: &dyn Fn(MemberId) -> bool) {
+        let gone: Vec<MemberId> = self
+            .known
+            .read()
+            .keys()
+            .copied()
+            .filter(|id| !ids(*id))
+            .collect();
+        for id in gone {
+            self.remove(id);
+        }
+    }
+
+    /// None if the member's URLs are unknown.
+    pub fn client(&self, id: MemberId, purpose: Purpose) -> Option<Client> {
+        let known = self.known.read();
+        Some(known.get(&id)?.clients[purpose as usize].clone())
+    }
+
+    /// A client with a connection of its own, for a member that need not be a peer.
+    pub fn client_at(&self, id: MemberId, urls: &[String]) -> Client {
+        let urls: Vec<Url> = urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
+        let channel = channel::open(&urls, &self.dial);
+        PeerClient::with_interceptor(channel, IdentityHeader::new(self.identity, id))
+    }
+
+    pub fn ids(&self) -> Vec<MemberId> {
+        self.known.read().keys().copied().collect()
+    }
+
+    /// Records that a member replied to a request.
+    pub fn record_reply(&self, id: MemberId) {
+        self.mark_active(id, true);
+    }
+
+    /// Records a request from a member. It proves only the inbound direction, so after a failed
+    /// request only a reply makes the member active again.
+    pub fn record_request(&self, id: MemberId) {
+        if id == self.identity.member_id {
+            return self.has_heard_itself.store(true, Ordering::Release);
+        }
+        self.requests_received.fetch_add(1, Ordering::Relaxed);
+        self.mark_active(id, false);
+    }
+
+    /// Whether a request under this member's own id has arrived.
+    pub fn has_heard_itself(&self) -> bool {
+        self.has_heard_itself.load(Ordering::Acquire)
+    }
+
+    /// The number of requests from all members since the start.
+    pub fn requests_received(&self) -> u64 {
+        self.requests_received.load(Ordering::Relaxed)
+    }
+
+    fn mark_active(&self, id: MemberId, answered: bool) {
+        let becomes_active =
+            |peer: &PeerState| peer.active_since.is_none() && (answered || peer.failure.is_none());
+        if !self.known.read().get(&id).is_some_and(becomes_active) {
+            return;
+        }
+        if let Some(peer) = self.known.write().get_mut(&id)
+            && becomes_active(peer)
+        {
+            peer.active_since = Some(clock::now());
+            peer.failure = None;
+            peer.metrics.became_active();
+            tracing::info!(peer_id = %id, "peer became active");
+        }
+    }
+
+    /// Records that a request to a member failed.
+    pub fn record_failure(&self, id: MemberId, why: &Status) {
+        if let Some(peer) = self.known.write().get_mut(&id) {
+            peer.failure = Some(why.message().to_owned());
+            peer.misdirected |= identity::is_unknown_member(why);
+            peer.metrics.send_failed();
+            if peer.active_since.take().is_some() {
+                peer.metrics.became_inactive();
+                tracing::warn!(peer_id = %id, error = %why, "peer became inactive (message send to peer failed)");
+            }
+        }
+    }
+
+    /// Counts bytes sent to a member.
+    pub fn sent(&self, id: MemberId, bytes: usize) {
+        if let Some(peer) = self.known.read().get(&id) {
+            peer.metrics.sent(bytes);
+        }
+    }
+
+    pub fn received(&self, id: MemberId, bytes: usize) {
+        if let Some(peer) = self.known.read().get(&id) {
+            peer.metrics.received(bytes);
+        }
+    }
+
+    fn record_ping(&self, id: MemberId, took: Duration, reply: &PingReply) {
+        if let Some(peer) = self.known.write().get_mut(&id) {
+            peer.supports_auth = Some(reply.auth);
+            peer.flow.record(reply);
+            peer.probed.record(took, reply);
+            peer.metrics.answered_in(took);
+        }
+        self.probe_answered.notify_one();
+    }
+
+    /// When the member became reachable. None if it is unreachable.
+    pub fn active_since(&self, id: MemberId) -> Option<Instant> {
+        self.known.read().get(&id)?.active_since
+    }
+
+    /// The members that did not answer the last request to them.
+    pub fn unreachable(&self) -> Vec<MemberId> {
+        let known = self.known.read();
+        let silent = known.iter().filter(|(_, peer)| peer.failure.is_some());
+        silent.map(|(id, _)| *id).collect()
+    }
+
+    /// The members whose release had no authentication when they last answered.
+    pub fn without_auth(&self) -> Vec<MemberId> {
+        let known = self.known.read();
+        let old = known
+            .iter()
+            .filter(|(_, peer)| peer.supports_auth == Some(false));
+        old.map(|(id, _)| *id).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_api::ClusterId;
+
+    use super::*;
+
+    /// Otherwise the peer would flap between active and inactive on a one-way link.
+    #[tokio::test]
+    async fn a_peer_that_sends_requests_but_does_not_reply_stays_inactive() {
+        let identity = MemberIdentity {
+            cluster_id: ClusterId(1),
+            member_id: MemberId(2),
+        };
+        let dial = Dial::new(None, Duration::from_secs(1));
+        let peers = Peers::new(identity, dial);
+        let is_active = || peers.active_since(MemberId(3)).is_some();
+        peers.set(MemberId(3), &["http://127.0.0.1:1".to_owned()]);
+        peers.record_request(MemberId(3));
+        assert!(is_active());
+        peers.record_failure(MemberId(3), &Status::unavailable("refused"));
+        peers.record_request(MemberId(3));
+        assert!(!is_active());
+        peers.record_reply(MemberId(3));
+        assert!(is_active());
+    }
+}

@@ -1,0 +1,136 @@
+//! Pings each peer periodically, to track reachability and round-trip time.
+//!
+//! Followers exchange no other messages, and a new leader must already know which peers are up.
+//!
+//! etcd: server/etcdserver/api/rafthttp/probing_status.go.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ballast_api::MemberId;
+use ballast_api::ballastpeerpb::{PingReply, PingRequest};
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
+use tonic::{Response, Status};
+
+use super::identity::is_removed_member;
+use super::{Client, Peers, Purpose};
+use crate::runtime::clock;
+
+/// The time between two probes of the same member.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The peers' names are looked up again after this many rounds of probes.
+const ROUNDS_PER_LOOK_UP: u32 = 10;
+/// A peer that stays silent is logged this often.
+const SILENCE_WARNING_INTERVAL: Duration = Duration::from_mins(1);
+
+/// The longest time between two probes from a member that runs.
+pub(crate) fn gap_max(peers: &Peers) -> Duration {
+    INTERVAL + peers.patience()
+}
+
+/// Probes until a peer reports that this member was removed.
+pub async fn run(peers: Arc<Peers>) {
+    // A silent peer must not delay the probes of the others, which bring their counts of bytes.
+    let mut ticks = interval_at(Instant::from_std(clock::now()) + INTERVAL, INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut warned_at = clock::now();
+    loop {
+        for _ in 0..ROUNDS_PER_LOOK_UP {
+            ticks.tick().await;
+            if is_removed(&peers).await {
+                return;
+            }
+        }
+        peers.refresh_names();
+
+        if clock::now() - warned_at >= SILENCE_WARNING_INTERVAL {
+            warned_at = clock::now();
+            warn_of_silent_peers(&peers);
+        }
+    }
+}
+
+/// A peer that has never answered this process appears in no other warning.
+fn warn_of_silent_peers(peers: &Peers) {
+    for silence in peers.silent() {
+        tracing::warn!(
+            peer_id = %silence.id,
+            urls = silence.urls,
+            error = silence.error,
+            "peer does not answer; check that it runs, and that these are its peer URLs"
+        );
+    }
+}
+
+/// Probes all peers, and returns whether one reports that this member was removed.
+pub(crate) async fn is_removed(peers: &Peers) -> bool {
+    let probes = peers.ids().into_iter().map(|id| probe(peers, id));
+    futures::future::join_all(probes).await.contains(&true)
+}
+
+/// Pings a member, and fails if it does not reply within `timeout`.
+pub(crate) async fn ping(client: &mut Client, timeout: Duration) -> Result<PingReply, Status> {
+    send(client, PingRequest::default(), timeout).await
+}
+
+/// Asks a member which members it cannot reach, after a new attempt to reach this one. None if it
+/// does not reply.
+pub(crate) async fn unreachable_from(peers: &Peers, id: MemberId) -> Option<Vec<MemberId>> {
+    let mut client = peers.client(id, Purpose::Control)?;
+    let request = PingRequest { call_back: true };
+    let reply = send(&mut client, request, 2 * peers.patience())
+        .await
+        .ok()?;
+    Some(reply.unreachable.into_iter().map(MemberId).collect())
+}
+
+/// Probes a member now, without waiting for its turn.
+pub(crate) async fn refresh(peers: &Peers, id: MemberId) {
+    probe(peers, id).await;
+}
+
+async fn send(
+    client: &mut Client,
+    request: PingRequest,
+    timeout: Duration,
+) -> Result<PingReply, Status> {
+    let answer = tokio::time::timeout(timeout, client.ping(request)).await;
+    let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("ping timed out")));
+    answer.map(Response::into_inner)
+}
+
+/// Whether a member's release has auth commands. `None` if it has never answered this process.
+/// Unless the member is known to have them, it is asked now if `ask` is set or it seems to be up.
+pub async fn supports_auth(peers: &Peers, id: MemberId, ask: bool) -> Option<bool> {
+    let last = || {
+        let known = peers.known.read();
+        known
+            .get(&id)
+            .map(|peer| (peer.supports_auth, peer.failure.is_some()))
+    };
+    let (supports, is_down) = last()?;
+    if supports != Some(true) && (ask || !is_down) {
+        refresh(peers, id).await;
+    }
+    last()?.0
+}
+
+/// Returns true if the peer reports that this member was removed.
+async fn probe(peers: &Peers, id: MemberId) -> bool {
+    peers.reconnect_if_misdirected(id);
+    let Some(mut client) = peers.client(id, Purpose::Control) else {
+        return false;
+    };
+    let began = clock::now();
+    match ping(&mut client, peers.patience()).await {
+        Ok(reply) => {
+            peers.record_reply(id);
+            peers.record_ping(id, clock::now() - began, &reply);
+            false
+        }
+        Err(status) => {
+            peers.record_failure(id, &status);
+            is_removed_member(&status)
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Asks the other voters whether they would elect this member, and starts the election if so.
+//!
+//! Two members that stand at once split the vote, which on slow disks costs seconds. So when their
+//! requests for a pre-vote cross, one of them gives way.
+
+use std::collections::BTreeSet;
+
+use ballast_api::MemberId;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use openraft::errors::Fatal;
+use openraft::raft::VoteRequest;
+use parking_lot::Mutex;
+
+use crate::consensus::raft::election::Occasion;
+use crate::consensus::raft::entry::{TypeConfig, Vote, log_id};
+use crate::consensus::raft::members::is_quorum;
+use crate::consensus::raft::node::RaftNode;
+
+/// This member's latest round of pre-votes.
+#[derive(Debug, Default)]
+pub(super) struct Round {
+    unanswered: BTreeSet<MemberId>,
+    has_given_way: bool,
+}
+
+/// Ends the round when it is dropped.
+struct OpenRound<'a>(&'a Mutex<Round>);
+
+impl Drop for OpenRound<'_> {
+    fn drop(&mut self) {
+        self.0.lock().unanswered.clear();
+    }
+}
+
+impl RaftNode {
+    /// Returns the term in which a quorum would vote for this member. It may be cancelled.
+    pub(in crate::consensus::raft) async fn ask_for_pre_votes(&self) -> Option<u64> {
+        let group = self.group_in_effect();
+        let (me, term) = (self.member_id, self.stored_term() + 1);
+        let last = log_id(self.wal.last());
+        let others: BTreeSet<MemberId> = self.other_voters().into_iter().collect();
+        let ask = |id: MemberId| {
+            let node = group.get_node(&id.0).cloned().unwrap_or_default();
+            let request = VoteRequest::new(Vote::new(term, me.0), last);
+            async move {
+                (
+                    id,
+                    self.transport.ask_for_pre_vote(id, &node, &request).await,
+                )
+            }
+        };
+        let mut answers: FuturesUnordered<_> = others.iter().copied().map(ask).collect();
+        let round = OpenRound(&self.elections.round);
+        *round.0.lock() = Round {
+            unanswered: others,
+            has_given_way: false,
+        };
+        let mut granted = BTreeSet::from([me]);
+        while !is_quorum(group.membership().get_joint_config(), |id| {
+            granted.contains(&id)
+        }) {
+            let (id, answer) = answers.next().await?;
+            round.0.lock().unanswered.remove(&id);
+            match answer {
+                Some(answer) if answer.vote_granted => drop(granted.insert(id)),
+                // Catches up with the others' term, or every round would be refused for it.
+                Some(answer) if answer.vote.leader_id.term >= term => {
+                    let later = answer.vote.leader_id;
+                    let vote = Vote::new(later.term, later.voted_for);
+                    let request = VoteRequest::new(vote, last);
+                    let _ = self.decide_vote(request, Occasion::Campaign).await;
+                    return None;
+                }
+                _ => {}
+            }
+        }
+        let has_given_way = round.0.lock().has_given_way;
+        (!has_given_way).then_some(term)
+    }
+
+    /// Starts the election of `term`, unless a leader or a candidate has called since the
+    /// pre-votes. It must not be cancelled.
+    pub(in crate::consensus::raft) async fn stand(
+        &self,
+        term: u64,
+    ) -> Result<(), Fatal<TypeConfig>> {
+        let mut stood_in = self.elections.stood_in.lock().await;
+        if self.wants_election() && self.stored_term() < term {
+            self.raft().trigger().elect(false).await?;
+            let current = self
+                .raft()
+                .with_raft_state(|state| state.vote_ref().leader_id.term);
+            *stood_in = current.await?;
+        }
+        Ok(())
+    }
+
+    /// Whether a candidate, whose log is at least as long as this member's, may have its pre-vote.
+    /// If their requests cross, the longer log wins, and then the lower id.
+    pub(super) fn gives_way_to(&self, candidate: MemberId, has_longer_log: bool) -> bool {
+        let mut round = self.elections.round.lock();
+        if !round.unanswered.contains(&candidate) {
+            return true;
+        }
+        let wins = has_longer_log || candidate < self.member_id;
+        round.has_given_way |= wins;
+        wins
+    }
+}

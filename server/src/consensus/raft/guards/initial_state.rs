@@ -1,0 +1,156 @@
+//! Gives a member that starts empty all of the data, including data that no log entry wrote.
+//!
+//! A restored or imported database holds data before the first entry of its log. That entry, the
+//! founders' membership, is the same as in a cluster that began empty. Three rules tell them apart:
+//!
+//! - A member that starts with data purges the first entry, so as the leader it sends a snapshot to
+//!   a member without a log. The origin of data is not recorded, so this holds for every restart.
+//! - An empty founder does not let such a leader build on the first entry that it wrote itself.
+//! - An empty founder does not stand for election while it reaches a founder with data.
+//!
+//! Not here: a restored founder with another cluster ID (`peer/founders.rs`), and empty founders
+//! that form a majority before it is there, which stop when it arrives (`jobs/corruption_check`).
+//!
+//! etcd: a restore writes a Raft snapshot (etcdutl/snapshot/v3_snapshot.go).
+
+use ballast_api::ballastpeerpb as pb;
+use ballast_storage::mvcc::Store;
+use ballast_storage::schema::Table;
+use ballast_storage::wal::Wal;
+use ballast_storage::{LogPosition, StorageError};
+use openraft::{EntryPayload, Membership, StoredMembership};
+use tokio::sync::oneshot;
+
+use crate::consensus::raft::entry::{
+    Entry, Nodes, decode_entry, encode_entry, encode_stored, log_id,
+};
+use crate::consensus::raft::failure::raft_error;
+use crate::consensus::raft::node::RaftNode;
+use crate::consensus::raft::open::{self_vote, synced};
+use crate::consensus::raft::state_machine::group_members;
+use crate::consensus::raft::{RaftOptions, StartError};
+use crate::state::apply::Apply;
+
+/// The position of the founders' membership. No leader has term 0.
+const FIRST_ENTRY: LogPosition = LogPosition { term: 0, index: 1 };
+
+/// Whether the database holds more than the member's identity.
+pub(in crate::consensus::raft) fn holds_data(store: &Store) -> Result<bool, StorageError> {
+    if store.view().revision() > 1 {
+        return Ok(true);
+    }
+    for table in Table::SMALL {
+        if !matches!(table, Table::Meta | Table::Member) && !store.table(table)?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Writes the first entry of a founder whose log is empty.
+///
+/// openraft's `initialize` writes the same entry, but then stands for election without a pre-vote.
+pub(in crate::consensus::raft) async fn found(
+    wal: &Wal,
+    options: &RaftOptions,
+) -> Result<(), StorageError> {
+    let founders = options.founders.as_ref();
+    let Some(founders) = founders.filter(|_| wal.last().index == 0) else {
+        return Ok(());
+    };
+
+    let nodes = founders.iter().map(|(id, node)| (id.0, node.clone()));
+    let entry = encode_entry(&Entry {
+        log_id: log_id(FIRST_ENTRY).expect("the index is not 0"),
+        payload: EntryPayload::Membership(Membership::from(nodes.collect::<Nodes>())),
+    });
+    synced(options, "append a membership to", |done| {
+        wal.append(vec![entry], done);
+    })
+    .await?;
+
+    // A founder of a release before 0.4.0 stands in the first term at once, even if it is empty.
+    if founders.len() > 1 && wal.vote().is_none() {
+        let vote = self_vote(1, options);
+        synced(options, "save a vote in", |done| wal.save_vote(vote, done)).await?;
+    }
+    Ok(())
+}
+
+/// Purges the first entry of a member that starts with data.
+pub(in crate::consensus::raft) async fn purge_first_entry(
+    wal: &Wal,
+    store: &Store,
+    apply: &dyn Apply,
+    options: &RaftOptions,
+) -> Result<(), StartError> {
+    if wal.purged().index > 0 || wal.term_of(FIRST_ENTRY.index) != Some(FIRST_ENTRY.term) {
+        return Ok(());
+    }
+    if store.applied().index == 0 {
+        apply_first_entry(wal, store, apply).await?;
+    }
+    Ok(synced(options, "purge", |done| wal.purge(FIRST_ENTRY, done)).await?)
+}
+
+/// Every leader's log begins with this entry, so it counts as committed from the start.
+async fn apply_first_entry(wal: &Wal, store: &Store, apply: &dyn Apply) -> Result<(), StartError> {
+    let read = wal.read(FIRST_ENTRY.index, FIRST_ENTRY.index, 0)?;
+    let entry = read.first().map(decode_entry).transpose();
+    let payload = entry.map_err(raft_error)?.map(|entry| entry.payload);
+    let Some(EntryPayload::Membership(membership)) = payload else {
+        return Err(raft_error("the first entry of the log is no membership"));
+    };
+
+    let members = group_members(&membership);
+    let stored = StoredMembership::new(log_id(FIRST_ENTRY), membership);
+    apply.apply_membership(FIRST_ENTRY, &members, encode_stored(&stored));
+    apply.finish_batch();
+
+    // The entry must be in the database before it leaves the log.
+    store.set_log_synced(wal.last().index);
+    let (sender, flushed) = oneshot::channel();
+    store.on_flushed(Box::new(|result| drop(sender.send(result))));
+    flushed.await.map_err(raft_error)??;
+    Ok(())
+}
+
+impl RaftNode {
+    /// Whether the database held data when this member started.
+    pub fn started_with_data(&self) -> bool {
+        self.transport.started_with_data
+    }
+
+    /// Whether this member started without data, and has got none from a leader.
+    pub fn is_unused(&self) -> bool {
+        !self.started_with_data() && self.wal.last().term == 0 && !self.rollback.has_snapshot()
+    }
+
+    fn is_empty_founder(&self) -> bool {
+        self.is_unused() && self.wal.last() == FIRST_ENTRY
+    }
+
+    /// The reply with which an empty founder asks a leader with data for a snapshot. None if the
+    /// request, the first of its stream, is to be handled as usual.
+    pub(in crate::consensus::raft) fn ask_for_initial_data(
+        &self,
+        request: &pb::AppendRequest,
+    ) -> Option<pb::AppendReply> {
+        let previous = request.previous?;
+        let builds_on_own_entry = previous.index == FIRST_ENTRY.index && self.is_empty_founder();
+        (request.started_with_data && builds_on_own_entry).then(|| pb::AppendReply {
+            conflict: Some(previous),
+            ..pb::AppendReply::default()
+        })
+    }
+
+    /// Whether this member is an empty founder, and reaches a member with data, which must lead.
+    pub(in crate::consensus::raft) async fn must_leave_the_lead(&self) -> bool {
+        if !self.is_empty_founder() {
+            return false;
+        }
+
+        let voters = self.other_voters();
+        !self.peers().founders_with_data(&voters).await.is_empty()
+    }
+}

@@ -1,0 +1,580 @@
+//! Sends openraft's messages to the other members.
+//!
+//! openraft creates separate clients for log replication, heartbeats and snapshots, and each has
+//! its own connection (`crate::consensus::peer`). For each vote and leadership transfer it creates
+//! another client of the first kind, but those calls use the heartbeat connection.
+//!
+//! Promises: calls to a member that never answers do not accumulate. openraft cancels none of them,
+//! so each has a timeout here, or ends when the next one begins.
+//!
+//! etcd: server/etcdserver/api/rafthttp/{stream,pipeline,snapshot_sender}.go.
+
+use std::collections::HashMap;
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use ballast_api::MemberId;
+use ballast_api::ballastpeerpb as pb;
+use ballast_storage::mvcc::Store;
+use futures::{Stream, StreamExt};
+use openraft::alias::{SnapshotOf, VoteOf};
+use openraft::base::{BoxFuture, BoxStream};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{Backoff, RPCOption};
+use openraft::raft::{
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::watch;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+use tonic::{Status, Streaming};
+
+use crate::consensus::peer::identity::{is_removed_member, is_unknown_member};
+use crate::consensus::peer::{Client, Peers, Purpose, probe};
+use crate::consensus::raft::entry::{PeerNode, TypeConfig, position};
+use crate::consensus::raft::failure::StopSignal;
+use crate::consensus::raft::guards::rolled_back::Acknowledged;
+use crate::consensus::raft::landmarks::Landmarks;
+use crate::consensus::raft::log::LogStore;
+use crate::consensus::raft::log::cutoff::{FollowerLag, LogCutoff};
+use crate::consensus::raft::peer::coalesce_commits::coalesce_commits;
+use crate::consensus::raft::peer::heartbeat::HeartbeatStream;
+use crate::consensus::raft::peer::wire::{self, WireError};
+use crate::consensus::raft::read::acks::{Ack, HeartbeatAcks};
+use crate::consensus::raft::revisions::Revisions;
+use crate::consensus::raft::snapshot::{self, OutgoingSnapshots};
+use crate::consensus::raft::state_machine::SnapshotData;
+use crate::consensus::spool;
+use crate::runtime::clock;
+use crate::telemetry::metrics::peer::SnapshotTimer;
+
+/// The delay between attempts to reach a peer.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// To be sent a snapshot, a member must answer a ping within this multiple of a probe's time.
+const SNAPSHOT_PING_FACTOR: u32 = 5;
+/// The delay after a failed snapshot. It doubles with each failure, because each attempt reads the
+/// whole store.
+const SNAPSHOT_BACKOFF: Duration = Duration::from_millis(500);
+const SNAPSHOT_BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// While a member receives a snapshot, its append stream is opened at most this often.
+const APPEND_INTERVAL_DURING_SNAPSHOT: Duration = Duration::from_secs(1);
+
+/// Creates openraft's network clients.
+#[derive(Clone, Debug)]
+pub(crate) struct Transport {
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) store: Arc<Store>,
+    pub(crate) log: LogStore,
+    pub(crate) revisions: Arc<Revisions>,
+    pub(crate) landmarks: Arc<Landmarks>,
+    pub(crate) snapshots: OutgoingSnapshots,
+    pub(crate) log_cutoff: LogCutoff,
+    pub(crate) heartbeat_acks: HeartbeatAcks,
+    pub(crate) heartbeats_allowed: Arc<AtomicBool>,
+    pub(crate) append_streams: AppendStreams,
+    pub(crate) acknowledged: Acknowledged,
+    pub(crate) started_with_data: bool,
+    /// `--election-timeout`.
+    pub(crate) election: Duration,
+    pub(crate) stop: StopSignal,
+}
+
+/// openraft's client for one member and one purpose.
+#[derive(Debug)]
+pub(crate) struct Peer {
+    peers: Arc<Peers>,
+    store: Arc<Store>,
+    log: LogStore,
+    revisions: Arc<Revisions>,
+    landmarks: Arc<Landmarks>,
+    snapshots: OutgoingSnapshots,
+    log_cutoff: LogCutoff,
+    heartbeat_acks: HeartbeatAcks,
+    heartbeats_allowed: Arc<AtomicBool>,
+    append_streams: AppendStreams,
+    acknowledged: Acknowledged,
+    started_with_data: bool,
+    election: Duration,
+    stop: StopSignal,
+    target: MemberId,
+    purpose: Purpose,
+    heartbeats: Option<HeartbeatStream>,
+    /// The delay after the next failed snapshot.
+    snapshot_backoff: Duration,
+    has_warned_of_rollback: bool,
+}
+
+/// Keeps at most one append stream open to each member.
+///
+/// openraft waits for the last replies on a stream that it has closed, which a member with a
+/// stalled disk never sends. Each new term would leave one more stream open.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AppendStreams(Arc<Mutex<HashMap<MemberId, CancellationToken>>>);
+
+impl AppendStreams {
+    /// Ends the previous stream to the member, and returns the token that ends the new one.
+    fn begin(&self, target: MemberId) -> CancellationToken {
+        let replaced = CancellationToken::new();
+        if let Some(previous) = self.0.lock().insert(target, replaced.clone()) {
+            previous.cancel();
+        }
+        replaced
+    }
+}
+
+impl Transport {
+    /// Also governs the heartbeats that reads ask for.
+    pub(in crate::consensus::raft) fn allow_heartbeats(&self, allowed: bool) {
+        self.heartbeats_allowed.store(allowed, Ordering::Relaxed);
+    }
+
+    /// None if the member does not answer.
+    pub(in crate::consensus::raft) async fn ask_for_pre_vote(
+        &self,
+        target: MemberId,
+        node: &PeerNode,
+        request: &VoteRequest<TypeConfig>,
+    ) -> Option<VoteResponse<TypeConfig>> {
+        let peer = self.client(target.0, node, Purpose::Control);
+        let mut client = peer.client(Purpose::Control).ok()?;
+        let reply = client.pre_vote(wire::vote_request_to_pb(request)).await;
+        peer.vote_reply(reply).ok()
+    }
+
+    fn client(&self, target: u64, node: &PeerNode, purpose: Purpose) -> Peer {
+        let target = MemberId(target);
+        // The member list may not have the target yet: openraft uses a membership as soon as it is
+        // appended, before it is applied.
+        if self.peers.client(target, purpose).is_none() {
+            self.peers.set(target, &node.urls);
+        }
+        Peer {
+            peers: Arc::clone(&self.peers),
+            store: Arc::clone(&self.store),
+            log: self.log.clone(),
+            revisions: Arc::clone(&self.revisions),
+            landmarks: Arc::clone(&self.landmarks),
+            snapshots: self.snapshots.clone(),
+            log_cutoff: self.log_cutoff.clone(),
+            heartbeat_acks: self.heartbeat_acks.clone(),
+            heartbeats_allowed: Arc::clone(&self.heartbeats_allowed),
+            append_streams: self.append_streams.clone(),
+            acknowledged: self.acknowledged.clone(),
+            started_with_data: self.started_with_data,
+            election: self.election,
+            stop: self.stop.clone(),
+            target,
+            purpose,
+            heartbeats: None,
+            snapshot_backoff: SNAPSHOT_BACKOFF,
+            has_warned_of_rollback: false,
+        }
+    }
+}
+
+impl RaftNetworkFactory<TypeConfig> for Transport {
+    type Network = Peer;
+
+    async fn new_client(&mut self, target: u64, node: &PeerNode) -> Peer {
+        self.client(target, node, Purpose::Log)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &PeerNode) -> Peer {
+        self.client(target, node, Purpose::Control)
+    }
+
+    async fn new_snapshot_client(&mut self, target: u64, node: &PeerNode) -> Peer {
+        self.client(target, node, Purpose::Snapshot)
+    }
+}
+
+impl Peer {
+    fn client(&self, purpose: Purpose) -> Result<Client, Unreachable<TypeConfig>> {
+        self.peers
+            .client(self.target, purpose)
+            .ok_or_else(|| Unreachable::from_string("no peer URL is known for the member"))
+    }
+
+    fn record_reply(&self) {
+        self.peers.record_reply(self.target);
+    }
+
+    /// Refuses to send a snapshot that would open the store to everybody, or destroy writes.
+    fn check_snapshot_receiver(&self, receiver: &pb::PingReply) -> Result<(), Status> {
+        if !receiver.auth && self.store.has_auth_enabled() {
+            return Err(Status::failed_precondition(
+                "the member's release cannot enforce authentication; upgrade it",
+            ));
+        }
+
+        // The receiver cannot see this itself once this member's revision has overtaken its own.
+        if let Some(data) = &receiver.data
+            && let Some(own) = self.revisions.at(data.log_index)
+            && data.revision > *own.end()
+        {
+            return Err(Status::failed_precondition(format!(
+                "the member keeps its data because of a data mismatch: at log index {} it has revision {}, and the leader at most {}",
+                data.log_index,
+                data.revision,
+                own.end()
+            )));
+        }
+        Ok(())
+    }
+
+    /// Logs the failure, and delays openraft's next attempt.
+    async fn snapshot_failed(
+        &mut self,
+        status: &Status,
+        cancel: impl Future<Output = ReplicationClosed>,
+    ) -> StreamingError<TypeConfig> {
+        tracing::warn!(to = %self.target, error = %status, rest = ?self.snapshot_backoff, "failed to send merged snapshot");
+        tokio::select! {
+            () = tokio::time::sleep(self.snapshot_backoff) => {}
+            closed = cancel => return StreamingError::Closed(closed),
+        }
+        self.snapshot_backoff = (self.snapshot_backoff * 2).min(SNAPSHOT_BACKOFF_MAX);
+        StreamingError::Unreachable(self.unreachable(status))
+    }
+
+    /// Records a failed RPC and converts it into the error that makes openraft back off and retry.
+    /// Stops this member if the peer reports that it was removed.
+    fn unreachable(&self, status: &Status) -> Unreachable<TypeConfig> {
+        self.peers.record_failure(self.target, status);
+        if is_removed_member(status) {
+            self.stop.set_removed();
+        } else if is_unknown_member(status) {
+            tracing::error!(
+                remote_peer_id = %self.target,
+                error = status.message(),
+                "peer rejected the request because of an ID mismatch; check the peer URLs and --initial-cluster on both members"
+            );
+        }
+        Unreachable::from_string(status)
+    }
+}
+
+fn unreadable(error: &WireError) -> RPCError<TypeConfig> {
+    RPCError::Network(NetworkError::from_string(error))
+}
+
+fn rolled_back() -> RPCError<TypeConfig> {
+    Unreachable::from_string("the member has lost entries that it acknowledged").into()
+}
+
+/// Gives up a call after the time that openraft allows it. A late reply is no sign that the member
+/// is down, because it may be waiting for its disk.
+async fn within<T>(
+    option: &RPCOption,
+    call: impl Future<Output = T>,
+) -> Result<T, RPCError<TypeConfig>> {
+    let reply = tokio::time::timeout(option.hard_ttl(), call).await;
+    reply.map_err(|elapsed| RPCError::Network(NetworkError::from_string(elapsed)))
+}
+
+type AppendResults<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+
+impl RaftNetworkV2<TypeConfig> for Peer {
+    type SnapshotData = SnapshotData;
+
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        _option: RPCOption,
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        self.heartbeat(rpc).await
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        _option: RPCOption,
+    ) -> BoxFuture<'s, Result<AppendResults<'s>, RPCError<TypeConfig>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        Box::pin(async move {
+            if self.purpose == Purpose::Control {
+                let answers = futures::stream::unfold((self, input), |(peer, mut input)| async {
+                    let request = input.next().await?;
+                    let answer = peer.heartbeat(request).await;
+                    Some((answer, (peer, input)))
+                });
+                return Ok(Box::pin(answers) as AppendResults<'s>);
+            }
+
+            let replaced = self.append_streams.begin(self.target);
+            let opened = replaced.run_until_cancelled(self.stream(input)).await;
+            let answers =
+                opened.ok_or_else(|| Unreachable::from_string("the stream was replaced"))??;
+            Ok(Box::pin(answers.take_until(replaced.cancelled_owned())) as AppendResults<'s>)
+        })
+    }
+
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let mut client = self.client(Purpose::Control)?;
+        let reply = within(&option, client.vote(wire::vote_request_to_pb(&rpc))).await?;
+        self.vote_reply(reply)
+    }
+
+    /// Sends the current state of the store, which may be ahead of openraft's snapshot marker.
+    /// Replication resumes from the marker.
+    async fn full_snapshot(
+        &mut self,
+        vote: VoteOf<TypeConfig>,
+        _marker: SnapshotOf<TypeConfig, SnapshotData>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let mut client = self.client(Purpose::Snapshot)?;
+        // Ping first: openraft keeps retrying while a member is down, and each snapshot reads the
+        // whole store.
+        let answer = probe::ping(&mut client, SNAPSHOT_PING_FACTOR * self.peers.patience()).await;
+        let answer = answer.map_err(|status| {
+            tracing::debug!(to = %self.target, error = %status, "no snapshot for a member that is unreachable");
+            StreamingError::Unreachable(self.unreachable(&status))
+        })?;
+        if let Err(status) = self.check_snapshot_receiver(&answer) {
+            return Err(self.snapshot_failed(&status, cancel).await);
+        }
+        let log_hold = self.snapshots.hold_log();
+        let receiver_guard = self.snapshots.mark_receiver(self.target);
+        tracing::info!(to = %self.target, "sending merged snapshot");
+        let started = clock::now();
+        let timed = SnapshotTimer::sending(self.target);
+        let store = Arc::clone(&self.store);
+        let sender = snapshot::Sender {
+            vote: wire::vote_to_pb(&vote),
+            landmarks: self.landmarks.get(),
+        };
+        let parts = snapshot::parts(store, sender, answer.snapshot_format);
+        let (parts, relayed) = spool::relay(Arc::clone(&self.store), parts);
+        tokio::pin!(cancel);
+        let reply = tokio::select! {
+            reply = client.snapshot(ReceiverStream::new(parts)) => reply,
+            status = snapshot::wait_for_failure(relayed) => Err(status),
+            closed = cancel.as_mut() => return Err(StreamingError::Closed(closed)),
+        };
+        let reply = match reply {
+            Ok(reply) => reply.into_inner(),
+            Err(status) => {
+                drop((log_hold, receiver_guard));
+                return Err(self.snapshot_failed(&status, cancel).await);
+            }
+        };
+        log_hold.release_after_delay();
+        self.record_reply();
+        timed.done();
+        let took = clock::now() - started;
+        tracing::info!(to = %self.target, ?took, "sent merged snapshot");
+        let vote = wire::vote_from_pb(reply.vote)
+            .map_err(|error| StreamingError::Network(NetworkError::from_string(error)))?;
+        Ok(SnapshotResponse::new(vote))
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let mut client = self.client(Purpose::Control)?;
+        let request = wire::transfer_to_pb(&request);
+        let reply = within(&option, client.transfer_leader(request)).await?;
+        let reply = reply.map_err(|status| self.unreachable(&status))?;
+        let refusal = reply.into_inner().refusal;
+        if refusal.is_empty() {
+            return Ok(Ok(()));
+        }
+        Err(RPCError::Network(NetworkError::from_string(refusal)))
+    }
+
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(RETRY_INTERVAL)))
+    }
+}
+
+impl Peer {
+    /// Sends one request without entries, and waits up to an election timeout for the reply.
+    async fn heartbeat(
+        &mut self,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        (self.acknowledged).record(self.target, request.prev_log_id.as_ref());
+        let mut client = self.client(Purpose::Control)?;
+        // A member that hears heartbeats does not vote, so one whose replies are lost gets none.
+        if self.peers.active_since(self.target).is_none() {
+            let answer = probe::ping(&mut client, self.election).await;
+            answer.map_err(|status| self.unreachable(&status))?;
+            self.record_reply();
+        }
+        if !self.heartbeats_allowed.load(Ordering::Relaxed) {
+            return Err(
+                Unreachable::from_string("the leader has resigned or has no quorum").into(),
+            );
+        }
+        let (term, sent) = (request.vote.leader_id.term, clock::now());
+        let request = wire::append_to_pb(&request);
+        self.peers.sent(self.target, request.encoded_len());
+        let exchange = HeartbeatStream::exchange(self.heartbeats.take(), client, request);
+        let exchanged = tokio::time::timeout(self.election, exchange).await;
+        let exchanged =
+            exchanged.unwrap_or_else(|_| Err(Status::deadline_exceeded("heartbeat timed out")));
+        let (heartbeats, reply) = exchanged.map_err(|status| self.unreachable(&status))?;
+        self.heartbeats = Some(heartbeats);
+        self.record_reply();
+
+        let promise = Duration::from_millis(reply.promise_ms.into());
+        let answer = wire::append_reply_from_pb(reply).map_err(|error| unreadable(&error))?;
+        if matches!(answer, Err(AppendError::Conflict { .. })) {
+            self.warn_of_rollback();
+            return Err(rolled_back());
+        }
+
+        // After a pause of this process, an old reply would look new.
+        let answered = clock::now();
+        if answer.is_ok() && answered - sent <= self.election {
+            let ack = Ack {
+                term,
+                sent,
+                answered,
+                promise,
+            };
+            self.heartbeat_acks.record(self.target, ack);
+        }
+        Ok(answer)
+    }
+
+    /// Only a member of a release before 0.4.0 goes on running without those entries.
+    fn warn_of_rollback(&mut self) {
+        if !std::mem::replace(&mut self.has_warned_of_rollback, true) {
+            tracing::warn!(
+                remote_peer_id = %self.target,
+                "member has lost log entries that it acknowledged; replace it"
+            );
+        }
+    }
+
+    /// Pipelines append requests, as far as flow control allows. Replies arrive in request order,
+    /// but not for each request.
+    async fn stream<S>(&self, input: S) -> Result<AppendResults<'_>, RPCError<TypeConfig>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        // During a snapshot the stream would carry only commit indexes, one RPC each, and cost more
+        // than the snapshot. The heartbeats carry the commit index too.
+        self.snapshots
+            .wait_until_received(self.target, APPEND_INTERVAL_DURING_SNAPSHOT)
+            .await;
+        let log_cutoff = self.log_cutoff.watch();
+
+        let mut client = self.client(Purpose::Log)?;
+        let (peers, target) = (Arc::clone(&self.peers), self.target);
+        let (mut log, started_with_data) = (Some(self.log.clone()), self.started_with_data);
+        let requests = coalesce_commits(input).map(move |request| {
+            let first = log.take().zip(request.prev_log_id);
+            let request = pb::AppendRequest {
+                started_with_data: started_with_data && first.is_some(),
+                previous_checksum: first.and_then(|(log, at)| log.checksum(position(&at))),
+                ..wire::append_to_pb(&request)
+            };
+            peers.sent(target, request.encoded_len());
+            request
+        });
+        let opened = client.append(requests).await;
+        let replies = opened.map_err(|status| self.unreachable(&status))?;
+
+        let log = AppendReplies {
+            peer: self,
+            replies: replies.into_inner(),
+            log_cutoff,
+            matched: 0,
+            lag: FollowerLag::default(),
+        };
+        let answers = futures::stream::unfold(Some(log), |log| async move {
+            let mut log = log?;
+            let answer = log.next().await?;
+            // The stream ends after an error.
+            let log = answer.is_ok().then_some(log);
+            Some((answer, log))
+        });
+        Ok(Box::pin(answers))
+    }
+
+    fn vote_reply(
+        &self,
+        reply: Result<tonic::Response<pb::VoteReply>, Status>,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let reply = reply.map_err(|status| self.unreachable(&status))?;
+        self.record_reply();
+        wire::vote_reply_from_pb(reply.into_inner()).map_err(|error| unreadable(&error))
+    }
+}
+
+/// A follower's replies on the append stream.
+struct AppendReplies<'a> {
+    peer: &'a Peer,
+    replies: Streaming<pb::AppendReply>,
+    log_cutoff: watch::Receiver<u64>,
+    /// The last index that the follower has acknowledged.
+    matched: u64,
+    lag: FollowerLag,
+}
+
+impl AppendReplies<'_> {
+    async fn next(&mut self) -> Option<Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>> {
+        loop {
+            let reply = tokio::select! {
+                reply = self.replies.next() => reply?,
+                // Cannot fail: `self.peer` holds the sender.
+                _ = self.log_cutoff.changed() => {
+                    let log_cutoff = *self.log_cutoff.borrow_and_update();
+                    if self.lag.is_stalled(self.matched, log_cutoff) {
+                        return Some(Err(self.cut_off(log_cutoff)));
+                    }
+                    continue;
+                }
+            };
+            let reply = match reply {
+                Ok(reply) => reply,
+                Err(status) => return Some(Err(self.peer.unreachable(&status).into())),
+            };
+            self.peer.record_reply();
+            let answer = match wire::append_reply_from_pb(reply) {
+                Ok(answer) => answer,
+                Err(error) => return Some(Err(unreadable(&error))),
+            };
+            match &answer {
+                Ok(matching) => self.matched = matching.as_ref().map_or(0, |at| position(at).index),
+                Err(AppendError::Conflict { log_id, .. })
+                    if self.peer.acknowledged.includes(self.peer.target, log_id) =>
+                {
+                    return Some(Err(rolled_back()));
+                }
+                Err(_) => {}
+            }
+            return Some(Ok(answer));
+        }
+    }
+
+    /// The error that ends a stalled follower's stream. openraft can then purge the log, and sends
+    /// the follower a snapshot.
+    fn cut_off(&self, log_cutoff: u64) -> RPCError<TypeConfig> {
+        tracing::warn!(
+            remote_peer_id = %self.peer.target,
+            reached = self.matched,
+            given_up = log_cutoff,
+            "member is not catching up; purging the log, it will need a snapshot; check its disk and network"
+        );
+        Unreachable::from_string("the member is not catching up and will need a snapshot").into()
+    }
+}

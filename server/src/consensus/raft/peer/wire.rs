@@ -1,0 +1,226 @@
+//! Converts between openraft's messages and those of `peer.proto`.
+//!
+//! An entry is sent in its WAL encoding. Indexes start at 1, as everywhere outside this folder.
+
+use ballast_api::ballastpeerpb as pb;
+use ballast_storage::LogPosition;
+use ballast_storage::wal::WalEntry;
+use openraft::impls::leader_id_std::LeaderId;
+use openraft::raft::{
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
+};
+
+use crate::consensus::raft::entry::{
+    DecodeError, LogId, TypeConfig, Vote, decode_entry, encode_entry, log_id, position,
+};
+
+/// A peer's message cannot be decoded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum WireError {
+    #[error("the message has no vote")]
+    NoVote,
+    #[error(transparent)]
+    Entry(#[from] DecodeError),
+}
+
+pub(crate) fn position_to_pb(at: Option<&LogId>) -> Option<pb::LogPosition> {
+    let at = position(at?);
+    Some(pb::LogPosition {
+        term: at.term,
+        index: at.index,
+    })
+}
+
+pub(crate) fn position_from_pb(at: Option<pb::LogPosition>) -> Option<LogId> {
+    let at = at?;
+    log_id(LogPosition {
+        term: at.term,
+        index: at.index,
+    })
+}
+
+pub(crate) fn vote_to_pb(vote: &Vote) -> pb::Vote {
+    pb::Vote {
+        term: vote.leader_id.term,
+        voted_for: vote.leader_id.voted_for,
+        committed: vote.committed,
+    }
+}
+
+pub(crate) fn vote_from_pb(vote: Option<pb::Vote>) -> Result<Vote, WireError> {
+    let vote = vote.ok_or(WireError::NoVote)?;
+    Ok(Vote {
+        leader_id: LeaderId {
+            term: vote.term,
+            voted_for: vote.voted_for,
+        },
+        committed: vote.committed,
+    })
+}
+
+/// Drops a commit position that the leader of `vote` cannot have reached. The openraft of earlier
+/// releases can pair an old vote with the commit position of the same member's later leadership. A
+/// follower that is still in the old term would then apply entries that have been overwritten.
+fn committed_under(vote: &Vote, committed: Option<LogId>) -> Option<LogId> {
+    committed.filter(|at| position(at).term <= vote.leader_id.term)
+}
+
+pub(crate) fn append_to_pb(request: &AppendEntriesRequest<TypeConfig>) -> pb::AppendRequest {
+    let entry = |entry| {
+        let WalEntry {
+            position,
+            kind,
+            payload,
+        } = encode_entry(entry);
+        pb::Entry {
+            term: position.term,
+            index: position.index,
+            kind: u32::from(kind),
+            payload,
+        }
+    };
+    pb::AppendRequest {
+        vote: Some(vote_to_pb(&request.vote)),
+        previous: position_to_pb(request.prev_log_id.as_ref()),
+        committed: position_to_pb(request.leader_commit.as_ref()),
+        entries: request.entries.iter().map(entry).collect(),
+        previous_checksum: None,
+        started_with_data: false,
+    }
+}
+
+pub(crate) fn append_from_pb(
+    request: pb::AppendRequest,
+) -> Result<AppendEntriesRequest<TypeConfig>, WireError> {
+    let entry = |entry: pb::Entry| {
+        decode_entry(&WalEntry {
+            position: LogPosition {
+                term: entry.term,
+                index: entry.index,
+            },
+            // No release writes a kind above 255, so it is decoded as unknown.
+            kind: u8::try_from(entry.kind).unwrap_or(u8::MAX),
+            payload: entry.payload,
+        })
+    };
+    let vote = vote_from_pb(request.vote)?;
+    Ok(AppendEntriesRequest {
+        vote,
+        prev_log_id: position_from_pb(request.previous),
+        leader_commit: committed_under(&vote, position_from_pb(request.committed)),
+        entries: request
+            .entries
+            .into_iter()
+            .map(entry)
+            .collect::<Result<_, _>>()?,
+    })
+}
+
+/// A conflict is sent without openraft's hint, so the leader bisects the log for the last match.
+pub(crate) fn append_reply_to_pb(result: &AppendResult<TypeConfig>) -> pb::AppendReply {
+    match result {
+        Ok(matching) => pb::AppendReply {
+            matching: position_to_pb(matching.as_ref()),
+            ..Default::default()
+        },
+        Err(AppendError::Conflict { log_id, .. }) => pb::AppendReply {
+            conflict: position_to_pb(Some(log_id)),
+            ..Default::default()
+        },
+        Err(AppendError::HigherVote(vote)) => pb::AppendReply {
+            higher_vote: Some(vote_to_pb(vote)),
+            ..Default::default()
+        },
+    }
+}
+
+pub(crate) fn append_reply_from_pb(
+    reply: pb::AppendReply,
+) -> Result<AppendResult<TypeConfig>, WireError> {
+    if reply.higher_vote.is_some() {
+        let vote = vote_from_pb(reply.higher_vote)?;
+        return Ok(Err(AppendError::HigherVote(vote)));
+    }
+    Ok(match position_from_pb(reply.conflict) {
+        Some(log_id) => Err(AppendError::Conflict { log_id, hint: None }),
+        None => Ok(position_from_pb(reply.matching)),
+    })
+}
+
+pub(crate) fn vote_request_to_pb(request: &VoteRequest<TypeConfig>) -> pb::VoteRequest {
+    pb::VoteRequest {
+        vote: Some(vote_to_pb(&request.vote)),
+        last: position_to_pb(request.last_log_id.as_ref()),
+        leadership_transfer: request.leadership_transfer_from.is_some(),
+    }
+}
+
+/// Leaves out `leadership_transfer`, which is for `election/vote.rs` to judge.
+pub(crate) fn vote_request_from_pb(
+    request: pb::VoteRequest,
+) -> Result<VoteRequest<TypeConfig>, WireError> {
+    let vote = vote_from_pb(request.vote)?;
+    Ok(VoteRequest::new(vote, position_from_pb(request.last)))
+}
+
+pub(crate) fn vote_reply_to_pb(reply: &VoteResponse<TypeConfig>) -> pb::VoteReply {
+    pb::VoteReply {
+        vote: Some(vote_to_pb(&reply.vote)),
+        last: position_to_pb(reply.last_log_id.as_ref()),
+        granted: reply.vote_granted,
+    }
+}
+
+pub(crate) fn vote_reply_from_pb(
+    reply: pb::VoteReply,
+) -> Result<VoteResponse<TypeConfig>, WireError> {
+    Ok(VoteResponse::new(
+        vote_from_pb(reply.vote)?,
+        position_from_pb(reply.last),
+        reply.granted,
+    ))
+}
+
+pub(crate) fn transfer_to_pb(
+    request: &TransferLeaderRequest<TypeConfig>,
+) -> pb::TransferLeaderRequest {
+    pb::TransferLeaderRequest {
+        from: Some(vote_to_pb(request.from_leader())),
+        to: *request.to_node_id(),
+        last: position_to_pb(request.last_log_id()),
+    }
+}
+
+pub(crate) fn transfer_from_pb(
+    request: pb::TransferLeaderRequest,
+) -> Result<TransferLeaderRequest<TypeConfig>, WireError> {
+    Ok(TransferLeaderRequest::new(
+        vote_from_pb(request.from)?,
+        request.to,
+        position_from_pb(request.last),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_commit_position_of_a_later_leader_is_not_accepted() {
+        for (term, is_kept) in [(2, true), (3, true), (4, false)] {
+            let committed = Some(pb::LogPosition { term, index: 7 });
+            let request = append_from_pb(pb::AppendRequest {
+                vote: Some(pb::Vote {
+                    term: 3,
+                    voted_for: 1,
+                    committed: true,
+                }),
+                committed,
+                ..Default::default()
+            })
+            .unwrap();
+            assert_eq!(request.leader_commit.is_some(), is_kept, "{term}");
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! Batches linearizable reads, so that many share one ReadIndex request to the leader.
+//!
+//!     reads queue --> a quorum confirms the leader --> its commit index is applied here --> read
+//!
+//! With `--leader-lease-reads` a valid lease replaces the confirmation (`lease.rs`).
+//!
+//! Promises: a read joins only a round that has not been sent yet. A round waits for its answer
+//! while the leader stays, however slow that is. The reads of a failed round join the next one,
+//! until they time out.
+//!
+//! etcd: linearizableReadLoop in server/etcdserver/v3_server.go.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ballast_api::MemberId;
+use ballast_api::ballastpeerpb as pb;
+use openraft::ReadPolicy;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::timeout;
+
+use crate::consensus::peer::Purpose;
+use crate::consensus::peer::identity::is_unknown_member;
+use crate::consensus::raft::ProposeError;
+use crate::consensus::raft::entry::position;
+use crate::consensus::raft::node::RaftNode;
+
+/// How often cancelled reads are dropped while there is no leader.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
+/// The delay after a failed round.
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
+type Waiter = oneshot::Sender<Result<(), ProposeError>>;
+
+/// Reads that wait for the next round.
+#[derive(Debug, Default)]
+pub(crate) struct Barrier {
+    waiting: Mutex<Vec<Waiter>>,
+    wake: Notify,
+}
+
+impl Barrier {
+    /// Joins the next round.
+    pub(crate) async fn wait(&self) -> Result<(), ProposeError> {
+        let (waiter, result) = oneshot::channel();
+        self.waiting.lock().push(waiter);
+        self.wake.notify_one();
+        result.await.unwrap_or(Err(ProposeError::Stopping))
+    }
+
+    /// Takes the queued reads, and drops the cancelled ones.
+    fn take(&self) -> Vec<Waiter> {
+        let mut waiting = std::mem::take(&mut *self.waiting.lock());
+        waiting.retain(|waiter| !waiter.is_closed());
+        waiting
+    }
+
+    fn requeue(&self, mut round: Vec<Waiter>) {
+        let mut waiting = self.waiting.lock();
+        round.append(&mut waiting);
+        *waiting = round;
+    }
+}
+
+fn answer(round: Vec<Waiter>, result: Result<(), ProposeError>) {
+    for waiter in round {
+        // The read may have been cancelled.
+        let _ = waiter.send(result);
+    }
+}
+
+impl RaftNode {
+    /// Runs ReadIndex rounds while reads are queued.
+    pub(crate) async fn run_barriers(self: Arc<Self>) {
+        let mut stopping = self.stopping();
+        loop {
+            tokio::select! {
+                () = self.barrier.wake.notified() => {}
+                _ = stopping.wait_for(|stopping| *stopping) => {
+                    return answer(self.barrier.take(), Err(ProposeError::Stopping));
+                }
+            }
+            while !self.barrier.waiting.lock().is_empty() {
+                let leader = tokio::select! {
+                    leader = self.wait_for_leader() => leader,
+                    // Drop cancelled reads, so that the queue does not grow without a leader.
+                    () = tokio::time::sleep(SWEEP_INTERVAL) => {
+                        let waiting = self.barrier.take();
+                        self.barrier.requeue(waiting);
+                        continue;
+                    }
+                };
+                let Ok(leader) = leader else {
+                    return answer(self.barrier.take(), Err(ProposeError::Stopping));
+                };
+                let round = self.barrier.take();
+                if let Some(index) = self.run_round(leader).await {
+                    if *self.applied.borrow() >= index {
+                        answer(round, Ok(()));
+                    } else {
+                        tokio::spawn(Arc::clone(&self).answer_when_applied(round, index));
+                    }
+                } else {
+                    self.barrier.requeue(round);
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    /// None if the request fails, or if the leader or its term changes first.
+    async fn run_round(&self, leader: MemberId) -> Option<u64> {
+        let (mut changes, mut stopping) = (self.changes(), self.stopping());
+        let asked = (Some(leader), changes.borrow().term);
+        tokio::select! {
+            biased;
+            reply = timeout(self.timeouts.request, self.request_read_index(leader)) => reply.ok()?,
+            _ = changes.wait_for(|now| (now.leader, now.term) != asked) => None,
+            _ = stopping.wait_for(|stopping| *stopping) => None,
+        }
+    }
+
+    async fn answer_when_applied(self: Arc<Self>, round: Vec<Waiter>, index: u64) {
+        let (mut applied, mut stopping) = (self.applied(), self.stopping());
+        let is_applied = tokio::select! {
+            biased;
+            reached = applied.wait_for(|applied| *applied >= index) => reached.is_ok(),
+            _ = stopping.wait_for(|stopping| *stopping) => false,
+        };
+        answer(
+            round,
+            is_applied.then_some(()).ok_or(ProposeError::Stopping),
+        );
+    }
+
+    /// Asks the leader for the index that must be applied before a read. None on failure.
+    async fn request_read_index(&self, leader: MemberId) -> Option<u64> {
+        if leader == self.member_id() {
+            return self.read_index().await;
+        }
+        let mut client = self.peers().client(leader, Purpose::Forward)?;
+        let term = self.stored_term();
+        match client.read_index(pb::ReadIndexRequest { term }).await {
+            Ok(reply) => Some(reply.into_inner().index),
+            Err(status) => {
+                tracing::debug!(error = %status, "failed to get the read index from the leader");
+                if is_unknown_member(&status) {
+                    self.peers().record_failure(leader, &status);
+                }
+                None
+            }
+        }
+    }
+
+    /// Returns an index that covers every write acknowledged before the call. Uses the leader lease
+    /// if it can, and asks a quorum otherwise. None if this member is not the leader.
+    async fn read_index(&self) -> Option<u64> {
+        match self.index_by_lease().await {
+            Some(index) => Some(index),
+            None => self.confirmed_index().await,
+        }
+    }
+
+    /// Like [`Self::read_index`], for the reads of a member that was in `term` after they began.
+    ///
+    /// That says what its reply to a heartbeat would. So if it and the leader are a quorum, as two
+    /// of three are, nobody else is asked.
+    pub async fn read_index_for(&self, member: MemberId, term: u64) -> Option<u64> {
+        let linearizer = self.raft().get_read_linearizer(ReadPolicy::LeaseRead).await;
+        // Only the index is taken from openraft here; its lease proves nothing.
+        let at = linearizer.map(|it| position(it.read_log_id().log_id()));
+        let is_either = |id| id == member || id == self.member_id();
+        match at {
+            Ok(at) if at.term == term && self.is_quorum(is_either) => Some(at.index),
+            _ => self.read_index().await,
+        }
+    }
+
+    /// Like [`Self::read_index`], but always asks a quorum.
+    pub async fn confirmed_index(&self) -> Option<u64> {
+        let linearizer = self.raft().get_read_linearizer(ReadPolicy::ReadIndex).await;
+        Some(position(linearizer.ok()?.read_log_id().log_id()).index)
+    }
+}

@@ -1,0 +1,181 @@
+//! Serves linearizable reads from the leader lease, without a ReadIndex round.
+//!
+//! ```text
+//!  leader     s: a heartbeat is sent ---------------- s + 3/4 promise: the lease expires
+//!  follower        t >= s: accepts it, and promises to grant no vote before t + promise
+//! ```
+//!
+//! While a quorum's promises hold, no other leader can have been elected, so the commit index
+//! covers every acknowledged write. Each follower names its [`promise`] in its reply, because the
+//! members' election timeouts may differ. A follower of a release before 0.4.0 promises nothing.
+//!
+//! - A follower neither votes nor stands for 0.6 election timeouts after a heartbeat (`election/`).
+//! - A restarted follower has forgotten its last heartbeat, and may have another election timeout
+//!   now. So it votes and campaigns only after the longest promise that any member gives
+//!   ([`VoteDelay`]). Every member does so, with or without lease reads.
+//! - openraft serves no reads once the leader has begun a leadership transfer.
+//! - Suspending a machine stops the monotonic clock, which measures all these times. A follower
+//!   then waits longer than promised, which is safe. A leader ignores heartbeats that it sent
+//!   before the suspend ([`LeaseReads::awake_since`]).
+//!
+//! Assumptions: no member's clock runs at more than 4/3 of another's speed, and no machine is
+//! stopped without its kernel's knowledge, as a paused, migrated or restored virtual machine may
+//! be. A stopped process or thread is harmless, because the clock keeps running.
+//!
+//! Not here: ReadIndex rounds (`barrier.rs`).
+//!
+//! etcd: ReadOnlyLeaseBased in its raft library, which the server does not offer and which does not
+//! cover the restarted follower.
+
+use std::time::{Duration, Instant};
+
+use openraft::raft::linearizable_read::LinearizerOption;
+use parking_lot::Mutex;
+
+use crate::consensus::raft::entry::position;
+use crate::consensus::raft::node::RaftNode;
+use crate::consensus::raft::read::acks::Ack;
+use crate::runtime::clock;
+
+/// The promise at the default election timeout. It is also the shortest wait after a restart.
+const PROMISE_MAX: Duration = Duration::from_millis(400);
+
+/// For how long after a heartbeat a member with this setting votes for no other leader.
+pub(crate) fn promise(shortest_election: Duration) -> Duration {
+    shortest_election.min(PROMISE_MAX)
+}
+
+/// How long the leader relies on a promise, from the send time of the heartbeat.
+pub(crate) fn lease_duration(promise: Duration) -> Duration {
+    promise * 3 / 4
+}
+
+/// The state that decides whether the leader lease is valid.
+#[derive(Debug)]
+pub(crate) struct LeaseReads {
+    /// The longest lease, by the leader's own promise. None when lease reads are off.
+    lease: Option<Duration>,
+    awake: Mutex<SuspendTracker>,
+}
+
+/// The machine's total time in suspend, and when it was last seen to grow.
+#[derive(Clone, Copy, Debug)]
+struct SuspendTracker {
+    slept: Duration,
+    since: Instant,
+}
+
+impl LeaseReads {
+    pub(crate) fn new(lease: Option<Duration>) -> Self {
+        let awake = SuspendTracker {
+            slept: clock::slept().unwrap_or_default(),
+            since: clock::now(),
+        };
+        Self {
+            lease,
+            awake: Mutex::new(awake),
+        }
+    }
+
+    /// The time since which the machine has not been suspended. None if it cannot be measured now.
+    fn awake_since(&self) -> Option<Instant> {
+        let slept = clock::slept()?;
+        Some(self.awake.lock().update(slept, clock::now()))
+    }
+}
+
+impl SuspendTracker {
+    /// Takes the current total time in suspend, and returns when the last suspend was detected.
+    fn update(&mut self, slept: Duration, now: Instant) -> Instant {
+        if slept > self.slept + 2 * clock::SLEPT_PRECISION {
+            *self = Self { slept, since: now };
+        }
+        self.since
+    }
+}
+
+impl RaftNode {
+    /// Returns an index that covers every write acknowledged before the call. None unless lease
+    /// reads are on and this member holds a valid leader lease.
+    pub(in crate::consensus::raft) async fn index_by_lease(&self) -> Option<u64> {
+        let reads = &self.lease_reads;
+        let lease = reads.lease?;
+        let option = LinearizerOption::new(Some(lease), false).with_wait_timeout(Duration::ZERO);
+        let linearizer = self.raft().get_read_linearizer(option).await.ok()?;
+        let at = position(linearizer.read_log_id().log_id());
+
+        // If the lease is valid now, no other leader existed when the index was read.
+        let (awake_since, now) = (reads.awake_since()?, clock::now());
+        let holds = |ack: &Ack| {
+            ack.sent >= awake_since && now < ack.sent + lease.min(lease_duration(ack.promise))
+        };
+        self.has_quorum_of_acks(at.term, holds).then_some(at.index)
+    }
+}
+
+/// Delays votes after a restart: the member may have renewed a leader's lease just before it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct VoteDelay(Option<tokio::time::Instant>);
+
+impl VoteDelay {
+    /// A member acknowledges a leader before it has stored that leader's term, so every member that
+    /// `has_run` waits.
+    pub(crate) fn new(has_run: bool, shortest_election: Duration) -> Self {
+        // A leader of a release before 0.4.0 counts on the whole of `shortest_election`.
+        let delay = shortest_election.max(PROMISE_MAX);
+        Self(has_run.then(|| tokio::time::Instant::now() + delay))
+    }
+
+    /// Returns when this member may vote.
+    pub(crate) async fn wait(self) {
+        if let Some(until) = self.0 {
+            tokio::time::sleep_until(until).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_suspend_is_detected_once_and_clock_jitter_is_ignored() {
+        let now = clock::now();
+        let at = |millis| now + Duration::from_millis(millis);
+        let millis = Duration::from_millis;
+        let mut awake = SuspendTracker {
+            slept: millis(500),
+            since: now,
+        };
+        assert_eq!(awake.update(millis(501), at(1)), now);
+        assert_eq!(awake.update(millis(499), at(2)), now);
+        assert_eq!(awake.update(millis(700), at(3)), at(3));
+        assert_eq!(awake.update(millis(700), at(4)), at(3));
+        // Short suspends add up.
+        assert_eq!(awake.update(millis(702), at(5)), at(3));
+        assert_eq!(awake.update(millis(704), at(6)), at(6));
+    }
+
+    #[test]
+    fn the_clock_reports_a_stable_suspend_time() {
+        let samples = (0..1_000).filter_map(|_| clock::slept());
+        let samples: Vec<Duration> = samples.collect();
+        assert!(!samples.is_empty());
+        let (least, most) = (samples.iter().min().unwrap(), samples.iter().max().unwrap());
+        assert!(
+            most.saturating_sub(*least) <= 2 * clock::SLEPT_PRECISION,
+            "{samples:?}"
+        );
+    }
+
+    #[tokio::test]
+    async fn a_restarted_member_delays_its_vote() {
+        let begun = tokio::time::Instant::now();
+        let wait = Duration::from_millis(400);
+        let vote_delay = VoteDelay::new(true, wait);
+        // A new member has renewed no lease, so it does not wait.
+        VoteDelay::new(false, Duration::MAX / 4).wait().await;
+        vote_delay.wait().await;
+        assert!(begun.elapsed() >= wait);
+    }
+}

@@ -1,0 +1,108 @@
+//! Transfers the leadership to another member.
+//!
+//! openraft accepts any target and rejects writes during the transfer. So the target is checked
+//! first: it must be a reachable voter that has nearly the whole log.
+//!
+//! etcd: MoveLeader and TransferLeadership in server/etcdserver/server.go.
+
+use std::time::Duration;
+
+use ballast_api::MemberId;
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::timeout;
+
+use crate::consensus::raft::node::RaftNode;
+use crate::runtime::clock;
+
+/// The target may lag by this many entries. It receives them before it campaigns.
+const LAG_MAX: u64 = 1000;
+/// How often the leader checks whether the target has caught up.
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+impl RaftNode {
+    /// Makes `target` the leader. Returns false if it is not ready within three election timeouts,
+    /// or is not elected within the request timeout.
+    pub async fn transfer_leadership(&self, target: MemberId) -> bool {
+        let started = clock::now();
+        tracing::info!(
+            current_leader_member_id = %self.member_id(),
+            transferee_member_id = %target,
+            "leadership transfer starting"
+        );
+        let moved = self.move_to(target).await == Some(target);
+        let took = clock::now() - started;
+        if moved {
+            tracing::info!(new_leader_member_id = %target, ?took, "leadership transfer finished");
+        } else {
+            tracing::warn!(transferee_member_id = %target, ?took, "leadership transfer failed; check that the transferee is reachable and caught up");
+        }
+        moved
+    }
+
+    /// Returns the leader that follows.
+    async fn move_to(&self, target: MemberId) -> Option<MemberId> {
+        let ready = async {
+            while !self.may_take_over(target) {
+                tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
+            }
+        };
+        timeout(self.timeouts.election * 3, ready).await.ok()?;
+        let (mut changes, term) = (self.changes(), self.status().term);
+        self.raft().trigger().transfer_leader(target.0).await.ok()?;
+        let elected = changes.wait_for(|now| now.term > term && now.leader.is_some());
+        // Slow disks may need the whole timeout, but a target that has stopped needs none.
+        let stopped = async {
+            while self.peers().active_since(target).is_some() {
+                tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            elected = timeout(self.timeouts.request, elected) => elected.ok()?.ok()?.leader,
+            () = stopped => None,
+        }
+    }
+
+    fn may_take_over(&self, id: MemberId) -> bool {
+        self.peers().active_since(id).is_some()
+            && self.other_voters().contains(&id)
+            && self
+                .progress_of(id)
+                .is_some_and(|(matched, last)| matched + LAG_MAX >= last)
+    }
+
+    /// The term in which this member leads and has not resigned. Uses openraft's state instead of
+    /// `is_leader`, because an elected leader that cannot apply also blocks the cluster.
+    pub(super) fn term_to_resign(&self) -> Option<u64> {
+        let metrics = self.raft().server_metrics();
+        let server = metrics.borrow_watched();
+        let term = server.vote.leader_id.term;
+        let resigned = self.leadership.has_resigned_in(term);
+        (server.state == ServerState::Leader && !resigned).then_some(term)
+    }
+
+    /// Starts a transfer whose end this member may not see. If it fails, an election follows,
+    /// because openraft has stopped sending heartbeats.
+    pub(super) async fn resign_to(&self, term: u64, successor: MemberId) -> bool {
+        self.leadership.resign(term);
+        let trigger = self.raft().trigger();
+        trigger.transfer_leader(successor.0).await.is_ok()
+    }
+
+    /// Transfers the leadership before a shutdown, to spare clients an election timeout.
+    pub async fn hand_over(&self) {
+        if !self.is_leader() {
+            return;
+        }
+        let ready = self.other_voters().into_iter();
+        let target = ready
+            .filter(|id| self.may_take_over(*id))
+            .min_by_key(|id| self.peers().active_since(*id));
+        if let Some(target) = target {
+            self.transfer_leadership(target).await;
+        } else {
+            tracing::info!("skipped leadership transfer; no other voter is ready to take over");
+        }
+    }
+}

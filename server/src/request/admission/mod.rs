@@ -1,0 +1,16 @@
+//! Decides whether a request runs now, waits or is refused, so that none exhausts a member.
+//!
+//! - `admit.rs` checks a write before it is proposed.
+//! - `data_limit.rs`, `prefix_quota.rs` and `memory.rs` bound what the store may hold.
+//! - `budget.rs` bounds the memory of responses, and `limits.rs` the work in progress.
+//! - `fair_share` keeps one client from taking all of the member's time.
+//!
+//! The limits on a connection's own memory are in `transport/net/account.rs`.
+
+pub(super) mod admit;
+pub(crate) mod budget;
+pub(super) mod data_limit;
+pub(crate) mod fair_share;
+pub(super) mod limits;
+pub(super) mod memory;
+pub(crate) mod prefix_quota;

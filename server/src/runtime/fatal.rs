@@ -1,0 +1,91 @@
+//! Ends the process when the member must not go on, and chooses its exit status.
+
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use ballast_api::supervision::exit;
+use ballast_storage::StorageError;
+use ballast_storage::error::Cause;
+
+use crate::runtime::version::TooOld;
+
+/// `--detailed-exit-status`. It is process-wide because any thread may end the process.
+static DETAILED: AtomicBool = AtomicBool::new(false);
+
+/// Why the server exits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    /// The command line cannot be parsed.
+    Usage,
+    BadConfig,
+    Damaged,
+    DataLost,
+    DiskFull,
+    Removed,
+    Failure,
+}
+
+impl Exit {
+    /// Chooses between the statuses of [`exit`] and etcd's.
+    pub fn set_detailed(detailed: bool) {
+        DETAILED.store(detailed, Ordering::Relaxed);
+    }
+
+    fn status(self) -> u8 {
+        let (detailed, etcd) = match self {
+            Self::Usage => (exit::BAD_CONFIG, 2),
+            Self::BadConfig => (exit::BAD_CONFIG, 1),
+            Self::Damaged => (exit::DAMAGED, 1),
+            Self::DataLost => (exit::DATA_LOST, 1),
+            Self::DiskFull => (exit::DISK_FULL, 1),
+            Self::Removed => (exit::REMOVED, 0),
+            Self::Failure => (1, 1),
+        };
+        if DETAILED.load(Ordering::Relaxed) {
+            detailed
+        } else {
+            etcd
+        }
+    }
+}
+
+impl From<Cause> for Exit {
+    fn from(cause: Cause) -> Self {
+        match cause {
+            Cause::Damage => Self::Damaged,
+            Cause::DiskFull => Self::DiskFull,
+            Cause::Other => Self::Failure,
+        }
+    }
+}
+
+impl From<Exit> for ExitCode {
+    fn from(exit: Exit) -> Self {
+        exit.status().into()
+    }
+}
+
+/// Calls [`stop_on_damage`], unless the error only says that the store has already stopped.
+pub(crate) fn stop_on_storage_error(error: &StorageError) {
+    if !matches!(error, StorageError::Stopped { .. }) {
+        stop_on_damage(error);
+    }
+}
+
+/// Logs a storage failure and exits, before anything is acknowledged on top of damaged data.
+pub(crate) fn stop_on_damage(error: &StorageError) -> ! {
+    tracing::error!(error = %error, "storage failed; stopping this member");
+    exit_now(Exit::from(error.cause()));
+}
+
+/// Exits because the cluster version has risen above what this build supports.
+pub(crate) fn stop_as_too_old(error: TooOld) -> ! {
+    tracing::error!(%error, "stopping this member");
+    exit_now(Exit::Failure);
+}
+
+/// Ends the process from any thread, once the log has said why.
+pub(crate) fn exit_now(exit: Exit) -> ! {
+    crate::runtime::logging::flush();
+    std::process::exit(exit.status().into());
+}

@@ -1,0 +1,303 @@
+//! Splits the response to a RangeStream call into parts that are all read at one revision.
+//!
+//! Promises: each part waits for its own share of the budget, and gives it back when it is written.
+//! The next part is read when the connection has taken the last chunk of this one.
+
+use std::sync::Arc;
+
+use ballast_api::codec::encode_framed;
+use ballast_api::etcdserverpb as pb;
+use ballast_storage::ReadError;
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use http::Response;
+use http_body_util::{BodyStream, Full, StreamBody};
+use prost::Message;
+use tonic::Status;
+use tonic::body::Body;
+
+use crate::request::admission::budget::{SMALL_RESPONSE_BYTES, Share, TINY_RESPONSE_BYTES};
+use crate::request::admission::fair_share::Work;
+use crate::request::held_body::HeldBody;
+use crate::request::{Context, status};
+use crate::serve::rpc::wire::direct::{response, success};
+use crate::serve::rpc::wire::gzip::Uncompressed;
+use crate::serve::rpc::wire::messages::status_frame;
+use crate::state::apply;
+use crate::state::auth::{Access, Epoch, Need, Principal};
+use crate::telemetry::spans::Child;
+use crate::transport::caller::Caller;
+use crate::transport::net::last_read::LastRead;
+
+/// Keys in the first part. Later parts adapt to the size of the previous one.
+const STREAM_FIRST_KEYS: i64 = 10;
+/// A part is read with fewer keys if it would exceed this multiple of `--max-request-bytes`.
+const PART_FACTOR_MAX: u64 = 4;
+
+/// One call, between two parts.
+struct Sender {
+    context: Arc<Context>,
+    caller: Caller,
+    user: Principal,
+    /// The whole range, as the client asked for it.
+    asked: pb::RangeRequest,
+    /// The epoch at which the caller's permission was last checked.
+    checked: Option<Epoch>,
+    /// The whole range is no more than a small list.
+    is_small: bool,
+    last_read: LastRead,
+    parts: Parts,
+    _span: Option<Child>,
+}
+
+pub(super) fn respond(
+    context: Arc<Context>,
+    caller: Caller,
+    user: Principal,
+    request: pb::RangeRequest,
+    span: Option<Child>,
+) -> Response<Body> {
+    let usage = context.store.view().usage(&request.key, &request.range_end);
+    let (is_small, last_read) = (
+        usage.live_bytes <= SMALL_RESPONSE_BYTES,
+        LastRead::default(),
+    );
+    let sender = Sender {
+        context,
+        caller,
+        user,
+        asked: request.clone(),
+        checked: None,
+        is_small,
+        last_read: last_read.clone(),
+        parts: Parts::new(request),
+        _span: span,
+    };
+
+    // Each part is a body of its own, and so is the status that follows the last.
+    let bodies = stream::unfold(Some(sender), |sender| async {
+        let mut sender = sender?;
+        let trailers = match sender.next_part().await {
+            Ok(Some(part)) => return Some((part, Some(sender))),
+            Ok(None) => Ok(success()),
+            Err(status) => status_frame(&status),
+        };
+        Some((Body::new(StreamBody::new(stream::iter([trailers]))), None))
+    });
+
+    let mut response = response(Body::new(StreamBody::new(bodies.flat_map(BodyStream::new))));
+    response.extensions_mut().insert(last_read);
+    if !is_small {
+        response.extensions_mut().insert(Uncompressed);
+    }
+    response
+}
+
+impl Sender {
+    /// Returns `None` after the last part.
+    async fn next_part(&mut self) -> Result<Option<Body>, Status> {
+        if self.parts.done {
+            return Ok(None);
+        }
+        let read = self.read_within_budget().await;
+
+        // Users and roles may have changed since the last part.
+        let epoch = self.context.auth.epoch();
+        if self.checked.replace(epoch) != Some(epoch) {
+            let need = Need::Range(Access::Read, &self.asked.key, &self.asked.range_end);
+            self.context.authorize(&self.caller, need).await?;
+        }
+
+        let (encoded, share) = read?;
+        let body = Body::new(Full::new(encoded));
+        Ok(Some(match share {
+            Some(share) => Body::new(HeldBody::new(body, share, self.last_read.clone())),
+            None => body,
+        }))
+    }
+
+    async fn read_within_budget(&mut self) -> Result<(Bytes, Option<Share>), Status> {
+        let (context, account) = (&*self.context, &self.caller.account);
+        let (mut share, mut bytes_max) = (None, TINY_RESPONSE_BYTES);
+        loop {
+            let request = self.parts.request.clone();
+            let work = Work::Range(&request);
+            let admission = context.wait_for_share(&self.caller, self.user.name(), work);
+            let admission = admission.await?;
+            let read = || self.parts.next(context, bytes_max);
+            let next = if self.is_small {
+                context.in_turn(&request, read).await
+            } else {
+                context.large_ranges.run(read).await
+            };
+
+            bytes_max = match next? {
+                Next::Encoded(part) => return Ok((part, share)),
+                Next::Needs { bytes } => bytes,
+            };
+
+            // A part that waits holds nothing that others need.
+            drop((admission, share.take()));
+            share = Some(if self.is_small && bytes_max <= SMALL_RESPONSE_BYTES {
+                context.budget.take_small(bytes_max, account).await?
+            } else {
+                context.budget.take(bytes_max, account).await?
+            });
+            context.divide_memory();
+        }
+    }
+}
+
+fn part_bytes_max(context: &Context) -> u64 {
+    PART_FACTOR_MAX * context.limits.request_bytes_max as u64
+}
+
+fn count_part(
+    context: &Context,
+    request: &pb::RangeRequest,
+) -> Result<pb::RangeStreamResponse, Status> {
+    let answer = apply::range::range(&*context.store.view(), request).map_err(status::from_read)?;
+    let revision = answer.header.map_or(0, |header| header.revision);
+    Ok(part(pb::RangeResponse {
+        header: Some(context.headers.at(revision)),
+        count: answer.count,
+        ..Default::default()
+    }))
+}
+
+/// Reads a range part by part. Each part is a separate read, so a compaction of the revision ends
+/// the stream with an error.
+struct Parts {
+    /// The request for the next part.
+    request: pb::RangeRequest,
+    /// The client's limit on the number of keys.
+    total: i64,
+    /// The store's revision when the first part was read.
+    revision: Option<i64>,
+    sent: i64,
+    done: bool,
+}
+
+/// The outcome of an attempt to read a part.
+enum Next {
+    Encoded(Bytes),
+    /// The part is larger than the memory that it was given, and was not read.
+    Needs {
+        bytes: u64,
+    },
+}
+
+impl Parts {
+    fn new(mut request: pb::RangeRequest) -> Self {
+        let total = match request.limit {
+            ..=0 => i64::MAX,
+            limit => limit,
+        };
+        // As in etcd, a negative limit returns the whole range in one part, here only if it fits.
+        if !request.count_only && request.limit >= 0 {
+            request.limit = STREAM_FIRST_KEYS.min(total);
+        }
+        Self {
+            request,
+            total,
+            revision: None,
+            sent: 0,
+            done: false,
+        }
+    }
+
+    fn next(&mut self, context: &Context, bytes_max: u64) -> Result<Next, Status> {
+        if self.request.count_only {
+            self.done = true;
+            return encode_framed(&count_part(context, &self.request)?).map(Next::Encoded);
+        }
+
+        let request = &mut self.request;
+        let answer = match read_part(context, request, bytes_max) {
+            Err(ReadError::TooLarge { bytes }) => return Ok(Next::Needs { bytes }),
+            answer => answer.map_err(status::from_read)?,
+        };
+        let head = answer.header.map_or(0, |header| header.revision);
+        let revision = *self.revision.get_or_insert(head);
+        if request.revision == 0 {
+            request.revision = revision;
+        }
+        let bytes: usize = answer.kvs.iter().map(Message::encoded_len).sum();
+        let next = answer.kvs.last().map(|kv| {
+            let mut next = kv.key.to_vec();
+            next.push(0);
+            next
+        });
+        self.sent += answer.kvs.len() as i64;
+        self.done = !answer.more || self.sent == self.total || next.is_none();
+        let mut response = pb::RangeResponse {
+            kvs: answer.kvs,
+            ..Default::default()
+        };
+        if self.done {
+            response.header = Some(context.headers.at(revision));
+            response.more = answer.more;
+            // The count covers the whole range: the keys sent, plus those after the last key sent.
+            // With a sort target but no order, each part is sorted separately, so the last key need
+            // not be the greatest. etcd counts the same way.
+            response.count = self.sent;
+            if let (true, Some(next)) = (answer.more, &next) {
+                response.count += count_from(context, request, next)?;
+            }
+        }
+        if let (false, Some(next)) = (self.done, next) {
+            request.key = next.into();
+            let target = context.limits.request_bytes_max;
+            if bytes < target / 2 {
+                request.limit *= 2;
+            } else if bytes > target * 2 {
+                request.limit = (request.limit / 2).max(1);
+            }
+            request.limit = request.limit.min(self.total - self.sent);
+        }
+        encode_framed(&part(response)).map(Next::Encoded)
+    }
+}
+
+/// Lowers the request's limit until the part has a size that is allowed, and fails with `TooLarge`
+/// if that is over `bytes_max`. The index has the sizes, so nothing is read for such a part.
+fn read_part(
+    context: &Context,
+    request: &mut pb::RangeRequest,
+    bytes_max: u64,
+) -> Result<pb::RangeResponse, ReadError> {
+    loop {
+        let allowed = match request.limit {
+            1 => u64::MAX,
+            _ => part_bytes_max(context),
+        };
+        match apply::range::range_within(&*context.store.view(), request, allowed.min(bytes_max)) {
+            Err(ReadError::TooLarge { bytes }) if bytes > allowed => {
+                request.limit = match request.limit {
+                    ..0 => STREAM_FIRST_KEYS,
+                    limit => limit / 2,
+                };
+            }
+            answer => return answer,
+        }
+    }
+}
+
+/// Counts the keys of the range from `next` on.
+fn count_from(context: &Context, request: &pb::RangeRequest, next: &[u8]) -> Result<i64, Status> {
+    let rest = pb::RangeRequest {
+        key: Bytes::copy_from_slice(next),
+        range_end: request.range_end.clone(),
+        revision: request.revision,
+        count_only: true,
+        ..Default::default()
+    };
+    let answer = apply::range::range(&*context.store.view(), &rest).map_err(status::from_read)?;
+    Ok(answer.count)
+}
+
+fn part(range_response: pb::RangeResponse) -> pb::RangeStreamResponse {
+    pb::RangeStreamResponse {
+        range_response: Some(range_response),
+    }
+}

@@ -1,0 +1,441 @@
+//! Implements the Peer service: Raft messages and forwarded requests from other members.
+//!
+//! Promises: every method except `Members` rejects callers from another cluster and removed
+//! members. A download of the store is written to the audit log.
+//!
+//! etcd: server/etcdserver/api/rafthttp/http.go, server/etcdserver/api/etcdhttp/peer.go.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::Poll;
+
+use ballast_api::error::Error;
+use ballast_api::{MemberId, ballastpeerpb as peerpb, etcdserverpb as pb};
+use futures::future::BoxFuture;
+use futures::{FutureExt, Stream, StreamExt, stream};
+use http::{Request as HttpRequest, Response as HttpResponse};
+use hyper::body::Incoming;
+use peerpb::peer_server::{Peer, PeerServer};
+use prost::Message;
+use tonic::body::Body;
+use tonic::{Code, Request, Response, Status, Streaming};
+use tower::Service;
+
+use super::cluster::members;
+use super::lease::keep_alive::renew_as_leader;
+use super::{lease, maintenance};
+use crate::consensus::peer::identity::{self, MemberIdentity};
+use crate::consensus::peer::{Peers, probe};
+use crate::consensus::raft::{DiskFault, snapshot};
+use crate::jobs::corruption_check::answers;
+use crate::request::Context;
+use crate::runtime::clock;
+use crate::runtime::version::Version;
+use crate::serve::http::{Endpoints, Http};
+use crate::state::cluster::has_run;
+use crate::telemetry::audit::{Action, Event, StreamedAction};
+use crate::telemetry::metrics::peer::SnapshotTimer;
+use crate::transport::caller::Caller;
+use crate::transport::net::grpc_frames::is_grpc;
+
+/// A peer message may exceed `--max-request-bytes` by this much. A batch adds about 1 MiB to its
+/// largest entry; the rest is for members whose limit is, or was, higher than this one's.
+const MESSAGE_SLACK_BYTES: usize = 64 << 20;
+const FETCH_SNAPSHOT: &str = "FetchSnapshot";
+
+type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+
+/// The Peer service.
+#[derive(Clone, Debug)]
+pub struct PeerService {
+    pub context: Arc<Context>,
+}
+
+impl PeerService {
+    /// Checks the sender's identity and returns the message.
+    fn admit<T>(&self, request: Request<T>) -> Result<T, Status> {
+        self.check_sender(&request)?;
+        Ok(request.into_inner())
+    }
+
+    /// Takes the result of [`Self::check_sender`] for a call that only a leader makes.
+    async fn admit_leader(&self, sender: Result<MemberId, Status>) -> Result<MemberId, Status> {
+        let raft = &self.context.raft;
+        // A leader that knows this address under another member ID is of the same cluster too.
+        if sender.as_ref().err().is_none_or(identity::is_other_member) {
+            raft.check_other_leader().await?;
+        }
+
+        let from = sender?;
+        raft.empty_log.check_never_ran(from).await?;
+        Ok(from)
+    }
+
+    async fn admit_candidate(
+        &self,
+        request: Request<peerpb::VoteRequest>,
+    ) -> Result<peerpb::VoteRequest, Status> {
+        let from = self.check_sender(&request)?;
+        let request = request.into_inner();
+        self.context.raft.check_other_candidate().await?;
+
+        // A candidate with only the bootstrap entry knows of no member that has started before.
+        if request.last.is_some_and(|last| last.term > 0) {
+            self.context.raft.empty_log.check_never_ran(from).await?;
+        }
+        Ok(request)
+    }
+
+    fn check_sender<T>(&self, request: &Request<T>) -> Result<MemberId, Status> {
+        let cluster = &self.context.cluster;
+        let own = MemberIdentity {
+            cluster_id: cluster.cluster_id,
+            member_id: cluster.member_id,
+        };
+        let from = identity::check(request.metadata(), own, |id| cluster.is_removed(id))?;
+        self.context.raft.peers().record_request(from);
+        Ok(from)
+    }
+
+    /// Checks the sender of `FetchSnapshot`, and returns its member id.
+    fn admit_rebuild<T>(&self, request: &Request<T>) -> Result<MemberId, Status> {
+        let from = self.check_sender(request)?;
+        if self.context.auth.epoch().is_enabled()
+            && self.context.raft.peers().without_auth().contains(&from)
+        {
+            return Err(Status::failed_precondition(format!(
+                "member {from} last ran a release without authentication; start it with a newer one first"
+            )));
+        }
+        Ok(from)
+    }
+}
+
+fn numbers(ids: &[MemberId]) -> Vec<u64> {
+    ids.iter().map(|id| id.0).collect()
+}
+
+/// Logs a message that is too large. Its stream just ends, so the sender does not learn why.
+fn log_if_too_large<T>(from: MemberId, received: &Result<T, Status>) {
+    if let Err(status) = received
+        && status.code() == Code::OutOfRange
+    {
+        tracing::error!(
+            remote_peer_id = %from,
+            error = status.message(),
+            "rejected a peer message that is too large; give all members the same --max-request-bytes"
+        );
+    }
+}
+
+#[tonic::async_trait]
+impl Peer for PeerService {
+    type AppendStream = ReplyStream<peerpb::AppendReply>;
+
+    async fn append(
+        &self,
+        request: Request<Streaming<peerpb::AppendRequest>>,
+    ) -> Result<Response<Self::AppendStream>, Status> {
+        let from = self.admit_leader(self.check_sender(&request)).await?;
+        let peers = Arc::clone(self.context.raft.peers());
+        let requests = request.into_inner().inspect(move |request| {
+            log_if_too_large(from, request);
+            if let Ok(request) = request {
+                peers.received(from, request.encoded_len());
+            }
+        });
+        let replies = Arc::clone(&self.context.raft).append_stream(requests);
+        Ok(Response::new(Box::pin(replies)))
+    }
+
+    type HeartbeatStream = ReplyStream<peerpb::AppendReply>;
+
+    async fn heartbeat(
+        &self,
+        request: Request<Streaming<peerpb::AppendRequest>>,
+    ) -> Result<Response<Self::HeartbeatStream>, Status> {
+        self.admit_leader(self.check_sender(&request)).await?;
+        let requests = request.into_inner();
+        let raft = Arc::clone(&self.context.raft);
+        let replies = requests.then(move |request| {
+            let raft = Arc::clone(&raft);
+            async move { raft.heartbeat(request?).await }
+        });
+        Ok(Response::new(Box::pin(replies)))
+    }
+
+    async fn vote(
+        &self,
+        request: Request<peerpb::VoteRequest>,
+    ) -> Result<Response<peerpb::VoteReply>, Status> {
+        let request = self.admit_candidate(request).await?;
+        self.context.raft.vote(request).await.map(Response::new)
+    }
+
+    async fn pre_vote(
+        &self,
+        request: Request<peerpb::VoteRequest>,
+    ) -> Result<Response<peerpb::VoteReply>, Status> {
+        let request = self.admit_candidate(request).await?;
+        self.context.raft.pre_vote(request).await.map(Response::new)
+    }
+
+    async fn transfer_leader(
+        &self,
+        request: Request<peerpb::TransferLeaderRequest>,
+    ) -> Result<Response<peerpb::TransferLeaderReply>, Status> {
+        let request = self.admit(request)?;
+        self.context.raft.transfer(request).await.map(Response::new)
+    }
+
+    async fn snapshot(
+        &self,
+        request: Request<Streaming<peerpb::SnapshotPart>>,
+    ) -> Result<Response<peerpb::SnapshotReply>, Status> {
+        let from = self.admit_leader(self.check_sender(&request)).await?;
+        let timed = SnapshotTimer::receiving(from);
+        let receiving = async {
+            answers::admit_snapshot(&self.context, from).await?;
+            let Context { raft, store, .. } = &*self.context;
+            raft.receive_snapshot(store, from, request.into_inner())
+                .await
+        };
+        match receiving.await {
+            Ok(reply) => {
+                timed.done();
+                Ok(Response::new(reply))
+            }
+            Err(status) => {
+                tracing::error!(
+                    remote_peer_id = %from,
+                    error = %status,
+                    "failed to receive database snapshot"
+                );
+                Err(status)
+            }
+        }
+    }
+
+    type ProposeStream = ReplyStream<peerpb::Refusal>;
+
+    async fn propose(
+        &self,
+        request: Request<Streaming<peerpb::Proposals>>,
+    ) -> Result<Response<Self::ProposeStream>, Status> {
+        let from = self.check_sender(&request)?;
+        let batches = request.into_inner();
+        let batches = batches.inspect(move |batch| log_if_too_large(from, batch));
+        let refusals = Arc::clone(&self.context.raft).propose_stream(batches);
+        Ok(Response::new(Box::pin(refusals)))
+    }
+
+    async fn read_index(
+        &self,
+        request: Request<peerpb::ReadIndexRequest>,
+    ) -> Result<Response<peerpb::ReadIndexReply>, Status> {
+        let (from, term) = (self.check_sender(&request)?, request.get_ref().term);
+        match self.context.raft.read_index_for(from, term).await {
+            Some(index) => Ok(Response::new(peerpb::ReadIndexReply { index })),
+            None => Err(Error::NotLeader.into()),
+        }
+    }
+
+    async fn renew_leases(
+        &self,
+        request: Request<peerpb::RenewLeasesRequest>,
+    ) -> Result<Response<peerpb::RenewLeasesReply>, Status> {
+        let ttls = renew_as_leader(&self.context, &self.admit(request)?.ids).await?;
+        Ok(Response::new(peerpb::RenewLeasesReply { ttls }))
+    }
+
+    async fn lease_keep_alive(
+        &self,
+        request: Request<pb::LeaseKeepAliveRequest>,
+    ) -> Result<Response<pb::LeaseKeepAliveResponse>, Status> {
+        let id = self.admit(request)?.id;
+        let ttls = renew_as_leader(&self.context, &[id]).await?;
+        Ok(Response::new(pb::LeaseKeepAliveResponse {
+            header: None,
+            id,
+            ttl: ttls[0],
+        }))
+    }
+
+    async fn lease_time_to_live(
+        &self,
+        request: Request<pb::LeaseTimeToLiveRequest>,
+    ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
+        let request = self.admit(request)?;
+        let answer = lease::time_to_live_as_leader(&self.context, request).await?;
+        Ok(Response::new(answer))
+    }
+
+    async fn change_members(
+        &self,
+        request: Request<peerpb::ChangeMembersRequest>,
+    ) -> Result<Response<peerpb::ChangeMembersReply>, Status> {
+        let change = self.admit(request)?.change;
+        let change = change
+            .ok_or_else(|| Status::invalid_argument("the request has no membership change"))?;
+        let reply = members::change_as_leader(&self.context, change).await?;
+        Ok(Response::new(reply))
+    }
+
+    async fn ping(
+        &self,
+        request: Request<peerpb::PingRequest>,
+    ) -> Result<Response<peerpb::PingReply>, Status> {
+        let from = self.check_sender(&request)?;
+        let peers = self.context.raft.peers();
+        if request.get_ref().call_back {
+            probe::refresh(peers, from).await;
+        }
+
+        // The sender then has another log, whose indexes say nothing about this member's data.
+        let is_apart = self.context.raft.has_always_been_alone().await;
+        let disk_fault = self.context.raft.disk_fault();
+        Ok(Response::new(peerpb::PingReply {
+            snapshot_format: snapshot::FORMAT,
+            disk_fault: disk_fault.is_some(),
+            files_gone: disk_fault == Some(DiskFault::FilesGone),
+            auth: true,
+            unreachable: numbers(&peers.unreachable()),
+            time_ms: Some(clock::wall_ms()),
+            data: (!is_apart).then(|| answers::report(&self.context)),
+            ..peers.flow_report(from)
+        }))
+    }
+
+    async fn find_token(
+        &self,
+        request: Request<peerpb::FindTokenRequest>,
+    ) -> Result<Response<peerpb::FindTokenReply>, Status> {
+        let user = self.context.auth.use_token(&self.admit(request)?.digest);
+        let user = user.ok_or(Error::InvalidAuthToken)?;
+        Ok(Response::new(peerpb::FindTokenReply {
+            user: user.name,
+            auth_revision: user.revision,
+        }))
+    }
+
+    async fn versions(
+        &self,
+        request: Request<peerpb::VersionsRequest>,
+    ) -> Result<Response<peerpb::VersionsReply>, Status> {
+        self.admit(request)?;
+        Ok(Response::new(peerpb::VersionsReply {
+            server: Version::own().to_string(),
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+        }))
+    }
+
+    type FetchSnapshotStream = ReplyStream<peerpb::SnapshotPart>;
+
+    async fn fetch_snapshot(
+        &self,
+        request: Request<peerpb::FetchSnapshotRequest>,
+    ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
+        let caller = Caller::of(&request)?;
+        let from = self.admit_rebuild(&request).map_err(|refusal| {
+            self.context
+                .deny(&caller, FETCH_SNAPSHOT, refusal, String::new)
+        })?;
+        // Confirm leadership with a quorum: this member may have been deposed without knowing.
+        if self.context.raft.confirmed_index().await.is_none() {
+            return Err(Error::NotLeader.into());
+        }
+        if let Some(refusal) = self.context.mismatches.refusal() {
+            return Err(refusal);
+        }
+        let store = Arc::clone(&self.context.store);
+        let format_max = request.get_ref().format;
+        let parts = self.context.raft.snapshot_for_rebuild(store, format_max);
+        let mut action = self.context.auth_settings.audit.clone().map(|log| {
+            let event = Event::new(&caller, "", FETCH_SNAPSHOT, &format!("member:{from}"));
+            StreamedAction::begin(Action { log, event })
+        });
+        let end = stream::poll_fn(move |_| {
+            if let Some(action) = action.take() {
+                action.complete();
+            }
+            Poll::Ready(None)
+        });
+        Ok(Response::new(Box::pin(parts.chain(end))))
+    }
+
+    async fn hash_kv(
+        &self,
+        request: Request<peerpb::HashRequest>,
+    ) -> Result<Response<pb::HashKvResponse>, Status> {
+        let request = self.admit(request)?;
+        let response = if request.in_background {
+            answers::hash_in_background(&self.context, request.revision).await?
+        } else {
+            maintenance::hash_kv(&self.context, request.revision).await?
+        };
+        Ok(Response::new(response))
+    }
+
+    async fn members(
+        &self,
+        _request: Request<peerpb::MembersRequest>,
+    ) -> Result<Response<peerpb::MembersReply>, Status> {
+        let cluster = &self.context.cluster;
+        // Read the log before the member list, so that an entry applied in between appears in at
+        // least one of them.
+        let publishing = if cluster.members().iter().any(|row| !has_run(row)) {
+            self.context.raft.empty_log.members_publishing()?
+        } else {
+            Vec::new()
+        };
+        Ok(Response::new(peerpb::MembersReply {
+            publishing: numbers(&publishing),
+            cluster_id: cluster.cluster_id.0,
+            members: cluster.members(),
+            removed: numbers(&cluster.removed()),
+            data: Some(answers::report(&self.context)),
+        }))
+    }
+}
+
+/// Routes requests on a peer port: gRPC to the Peer service, the rest to the HTTP endpoints.
+#[derive(Clone, Debug)]
+pub struct PeerMux {
+    peer: PeerServer<PeerService>,
+    peers: Arc<Peers>,
+    http: Arc<Http>,
+}
+
+impl PeerMux {
+    pub fn new(context: &Arc<Context>, http: Arc<Http>) -> Self {
+        let service = PeerService {
+            context: Arc::clone(context),
+        };
+        let request_bytes_max = context.limits.request_bytes_max;
+        Self {
+            peer: PeerServer::new(service)
+                .max_decoding_message_size(request_bytes_max.saturating_add(MESSAGE_SLACK_BYTES))
+                .max_encoding_message_size(usize::MAX),
+            peers: Arc::clone(context.raft.peers()),
+            http,
+        }
+    }
+
+    pub fn answer(
+        &self,
+        mut request: HttpRequest<Incoming>,
+        caller: &Caller,
+    ) -> BoxFuture<'static, Result<HttpResponse<Body>, Infallible>> {
+        if is_grpc(&request) {
+            // The other calls are not audited, and some are on the path of every read.
+            if request.uri().path().ends_with(FETCH_SNAPSHOT) {
+                request.extensions_mut().insert(caller.clone());
+            }
+            let request = self.peers.count_received(request);
+            return self.peer.clone().call(request).boxed();
+        }
+        let http = Arc::clone(&self.http);
+        async move { Ok(http.serve(request, Endpoints::Peer).await) }.boxed()
+    }
+}

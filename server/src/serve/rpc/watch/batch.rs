@@ -1,0 +1,371 @@
+//! Packs deliveries from the mailbox into as few responses per watcher as possible.
+//!
+//! Live events of many revisions share a response up to a size that every client accepts. Catch-up
+//! events share one up to etcd's 1,000 revisions, whatever their size. A revision is split only for
+//! a watcher that requested fragments.
+//!
+//! Promises: a large response is written a chunk at a time, so no watcher has a copy of it.
+//!
+//! etcd: sendFragments in server/etcdserver/api/v3rpc/watch.go; batches in watcher_group.go.
+
+use std::sync::Arc;
+
+use ballast_api::MemberId;
+use bytes::{Bytes, BytesMut};
+use tonic::Status;
+
+use super::deferred::Deferred;
+use super::session::Watchers;
+use crate::request::status;
+use crate::state::watch::frame::{self, Head, HeaderIds};
+use crate::state::watch::{Commit, Delivery, Events};
+use crate::transport::net::grpc_frames::FRAME_HEADER_BYTES;
+
+/// A response of live events takes no further revision beyond this size, well below the 4 MiB that
+/// gRPC libraries accept by default.
+const LIVE_BYTES_MAX: usize = 1 << 20;
+/// The events of a response are copied until the chunk has this size.
+const COPIED_BYTES_MAX: usize = 256 << 10;
+/// Revisions in one response, as in etcd.
+const REVISIONS_MAX: usize = 1000;
+
+/// Estimated size of the frame prefix, header and watch id. Member and cluster ids take ten bytes
+/// each.
+const HEAD_BYTES_ESTIMATE: usize = 48;
+
+const NIL: u32 = u32::MAX;
+
+/// Deliveries that are written together.
+#[derive(Debug)]
+pub(super) struct Batch {
+    pub(super) sources: Vec<Events>,
+    /// For catch-up events, the revision in the response headers.
+    history: Option<i64>,
+    links: Vec<Link>,
+    /// Each watcher's slot and first link, ordered by first event.
+    order: Vec<(u32, u32)>,
+    at: usize,
+    /// The link of the current watcher's next event.
+    cursor: u32,
+    unfinished: Option<Response>,
+    pub(super) deferred: Option<Deferred>,
+}
+
+/// A response that has been begun. It is one message, or a message for each fragment.
+#[derive(Debug)]
+struct Response {
+    head: Head,
+    prev_kv: bool,
+    /// The links after the events of the current message, and after all its events.
+    message_end: u32,
+    end: u32,
+}
+
+/// An event as a watcher gets it.
+enum Found<'a> {
+    Encoded(&'a Bytes),
+    Unread(&'a Deferred, &'a Commit, usize),
+}
+
+/// A node in the linked list of one watcher's entries.
+#[derive(Debug)]
+struct Link {
+    source: u32,
+    entry: u32,
+    next: u32,
+}
+
+/// The settings that all responses of a batch share.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ResponseSettings {
+    pub(super) ids: HeaderIds,
+    pub(super) term: u64,
+    pub(super) leader: Option<MemberId>,
+    pub(super) fragment_bytes: usize,
+}
+
+impl Batch {
+    pub(super) fn new(sources: Vec<Events>, history: Option<i64>, watchers: &mut Watchers) -> Self {
+        let mut links: Vec<Link> =
+            Vec::with_capacity(sources.iter().map(|s| s.entries.len()).sum());
+        let mut order = Vec::new();
+        for (source, events) in sources.iter().enumerate() {
+            for (index, entry) in events.entries.iter().enumerate() {
+                // The watcher may have been cancelled since the event was queued.
+                let Some(watcher) = watchers.by_slot_mut(entry.slot) else {
+                    continue;
+                };
+                let link = links.len() as u32;
+                if watcher.last_link == NIL {
+                    order.push((entry.slot, link));
+                } else {
+                    links[watcher.last_link as usize].next = link;
+                }
+                watcher.last_link = link;
+                links.push(Link {
+                    source: source as u32,
+                    entry: index as u32,
+                    next: NIL,
+                });
+            }
+        }
+        for (slot, _) in &order {
+            if let Some(watcher) = watchers.by_slot_mut(*slot) {
+                watcher.last_link = NIL;
+            }
+        }
+        let cursor = order.first().map_or(NIL, |(_, link)| *link);
+        Self {
+            sources,
+            history,
+            links,
+            order,
+            at: 0,
+            cursor,
+            unfinished: None,
+            deferred: None,
+        }
+    }
+
+    /// Takes consecutive live deliveries, or one catch-up delivery, from the front of `inbox`.
+    pub(super) fn take(
+        inbox: &mut std::collections::VecDeque<Delivery>,
+        watchers: &mut Watchers,
+    ) -> Option<Self> {
+        let mut sources = Vec::new();
+        while let Some(Delivery::Live(_)) = inbox.front() {
+            if let Some(Delivery::Live(events)) = inbox.pop_front() {
+                sources.push(events);
+            }
+        }
+        if !sources.is_empty() {
+            return Some(Self::new(sources, None, watchers));
+        }
+        match inbox.pop_front()? {
+            Delivery::History { events, revision } => {
+                Some(Self::new(vec![events], Some(revision), watchers))
+            }
+            other => {
+                inbox.push_front(other);
+                None
+            }
+        }
+    }
+
+    /// The number of watchers with events, a lower bound on the number of responses.
+    pub(super) fn watchers(&self) -> usize {
+        self.order.len()
+    }
+
+    /// Writes responses until `out` holds `bytes_max`. Returns true when the batch is complete.
+    pub(super) fn write(
+        &mut self,
+        out: &mut BytesMut,
+        bytes_max: usize,
+        settings: ResponseSettings,
+        watchers: &mut Watchers,
+    ) -> Result<bool, Status> {
+        self.reserve(out, bytes_max, watchers);
+        while let Some((slot, _)) = self.order.get(self.at) {
+            if out.len() >= bytes_max {
+                return Ok(false);
+            }
+            if let Some(watcher) = watchers.by_slot_mut(*slot) {
+                watcher.idle = false;
+                let (watch_id, prev_kv, fragment) =
+                    (watcher.watch_id, watcher.prev_kv, watcher.fragment);
+                self.begin_response(out, settings, watch_id, prev_kv, fragment);
+                if !self.finish_response(out, settings)? {
+                    return Ok(false);
+                }
+            } else {
+                // The watcher was cancelled between two chunks.
+                self.next_watcher();
+            }
+        }
+        Ok(true)
+    }
+
+    pub(super) fn is_within_response(&self) -> bool {
+        self.unfinished.is_some()
+    }
+
+    fn next_watcher(&mut self) {
+        self.at += 1;
+        self.cursor = self.order.get(self.at).map_or(NIL, |(_, link)| *link);
+    }
+
+    /// Reserves the expected space. The watchers of one stream mostly get events of the same size.
+    fn reserve(&self, out: &mut BytesMut, bytes_max: usize, watchers: &mut Watchers) {
+        if let Some((slot, _)) = self.order.get(self.at)
+            && let Some(watcher) = watchers.by_slot_mut(*slot)
+        {
+            let watchers = self.order.len() - self.at;
+            let per_watcher = HEAD_BYTES_ESTIMATE + self.len(self.cursor, watcher.prev_kv);
+            out.reserve((watchers * per_watcher).min(bytes_max + per_watcher));
+        }
+    }
+
+    fn resolve(&self, link: &Link) -> (&Arc<Commit>, usize) {
+        let source = &self.sources[link.source as usize];
+        let entry = source.entries[link.entry as usize];
+        (&source.commits[entry.commit as usize], entry.event as usize)
+    }
+
+    fn find(&self, link: u32, prev_kv: bool) -> Found<'_> {
+        let (commit, event) = self.resolve(&self.links[link as usize]);
+        if !prev_kv {
+            return Found::Encoded(commit.plain(event));
+        }
+        match (commit.with_prev(event), &self.deferred) {
+            (Some(bytes), _) => Found::Encoded(bytes),
+            (None, Some(deferred)) if deferred.covers(commit) => {
+                Found::Unread(deferred, commit, event)
+            }
+            (None, _) => Found::Encoded(commit.plain(event)),
+        }
+    }
+
+    fn len(&self, link: u32, prev_kv: bool) -> usize {
+        match self.find(link, prev_kv) {
+            Found::Encoded(bytes) => bytes.len(),
+            Found::Unread(_, commit, event) => commit.len_with_prev(event),
+        }
+    }
+
+    /// Begins the response that starts at the cursor.
+    fn begin_response(
+        &mut self,
+        out: &mut BytesMut,
+        settings: ResponseSettings,
+        watch_id: i64,
+        prev_kv: bool,
+        fragment: bool,
+    ) {
+        let (end, last_revision, bytes) = self.measure(prev_kv);
+        let head = Head {
+            revision: self.history.unwrap_or(0).max(last_revision),
+            term: settings.term,
+            leader: settings.leader,
+            watch_id,
+            ..Head::default()
+        };
+        let mut response = Response {
+            head,
+            prev_kv,
+            message_end: end,
+            end,
+        };
+        let single = self.links[self.cursor as usize].next == end;
+        let size = frame::head_len(settings.ids, &response.head) + bytes;
+        if !fragment || single || size < settings.fragment_bytes {
+            out.reserve(FRAME_HEADER_BYTES + size.min(COPIED_BYTES_MAX));
+            frame::write_head(out, settings.ids, &response.head, bytes);
+        } else {
+            self.begin_fragment(out, settings, &mut response);
+        }
+        self.unfinished = Some(response);
+    }
+
+    fn begin_fragment(&self, out: &mut BytesMut, settings: ResponseSettings, of: &mut Response) {
+        of.head.fragment = true;
+        of.message_end = self.cut(self.cursor, of.end, of.prev_kv, settings, &of.head);
+        of.head.fragment = of.message_end != of.end;
+        let events = self.chain(self.cursor, of.message_end);
+        let bytes = events.map(|link| self.len(link, of.prev_kv)).sum();
+        frame::write_head(out, settings.ids, &of.head, bytes);
+    }
+
+    /// Goes on with a response that has been begun, if there is one. Nothing else may be written
+    /// to the stream until this has returned true. After an error the stream must be reset.
+    pub(super) fn finish_response(
+        &mut self,
+        out: &mut BytesMut,
+        settings: ResponseSettings,
+    ) -> Result<bool, Status> {
+        let Some(mut response) = self.unfinished.take() else {
+            return Ok(true);
+        };
+        while self.cursor != response.end {
+            if out.len() >= COPIED_BYTES_MAX {
+                self.unfinished = Some(response);
+                return Ok(false);
+            }
+            if self.cursor == response.message_end {
+                self.begin_fragment(out, settings, &mut response);
+            }
+            match self.find(self.cursor, response.prev_kv) {
+                Found::Encoded(bytes) => out.extend_from_slice(bytes),
+                Found::Unread(deferred, commit, event) => {
+                    let Some(bytes) = deferred.read(commit, event) else {
+                        self.unfinished = Some(response);
+                        return Err(status::cut_off());
+                    };
+                    out.extend_from_slice(&bytes);
+                }
+            }
+            self.cursor = self.links[self.cursor as usize].next;
+        }
+        if self.cursor == NIL {
+            self.next_watcher();
+        }
+        Ok(true)
+    }
+
+    /// Iterates over the links from `start` up to but excluding `end`.
+    fn chain(&self, start: u32, end: u32) -> impl Iterator<Item = u32> + '_ {
+        let mut at = start;
+        std::iter::from_fn(move || {
+            let here = at;
+            if here == end {
+                return None;
+            }
+            at = self.links[here as usize].next;
+            Some(here)
+        })
+    }
+
+    /// Sizes the response that starts at the cursor. Returns the link after it, its last revision
+    /// and the bytes of its events.
+    fn measure(&self, prev_kv: bool) -> (u32, i64, usize) {
+        let mut at = self.cursor;
+        let mut last_revision = 0;
+        let mut revisions = 0;
+        let mut bytes = 0;
+        while at != NIL {
+            let link = &self.links[at as usize];
+            let revision = self.resolve(link).0.revision;
+            if revision != last_revision {
+                let too_large = self.history.is_none() && bytes > LIVE_BYTES_MAX;
+                if too_large || revisions == REVISIONS_MAX {
+                    break;
+                }
+                revisions += 1;
+                last_revision = revision;
+            }
+            bytes += self.len(at, prev_kv);
+            at = link.next;
+        }
+        (at, last_revision, bytes)
+    }
+
+    /// Returns the link of the event that would bring the fragment to the limit. A fragment has at
+    /// least one event.
+    fn cut(
+        &self,
+        start: u32,
+        end: u32,
+        prev_kv: bool,
+        settings: ResponseSettings,
+        head: &Head,
+    ) -> u32 {
+        let mut size = frame::head_len(settings.ids, head);
+        for link in self.chain(start, end) {
+            size += self.len(link, prev_kv);
+            if link != start && size >= settings.fragment_bytes {
+                return link;
+            }
+        }
+        end
+    }
+}

@@ -1,0 +1,87 @@
+//! Gives a restore or a proof a private directory for the store's data in plain text.
+//!
+//! Promises: the directory is removed when it is dropped. If its process is killed, the next one
+//! that makes such a directory in the same place removes it.
+
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use tempfile::TempDir;
+
+use crate::config::data_dir::DIR_MODE;
+use crate::runtime::clock;
+
+const PREFIX: &str = "ballast-scratch-";
+/// A younger directory may be about to be locked.
+const STALE_AFTER: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+pub(crate) struct Scratch {
+    dir: TempDir,
+    _lock: File,
+}
+
+impl Scratch {
+    pub(crate) fn new(parent: &Path) -> Result<Self> {
+        let failed = || format!("cannot create a scratch directory in {}", parent.display());
+        for entry in fs::read_dir(parent).with_context(failed)?.flatten() {
+            if entry
+                .file_name()
+                .as_encoded_bytes()
+                .starts_with(PREFIX.as_bytes())
+            {
+                // Best effort: a leftover costs only space.
+                let _ = remove_if_stale(&entry.path());
+            }
+        }
+        let dir = tempfile::Builder::new()
+            .prefix(PREFIX)
+            .permissions(Permissions::from_mode(DIR_MODE))
+            .tempdir_in(parent)
+            .with_context(failed)?;
+        let lock = File::open(dir.path()).with_context(failed)?;
+        lock.try_lock().with_context(failed)?;
+        Ok(Self { dir, _lock: lock })
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        self.dir.path()
+    }
+}
+
+fn remove_if_stale(dir: &Path) -> Result<()> {
+    let found = dir.symlink_metadata()?;
+    let is_own = found.is_dir() && found.uid() == rustix::process::geteuid().as_raw();
+    if is_own && clock::wall().duration_since(found.modified()?)? >= STALE_AFTER {
+        File::open(dir)?.try_lock()?;
+        fs::remove_dir_all(dir)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use super::*;
+
+    #[test]
+    fn what_a_killed_process_left_is_removed_and_what_is_in_use_is_not() {
+        let parent = tempfile::tempdir().unwrap();
+        let (used, left) = (
+            Scratch::new(parent.path()).unwrap(),
+            parent.path().join(PREFIX),
+        );
+        fs::create_dir(&left).unwrap();
+        for dir in [used.path(), &left] {
+            let dir = File::open(dir).unwrap();
+            dir.set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        }
+        let next = Scratch::new(parent.path()).unwrap();
+        assert!(used.path().exists() && !left.exists());
+        assert_eq!(next.path().metadata().unwrap().mode() & 0o777, 0o700);
+    }
+}

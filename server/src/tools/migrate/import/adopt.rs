@@ -1,0 +1,199 @@
+//! Deals with etcd's files in the server's own data directory, before the server opens it.
+//!
+//!     only etcd's        with --adopt-etcd-data: import, then exchange `member` for the result
+//!     those of both      set etcd's aside if they hold no key, and refuse otherwise
+//!
+//! Promises: nothing of etcd's is deleted or changed: it moves to `member.etcd`. After a kill, the
+//! next start begins the import again or finishes the renames.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+use ballast_api::MemberId;
+use ballast_api::etcdserverpb::{AlarmType, InternalRaftRequest, Member};
+use ballast_storage::bolt::{BoltFile, etcd};
+use ballast_storage::dirs;
+use ballast_storage::mvcc::RestoreOptions;
+use ballast_storage::wal::foreign;
+use prost::Message as _;
+use serde::Deserialize;
+
+use super::{EtcdDir, Import, alarms};
+use crate::config::Config;
+use crate::config::data_dir::DIR_MODE;
+use crate::tools::migrate::etcd_db::{consistent_index, open_locked};
+use crate::tools::migrate::etcd_wal::{Logged, Tail};
+use crate::tools::offline::staging::{self, Staging};
+use crate::tools::offline::target::Target;
+
+/// Where etcd's folder `member` is kept.
+pub(crate) const ORIGINAL: &str = "member.etcd";
+/// The staging directory, exchanged with etcd's `member` when it is complete.
+const ADOPTING: &str = "member.adopting";
+
+pub(crate) fn prepare(config: &Config) -> Result<()> {
+    let (dir, member) = (&config.data_dir, config.data_dir.join("member"));
+    keep_original(config)?;
+    if !foreign::has_etcd_files(&member) {
+        Ok(())
+    } else if foreign::has_own_database(&member) {
+        set_aside(config)
+    } else if config.adopt_etcd_data {
+        adopt(config).with_context(|| format!("--adopt-etcd-data: {}", dir.display()))?;
+        keep_original(config)
+    } else {
+        Ok(())
+    }
+}
+
+fn adopt(config: &Config) -> Result<()> {
+    let dir = &config.data_dir;
+    let etcd = EtcdDir::open(dir, config.wal_dir.as_deref())?;
+    let target = target(config, &etcd)?;
+    tracing::info!(data_dir = %dir.display(), "adopting the data of etcd");
+    let mut import = Import {
+        staging: Staging::beside(dir, ADOPTING)?,
+        options: RestoreOptions {
+            engine: config.storage_engine,
+            ..RestoreOptions::default()
+        },
+        notes: Vec::new(),
+    };
+    let store = etcd.load(&mut import)?;
+    ensure!(
+        alarms(&store)?
+            .iter()
+            .all(|alarm| alarm.alarm() != AlarmType::Corrupt),
+        "etcd has a CORRUPT alarm, so its data is damaged or a cut-over has replaced it. Start the \
+         store that replaced it; only if this data is the right one, run `ballast import`"
+    );
+    let summary = import.assign(&store, &target)?;
+    import.staging.exchange()?;
+    for note in import
+        .notes
+        .iter()
+        .filter_map(|it| it.strip_prefix("warning: "))
+    {
+        tracing::warn!(note, "the adoption has warned");
+    }
+    tracing::info!(summary, "adopted the data of etcd");
+    Ok(())
+}
+
+/// The members keep their IDs. Those of a cluster that has run may hold different data, and would
+/// change one at a time, so that Ballast and etcd would have to serve together.
+fn target(config: &Config, etcd: &EtcdDir) -> Result<Target> {
+    let own = etcd.tail.member_id;
+    let members = if etcd.members.iter().eq([&own]) {
+        let urls = config.initial_cluster.advertised.iter();
+        vec![Member {
+            id: own,
+            name: config.name.clone(),
+            peer_ur_ls: urls.map(ToString::to_string).collect(),
+            ..Member::default()
+        }]
+    } else {
+        let mut listed = listed_members(&etcd.database)?;
+        listed.retain(|member| etcd.members.contains(&member.id));
+        // A restore writes the first term, and every election a later one.
+        let never_ran = etcd.tail.last.term == 1 && listed.len() == etcd.members.len();
+        ensure!(
+            never_ran && etcd.members.contains(&own),
+            "this is a member of an etcd cluster of {}, and only a single member or a restore that \
+             never ran is adopted. Start etcd again, and move the cluster with `ballast mirror`",
+            etcd.members.len()
+        );
+        listed
+    };
+    Ok(Target {
+        data_dir: config.data_dir.clone(),
+        member_id: MemberId(own),
+        members,
+    })
+}
+
+fn listed_members(database: &BoltFile) -> Result<Vec<Member>> {
+    #[derive(Deserialize)]
+    struct Listed {
+        id: u64,
+        #[serde(default)]
+        name: String,
+        #[serde(rename = "peerURLs")]
+        peer_urls: Vec<String>,
+    }
+    let rows = database.entries(etcd::MEMBERS)?.into_iter();
+    rows.map(|(_, json)| {
+        let listed: Listed = serde_json::from_slice(&json).context("read etcd's members")?;
+        Ok(Member {
+            id: listed.id,
+            name: listed.name,
+            peer_ur_ls: listed.peer_urls,
+            ..Member::default()
+        })
+    })
+    .collect()
+}
+
+/// After the exchange, etcd's folder has the name of the staging directory.
+fn keep_original(config: &Config) -> Result<()> {
+    let exchanged = config.data_dir.join(ADOPTING);
+    if !foreign::has_etcd_files(&exchanged) {
+        return Ok(());
+    }
+    keep_separate_log(config)?;
+    let kept = staging::unused(&config.data_dir.join(ORIGINAL));
+    staging::rename(&exchanged, &kept)?;
+    tracing::info!(path = %kept.display(), "kept the data of etcd");
+    Ok(())
+}
+
+/// Frees `--wal-dir` for Ballast's log.
+fn keep_separate_log(config: &Config) -> Result<()> {
+    match config.wal_dir.as_deref() {
+        Some(dir) if foreign::has_etcd_log(dir) => {
+            staging::rename(dir, &staging::unused(&dir.with_added_extension("etcd")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// etcd was started on a directory of an earlier release, which did not keep it out.
+fn set_aside(config: &Config) -> Result<()> {
+    let (dir, member) = (&config.data_dir, config.data_dir.join("member"));
+    let database = open_locked(dir)?;
+    let log = config.wal_dir.clone().unwrap_or(member.join("wal"));
+    ensure!(
+        !holds_keys(&database, &log)?,
+        "etcd was started on {0}, and clients have written to it, so it holds the data of two \
+         stores. Copy the directory first. To go on with ballast's data, move {0}/member/snap and \
+         {1} elsewhere; to go on with etcd's, move {0}/member/db elsewhere and run `ballast import`",
+        dir.display(),
+        log.display()
+    );
+    let kept = staging::unused(&dir.join(ORIGINAL));
+    dirs::make(&kept, DIR_MODE)?;
+    keep_separate_log(config)?;
+    if foreign::has_etcd_log(&member.join("wal")) {
+        staging::rename(&member.join("wal"), &kept.join("wal"))?;
+    }
+    staging::rename(&member.join("snap"), &kept.join("snap"))?;
+    tracing::warn!(
+        path = %kept.display(),
+        "etcd was started on this directory; set its files aside, which hold no key"
+    );
+    Ok(())
+}
+
+fn holds_keys(database: &BoltFile, log: &Path) -> Result<bool> {
+    let mut found = database.scan(etcd::KEY)?.next().transpose()?.is_some();
+    if foreign::has_etcd_log(log) {
+        Tail::read(log, consistent_index(database)?)?.replay(|_, logged| {
+            if let Logged::V3(command) = logged {
+                let request = InternalRaftRequest::decode(command)?;
+                found |= request.put.is_some() || request.txn.is_some();
+            }
+            Ok(())
+        })?;
+    }
+    Ok(found)
+}

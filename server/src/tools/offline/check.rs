@@ -1,0 +1,105 @@
+//! Verifies a stopped member's WAL and database without changing them.
+//!
+//! Promises: nothing is opened for writing. A directory in use is refused, because its files would
+//! change while they are read.
+//!
+//! Not here: the checks themselves (`ballast_storage::check`, `ballast_storage::wal::inspect`).
+
+use std::fs::File;
+use std::path::Path;
+
+use ballast_storage::LogPosition;
+use ballast_storage::check::{self, DatabaseFacts, Problems};
+use ballast_storage::wal::{self, Identity, LogFacts, foreign};
+use rustix::fs::{FlockOperation, flock};
+
+use crate::config::data_dir::{DataDirError, RESTORING};
+use crate::consensus::raft::entry::refuse_newer_log;
+
+#[derive(Debug, Default)]
+pub(crate) struct Facts {
+    pub(crate) database: Option<DatabaseFacts>,
+    pub(crate) log: Option<LogFacts>,
+}
+
+impl Facts {
+    /// Zero if neither the database nor the log records it.
+    pub(crate) fn identity(&self) -> Identity {
+        let recorded = self.database.as_ref().map(|database| database.identity);
+        let recorded = recorded.filter(|identity| *identity != Identity::default());
+        let logged = self.log.as_ref().map(|log| log.identity);
+        recorded.or(logged).unwrap_or_default()
+    }
+
+    /// The last entry that the member holds, committed or not.
+    pub(crate) fn last(&self) -> LogPosition {
+        let applied = self.database.as_ref().map(|database| database.applied);
+        let logged = self.log.as_ref().map(|log| log.last);
+        applied.max(logged).unwrap_or_default()
+    }
+}
+
+pub(crate) fn inspect(
+    dir: &Path,
+    wal_dir: Option<&Path>,
+    problems: &mut Problems,
+) -> Result<Facts, DataDirError> {
+    foreign::check_data_dir(dir)?;
+    let member = dir.join("member");
+    if !member.is_dir() {
+        return Err(if dir.join(RESTORING).exists() {
+            DataDirError::InterruptedRestore {
+                path: dir.to_owned(),
+            }
+        } else {
+            DataDirError::Io {
+                op: "open",
+                path: member,
+                source: std::io::ErrorKind::NotFound.into(),
+            }
+        });
+    }
+    let _lock = lock(dir, &member)?;
+    let mut facts = Facts::default();
+    match check::database(&member.join("db"), problems) {
+        Ok(database) => facts.database = Some(database),
+        Err(error) => problems.add(error.to_string()),
+    }
+    let wal_dir = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
+    match refuse_newer_log(&wal_dir).and_then(|()| wal::inspect(&wal_dir)) {
+        Ok(log) => facts.log = log,
+        Err(error) => problems.add(error.to_string()),
+    }
+    if let (Some(database), Some(log)) = (&facts.database, &facts.log) {
+        check::log_matches_database(database, log, problems);
+    }
+    Ok(facts)
+}
+
+/// Takes a shared lock, which excludes a server but not other checks. A copied directory may have
+/// no lock file.
+pub(crate) fn lock(dir: &Path, member: &Path) -> Result<Option<File>, DataDirError> {
+    let path = member.join("lock");
+    let file = match File::open(&path) {
+        Ok(file) => file,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        Err(source) => {
+            return Err(DataDirError::Io {
+                op: "open",
+                path,
+                source,
+            });
+        }
+    };
+    match flock(&file, FlockOperation::NonBlockingLockShared) {
+        Ok(()) => Ok(Some(file)),
+        Err(rustix::io::Errno::WOULDBLOCK) => Err(DataDirError::InUse {
+            path: dir.to_owned(),
+        }),
+        Err(error) => Err(DataDirError::Io {
+            op: "lock",
+            path,
+            source: error.into(),
+        }),
+    }
+}

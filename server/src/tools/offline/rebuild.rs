@@ -1,0 +1,268 @@
+//! Replaces a stopped member's data with the leader's.
+//!
+//!     1 lock and open the member's data   for its identity and its peers' URLs
+//!     2 compare the members' hashes       a majority must agree with the leader, unless the
+//!                                         leader has the data of a member known to be higher
+//!     3 stream the leader's snapshot      checksums are verified
+//!     4 install it                        takes effect when CURRENT names the new database
+//!
+//! Promises: the member keeps its ID, its log and its vote. Without them it could vote twice in a
+//! term, or elect a leader that lacks entries it has acknowledged. Only the applied state is
+//! replaced, by one that is at least as recent, so the log continues from it. A crash leaves the
+//! old database or the new one, and the command can be run again.
+//!
+//! Not here: sending a snapshot to a running member that lags (`raft/snapshot.rs`).
+//!
+//! etcd has no such command: there a member is removed, its directory deleted, and a new member
+//! added.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ballast_api::ballastpeerpb as peerpb;
+use ballast_api::etcdserverpb::Member;
+use ballast_api::{ClusterId, MemberId};
+use ballast_storage::mvcc::{IncomingSnapshot, InstallOptions, Store};
+use ballast_storage::schema::{Table, meta};
+use ballast_storage::{LogPosition, StorageError};
+use ballast_text::mismatch::describe;
+use prost::Message as _;
+use tonic::{Status, Streaming};
+
+use crate::config::Config;
+use crate::config::data_dir::{DataDir, DataDirError};
+use crate::consensus::peer::identity::MemberIdentity;
+use crate::consensus::peer::{Dial, Peers, Purpose};
+use crate::consensus::raft::{landmarks, snapshot};
+use crate::jobs::corruption_check;
+use crate::node;
+use crate::request::mismatches::{self, blames, lacks_writes_of};
+use crate::transport::tls::{Tls, TlsError};
+
+/// Attempts to get a snapshot that is not behind this member's applied index.
+const ATTEMPTS_MAX: u32 = 30;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RebuildError {
+    #[error("failed to start the runtime: {0}")]
+    Runtime(std::io::Error),
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error(transparent)]
+    Start(#[from] node::StartError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error("found no member ID and cluster ID in {path}; check --data-dir")]
+    NoIdentity { path: PathBuf },
+    #[error("found no leader among the other members: {0}")]
+    NoLeader(String),
+    #[error(
+        "most members do not agree with the leader {leader}, or are unreachable: start them, \
+         or move leadership to a healthy member; a rebuild needs at least three members"
+    )]
+    LeaderWrong { leader: MemberId },
+    #[error(
+        "this member may hold the only copy of some writes, so it is not rebuilt: {0}. Rebuild the \
+         other side; or, to give those writes up, remove this member and add it again"
+    )]
+    LeaderLacksWrites(String),
+    #[error("failed to receive the leader's snapshot: {0}")]
+    Snapshot(String),
+    #[error("the leader's applied index is behind this member's: retry once it has caught up")]
+    LeaderBehind,
+}
+
+/// Returns the log position of the new data.
+pub(crate) fn rebuild(config: &Config) -> Result<LogPosition, RebuildError> {
+    let runtime = tokio::runtime::Runtime::new().map_err(RebuildError::Runtime)?;
+    runtime.block_on(open_and_replace(config))
+}
+
+async fn open_and_replace(config: &Config) -> Result<LogPosition, RebuildError> {
+    if !config.data_dir.join("member").exists() {
+        return Err(RebuildError::NoIdentity {
+            path: config.data_dir.clone(),
+        });
+    }
+    let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
+    let tls = Tls::load(config.peer_tls.clone(), &config.data_dir, &[])?;
+    let store = node::open_store(config, &data_dir).await?;
+    let replaced = replace(config, &data_dir, &store, &tls).await;
+    let closing = Arc::clone(&store);
+    // A failure to close the old database does not affect the result.
+    let _ = tokio::task::spawn_blocking(move || closing.close()).await;
+    replaced
+}
+
+async fn replace(
+    config: &Config,
+    data_dir: &DataDir,
+    store: &Arc<Store>,
+    tls: &Arc<Tls>,
+) -> Result<LogPosition, RebuildError> {
+    let identity = identity(store, &config.data_dir)?;
+    let mut others = Vec::new();
+    let dial =
+        Dial::new(Some(Arc::clone(tls)), config.election).bound_to(config.peer_local_address);
+    let peers = Peers::new(identity, dial);
+    for (_, stored) in store.table(Table::Member)? {
+        let Ok(member) = Member::decode(stored) else {
+            continue;
+        };
+        let id = MemberId(member.id);
+        if id != identity.member_id {
+            peers.set(id, &member.peer_ur_ls);
+            others.push(id);
+        }
+    }
+    let known = mismatches::load(&data_dir.mismatches())?;
+
+    let (own_id, own_applied) = (identity.member_id, store.applied());
+    let mut higher = others.clone();
+    higher.retain(|id| lacks_writes_of(&known, own_id, *id).is_some());
+
+    for attempt in 0..ATTEMPTS_MAX {
+        if attempt > 0 {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+        let (leader, mut parts) = request_snapshot(&peers, &others).await?;
+        if let Some(mismatch) = lacks_writes_of(&known, leader, own_id) {
+            return Err(RebuildError::LeaderLacksWrites(describe(mismatch)));
+        }
+        if !higher.contains(&leader) {
+            check_leader(&peers, leader, &others, &higher, config.corruption.timeout).await?;
+        }
+
+        let head = read_head(&mut parts).await?;
+        let applied = head.applied.unwrap_or_default();
+        let applied = LogPosition {
+            term: applied.term,
+            index: applied.index,
+        };
+        if applied.index < own_applied.index {
+            continue;
+        }
+        let file = config.data_dir.join("member/snapshot.received");
+        let received = snapshot::receive(store, &file, head.clone(), parts).await;
+        let mut received =
+            received.map_err(|status| RebuildError::Snapshot(status.message().to_owned()))?;
+        let options = InstallOptions {
+            applied,
+            membership: head.membership,
+        };
+        if known.iter().any(|mismatch| blames(mismatch, own_id)) {
+            received.allow_lower_revision();
+        }
+
+        // The landmarks are those of the old history, and must never stand beside the new one.
+        let path = data_dir.landmarks();
+        let save_landmarks = |landmarks| {
+            landmarks::save(&path, landmarks)
+                .map_err(|error| StorageError::io("write", &path, error))
+        };
+        save_landmarks(&[])?;
+        install(store, received, options).await?;
+        save_landmarks(&head.landmarks)?;
+        return Ok(applied);
+    }
+    Err(RebuildError::LeaderBehind)
+}
+
+fn identity(store: &Store, path: &Path) -> Result<MemberIdentity, RebuildError> {
+    let stored = store.table(Table::Meta)?;
+    let id = |name: &[u8]| {
+        let (_, value) = stored.iter().find(|(key, _)| key == name)?;
+        Some(u64::from_be_bytes(value.as_ref().try_into().ok()?))
+    };
+    match (id(meta::CLUSTER_ID), id(meta::MEMBER_ID)) {
+        (Some(cluster_id), Some(member_id)) => Ok(MemberIdentity {
+            cluster_id: ClusterId(cluster_id),
+            member_id: MemberId(member_id),
+        }),
+        _ => Err(RebuildError::NoIdentity {
+            path: path.to_owned(),
+        }),
+    }
+}
+
+/// Requests a snapshot from each member in turn; only the leader accepts. Returns its ID too.
+async fn request_snapshot(
+    peers: &Peers,
+    others: &[MemberId],
+) -> Result<(MemberId, Streaming<peerpb::SnapshotPart>), RebuildError> {
+    let mut refusals = Vec::new();
+    for id in others {
+        let Some(mut client) = peers.client(*id, Purpose::Snapshot) else {
+            continue;
+        };
+        let request = peerpb::FetchSnapshotRequest {
+            format: snapshot::FORMAT,
+        };
+        match client.fetch_snapshot(request).await {
+            Ok(parts) => return Ok((*id, parts.into_inner())),
+            Err(status) => refusals.push(format!("{id}: {}", status.message())),
+        }
+    }
+    Err(RebuildError::NoLeader(refusals.join("; ")))
+}
+
+/// Checks that a majority of members have the leader's hash at the leader's revision, or one of the
+/// `higher` members, whose writes this member lacks. The majority may lack them too.
+async fn check_leader(
+    peers: &Peers,
+    leader: MemberId,
+    others: &[MemberId],
+    higher: &[MemberId],
+    timeout: Duration,
+) -> Result<(), RebuildError> {
+    // Ask the leader first, to learn the revision.
+    let revision = corruption_check::ask(peers, &[leader], 0, timeout).await;
+    let revision = match revision.first().map(|answer| &answer.hash) {
+        Some(Ok(hash)) => hash.current_revision,
+        Some(Err(why)) => return Err(RebuildError::NoLeader(why.clone())),
+        None => return Err(RebuildError::NoLeader(String::new())),
+    };
+
+    let mut answers = corruption_check::ask(peers, others, revision, timeout).await;
+    let agreeing = corruption_check::agreeing_with(leader, &answers);
+    // A majority of all members, counting this one as disagreeing.
+    if agreeing > others.len().div_ceil(2) {
+        return Ok(());
+    }
+
+    answers.retain(|answer| answer.member_id == leader || higher.contains(&answer.member_id));
+    if corruption_check::agreeing_with(leader, &answers) > 1 {
+        return Ok(());
+    }
+    Err(RebuildError::LeaderWrong { leader })
+}
+
+async fn read_head(
+    parts: &mut Streaming<peerpb::SnapshotPart>,
+) -> Result<peerpb::SnapshotHead, RebuildError> {
+    let failure = |status: Status| RebuildError::Snapshot(status.message().to_owned());
+    let first = parts.message().await.map_err(failure)?;
+    let head = first.and_then(|part| part.head);
+    let head =
+        head.ok_or_else(|| RebuildError::Snapshot("the stream has no snapshot header".to_owned()))?;
+    snapshot::check_format(&head).map_err(failure)?;
+    Ok(head)
+}
+
+async fn install(
+    store: &Arc<Store>,
+    received: IncomingSnapshot,
+    options: InstallOptions,
+) -> Result<(), RebuildError> {
+    let store = Arc::clone(store);
+    let installed = tokio::task::spawn_blocking(move || store.install(received, &options)).await;
+    match installed {
+        Ok(installed) => Ok(installed?),
+        // The task is never cancelled, so it has panicked.
+        Err(error) => std::panic::resume_unwind(error.into_panic()),
+    }
+}

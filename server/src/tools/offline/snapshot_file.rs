@@ -1,0 +1,124 @@
+//! Opens a snapshot file, and says why if it is packed, truncated or damaged.
+//!
+//! Not here: the file format (`ballast_storage::bolt`).
+
+use std::fs::File;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail};
+use ballast_storage::bolt::etcd::{self, MetaEntry};
+use ballast_storage::bolt::{self, BoltFile, Trailer};
+use ballast_storage::{Revision, StorageError};
+
+use crate::runtime::progress::Progress;
+
+/// Each packing with the offset and the bytes of its mark. A snapshot begins with eight zeros, and
+/// its first page is empty after byte 80.
+const MARKS: [(&str, usize, &[u8]); 8] = [
+    ("age", 0, b"age-encryption.org/"),
+    ("gzip", 0, b"\x1f\x8b"),
+    ("zip", 0, b"PK\x03\x04"),
+    ("zstd", 0, b"\x28\xb5\x2f\xfd"),
+    ("xz", 0, b"\xfd7zXZ\0"),
+    ("bzip2", 0, b"BZh"),
+    ("lz4", 0, b"\x04\x22\x4d\x18"),
+    ("tar", 257, b"ustar"),
+];
+const HEAD_BYTES: u64 = 512;
+
+/// Why a file is refused. The texts about its hash are etcdutl's.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FileError {
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error("snapshot missing hash but --skip-hash-check=false")]
+    MissingHash,
+    #[error("expected sha256 {expected}, got {got}")]
+    WrongHash { expected: String, got: String },
+    #[error("{} is packed with {}: unpack it first, or use `ballast restore --from`", .0.display(), .1)]
+    Packed(PathBuf, &'static str),
+}
+
+/// Opens a file that is a snapshot and has the right hash.
+pub(crate) fn open_verified(path: &Path) -> anyhow::Result<BoltFile> {
+    refuse_packed(path)?;
+    let file = open_complete(path)?;
+    match check_hash(path) {
+        Err(FileError::MissingHash) => bail!(
+            "{} has no hash: it is truncated, or is etcd's database without its log",
+            path.display()
+        ),
+        checked => checked.with_context(|| format!("{} is damaged", path.display()))?,
+    }
+    Ok(file)
+}
+
+/// Opens a file that has all of its pages, with or without a hash.
+pub(crate) fn open_complete(path: &Path) -> anyhow::Result<BoltFile> {
+    let not_a_snapshot = || format!("{} is not a complete snapshot", path.display());
+    let file = BoltFile::open(path).with_context(not_a_snapshot)?;
+    file.bucket(etcd::KEY.as_bytes())?
+        .with_context(not_a_snapshot)?;
+    Ok(file)
+}
+
+/// The revision at which a store starts from this file: that of its last record or compaction.
+pub(crate) fn revision_of(file: &BoltFile) -> anyhow::Result<i64> {
+    let mut revision = compact_revision_of(file)?.max(1);
+    for entry in file.scan(etcd::KEY)? {
+        if let Some((at, _)) = Revision::from_bytes(&entry?.0) {
+            revision = revision.max(at.main);
+        }
+    }
+    Ok(revision)
+}
+
+/// The revision of the last compaction, finished or not; 0 for none.
+pub(crate) fn compact_revision_of(file: &BoltFile) -> anyhow::Result<i64> {
+    let mut revision = 0;
+    for (key, value) in file.entries(etcd::META)? {
+        if let MetaEntry::ScheduledCompact(at) | MetaEntry::FinishedCompact(at) =
+            etcd::meta_entry(&key, &value).map_err(anyhow::Error::msg)?
+        {
+            revision = revision.max(at);
+        }
+    }
+    Ok(revision)
+}
+
+/// Verifies the SHA-256 hash at the end of the file.
+pub(crate) fn check_hash(file: &Path) -> Result<(), FileError> {
+    match trailer(file)? {
+        Trailer::Good => Ok(()),
+        Trailer::Missing => Err(FileError::MissingHash),
+        Trailer::Bad { expected, got } => Err(FileError::WrongHash {
+            expected: hex::encode(expected),
+            got: hex::encode(got),
+        }),
+    }
+}
+
+/// Reads the whole file, and compares it with its hash if it has one.
+pub(crate) fn trailer(file: &Path) -> Result<Trailer, StorageError> {
+    let progress = Progress::bytes("checking the hash", length_of(file));
+    bolt::verify_trailer_with_progress(file, &mut |bytes| progress.advance(bytes))
+}
+
+/// None if the file cannot be read, which the attempt to read it reports.
+pub(crate) fn length_of(file: &Path) -> Option<u64> {
+    file.metadata().ok().map(|found| found.len())
+}
+
+/// Refuses a file that was compressed or archived. A file that cannot be read passes: the caller's
+/// own attempt reports that.
+pub(crate) fn refuse_packed(path: &Path) -> Result<(), FileError> {
+    let mut head = Vec::new();
+    let _ = File::open(path).and_then(|file| file.take(HEAD_BYTES).read_to_end(&mut head));
+    for (packing, offset, mark) in MARKS {
+        if head.get(offset..offset + mark.len()) == Some(mark) {
+            return Err(FileError::Packed(path.to_owned(), packing));
+        }
+    }
+    Ok(())
+}

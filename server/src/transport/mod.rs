@@ -1,0 +1,11 @@
+//! Bytes, addresses and identities, for clients and peers alike.
+//!
+//! - `caller` identifies the sender of a request.
+//! - `net` has URLs, sockets, and the limits on a connection.
+//! - `tls` loads certificates, and verifies those of others.
+//!
+//! Nothing here knows what a request means.
+
+pub mod caller;
+pub mod net;
+pub mod tls;
