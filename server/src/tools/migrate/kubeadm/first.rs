@@ -25,9 +25,9 @@ use crate::state::cluster;
 use crate::tools::migrate::export::export;
 use crate::tools::migrate::import::import;
 use crate::tools::migrate::mirror::back::{self, WayBack};
-use crate::tools::migrate::mirror::fence::{self, Fence};
 use crate::tools::migrate::mirror::inward::{self, Inward};
 use crate::tools::migrate::mirror::survey::{self, Survey};
+use crate::tools::migrate::mirror::write_block::{self, WriteBlock};
 use crate::tools::migrate::mirror::{Monitor, Options, Report, Seal, Stop, read_header};
 use crate::tools::offline::staging;
 use crate::tools::offline::target::Target;
@@ -274,7 +274,8 @@ async fn await_others(machine: &Machine, seal: &Seal, monitor: &Monitor) -> Resu
         let own = survey.answers().find(|it| it.id == machine.own().id);
         let mut running: Vec<_> = survey.running(seal).into_iter().map(Url::as_str).collect();
         running.retain(|url| *url != machine.own().client_url);
-        let is_told = |it: &survey::Answer<'_>| fence::alarms_in(it.status).any(|id| id == DECIDED);
+        let is_told =
+            |it: &survey::Answer<'_>| write_block::alarms_in(it.status).any(|id| id == DECIDED);
         if running.is_empty() {
             // That status is as old as the others' silence, and a newer one has their last write.
             survey.repeat().await;
@@ -289,7 +290,7 @@ async fn await_others(machine: &Machine, seal: &Seal, monitor: &Monitor) -> Resu
             // It is tried again for as long as it does not show.
             let _ = timeout(
                 QUORUM_TIMEOUT,
-                Fence::new(teller.connection, DECIDED).raise(),
+                WriteBlock::new(teller.connection, DECIDED).raise(),
             )
             .await;
         }

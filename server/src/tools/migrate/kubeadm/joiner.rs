@@ -16,7 +16,7 @@ use super::{POLL_INTERVAL, RETRY_INTERVAL, persist};
 use crate::config::data_dir;
 use crate::consensus::client::{Connection, Endpoints};
 use crate::tools::migrate::mirror::survey::{self, Survey};
-use crate::tools::migrate::mirror::{Monitor, fence, read_header};
+use crate::tools::migrate::mirror::{Monitor, read_header, write_block};
 use crate::tools::offline::staging;
 
 const LEASE_TTL: i64 = 10;
@@ -63,7 +63,7 @@ async fn await_decision(machine: &Machine, endpoints: &Endpoints) {
     let mut survey = Survey::take(endpoints).await;
     let shows_decision = |answer: survey::Answer<'_>| {
         if answer.cluster_id == machine.record.cluster_id {
-            fence::alarms_in(answer.status).any(|id| id == DECIDED)
+            write_block::alarms_in(answer.status).any(|id| id == DECIDED)
         } else {
             answer.url.as_str() == machine.first().client_url
         }

@@ -18,7 +18,7 @@ use crate::config::data_dir::DIR_MODE;
 use crate::config::{Config, QUOTA_BYTES_DEFAULT};
 use crate::consensus::client::{Endpoints, Options};
 use crate::tools::migrate::mirror::survey::{self, Survey};
-use crate::tools::migrate::mirror::{Seal, fence};
+use crate::tools::migrate::mirror::{Seal, write_block};
 use crate::tools::offline::staging;
 use crate::transport::net::url::Url;
 use crate::transport::tls::Tls;
@@ -199,15 +199,15 @@ impl Machine {
     pub(super) async fn is_under_way(&self) -> Result<bool> {
         let endpoints = self.endpoints(&self.record.members)?;
         let survey = Survey::take(&endpoints).await;
-        let is_fenced = survey
+        let is_blocked = survey
             .answers()
-            .any(|it| fence::alarms_in(it.status).count() > 0);
+            .any(|it| write_block::alarms_in(it.status).count() > 0);
         let serves = survey.quorum(|id| id == self.record.cluster_id).await;
         // As after a restore since a move that was given up.
         let is_replaced = survey.answers().any(|it| {
             it.url.as_str() == self.own().client_url && it.cluster_id != self.record.cluster_id
         });
-        Ok(self.record.is_decided || (!is_replaced && (is_fenced || serves.is_none())))
+        Ok(self.record.is_decided || (!is_replaced && (is_blocked || serves.is_none())))
     }
 
     pub(super) fn own(&self) -> &Peer {

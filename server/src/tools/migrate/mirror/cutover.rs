@@ -17,10 +17,10 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use ballast_text::mirror::Phase;
 use tokio::time::sleep;
 
-use super::fence::Fence;
 use super::journal::{Journal, Seal, Step};
 use super::plan::{self, Plan};
 use super::survey::{self, Broken, Survey};
+use super::write_block::WriteBlock;
 use super::{Monitor, Report, read_header};
 use crate::consensus::client::{Connection, Endpoints};
 use crate::runtime::clock;
@@ -99,7 +99,7 @@ impl<'a> Cutover<'a> {
             Err(error) => error,
         };
         let why = format!("{error:#}");
-        if !self.journal.is_fenced()? {
+        if !self.journal.is_blocked()? {
             self.journal.save(&Step::Failed(why))?;
             return Err(error);
         }
@@ -143,7 +143,9 @@ impl<'a> Cutover<'a> {
         if let Some(source) = source.as_ref().filter(|_| resumed.is_none()) {
             self.journal.save(&Step::Raised)?;
             // Never cancelled: a request in flight could raise the alarm after its withdrawal.
-            raised = Fence::new(source, copy.report().alarm_id()).raise().await;
+            raised = WriteBlock::new(source, copy.report().alarm_id())
+                .raise()
+                .await;
         }
         let rest = async {
             raised?;
@@ -174,8 +176,8 @@ impl<'a> Cutover<'a> {
             let source = Rc::new(self.endpoints.connect_from(0).await?);
             let report = copy.report();
             report.require_source(read_header(&source, 0).await?.cluster_id)?;
-            let fence = Fence::new(&source, report.alarm_id());
-            fence.refuse_corrupt_source().await?;
+            let write_block = WriteBlock::new(&source, report.alarm_id());
+            write_block.refuse_corrupt_source().await?;
             copy.catch_up(self.source.insert(source)).await?;
             return Ok((None, None));
         }
@@ -230,7 +232,7 @@ impl<'a> Cutover<'a> {
             .context("the source is not connected")?;
         let alarm_id = copy.report().alarm_id();
         let revision = copy.finish(source).await?;
-        let is_raised = Fence::new(source, alarm_id).is_raised().await?;
+        let is_raised = WriteBlock::new(source, alarm_id).is_raised().await?;
         let header = read_header(source, 0).await?;
         ensure!(
             is_raised && header.revision == revision,
@@ -273,7 +275,7 @@ impl<'a> Cutover<'a> {
 /// request whose outcome stays unknown costs the seal too.
 pub(super) async fn lift(journal: &Journal, source: &Connection, report: &Report) -> Result<()> {
     journal.unseal()?;
-    Fence::new(source, report.alarm_id()).lift().await
+    WriteBlock::new(source, report.alarm_id()).lift().await
 }
 
 /// For a command that is repeated after the decision, which may have been made without a wait.
@@ -286,7 +288,7 @@ pub(super) async fn require_stop(endpoints: &Endpoints, seal: &Seal) -> Result<(
 
 /// Ends what a cut-over has left, because the copy follows its source again.
 pub(super) async fn abort(journal: &Journal, source: &Connection, report: &Report) -> Result<()> {
-    if journal.is_fenced()? {
+    if journal.is_blocked()? {
         report.require_source(read_header(source, 0).await?.cluster_id)?;
         lift(journal, source, report).await?;
         tracing::info!("disarmed the alarm of an unfinished cut-over");

@@ -52,7 +52,7 @@ impl Journal {
     }
 
     /// Whether the source may have the alarm of a cut-over that is not decided.
-    pub(super) fn is_fenced(&self) -> Result<bool> {
+    pub(super) fn is_blocked(&self) -> Result<bool> {
         Ok(matches!(self.load()?, Some(Step::Raised | Step::Sealed(_))))
     }
 

@@ -9,7 +9,6 @@
 
 pub(crate) mod back;
 mod cutover;
-pub(super) mod fence;
 pub(crate) mod inward;
 mod journal;
 mod monitor;
@@ -17,6 +16,7 @@ mod plan;
 mod report;
 pub(super) mod survey;
 pub(crate) mod watch;
+pub(super) mod write_block;
 
 use std::time::Duration;
 

@@ -11,8 +11,8 @@ use ballast_api::etcdserverpb::AuthRoleListRequest;
 use ballast_api::etcdserverpb::auth_client::AuthClient;
 use ballast_storage::space;
 
-use super::fence::Fence;
 use super::survey::{self, Survey};
+use super::write_block::WriteBlock;
 use super::{Options, Report};
 use crate::consensus::client::{Connection, Endpoints};
 
@@ -87,8 +87,8 @@ impl Plan {
         let alarms: Vec<_> = status.errors.iter().map(|it| it.trim()).collect();
         let alarms = Some(alarms.join(", ")).filter(|all| !all.is_empty());
         self.rows.push(("alarms", alarms.unwrap_or("none".into())));
-        let fence = Fence::new(source, report.alarm_id());
-        self.refuse(fence.refuse_corrupt_source().await);
+        let write_block = WriteBlock::new(source, report.alarm_id());
+        self.refuse(write_block.refuse_corrupt_source().await);
         Ok(())
     }
 

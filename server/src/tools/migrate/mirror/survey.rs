@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::net::{TcpStream, UnixStream, lookup_host};
 use tokio::time::timeout;
 
-use super::{Seal, fence, read_header};
+use super::{Seal, read_header, write_block};
 use crate::consensus::client::{ClientError, Connection, Endpoints};
 use crate::transport::net::url::{Scheme, Url};
 
@@ -183,7 +183,7 @@ impl<'a> Survey<'a> {
                 )));
             }
             if status.raft_applied_index >= seal.index
-                && !fence::alarms_in(status).any(|id| id == seal.alarm_id)
+                && !write_block::alarms_in(status).any(|id| id == seal.alarm_id)
             {
                 return Err(Broken(format!(
                     "the alarm was disarmed during the cut-over, as {url} shows"

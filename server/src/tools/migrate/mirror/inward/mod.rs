@@ -88,7 +88,7 @@ impl Inward<'_> {
                 return error;
             }
             tracing::warn!(%error, "failed to follow the mirror's source; reconnecting");
-            if !mirror.journal().is_fenced().is_ok_and(|is| is) {
+            if !mirror.journal().is_blocked().is_ok_and(|is| is) {
                 self.monitor.warn(&error);
             }
             failures += 1;
@@ -111,8 +111,8 @@ impl Inward<'_> {
         let folder = copy.mirror.staging.path().to_owned();
         let mut cutover = Cutover::new(folder, self.endpoints, options, self.monitor);
         cutover.run(&mut copy).await?;
-        let (fenced_at, summary) = (copy.fenced_at, copy.publish()?);
-        let pause = fenced_at.map(|at| format!(" for {:.1?}", clock::now() - at));
+        let (blocked_at, summary) = (copy.blocked_at, copy.publish()?);
+        let pause = blocked_at.map(|at| format!(" for {:.1?}", clock::now() - at));
         let pause = pause.unwrap_or_default();
         let next = match options.stop {
             Stop::Awaited => format!("the source has stopped, and refused writes{pause}:"),
@@ -136,7 +136,7 @@ impl<'a> Inward<'a> {
             mirror: Mirror::open(&target.data_dir, self)?,
             target,
             summary: String::new(),
-            fenced_at: None,
+            blocked_at: None,
         })
     }
 }
@@ -167,7 +167,7 @@ struct Assigned<'a> {
     mirror: Mirror<'a>,
     target: &'a Target,
     summary: String,
-    fenced_at: Option<std::time::Instant>,
+    blocked_at: Option<std::time::Instant>,
 }
 
 impl Assigned<'_> {
@@ -193,7 +193,7 @@ impl Mirrored for Assigned<'_> {
     }
 
     async fn finish(&mut self, source: &Connection) -> Result<i64> {
-        self.fenced_at = Some(clock::now());
+        self.blocked_at = Some(clock::now());
         let mut session = Session::start(&mut self.mirror, source).await?;
         let hash = session.check().await?;
         self.summary = database::assign(&session.store, hash, self.target)?;

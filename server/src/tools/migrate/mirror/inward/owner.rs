@@ -31,7 +31,7 @@ impl Inward<'_> {
         }
         let stop = signals::stop_signal()?;
         let mut mirror = Mirror::open(data_dir, self)?;
-        if mirror.journal().is_fenced()? {
+        if mirror.journal().is_blocked()? {
             let why = "the source refuses writes until it has a quorum again: start its members";
             self.monitor.fail(why.to_owned());
         }
@@ -67,7 +67,7 @@ impl Inward<'_> {
         };
         self.report_failure(&error);
         let lift = async {
-            while journal.is_fenced()? {
+            while journal.is_blocked()? {
                 sleep(RETRY_INTERVAL).await;
                 let why = "the cut-over failed, and its alarm is disarmed now";
                 if cutover

@@ -32,9 +32,9 @@ use super::feed::Feed;
 use crate::config::data_dir::MIRRORING;
 use crate::consensus::client::{ClientError, Connection};
 use crate::runtime::clock;
-use crate::tools::migrate::mirror::fence::Fence;
 use crate::tools::migrate::mirror::journal::Journal;
 use crate::tools::migrate::mirror::report::{self, AuthState, Check, Report};
+use crate::tools::migrate::mirror::write_block::WriteBlock;
 use crate::tools::migrate::mirror::{read_header, survey};
 use crate::tools::offline::staging::{self, Staging};
 use crate::tools::offline::{database, snapshot_file};
@@ -108,8 +108,8 @@ impl<'a> Mirror<'a> {
         }
         self.report.require_source(cluster_id)?;
         if self.inward.owner.is_some() {
-            let fence = Fence::new(source, self.report.alarm_id());
-            fence.refuse_abandoned_source().await?;
+            let write_block = WriteBlock::new(source, self.report.alarm_id());
+            write_block.refuse_abandoned_source().await?;
         }
         let Some(store) = &self.store else {
             return Ok(None);

@@ -17,12 +17,12 @@ use ballast_text::mirror::is_of_mirror;
 use crate::consensus::client::Connection;
 
 /// One CORRUPT alarm on a source, known by the member ID that it names.
-pub(crate) struct Fence<'a> {
+pub(crate) struct WriteBlock<'a> {
     source: &'a Connection,
     id: u64,
 }
 
-impl<'a> Fence<'a> {
+impl<'a> WriteBlock<'a> {
     pub(crate) fn new(source: &'a Connection, id: u64) -> Self {
         Self { source, id }
     }
