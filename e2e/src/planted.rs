@@ -2,7 +2,7 @@
 //!
 //!     tree --copy--> cache/planted/tree --patch--> build --> the suite named in it --> must fail
 //!
-//! A patch is `e2e/planted/NAME.patch`: a line `Bug: DESCRIPTION`, a line `Caught-by: SUITE, ...`,
+//! A patch is a file in `e2e/planted`: a line `Bug: DESCRIPTION`, a line `Caught-by: SUITE, ...`,
 //! then a unified diff. SUITE is `diff`, `nemesis` or a suite of `e2e/tests`, and every named
 //! suite must catch the bug. An optional line `Faults: ...` selects the nemesis's faults. A bug in
 //! the operator's planner names only `operator-sim`, one in the archiver only `archive-seeds`, and

@@ -84,7 +84,7 @@ impl Suite {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Start {
-    /// The tests of `e2e/tests/PROGRAM/MODULE`, given as `PROGRAM/MODULE`.
+    /// The tests of one module in `e2e/tests`, given as `PROGRAM/MODULE`.
     Tests(&'static str),
     /// A subcommand of this program.
     Subcommand(&'static str),

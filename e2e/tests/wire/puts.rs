@@ -1,4 +1,4 @@
-//! Builds and sends the puts that `cases.rs` and `cases_cluster.rs` fill their stores with.
+//! Builds and sends the puts that `reports.rs` and `cluster_reports.rs` fill their stores with.
 
 use anyhow::Result;
 use ballast_api::etcdserverpb as pb;

@@ -1,7 +1,7 @@
 //! `kubectl ballast`: parses the command line, runs the command and prints its result.
 //!
 //! The plugin never changes a member itself. It records a request on a Kubernetes object
-//! (`crd/requests.rs`), and watches the operator carry it out when that is safe.
+//! (`crd/labels.rs`), and watches the operator carry it out when that is safe.
 
 mod archive;
 mod backup;

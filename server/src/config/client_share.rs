@@ -4,7 +4,7 @@
 //!     on
 //!     slots=32,by=client      an omitted part has the value shown
 //!
-//! Not here: enforcing it (`request/admission/fair_share.rs`).
+//! Not here: enforcing it (`request/admission/fair_share`).
 
 const SLOTS_MAX: u32 = 65_536;
 

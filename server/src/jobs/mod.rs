@@ -1,4 +1,4 @@
-//! Background loops that need the whole member. `node.rs` starts and cancels them.
+//! Background loops that need the whole member. `node` starts and cancels them.
 
 pub(crate) mod auth;
 pub(crate) mod auto_compaction;

@@ -1,6 +1,6 @@
 //! Runs a member on a simulated host, with the real log, store, openraft and services.
 //!
-//! The parts are assembled as in the server's `node.rs`.
+//! The parts are assembled as in the server's `node`.
 
 use std::path::PathBuf;
 use std::sync::Arc;

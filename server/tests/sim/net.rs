@@ -1,6 +1,7 @@
 //! Runs the server's HTTP/2 connections and gRPC services over turmoil's TCP.
 //!
-//! Not here: the layers between a client's socket and HTTP/2 (`serve.rs`), which need real sockets.
+//! Not here: the layers between a client's socket and HTTP/2 (`serve/connections`), which need real
+//! sockets.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -9,6 +9,7 @@ mod case_numbers;
 mod layers;
 mod links;
 mod log_messages;
+mod paths;
 mod planted;
 mod source;
 mod style;

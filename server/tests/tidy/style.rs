@@ -2,6 +2,7 @@
 
 use crate::source::{Source, assert_none, is_comment, sources};
 
+/// Both limits count only code, so that neither rewards leaving out a comment or a blank line.
 const FILE_LINES_MAX: usize = 700;
 /// A longer function needs a comment above it that starts with "Long because".
 const FUNCTION_LINES_MAX: usize = 80;
@@ -21,6 +22,12 @@ fn lines_where(extension: &str, is_bad: impl Fn(usize, &str) -> bool) -> Vec<Str
     places
 }
 
+/// Counts the lines that are neither blank nor a comment.
+fn count_code<'a>(lines: impl Iterator<Item = &'a str>) -> usize {
+    let is_code = |line: &&str| !line.trim().is_empty() && !is_comment(line);
+    lines.filter(is_code).count()
+}
+
 #[test]
 fn every_file_begins_by_saying_what_it_does() {
     assert_none(lines_where("rs", |at, line| {
@@ -35,7 +42,11 @@ fn sources_are_ascii() {
 
 #[test]
 fn files_are_short() {
-    assert_none(lines_where("rs", |at, _| at == FILE_LINES_MAX));
+    let problems = sources("rs").into_iter().filter_map(|source| {
+        let length = count_code(source.text.lines());
+        (length > FILE_LINES_MAX).then(|| format!("{}: {length} lines of code", source.path))
+    });
+    assert_none(problems);
 }
 
 #[test]
@@ -64,15 +75,20 @@ fn function_length(lines: &[&str]) -> Option<usize> {
     }
     let indent = |line: &str| line.len() - line.trim_start().len();
     let is_last = |line: &&str| indent(line) == indent(lines[0]) && line.ends_with(['}', ';']);
-    Some(lines.iter().position(is_last)? + 1)
+    let last = lines.iter().position(is_last)?;
+    Some(count_code(lines[..=last].iter().copied()))
+}
+
+#[test]
+fn comments_and_blank_lines_do_not_make_a_function_longer() {
+    let dense = ["pub fn f() {", "    {}", "}", "}"];
+    let spacious = ["pub fn f() {", "    // Why.", "", "    {}", "}"];
+    assert_eq!(function_length(&dense), Some(3));
+    assert_eq!(function_length(&spacious), Some(3));
 }
 
 #[test]
 fn functions_are_short_or_defended() {
-    assert_eq!(
-        function_length(&["pub fn f() {", "    {}", "}", "}"]),
-        Some(3)
-    );
     let mut problems = Vec::new();
     for Source { path, text } in sources("rs") {
         let lines: Vec<_> = text.lines().collect();

@@ -1,6 +1,7 @@
 //! Checks that each flag has its effect on a running server.
 //!
-//! Flags about connections are in `connection.rs`, about log segments in `e2e/tests/wire/cases.rs`.
+//! Flags about connections are in `connection.rs`, about log segments in
+//! `e2e/tests/wire/reports.rs`.
 
 use std::fs;
 use std::io::{Read, Write};

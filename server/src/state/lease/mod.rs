@@ -2,7 +2,7 @@
 //!
 //! Promises: the state that apply changes is equal on all replicas; the clock decides only when the
 //! leader *proposes* a revocation or a checkpoint.
-//! Not here: the records on disk (`apply/lease.rs`) and the RPCs (`rpc/lease.rs`).
+//! Not here: the records on disk (`apply/lease.rs`) and the RPCs (`rpc/lease`).
 //!
 //! etcd: server/lease.
 

@@ -11,7 +11,7 @@
 //! replaced, by one that is at least as recent, so the log continues from it. A crash leaves the
 //! old database or the new one, and the command can be run again.
 //!
-//! Not here: sending a snapshot to a running member that lags (`raft/snapshot.rs`).
+//! Not here: sending a snapshot to a running member that lags (`raft/snapshot`).
 //!
 //! etcd has no such command: there a member is removed, its directory deleted, and a new member
 //! added.

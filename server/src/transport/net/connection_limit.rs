@@ -2,7 +2,7 @@
 //!
 //! Without a descriptor for the next WAL segment, the member would refuse writes or stop. Peer
 //! connections are few and are not limited.
-//! Not here: the refusal that a connection over the limit receives (`serve.rs`).
+//! Not here: the refusal that a connection over the limit receives (`serve/connections`).
 //!
 //! etcd: the LimitListener of server/embed/etcd.go.
 

@@ -8,7 +8,7 @@
 //! rustls speaks the protocol; OpenSSL handles certificates and keys, and is not initialized by a
 //! member that has none.
 //!
-//! Not here: flags (`config/tls.rs`), listening (`serve.rs`).
+//! Not here: flags (`config/tls`), listening (`serve/connections`).
 //!
 //! etcd: client/pkg/transport/listener.go, client/pkg/tlsutil.
 

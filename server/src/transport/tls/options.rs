@@ -1,4 +1,4 @@
-//! The TLS settings of one side: clients, peers or a tool. `config/tls.rs` reads them from flags.
+//! The TLS settings of one side: clients, peers or a tool. `config/tls` reads them from flags.
 
 use std::path::PathBuf;
 

@@ -10,7 +10,7 @@
 //!
 //! Lock order: a hold or compaction step, then the writer, then the committer, then the others.
 //!
-//! Not here: opening (recover.rs), reading (read.rs), writing (write.rs), maintenance (compact.rs,
+//! Not here: opening (recover.rs), reading (read.rs), writing (write.rs), maintenance (compact/,
 //! hash.rs, defrag.rs).
 //!
 //! etcd: server/storage/mvcc/kvstore.go.

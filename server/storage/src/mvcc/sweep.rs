@@ -4,7 +4,7 @@
 //! does not match its checksum is damage. Merged compactions each get the hash they would have
 //! computed alone.
 //!
-//! Not here: deleting and pacing (compact.rs).
+//! Not here: deleting and pacing (compact/).
 //!
 //! etcd: the loop of scheduleCompaction in server/storage/mvcc/kvstore_compaction.go.
 

@@ -5,7 +5,7 @@
 //! costs several times the CPU, and the final sync would flush it all at once and delay other syncs
 //! on the same disk.
 //!
-//! Not here: which commits must be durable (redb.rs).
+//! Not here: which commits must be durable (mod.rs).
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -7,7 +7,7 @@
 //! sees only data with a valid checksum. The tally covers the uncompressed records, so it is the
 //! same in all formats.
 //!
-//! Not here: blocks (blocks.rs), which records to compress (compress.rs), other tables (redb.rs).
+//! Not here: blocks (blocks.rs), which records to compress (compress.rs), other tables (mod.rs).
 
 use std::ops::ControlFlow;
 

@@ -1,4 +1,4 @@
-//! Tests specific to the redb engine; tests/engine.rs covers all engines.
+//! Tests specific to the redb engine; `tests/storage/engine.rs` covers all engines.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Tests specific to the sled engine; tests/engine.rs covers all engines.
+//! Tests specific to the sled engine; `tests/storage/engine.rs` covers all engines.
 
 use super::*;
 use crate::backend::batch;
