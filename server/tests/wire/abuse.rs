@@ -193,7 +193,8 @@ async fn unread_watches_of_history_cannot_fill_the_memory() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unfinished_requests_cannot_fill_the_memory() {
-    let body = "POST /v3/kv/put HTTP/1.1\r\nContent-Length: 2000000\r\n\r\n{\"key\":\"";
+    // This body does not announce its length, so it cannot be made to wait for a turn.
+    let body = "POST /v3/kv/put HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nfffff\r\n{\"key\":\"";
     for start in ["GET / HTTP/1.1\r\nLong: ", body] {
         let server = Server::start_with(&[SMALL_BUDGET]);
         let unfinished = [start.as_bytes(), &vec![b'A'; 900_000]].concat();
@@ -205,6 +206,27 @@ async fn unfinished_requests_cannot_fill_the_memory() {
         wait_for_eviction(&server).await;
         server.kv().await.put(put("k", "v")).await.unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unfinished_requests_of_a_known_length_cannot_fill_the_memory() {
+    let server = Server::start_with(&[SMALL_BUDGET, "--request-receive-timeout=3s"]);
+    let mut other = server.kv().await;
+    other.put(put("k", "v")).await.unwrap();
+    let before = peak_mib(&server);
+
+    // Read at once, these would take 180 MB. Timing decides which wait and which are closed.
+    let start = b"POST /v3/kv/put HTTP/1.1\r\nContent-Length: 2000000\r\n\r\n{\"key\":\"";
+    let unfinished = [start, &vec![b'A'; 900_000][..]].concat();
+    let mut streams: Vec<_> = (0..200).map(|_| connect(&server)).collect();
+    for stream in &mut streams {
+        let _ = stream.write_all(&unfinished);
+    }
+    other.put(put("k", "v")).await.unwrap();
+
+    // The member has had all the requests before it, once it gives up on the first.
+    let _ = streams[0].read_to_end(&mut Vec::new());
+    assert_peak_below(&server, before + 100);
 }
 
 #[tokio::test]
