@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
-use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
@@ -41,9 +40,6 @@ const SOCKET_FILE_HOST: &str = "localhost";
 /// HTTP/2 flow-control windows, sized for entries and snapshot chunks in flight.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
-/// `TCP_NOTSENT_LOWAT`. A ping waits behind the kernel's unsent data: by default megabytes, which
-/// take seconds on a slow link.
-const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
 /// Looks up names and opens sockets to peers. The simulation has its own implementation.
 pub trait Network: std::fmt::Debug + Send + Sync {
@@ -71,10 +67,7 @@ impl Network for OperatingSystem {
                 Some(source) => connect_from(source, address).await?,
                 None => TcpStream::connect(address).await?,
             };
-            stream.set_nodelay(true)?;
-            // A kernel without the option only makes pings wait longer.
-            let _ = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
-            Ok(Socket::Tcp(stream))
+            Socket::tcp(stream)
         })
     }
 }

@@ -5,17 +5,12 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
-use socket2::SockRef;
 use tokio::net::{TcpListener, UnixListener};
 
 use super::tcp;
 use crate::config::Config;
 use crate::transport::net::stream::Socket;
 use crate::transport::net::url::{Endpoint, Url};
-
-/// `TCP_NOTSENT_LOWAT`. With the kernel's default, a socket takes more only after megabytes were
-/// read, so a client that reads slowly would seem to have stalled.
-const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 
 /// An open listener.
 #[derive(Debug)]
@@ -42,13 +37,7 @@ impl Listener {
 
     pub(super) async fn accept(&self) -> io::Result<Socket> {
         match self {
-            Self::Tcp(listener) => {
-                let (stream, _) = listener.accept().await?;
-                stream.set_nodelay(true)?;
-                // A kernel without the option only shows a reader's progress later.
-                let _ = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
-                Ok(Socket::Tcp(stream))
-            }
+            Self::Tcp(listener) => Socket::tcp(listener.accept().await?.0),
             Self::Unix(listener) => Ok(Socket::Unix(listener.accept().await?.0)),
         }
     }

@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures::TryFutureExt;
 use rustix::net::RecvFlags;
 use rustls::server::Acceptor;
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
@@ -27,6 +28,9 @@ use crate::transport::tls::{self, Tls};
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first byte of every TLS connection. No HTTP connection starts with it.
 const HANDSHAKE_RECORD: u8 = 0x16;
+/// `TCP_NOTSENT_LOWAT`. By default the kernel takes megabytes that it cannot send yet. A ping would
+/// wait seconds behind those on a slow link, and a client that reads slowly would seem stalled.
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
 /// Whether a listener's connections use TLS.
 #[derive(Clone, Debug)]
@@ -58,6 +62,14 @@ pub enum Stream {
 }
 
 impl Socket {
+    /// Sets a TCP connection up for low latency, whichever side has opened it.
+    pub(crate) fn tcp(stream: TcpStream) -> io::Result<Self> {
+        stream.set_nodelay(true)?;
+        // A kernel without the option only delays pings and signs of progress.
+        let _ = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+        Ok(Self::Tcp(stream))
+    }
+
     /// The remote address, which only TCP has.
     pub fn remote(&self) -> Option<SocketAddr> {
         match self {
@@ -74,9 +86,11 @@ impl Socket {
     /// Replaces the socket by a copy of it that the current runtime waits for.
     fn register_here(&mut self) -> io::Result<()> {
         match self {
-            Socket::Tcp(it) => *it = TcpStream::from_std(it.as_fd().try_clone_to_owned()?.into())?,
-            Socket::Unix(it) => {
-                *it = UnixStream::from_std(it.as_fd().try_clone_to_owned()?.into())?;
+            Socket::Tcp(stream) => {
+                *stream = TcpStream::from_std(stream.as_fd().try_clone_to_owned()?.into())?;
+            }
+            Socket::Unix(stream) => {
+                *stream = UnixStream::from_std(stream.as_fd().try_clone_to_owned()?.into())?;
             }
             Socket::Other(_) => {}
         }
