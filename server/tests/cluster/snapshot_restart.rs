@@ -38,6 +38,17 @@ async fn outrun(leader: &mut Member) {
     leader.wait_for_log("no snapshot for a member").await;
 }
 
+/// Returns a cluster, and the index of a stopped follower that will need a snapshot.
+async fn cluster_with_outrun_follower() -> (Cluster, usize) {
+    let mut cluster = Cluster::start(3, &SHORT_LOG).await;
+    let leader = cluster.leader().await;
+    let follower = cluster.members.follower().await.unwrap();
+
+    cluster.members[follower].kill();
+    outrun(&mut cluster.members[leader]).await;
+    (cluster, follower)
+}
+
 /// Asks for `/version` on a new connection. Unlike a gRPC client, this hides no failure by a retry.
 async fn ask_version(endpoint: &str) -> std::io::Result<String> {
     let mut connection = TcpStream::connect(endpoint).await?;
@@ -112,13 +123,7 @@ async fn a_running_member_refuses_no_connection_and_ends_its_streams_with_unavai
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_to_a_member_that_starts_far_behind_waits_and_is_served() {
-    let mut cluster = Cluster::start(3, &SHORT_LOG).await;
-    let (leader, index) = (
-        cluster.leader().await,
-        cluster.members.follower().await.unwrap(),
-    );
-    cluster.members[index].kill();
-    outrun(&mut cluster.members[leader]).await;
+    let (mut cluster, index) = cluster_with_outrun_follower().await;
 
     cluster.run(index, "existing");
     let (member, endpoint) = (&cluster.members[index], cluster.members[index].endpoint());
@@ -137,13 +142,7 @@ async fn a_connection_to_a_member_that_starts_far_behind_waits_and_is_served() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_signal_during_the_restart_stops_the_member() {
-    let mut cluster = Cluster::start(3, &SHORT_LOG).await;
-    let (leader, index) = (
-        cluster.leader().await,
-        cluster.members.follower().await.unwrap(),
-    );
-    cluster.members[index].kill();
-    outrun(&mut cluster.members[leader]).await;
+    let (mut cluster, index) = cluster_with_outrun_follower().await;
 
     // A second log, into a full pipe, keeps the member from restarting at once.
     let path = cluster.members[index].folder().join("pipe");
