@@ -212,7 +212,7 @@ impl Node {
 
     fn start_corruption_checks(&self, config: &Config) -> Result<(), StorageError> {
         let (context, checks) = (|| Arc::clone(&self.context), config.corruption);
-        let Group { tasks, stop, .. } = &self.serving;
+        let Group { tasks, stop } = &self.serving;
 
         let path = self.data_dir.mismatches();
         let mutual = MutualCheck::load(context(), path, checks.stops_on_mismatch)?;

@@ -5,77 +5,23 @@ use std::time::Duration;
 
 use ballast_storage::background::{self, Priority, Throttle};
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 /// Tasks that are cancelled and awaited together.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Group {
     pub stop: CancellationToken,
-    pub tasks: Tasks,
-    all: All,
-}
-
-impl Default for Group {
-    fn default() -> Self {
-        let (tasks, all) = tasks();
-        Self {
-            stop: CancellationToken::new(),
-            tasks,
-            all,
-        }
-    }
+    pub tasks: TaskTracker,
 }
 
 impl Group {
     /// Cancels all tasks. Returns false if some are still running after `timeout`.
-    pub(crate) async fn end(mut self, timeout: Duration) -> bool {
+    pub(crate) async fn end(self, timeout: Duration) -> bool {
         self.stop.cancel();
-        drop(self.tasks);
-        let ended = tokio::time::timeout(timeout, self.all.ended()).await;
+        self.tasks.close();
+        let ended = tokio::time::timeout(timeout, self.tasks.wait()).await;
         ended.is_ok()
-    }
-}
-
-/// Spawns tasks that [`All::ended`] waits for. Cheap to clone.
-#[derive(Clone, Debug)]
-pub(crate) struct Tasks {
-    /// Held by each task until it ends.
-    open: mpsc::Sender<()>,
-}
-
-/// Receives no messages; the channel closes when the last task ends.
-#[derive(Debug)]
-struct All(mpsc::Receiver<()>);
-
-fn tasks() -> (Tasks, All) {
-    let (open, all) = mpsc::channel(1);
-    (Tasks { open }, All(all))
-}
-
-impl Tasks {
-    pub(crate) fn spawn<F>(&self, task: F)
-    where
-        F: Future + Send + 'static,
-        F::Output: Send,
-    {
-        tokio::spawn(self.track(task));
-    }
-
-    /// Like [`Self::spawn`], for a task that the caller spawns.
-    pub(crate) fn track<F: Future>(&self, task: F) -> impl Future<Output = ()> + use<F> {
-        let open = self.open.clone();
-        async move {
-            task.await;
-            drop(open);
-        }
-    }
-}
-
-impl All {
-    /// Resolves once every task has ended and every [`Tasks`] is gone.
-    async fn ended(&mut self) {
-        while self.0.recv().await.is_some() {}
     }
 }
 

@@ -27,8 +27,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::Semaphore;
 use tokio_util::io::InspectReader;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
-use crate::runtime::tasks::Tasks;
 use crate::runtime::threads::{noticing_moves, spawn_movable};
 use crate::transport::net::account::Account;
 use crate::transport::net::coalesce::{self, CoalescingWriter, OpenCalls};
@@ -84,7 +84,7 @@ impl Listener {
         security: Security,
         settings: ConnectionSettings,
         limit: ConnectionLimit,
-        tasks: Tasks,
+        tasks: TaskTracker,
         stop: CancellationToken,
     ) {
         let is_peer = matches!(served, Served::Peer(_));
@@ -114,7 +114,7 @@ impl Listener {
             );
             // Boxed, because each future that wraps this large one would hold another copy of it.
             let serving = Box::pin(serving);
-            let serving = tasks.track(async move {
+            let serving = tasks.track_future(async move {
                 let _permit = permit;
                 if over_limit {
                     let _ = tokio::time::timeout(OVER_LIMIT_TIME_MAX, serving).await;
