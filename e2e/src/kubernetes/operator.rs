@@ -35,6 +35,11 @@ pub async fn install(cluster: &Cluster, progress: &Progress) -> Result<()> {
         .initial_nodes()?
         .iter()
         .try_for_each(import_products)?;
+    install_chart(cluster).await
+}
+
+/// Installs the operator's chart, once the nodes have its image.
+pub async fn install_chart(cluster: &Cluster) -> Result<()> {
     let chart = paths::repository().join(CHART);
     let tag = format!("image.tag={RELEASE}");
     addons::helm(

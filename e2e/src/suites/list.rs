@@ -126,11 +126,10 @@ pub(super) const SUITES: &[Suite] = {
     suite(Ci, "operator_histories", Sources, 1_200, Make("histories")),
     suite(Ci, "slow_simulation", Sources, 1_200, Make("sim-slow")),
     Suite {
-        environment: &[("BALLAST_STEPS", "samples")],
-        ..suite(Ci, "operator_basics", Kube, 900, Tests("operator/scenarios"))
+        environment: &[("BALLAST_STEPS", "samples,first-release,uninstall")],
+        ..suite(Ci, "operator_basics", Kube, 1_200, Tests("operator/scenarios"))
     },
     suite(Ci, "kube_compaction", Kube, 600, Tests("kube/compaction")),
-    suite(Ci, "operator_storecluster", Kube, 1_000, Tests("operator/storecluster")),
     suite(Ci, "tutorial", Install, 1_200, Tests("install/tutorial")),
     suite(Ci, "chart", Install, 400, Tests("install/chart")),
     suite(Ci, "migration", Kube, 400, Tests("kube/migration")),

@@ -3,7 +3,6 @@
 mod real_members;
 mod scenarios;
 mod soak;
-mod storecluster;
 
 /// The operator's simulation, whose modules name each other from the root of their crate.
 #[path = "../../../operator/tests/sim"]

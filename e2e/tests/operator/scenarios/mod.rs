@@ -10,6 +10,7 @@ mod certificates;
 mod crashes;
 pub(crate) mod data;
 mod events;
+mod first_release;
 mod hundred;
 mod in_place;
 mod load;
@@ -126,7 +127,7 @@ const SCENARIOS: &[Scenario] = &[
         operator: Operator::Exclusive,
         long_only: true,
     },
-    // The suite `operator_basics` runs this one by its name.
+    // The suite `operator_basics` runs these three by their names.
     Scenario {
         name: "samples",
         create: data::create_from_five_lines,
@@ -134,6 +135,31 @@ const SCENARIOS: &[Scenario] = &[
         load: false,
         long_only: true,
         ..DEFAULT
+    },
+    Scenario {
+        name: "first-release",
+        create: first_release::create,
+        steps: &[
+            ("prune", first_release::prune_backups),
+            ("empty", first_release::defragment_when_emptied),
+            ("fill", first_release::fill_quota),
+            ("claim-restore", first_release::restore_from_claim),
+            ("cannot-run", first_release::updates_that_cannot_run),
+            ("retain", first_release::retain_volume),
+            ("refuse-spec", first_release::refused_specs),
+            ("scale-as-admin", first_release::scale_as_admin),
+        ],
+        load: false,
+        long_only: true,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "uninstall",
+        create: first_release::create,
+        steps: &[("delete-unattended", first_release::uninstall)],
+        load: false,
+        operator: Operator::Exclusive,
+        long_only: true,
     },
     Scenario {
         name: "data",
