@@ -9,6 +9,9 @@
 //!
 //! Many clients read `ca.crt` only at startup. They are told to restart in the first overlap, which
 //! is long if nobody asked for the rotation, but always ends before the members' certificates do.
+//!
+//! A *leaf* is the Secret of one holder: a member, a client, the operator or the backup pods. A
+//! leaf has *switched* once its certificate comes from the authority that should sign from now on.
 
 use super::{Next, ReasonExt, Step, blocker, repair, roll, shrink, transport};
 use crate::clock;
@@ -23,141 +26,185 @@ use crate::crd::conditions::CLIENT_RESTART_NEEDED;
 use crate::crd::labels::RESTART_CLIENTS_ANNOTATION;
 use crate::store::Group;
 
-/// A certificate that expires this soon is replaced without waiting for members to trust the next.
+/// A certificate that expires this soon is replaced without waiting for members to trust the next
+/// authority.
 const URGENT_SECS: i64 = 600;
 
+/// The steps and waits of all of the store's Secrets.
 pub(super) fn plan(view: &View) -> Vec<Step> {
-    let all = &view.certificates;
-    let mut steps: Vec<_> = all
-        .surplus
-        .iter()
-        .cloned()
-        .map(Step::DeleteSecret)
-        .collect();
-    steps.extend(all.authority.as_ref().and_then(|a| authority(view, a)));
-    for (holder, leaf) in &all.leaves {
-        steps.extend(supply(holder, leaf));
-        steps.extend(secret(view, holder, leaf));
+    let certificates = &view.certificates;
+    let mut steps = Vec::new();
+
+    steps.extend(certificates.surplus.iter().cloned().map(Step::DeleteSecret));
+    if let Some(authority) = &certificates.authority {
+        steps.extend(plan_authority(view, authority));
     }
-    let near = all.expiry.as_ref().filter(|expiry| expiry.is_near);
-    steps.extend(near.map(|it| Reason::CertificateExpiring.wait(expiry_message(view, it))));
-    // Members that share a Secret of the user's also share its problem.
+    for (holder, leaf) in &certificates.leaves {
+        steps.extend(plan_supply(holder, leaf));
+        steps.extend(plan_leaf(view, holder, leaf));
+    }
+    if let Some(expiry) = &certificates.expiry
+        && expiry.is_near
+    {
+        steps.push(Reason::CertificateExpiring.wait(expiry_message(view, expiry)));
+    }
+
+    // Members that share a Secret of the user's also share its problem, which is reported once.
     steps.dedup();
     steps
 }
 
-fn authority(view: &View, authority: &Authority) -> Option<Step> {
-    if let Some(wait) = blocker(authority.presence, "Secret", || {
-        view.desired.authority_secret()
-    }) {
+/// The next step for the authority's Secret: the start of a rotation, its end, or a wait between.
+fn plan_authority(view: &View, authority: &Authority) -> Option<Step> {
+    let secret_name = || view.desired.authority_secret();
+    if let Some(wait) = blocker(authority.presence, "Secret", secret_name) {
         return Some(wait);
     }
+    // Another issuer's authority becomes known only with the first certificate that it supplies.
     if authority.unknown {
         return None;
     }
+
     if !is_recorded(view, authority) || authority.unlabelled {
         return Some(Step::TrustAuthority);
     }
     if !needs_overlap(view, authority) {
         return None;
     }
-    let mut switched_at = 0;
-    for leaf in view
-        .certificates
-        .leaves
-        .values()
-        .filter(|leaf| leaf.certificate.is_some())
-    {
-        match leaf.switched_at {
-            Some(time) => switched_at = switched_at.max(time),
-            None => return may_switch(view, authority).err().map(Step::Wait),
-        }
-    }
+
+    // The first overlap lasts until every certificate is of the new authority. `plan_leaf` reissues
+    // them, so all that is left to do here is to say what they wait for.
+    let Some(switched_at) = last_switch(view) else {
+        return may_switch(view, authority).err().map(Step::Wait);
+    };
+
+    // The second overlap lasts until the old authority is distrusted.
     if !authority.overlapping {
         return None;
     }
-    // No client can still be using a certificate of an expired authority.
-    let secs = view.desired.tls.overlap_secs * i64::from(!authority.previous_has_ended);
-    let retire = members_have_loaded(view, authority)
-        .and_then(|()| overlap(view, switched_at + secs, "certificate"));
-    Some(retire.map_or_else(Step::Wait, |()| Step::RetireAuthority))
+    Some(match may_retire(view, authority, switched_at) {
+        Ok(()) => Step::RetireAuthority,
+        Err(wait) => Step::Wait(wait),
+    })
 }
 
-/// Whether the authority's Secret says all that must be said before a certificate is written.
+/// When the last certificate changed to the new authority. None while one has yet to change.
+fn last_switch(view: &View) -> Option<i64> {
+    let mut latest = 0;
+    for leaf in view.certificates.leaves.values() {
+        if leaf.certificate.is_some() {
+            latest = latest.max(leaf.switched_at?);
+        }
+    }
+    Some(latest)
+}
+
+/// Whether the authority's Secret is ready for certificates to be written: it trusts the authority
+/// that signs them, and it records that clients are locked out if they are. A new certificate would
+/// erase the evidence of that.
 fn is_recorded(view: &View, authority: &Authority) -> bool {
     authority.presence == Presence::Current
         && (authority.clients == Some(Clients::LockedOut) || !locks_clients_out(view, authority))
 }
 
-/// Whether a member that clients know has lost its certificate, and can only get one of an
-/// authority that they have not had the time to load; or has got back a certificate of an
-/// authority that they may have dropped.
+/// Whether clients are about to meet a member's certificate whose authority they may not trust.
 fn locks_clients_out(view: &View, authority: &Authority) -> bool {
-    let is_early = authority.clients.is_some() && view.now < switch_time(view, authority);
-    let has_served_tls = |slot: &Slot| {
-        let marks = slot.volume.as_ref().map(|volume| &volume.marks);
-        let is_voter = marks.is_some_and(|marks| marks.member_id.is_some() && !marks.learner);
-        let transport = slot.pod.as_ref().map(|pod| pod.transport);
-        // While a store is converted, its claims are marked before any member has a certificate.
-        let recorded = || {
-            marks?
-                .transport
-                .filter(|_| view.pods().all(|p| p.transport.has_tls()))
-        };
-        is_voter
-            && view.has_member(slot)
-            && transport.or_else(recorded).is_some_and(Transport::has_tls)
-    };
-    let lacks_certificate = |slot: &Slot| {
+    must_switch_early(view, authority) || secrets_went_back(view)
+}
+
+/// Whether a member that clients know has lost its certificate, and can only get one of an
+/// authority that they have not had the time to load.
+fn must_switch_early(view: &View, authority: &Authority) -> bool {
+    let clients_are_restarting =
+        authority.clients.is_some() && view.now < switch_time(view, authority);
+    let clients_may_lack_authority = authority.is_new || clients_are_restarting;
+
+    let has_lost_certificate = |slot: &Slot| {
         let leaf = view.certificates.leaves.get(&Holder::Member(slot.ordinal));
-        leaf.is_some_and(|leaf| leaf.certificate.is_none())
+        leaf.is_some_and(|leaf| leaf.certificate.is_none()) && has_served_tls(view, slot)
     };
-    let is_lost = (authority.is_new || is_early)
-        && (view.slots.values()).any(|slot| lacks_certificate(slot) && has_served_tls(slot));
-    is_lost || secrets_went_back(view)
+    clients_may_lack_authority && view.slots.values().any(has_lost_certificate)
+}
+
+/// Whether the slot has a voter that clients may have reached over TLS. The claim says who votes,
+/// because members without certificates may have no quorum to ask.
+fn has_served_tls(view: &View, slot: &Slot) -> bool {
+    let Some(volume) = &slot.volume else {
+        return false;
+    };
+    let is_voter = volume.marks.member_id.is_some() && !volume.marks.learner;
+    if !is_voter || !view.has_member(slot) {
+        return false;
+    }
+
+    if let Some(pod) = &slot.pod {
+        return pod.transport.has_tls();
+    }
+
+    // While a store is converted to TLS, its claims are annotated before any member has a
+    // certificate. So the annotation counts only once no pod is left that speaks plain text alone.
+    volume.marks.transport.is_some_and(Transport::has_tls)
+        && view.pods().all(|pod| pod.transport.has_tls())
 }
 
 /// Whether the authority and a member's certificate were replaced by earlier copies, and the
-/// authority's Secret does not say so yet. Such copies agree with each other, so only the status
-/// shows it: what the operator issues later also ends later.
+/// authority's Secret does not say so yet. Clients may have dropped that earlier authority.
+///
+/// Such copies agree with each other, so only the status shows it. What the operator issues later
+/// also ends later, so a certificate that ends before the recorded end is an earlier one.
 pub fn secrets_went_back(view: &View) -> bool {
-    let (desired, status) = (&view.desired, &view.last_status);
+    let desired = &view.desired;
     let Some(authority) = &view.certificates.authority else {
         return false;
     };
-    let ends_earlier = |secret: String, end: Option<i64>| {
-        let recorded = status.certificates.iter().find(|it| it.name == secret);
-        end < recorded.and_then(|it| Some(it.not_after.as_ref()?.0.as_second()))
-    };
-    let mut members = view
-        .certificates
-        .leaves
-        .iter()
-        .filter(|(holder, _)| matches!(holder, Holder::Member(_)));
-    desired.tls.source == Source::Operator
-        && authority.clients != Some(Clients::LockedOut)
-        && authority.not_after.is_some()
-        && ends_earlier(desired.authority_secret(), authority.not_after)
-        && members.any(|(holder, leaf)| ends_earlier(desired.secret(holder), leaf.not_after))
-        && !awaits_lost_authority(view)
+    // Another issuer's certificates may have any life, so their ends say nothing of their order.
+    if desired.tls.source != Source::Operator {
+        return false;
+    }
+    if authority.clients == Some(Clients::LockedOut) || awaits_lost_authority(view) {
+        return false;
+    }
+
+    // None is less than any time, so a member without a usable certificate counts as earlier. An
+    // authority without an end does not, because the operator is about to create that one.
+    let authority_is_earlier = authority.not_after.is_some()
+        && authority.not_after < recorded_end(view, &desired.authority_secret());
+    let a_member_is_earlier = view.certificates.leaves.iter().any(|(holder, leaf)| {
+        matches!(holder, Holder::Member(_))
+            && leaf.not_after < recorded_end(view, &desired.secret(holder))
+    });
+    authority_is_earlier && a_member_is_earlier
+}
+
+/// The end of the certificate in this Secret, as the last status has it.
+fn recorded_end(view: &View, secret: &str) -> Option<i64> {
+    let mut recorded = view.last_status.certificates.iter();
+    let certificate = recorded.find(|certificate| certificate.name == secret)?;
+    Some(certificate.not_after.as_ref()?.0.as_second())
 }
 
 /// Whether the last status reported locked-out clients. An earlier authority that appears then is
 /// taken for the one that they still trust.
 pub fn awaits_lost_authority(view: &View) -> bool {
-    let told = conditions::get(&view.last_status.conditions, CLIENT_RESTART_NEEDED);
-    told.is_some_and(|told| told.reason == Reason::AuthorityLost.name())
+    conditions::get(&view.last_status.conditions, CLIENT_RESTART_NEEDED)
+        .is_some_and(|condition| condition.reason == Reason::AuthorityLost.name())
 }
 
-/// What `TrustAuthority` records about the clients.
+/// What `TrustAuthority` records about the clients: whether they must restart, and how soon.
 pub fn clients_after_trust(view: &View, authority: &Authority) -> Option<Clients> {
     if authority.clients == Some(Clients::LockedOut) || locks_clients_out(view, authority) {
         return Some(Clients::LockedOut);
     }
+
+    // Only a change of authority concerns clients. A store's first authority is no change.
     let mut leaves = view.certificates.leaves.values();
-    if !authority.is_new || leaves.all(|leaf| leaf.certificate.is_none()) {
+    let has_any_certificate = leaves.any(|leaf| leaf.certificate.is_some());
+    if !authority.is_new || !has_any_certificate {
         return authority.clients;
     }
+
+    // A user who asked for the rotation, or chose an overlap, is prepared to restart the clients.
+    // Otherwise nobody may be watching, so they get as long as the old certificates allow.
     Some(match authority.cause {
         Cause::Spec => Clients::WithinOverlap,
         Cause::Secret if view.desired.tls.has_overlap => Clients::WithinOverlap,
@@ -165,18 +212,24 @@ pub fn clients_after_trust(view: &View, authority: &Authority) -> Option<Clients
     })
 }
 
-/// When members get certificates of the new authority. A quarter of what their certificates had
-/// left is kept for an operator that is down, and for clients to load their own new certificate.
+/// When the first overlap ends, and members get certificates of the new authority.
 pub fn switch_time(view: &View, authority: &Authority) -> i64 {
-    let (since, secs) = (authority.extended_at, view.desired.tls.overlap_secs);
-    let Some(end) = authority.previous_until else {
-        return since + secs;
+    let overlap_secs = view.desired.tls.overlap_secs;
+    let overlap_end = authority.extended_at + overlap_secs;
+    let Some(old_certificates_end) = authority.previous_until else {
+        return overlap_end;
     };
-    let latest = since + (end - since).max(0) * 3 / 4;
-    if authority.clients == Some(Clients::BeforeExpiry) && secs > 0 {
+
+    // A quarter of what the old certificates had left is kept for an operator that is down, and for
+    // clients to load their own new certificate.
+    let secs_left = (old_certificates_end - authority.extended_at).max(0);
+    let latest = authority.extended_at + secs_left * 3 / 4;
+
+    // `overlapSeconds: 0` skips the first overlap, whatever has caused the rotation.
+    if authority.clients == Some(Clients::BeforeExpiry) && overlap_secs > 0 {
         latest
     } else {
-        latest.min(since + secs)
+        latest.min(overlap_end)
     }
 }
 
@@ -194,40 +247,48 @@ pub fn authority_lost(view: &View) -> Option<Wait> {
     })
 }
 
-/// Clients that are locked out depend on their open connections, so working members stay.
+/// Keeps working members running while clients are locked out, because those clients depend on the
+/// connections that they still have. Its wait holds back the disruptive procedures that follow it.
 pub(super) fn hold_members(view: &View, group: &Group) -> Next {
     let Some(wait) = authority_lost(view) else {
         return Ok(None);
     };
+
     let held = [repair::volumes, shrink::plan, transport::plan, roll::plan];
-    if held.iter().all(|next| next(view, group) == Ok(None)) {
-        return Ok(None);
+    let has_work_to_hold = held
+        .iter()
+        .any(|procedure| procedure(view, group) != Ok(None));
+    if has_work_to_hold {
+        Err(wait)
+    } else {
+        Ok(None)
     }
-    Err(wait)
 }
 
 /// Says when a supplied certificate ends, and what to do about it.
 pub fn expiry_message(view: &View, expiry: &Expiry) -> String {
-    let (secret, end) = (&expiry.secret, clock::at(expiry.not_after).0);
+    let secret = &expiry.secret;
+    let end = clock::at(expiry.not_after).0;
     let what = match &expiry.authority {
         Some(name) => format!("outlives its authority {name}, and stops working at {end}"),
         None => format!("expires at {end}"),
     };
-    let is_managed = matches!(view.desired.tls.source, Source::CertManager(_));
-    let remedy = match (is_managed, expiry.authority.is_some()) {
-        (true, true) if !expiry.is_near => {
+
+    let remedy = match (&view.desired.tls.source, &expiry.authority) {
+        (Source::CertManager(_), Some(_)) if !expiry.is_near => {
             "it is reissued after cert-manager has renewed the authority, and clients may have to \
              restart then; a longer duration of the authority makes that rare"
         }
-        (true, true) => "renew the issuer's authority",
-        (true, false) => "see why cert-manager does not renew it",
-        (false, true) => "put certificates of a new authority into the Secrets of spec.tls.secrets",
-        (false, false) => "put a new certificate into that Secret",
+        (Source::CertManager(_), Some(_)) => "renew the issuer's authority",
+        (Source::CertManager(_), None) => "see why cert-manager does not renew it",
+        (_, Some(_)) => "put certificates of a new authority into the Secrets of spec.tls.secrets",
+        (_, None) => "put a new certificate into that Secret",
     };
     format!("the certificate in Secret {secret} {what}: {remedy}")
 }
 
-fn supply(holder: &Holder, leaf: &Leaf) -> Option<Step> {
+/// Asks the issuer for the holder's certificate, or says why the issuer has supplied no usable one.
+fn plan_supply(holder: &Holder, leaf: &Leaf) -> Option<Step> {
     match &leaf.supply {
         Supply::Ready | Supply::NotNeeded => None,
         Supply::NotRequested => Some(Step::RequestCertificate(holder.clone())),
@@ -236,73 +297,116 @@ fn supply(holder: &Holder, leaf: &Leaf) -> Option<Step> {
     }
 }
 
-fn secret(view: &View, holder: &Holder, leaf: &Leaf) -> Option<Step> {
+/// The next step for the holder's Secret: a new certificate, or an update of everything else in it.
+fn plan_leaf(view: &View, holder: &Holder, leaf: &Leaf) -> Option<Step> {
     if let Some(wait) = blocker(leaf.presence, "Secret", || view.desired.secret(holder)) {
         return Some(wait);
     }
+
     if let Some(authority) = &view.certificates.authority {
+        // A leaf copies its `ca.crt` from the authority's Secret, which therefore goes first.
         if !is_recorded(view, authority) {
             return None;
         }
-        // For short lives this comes halfway between `switch_time` and the end.
-        let margin = |end: i64| ((end - authority.extended_at) / 8).clamp(0, URGENT_SECS);
-        let urgent = (leaf.not_after).is_none_or(|end| leaf.due && end - view.now <= margin(end));
-        let wanted = match leaf.switched_at {
-            Some(_) => leaf.due,
-            None => {
-                urgent || !needs_overlap(view, authority) || may_switch(view, authority).is_ok()
-            }
-        };
-        if wanted && leaf.supply == Supply::Ready {
+        if leaf.supply == Supply::Ready && should_issue(view, authority, leaf) {
             return Some(Step::IssueCertificate(holder.clone()));
         }
     }
-    let update = leaf.presence == Presence::Differs
+
+    // A Secret that needs a certificate is created with it. The client's Secret of a store in plain
+    // text needs none, and is created here.
+    let needs_update = leaf.presence == Presence::Differs
         || (leaf.presence == Presence::Absent && leaf.supply == Supply::NotNeeded);
-    update.then(|| Step::UpdateSecret(holder.clone()))
+    needs_update.then(|| Step::UpdateSecret(holder.clone()))
 }
 
-/// Whether certificates must wait until all trust their authority. The user's Secrets may name the
-/// old and the new one together, and then none is left over to show that a rotation has begun.
+/// Whether the leaf should get a new certificate now.
+fn should_issue(view: &View, authority: &Authority, leaf: &Leaf) -> bool {
+    // A renewal by the same authority needs no preparation of members or clients.
+    if leaf.switched_at.is_some() {
+        return leaf.due;
+    }
+
+    is_urgent(view, authority, leaf)
+        || !needs_overlap(view, authority)
+        || may_switch(view, authority).is_ok()
+}
+
+/// Whether the leaf cannot wait for the first overlap, because its certificate is missing or about
+/// to expire.
+fn is_urgent(view: &View, authority: &Authority, leaf: &Leaf) -> bool {
+    let Some(end) = leaf.not_after else {
+        return true;
+    };
+
+    // A fixed margin could take up the whole overlap of a short-lived certificate. `switch_time`
+    // leaves at least the last quarter, so the last eighth begins well after it.
+    let margin_secs = ((end - authority.extended_at) / 8).clamp(0, URGENT_SECS);
+    leaf.due && end - view.now <= margin_secs
+}
+
+/// Whether certificates must wait until members and clients trust their authority.
+///
+/// With the operator's own authority, a rotation shows in an old one that is still trusted. The
+/// user's Secrets may name the old and the new one together, and then both count as current. So the
+/// certificates of another issuer always wait.
 fn needs_overlap(view: &View, authority: &Authority) -> bool {
     authority.overlapping || view.desired.tls.source != Source::Operator
 }
 
-/// Whether members and clients are ready for certificates of the new authority.
+/// Whether members and clients are ready for certificates of the new authority: it is in every
+/// Secret, the members have loaded it, and the clients have had their time.
 fn may_switch(view: &View, authority: &Authority) -> Result<(), Wait> {
-    let mut leaves = view.certificates.leaves.iter();
-    if let Some((holder, _)) = leaves.find(|(_, leaf)| leaf.presence == Presence::Differs) {
-        let secret = view.desired.secret(holder);
-        return Err(
-            Reason::RotatingAuthority.because(format!("adding the new authority to {secret}"))
-        );
+    for (holder, leaf) in &view.certificates.leaves {
+        if leaf.presence == Presence::Differs {
+            let secret = view.desired.secret(holder);
+            let message = format!("adding the new authority to {secret}");
+            return Err(Reason::RotatingAuthority.because(message));
+        }
     }
+
     members_have_loaded(view, authority)?;
-    overlap(view, switch_time(view, authority), "ca.crt")
+    wait_for_clients(view, switch_time(view, authority), "ca.crt")
 }
 
+/// Whether the old authority may be distrusted: the members have loaded their new certificates, and
+/// the clients have had their time since the last one was issued at `switched_at`.
+fn may_retire(view: &View, authority: &Authority, switched_at: i64) -> Result<(), Wait> {
+    members_have_loaded(view, authority)?;
+
+    // No client can still be using a certificate of an expired authority.
+    let overlap_secs = if authority.previous_has_ended {
+        0
+    } else {
+        view.desired.tls.overlap_secs
+    };
+    wait_for_clients(view, switched_at + overlap_secs, "certificate")
+}
+
+/// Requires that every running member uses the authorities and the certificate that are in its
+/// Secret now. The kubelet updates a pod's files some time after the Secret has changed.
 fn members_have_loaded(view: &View, authority: &Authority) -> Result<(), Wait> {
     for slot in view.slots.values() {
-        let uses_tls = slot.usable_pod().is_some_and(|pod| pod.transport.has_tls());
-        let Some(leaf) = view
-            .certificates
-            .leaves
-            .get(&Holder::Member(slot.ordinal))
-            .filter(|_| uses_tls)
-        else {
+        if !slot.usable_pod().is_some_and(|pod| pod.transport.has_tls()) {
+            continue;
+        }
+        let Some(leaf) = view.certificates.leaves.get(&Holder::Member(slot.ordinal)) else {
             continue;
         };
+
         let reason = match &slot.response {
             // A member that is not running reads its files when it starts.
             Response::NotAsked => continue,
-            Response::Report(r)
-                if r.trust.as_ref() == Some(&authority.trust)
-                    && r.certificate == leaf.certificate =>
-            {
-                continue;
-            }
-            Response::Report(_) => Reason::LoadingCertificates,
+            // A member that runs and does not answer may still use its old files.
             Response::Failed(_) => Reason::WaitingForMembers,
+            Response::Report(report) => {
+                let has_authorities = report.trust.as_ref() == Some(&authority.trust);
+                let has_certificate = report.certificate == leaf.certificate;
+                if has_authorities && has_certificate {
+                    continue;
+                }
+                Reason::LoadingCertificates
+            }
         };
         return Err(reason.because(format!(
             "waiting for {} to load its new certificate files",
@@ -312,11 +416,13 @@ fn members_have_loaded(view: &View, authority: &Authority) -> Result<(), Wait> {
     Ok(())
 }
 
-fn overlap(view: &View, end: i64, file: &str) -> Result<(), Wait> {
-    if view.now >= end {
+/// Gives clients until `deadline` to load a new `file`. They cannot be asked whether they have.
+fn wait_for_clients(view: &View, deadline: i64, file: &str) -> Result<(), Wait> {
+    if view.now >= deadline {
         return Ok(());
     }
-    let end = clock::at(end).0;
+
+    let end = clock::at(deadline).0;
     Err(Reason::RotatingAuthority.because(format!(
         "rotating the authority: clients must load the new {file} by {end}"
     )))
