@@ -15,13 +15,26 @@ pub fn has_headroom(quota: i64, size: i64) -> bool {
 /// Whether the data before compression leaves no headroom below its own limit. A defragmentation
 /// does not change that.
 pub fn has_too_much_data(report: &MemberReport) -> bool {
-    (report.data_limit.zip(report.data_bytes)).is_some_and(|(limit, n)| !has_headroom(limit, n))
+    match (report.data_limit, report.data_bytes) {
+        (Some(limit), Some(bytes)) => !has_headroom(limit, bytes),
+        _ => false,
+    }
 }
 
-/// Whether NOSPACE could not be ended with that much data in use: a defragmentation writes a copy
-/// of it, beside a database that has reached its quota and a log that has reached its usual size.
+/// Whether the disk would be too small to end NOSPACE with `in_use` bytes of live data.
+///
+/// That takes a defragmentation, which writes a copy of the live data. By then the database has
+/// grown to its quota and the log to its usual size, and both take from what is free today.
 pub(super) fn lacks_disk(report: &MemberReport, in_use: i64) -> bool {
-    let needed = (in_use + in_use / 4).min(report.quota) + DISK_RESERVE_BYTES;
-    let growth = (report.quota - report.db_size).max(0) + report.log_growth.unwrap_or(0);
-    report.disk_free.is_some_and(|free| free - growth < needed)
+    let Some(free_now) = report.disk_free else {
+        return false;
+    };
+
+    let database_growth = (report.quota - report.db_size).max(0);
+    let log_growth = report.log_growth.unwrap_or(0);
+    let free_at_quota = free_now - (database_growth + log_growth);
+
+    // A member asks for 1.25 times its live data, and for the reserve, before it defragments.
+    let copy_bytes = (in_use + in_use / 4).min(report.quota);
+    free_at_quota < copy_bytes + DISK_RESERVE_BYTES
 }

@@ -1,6 +1,10 @@
 //! Gives every member a pod, replaces pods that do not work, and stops all pods for hibernation.
 //!
-//! None of this needs a quorum, because it is how a quorum comes back.
+//! None of this needs a quorum, because it is how a quorum comes back. To stop a working member for
+//! an update or a fence does need one, and `roll.rs` plans that.
+//!
+//! A pod's *inputs* are the parts of the spec whose change replaces it. The *stable* inputs are
+//! those that all members last ran, so they are known to work.
 
 use ballast_api::supervision::exit;
 
@@ -17,6 +21,7 @@ const STALE_FLAGS_SECS: i64 = 600;
 /// The exit status of a failure that the server does not classify.
 const EXIT_UNCLASSIFIED: u8 = 1;
 
+/// Creates or deletes the slot's pod. A replacement is a deletion, and a creation in a later pass.
 pub(super) fn plan(view: &View, slot: &Slot) -> Option<Step> {
     // A pod needs its claim, and deleting the pod would let a terminating claim disappear.
     let volume = slot.usable_volume()?;
@@ -24,48 +29,61 @@ pub(super) fn plan(view: &View, slot: &Slot) -> Option<Step> {
         return create(view, slot, volume);
     }
     let pod = slot.usable_pod()?;
-    let cause = if view.desired.replicas == 0 {
-        if let Err(wait) = backups::none_running(view) {
-            return Some(Step::Wait(wait));
-        }
-        StopCause::Hibernation
-    } else if is_marked_foreign(view, slot, volume) {
-        StopCause::WrongCluster
-    } else if pod.state == PodState::Terminated
-        || has_room_again(pod, volume)
-        || may_have_stale_flags(view, slot, pod)
-    {
-        StopCause::Terminated
-    } else if slot.healthy || pod.state == PodState::Ready {
-        return None;
-    } else if view.is_fenced(slot) {
-        StopCause::Fenced
-    } else if pod.requests.restart || spec_may_fix(view, slot, pod) {
-        StopCause::OutOfDate
-    } else if is_due_for_remount(view, slot) {
-        StopCause::DiskFull
-    } else {
-        return None;
-    };
+
+    if view.desired.replicas == 0 {
+        return Some(match backups::none_running(view) {
+            Ok(()) => Step::DeletePod(slot.ordinal, StopCause::Hibernation),
+            Err(wait) => Step::Wait(wait),
+        });
+    }
+
+    let cause = cause_to_stop(view, slot, pod, volume)?;
     Some(Step::DeletePod(slot.ordinal, cause))
 }
 
-fn create(view: &View, slot: &Slot, volume: &Volume) -> Option<Step> {
-    let marks = &volume.marks;
-    let wanted = view.desired.replicas > 0 && view.has_member(slot) && !view.is_fenced(slot);
-    let marked = view.group.is_none() || marks.member_id.is_some();
-    let is_foreign = is_marked_foreign(view, slot, volume);
-    if !wanted || !marked || is_foreign || !has_certificates(view, slot) {
+/// Why the pod should be deleted now, whatever the state of the quorum.
+fn cause_to_stop(view: &View, slot: &Slot, pod: &MemberPod, volume: &Volume) -> Option<StopCause> {
+    if holds_other_cluster(view, slot, volume) {
+        return Some(StopCause::WrongCluster);
+    }
+    if pod.state == PodState::Terminated
+        || has_room_again(pod, volume)
+        || may_have_stale_flags(view, slot, pod)
+    {
+        return Some(StopCause::Terminated);
+    }
+
+    // The quorum may depend on a member that works, so `roll.rs` decides when that one stops.
+    if slot.healthy || pod.state == PodState::Ready {
         return None;
     }
-    // An eviction must not spread a spec that has not been checked, or that has failed elsewhere.
-    let stable = view.is_replicated()
-        && marks.inputs == view.stable_inputs
-        && marks
-            .inputs
-            .as_ref()
-            .is_some_and(|inputs| *inputs != view.inputs);
-    let start = if marks.learner {
+
+    if view.is_fenced(slot) {
+        Some(StopCause::Fenced)
+    } else if pod.requests.restart || spec_may_fix(view, slot, pod) {
+        Some(StopCause::OutOfDate)
+    } else if is_due_for_remount(view, slot) {
+        Some(StopCause::DiskFull)
+    } else {
+        None
+    }
+}
+
+/// Creates the pod of an existing member. Only `bootstrap.rs` creates one that may found a cluster.
+fn create(view: &View, slot: &Slot, volume: &Volume) -> Option<Step> {
+    let should_run = view.desired.replicas > 0 && view.has_member(slot) && !view.is_fenced(slot);
+    if !should_run || holds_other_cluster(view, slot, volume) || !has_certificates(view, slot) {
+        return None;
+    }
+
+    // A claim gets its member's ID before the member writes to it, or it would later pass for an
+    // empty one. Only a quorum can tell that ID, so without one the pod must not wait for it.
+    let awaits_member_id = view.group.is_some() && volume.marks.member_id.is_none();
+    if awaits_member_id {
+        return None;
+    }
+
+    let start = if volume.marks.learner {
         Start::Joining
     } else {
         Start::Existing
@@ -73,43 +91,69 @@ fn create(view: &View, slot: &Slot, volume: &Volume) -> Option<Step> {
     Some(Step::CreatePod {
         ordinal: slot.ordinal,
         start,
-        stable,
+        stable: keeps_stable_inputs(view, volume),
     })
 }
 
-/// Whether the claim is marked as holding another cluster's data. Its member must not run: a client
-/// that still has the `endpoints` of an earlier release reaches it by its own name, whatever its
-/// labels are.
-fn is_marked_foreign(view: &View, slot: &Slot, volume: &Volume) -> bool {
+/// Whether the member's next pod gets the stable inputs although the spec has changed.
+///
+/// An eviction must not spread a spec that has not been checked, or that has failed elsewhere. When
+/// the operator itself deletes a pod as out of date, it first writes the spec's inputs on the
+/// claim. So a claim that still has the stable inputs is one that the update has not reached.
+fn keeps_stable_inputs(view: &View, volume: &Volume) -> bool {
+    let Some(stable) = &view.stable_inputs else {
+        return false;
+    };
+    view.is_replicated() && *stable != view.inputs && volume.marks.inputs.as_ref() == Some(stable)
+}
+
+/// Whether the claim is annotated as holding another cluster's data. Its member must not run: a
+/// client that still has the `endpoints` of an earlier release reaches it by its own name, whatever
+/// its labels are.
+fn holds_other_cluster(view: &View, slot: &Slot, volume: &Volume) -> bool {
     volume.marks.other_cluster.is_some() && volume.marks.other_cluster == view.other_cluster(slot)
 }
 
-/// All members hold the same data, so their disks fill together and none is ready to cover for
-/// another. A full member still serves reads, so it waits for one that is being restarted.
+/// Whether a member with a full disk should be restarted now, so that its file system grows.
+///
+/// All members hold the same data, so their disks fill together, and a wait for the others to be
+/// ready would never end. A full member still serves reads, so only one is restarted at a time.
 fn is_due_for_remount(view: &View, slot: &Slot) -> bool {
-    let is_restarting = |other: &Slot| match &other.pod {
-        None => view.has_member(other) && !view.is_fenced(other) && other.usable_volume().is_some(),
-        Some(pod) => match pod.deadline {
-            Some(deadline) => view.now <= deadline,
-            None => pod.started_at.is_none() && view.now - pod.created < DOWN_AFTER_SECS,
-        },
-    };
-    slot.disk_is_full() && needs_remount(view, slot) && !view.slots.values().any(is_restarting)
+    slot.disk_is_full()
+        && needs_remount(view, slot)
+        && !view.slots.values().any(|other| is_restarting(view, other))
 }
 
-/// Whether the volume has grown since the disk ran full. The kubelet might wait five more minutes.
+/// Whether the slot's pod is about to be created, is stopping or is starting. A pod that takes too
+/// long to stop or to start does not count, so that it cannot hold up the others for ever.
+fn is_restarting(view: &View, slot: &Slot) -> bool {
+    let Some(pod) = &slot.pod else {
+        return view.has_member(slot) && !view.is_fenced(slot) && slot.usable_volume().is_some();
+    };
+    match pod.deadline {
+        Some(grace_period_end) => view.now <= grace_period_end,
+        None => pod.started_at.is_none() && view.now - pod.created < DOWN_AFTER_SECS,
+    }
+}
+
+/// Whether the member exits because of a full disk, and its volume has grown since the pod was
+/// created. The kubelet's backoff might delay the next start by five more minutes.
 fn has_room_again(pod: &MemberPod, volume: &Volume) -> bool {
-    matches!(
+    let exits_with_full_disk = matches!(
         pod.state,
         PodState::Failing {
             exit_status: Some(exit::DISK_FULL),
             ..
         }
-    ) && pod
+    );
+    let has_grown = pod
         .volume_bytes
-        .is_some_and(|then| volume.capacity > Some(then))
+        .is_some_and(|bytes_at_creation| volume.capacity > Some(bytes_at_creation));
+    exits_with_full_disk && has_grown
 }
 
+/// Whether a voter has long been failing for no known cause, which its pod's flags may explain.
+///
 /// A member on an empty disk reports its data as lost only if `--initial-cluster` leads it to its
 /// entry in the member list. The URLs may have changed since the pod was created.
 fn may_have_stale_flags(view: &View, slot: &Slot, pod: &MemberPod) -> bool {
@@ -118,63 +162,97 @@ fn may_have_stale_flags(view: &View, slot: &Slot, pod: &MemberPod) -> bool {
         && view.now - pod.since >= STALE_FLAGS_SECS
 }
 
-/// A member that is down gets a changed spec without a check, because the change may be the fix. It
-/// keeps proven inputs while another member has that spec and has not come up with it.
+/// Whether a member that is neither healthy nor ready gets the changed spec now.
+///
+/// The change may be the fix, so it skips the checks of `roll.rs`. Those wait for all other members
+/// to serve, which would never happen if the old spec had brought several of them down.
 fn spec_may_fix(view: &View, slot: &Slot, pod: &MemberPod) -> bool {
-    let is_down = pod.state != PodState::NotReady
-        || (view.now - pod.since >= DOWN_AFTER_SECS && !is_waiting(view, slot));
-    let is_unproven = || {
-        view.stable_inputs
-            .as_ref()
-            .is_some_and(|stable| *stable != view.inputs && *stable == pod.inputs)
-            && (view.slots.values())
-                .any(|other| other.ordinal != slot.ordinal && is_trying_spec(view, other, pod))
-    };
-    // Under a new image, damage would no longer count as evidence for a repair.
+    if !is_down(view, slot, pod) || !is_outdated(view, slot) || !has_certificates(view, slot) {
+        return false;
+    }
+
+    // `repair.rs` is going to replace a voter that has lost its data. Damage counts as evidence of
+    // that only under an image that a healthy member runs, so a new image would call off the
+    // repair.
     let awaits_repair =
         slot.is_voter() && view.desired.repair.automatic && evidence_of_loss(view, slot).is_some();
-    is_down
-        && !awaits_repair
-        && is_outdated(view, slot)
-        && has_certificates(view, slot)
-        && !is_unproven()
+    if awaits_repair {
+        return false;
+    }
+
+    // A member does not give up inputs that are known to work for a spec that fails elsewhere. If
+    // its own inputs have never worked either, it has nothing to lose.
+    let would_lose_stable_inputs =
+        view.stable_inputs.as_ref() == Some(&pod.inputs) && pod.inputs != view.inputs;
+    let spec_fails_elsewhere = view
+        .slots
+        .values()
+        .any(|other| other.ordinal != slot.ordinal && casts_doubt_on_spec(view, other, pod));
+    !(would_lose_stable_inputs && spec_fails_elsewhere)
 }
 
-/// Whether the member is sound, and waits for other members or for room on its disk. If a majority
-/// runs and stays silent, their settings may be what keeps them apart.
-fn is_waiting(view: &View, slot: &Slot) -> bool {
-    if let Some(report) = slot.report() {
-        return view.group.is_none() || report.disk_full;
+/// Whether a member whose pod is not ready has failed, as opposed to starting or waiting.
+fn is_down(view: &View, slot: &Slot, pod: &MemberPod) -> bool {
+    // The other states name a failure, such as a crash. This one is also that of a normal start.
+    if pod.state != PodState::NotReady {
+        return true;
     }
-    view.group.is_none()
+    view.now - pod.since >= DOWN_AFTER_SECS && !is_only_waiting(view, slot)
+}
+
+/// Whether the member is sound, and only waits for a quorum or for room on its disk.
+fn is_only_waiting(view: &View, slot: &Slot) -> bool {
+    let lacks_quorum = view.group.is_none();
+    if let Some(report) = slot.report() {
+        return lacks_quorum || report.disk_full;
+    }
+
+    // A member answers no call from its start until it has a leader, so its silence is normal while
+    // too few others run. If a majority runs and stays silent, their settings may keep them apart.
+    lacks_quorum
         && slot.started_at().is_some()
         && !quorum::majority_runs_since(view, view.now - DOWN_AFTER_SECS)
 }
 
 /// Whether `other` was given the spec's inputs and has not come up with them, so that they should
-/// not replace those of `pod` yet.
-///
-/// Without a quorum no member can answer, and each may need the others to come up. Then only a
-/// crash that the new inputs may have caused speaks against them.
-fn is_trying_spec(view: &View, other: &Slot, pod: &MemberPod) -> bool {
+/// not replace the inputs of `outdated_pod` yet.
+fn casts_doubt_on_spec(view: &View, other: &Slot, outdated_pod: &MemberPod) -> bool {
+    // A member that is fenced or has lost its data would be down under any spec.
     if view.is_fenced(other) || evidence_of_loss(view, other).is_some() {
         return false;
     }
+
+    // With a quorum, a member that works answers. Its claim tells whether it was given the spec's
+    // inputs, even between the deletion of its old pod and the creation of the new one.
     if view.group.is_some() {
-        let inputs = other.volume.as_ref().and_then(|v| v.marks.inputs.as_ref());
-        return inputs == Some(&view.inputs) && other.report().is_none();
+        let given = other
+            .volume
+            .as_ref()
+            .and_then(|volume| volume.marks.inputs.as_ref());
+        return given == Some(&view.inputs) && other.report().is_none();
     }
-    let Some(trial) = other.usable_pod().filter(|pod| pod.inputs == view.inputs) else {
+
+    // Without a quorum a restarted member cannot answer, and may need the others to be updated too.
+    // Then only a crash speaks against the spec, and only if no member has started with that spec.
+    let has_spec = |pod: &MemberPod| pod.inputs == view.inputs;
+    let crashes_with_spec = other
+        .usable_pod()
+        .is_some_and(|pod| has_spec(pod) && may_crash_from_inputs(pod, outdated_pod));
+    let spec_has_started = view
+        .pods()
+        .any(|pod| has_spec(pod) && pod.started_at.is_some());
+    crashes_with_spec && !spec_has_started
+}
+
+/// Whether `updated_pod` fails in a way that its difference from `outdated_pod` could explain.
+fn may_crash_from_inputs(updated_pod: &MemberPod, outdated_pod: &MemberPod) -> bool {
+    let PodState::Failing { exit_status, .. } = updated_pod.state else {
         return false;
     };
-    let is_proven = |pod: &MemberPod| pod.inputs == view.inputs && pod.started_at.is_some();
-    let crashes = match trial.state {
-        PodState::Failing { exit_status, .. } => match exit_status {
-            Some(exit::DISK_FULL | exit::REMOVED) => false,
-            Some(exit::DAMAGED) => trial.image != pod.image,
-            _ => true,
-        },
-        _ => false,
-    };
-    crashes && !view.pods().any(is_proven)
+    match exit_status {
+        Some(exit::DISK_FULL | exit::REMOVED) => false,
+        // Another image may take sound data for damaged.
+        Some(exit::DAMAGED) => updated_pod.image != outdated_pod.image,
+        _ => true,
+    }
 }

@@ -10,32 +10,31 @@ use super::questions::is_outdated;
 use super::{Next, Step, archive, blocker};
 use crate::cluster::build::helper::Helper;
 use crate::cluster::version::{FIRST_RELEASE, is_release, may_follow};
-use crate::cluster::view::{CheckState, Presence, Slot, View};
+use crate::cluster::view::{CheckState, MemberPod, Presence, Slot, View};
 use crate::cluster::wait::{Reason, Wait};
 use crate::objects::is_terminating;
 
 /// The next step, or None when the member may be restarted.
 pub(super) fn plan(view: &View, slot: &Slot) -> Next {
-    let gains_tls = |had: bool| view.transport.has_tls() && !had;
-    let Some(pod) = slot
-        .usable_pod()
-        .filter(|pod| pod.needs_check || gains_tls(pod.transport.has_tls()))
-    else {
+    let Some(pod) = slot.usable_pod().filter(|pod| needs_check(view, pod)) else {
         return Ok(None);
     };
+
+    // A store has one check pod. A pod that tried an earlier spec, or another member's node, proves
+    // nothing for this restart and must make way.
     let Some(check) = &view.check else {
         return Ok(Some(Step::CheckUpdate(slot.ordinal)));
     };
     if check.presence != Presence::Current || check.ordinal != slot.ordinal {
-        let blocked = blocker(check.presence, "Pod", || {
-            Helper::Check.pod_name(&view.desired)
-        });
-        return Ok(blocked.or(Some(Step::DeleteHelper(Helper::Check))));
+        let pod_name = || Helper::Check.pod_name(&view.desired);
+        let wait = blocker(check.presence, "Pod", pod_name);
+        return Ok(Some(wait.unwrap_or(Step::DeleteHelper(Helper::Check))));
     }
-    let release = match &check.state {
-        CheckState::Passed { release } => release,
+
+    let new_release = match &check.state {
+        CheckState::Passed { release } => release.as_deref(),
         CheckState::Failed(why) => {
-            return Err(failed(view, &format!("the new spec cannot run: {why}")));
+            return Err(refusal(view, &format!("the new spec cannot run: {why}")));
         }
         CheckState::Running => {
             let name = view.name(slot);
@@ -43,63 +42,103 @@ pub(super) fn plan(view: &View, slot: &Slot) -> Next {
                 .because(format!("checking the new spec before restarting {name}")));
         }
     };
+
+    // The remaining checks guard an upgrade. They must not bar the way back from one that has
+    // failed halfway, to the inputs that all members last ran.
     let is_rollback = view.stable_inputs.as_ref() == Some(&view.inputs);
     if is_rollback || pod.image == view.desired.image {
         return Ok(None);
     }
     if !view.desired.update.allow_any_version {
+        check_release(view, new_release)?;
+    }
+    require_backup(view)
+}
+
+/// Whether the pod's successor differs from it in a way that could keep it from starting. TLS is
+/// not among a pod's inputs, but it adds flags that an old image may not know.
+fn needs_check(view: &View, pod: &MemberPod) -> bool {
+    let gains_tls = view.transport.has_tls() && !pod.transport.has_tls();
+    pod.needs_check || gains_tls
+}
+
+/// Requires that the new release is known, and may follow that of every member that answers.
+fn check_release(view: &View, new_release: Option<&str>) -> Result<(), Wait> {
+    let Some(to) = new_release.filter(|text| is_release(text)) else {
         let why = "neither the check pod's log nor the tag gives the new release \
                    (see update.allowAnyVersion)";
-        let to = release.as_deref().filter(|text| is_release(text));
-        let to = to.ok_or_else(|| failed(view, why))?;
-        let mut running = view
-            .reports()
-            .map(|r| r.release.as_deref().unwrap_or(FIRST_RELEASE));
-        if let Some(from) = running.find(|from| !may_follow(from, to)) {
+        return Err(refusal(view, why));
+    };
+
+    for report in view.reports() {
+        let from = report.release.as_deref().unwrap_or(FIRST_RELEASE);
+        if !may_follow(from, to) {
             let why =
                 format!("release {to} cannot follow {from}: go up one minor release at a time");
-            return Err(failed(view, &why));
+            return Err(refusal(view, &why));
         }
     }
-    backup(view)
+    Ok(())
 }
 
 /// Requires a recent backup, or a current archive, before the first member gets a new image.
-fn backup(view: &View) -> Next {
+fn require_backup(view: &View) -> Next {
+    if !lacks_recent_backup(view) {
+        return Ok(None);
+    }
+
+    // The name is the same in every pass over this generation of the spec. So the next pass finds
+    // the backup, and one that has failed is reported instead of being taken again and again.
     let desired = &view.desired;
-    let max_age = desired.update.backup_max_age_secs;
-    let needed = desired.backup.is_some()
-        && max_age > 0
-        && view.group.is_some()
-        && view.pods().all(|pod| pod.image != desired.image);
-    if !needed || archive::is_current(view, max_age) {
-        return Ok(None);
-    }
-    let good = view.backups.all.iter().filter(|b| b.is_good(view.now));
-    let mut times = good.filter_map(|backup| backup.ended(view.now));
-    if times.any(|time| view.now - time <= max_age) {
-        return Ok(None);
-    }
     let name = format!(
         "{}-pre-{:.4}-{}",
         desired.name,
         desired.uid,
         desired.generation.unwrap_or(0)
     );
-    let Some(backup) = view.backups.all.iter().find(|b| b.name_any() == name) else {
+    let mut backups = view.backups.all.iter();
+    let Some(backup) = backups.find(|backup| backup.name_any() == name) else {
         return Ok(Some(Step::CreateSafetyBackup { name }));
     };
-    match backup.outcome().filter(|_| !is_terminating(backup)) {
-        Some(true) => Ok(None),
-        None => Err(Reason::WaitingForBackup.because(format!("waiting for backup {name} before the upgrade"))),
-        Some(false) => Err(Reason::UpdateCheckFailed.because(format!(
-            "the upgrade needs a backup, and {name} failed: retry with `kubectl delete stb {name}`, \
-             or set spec.update.backupMaxAgeSeconds to 0"
-        ))),
+
+    // A backup that is being deleted protects nothing. It is taken again once it is gone.
+    let Some(has_succeeded) = backup.outcome().filter(|_| !is_terminating(backup)) else {
+        let message = format!("waiting for backup {name} before the upgrade");
+        return Err(Reason::WaitingForBackup.because(message));
+    };
+    if has_succeeded {
+        return Ok(None);
     }
+    Err(Reason::UpdateCheckFailed.because(format!(
+        "the upgrade needs a backup, and {name} failed: retry with `kubectl delete stb {name}`, \
+         or set spec.update.backupMaxAgeSeconds to 0"
+    )))
 }
 
-fn failed(view: &View, why: &str) -> Wait {
+/// Whether the upgrade needs a backup, and neither a backup nor the archive is recent enough.
+fn lacks_recent_backup(view: &View) -> bool {
+    let desired = &view.desired;
+    let max_age_secs = desired.update.backup_max_age_secs;
+
+    // A backup needs a quorum, and is meant to hold the data from before the new image touched it.
+    let is_configured = desired.backup.is_some() && max_age_secs > 0;
+    let upgrade_has_begun = view.pods().any(|pod| pod.image == desired.image);
+    if !is_configured || view.group.is_none() || upgrade_has_begun {
+        return false;
+    }
+
+    let has_recent_backup = view
+        .backups
+        .all
+        .iter()
+        .filter(|backup| backup.is_good(view.now))
+        .filter_map(|backup| backup.ended(view.now))
+        .any(|ended| view.now - ended <= max_age_secs);
+    !has_recent_backup && !archive::is_current(view, max_age_secs)
+}
+
+/// The wait of an update that cannot go on until the user corrects the spec.
+fn refusal(view: &View, why: &str) -> Wait {
     let store = &view.desired.name;
     Reason::UpdateCheckFailed.because(format!(
         "keeping the current pods because {why}; correct the spec with `kubectl edit stc {store}`"
@@ -113,9 +152,10 @@ pub(super) fn clean_up(view: &View) -> Option<Step> {
         .check
         .as_ref()
         .filter(|check| check.presence.is_usable())?;
-    let needed = view
+
+    let is_needed = view
         .slots
         .get(&check.ordinal)
         .is_some_and(|slot| slot.usable_volume().is_some() && is_outdated(view, slot));
-    (!needed).then_some(Step::DeleteHelper(Helper::Check))
+    (!is_needed).then_some(Step::DeleteHelper(Helper::Check))
 }

@@ -3,29 +3,36 @@
 use ballast_api::supervision::exit;
 
 use crate::cluster::desired::names::{Holder, Ordinal};
-use crate::cluster::view::{PodState, Slot, View, Volume};
+use crate::cluster::view::{MemberPod, Slot, View, Volume};
 use crate::crd::Standing;
 use crate::store::{Alarm, AlarmType};
 
 /// A file system that has not been expanded online after this long needs a new mount.
 const ONLINE_RESIZE_SECS: i64 = 300;
 
-/// A new store is created only after it owns both of its Services.
+/// Whether a new store may be created. It must own both of its Services first.
 pub(super) fn may_create(view: &View) -> bool {
     view.desired.replicas > 0 && view.peer_service.is_usable() && view.client_service.is_usable()
 }
 
 /// Whether the member's pod must be replaced.
 pub fn is_outdated(view: &View, slot: &Slot) -> bool {
-    let Some(pod) = slot.usable_pod().filter(|_| slot.volume.is_some()) else {
+    let Some(pod) = slot.usable_pod() else {
         return false;
     };
+    // Without a claim, no other pod could take this one's place.
+    if slot.volume.is_none() {
+        return false;
+    }
+
+    // On an empty volume, a pod of release 0.1 would found a second cluster beside its peers.
+    let could_split_store = pod.always_founds && view.desired.replicas > 1;
     pod.inputs != view.inputs
         || pod.transport != view.transport
         || pod.requests.restart
         || pod.lacks_pull_secret
         || needs_remount(view, slot)
-        || (pod.always_founds && view.desired.replicas > 1)
+        || could_split_store
 }
 
 /// Whether each wanted ordinal has a member that serves with the spec's inputs.
@@ -36,83 +43,104 @@ pub fn is_rolled_out(view: &View) -> bool {
                 .usable_pod()
                 .is_some_and(|pod| pod.inputs == view.inputs)
     };
-    view.desired.replicas > 0
-        && Ordinal::below(view.desired.replicas).all(|n| view.slots.get(&n).is_some_and(is_done))
+
+    let replicas = view.desired.replicas;
+    replicas > 0
+        && Ordinal::below(replicas).all(|ordinal| view.slots.get(&ordinal).is_some_and(is_done))
 }
 
 /// Whether a pod for this slot would find a certificate, and the operator could talk to it.
 pub(super) fn has_certificates(view: &View, slot: &Slot) -> bool {
-    let has = |holder: &Holder| {
-        view.certificates
-            .leaves
-            .get(holder)
-            .is_some_and(|leaf| leaf.certificate.is_some())
+    if !view.transport.has_tls() {
+        return true;
+    }
+
+    let has_certificate = |holder: &Holder| {
+        let leaf = view.certificates.leaves.get(holder);
+        leaf.is_some_and(|leaf| leaf.certificate.is_some())
     };
-    !view.transport.has_tls() || (has(&Holder::Member(slot.ordinal)) && has(&Holder::Operator))
+    has_certificate(&Holder::Member(slot.ordinal)) && has_certificate(&Holder::Operator)
 }
 
-/// Whether the spec has changed to a smaller size or another class since the claim was marked.
+/// Whether the spec has changed to a smaller size or another class since the claim was annotated.
+/// Kubernetes can make neither change to a claim, so its member needs a new one.
 pub(super) fn is_unsuitable(view: &View, volume: &Volume) -> bool {
-    let (marks, class) = (&volume.marks, &view.desired.storage.storage_class_name);
-    marks.size > Some(view.desired.storage_bytes)
-        || (class.is_some()
-            && marks.class.is_some()
-            && *class != marks.class
-            && *class != volume.class)
+    // The claim's own size does not count, because an autoscaler may have expanded it.
+    let size_was_lowered = volume.marks.size > Some(view.desired.storage_bytes);
+
+    // A spec that begins to name the class which the claim got by default asks for no change.
+    let wanted_class = &view.desired.storage.storage_class_name;
+    let class_was_changed = wanted_class.is_some()
+        && volume.marks.class.is_some()
+        && *wanted_class != volume.marks.class
+        && *wanted_class != volume.class;
+
+    size_was_lowered || class_was_changed
 }
 
 /// Whether the member's file system will grow only when a new pod mounts it.
 pub(super) fn needs_remount(view: &View, slot: &Slot) -> bool {
-    let pending = slot.volume.as_ref().and_then(|v| v.resize_pending_since);
-    (slot.usable_pod().zip(pending))
-        .is_some_and(|(pod, since)| pod.created < since && view.now - since >= ONLINE_RESIZE_SECS)
+    let (Some(pod), Some(volume)) = (slot.usable_pod(), &slot.volume) else {
+        return false;
+    };
+    let Some(pending_since) = volume.resize_pending_since else {
+        return false;
+    };
+
+    // A pod that is newer than the expansion is that new mount, so another would not help.
+    pod.created < pending_since && view.now - pending_since >= ONLINE_RESIZE_SECS
 }
 
-/// Why the slot's member cannot return.
+/// Why the slot's member cannot return with the right data. None if it still might: a member is
+/// never given up merely for being down.
 pub(super) fn evidence_of_loss(view: &View, slot: &Slot) -> Option<&'static str> {
-    // The leader names a member only if a majority agrees on another hash.
-    let corrupt = slot.member.as_ref().map(|m| Alarm {
-        member: Some(m.id),
-        kind: AlarmType::Corrupt,
-    });
-    let is_named = (view.group.as_ref().zip(corrupt))
-        .is_some_and(|(group, alarm)| group.alarms.contains(&alarm));
-    if is_named || view.standing(slot) == Some(Standing::Outvoted) {
+    // Wrong data is the only loss that a healthy member can have.
+    if has_corrupt_alarm(view, slot) || view.standing(slot) == Some(Standing::Outvoted) {
         return Some("its data differs from the majority's");
     }
     if slot.healthy {
         return None;
     }
-    let Some(volume) = slot
+
+    let remaining_volume = slot
         .volume
         .as_ref()
-        .filter(|v| !v.lost && !slot.volume_is_terminating())
-    else {
+        .filter(|volume| !volume.lost && !slot.volume_is_terminating());
+    let Some(volume) = remaining_volume else {
         return Some("its volume is gone");
     };
+
+    // The claim exists, so only a pod that tries to use it can show that it is of no use.
     let pod = slot.pod.as_ref()?;
-    match pod.state {
-        PodState::Failing {
-            exit_status: Some(exit::DATA_LOST),
-            ..
-        } => Some("its volume came back empty"),
-        // Under an image that no healthy member runs, the image may be at fault.
-        PodState::Failing {
-            exit_status: Some(exit::DAMAGED),
-            ..
-        } => {
-            let mut healthy = view
-                .voters()
-                .filter(|other| other.healthy)
-                .filter_map(Slot::usable_pod);
-            healthy
-                .any(|other| other.image == pod.image)
-                .then_some("its data is damaged")
-        }
+    match slot.exit_status() {
+        Some(exit::DATA_LOST) => Some("its volume came back empty"),
+        // Under an image that no healthy voter runs, the image may be at fault instead of the data.
+        Some(exit::DAMAGED) => image_is_proven(view, pod).then_some("its data is damaged"),
+        // A Node object may be deleted for a moment only, so the member gets time to come back.
         _ => {
-            let waited = view.now - volume.stranded_since?;
-            (waited >= view.desired.repair.replacement_delay_secs)
+            let stranded_secs = view.now - volume.stranded_since?;
+            (stranded_secs >= view.desired.repair.replacement_delay_secs)
                 .then_some("the node of its volume no longer exists")
         }
     }
+}
+
+/// Whether the CORRUPT alarm names the slot's member. The leader names a member only if a majority
+/// agrees on another hash.
+fn has_corrupt_alarm(view: &View, slot: &Slot) -> bool {
+    let (Some(group), Some(member)) = (&view.group, &slot.member) else {
+        return false;
+    };
+    group.alarms.contains(&Alarm {
+        member: Some(member.id),
+        kind: AlarmType::Corrupt,
+    })
+}
+
+/// Whether a healthy voter runs the same image as this pod.
+fn image_is_proven(view: &View, pod: &MemberPod) -> bool {
+    view.voters()
+        .filter(|voter| voter.healthy)
+        .filter_map(Slot::usable_pod)
+        .any(|healthy_pod| healthy_pod.image == pod.image)
 }

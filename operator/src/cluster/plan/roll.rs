@@ -14,6 +14,7 @@ use crate::cluster::view::{Slot, View};
 use crate::cluster::wait::{Reason, Wait};
 use crate::store::Group;
 
+/// Restarts the next outdated member, once the others can do without it.
 pub(super) fn plan(view: &View, group: &Group) -> Next {
     let Some(slot) = next_member(view) else {
         return Ok(None);
@@ -22,36 +23,48 @@ pub(super) fn plan(view: &View, group: &Group) -> Next {
     restart(view, slot)
 }
 
-/// A single member that the operator cannot query is still updated; there is no quorum to protect.
+/// Updates a single member that the operator cannot query, since there is no quorum to protect.
+/// Under `Surge` the user has asked for no outage, so the update waits until the store can grow.
 pub(super) fn unreachable_single(view: &View) -> Option<Step> {
-    let desired = &view.desired;
-    if view.group.is_some() || view.is_replicated() || desired.replicas != 1 || desired.update.surge
-    {
+    let is_unreachable = view.group.is_none();
+    let is_single = !view.is_replicated() && view.desired.replicas == 1;
+    if !is_unreachable || !is_single || view.desired.update.surge {
         return None;
     }
+
     step_or_wait(restart(view, next_member(view)?))
 }
 
-/// The outdated member whose turn it is. The temporary members of a surge are not updated.
+/// The outdated member whose turn it is.
 fn next_member(view: &View) -> Option<&Slot> {
-    // A higher member that falls behind in a restart refuses the lower side's snapshot, and then
-    // answers nobody. Only a person may take that risk.
     let revisions_differ = view.revisions_differ();
-    let is_requested = |slot: &Slot| slot.usable_pod().is_some_and(|pod| pod.requests.restart);
+    let is_due = |slot: &Slot| {
+        // The temporary members of a surge are not updated, because they leave afterwards.
+        let stays = slot.ordinal.is_below(view.desired.replicas);
+        // While revisions differ, a member of the higher side that falls behind in a restart
+        // refuses the lower side's snapshot, and then answers nobody. Only a person may risk that.
+        let is_allowed =
+            !revisions_differ || slot.usable_pod().is_some_and(|pod| pod.requests.restart);
+        // A terminating claim would disappear with its pod.
+        let keeps_claim = slot.usable_volume().is_some();
+        stays && is_allowed && keeps_claim && is_outdated(view, slot)
+    };
 
+    // A member that does not serve goes first, since no other may stop until it does. The leader
+    // goes last, so that the leadership moves only once. Among equals the highest ordinal goes.
     view.slots
         .values()
         .rev()
-        .filter(|slot| {
-            slot.ordinal.is_below(view.desired.replicas) && slot.usable_volume().is_some()
-        })
-        .filter(|slot| is_outdated(view, slot) && (!revisions_differ || is_requested(slot)))
+        .filter(|slot| is_due(slot))
         .min_by_key(|slot| (slot.is_serving(), view.is_leader(slot)))
 }
 
+/// The next step towards the restart of a member that the quorum can spare.
 fn restart(view: &View, slot: &Slot) -> Next {
+    let name = view.name(slot);
+
+    // The old pod goes only when the new one can be expected to start.
     if !has_certificates(view, slot) {
-        let name = view.name(slot);
         return Err(Reason::WaitingForCertificate.because(format!(
             "waiting for a certificate before restarting {name}"
         )));
@@ -59,18 +72,22 @@ fn restart(view: &View, slot: &Slot) -> Next {
     if let Some(step) = preflight::plan(view, slot)? {
         return Ok(Some(step));
     }
+
+    // The restart also waits for a quiet moment.
     soak(view, slot)?;
     backups::none_running(view)?;
     if defrag::is_defragmenting(view) {
-        let name = view.name(slot);
         return Err(Reason::WaitingForDefragmentation.because(format!(
             "waiting for a defragmentation before restarting {name}"
         )));
     }
+
     let stop = Step::DeletePod(slot.ordinal, StopCause::OutOfDate);
     Ok(Some(leader::hand_over_before(view, slot, stop)))
 }
 
+/// Requires that the other voters have been ready for the soak time, in which clients reconnect to
+/// the member that was restarted last.
 fn soak(view: &View, slot: &Slot) -> Result<(), Wait> {
     let secs = view.desired.update.soak_secs;
     let is_fresh = |other: &&Slot| {
@@ -79,21 +96,27 @@ fn soak(view: &View, slot: &Slot) -> Result<(), Wait> {
                 .usable_pod()
                 .is_some_and(|pod| view.now - pod.since < secs)
     };
-    view.voters().find(is_fresh).map_or(Ok(()), |fresh| {
-        let (fresh, next) = (view.name(fresh), view.name(slot));
-        Err(Reason::Soaking.because(format!(
-            "waiting for {fresh} to stay ready for {secs}s before restarting {next}"
-        )))
-    })
+    let Some(fresh_voter) = view.voters().find(is_fresh) else {
+        return Ok(());
+    };
+
+    let fresh = view.name(fresh_voter);
+    let next = view.name(slot);
+    Err(Reason::Soaking.because(format!(
+        "waiting for {fresh} to stay ready for {secs}s before restarting {next}"
+    )))
 }
 
+/// Stops a voter that `spec.fenced` lists, once the others can do without it.
 pub(super) fn fence(view: &View, group: &Group) -> Next {
+    // A fence keeps the member's volume, and a terminating claim would disappear with its pod.
     let is_due = |slot: &&Slot| {
-        view.is_fenced(slot) && slot.usable_pod().and(slot.usable_volume()).is_some()
+        view.is_fenced(slot) && slot.usable_pod().is_some() && slot.usable_volume().is_some()
     };
     let Some(slot) = view.voters().find(is_due) else {
         return Ok(None);
     };
+
     quorum::may_stop(view, group, slot)?;
     let stop = Step::DeletePod(slot.ordinal, StopCause::Fenced);
     Ok(Some(leader::hand_over_before(view, slot, stop)))
