@@ -8,7 +8,7 @@
 //! a missing image and a node that is not ready are no such evidence.
 //!
 //! While revisions differ, only a request removes a member: even a damaged volume may hold the only
-//! copy of some writes.
+//! copy of some writes. The last voter is never removed, since no member could fill its successor.
 
 use super::questions::{evidence_of_loss, is_unsuitable};
 use super::{Next, Step, backups, grow, leader};
@@ -18,67 +18,92 @@ use crate::store::Group;
 
 const REQUESTED: &str = "its replacement was requested";
 
-/// Removes a voter that no longer works.
-pub(super) fn lost(view: &View, group: &Group) -> Next {
-    let revisions_differ = view.revisions_differ();
-    let cause = |slot: &Slot| {
-        // A request cannot wait for all others to serve, because the lower side never will.
-        if revisions_differ {
-            return slot.replace_requested().then_some(REQUESTED);
-        }
-
-        let evidence = evidence_of_loss(view, slot);
-        if slot.replace_requested() && (!slot.healthy || evidence.is_some()) {
-            return Some(REQUESTED);
-        }
-        evidence.filter(|_| view.desired.repair.automatic && !view.is_fenced(slot))
-    };
-    let lost = view.voters().filter_map(|slot| Some((slot, cause(slot)?)));
-    let Some((slot, why)) = lost
-        .min_by_key(|(slot, _)| slot.healthy)
-        .filter(|_| group.voters() > 1)
-    else {
-        return Ok(None);
-    };
-    quorum::may_remove(view, group, slot)?;
-    Ok(Some(leader::hand_over_before(
-        view,
-        slot,
-        Step::RemoveMember(slot.ordinal, why),
-    )))
+/// A voter that should be replaced, with the reason that the user is given.
+struct Removal<'a> {
+    slot: &'a Slot,
+    why: &'static str,
 }
 
-/// Removes a working voter whose volume must go. It runs after growth, so one goes at a time.
-pub(super) fn volumes(view: &View, group: &Group) -> Next {
-    if view.revisions_differ() {
+impl Removal<'_> {
+    fn next_step(&self, view: &View) -> Step {
+        let remove = Step::RemoveMember(self.slot.ordinal, self.why);
+        leader::hand_over_before(view, self.slot, remove)
+    }
+}
+
+/// Removes a voter that no longer works. This is urgent, so a healthy majority is enough for it.
+pub(super) fn lost(view: &View, group: &Group) -> Next {
+    if group.voters() <= 1 {
         return Ok(None);
     }
 
-    let cause = |slot: &Slot| {
-        if slot.replace_requested() {
-            Some(REQUESTED)
-        } else if slot.volume_is_terminating() {
-            view.desired
-                .repair
-                .automatic
-                .then_some("its volume is being deleted")
-        } else {
-            is_unsuitable(view, slot.usable_volume()?)
-                .then_some("its volume does not match spec.storage")
-        }
-    };
-    let due = view.voters().filter_map(|slot| Some((slot, cause(slot)?)));
-    let next = due
-        .filter(|(slot, _)| slot.ordinal.is_below(grow::size(view)))
-        .min_by_key(|(slot, _)| (slot.healthy, view.is_leader(slot)));
-    let Some((slot, why)) = next.filter(|_| group.voters() > 1) else {
+    // A member with wrong data may still be healthy and vote, so one that does not goes before it.
+    let next = view
+        .voters()
+        .filter_map(|slot| why_lost(view, slot).map(|why| Removal { slot, why }))
+        .min_by_key(|removal| removal.slot.healthy);
+    let Some(removal) = next else {
         return Ok(None);
     };
-    quorum::may_retire(view, group, slot)?;
+
+    quorum::may_remove(view, group, removal.slot)?;
+    Ok(Some(removal.next_step(view)))
+}
+
+/// Why the voter should be removed without waiting for all others to serve.
+fn why_lost(view: &View, slot: &Slot) -> Option<&'static str> {
+    // While revisions differ, the lower side never serves, so no request can wait for that.
+    if view.revisions_differ() {
+        return slot.replace_requested().then_some(REQUESTED);
+    }
+
+    // A request to replace a member that works is not urgent, and is left to `volumes`.
+    let evidence = evidence_of_loss(view, slot);
+    let works = slot.healthy && evidence.is_none();
+    if slot.replace_requested() && !works {
+        return Some(REQUESTED);
+    }
+
+    // A fence promises to keep the member's volume and its place, so only a request overrides it.
+    if view.desired.repair.automatic && !view.is_fenced(slot) {
+        evidence
+    } else {
+        None
+    }
+}
+
+/// Removes a working voter whose volume must go, once all others serve.
+///
+/// Growth takes precedence, so each removed member has a successor before the next one goes.
+pub(super) fn volumes(view: &View, group: &Group) -> Next {
+    if view.revisions_differ() || group.voters() <= 1 {
+        return Ok(None);
+    }
+
+    // A surplus voter needs no successor, and is left to `shrink.rs`. Of the others, an unhealthy
+    // one goes first, since no other may go until it serves, and the leader goes last.
+    let size = grow::size(view);
+    let next = view
+        .voters()
+        .filter(|slot| slot.ordinal.is_below(size))
+        .filter_map(|slot| why_volume_must_go(view, slot).map(|why| Removal { slot, why }))
+        .min_by_key(|removal| (removal.slot.healthy, view.is_leader(removal.slot)));
+    let Some(removal) = next else {
+        return Ok(None);
+    };
+
+    quorum::may_retire(view, group, removal.slot)?;
     backups::none_running(view)?;
-    Ok(Some(leader::hand_over_before(
-        view,
-        slot,
-        Step::RemoveMember(slot.ordinal, why),
-    )))
+    Ok(Some(removal.next_step(view)))
+}
+
+fn why_volume_must_go(view: &View, slot: &Slot) -> Option<&'static str> {
+    if slot.replace_requested() {
+        return Some(REQUESTED);
+    }
+    if slot.volume_is_terminating() {
+        let is_automatic = view.desired.repair.automatic;
+        return is_automatic.then_some("its volume is being deleted");
+    }
+    is_unsuitable(view, slot.usable_volume()?).then_some("its volume does not match spec.storage")
 }
