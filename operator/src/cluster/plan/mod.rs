@@ -1,8 +1,10 @@
 //! The planner: runs a table of procedures over the view of a store and chooses the next step.
 //!
-//! Pure: no clock, no network. Each procedure derives from the view what it still needs, so the
-//! operator may die after any step. A pass applies the first step that is not in backoff, and the
-//! conditions are computed from the whole list.
+//! The planner is pure: it reads no clock and no network. Each procedure derives from the view what
+//! it still needs, so the operator may die after any step. A pass applies the first step that is
+//! not in backoff, and the conditions are computed from the whole list.
+//!
+//! docs/internals/operator.md explains the design.
 
 mod alarms;
 mod archive;
@@ -65,31 +67,40 @@ const WAIT_SECS: i64 = 5;
 /// A disruptive procedure's next step, None if it has nothing to do, or the reason why it waits.
 type Next = Result<Option<Step>, Wait>;
 
+/// A function that says what one aspect of the store still needs.
 enum Procedure {
+    /// Gives at most one step for the store.
     Single(fn(&View) -> Option<Step>),
+    /// Gives any number of steps, in their order of precedence.
     Several(fn(&View) -> Vec<Step>),
+    /// Gives at most one step for each slot, from the lowest ordinal.
     PerSlot(fn(&View, &Slot) -> Option<Step>),
     /// Stops a working member or changes the group. It needs a quorum, and while it has a step or a
-    /// wait no later disruptive procedure runs. No other kind is ever held back.
+    /// wait no later disruptive procedure runs. It holds back no procedure of another kind.
     Disruptive(fn(&View, &Group) -> Next),
 }
 
 /// The procedures, in order of precedence.
 const PROCEDURES: &[Procedure] = &[
+    // The problems of the whole store come first, so that the status names them before others.
     Single(mismatch::report),
     Single(diagnose::store),
+    // Claims and pods are protected and annotated early, because the steps below rely on that.
     Several(volumes::protection),
     PerSlot(volumes::owner),
     PerSlot(marks::volume),
     PerSlot(marks::pod),
+    // Members need their Services and certificates in order to start.
     Several(network::plan),
     Several(certificates::plan),
+    // A new store gets its first claim, then any data that it starts with, and then its first pod.
     Single(bootstrap::volume),
     Single(volumes::backups),
     Single(restore::plan),
     Single(mirror::refusal),
     Single(mirror::plan),
     Single(bootstrap::pod),
+    // Pods, volumes, the archiver and alarms are looked after without a change of the group.
     PerSlot(pods::plan),
     PerSlot(diagnose::member),
     PerSlot(leftovers::pod),
@@ -102,10 +113,13 @@ const PROCEDURES: &[Procedure] = &[
     Single(alarms::corrupt),
     Single(alarms::no_space),
     Single(alarms::low_disk_space),
+    // The group is made whole first. A lost voter goes before learners are dealt with, because a
+    // stuck learner must not block its removal.
     Disruptive(|view, _| Ok(transport::first_member(view))),
     Disruptive(repair::lost),
     Disruptive(learner::plan),
     Disruptive(grow::plan),
+    // Working members are disturbed only when all wanted members vote, temporary ones included.
     Disruptive(certificates::hold_members),
     Disruptive(repair::volumes),
     Disruptive(shrink::plan),
@@ -113,6 +127,7 @@ const PROCEDURES: &[Procedure] = &[
     Disruptive(transport::plan),
     Disruptive(roll::plan),
     Single(roll::unreachable_single),
+    // Clean-up, requests for the leadership and routine maintenance yield to everything else.
     Single(preflight::clean_up),
     Single(leader::requested),
     Single(defrag::plan),
@@ -144,87 +159,122 @@ pub struct Decision {
 /// Chooses the next step that `attempts` does not hold in backoff.
 pub fn plan(view: &View, attempts: &[Attempt]) -> Decision {
     let pending = pending(view, attempts);
-    let due_in = |step: &Step| match step.as_wait().map(|wait| wait.reason.ends()) {
-        Some(Ends::Soon) => 1,
-        Some(Ends::Eventually) => WAIT_SECS,
-        Some(Ends::Later | Ends::WithSpec | Ends::ByIntervention) => IDLE_SECS,
-        None => {
-            let attempt = attempts.iter().find(|a| a.step == *step);
-            attempt.map_or(0, |a| a.not_before - view.now)
-        }
-    };
-    let step = pending
-        .iter()
-        .find(|step| due_in(step) <= 0)
-        .or_else(|| pending.iter().find(|step| !step.is_action()));
+    let due_in_secs = |step: &Step| secs_until_due(view, attempts, step);
+
+    // A wait or a backoff does not keep a later action from being taken. If no action is due, the
+    // first wait says what the store is waiting for.
+    let first_due_action = pending.iter().find(|step| due_in_secs(step) <= 0);
+    let first_wait = pending.iter().find(|step| !step.is_action());
+    let step = first_due_action.or(first_wait).cloned();
+
+    // The next pass comes when the first pending step is due, or sooner for what no Kubernetes
+    // event announces: a scheduled backup, the end of a defragmentation, or a change of space.
     let requeue_secs = pending
         .iter()
-        .map(due_in)
-        .chain(next_backup(view).map(|next| next - view.now))
+        .map(due_in_secs)
+        .chain(next_backup(view).map(|backup_time| backup_time - view.now))
         .chain(is_defragmenting(view).then_some(WAIT_SECS))
         .chain(alarms::watch_secs(view))
         .fold(IDLE_SECS, i64::min)
         .max(1);
+
     Decision {
-        step: step.cloned().unwrap_or(Step::Idle),
+        step: step.unwrap_or(Step::Idle),
         pending,
         requeue_secs,
     }
 }
 
+/// Seconds until an action may be tried, or until a wait is worth another look. Only an action can
+/// be due now, which is zero or less.
+fn secs_until_due(view: &View, attempts: &[Attempt], step: &Step) -> i64 {
+    if let Some(wait) = step.as_wait() {
+        return match wait.reason.ends() {
+            Ends::Soon => 1,
+            Ends::Eventually => WAIT_SECS,
+            Ends::Later | Ends::WithSpec | Ends::ByIntervention => IDLE_SECS,
+        };
+    }
+
+    let attempt = attempts.iter().find(|attempt| attempt.step == *step);
+    attempt.map_or(0, |attempt| attempt.not_before - view.now)
+}
+
+/// All steps and waits that the store needs, in order of precedence.
 fn pending(view: &View, attempts: &[Attempt]) -> Vec<Step> {
-    // While a restore in place keeps the store closed, the procedures would start its members.
     let in_place = in_place::plan(view, attempts);
-    let procedures = if in_place.is_exclusive {
-        &[]
-    } else {
-        PROCEDURES
-    };
     let mut pending = in_place.steps;
-    // Hibernation keeps the member list, and a new store keeps its one member until it is recorded.
-    let recorded = view.last_status.cluster_id.is_some();
-    let mut changeable = view
-        .group
-        .as_ref()
-        .filter(|_| view.desired.replicas > 0 && recorded);
-    for procedure in procedures {
+
+    // While a restore in place keeps the store closed, the procedures would start its members.
+    if !in_place.is_exclusive {
+        pending.extend(run_procedures(view));
+    }
+    pending.extend(view.desired.findings.iter().cloned().map(Step::Wait));
+
+    if view.desired.paused {
+        pause(view, &mut pending);
+    }
+    pending
+}
+
+/// The steps and waits of all procedures. At most one of them comes from a disruptive procedure.
+fn run_procedures(view: &View) -> Vec<Step> {
+    let mut steps = Vec::new();
+    let mut group_to_change = changeable_group(view);
+
+    for procedure in PROCEDURES {
         match procedure {
-            Single(next) => pending.extend(next(view)),
-            Several(next) => pending.extend(next(view)),
+            Single(next) => steps.extend(next(view)),
+            Several(next) => steps.extend(next(view)),
             PerSlot(next) => {
-                pending.extend(view.slots.values().filter_map(|slot| next(view, slot)));
+                steps.extend(view.slots.values().filter_map(|slot| next(view, slot)));
             }
             Disruptive(next) => {
-                if let Some(step) = changeable.and_then(|group| step_or_wait(next(view, group))) {
-                    pending.push(step);
-                    changeable = None;
+                if let Some(group) = group_to_change
+                    && let Some(step) = step_or_wait(next(view, group))
+                {
+                    steps.push(step);
+                    group_to_change = None;
                 }
             }
         }
     }
-    pending.extend(view.desired.findings.iter().cloned().map(Step::Wait));
-    if view.desired.paused {
-        let next = pending.iter().find(|step| step.is_action());
-        let next = next.map_or_else(String::new, |step| {
-            format!("; next: {}", step.message(&view.desired))
-        });
-        pending.retain(|step| !step.is_action());
-        let message =
-            format!("paused: the operator changes nothing while spec.paused is true{next}");
-        pending.insert(0, Reason::Paused.wait(message));
-    }
-    pending
+    steps
+}
+
+/// The group, if disruptive procedures may run on it. There is none without a quorum.
+fn changeable_group(view: &View) -> Option<&Group> {
+    // Hibernation keeps the member list, and must not be taken for shrinking to no members.
+    let hibernates = view.desired.replicas == 0;
+    // A new store keeps its one member until the status has recorded its cluster ID.
+    let is_recorded = view.last_status.cluster_id.is_some();
+
+    view.group.as_ref().filter(|_| !hibernates && is_recorded)
+}
+
+/// Replaces all actions by one wait that names the first of them. The other waits stay, so that the
+/// conditions of a paused store still show its problems.
+fn pause(view: &View, pending: &mut Vec<Step>) {
+    let next = match pending.iter().find(|step| step.is_action()) {
+        Some(action) => format!("; next: {}", action.message(&view.desired)),
+        None => String::new(),
+    };
+    let message = format!("paused: the operator changes nothing while spec.paused is true{next}");
+
+    pending.retain(|step| !step.is_action());
+    pending.insert(0, Reason::Paused.wait(message));
 }
 
 fn step_or_wait(next: Next) -> Option<Step> {
     next.unwrap_or_else(|wait| Some(Step::Wait(wait)))
 }
 
-/// The step of a routine job, unless other stores have all places for such work.
+/// The step of a routine job, or a wait while too many other stores are doing such work.
 fn in_turn(view: &View, job: Chore, step: Step) -> Step {
     if !view.chores.deferred.contains(&job) {
         return step;
     }
+
     Reason::WaitingForTurn.wait(format!(
         "waiting for the maintenance of other stores before {}",
         step.message(&view.desired)

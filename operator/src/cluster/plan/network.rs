@@ -4,25 +4,25 @@ use super::{Singleton, Step, blocker};
 use crate::cluster::view::{Presence, View};
 
 pub(super) fn plan(view: &View) -> Vec<Step> {
-    let desired = &view.desired;
-    let all = [
-        (Singleton::PeerService, view.peer_service),
-        (Singleton::ClientService, view.client_service),
-        (Singleton::Budget, view.budget),
+    let steps = [
+        apply(view, Singleton::PeerService, view.peer_service),
+        apply(view, Singleton::ClientService, view.client_service),
+        apply(view, Singleton::Budget, view.budget),
     ];
-    all.into_iter()
-        .filter(|(_, presence)| *presence != Presence::Current)
-        .map(|(object, presence)| {
-            let wait = match object {
-                Singleton::PeerService => blocker(presence, "Service", || desired.peer_service()),
-                Singleton::ClientService => {
-                    blocker(presence, "Service", || desired.client_service())
-                }
-                Singleton::Budget => {
-                    blocker(presence, "PodDisruptionBudget", || desired.name.clone())
-                }
-            };
-            wait.unwrap_or(Step::Apply(object))
-        })
-        .collect()
+    steps.into_iter().flatten().collect()
+}
+
+/// Applies an object that is missing or differs, unless it is terminating or has another owner.
+fn apply(view: &View, object: Singleton, presence: Presence) -> Option<Step> {
+    if presence == Presence::Current {
+        return None;
+    }
+
+    let desired = &view.desired;
+    let wait = match object {
+        Singleton::PeerService => blocker(presence, "Service", || desired.peer_service()),
+        Singleton::ClientService => blocker(presence, "Service", || desired.client_service()),
+        Singleton::Budget => blocker(presence, "PodDisruptionBudget", || desired.name.clone()),
+    };
+    Some(wait.unwrap_or(Step::Apply(object)))
 }

@@ -1,4 +1,4 @@
-//! The planner's output. A step's name is part of the API.
+//! Defines the steps that the planner chooses from. A step's name is part of the API.
 
 use ballast_api::MemberId;
 
@@ -33,11 +33,14 @@ pub enum StopCause {
     DiskFull,
     /// The member holds the data of another cluster.
     WrongCluster,
+    /// `spec.fenced` lists the member.
     Fenced,
+    /// `spec.replicas` is 0.
     Hibernation,
     /// The member is no longer in the group.
     Removed,
-    /// As `Removed`, and the node does not confirm that the pod has stopped.
+    /// The member is no longer in the group, and its node does not confirm that the pod has
+    /// stopped. The pod is deleted by force.
     Abandoned,
 }
 
@@ -71,6 +74,7 @@ pub enum DefragCause {
     Rule,
     /// NOSPACE is raised and the live data would fit.
     NoSpace,
+    /// The user has annotated the member's pod.
     Requested,
 }
 
@@ -93,6 +97,7 @@ pub enum Step {
     Apply(Singleton),
 
     CreateVolume(Ordinal, VolumeMarks),
+    /// Writes these annotations on the member's claim.
     MarkVolume(Ordinal, VolumeMarks),
     /// Records on its claim that a learner has advanced.
     RecordProgress(Ordinal),
@@ -105,6 +110,7 @@ pub enum Step {
     /// Annotates a claim so that Argo CD does not prune it.
     ProtectVolume(String),
     DeleteVolume(String),
+    /// Sets a former member's claim aside, so that it is neither used nor deleted.
     RetainVolume(String),
 
     /// With `stable`, the pod gets the inputs that all members last ran, instead of the spec's.
@@ -113,8 +119,10 @@ pub enum Step {
         start: Start,
         stable: bool,
     },
+    /// Updates the labels and annotations of the member's pod.
     LabelPod(Ordinal, PodMarks),
     DeletePod(Ordinal, StopCause),
+    /// Tries the changed spec in a check pod, before this member is stopped for it.
     CheckUpdate(Ordinal),
     DeleteHelper(Helper),
 
@@ -123,11 +131,13 @@ pub enum Step {
         scheme: Scheme,
     },
     PromoteLearner(Ordinal),
+    /// Removes the member from the member list, for the reason that the user is given.
     RemoveMember(Ordinal, &'static str),
     SetPeerUrl {
         ordinal: Ordinal,
         scheme: Scheme,
     },
+    /// Moves the leadership to this member.
     MoveLeader(Ordinal),
     /// Removes the request annotation from the pod of the new leader.
     ConfirmLeader(Ordinal),
@@ -136,13 +146,16 @@ pub enum Step {
     TrustAuthority,
     /// Stops trusting all other authorities.
     RetireAuthority,
+    /// Asks cert-manager for the holder's certificate.
     RequestCertificate(Holder),
+    /// Writes a new certificate to the holder's Secret: the operator's own, or the one supplied.
     IssueCertificate(Holder),
     /// Updates everything in a Secret but its certificate.
     UpdateSecret(Holder),
     DeleteSecret(String),
 
     Defragment(Ordinal, DefragCause),
+    /// Compacts the history to this revision, in order to end NOSPACE.
     Compact(i64),
     DisarmNoSpace,
     /// Disarms the alarm of the removed member with this ID.
@@ -279,48 +292,66 @@ impl Step {
     }
 
     /// What the step does, as the status and the step's event say it.
+    // Long because it is a table with one message for each step.
     pub fn message(&self, desired: &Desired) -> String {
-        let name = |ordinal: &Ordinal| desired.member_name(*ordinal);
+        let member = |ordinal: &Ordinal| desired.member_name(*ordinal);
         let secret = |holder| desired.secret(holder);
+
         match self {
             Self::Idle => "waiting for the store to become ready".into(),
             Self::Wait(wait) => wait.message.clone(),
             Self::Apply(Singleton::PeerService) => "applying the peer Service".into(),
             Self::Apply(Singleton::ClientService) => "applying the client Service".into(),
             Self::Apply(Singleton::Budget) => "applying the PodDisruptionBudget".into(),
-            Self::CreateVolume(n, _) => format!("creating a volume for {}", name(n)),
-            Self::MarkVolume(n, _) => format!("annotating the volume of {}", name(n)),
-            Self::RecordProgress(n) => format!("learner {} is advancing", name(n)),
-            Self::UpdateVolume(n) => format!("requesting a larger volume for {}", name(n)),
-            Self::GrowVolume(n, to) => format!("growing {}'s volume to {}", name(n), human(*to)),
+            Self::CreateVolume(ordinal, _) => format!("creating a volume for {}", member(ordinal)),
+            Self::MarkVolume(ordinal, _) => format!("annotating the volume of {}", member(ordinal)),
+            Self::RecordProgress(ordinal) => format!("learner {} is advancing", member(ordinal)),
+            Self::UpdateVolume(ordinal) => {
+                format!("requesting a larger volume for {}", member(ordinal))
+            }
+            Self::GrowVolume(ordinal, bytes) => {
+                format!("growing {}'s volume to {}", member(ordinal), human(*bytes))
+            }
             Self::SetVolumeOwner(claim) => format!("updating the owner and labels of {claim}"),
             Self::ProtectVolume(claim) => format!("protecting volume {claim} from pruning"),
             Self::DeleteVolume(claim) => format!("deleting volume {claim}, which has no member"),
             Self::RetainVolume(claim) => format!("retaining volume {claim} of a former member"),
-            Self::CreatePod { ordinal, .. } => format!("creating pod {}", name(ordinal)),
-            Self::LabelPod(n, _) => format!("updating the metadata of pod {}", name(n)),
-            Self::DeletePod(n, cause) => format!("deleting pod {}: {}", name(n), cause.describe()),
-            Self::CheckUpdate(n) => format!("checking the new spec for {}", name(n)),
+            Self::CreatePod { ordinal, .. } => format!("creating pod {}", member(ordinal)),
+            Self::LabelPod(ordinal, _) => {
+                format!("updating the metadata of pod {}", member(ordinal))
+            }
+            Self::DeletePod(ordinal, cause) => {
+                format!("deleting pod {}: {}", member(ordinal), cause.describe())
+            }
+            Self::CheckUpdate(ordinal) => format!("checking the new spec for {}", member(ordinal)),
             Self::DeleteHelper(helper) => format!("deleting pod {}", helper.pod_name(desired)),
-            Self::AddLearner { ordinal, .. } => format!("adding {} as a learner", name(ordinal)),
-            Self::PromoteLearner(n) => format!("promoting learner {}", name(n)),
-            Self::RemoveMember(n, why) => format!("removing member {}: {why}", name(n)),
+            Self::AddLearner { ordinal, .. } => format!("adding {} as a learner", member(ordinal)),
+            Self::PromoteLearner(ordinal) => format!("promoting learner {}", member(ordinal)),
+            Self::RemoveMember(ordinal, why) => {
+                format!("removing member {}: {why}", member(ordinal))
+            }
             Self::SetPeerUrl { ordinal, scheme } => format!(
                 "changing a peer URL to {}",
                 desired.peer_url(*ordinal, *scheme)
             ),
-            Self::MoveLeader(n) => format!("moving leadership to {}", name(n)),
-            Self::ConfirmLeader(n) => format!("{} is the leader, as requested", name(n)),
+            Self::MoveLeader(ordinal) => format!("moving leadership to {}", member(ordinal)),
+            Self::ConfirmLeader(ordinal) => {
+                format!("{} is the leader, as requested", member(ordinal))
+            }
             Self::TrustAuthority => {
                 format!("updating the authority in {}", desired.authority_secret())
             }
             Self::RetireAuthority => "distrusting the previous certificate authority".into(),
-            Self::RequestCertificate(h) => format!("asking cert-manager for {}", secret(h)),
-            Self::IssueCertificate(h) => format!("writing a new certificate to {}", secret(h)),
-            Self::UpdateSecret(h) => format!("updating Secret {}", secret(h)),
-            Self::DeleteSecret(secret) => format!("deleting unused Secret {secret}"),
-            Self::Defragment(n, cause) => {
-                format!("defragmenting {}: {}", name(n), cause.describe())
+            Self::RequestCertificate(holder) => {
+                format!("asking cert-manager for {}", secret(holder))
+            }
+            Self::IssueCertificate(holder) => {
+                format!("writing a new certificate to {}", secret(holder))
+            }
+            Self::UpdateSecret(holder) => format!("updating Secret {}", secret(holder)),
+            Self::DeleteSecret(name) => format!("deleting unused Secret {name}"),
+            Self::Defragment(ordinal, cause) => {
+                format!("defragmenting {}: {}", member(ordinal), cause.describe())
             }
             Self::Compact(revision) => format!("compacting to revision {revision} to end NOSPACE"),
             Self::DisarmNoSpace => "disarming NOSPACE: all members are below 90% of quota".into(),
@@ -351,7 +382,7 @@ impl Step {
 
     /// Whether the step is routine maintenance, as opposed to applying the spec.
     pub fn is_maintenance(&self) -> bool {
-        matches!(
+        let is_routine_action = matches!(
             self,
             Self::Defragment(..)
                 | Self::Compact(_)
@@ -360,7 +391,11 @@ impl Step {
                 | Self::DeleteHelper(Helper::Bucket)
                 | Self::CreateBackup { .. }
                 | Self::DeleteBackup { .. }
-        ) || (self.as_wait()).is_some_and(|wait| wait.reason.ends() == Ends::Later)
+        );
+        let is_routine_wait = self
+            .as_wait()
+            .is_some_and(|wait| wait.reason.ends() == Ends::Later);
+        is_routine_action || is_routine_wait
     }
 
     /// Whether the step changes the member list or the leader.
