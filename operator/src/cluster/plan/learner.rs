@@ -56,8 +56,7 @@ pub(super) fn plan(view: &View, group: &Group) -> Next {
 
 /// Why the learner should be removed from a store that is meant to have `size` members.
 fn reason_to_remove(view: &View, slot: &Slot, size: u32) -> Option<&'static str> {
-    // While revisions differ, a learner may have the higher side's data, and be the last to hold
-    // it.
+    // While revisions differ, a learner may hold the last copy of the higher side's data.
     if view.revisions_differ() && !slot.replace_requested() {
         return None;
     }

@@ -17,8 +17,7 @@ pub(super) fn pod(view: &View, slot: &Slot) -> Option<Step> {
         .as_ref()
         .filter(|pod| pod.presence != Presence::Foreign)?;
 
-    // A successor has the same name, so in a slot with a member only the claim tells whose pod it
-    // is.
+    // A successor's pod has the same name, so only the claim tells the two apart.
     let mounts_former_claim = slot.former.iter().any(|volume| volume.name == pod.claim);
     if slot.member.is_some() && !mounts_former_claim {
         return None;

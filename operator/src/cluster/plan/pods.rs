@@ -172,8 +172,7 @@ fn spec_may_fix(view: &View, slot: &Slot, pod: &MemberPod) -> bool {
     }
 
     // `repair.rs` is going to replace a voter that has lost its data. Damage counts as evidence of
-    // that only under an image that a healthy member runs, so a new image would call off the
-    // repair.
+    // that only under an image that a healthy member runs, so a new image would stop the repair.
     let awaits_repair =
         slot.is_voter() && view.desired.repair.automatic && evidence_of_loss(view, slot).is_some();
     if awaits_repair {
