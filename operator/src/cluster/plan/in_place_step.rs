@@ -1,4 +1,4 @@
-//! The steps that only a restore in place takes. Their names are part of the API.
+//! Lists the steps that only a restore in place takes. Their names are part of the API.
 
 use crate::cluster::build::in_place::Fill;
 use crate::cluster::desired::Desired;
@@ -6,6 +6,7 @@ use crate::cluster::desired::names::Ordinal;
 use crate::cluster::view::{Retention, VolumeMarks};
 use crate::crd::StoreRestoreStatus;
 
+/// One action of a restore in place.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InPlaceStep {
     /// Writes the status of the StoreRestore of this name, unless the object has changed.
@@ -21,31 +22,29 @@ pub enum InPlaceStep {
         marks: VolumeMarks,
         bytes: i64,
     },
+    /// Creates the pod that restores the data onto the staged claim, and checks it.
     FillVolume(Box<Fill>),
     /// Reads a stopped member's claim for the StoreRestore with this UID.
-    SurveyVolume {
-        restore: String,
-        ordinal: Ordinal,
-    },
-    /// With `force`, its node has not confirmed that the pod has stopped.
-    DeleteJob {
-        name: String,
-        force: bool,
-    },
+    SurveyVolume { restore: String, ordinal: Ordinal },
+    /// Deletes a pod that fills or surveys a claim. With `force` the deletion does not wait for the
+    /// node to confirm that the pod has stopped.
+    DeleteJob { name: String, force: bool },
     /// Deletes the pods of all members.
     StopMembers,
-    /// The commit.
+    /// Commits the restore: one patch gives the staged claim the next epoch.
     Switch {
         claim: String,
         marks: VolumeMarks,
         retention: Retention,
     },
+    /// Annotates an old member's claim as replaced, with the time for which it is kept.
     RetireVolume(String, Retention),
     /// Deletes the pod of a replaced member without waiting for its node.
     AbandonPod(Ordinal),
 }
 
 impl InPlaceStep {
+    /// The name of the step, as events and metrics show it.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Record { .. } => "ReportRestore",
@@ -60,6 +59,7 @@ impl InPlaceStep {
         }
     }
 
+    /// What the step does, as the status and the step's event say it.
     pub fn message(&self, desired: &Desired) -> String {
         let name = |ordinal: &Ordinal| desired.member_name(*ordinal);
         match self {
@@ -74,7 +74,7 @@ impl InPlaceStep {
             Self::StopMembers => "stopping all members for a restore in place".into(),
             Self::Switch { claim, .. } => format!("switching to the restored volume {claim}"),
             Self::RetireVolume(claim, _) => format!("retaining volume {claim} of the old store"),
-            Self::AbandonPod(n) => format!("deleting pod {} of the old store", name(n)),
+            Self::AbandonPod(ordinal) => format!("deleting pod {} of the old store", name(ordinal)),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A StoreRestore as the planner sees it, and the steps that write its status.
+//! Answers questions about a StoreRestore, and builds the steps that write its status.
 
 use kube::ResourceExt;
 
@@ -8,10 +8,12 @@ use crate::cluster::plan::Step;
 use crate::cluster::view::{Slot, View};
 use crate::crd::{RestorePhase, StoreRestore, StoreRestoreStatus};
 
+/// A StoreRestore, with the view of its store.
 pub(super) struct Restore<'a> {
     pub view: &'a View,
     pub object: &'a StoreRestore,
     pub uid: &'a str,
+    /// The object's status, or an empty one if it has none yet.
     pub status: StoreRestoreStatus,
 }
 
@@ -25,12 +27,23 @@ impl<'a> Restore<'a> {
         }
     }
 
-    /// Whether its data comes from the survivors of a lost quorum.
+    /// Whether the operator has yet to give the restore its first phase.
+    pub(super) fn is_new(&self) -> bool {
+        self.status.phase.is_none()
+    }
+
+    /// Whether the restore's data comes from the survivors of a lost quorum.
     pub(super) fn is_recovery(&self) -> bool {
         self.object.spec.source.survivor.is_some()
     }
 
-    /// Whether the old members must not run.
+    /// Whether this is a recovery that must look at neither the archive nor the backups.
+    pub(super) fn ignores_archive(&self) -> bool {
+        let recovery = self.object.spec.source.survivor.as_ref();
+        recovery.is_some_and(|recovery| recovery.ignore_archive == Some(true))
+    }
+
+    /// Whether the restore keeps the store closed, so that the old members must not run.
     pub(super) fn is_closed(&self) -> bool {
         matches!(
             self.status.phase,
@@ -43,27 +56,42 @@ impl<'a> Restore<'a> {
         Some(self.status.closed_time.as_ref()?.0.as_second())
     }
 
-    /// The claim decides. The status is asked only because a repair may have replaced that claim.
+    /// Whether the restore has committed. The phase `Switched` does not show that, because it is
+    /// written before the commit.
     pub(super) fn has_switched(&self) -> bool {
-        let (view, status) = (self.view, &self.status);
-        let restored = status.restored.as_ref().map(|it| it.cluster_id.clone());
-        (view.volumes().chain(view.old_volumes()))
-            .any(|volume| volume.staged_for.as_deref() == Some(self.uid))
-            || status.phase == Some(RestorePhase::Growing)
-            || (status.phase == Some(RestorePhase::Switched)
-                && restored == view.cluster_id().map(|id| id.to_string()))
+        let view = self.view;
+
+        // The commit makes the staged claim one of the store's, and a later restore an old one.
+        let mut committed = view.volumes().chain(view.old_volumes());
+        if committed.any(|volume| volume.staged_for.as_deref() == Some(self.uid)) {
+            return true;
+        }
+
+        // A repair may have replaced that claim since, and then only the status can tell.
+        match self.status.phase {
+            Some(RestorePhase::Growing) => true,
+            Some(RestorePhase::Switched) => {
+                let restored = self.status.restored.as_ref();
+                let restored_id = restored.map(|data| data.cluster_id.clone());
+                restored_id == view.cluster_id().map(|id| id.to_string())
+            }
+            _ => false,
+        }
     }
 
     /// Whether the user has declared the member stopped.
-    pub(super) fn is_declared(&self, slot: &Slot) -> bool {
-        (self.object.spec.stopped_members).contains(&self.view.name(slot))
+    pub(super) fn is_declared_stopped(&self, slot: &Slot) -> bool {
+        let declared = &self.object.spec.stopped_members;
+        declared.contains(&self.view.name(slot))
     }
 
+    /// The step that sets the phase and the message, and keeps the rest of the status.
     pub(super) fn enter(&self, phase: RestorePhase, message: impl Into<String>) -> Step {
         self.record(self.status.clone(), phase, message)
     }
 
-    /// Forgets all that was learnt while the store was closed.
+    /// The step that goes back to `Preparing`, and forgets what was learnt while the store was
+    /// closed. The known revision is kept, because the restored store must still start above it.
     pub(super) fn start_over(&self) -> Step {
         let status = StoreRestoreStatus {
             conditions: self.status.conditions.clone(),
@@ -73,19 +101,20 @@ impl<'a> Restore<'a> {
         self.record(status, RestorePhase::Preparing, "starting over")
     }
 
-    /// The step that records a wait, unless the status has it.
-    pub(super) fn update(
+    /// The step that records a wait or a progress, unless the status already says the same.
+    pub(super) fn record_if_changed(
         &self,
         phase: RestorePhase,
         message: String,
-        unreachable: Vec<String>,
+        unreachable_members: Vec<String>,
     ) -> Option<Step> {
         let mut status = self.status.clone();
         status.enter(phase, message, self.object, &clock::at(self.view.now));
-        status.unreachable_members = unreachable;
+        status.unreachable_members = unreachable_members;
         (status != self.status).then(|| self.write(status))
     }
 
+    /// The step that writes `status`, with this phase and message.
     pub(super) fn record(
         &self,
         mut status: StoreRestoreStatus,
@@ -97,16 +126,19 @@ impl<'a> Restore<'a> {
     }
 
     fn write(&self, status: StoreRestoreStatus) -> Step {
-        let (restore, status) = (self.object.name_any(), Box::new(status));
-        InPlaceStep::Record { restore, status }.into()
+        Step::from(InPlaceStep::Record {
+            restore: self.object.name_any(),
+            status: Box::new(status),
+        })
     }
 
-    /// What was restored, and what may be lost.
+    /// The final message, which says what was restored and what may be lost.
     pub(super) fn outcome(&self) -> String {
         let status = &self.status;
         let Some(restored) = &status.restored else {
             return "the store was restored".to_owned();
         };
+
         let mut text = format!(
             "restored revision {} from {}",
             restored.revision, restored.source
@@ -114,6 +146,8 @@ impl<'a> Restore<'a> {
         if let Some(time) = &restored.time {
             text += &format!(", as of {}", time.0);
         }
+
+        // These two bound the loss, in revisions and in time.
         if let Some(known) = status.known_revision {
             text += &format!("; the highest known revision of the old store is {known}");
         }
@@ -121,6 +155,7 @@ impl<'a> Restore<'a> {
             let later = (until.0.as_second() - time.0.as_second()).max(0);
             text += &format!("; it served for at most about {later} seconds after that time");
         }
+
         if self.is_recovery() {
             text += "; later writes may have been acknowledged, and are lost";
         }

@@ -4,130 +4,186 @@
 //! database's revision would mislead, since the log may be ahead of it. After a mismatch the
 //! member's side counts first, because a newer log says nothing of the data below it.
 
+use super::stop_old_members::has_own_pod;
 use super::{Halt, InPlaceStep, Restore, fill};
 use crate::cluster::plan::Step;
-use crate::cluster::view::{JobState, Presence, Slot, Survey, View};
-use crate::cluster::wait::Reason;
+use crate::cluster::view::{JobState, Slot, Survey, View};
 use crate::crd::{RestorePhase, SurveyStatus};
 
-/// The time that a pod gets to start if something is said to be in its way, or its member was
-/// declared stopped.
+/// The time that a survey's pod gets to start if something is known to be in its way, or its member
+/// was declared stopped.
 const HINDERED_SECS: i64 = 20;
-/// The time that any other pod gets to attach its volume and pull its image.
+/// The time that any other survey's pod gets to attach its volume and pull its image.
 const START_SECS: i64 = 180;
 
-/// Ends with the step that records the result. Only the user can have a volume left out that may be
-/// the newest.
+/// What has come of the attempt to read one volume.
+enum Reading {
+    Done(Survey),
+    /// A result may still come.
+    Awaited,
+    /// The volume cannot be read for this reason, so it may hold anything.
+    Unreadable(String),
+}
+
+/// A volume from which the store could go on. The best one is the greatest, so the order of the
+/// fields is the order of the comparison.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate<'a> {
+    /// The worth of the member's side of a mismatch, as `View::data_rank` gives it.
+    data_rank: u8,
+    term: u64,
+    index: u64,
+    claim: &'a str,
+}
+
+/// A member whose volume cannot be read, and that the user has not given up.
+struct Unreadable {
+    member: String,
+    why: String,
+}
+
+/// Has every volume read, and ends with the step that records the best one. A volume that cannot be
+/// read may be the newest, so only the user can have it left out.
+///
+/// `closed_secs` is the time since the old members stopped, which is when the survey began.
 pub(super) fn compare(restore: &Restore<'_>, closed_secs: i64) -> Result<Step, Halt> {
-    let (view, mut status) = (restore.view, restore.status.clone());
-    let (mut found, mut usable) = (SurveyStatus::default(), Vec::new());
-    let (mut is_awaited, mut stuck) = (false, Vec::new());
+    let view = restore.view;
+    let mut status = restore.status.clone();
+    let mut findings = Vec::new();
+    let mut candidates = Vec::new();
+    let mut unreadable = Vec::new();
+    let mut is_awaited = false;
+
     for slot in view.slots.values() {
-        let Some(volume) = slot.usable_volume().filter(|v| !v.pending && !v.lost) else {
+        // A claim that was never bound, or whose PersistentVolume is gone, has nothing to read.
+        let volume = slot.usable_volume();
+        let Some(volume) = volume.filter(|volume| !volume.pending && !volume.lost) else {
             continue;
         };
-        let is_declared = restore.is_declared(slot);
-        let outcome = match read(restore, slot)? {
-            JobState::Surveyed(Survey {
-                cluster_id: None,
-                problem: Some(why),
-                ..
-            })
-            | JobState::Evicted { message: why, .. }
-            | JobState::Failed(why) => Err(why),
-            JobState::Surveyed(survey) => Ok(survey),
-            JobState::Pending(Some(why)) if closed_secs >= HINDERED_SECS => Err(why),
-            JobState::Pending(None)
-                if closed_secs
-                    >= if is_declared {
-                        HINDERED_SECS
-                    } else {
-                        START_SECS
-                    } =>
-            {
-                Err("its pod does not start".to_owned())
+        let claim = volume.name.as_str();
+
+        match read(restore, slot, closed_secs)? {
+            Reading::Awaited => is_awaited = true,
+            Reading::Unreadable(why) if restore.is_declared_stopped(slot) => {
+                findings.push(format!("{claim}: left out, as declared: {why}"));
             }
-            _ => {
-                is_awaited = true;
-                continue;
-            }
-        };
-        let finding = match outcome {
-            Ok(survey) => {
+            Reading::Unreadable(why) => unreadable.push(Unreadable {
+                member: view.name(slot),
+                why,
+            }),
+            Reading::Done(survey) => {
+                // Even a damaged volume shows a revision that the restored store must exceed.
                 if survey.cluster_id == view.cluster_id() {
                     status.known_revision = status.known_revision.max(Some(survey.revision));
                 }
-                unfit(restore, &survey).unwrap_or_else(|| {
-                    usable.push(((survey.term, survey.index), &volume.name));
-                    format!("term {}, index {}", survey.term, survey.index)
-                })
+
+                if let Some(why) = why_unfit(view, &survey) {
+                    findings.push(format!("{claim}: {why}"));
+                    continue;
+                }
+                let Survey { term, index, .. } = survey;
+                findings.push(format!("{claim}: term {term}, index {index}"));
+                candidates.push(Candidate {
+                    data_rank: view.data_rank(slot),
+                    term,
+                    index,
+                    claim,
+                });
             }
-            Err(why) if is_declared => format!("left out, as declared: {why}"),
-            Err(why) => {
-                stuck.push((view.name(slot), why));
-                continue;
-            }
-        };
-        found.findings.push(format!("{}: {finding}", volume.name));
+        }
     }
-    if let Some((name, why)) = stuck.first() {
-        let why = format!(
-            "the volume of {name} may hold the newest data, and cannot be read: {why}; mend that, \
-             or add the member to spec.stoppedMembers to do without its data"
-        );
-        let names = stuck.into_iter().map(|(name, _)| name).collect();
-        return Err(Halt::Wait(Reason::RestoreNeedsDecision, why, names));
-    }
+
+    // No volume wins until every other one is accounted for.
+    check_none_is_unreadable(&unreadable)?;
     if is_awaited {
-        let why = "comparing the members' logs".to_owned();
-        return Err(Halt::Wait(Reason::StoreClosed, why, Vec::new()));
+        return Err(Halt::store_closed("comparing the members' logs"));
     }
-    found.best_volume = best(view, usable);
-    let message = match &found.best_volume {
+
+    let best_claim = candidates.into_iter().max().map(|best| best.claim);
+    status.survey = Some(SurveyStatus {
+        best_volume: best_claim.map(str::to_owned),
+        findings,
+    });
+    Ok(restore.record(status, RestorePhase::Stopping, verdict(view, best_claim)))
+}
+
+/// Interprets the state of the pod that reads the slot's volume. Halts to create that pod.
+fn read(restore: &Restore<'_>, slot: &Slot, closed_secs: i64) -> Result<Reading, Halt> {
+    let start_secs = if restore.is_declared_stopped(slot) {
+        HINDERED_SECS
+    } else {
+        START_SECS
+    };
+
+    Ok(match job_state(restore, slot)? {
+        // The check failed before it found out whose data this is.
+        JobState::Surveyed(Survey {
+            cluster_id: None,
+            problem: Some(why),
+            ..
+        })
+        | JobState::Evicted { message: why, .. }
+        | JobState::Failed(why) => Reading::Unreadable(why),
+        JobState::Surveyed(survey) => Reading::Done(survey),
+        JobState::Pending(Some(why)) if closed_secs >= HINDERED_SECS => Reading::Unreadable(why),
+        JobState::Pending(None) if closed_secs >= start_secs => {
+            Reading::Unreadable("its pod does not start".to_owned())
+        }
+        JobState::Pending(_) | JobState::Running | JobState::Filled(_) => Reading::Awaited,
+    })
+}
+
+fn job_state(restore: &Restore<'_>, slot: &Slot) -> Result<JobState, Halt> {
+    // A member that may still run may also still write to its volume.
+    if has_own_pod(slot) {
+        return Ok(JobState::Pending(Some("its pod has not stopped".into())));
+    }
+
+    let view = restore.view;
+    match fill::job(view, &view.desired.survey_pod(slot.ordinal))? {
+        Some(job) => Ok(job.state.clone()),
+        None => Err(Halt::from(InPlaceStep::SurveyVolume {
+            restore: restore.uid.to_owned(),
+            ordinal: slot.ordinal,
+        })),
+    }
+}
+
+/// Why the store cannot go on from a volume that was read.
+fn why_unfit(view: &View, survey: &Survey) -> Option<String> {
+    if let Some(id) = survey.cluster_id
+        && !view.is_our_cluster(id)
+    {
+        return Some(format!("holds the cluster {id}"));
+    }
+    if let Some(problem) = &survey.problem {
+        return Some(problem.clone());
+    }
+
+    let has_data = survey.cluster_id.is_some() && survey.index > 0;
+    (!has_data).then(|| "holds no data".to_owned())
+}
+
+/// Halts for the user's decision. The message explains the first member, and the status lists all.
+fn check_none_is_unreadable(unreadable: &[Unreadable]) -> Result<(), Halt> {
+    let Some(Unreadable { member, why }) = unreadable.first() else {
+        return Ok(());
+    };
+
+    let message = format!(
+        "the volume of {member} may hold the newest data, and cannot be read: {why}; mend that, \
+         or add the member to spec.stoppedMembers to do without its data"
+    );
+    let members = unreadable.iter().map(|volume| volume.member.clone());
+    Err(Halt::needs_decision(message, members.collect()))
+}
+
+fn verdict(view: &View, best_claim: Option<&str>) -> String {
+    match best_claim {
         Some(claim) if view.slots.values().any(|slot| view.is_wrong(slot)) => {
             format!("volume {claim} has the best data of members that differ")
         }
         Some(claim) => format!("volume {claim} has the newest log"),
         None => "no member's volume can be used".to_owned(),
-    };
-    status.survey = Some(found);
-    Ok(restore.record(status, RestorePhase::Stopping, message))
-}
-
-/// The claim with the newest log, among those of the best side of a mismatch.
-fn best<Log: Ord>(view: &View, usable: Vec<(Log, &String)>) -> Option<String> {
-    let rank = |claim: &String| {
-        let is_own = |slot: &&Slot| slot.volume.iter().any(|volume| volume.name == *claim);
-        let slot = view.slots.values().find(is_own)?;
-        Some(view.data_rank(slot))
-    };
-
-    let ranked = (usable.into_iter()).map(|(log, claim)| (rank(claim), log, claim));
-    ranked.max().map(|(.., claim)| claim.clone())
-}
-
-/// The state of the pod that reads the slot's volume. Halts to create it.
-fn read(restore: &Restore<'_>, slot: &Slot) -> Result<JobState, Halt> {
-    let view = restore.view;
-    if (slot.pod.as_ref()).is_some_and(|pod| pod.presence != Presence::Foreign) {
-        return Ok(JobState::Pending(Some("its pod has not stopped".into())));
-    }
-    match fill::job(view, &view.desired.survey_pod(slot.ordinal))? {
-        Some(job) => Ok(job.state.clone()),
-        None => Err(InPlaceStep::SurveyVolume {
-            restore: restore.uid.to_owned(),
-            ordinal: slot.ordinal,
-        }
-        .into()),
-    }
-}
-
-/// Why the store cannot go on from this volume.
-fn unfit(restore: &Restore<'_>, survey: &Survey) -> Option<String> {
-    match survey.cluster_id {
-        Some(id) if !restore.view.is_our_cluster(id) => Some(format!("holds the cluster {id}")),
-        _ if survey.problem.is_some() => survey.problem.clone(),
-        Some(_) if survey.index > 0 => None,
-        _ => Some("holds no data".to_owned()),
     }
 }
