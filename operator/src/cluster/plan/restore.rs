@@ -25,41 +25,50 @@ use crate::pod_state::{self, Outcome};
 const DELETE_POD: Step = Step::DeleteHelper(Helper::Restore);
 
 pub(super) fn plan(view: &View) -> Option<Step> {
+    let pod = view.backups.restore_pod.as_deref();
+    let pod_presence = presence(&view.desired, pod, |_| true);
+
+    // Nothing is restored once the store has run, or the user has removed `bootstrap` to keep what
+    // the volume holds.
     let Some(spec) = view.desired.restore.as_ref().filter(|_| !view.has_run()) else {
-        // The user has removed `bootstrap` to keep what the volume holds.
-        let pod = view.backups.restore_pod.as_deref();
-        return presence(&view.desired, pod, |_| true)
-            .is_usable()
-            .then_some(DELETE_POD);
+        return pod_presence.is_usable().then_some(DELETE_POD);
     };
+
+    // A restore must not write to a volume that a member's pod uses.
     let slot = view.slots.get(&Ordinal::FIRST);
     if slot.is_some_and(|slot| slot.pod.is_some()) {
         return None;
     }
-    let empty = slot
+
+    let unrestored = slot
         .and_then(Slot::usable_volume)
-        .filter(|v| v.restored_revision.is_none());
-    let start = start(view, spec);
-    let Some(pod) = view.backups.restore_pod.as_deref() else {
-        if let Some(volume) = empty.filter(|volume| volume.marks.cluster_id.is_some()) {
+        .filter(|volume| volume.restored_revision.is_none());
+    let start = start_or_wait(view, spec);
+
+    let Some(pod) = pod else {
+        let volume = unrestored?;
+        // This store has never run, so a cluster ID on the claim is that of an earlier store.
+        if volume.marks.cluster_id.is_some() {
             return Some(not_empty(view, &volume.name));
         }
-        return (empty.is_some() && may_create(view)).then_some(start);
+        return may_create(view).then_some(start);
     };
-    if let Some(wait) = blocker(presence(&view.desired, Some(pod), |_| true), "Pod", || {
-        pod.name_any()
-    }) {
+
+    if let Some(wait) = blocker(pod_presence, "Pod", || pod.name_any()) {
         return Some(wait);
     }
-    // The pod would block the deletion of a terminating claim.
-    let Some(volume) = empty.filter(|_| is_owned_by(pod, &view.desired.uid)) else {
-        return Some(DELETE_POD);
-    };
-    Some(track_pod(view, &volume.name, pod, &start))
+    match unrestored {
+        Some(volume) if is_owned_by(pod, &view.desired.uid) => {
+            Some(track_pod(view, &volume.name, pod, &start))
+        }
+        // The pod's work is recorded, or an earlier StoreCluster has left the pod, or the claim is
+        // being deleted and the pod would hold that up.
+        _ => Some(DELETE_POD),
+    }
 }
 
 /// The step that creates the restore pod, or the wait for its source.
-fn start(view: &View, spec: &RestoreSpec) -> Step {
+fn start_or_wait(view: &View, spec: &RestoreSpec) -> Step {
     match &spec.archive {
         Some(source) => match locate(view, source) {
             Ok(restore) => Step::RestoreArchive(Box::new(restore)),
@@ -72,23 +81,30 @@ fn start(view: &View, spec: &RestoreSpec) -> Step {
     }
 }
 
+/// The bucket and the folder in which to look for the archive, or why `source` names none.
 pub(super) fn locate(view: &View, source: &ArchiveSource) -> Result<ArchiveRestore, String> {
     let desired = &view.desired;
-    let of_backups = || desired.backup.as_ref()?.archive_bucket.clone();
-    let bucket = (source.storage.as_ref())
-        .map_or_else(of_backups, BucketStorage::bucket)
-        .ok_or("it has no storage, and spec.backup names no bucket")?;
-    let folder = match source.folder.as_deref().map(|f| bucket.plain_key(f)) {
-        Some(other) if other.contains("://") => {
-            return Err(format!("the folder {other} is not in {}", bucket.root()));
-        }
-        Some(folder) => folder.to_owned(),
-        None => bucket.key(&format!(
-            "{}/{}",
-            (source.store_namespace.as_ref()).unwrap_or(&desired.namespace),
-            source.store_name.as_ref().unwrap_or(&desired.name)
-        )),
+
+    let bucket = match &source.storage {
+        Some(storage) => BucketStorage::bucket(storage),
+        None => (desired.backup.as_ref()).and_then(|backup| backup.archive_bucket.clone()),
     };
+    let bucket = bucket.ok_or("it has no storage, and spec.backup names no bucket")?;
+
+    let folder = if let Some(named) = &source.folder {
+        // The folder may be given as a URL. One that keeps its scheme is in another bucket.
+        let key = bucket.plain_key(named);
+        if key.contains("://") {
+            return Err(format!("the folder {key} is not in {}", bucket.root()));
+        }
+        key.to_owned()
+    } else {
+        // This folder holds the archives of all stores that have had the name.
+        let namespace = (source.store_namespace.as_ref()).unwrap_or(&desired.namespace);
+        let name = source.store_name.as_ref().unwrap_or(&desired.name);
+        bucket.key(&format!("{namespace}/{name}"))
+    };
+
     Ok(ArchiveRestore {
         bucket,
         folder,
@@ -96,28 +112,30 @@ pub(super) fn locate(view: &View, source: &ArchiveSource) -> Result<ArchiveResto
     })
 }
 
-/// Whether the first member may start on its volume.
+/// Whether the first member may start: its claim is restored, and the restore pod is gone.
 pub(super) fn is_done(view: &View) -> bool {
-    view.volumes().any(|v| v.restored_revision.is_some()) && view.backups.restore_pod.is_none()
+    let is_restored = view
+        .volumes()
+        .any(|volume| volume.restored_revision.is_some());
+    is_restored && view.backups.restore_pod.is_none()
 }
 
+/// Records the restore pod's success, has the pod replaced, or says what it is doing. `start` is
+/// what the planner would do now if there were no pod.
 fn track_pod(view: &View, claim: &str, pod: &Pod, start: &Step) -> Step {
     let outcome = pod_state::outcome(pod, Helper::Restore.name(), None);
     if outcome.has_succeeded() {
         return Step::RecordRestore;
     }
-    let hash = |pod: &Pod| pod.annotations().get(HASH_ANNOTATION).cloned();
-    let wanted = match start {
-        Step::RestorePod(source) => Some(build_restore_pod(view, claim, source)),
-        Step::RestoreArchive(restore) => Some(build_archive_restore_pod(view, claim, restore)),
-        _ => None,
-    };
-    let current = wanted.is_some_and(|wanted| hash(&wanted) == hash(pod));
-    // A running restore may finish, even if its backup was deleted meanwhile.
-    let running = pod_state::phase(pod) == "Running" && !matches!(outcome, Outcome::Failed(_));
-    if pod_state::has_terminated(pod) || !(current || running) {
+
+    // A pod that is stuck gets the present settings, which may cure it. A running restore may
+    // finish, even if its backup was deleted meanwhile.
+    let is_running = pod_state::phase(pod) == "Running" && !matches!(outcome, Outcome::Failed(_));
+    let is_stuck_and_outdated = !is_running && !is_current(view, claim, pod, start);
+    if pod_state::has_terminated(pod) || is_stuck_and_outdated {
         return DELETE_POD;
     }
+
     match outcome {
         Outcome::Failed(exit) if exit.exit_code == i32::from(EXIT_NOT_EMPTY) => {
             not_empty(view, claim)
@@ -126,6 +144,16 @@ fn track_pod(view: &View, claim: &str, pod: &Pod, start: &Step) -> Step {
         _ if let Some(why) = pod_state::failure(pod) => Reason::PodFailing.wait(why),
         _ => Reason::Restoring.wait("restoring the backup to the data volume"),
     }
+}
+
+/// Whether `start` would create the same pod again. It creates none if it is a wait.
+fn is_current(view: &View, claim: &str, pod: &Pod, start: &Step) -> bool {
+    let wanted = match start {
+        Step::RestorePod(source) => build_restore_pod(view, claim, source),
+        Step::RestoreArchive(restore) => build_archive_restore_pod(view, claim, restore),
+        _ => return false,
+    };
+    wanted.annotations().get(HASH_ANNOTATION) == pod.annotations().get(HASH_ANNOTATION)
 }
 
 fn not_empty(view: &View, claim: &str) -> Step {
@@ -137,13 +165,15 @@ fn not_empty(view: &View, claim: &str) -> Step {
     ))
 }
 
-/// The restore source, or a message on why it is unavailable. A new store waits in every case: the
-/// backup may still be running, be created later, or be replaced.
+/// The file to restore, or why it is unavailable. `backup` is the StoreBackup that `spec` names, if
+/// that exists. A new store waits after every error: the backup may still be running, be created
+/// later, or be replaced.
 pub(super) fn resolve(
     view: &View,
     spec: &RestoreSpec,
     backup: Option<&StoreBackup>,
 ) -> Result<RestoreSource, String> {
+    // Without a StoreBackup the spec names a file in a bucket, of which nothing more is known.
     let Some(BackupRef { name }) = &spec.backup_ref else {
         let object = spec.bucket().zip(spec.key.clone());
         let (bucket, key) = object.ok_or("this release does not know the restore's source")?;
@@ -154,6 +184,7 @@ pub(super) fn resolve(
             bump_revision: spec.bump_revision,
         });
     };
+
     let Some(backup) = backup else {
         return Err(format!("StoreBackup {name} does not exist"));
     };
@@ -162,16 +193,18 @@ pub(super) fn resolve(
     }
     let status = backup.status.clone().unwrap_or_default();
     match conditions::get(&status.conditions, conditions::SUCCEEDED) {
-        Some(c) if c.status == "True" => {}
-        Some(c) if c.status == "False" => {
-            return Err(format!("StoreBackup {name} failed: {}", c.message));
+        Some(succeeded) if succeeded.status == "True" => {}
+        Some(succeeded) if succeeded.status == "False" => {
+            return Err(format!("StoreBackup {name} failed: {}", succeeded.message));
         }
         _ => return Err(format!("waiting for StoreBackup {name} to succeed")),
     }
+
     let incomplete =
         || format!("StoreBackup {name} has no location, hash or revision in its status");
     let file = BackupFile::recorded(&status).ok_or_else(incomplete)?;
     Ok(RestoreSource {
+        // The credentials that the backup was written with may have been replaced since.
         file: file.with_access_of(&view.desired),
         sha256: Some(status.sha256.ok_or_else(incomplete)?),
         revision: Some(status.revision.ok_or_else(incomplete)?),
