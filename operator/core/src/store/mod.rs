@@ -153,8 +153,8 @@ pub struct Alarm {
 }
 
 impl Alarm {
-    /// Whether this is the fence of a mirror's cut-over, which no member has raised.
-    pub fn is_fence(&self) -> bool {
+    /// Whether this is the write block of a move's cut-over, which no member has raised.
+    pub fn is_write_block(&self) -> bool {
         self.kind == AlarmType::Corrupt && self.member.is_some_and(|id| is_of_mirror(id.0))
     }
 }

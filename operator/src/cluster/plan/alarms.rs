@@ -17,47 +17,64 @@ use crate::cluster::wait::Reason;
 use crate::quantity::human;
 use crate::store::{AlarmType, MemberReport};
 
-/// Share of the quota from which the status names what fills a store.
+/// From this share of the quota the status names what fills a store.
 const NEARLY_FULL_PERCENT: i64 = 80;
-/// Share of the quota from which a store gets a pass every `WATCH_SECS`.
+/// From this share of the quota a store gets a pass every `WATCH_SECS`.
 const WATCHED_PERCENT: i64 = 50;
 const WATCH_SECS: i64 = 10;
 /// How long after the alarm a compaction may wait for the status and the archiver.
 const SAVING_SECS: i64 = 10;
 
+/// Disarms NOSPACE once all members have room, and compacts if nothing milder can make that room.
 pub(super) fn no_space(view: &View) -> Option<Step> {
+    // Under CORRUPT the data is in doubt, and the store would refuse writes even without NOSPACE.
     if !view.has_alarm(AlarmType::Nospace) || view.has_alarm(AlarmType::Corrupt) {
         return None;
     }
     let revision = view.reports().map(|report| report.revision).max()?;
-    if view
-        .reports()
-        .all(|report| has_headroom(report.quota, report.db_size) && !has_too_much_data(report))
-    {
+
+    let has_room = |report: &MemberReport| {
+        has_headroom(report.quota, report.db_size) && !has_too_much_data(report)
+    };
+    if view.reports().all(has_room) {
         return Some(Step::DisarmNoSpace);
     }
-    // History is kept if a defragmentation, or a larger quota that is being rolled out, will do.
-    let would_fit = |report: &MemberReport| {
-        let is_raised = view.desired.quota_bytes > report.quota;
-        let quota = report.quota.max(view.desired.quota_bytes);
-        has_headroom(quota, defrag::expected_size(view, report))
-            && (is_raised || !has_too_much_data(report))
-    };
+
     // Where revisions differ, the history may be all that shows which writes a side lacks.
-    let compact = view.desired.defragmentation.compact_on_no_space
-        && !view.revisions_differ()
-        && view.last_status.compacted_revision < Some(revision)
-        && !view.reports().all(would_fit);
-    compact.then(|| saving(view, revision).unwrap_or(Step::Compact(revision)))
+    let may_compact = view.desired.defragmentation.compact_on_no_space && !view.revisions_differ();
+    let is_compacted = view.last_status.compacted_revision >= Some(revision);
+    let can_keep_history = (view.reports()).all(|report| will_fit_with_history(view, report));
+    if !may_compact || is_compacted || can_keep_history {
+        return None;
+    }
+
+    Some(wait_before_compacting(view, revision).unwrap_or(Step::Compact(revision)))
 }
 
-/// A compaction erases what filled the store, and changes that the archive lacks.
-fn saving(view: &View, revision: i64) -> Option<Step> {
-    let since = view.chores.no_space_since;
-    since.filter(|since| (0..SAVING_SECS).contains(&(view.now - since)))?;
-    let has_log = (view.desired.archive()).is_some_and(|archive| archive.interval_secs > 0);
-    let archived = view.archiver.state().map(|state| state.revision);
-    let what = if has_log && archived < Some(revision) {
+/// Whether a defragmentation, or a larger quota that is being rolled out, will give the member
+/// room.
+fn will_fit_with_history(view: &View, report: &MemberReport) -> bool {
+    let coming_quota = report.quota.max(view.desired.quota_bytes);
+    let database_fits = has_headroom(coming_quota, defrag::expected_size(view, report));
+
+    // A defragmentation does not shrink the uncompressed data, but a larger quota raises its limit.
+    let is_quota_raised = coming_quota > report.quota;
+    database_fits && (is_quota_raised || !has_too_much_data(report))
+}
+
+/// The wait for the archiver or the status. A compaction erases the evidence of what filled
+/// the store, and changes that the archive lacks. The wait is short, because writes are refused.
+fn wait_before_compacting(view: &View, revision: i64) -> Option<Step> {
+    let alarm_secs = view.now - view.chores.no_space_since?;
+    if !(0..SAVING_SECS).contains(&alarm_secs) {
+        return None;
+    }
+
+    // An archive with an interval of 0 takes only bases, so it does not need the changes.
+    let archives_changes =
+        (view.desired.archive()).is_some_and(|archive| archive.interval_secs > 0);
+    let archived_revision = view.archiver.state().map(|state| state.revision);
+    let what = if archives_changes && archived_revision < Some(revision) {
         "waiting for the archiver"
     } else if view.chores.usage.is_some() && !view.has_recorded_alarm() {
         "recording what fills the store"
@@ -69,13 +86,15 @@ fn saving(view: &View, revision: i64) -> Option<Step> {
 
 /// Whether a member's database, or its uncompressed data, has reached that share of its limit.
 fn has_reached(view: &View, percent: i64) -> bool {
-    let reaches = |(bytes, limit): (i64, i64)| limit > 0 && bytes >= limit / 100 * percent;
+    let reaches = |bytes: i64, limit: i64| limit > 0 && bytes >= limit / 100 * percent;
     view.reports().any(|report| {
-        reaches((report.db_size, report.quota))
-            || (report.data_bytes.zip(report.data_limit)).is_some_and(reaches)
+        let uncompressed = report.data_bytes.zip(report.data_limit);
+        reaches(report.db_size, report.quota)
+            || uncompressed.is_some_and(|(bytes, limit)| reaches(bytes, limit))
     })
 }
 
+/// Whether the store is so full that its status names what fills it.
 pub fn is_nearly_full(view: &View) -> bool {
     has_reached(view, NEARLY_FULL_PERCENT)
 }
@@ -93,21 +112,34 @@ pub fn usage_source(view: &View) -> Option<Ordinal> {
     let matters = is_nearly_full(view)
         || view.has_alarm(AlarmType::Nospace)
         || auto_grow::needs_room(view, None);
-    let able = (view.voters().filter(|_| matters))
-        .filter(|slot| slot.report().is_some_and(|report| report.history.is_some()));
-    let best = able.max_by_key(|slot| (!slot.refuses_clients(), slot.healthy))?;
+    if !matters {
+        return None;
+    }
+
+    // A member of a release that reports no history cannot report its usage either.
+    let best = view
+        .voters()
+        .filter(|slot| slot.report().is_some_and(|report| report.history.is_some()))
+        .max_by_key(|slot| (!slot.refuses_clients(), slot.healthy))?;
     Some(best.ordinal)
 }
 
 /// Reports a volume on which NOSPACE could not be ended.
 pub(super) fn low_disk_space(view: &View) -> Option<Step> {
-    let (slot, report) = view.voters().find_map(|slot| {
-        let report = slot.report()?;
+    let is_low = |report: &MemberReport| {
+        // Data that fills the quota needs a larger one, which the condition NoSpace says. A disk
+        // that is full already is reported by `diagnose.rs`.
         let in_use = report.db_size_in_use;
-        // Data that fills the quota needs a larger one, which the condition NoSpace says.
-        let is_low = lacks_disk(report, in_use) && has_headroom(report.quota, in_use);
-        (is_low && !report.disk_full && !auto_grow::is_imminent(view)).then_some((slot, report))
-    })?;
+        lacks_disk(report, in_use) && has_headroom(report.quota, in_use) && !report.disk_full
+    };
+    let (slot, report) = view
+        .voters()
+        .filter_map(|slot| Some((slot, slot.report()?)))
+        .find(|(_, report)| is_low(report))?;
+
+    if auto_grow::is_imminent(view) {
+        return None;
+    }
     Some(Reason::LowDiskSpace.wait(format!(
         "the volume of {} has no room to defragment a database that reaches its quota of {}, so \
          NOSPACE would not end: raise spec.storage.size with `kubectl edit stc {}` until it \
@@ -118,14 +150,17 @@ pub(super) fn low_disk_space(view: &View) -> Option<Step> {
     )))
 }
 
+/// Disarms a CORRUPT alarm whose member has been removed, and its wrong data with it.
 pub(super) fn corrupt(view: &View) -> Option<Step> {
     let group = view.group.as_ref()?;
-    // An alarm names no member if no hash has a majority. No removal settles which data is right.
-    // A mirror's fence names no member either, and lifting it would let two stores serve.
     group
         .alarms
         .iter()
-        .filter(|alarm| alarm.kind == AlarmType::Corrupt && !alarm.is_fence())
-        .find_map(|alarm| alarm.member.filter(|id| group.member(*id).is_none()))
+        // A move's write block names no real member, and lifting it would let two stores serve.
+        .filter(|alarm| alarm.kind == AlarmType::Corrupt && !alarm.is_write_block())
+        // An alarm names no member if no hash has a majority. No removal then settles which data is
+        // right, so that alarm stays.
+        .filter_map(|alarm| alarm.member)
+        .find(|id| group.member(*id).is_none())
         .map(Step::DisarmCorrupt)
 }

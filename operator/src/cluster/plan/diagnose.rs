@@ -8,8 +8,8 @@ use super::{ReasonExt, Step, backups, blocker, grow};
 use crate::cluster::desired::names::{Ordinal, ordinal_of};
 use crate::cluster::view::{MemberPod, PodState, Presence, Response, Slot, View};
 use crate::cluster::wait::Reason;
-use crate::crd::Standing;
 use crate::crd::labels::OTHER_CLUSTER_ANNOTATION;
+use crate::crd::{MemberStatus, Standing};
 use crate::store::{Alarm, AlarmType, Group};
 
 /// A problem of the store as a whole.
@@ -20,41 +20,57 @@ pub(super) fn store(view: &View) -> Option<Step> {
         let message = format!("hibernated: wake it with `kubectl scale stc {store} --replicas=N`");
         return stopped.then(|| Reason::Hibernated.wait(message));
     }
-    match &view.group {
-        Some(group) if group.alarms.iter().any(Alarm::is_fence) => {
-            Some(Reason::FencedByMirror.wait(format!(
-                "a mirror's cut-over makes the store refuse writes: to complete it, run \
-                 `kubectl scale stc {store} --replicas=0`; if the new store has not started, \
-                 aborting the move lifts the fence"
-            )))
-        }
-        Some(group) if group.has_alarm(AlarmType::Corrupt) => Some(Reason::Corrupt.wait(format!(
-            "the CORRUPT alarm is raised and writes are refused: \
-             see which member it names with `kubectl ballast members {store}`"
-        ))),
-        Some(_) if view.desired.replicas > 1 && grow::cannot_replicate(view) => {
-            Some(Reason::ReplicasNotSupported.wait(format!(
-                "release 0.1 cannot add members to a restored store: \
-             upgrade spec.version with `kubectl edit stc {store}`"
-            )))
-        }
-        Some(group) => unknown_member(view, group),
-        None if !view.has_run() => None,
-        None if view.volumes().next().is_none() => Some(Reason::VolumeLost.wait(format!(
+
+    if let Some(group) = &view.group {
+        return problem_despite_quorum(view, group);
+    }
+
+    // A new store has no quorum yet, and `member` explains why its first pod does not start.
+    if !view.has_run() {
+        return None;
+    }
+    if view.volumes().next().is_none() {
+        return Some(Reason::VolumeLost.wait(format!(
             "volume {} is missing and will not be replaced by an empty one: {}",
             view.desired.volume_name(Ordinal::FIRST, 1),
             restore_advice(view)
-        ))),
-        None => no_quorum(view),
+        )));
     }
+    no_quorum(view)
 }
 
+fn problem_despite_quorum(view: &View, group: &Group) -> Option<Step> {
+    let store = &view.desired.name;
+
+    // A move's write block is a CORRUPT alarm too, so it must be recognised first.
+    if group.alarms.iter().any(Alarm::is_write_block) {
+        return Some(Reason::FencedByMirror.wait(format!(
+            "a mirror's cut-over makes the store refuse writes: to complete it, run \
+             `kubectl scale stc {store} --replicas=0`; if the new store has not started, \
+             aborting the move lifts the fence"
+        )));
+    }
+    if group.has_alarm(AlarmType::Corrupt) {
+        return Some(Reason::Corrupt.wait(format!(
+            "the CORRUPT alarm is raised and writes are refused: \
+             see which member it names with `kubectl ballast members {store}`"
+        )));
+    }
+
+    if view.desired.replicas > 1 && grow::cannot_replicate(view) {
+        return Some(Reason::ReplicasNotSupported.wait(format!(
+            "release 0.1 cannot add members to a restored store: \
+             upgrade spec.version with `kubectl edit stc {store}`"
+        )));
+    }
+    unknown_member(view, group)
+}
+
+/// Reports a member of the group that belongs to no slot.
 fn unknown_member(view: &View, group: &Group) -> Option<Step> {
-    let mut members = group.members.iter();
-    let unknown = members.find(|m| {
-        view.slots
-            .values()
-            .all(|slot| slot.member.as_ref() != Some(m))
+    let unknown = group.members.iter().find(|member| {
+        let mut slots = view.slots.values();
+        slots.all(|slot| slot.member.as_ref() != Some(member))
     })?;
     Some(Reason::UnknownMember.wait(format!(
         "the member at {} was not added by the operator: remove it with `etcdctl member remove {}`",
@@ -62,46 +78,51 @@ fn unknown_member(view: &View, group: &Group) -> Option<Step> {
     )))
 }
 
+/// Explains why the group could not be read. The advice for a lost quorum can lose writes, so it is
+/// given only if a member is known to be missing.
 fn no_quorum(view: &View) -> Option<Step> {
-    // A ready pod has a quorum, which only the operator cannot see.
+    // A single member has no quorum to lose. A ready pod has one that only the operator cannot see.
     if !view.is_replicated() || view.slots.values().any(Slot::pod_is_ready) {
         let error = view.group_error.as_ref()?;
         return Some(Reason::StoreUnreachable.wait(format!("the store is unreachable: {error}")));
     }
-    let known = view
-        .last_status
-        .members
-        .iter()
-        .filter(|member| member.id.is_some());
-    let down: Vec<String> = known
-        .filter_map(|member| {
-            let slot = view
-                .slots
-                .get(&ordinal_of(&view.desired.name, &member.name)?);
-            let Some(slot) = slot.filter(|slot| slot.usable_volume().is_some()) else {
-                return Some(format!("{} has lost its volume", member.name));
-            };
-            // A member that was restarted without a quorum is sound, and silent.
-            let is_down = slot.report().is_none()
-                && slot.started_at().is_none()
-                && slot.pod.as_ref().is_some_and(|pod| is_overdue(view, pod));
-            is_down.then(|| format!("{} is down", member.name))
-        })
+
+    // The status has the last member list that a quorum gave.
+    let missing: Vec<String> = (view.last_status.members.iter())
+        .filter(|member| member.id.is_some())
+        .filter_map(|member| why_missing(view, member))
         .collect();
-    (!down.is_empty()).then(|| {
+    (!missing.is_empty()).then(|| {
         Reason::QuorumLost.wait(format!(
             "no quorum: {}; bring a majority of the members back, or {}",
-            down.join(", "),
+            missing.join(", "),
             restore_advice(view)
         ))
     })
 }
 
+/// Why this member cannot help to form a quorum. None if it can, or may still be starting.
+fn why_missing(view: &View, member: &MemberStatus) -> Option<String> {
+    let name = &member.name;
+    let slot = view.slots.get(&ordinal_of(&view.desired.name, name)?);
+    let Some(slot) = slot.filter(|slot| slot.usable_volume().is_some()) else {
+        return Some(format!("{name} has lost its volume"));
+    };
+
+    // A member that was restarted without a quorum is sound but silent, so its start counts too.
+    let is_running = slot.report().is_some() || slot.started_at().is_some();
+    let had_time_to_start = slot.pod.as_ref().is_some_and(|pod| is_overdue(view, pod));
+    (!is_running && had_time_to_start).then(|| format!("{name} is down"))
+}
+
 /// A problem of one member.
 pub(super) fn member(view: &View, slot: &Slot) -> Option<Step> {
-    if !view.has_member(slot) && (view.has_run() || slot.ordinal != Ordinal::FIRST) {
+    let is_founder = !view.has_run() && slot.ordinal == Ordinal::FIRST;
+    if !view.has_member(slot) && !is_founder {
         return None;
     }
+
+    // A problem with the data comes first, because it is often why the pod fails.
     data_problem(view, slot).or_else(|| match &slot.pod {
         Some(pod) => pod_problem(view, slot, pod),
         None => view.is_fenced(slot).then(|| {
@@ -113,6 +134,7 @@ pub(super) fn member(view: &View, slot: &Slot) -> Option<Step> {
     })
 }
 
+/// A problem with the member's data or claim that the operator will not mend by itself.
 fn data_problem(view: &View, slot: &Slot) -> Option<Step> {
     if let Some(other) = view.other_cluster(slot) {
         return Some(Reason::WrongCluster.wait(format!(
@@ -125,17 +147,24 @@ fn data_problem(view: &View, slot: &Slot) -> Option<Step> {
             replace_advice(view, slot)
         )));
     }
-    let repairable =
+
+    // A repair fills a new member from the others, so they must exist, run and agree. If it is
+    // automatic, `repair.rs` deals with a lost member and the user has nothing to do.
+    let is_repairable =
         view.voters().count() > 1 && view.desired.replicas > 0 && !view.revisions_differ();
-    if repairable && view.desired.repair.automatic {
+    if is_repairable && view.desired.repair.automatic {
         return None;
     }
-    if let Some(why) = evidence_of_loss(view, slot).filter(|_| repairable) {
-        let (name, store) = (view.name(slot), &view.desired.name);
+    if is_repairable && let Some(why) = evidence_of_loss(view, slot) {
+        let name = view.name(slot);
+        let store = &view.desired.name;
         return Some(Reason::MemberLost.wait(format!(
-            "{name} is lost because {why}: set spec.repair.mode to Automatic with `kubectl edit stc {store}`"
+            "{name} is lost because {why}: set spec.repair.mode to Automatic with \
+             `kubectl edit stc {store}`"
         )));
     }
+
+    // Until the store has run, `bootstrap.rs` looks after the claim.
     let volume = slot.volume.as_ref().filter(|_| view.has_run())?;
     if volume.presence != Presence::Terminating {
         return blocker(volume.presence, "PersistentVolumeClaim", || {
@@ -149,118 +178,155 @@ fn data_problem(view: &View, slot: &Slot) -> Option<Step> {
     )))
 }
 
+/// Why the member's pod does not serve. None if it does, or if another procedure deals with it.
 fn pod_problem(view: &View, slot: &Slot, pod: &MemberPod) -> Option<Step> {
+    // A member may report a full disk without exiting, and then needs the same advice.
     if slot.report().is_some_and(|report| report.disk_full) {
         let why = "no space left for the write-ahead log";
         return Some(failing(view, slot, Some(exit::DISK_FULL), why));
     }
-    if slot.healthy && (pod.state == PodState::Ready || slot.is_learner()) {
+
+    // A learner is never ready. Nor is a member that refuses clients because its data is wrong, and
+    // `mismatch.rs` explains that.
+    let is_unready_by_design = slot.is_learner() || (slot.refuses_clients() && view.is_wrong(slot));
+    if slot.healthy && (pod.state == PodState::Ready || is_unready_by_design) {
         return None;
     }
-    // The pod will not become ready, and `mismatch.rs` says why.
-    if slot.healthy && slot.refuses_clients() && view.is_wrong(slot) {
-        return None;
+
+    if pod.presence == Presence::Terminating && counts_as_down(view, pod) {
+        let symptom = "does not terminate, so its node may be lost";
+        return Some(down(view, slot, pod, symptom));
     }
-    let name = view.name(slot);
-    let overdue = view.is_replicated() && is_overdue(view, pod);
-    let down = |what: &str| {
-        if view.group.is_none() {
-            // The advice for a lost quorum is given once, for the store.
-            return Reason::MemberDown.wait(format!("{name} {what}"));
-        }
-        let node = pod
-            .node
-            .as_ref()
-            .map_or_else(String::new, |node| format!(" on node {node}"));
-        let advice = replace_advice(view, slot);
-        Reason::MemberDown.wait(format!(
-            "{name}{node} {what}; see `kubectl describe pod {name}`; if it will not return, {advice}"
-        ))
-    };
-    if pod.presence == Presence::Terminating && overdue {
-        return Some(down("does not terminate, so its node may be lost"));
-    }
-    if let Some(wait) = blocker(pod.presence, "Pod", || name.clone()) {
+    if let Some(wait) = blocker(pod.presence, "Pod", || view.name(slot)) {
         return Some(wait);
     }
-    if let (PodState::Unschedulable(why), Some(volume)) = (&pod.state, &slot.volume)
-        && why.contains("unbound immediate")
+
+    match &pod.state {
+        // `pods.rs` replaces a pod that has ended.
+        PodState::Terminated => None,
+        PodState::Failing {
+            exit_status,
+            message,
+        } => Some(failing(view, slot, *exit_status, message)),
+        PodState::Unschedulable(why) => Some(unschedulable(view, slot, pod, why)),
+        PodState::Ready | PodState::NotReady => not_serving(view, slot, pod),
+    }
+}
+
+/// The wait for a pod that the scheduler cannot place, for the reason `why`.
+fn unschedulable(view: &View, slot: &Slot, pod: &MemberPod, why: &str) -> Step {
+    let name = view.name(slot);
+    let is_down = counts_as_down(view, pod);
+
+    // The scheduler's message about an unbound claim does not name the StorageClass behind it.
+    if why.contains("unbound immediate")
+        && let Some(volume) = &slot.volume
     {
         let class = volume.class.as_deref().unwrap_or("(no default)");
-        let reason = if overdue {
+        let reason = if is_down {
             Reason::MemberDown
         } else {
             Reason::PodStarting
         };
-        return Some(reason.wait(format!(
+        return reason.wait(format!(
             "{name} waits for StorageClass {class} to provide volume {}; \
              if this lasts, see `kubectl get storageclass`",
             volume.name
-        )));
+        ));
     }
-    Some(match (&pod.state, &slot.response) {
-        (PodState::Terminated, _) => return None,
-        (
-            PodState::Failing {
-                exit_status,
-                message,
-            },
-            _,
-        ) => failing(view, slot, *exit_status, message),
-        (PodState::Unschedulable(why), _) if overdue => down(&format!("is pending: {why}")),
-        (PodState::Unschedulable(why), _) => {
-            Reason::PodStarting.wait(format!("{name}: {why}; see `kubectl describe pod {name}`"))
-        }
-        (PodState::Ready, Response::Failed(why)) => {
-            Reason::StoreUnreachable.wait(format!("{name} is unreachable: {why}"))
-        }
-        _ if slot.is_learner() && (slot.report().is_some() || slot.progress.is_some()) => {
-            return None;
-        }
-        (PodState::NotReady, Response::Report(report)) if overdue && report.leader.is_none() => {
-            down("cannot reach a leader")
-        }
-        (PodState::NotReady, Response::NotAsked | Response::Failed(_)) if overdue => {
-            down(match pod.started_at {
-                Some(_) if view.group.is_none() => "runs, and waits for a leader",
-                _ => "does not answer",
-            })
-        }
-        _ => Reason::PodStarting.wait(format!("waiting for {name} to become ready")),
-    })
+
+    if is_down {
+        return down(view, slot, pod, &format!("is pending: {why}"));
+    }
+    Reason::PodStarting.wait(format!("{name}: {why}; see `kubectl describe pod {name}`"))
 }
 
+/// The wait for a pod that starts or runs without a failure, but whose member does not serve.
+fn not_serving(view: &View, slot: &Slot, pod: &MemberPod) -> Option<Step> {
+    let name = view.name(slot);
+
+    // The kubelet's probe reaches the member, and the operator does not.
+    if let (PodState::Ready, Response::Failed(why)) = (&pod.state, &slot.response) {
+        return Some(Reason::StoreUnreachable.wait(format!("{name} is unreachable: {why}")));
+    }
+
+    // `learner.rs` follows a learner that shows any sign of life.
+    if slot.is_learner() && (slot.report().is_some() || slot.progress.is_some()) {
+        return None;
+    }
+
+    if pod.state == PodState::NotReady && counts_as_down(view, pod) {
+        let symptom = match slot.report() {
+            Some(report) => report.leader.is_none().then_some("cannot reach a leader"),
+            // A member is silent from its start until it has caught up with a leader.
+            None if pod.started_at.is_some() && view.group.is_none() => {
+                Some("runs, and waits for a leader")
+            }
+            None => Some("does not answer"),
+        };
+        if let Some(symptom) = symptom {
+            return Some(down(view, slot, pod, symptom));
+        }
+    }
+
+    Some(Reason::PodStarting.wait(format!("waiting for {name} to become ready")))
+}
+
+/// The wait for a member that is down. `symptom` continues a sentence that begins with its name.
+fn down(view: &View, slot: &Slot, pod: &MemberPod, symptom: &str) -> Step {
+    let name = view.name(slot);
+
+    // The advice for a lost quorum is given once, for the store.
+    if view.group.is_none() {
+        return Reason::MemberDown.wait(format!("{name} {symptom}"));
+    }
+
+    let on_node = (pod.node.as_ref()).map_or_else(String::new, |node| format!(" on node {node}"));
+    let advice = replace_advice(view, slot);
+    Reason::MemberDown.wait(format!(
+        "{name}{on_node} {symptom}; see `kubectl describe pod {name}`; if it will not return, \
+         {advice}"
+    ))
+}
+
+/// The wait for a member that fails: the likeliest cause with its remedy, and then `message`.
 fn failing(view: &View, slot: &Slot, exit_status: Option<u8>, message: &str) -> Step {
-    let (name, store) = (view.name(slot), &view.desired.name);
-    let is_updated = slot
-        .usable_pod()
-        .is_some_and(|pod| pod.inputs == view.inputs);
-    let (reason, summary) = match exit_status {
-        Some(exit::DISK_FULL) => (
-            Reason::PodFailing,
-            format!(
-                "the disk of {name} is full: raise spec.storage.size with `kubectl edit stc {store}`"
-            ),
-        ),
-        _ if is_updated && view.pods().any(|pod| pod.inputs != view.inputs) => (
-            Reason::RollStopped,
-            format!(
-                "the update stopped because {name} fails: revert it with `kubectl edit stc {store}`"
-            ),
-        ),
-        Some(exit::DAMAGED | exit::DATA_LOST) => (
-            Reason::PodFailing,
-            format!(
-                "the data of {name} is damaged or gone: {}",
-                replace_advice(view, slot)
-            ),
-        ),
-        _ => (
-            Reason::PodFailing,
-            format!("{name} fails: see `kubectl describe pod {name}`"),
-        ),
-    };
-    reason.wait(format!("{summary}; {message}"))
+    let name = view.name(slot);
+    let store = &view.desired.name;
+
+    if exit_status == Some(exit::DISK_FULL) {
+        return Reason::PodFailing.wait(format!(
+            "the disk of {name} is full: raise spec.storage.size with \
+             `kubectl edit stc {store}`; {message}"
+        ));
+    }
+
+    // A member that fails in the middle of an update, with the new settings, is blamed on those
+    // settings. That holds even if it reports damaged data, because a new image may be at fault.
+    let is_updated = (slot.usable_pod()).is_some_and(|pod| pod.inputs == view.inputs);
+    let others_are_not = view.pods().any(|pod| pod.inputs != view.inputs);
+    if is_updated && others_are_not {
+        return Reason::RollStopped.wait(format!(
+            "the update stopped because {name} fails: revert it with \
+             `kubectl edit stc {store}`; {message}"
+        ));
+    }
+
+    if matches!(exit_status, Some(exit::DAMAGED | exit::DATA_LOST)) {
+        let advice = replace_advice(view, slot);
+        return Reason::PodFailing.wait(format!(
+            "the data of {name} is damaged or gone: {advice}; {message}"
+        ));
+    }
+    Reason::PodFailing.wait(format!(
+        "{name} fails: see `kubectl describe pod {name}`; {message}"
+    ))
+}
+
+/// Whether a pod that does not serve is reported as `MemberDown`. That reason is used only in a
+/// store of several members.
+fn counts_as_down(view: &View, pod: &MemberPod) -> bool {
+    view.is_replicated() && is_overdue(view, pod)
 }
 
 /// Whether the pod has had enough time to start or to stop.
@@ -273,6 +339,8 @@ fn is_overdue(view: &View, pod: &MemberPod) -> bool {
     }
 }
 
+/// What to do about a member that will not return. Replacing it needs a quorum, and must not
+/// destroy the only copy of some writes.
 fn replace_advice(view: &View, slot: &Slot) -> String {
     if view.group.is_none() {
         return restore_advice(view);
@@ -287,8 +355,11 @@ fn replace_advice(view: &View, slot: &Slot) -> String {
     )
 }
 
+/// How to get a store back that has no quorum. The sources are tried in the order of how recent
+/// their data is: a member's volume, a survivor, the archive, the last backup.
 fn restore_advice(view: &View) -> String {
     let store = &view.desired.name;
+
     let may_hold_data = |slot: &Slot| {
         slot.usable_volume().is_some_and(|volume| !volume.lost)
             && !matches!(slot.exit_status(), Some(exit::DAMAGED | exit::DATA_LOST))
@@ -297,18 +368,18 @@ fn restore_advice(view: &View) -> String {
     if view.slots.values().any(may_hold_data) {
         return format!("go on from the newest data with `kubectl ballast recover {store}`");
     }
+
     if let Some(advice) = backups::survivor_advice(view) {
         return advice;
     }
+
     let restore = format!("kubectl ballast restore {store} --in-place");
     let archive = view.last_status.archive.as_ref();
     if archive.is_some_and(|archive| archive.restorable_to.is_some()) {
         return format!("restore the archive with `{restore} --at latest`");
     }
-    let backup = view
-        .last_status
-        .last_backup
-        .as_ref()
-        .map_or("BACKUP", |backup| &backup.name);
+
+    let last_backup = view.last_status.last_backup.as_ref();
+    let backup = last_backup.map_or("BACKUP", |backup| &backup.name);
     format!("restore a backup with `{restore} --from {backup}`")
 }

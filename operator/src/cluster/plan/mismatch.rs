@@ -19,6 +19,7 @@ use crate::cluster::wait::Reason;
 use crate::crd::Standing;
 use crate::store::mismatch::{describe, sides};
 
+/// The wait that describes the mismatches between members, with their remedy.
 pub(super) fn report(view: &View) -> Option<Step> {
     let mismatches = view.mismatches();
     if mismatches.is_empty() {
@@ -52,6 +53,7 @@ fn members_with(view: &View, standing: Standing) -> Vec<&Slot> {
         .collect()
 }
 
+/// The members whose side is unknown, because their release is too old to compare data.
 fn uncompared_members(view: &View) -> Vec<&Slot> {
     let is_uncompared = |slot: &&Slot| {
         let release = slot.report().and_then(|report| report.release.as_deref());
@@ -60,10 +62,12 @@ fn uncompared_members(view: &View) -> Vec<&Slot> {
     view.slots.values().filter(is_uncompared).collect()
 }
 
-/// The remedy that keeps the data is first.
+/// The advice where some members lack writes. It begins with the remedy that keeps those writes.
 fn revision_advice(view: &View) -> String {
     const HELD: &str = "until then the operator repairs, removes and updates no member by itself";
     let store = &view.desired.name;
+
+    // A serving member is preferred, because it can be saved and can fill new members.
     let higher = members_with(view, Standing::Higher);
     let Some(best) = higher.iter().min_by_key(|slot| !slot.is_serving()) else {
         return format!("{}, and restore the best; {HELD}", save_each(view));
@@ -71,20 +75,7 @@ fn revision_advice(view: &View) -> String {
 
     let name = view.name(best);
     let remedy = if best.is_serving() {
-        let save = match view.desired.backup {
-            Some(_) => format!("kubectl ballast backup {store}"),
-            None => format!("kubectl ballast shell {store} {name} -- etcdctl snapshot save FILE"),
-        };
-        // These go first, because the mismatch ends with the last member that reports it.
-        let uncompared = uncompared_members(view);
-        let doubt = |slot: &&Slot| {
-            let name = view.name(slot);
-            format!("; {name} may be wrong too, because its release compares no data")
-        };
-        let doubts: String = uncompared.iter().map(doubt).collect();
-        let suspects = [uncompared, members_with(view, Standing::Lower)].concat();
-        let replace = replace_commands(view, &suspects);
-        format!("save it with `{save}`, then run {replace}{doubts}")
+        save_and_replace_the_others(view, &name)
     } else {
         format!(
             "delete no claim, and see `kubectl describe pod {name}`; if {name} does not become \
@@ -101,6 +92,29 @@ fn revision_advice(view: &View) -> String {
     }
 }
 
+/// The remedy while the member `name`, which is of the higher side, serves.
+fn save_and_replace_the_others(view: &View, name: &str) -> String {
+    let store = &view.desired.name;
+    let save = match view.desired.backup {
+        Some(_) => format!("kubectl ballast backup {store}"),
+        None => format!("kubectl ballast shell {store} {name} -- etcdctl snapshot save FILE"),
+    };
+
+    let uncompared = uncompared_members(view);
+    let doubt = |slot: &&Slot| {
+        let member = view.name(slot);
+        format!("; {member} may be wrong too, because its release compares no data")
+    };
+    let doubts: String = uncompared.iter().map(doubt).collect();
+
+    // The uncompared members are replaced first, because the mismatch ends with the last member
+    // that reports it.
+    let suspects = [uncompared, members_with(view, Standing::Lower)].concat();
+    let replace = replace_commands(view, &suspects);
+    format!("save it with `{save}`, then run {replace}{doubts}")
+}
+
+/// The advice where members hold different content at one revision, which a majority can settle.
 fn content_advice(view: &View) -> String {
     let outvoted = members_with(view, Standing::Outvoted);
     if outvoted.is_empty() {
