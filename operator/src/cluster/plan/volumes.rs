@@ -14,32 +14,46 @@ use crate::cluster::wait::Reason;
 use crate::crd::WhenDeleted;
 use crate::quantity::{self, human};
 
-/// Protects the claims of earlier releases, including those that the store no longer uses.
+/// Keeps Argo CD from pruning claims that lack the annotation against it. Earlier releases have
+/// left such claims, and the store may no longer use some of them.
 pub(super) fn protection(view: &View) -> Vec<Step> {
     let claims = view.prunable_claims.iter().cloned();
     claims.map(Step::ProtectVolume).collect()
 }
 
-/// `Retain` removes the owner immediately. A retained claim is adopted only after the new store has
-/// answered: deleting a StoreCluster that never ran must not delete the data of an earlier one.
+/// Gives a claim the store's labels, and the owner that `whenDeleted` asks for. Kubernetes deletes
+/// an owned claim together with its StoreCluster.
 pub(super) fn owner(view: &View, slot: &Slot) -> Option<Step> {
     let volume = slot.usable_volume()?;
-    let to_be_owned = view.desired.storage.when_deleted == WhenDeleted::Delete;
-    let wrong = volume.owned != to_be_owned || volume.presence == Presence::Differs;
-    let is_in_use =
-        || view.last_status.cluster_id.is_some() && (!volume.inherited || slot.member.is_some());
-    (wrong && (volume.owned || is_in_use())).then(|| Step::SetVolumeOwner(volume.name.clone()))
+    let should_be_owned = view.desired.storage.when_deleted == WhenDeleted::Delete;
+    let is_current = volume.owned == should_be_owned && volume.presence != Presence::Differs;
+    if is_current {
+        return None;
+    }
+
+    // An owned claim is updated at once, so that `Retain` protects it immediately. Any other is
+    // adopted only after the new store has answered: deleting a StoreCluster that never ran must
+    // not delete the data of an earlier one.
+    let has_answered = view.last_status.cluster_id.is_some();
+    let is_in_use = has_answered && (!volume.inherited || slot.member.is_some());
+    (volume.owned || is_in_use).then(|| Step::SetVolumeOwner(volume.name.clone()))
 }
 
+/// Expands a data claim to the spec's size, and then waits for its storage driver.
 pub(super) fn growth(view: &View, slot: &Slot) -> Option<Step> {
-    // Kubernetes expands only bound claims. One that is due for replacement is expanded only if it
-    // is full, because the replacement needs working members.
-    let volume = slot
-        .usable_volume()
-        .filter(|v| !v.pending && (!is_unsuitable(view, v) || slot.disk_is_full()))?;
+    let volume = slot.usable_volume()?;
+
+    // Kubernetes expands only bound claims. A claim that is due for replacement is expanded only if
+    // it is full, because the replacement needs working members.
+    let can_await_replacement = is_unsuitable(view, volume) && !slot.disk_is_full();
+    if volume.pending || can_await_replacement {
+        return None;
+    }
+
     if volume.requested < view.desired.storage_bytes {
         return Some(Step::UpdateVolume(slot.ordinal));
     }
+
     let capacity = volume.capacity.filter(|bytes| *bytes < volume.requested)?;
     Some(Reason::VolumeResizing.wait(format!(
         "resizing volume {} from {} to {}: {}",
@@ -50,22 +64,28 @@ pub(super) fn growth(view: &View, slot: &Slot) -> Option<Step> {
     )))
 }
 
-/// Does not wait for an expansion: the file system is resized when the next backup mounts it.
+/// Creates or expands the claim for backups, if the spec gives it a size. No wait follows an
+/// expansion, because the file system is resized only when the next backup mounts it.
 pub(super) fn backups(view: &View) -> Option<Step> {
-    let (_, target) = view.desired.backup.as_ref()?.claim_to_create()?;
-    let Some(live) = view.backups.volume.as_deref() else {
+    let (_name, spec) = view.desired.backup.as_ref()?.claim_to_create()?;
+    let Some(claim) = view.backups.volume.as_deref() else {
         return may_create(view).then_some(Step::CreateBackupVolume);
     };
-    if !presence(&view.desired, Some(live), |_| true).is_usable() {
+    if !presence(&view.desired, Some(claim), |_| true).is_usable() {
         return None;
     }
-    let class = &target.storage_class_name;
-    if class.is_some() && *class != live.spec.as_ref()?.storage_class_name {
+
+    // A claim's class cannot be changed, and replacing the claim would delete the backups.
+    let wanted_class = &spec.storage_class_name;
+    if wanted_class.is_some() && *wanted_class != claim.spec.as_ref()?.storage_class_name {
         return Some(Reason::InvalidSpec.wait(format!(
             "backup.storage.pvc.storageClassName: claim {} exists with another class",
-            live.name_any()
+            claim.name_any()
         )));
     }
-    let wanted = quantity::bytes(target.size.as_ref()?).ok()?;
-    (requested_bytes(live)? < wanted && !is_pending(live)).then_some(Step::UpdateBackupVolume)
+
+    // Kubernetes expands only bound claims.
+    let wanted_bytes = quantity::bytes(spec.size.as_ref()?).ok()?;
+    let is_too_small = requested_bytes(claim)? < wanted_bytes;
+    (is_too_small && !is_pending(claim)).then_some(Step::UpdateBackupVolume)
 }
