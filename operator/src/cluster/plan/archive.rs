@@ -15,40 +15,49 @@ use crate::crd::ProofOutcome;
 use crate::crd::labels::HASH_ANNOTATION;
 use crate::pod_state;
 
+/// Starts, replaces or stops the archiver's pod.
 pub(super) fn plan(view: &View) -> Option<Step> {
     let is_wanted = view.desired.archive().is_some() && view.desired.replicas > 0;
+
     let Some(pod) = view.archiver.pod.as_deref() else {
-        // A member serves only once the status names the store, and what it was restored from.
+        // The archiver must be told the store's ID and what the store was restored from. A member
+        // serves only once the status has both.
         let serves = (view.voters()).any(|slot| slot.is_serving() && view.is_trusted(slot));
         return (is_wanted && serves).then_some(Step::StartArchiver);
     };
+
+    // A pod that only occupies the name is worth a wait only if an archiver should run.
     let wait = |presence| blocker(presence, "Pod", || pod.name_any()).filter(|_| is_wanted);
     if !is_ours(&view.desired, pod) {
         return wait(Presence::Foreign);
     }
     match &pod.metadata.deletion_timestamp {
-        // Safe even if the pod still runs: an archive may have two writers.
+        // It is safe to abandon a pod that still runs, because an archive may have two writers.
         Some(deadline) if view.now > deadline.0.as_second() => Some(Step::AbandonArchiver),
         Some(_) => wait(Presence::Terminating),
         None => reason_to_stop(view, pod).map(Step::StopArchiver),
     }
 }
 
+/// Why the archiver's pod must go. If an archiver is still wanted, a later pass creates a new pod.
 fn reason_to_stop(view: &View, pod: &Pod) -> Option<String> {
     let Some(archive) = view.desired.archive() else {
         return Some("the spec asks for no archive".to_owned());
     };
     if view.desired.replicas == 0 {
-        // It stops last, so that the archive has the members' last writes.
+        // The archiver stops last, so that the archive has the members' last writes.
         let stopped = view.slots.values().all(|slot| slot.pod.is_none());
         return stopped.then(|| "the store hibernates".to_owned());
     }
+
     if pod_state::has_terminated(pod) {
         let cause = pod_state::failure(pod).map(|why| format!(": {why}"));
         return Some(format!("it has ended{}", cause.unwrap_or_default()));
     }
-    let hash = |pod: &Pod| pod.annotations().get(HASH_ANNOTATION).cloned();
-    (hash(pod) != hash(&build_archiver(view, archive))).then(|| "its settings changed".to_owned())
+    let wanted = build_archiver(view, archive);
+    let is_outdated =
+        pod.annotations().get(HASH_ANNOTATION) != wanted.annotations().get(HASH_ANNOTATION);
+    is_outdated.then(|| "its settings changed".to_owned())
 }
 
 /// Whether the archive can restore a point that is at most `max_age` seconds old, and no proof
@@ -58,13 +67,19 @@ pub(super) fn is_current(view: &View, max_age: i64) -> bool {
     let Some(recorded) = recorded.filter(|_| view.desired.archive().is_some()) else {
         return false;
     };
+
+    let proof = recorded.last_proof.as_ref();
+    if proof.is_some_and(|proof| proof.outcome == ProofOutcome::Failed) {
+        return false;
+    }
+
+    // The archiver's own report is fresher than the status.
     let reported = view.archiver.state().and_then(|state| state.restorable_to);
-    let newest = reported
+    let newest_point = reported
         .map(|time| clock::at(time.as_second()))
         .or_else(|| recorded.restorable_to.clone());
-    let proof = recorded.last_proof.as_ref();
-    proof.is_none_or(|proof| proof.outcome != ProofOutcome::Failed)
-        && newest.is_some_and(|time| {
-            view.now - time.0.as_second() <= max_age && !is_in_future(&time, view.now)
-        })
+    newest_point.is_some_and(|time| {
+        // A time from a clock that was ahead would look recent for too long.
+        view.now - time.0.as_second() <= max_age && !is_in_future(&time, view.now)
+    })
 }

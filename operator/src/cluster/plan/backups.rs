@@ -17,14 +17,34 @@ use crate::cluster::wait::{Reason, Wait};
 use crate::crd::labels::{CLUSTER_UID_LABEL, SCHEDULED_LABEL};
 use crate::crd::{ProofOutcome, StoreBackup};
 use crate::objects::{has_label, is_terminating};
+use crate::schedule::Schedule;
 use crate::store::{AlarmType, MemberReport};
 
-/// Number of failed scheduled backups that are kept, and of backups taken without a quorum.
+/// This many failed backups are kept, and as many that were taken without a quorum.
 const OTHERS_KEPT_MAX: usize = 3;
 /// A roll counts as advancing for this long after it has replaced a pod.
 const ROLL_STEP_SECS: i64 = 300;
-/// Time that hibernation gives a new backup to get its pod running.
+/// The time that hibernation gives a new backup to get its pod running.
 const HIBERNATION_GRACE_SECS: i64 = 30;
+
+/// The member whose data is the best that answers after the quorum was lost.
+pub(super) struct Survivor<'a> {
+    pub slot: &'a Slot,
+    pub report: &'a MemberReport,
+}
+
+/// A backup that has ended.
+struct Finished<'a> {
+    backup: &'a StoreBackup,
+    ended: i64,
+}
+
+impl Finished<'_> {
+    /// Orders backups from the oldest to the newest. The name only breaks a tie.
+    fn order(&self) -> (i64, String) {
+        (self.ended, self.backup.name_any())
+    }
+}
 
 /// A member to take a backup from, unless the store's data is in doubt.
 pub(super) fn serving(view: &View) -> Option<&Slot> {
@@ -41,41 +61,47 @@ pub(super) fn none_running(view: &View) -> Result<(), Wait> {
     if serving(view).is_none() || view.has_alarm(AlarmType::Nospace) {
         return Ok(());
     }
-    // Hibernation leaves no member for a retry.
+
+    // Hibernation leaves no member for a retry, so it also waits for a backup that is starting.
     let is_about_to_run = |backup: &StoreBackup| {
         let created = backup.creation_timestamp();
         view.desired.replicas == 0
             && created.is_some_and(|time| view.now - time.0.as_second() < HIBERNATION_GRACE_SECS)
     };
-    active_backups(view)
-        .find(|b| view.backups.running.contains(&b.name_any()) || is_about_to_run(b))
-        .map_or(Ok(()), |backup| {
-            let name = backup.name_any();
-            Err(Reason::WaitingForBackup.because(format!(
-                "waiting for backup {name} before stopping a member"
-            )))
-        })
+    let is_running = |backup: &StoreBackup| view.backups.running.contains(&backup.name_any());
+
+    match active_backups(view).find(|backup| is_running(backup) || is_about_to_run(backup)) {
+        Some(backup) => Err(Reason::WaitingForBackup.because(format!(
+            "waiting for backup {} before stopping a member",
+            backup.name_any()
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Without a quorum, the answering voter that has applied the most. After a mismatch it must be of
 /// the best side that still has a volume.
-pub(super) fn survivor(view: &View) -> Option<(&Slot, &MemberReport)> {
+pub(super) fn survivor(view: &View) -> Option<Survivor<'_>> {
     if view.group.is_some() {
         return None;
     }
 
+    // Silent members count here too: if the better side is only down, the worse is not offered.
     let has_data = |slot: &&Slot| {
         view.has_member(slot) && slot.volume.as_ref().is_some_and(|volume| !volume.lost)
     };
     let with_data = view.slots.values().filter(has_data);
     let best_rank = with_data.map(|slot| view.data_rank(slot)).max();
 
+    let is_voter_with_our_data = |report: &MemberReport| {
+        !report.learner && report.applied > 0 && view.cluster_id() == Some(report.cluster_id)
+    };
     view.slots
         .values()
         .filter(|slot| Some(view.data_rank(slot)) >= best_rank)
-        .filter_map(|slot| Some((slot, slot.report()?)))
-        .filter(|(_, r)| !r.learner && r.applied > 0 && view.cluster_id() == Some(r.cluster_id))
-        .max_by_key(|(_, report)| (report.applied, report.term))
+        .filter_map(|slot| slot.report().map(|report| Survivor { slot, report }))
+        .filter(|survivor| is_voter_with_our_data(survivor.report))
+        .max_by_key(|survivor| (survivor.report.applied, survivor.report.term))
 }
 
 /// The unfinished backup that reads this member without a quorum.
@@ -85,44 +111,69 @@ fn backup_of_survivor<'a>(view: &'a View, slot: &Slot) -> Option<&'a StoreBackup
 
 /// How to get the survivor's data back, unless an ordinary backup holds newer data.
 pub(super) fn survivor_advice(view: &View) -> Option<String> {
-    let revision = |backup: &StoreBackup| backup.status.as_ref()?.revision;
-    let best = (view.backups.all.iter())
-        .filter(|b| b.outcome() == Some(true) && !is_terminating(*b))
-        .max_by_key(|b| (revision(b), b.survivor().is_some()));
-    let saved = best.and_then(revision);
-    let restore = format!(
-        "`kubectl ballast restore {} --in-place --from",
-        view.desired.name
-    );
-    let Some((slot, _)) = survivor(view).filter(|(_, r)| Some(r.revision) > saved) else {
-        let (name, member) = (best?.name_any(), best?.survivor()?);
-        let uri = BackupFile::recorded(best?.status.as_ref()?)?.uri();
-        return Some(format!(
-            "restore the data of {member}, saved without a quorum at revision {} as {uri}, with \
-             {restore} {name}`",
-            saved?
-        ));
-    };
-    let (store, member) = (&view.desired.name, view.name(slot));
+    // Of two backups at one revision, the survivor's is preferred.
+    let newest_backup = (view.backups.all.iter())
+        .filter(|backup| backup.outcome() == Some(true) && !is_terminating(*backup))
+        .max_by_key(|backup| (revision_of(backup), backup.survivor().is_some()));
+    let saved_revision = newest_backup.and_then(revision_of);
+
+    match survivor(view) {
+        Some(Survivor { slot, report }) if Some(report.revision) > saved_revision => {
+            Some(advice_to_save_survivor(view, slot))
+        }
+        _ => advice_to_restore_saved_survivor(view, newest_backup?),
+    }
+}
+
+fn revision_of(backup: &StoreBackup) -> Option<i64> {
+    backup.status.as_ref()?.revision
+}
+
+/// The advice for a survivor whose data is in no backup yet. After a restart it would not answer.
+fn advice_to_save_survivor(view: &View, slot: &Slot) -> String {
+    let store = &view.desired.name;
+    let member = view.name(slot);
     let save = match backup_of_survivor(view, slot).map(ResourceExt::name_any) {
-        Some(name) => format!("wait for backup {name}, then run {restore} {name}`"),
+        Some(name) => format!(
+            "wait for backup {name}, then run {}",
+            restore_command(view, &name)
+        ),
         None => format!(
             "save it with `kubectl ballast shell {store} {member} -- etcdctl snapshot save FILE`"
         ),
     };
-    Some(format!(
+    format!(
         "restore the data of {member}, which is newer than any backup: do not restart {member}; \
          {save}"
+    )
+}
+
+/// The advice to restore this backup. None unless it was taken from a survivor.
+fn advice_to_restore_saved_survivor(view: &View, backup: &StoreBackup) -> Option<String> {
+    let member = backup.survivor()?;
+    let revision = revision_of(backup)?;
+    let uri = BackupFile::recorded(backup.status.as_ref()?)?.uri();
+    let restore = restore_command(view, &backup.name_any());
+    Some(format!(
+        "restore the data of {member}, saved without a quorum at revision {revision} as {uri}, \
+         with {restore}"
     ))
+}
+
+fn restore_command(view: &View, backup: &str) -> String {
+    let store = &view.desired.name;
+    format!("`kubectl ballast restore {store} --in-place --from {backup}`")
 }
 
 /// The time of the next scheduled backup.
 pub fn next_backup(view: &View) -> Option<i64> {
-    let backup = view.desired.backup.as_ref().filter(|b| !b.suspend)?;
-    backup
-        .schedule
-        .as_ref()?
-        .next_after(view.now, view.desired.created)
+    schedule(view)?.next_after(view.now, view.desired.created)
+}
+
+/// The schedule of the backups, unless they are suspended.
+fn schedule(view: &View) -> Option<&Schedule> {
+    let spec = view.desired.backup.as_ref()?;
+    spec.schedule.as_ref().filter(|_| !spec.suspend)
 }
 
 /// A pending or running backup of this store.
@@ -132,44 +183,56 @@ pub fn active_backup(view: &View) -> Option<&StoreBackup> {
 
 fn active_backups(view: &View) -> impl Iterator<Item = &StoreBackup> {
     let all = view.backups.all.iter();
-    all.filter(|b| !is_terminating(*b) && !b.is_finished())
+    all.filter(|backup| !is_terminating(*backup) && !backup.is_finished())
 }
 
+/// Creates the scheduled backup whose time has come.
 pub(super) fn due(view: &View) -> Option<Step> {
-    serving(view).filter(|_| !is_rolling(view))?;
-    let backup = view.desired.backup.as_ref().filter(|b| !b.suspend)?;
-    let schedule = backup.schedule.as_ref()?;
-    let last = view.last_status.last_schedule_time.as_ref();
-    let since = last
+    if serving(view).is_none() || is_rolling(view) {
+        return None;
+    }
+
+    // A recorded time from a clock that was ahead would suspend the backups until that time.
+    let created = view.desired.created;
+    let last_scheduled = view.last_status.last_schedule_time.as_ref();
+    let since = last_scheduled
         .filter(|time| !is_in_future(time, view.now))
-        .map_or(view.desired.created, |time| time.0.as_second())
-        .max(view.desired.created);
-    let scheduled = schedule.last_due(since, view.now, view.desired.created)?;
-    let name = format!("{}-{}", view.desired.name, name_suffix(scheduled));
-    // If a pass created this backup and then crashed, repeat the step to record it in the status.
-    let running = active_backup(view).filter(|b| b.name_any() != name);
-    let step = Step::CreateBackup {
-        name,
-        due: scheduled,
-    };
-    running
-        .is_none()
-        .then(|| in_turn(view, Chore::Backup, step))
+        .map_or(created, |time| time.0.as_second().max(created));
+    let due = schedule(view)?.last_due(since, view.now, created)?;
+    let name = format!("{}-{}", view.desired.name, name_suffix(due));
+
+    // Only another backup holds this one back. If a pass has created this one and then crashed, the
+    // step is repeated to record its time in the status.
+    if active_backup(view).is_some_and(|backup| backup.name_any() != name) {
+        return None;
+    }
+
+    let step = Step::CreateBackup { name, due };
+    Some(in_turn(view, Chore::Backup, step))
 }
 
 /// Whether a roll is between two members, where a new backup would hold it. A roll that is stuck
 /// does not count: it must not stop the backups.
 fn is_rolling(view: &View) -> bool {
-    let was_replaced =
-        |pod: &MemberPod| (view.now - pod.deadline.unwrap_or(pod.created)).abs() < ROLL_STEP_SECS;
-    let slots = || view.slots.values();
-    slots().any(|slot| is_outdated(view, slot))
-        && slots().any(|slot| slot.pod.as_ref().is_some_and(was_replaced))
+    let is_just_replaced = |pod: &MemberPod| {
+        // The deadline of a terminating pod may lie in the future.
+        let replaced_at = pod.deadline.unwrap_or(pod.created);
+        (view.now - replaced_at).abs() < ROLL_STEP_SECS
+    };
+
+    let has_work_left = view.slots.values().any(|slot| is_outdated(view, slot));
+    let mut pods = view.slots.values().filter_map(|slot| slot.pod.as_ref());
+    has_work_left && pods.any(is_just_replaced)
 }
 
+/// Deletes the first expired backup that no store is restoring.
 pub(super) fn prune(view: &View) -> Option<Step> {
-    // The newest backups may have been read from the lower side before it was found.
-    serving(view).filter(|_| !view.revisions_differ())?;
+    // A store that does not serve may need any of its backups. Where revisions differ, the newest
+    // backups may have been read from the lower side before it was found.
+    if serving(view).is_none() || view.revisions_differ() {
+        return None;
+    }
+
     expired_backups(view)
         .into_iter()
         .map(ResourceExt::name_any)
@@ -182,53 +245,104 @@ pub fn expired_backups(view: &View) -> Vec<&StoreBackup> {
     let Some(spec) = &view.desired.backup else {
         return Vec::new();
     };
-    let cluster_id = view.cluster_id().map(|id| id.to_string());
-    let is_ours = |backup: &StoreBackup| {
-        has_label(backup, CLUSTER_UID_LABEL, &view.desired.uid)
-            || backup.is_of(&view.desired.uid, cluster_id.as_deref())
+    let finished = finished_backups(view);
+
+    // Each kind is counted by itself, so that failures and rescues displace no scheduled backup.
+    // A user's backup is of none of these kinds, and is never pruned.
+    let scheduled = all_but_newest(&finished, spec.keep, |backup| {
+        is_scheduled(backup) && backup.outcome() == Some(true)
+    });
+    let failed = all_but_newest(&finished, OTHERS_KEPT_MAX, |backup| {
+        (is_scheduled(backup) || is_rescue(backup)) && backup.outcome() == Some(false)
+    });
+    let rescues = all_but_newest(&finished, OTHERS_KEPT_MAX, |backup| {
+        is_rescue(backup) && backup.outcome() == Some(true)
+    });
+
+    // The minimum age keeps backups of an emptied store from soon replacing all good ones. It
+    // protects every backup that has ever written its file.
+    let is_old_enough = |candidate: &&Finished<'_>| {
+        let status = candidate.backup.status.as_ref();
+        let has_succeeded_once = status.is_some_and(|status| status.sha256.is_some());
+        !has_succeeded_once || view.now - candidate.ended >= spec.min_age_secs
     };
-    let beyond = |keep: usize, is_counted: &dyn Fn(&StoreBackup) -> bool| {
-        let mut all: Vec<_> = (view.backups.all.iter())
-            .filter(|b| !is_terminating(*b) && is_ours(b) && is_counted(b))
-            .filter_map(|b| Some((b.ended(view.now)?, b)))
-            .collect();
-        all.sort_by_key(|(ended, b)| (*ended, b.name_any()));
-        all.truncate(all.len().saturating_sub(keep));
-        let never_succeeded = |b: &StoreBackup| b.status.iter().all(|s| s.sha256.is_none());
-        all.into_iter()
-            .filter(|(ended, b)| never_succeeded(b) || view.now - ended >= spec.min_age_secs)
-            .map(|(_, backup)| backup)
-            .collect::<Vec<_>>()
-    };
-    let is_scheduled = |backup: &StoreBackup| backup.labels().contains_key(SCHEDULED_LABEL);
-    // The operator labels its own backups with the UID. A user's backup is never pruned.
-    let is_rescue = |backup: &StoreBackup| {
-        backup.survivor().is_some() && backup.labels().contains_key(CLUSTER_UID_LABEL)
-    };
-    let mut expired = [
-        beyond(spec.keep, &|b| is_scheduled(b) && b.outcome() == Some(true)),
-        beyond(OTHERS_KEPT_MAX, &|b| {
-            (is_scheduled(b) || is_rescue(b)) && b.outcome() == Some(false)
-        }),
-        beyond(OTHERS_KEPT_MAX, &|b| {
-            is_rescue(b) && b.outcome() == Some(true)
-        }),
-    ]
-    .concat();
-    // Without a schedule no later proof would ever release the backups that this keeps.
+    let mut expired: Vec<&StoreBackup> = [scheduled, failed, rescues]
+        .into_iter()
+        .flatten()
+        .filter(is_old_enough)
+        .map(|candidate| candidate.backup)
+        .collect();
+
+    // Without a schedule of proofs, no later proof would ever release the backups that are spared.
     if spec.verify_schedule.is_some() {
-        let ours = || (view.backups.all.iter()).filter(|b| !is_terminating(*b) && is_ours(b));
-        let newest = |outcome| {
-            ours()
-                .filter(|b| b.proof().is_some_and(|proof| proof.outcome == outcome))
-                .filter_map(|b| Some((b.ended(view.now)?, b.name_any())))
-                .max()
-        };
-        let (passed, failed) = (newest(ProofOutcome::Passed), newest(ProofOutcome::Failed));
-        let is_proved = |b: &StoreBackup| passed.as_ref().is_some_and(|p| p.1 == b.name_any());
-        expired.retain(|b| b.outcome() == Some(false) || !(failed > passed || is_proved(b)));
+        spare_for_proofs(&mut expired, &finished);
     }
     expired
+}
+
+/// This store's backups that have ended and are not being deleted, oldest first.
+fn finished_backups(view: &View) -> Vec<Finished<'_>> {
+    let uid = &view.desired.uid;
+    let cluster_id = view.cluster_id().map(|id| id.to_string());
+    let is_ours = |backup: &StoreBackup| {
+        has_label(backup, CLUSTER_UID_LABEL, uid) || backup.is_of(uid, cluster_id.as_deref())
+    };
+
+    let mut finished: Vec<_> = (view.backups.all.iter())
+        .filter(|backup| !is_terminating(*backup) && is_ours(backup))
+        .filter_map(|backup| {
+            backup
+                .ended(view.now)
+                .map(|ended| Finished { backup, ended })
+        })
+        .collect();
+    finished.sort_by_key(Finished::order);
+    finished
+}
+
+/// The backups of one kind without the `keep` newest. `finished` must be sorted, oldest first.
+fn all_but_newest<'list, 'view>(
+    finished: &'list [Finished<'view>],
+    keep: usize,
+    is_of_kind: impl Fn(&StoreBackup) -> bool,
+) -> Vec<&'list Finished<'view>> {
+    let mut of_kind: Vec<_> = finished
+        .iter()
+        .filter(|candidate| is_of_kind(candidate.backup))
+        .collect();
+    of_kind.truncate(of_kind.len().saturating_sub(keep));
+    of_kind
+}
+
+fn is_scheduled(backup: &StoreBackup) -> bool {
+    backup.labels().contains_key(SCHEDULED_LABEL)
+}
+
+/// Whether the operator took this backup from a survivor. A user can take such a backup too, but
+/// only the operator's have the label with the store's UID.
+fn is_rescue(backup: &StoreBackup) -> bool {
+    backup.survivor().is_some() && backup.labels().contains_key(CLUSTER_UID_LABEL)
+}
+
+/// Takes the backups out of `expired` that may be the last ones which can be restored.
+fn spare_for_proofs(expired: &mut Vec<&StoreBackup>, finished: &[Finished<'_>]) {
+    let newest_with = |outcome: ProofOutcome| {
+        finished.iter().rfind(|candidate| {
+            let proof = candidate.backup.proof();
+            proof.is_some_and(|proof| proof.outcome == outcome)
+        })
+    };
+    let proved = newest_with(ProofOutcome::Passed);
+    let disproved = newest_with(ProofOutcome::Failed);
+
+    // After a failed proof nobody knows which backups are sound, until a newer one passes.
+    let all_are_in_doubt = disproved.map(Finished::order) > proved.map(Finished::order);
+    let proved_name = proved.map(|newest| newest.backup.name_any());
+    expired.retain(|backup| {
+        let is_spared = all_are_in_doubt || proved_name == Some(backup.name_any());
+        // A backup that failed has nothing to restore, so it is never spared.
+        backup.outcome() == Some(false) || !is_spared
+    });
 }
 
 /// `YYYYMMDDhhmmss` in UTC.

@@ -20,21 +20,18 @@ use crate::crd::BucketCheck;
 use crate::crd::labels::HASH_ANNOTATION;
 use crate::pod_state::{self, Deadline};
 
-/// Time after which a pod without a result counts as a failed test.
+/// After this time a pod without a result counts as a failed test.
 const TIMEOUT_SECS: i64 = 180;
-/// Delay after the first failure; it doubles with each further one.
+/// The delay after the first failure. It doubles with each further one.
 const BACKOFF_SECS: i64 = 15;
 const BACKOFF_SECS_MAX: i64 = 600;
 
+/// Starts a test that is due, or deletes the pod of one that is over.
 pub(super) fn plan(view: &View) -> Option<Step> {
     let Some(pod) = view.backups.bucket_pod.as_deref() else {
-        view.desired.bucket()?;
-        let due = recorded(view).is_none_or(|last| {
-            let backoff = (BACKOFF_SECS << (last.failures - 1).clamp(0, 10)).min(BACKOFF_SECS_MAX);
-            last.error.is_some() && view.now >= last.time.0.as_second() + backoff
-        });
-        return due.then_some(Step::CheckBucket);
+        return is_test_due(view).then_some(Step::CheckBucket);
     };
+
     match pod_presence(view, pod) {
         Presence::Differs => Some(Step::DeleteHelper(Helper::Bucket)),
         Presence::Foreign => blocker(Presence::Foreign, "Pod", || pod.name_any()),
@@ -42,45 +39,74 @@ pub(super) fn plan(view: &View) -> Option<Step> {
     }
 }
 
+/// Whether the bucket's settings are untested, or have failed and the backoff is over.
+fn is_test_due(view: &View) -> bool {
+    if view.desired.bucket().is_none() {
+        return false;
+    }
+    let Some(last) = recorded(view) else {
+        return true;
+    };
+
+    let doublings = (last.failures - 1).clamp(0, 10);
+    let backoff_secs = (BACKOFF_SECS << doublings).min(BACKOFF_SECS_MAX);
+    last.error.is_some() && view.now >= last.time.0.as_second() + backoff_secs
+}
+
 /// The latest result for the bucket's current settings.
 pub fn bucket_check(view: &View) -> Option<BucketCheck> {
     new_result(view).or_else(|| recorded(view).cloned())
 }
 
+/// The result in the status, unless it is one of other settings.
 fn recorded(view: &View) -> Option<&BucketCheck> {
     let last = view.last_status.bucket_check.as_ref()?;
     (last.settings_hash == bucket_hash(view.desired.bucket()?)).then_some(last)
 }
 
-/// `Current` while the pod tests the current settings and its result is not recorded.
+/// The pod is `Current` while it tests the current settings and its result is not recorded.
 fn pod_presence(view: &View, pod: &Pod) -> Presence {
-    presence(&view.desired, Some(pod), |pod| {
-        pod.annotations().get(HASH_ANNOTATION) == view.desired.bucket().map(bucket_hash).as_ref()
-            && recorded(view).map(|last| &last.time) != pod.metadata.creation_timestamp.as_ref()
+    let settings_hash = view.desired.bucket().map(bucket_hash);
+    let tests_current_settings = pod.annotations().get(HASH_ANNOTATION) == settings_hash.as_ref();
+
+    // A result carries the creation time of the pod that gave it.
+    let recorded_time = recorded(view).map(|last| &last.time);
+    let is_recorded = recorded_time == pod.metadata.creation_timestamp.as_ref();
+
+    presence(&view.desired, Some(pod), |_| {
+        tests_current_settings && !is_recorded
     })
 }
 
+/// The result of a test that has ended or timed out, and that the status does not have yet.
 fn new_result(view: &View) -> Option<BucketCheck> {
-    let pod = view
-        .backups
-        .bucket_pod
-        .as_deref()
-        .filter(|pod| pod_presence(view, pod) == Presence::Current)?;
-    let time = pod.creation_timestamp()?;
+    let pod = view.backups.bucket_pod.as_deref()?;
+    if pod_presence(view, pod) != Presence::Current {
+        return None;
+    }
+
     let deadline = Deadline {
         now: view.now,
         secs: TIMEOUT_SECS,
     };
     let result = pod_state::outcome(pod, Helper::Bucket.name(), Some(deadline)).result()?;
+
+    // A test that passes may report in one word that the bucket does not really delete objects.
     let versioned = (result.as_deref() == Ok(VERSIONED)).then_some(true);
     let locked = (result.as_deref() == Ok(LOCKED)).then_some(true);
-    let error = result.err();
-    let earlier = recorded(view).map_or(0, |last| last.failures);
+
+    // The backoff grows with the failures in a row.
+    let earlier_failures = recorded(view).map_or(0, |last| last.failures);
+    let failures = match result {
+        Ok(_) => 0,
+        Err(_) => earlier_failures.saturating_add(1),
+    };
+
     Some(BucketCheck {
         settings_hash: bucket_hash(view.desired.bucket()?),
-        time,
-        failures: error.as_ref().map_or(0, |_| earlier.saturating_add(1)),
-        error,
+        time: pod.creation_timestamp()?,
+        failures,
+        error: result.err(),
         versioned,
         locked,
     })

@@ -2,15 +2,15 @@
 
 use kube::ResourceExt;
 
-use super::backups::{serving, survivor};
+use super::backups::{Survivor, serving, survivor};
 use super::{Step, diagnose};
 use crate::cluster::build::hash;
 use crate::cluster::view::{Slot, View};
 use crate::cluster::wait::Reason;
 
-/// Number of backups that try to save the same endangered data.
+/// At most this many backups try to save the same endangered data.
 const RESCUES_MAX: u32 = 10;
-/// Pause after the first of them has failed; it doubles with each further one.
+/// The pause after the first rescue has failed. It doubles with each further failure.
 const RESCUE_PAUSE_SECS: i64 = 30;
 
 /// Backs up a store immediately when its data may be about to go.
@@ -18,47 +18,65 @@ pub(super) fn plan(view: &View) -> Option<Step> {
     save_from_deleted_claims(view).or_else(|| save_survivor(view))
 }
 
+/// Saves a store that still serves, but whose last good claims will go with their pods.
 fn save_from_deleted_claims(view: &View) -> Option<Step> {
+    serving(view)?;
     let mut trusted = view.voters().filter(|slot| view.is_trusted(slot));
-    serving(view).filter(|_| trusted.all(Slot::volume_is_terminating))?;
-    // The members that replace these may lose their claims too, and then need a new backup.
-    let member = view.voters().filter_map(Slot::marked_id).min();
-    let name = next_rescue(
-        view,
-        "last",
-        hash(&(&view.desired.uid, member.map(|id| id.0))),
-    )?;
+    if !trusted.all(Slot::volume_is_terminating) {
+        return None;
+    }
+
+    // The name depends on a member's ID, because the members that replace these may lose their
+    // claims too, and then need a new backup.
+    let lowest_id = view.voters().filter_map(Slot::marked_id).min();
+    let data_hash = hash(&(&view.desired.uid, lowest_id.map(|id| id.0)));
+    let name = next_rescue(view, "last", data_hash)?;
     Some(Step::CreateSafetyBackup { name })
 }
 
 /// Saves the best survivor of a lost quorum, which answers only until it restarts.
 fn save_survivor(view: &View) -> Option<Step> {
-    let (slot, report) = survivor(view)?;
-    diagnose::store(view)?
-        .as_wait()
-        .filter(|wait| wait.reason == Reason::QuorumLost)?;
-    let data = hash(&(&view.desired.uid, report.id.0, report.applied));
-    let name = next_rescue(view, "saved", data)?;
-    let ordinal = slot.ordinal;
-    Some(Step::SaveSurvivor { name, ordinal })
+    let Survivor { slot, report } = survivor(view)?;
+
+    // The group is also unknown during an election, or if only the operator cannot reach it.
+    let diagnosis = diagnose::store(view)?;
+    if diagnosis.as_wait()?.reason != Reason::QuorumLost {
+        return None;
+    }
+
+    // The name depends on the applied index, so a survivor with newer data is saved again.
+    let data_hash = hash(&(&view.desired.uid, report.id.0, report.applied));
+    Some(Step::SaveSurvivor {
+        name: next_rescue(view, "saved", data_hash)?,
+        ordinal: slot.ordinal,
+    })
 }
 
-/// The name of the next backup of the data with that hash. None while one is running or has
-/// succeeded, and during the pause after a failure.
-fn next_rescue(view: &View, word: &str, data: String) -> Option<String> {
+/// The name of the next backup of the data with that hash. None while such a backup is running or
+/// has succeeded, during the pause after a failure, and after the last attempt.
+///
+/// The names of all attempts follow from the hash. So the StoreBackups themselves record what was
+/// tried, and an operator that restarts repeats nothing.
+fn next_rescue(view: &View, infix: &str, data_hash: String) -> Option<String> {
+    // Without `spec.backup` there is no place to save to.
     view.desired.backup.as_ref()?;
-    let hashes = std::iter::successors(Some(data), |earlier| Some(hash(earlier)));
-    let (mut free, mut not_before) = (None, 0);
-    for (n, hash) in (0..RESCUES_MAX).zip(hashes) {
-        let name = format!("{}-{word}-{hash:.8}", view.desired.name);
-        match view.backups.all.iter().find(|b| b.name_any() == name) {
-            Some(backup) if backup.outcome() != Some(false) => return None,
-            Some(failed) => {
+
+    let hashes = std::iter::successors(Some(data_hash), |earlier| Some(hash(earlier)));
+    let mut first_unused = None;
+    let mut not_before = 0;
+    for (attempt, suffix) in (0..RESCUES_MAX).zip(hashes) {
+        let name = format!("{}-{infix}-{suffix:.8}", view.desired.name);
+        let mut backups = view.backups.all.iter();
+        match backups.find(|backup| backup.name_any() == name) {
+            Some(failed) if failed.outcome() == Some(false) => {
                 let ended = failed.ended(view.now).unwrap_or(0);
-                not_before = not_before.max(ended + (RESCUE_PAUSE_SECS << n));
+                not_before = not_before.max(ended + (RESCUE_PAUSE_SECS << attempt));
             }
-            None => free = free.or(Some(name)),
+            Some(_) => return None,
+            // The search goes on, because pruning may have freed a name before a later attempt's.
+            None => first_unused = first_unused.or(Some(name)),
         }
     }
-    free.filter(|_| view.now >= not_before)
+
+    first_unused.filter(|_| view.now >= not_before)
 }
