@@ -1,9 +1,7 @@
 //! Reads the pod of a store's archiver, and asks the archiver for its state.
 
-use std::net::SocketAddr;
-
-use super::members::address;
-use super::{Live, complete};
+use super::members::running_address;
+use super::{Live, read_missing};
 use crate::cluster::desired::names::METRICS_PORT;
 use crate::cluster::ownership::is_ours;
 use crate::cluster::view::View;
@@ -16,17 +14,20 @@ pub(super) async fn observe(
     view: &mut View,
     live: &mut Live,
 ) -> Result<(), RequestError> {
+    // A labelled pod is reported even if the spec has no archive, so that the planner deletes it.
     let name = view.desired.archiver_pod();
     if view.desired.archive().is_some() {
-        complete(objects, &mut live.pods, [name.clone()].into()).await?;
+        read_missing(objects, &mut live.pods, [name.clone()].into()).await?;
     }
     let Some(pod) = live.pods.get(&name) else {
         return Ok(());
     };
     view.archiver.pod = Some(Box::new(pod.clone()));
-    let may_answer = is_ours(&view.desired, pod) && !is_terminating(pod);
-    if let Some(address) = address(pod).filter(|_| may_answer) {
-        let address = SocketAddr::new(address.ip(), METRICS_PORT);
+    if !is_ours(&view.desired, pod) || is_terminating(pod) {
+        return Ok(());
+    }
+
+    if let Some(address) = running_address(pod, METRICS_PORT) {
         let response = store.archiver_state(address).await;
         view.archiver.response = Some(response.map(Box::new).map_err(|error| error.to_string()));
     }

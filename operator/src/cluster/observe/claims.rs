@@ -7,7 +7,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 
-use super::{Live, complete};
+use super::{Live, read_missing};
 use crate::cluster::build::neighbours::is_kept_from_pruning;
 use crate::cluster::build::volume::{capacity_bytes, is_pending, requested_bytes};
 use crate::cluster::build::{MANAGED_BY_LABEL, marks};
@@ -24,12 +24,36 @@ use crate::crd::labels::{
 use crate::objects::{MANAGER, Objects, RequestError, has_label, is_owned_by, request};
 use crate::pod_state;
 
+/// Sorts the store's data claims into the view.
 pub(super) async fn observe(
     objects: &Objects<'_>,
     view: &mut View,
     live: &mut Live,
 ) -> Result<(), RequestError> {
     let desired = view.desired.clone();
+    let expected = expected_names(view, live);
+    read_missing(objects, &mut live.claims, expected).await?;
+
+    let claims = live.claims.values();
+    let volumes = claims.filter_map(|claim| summarise(&desired, claim));
+    view.set_volumes(volumes.collect());
+
+    // Argo CD must prune none of the store's claims, including the one for backups.
+    let is_kept = |claim: &PersistentVolumeClaim| is_kept_from_pruning(&claim.metadata);
+    for (name, claim) in &live.claims {
+        if presence(&desired, Some(claim), is_kept) == Presence::Differs {
+            view.prunable_claims.push(name.clone());
+        }
+    }
+
+    view.class_is_missing = is_class_missing(objects, view).await == Some(true);
+    Ok(())
+}
+
+/// The names of the claims that must be found even without labels: those that a pod mounts, those
+/// in the last status, and the one that each member gets first.
+fn expected_names(view: &View, live: &Live) -> BTreeSet<String> {
+    let desired = &view.desired;
     let mounted = live
         .pods
         .values()
@@ -39,38 +63,37 @@ pub(super) async fn observe(
         .members
         .iter()
         .filter_map(|member| member.volume.as_deref());
-    let mut expected: BTreeSet<String> = mounted.chain(recorded).map(str::to_owned).collect();
-    expected
-        .extend(Ordinal::below(desired.replicas).map(|ordinal| desired.volume_name(ordinal, 1)));
-    complete(objects, &mut live.claims, expected).await?;
-    let claims = live.claims.values();
-    view.set_volumes(claims.filter_map(|it| summarise(&desired, it)).collect());
-    for (name, claim) in &live.claims {
-        let is_kept = |claim: &PersistentVolumeClaim| is_kept_from_pruning(&claim.metadata);
-        if presence(&desired, Some(claim), is_kept) == Presence::Differs {
-            view.prunable_claims.push(name.clone());
-        }
-    }
-    view.class_is_missing = is_class_missing(objects, view).await == Some(true);
-    Ok(())
+    let first = Ordinal::below(desired.replicas).map(|ordinal| desired.volume_name(ordinal, 1));
+
+    let in_use = mounted.chain(recorded).map(str::to_owned);
+    in_use.chain(first).collect()
 }
 
-/// Asks only for a class from which no claim has got a volume yet. None if that cannot be
-/// established, as in an install without cluster-wide permissions.
+/// Whether the spec's StorageClass does not exist. None if there is no need to ask, or if the read
+/// fails, as in an install without cluster-wide permissions.
 async fn is_class_missing(objects: &Objects<'_>, view: &View) -> Option<bool> {
-    let wanted = &view.desired.storage.storage_class_name;
-    let is_proven = view.volumes().any(|v| !v.pending && v.class == *wanted);
-    let name = wanted.as_deref().filter(|_| view.has_run() && !is_proven)?;
+    let name = view.desired.storage.storage_class_name.as_deref()?;
+
+    // The answer keeps members from being removed for volumes that will never come. A new store has
+    // no member to lose, and a class that has already provided a volume is taken to exist.
+    let has_provided_volume = view
+        .volumes()
+        .any(|volume| !volume.pending && volume.class.as_deref() == Some(name));
+    if !view.has_run() || has_provided_volume {
+        return None;
+    }
+
     let classes = Api::<StorageClass>::all(objects.client.clone());
     let class = request::<StorageClass, _>("read", name, classes.get_opt(name)).await;
     Some(class.ok()?.is_none())
 }
 
+/// None if the claim does not have the name of a member's claim.
 fn summarise(desired: &Desired, claim: &PersistentVolumeClaim) -> Option<Volume> {
-    let (name, annotations) = (claim.name_any(), claim.annotations());
+    let name = claim.name_any();
     let (ordinal, serial) = parse_volume_name(&desired.name, &name)?;
     let owned = is_owned_by(claim, &desired.uid);
-    let volume = Volume {
+    let mut volume = Volume {
         name,
         ordinal,
         serial,
@@ -80,84 +103,107 @@ fn summarise(desired: &Desired, claim: &PersistentVolumeClaim) -> Option<Volume>
         requested: requested_bytes(claim).unwrap_or(desired.storage_bytes),
         ..Volume::default()
     };
-    if !is_ours(desired, claim) {
-        return Some(volume);
+
+    // Another owner's claim only blocks the name. Its annotations say nothing about this store.
+    if is_ours(desired, claim) {
+        add_member_annotations(&mut volume, claim);
+        add_restore_annotations(&mut volume, claim, desired);
+        add_storage_state(&mut volume, claim);
     }
-    let mut recorded = marks::volume_marks(annotations);
-    // Release 0.1 marked nothing, and spoke only plain text.
+    Some(volume)
+}
+
+/// Adds what the operator and the user have recorded about the claim's member.
+fn add_member_annotations(volume: &mut Volume, claim: &PersistentVolumeClaim) {
+    let annotations = claim.annotations();
+
+    volume.marks = marks::volume_marks(annotations);
+    // Release 0.1 recorded no transport on the claims that it created, and spoke only plain text.
     if has_label(claim, MANAGED_BY_LABEL, MANAGER) {
-        recorded.transport.get_or_insert(Transport::Plain);
+        volume.marks.transport.get_or_insert(Transport::Plain);
     }
+
+    volume.retired = annotations.contains_key(RETIRED_ANNOTATION);
+    volume.replace_requested = annotations.contains_key(REPLACE_REQUEST);
+    volume.progress = time_and_number(annotations.get(PROGRESS_ANNOTATION));
+    volume.grown = time_and_number(annotations.get(GROWN_ANNOTATION));
+}
+
+/// Adds what restores have recorded on the claim.
+fn add_restore_annotations(volume: &mut Volume, claim: &PersistentVolumeClaim, desired: &Desired) {
+    let annotation = |key: &str| claim.annotations().get(key);
+    let number = |key: &str| annotation(key)?.parse::<i64>().ok();
+
+    // A restore in place annotates the claim that it stages, and those that it replaces.
+    let retention = |key: &str| marks::retention(annotation(key)?);
+    volume.staged_for = annotation(STAGED_FOR_ANNOTATION).cloned();
+    volume.staged_after = number(STAGED_AFTER_ANNOTATION);
+    volume.old_volumes = retention(OLD_VOLUMES_ANNOTATION);
+    volume.replaced = retention(REPLACED_ANNOTATION);
+
+    // A restore for an earlier StoreCluster of this name does not count as this store's.
+    if annotation(RESTORED_FOR_ANNOTATION) == Some(&desired.uid) {
+        volume.restored_revision = Some(number(RESTORED_REVISION_ANNOTATION).unwrap_or(0));
+        volume.restored_point =
+            annotation(RESTORED_POINT_ANNOTATION).and_then(|json| serde_json::from_str(json).ok());
+    }
+}
+
+/// Adds what Kubernetes says about the claim's volume and its expansion.
+fn add_storage_state(volume: &mut Volume, claim: &PersistentVolumeClaim) {
     let status = claim.status.clone().unwrap_or_default();
+    volume.class = claim
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.storage_class_name.clone());
+    volume.capacity = capacity_bytes(claim);
+    volume.pending = is_pending(claim);
+    volume.lost = status.phase.as_deref() == Some("Lost");
+
+    // The stem matches `Resizing` as well as conditions such as `ControllerResizeError`.
     let conditions = || status.conditions.iter().flatten();
-    let restored = annotations.get(RESTORED_FOR_ANNOTATION) == Some(&desired.uid);
-    let revision = annotations
-        .get(RESTORED_REVISION_ANNOTATION)
-        .and_then(|n| n.parse().ok());
-    let retention = |key| marks::retention(annotations.get(key)?);
-    Some(Volume {
-        marks: recorded,
-        retired: annotations.contains_key(RETIRED_ANNOTATION),
-        replace_requested: annotations.contains_key(REPLACE_REQUEST),
-        staged_for: annotations.get(STAGED_FOR_ANNOTATION).cloned(),
-        staged_after: annotations
-            .get(STAGED_AFTER_ANNOTATION)
-            .and_then(|n| n.parse().ok()),
-        old_volumes: retention(OLD_VOLUMES_ANNOTATION),
-        replaced: retention(REPLACED_ANNOTATION),
-        restored_revision: restored.then_some(revision.unwrap_or(0)),
-        restored_point: annotations
-            .get(RESTORED_POINT_ANNOTATION)
-            .filter(|_| restored)
-            .and_then(|json| serde_json::from_str(json).ok()),
-        progress: timed(annotations.get(PROGRESS_ANNOTATION)),
-        grown: timed(annotations.get(GROWN_ANNOTATION)),
-        class: claim
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.storage_class_name.clone()),
-        capacity: capacity_bytes(claim),
-        pending: is_pending(claim),
-        lost: status.phase.as_deref() == Some("Lost"),
-        resize_message: conditions()
-            .filter(|c| c.type_.contains("Resiz"))
-            .find_map(|c| c.message.clone()),
-        resize_pending_since: conditions()
-            .find(|c| c.type_ == "FileSystemResizePending")
-            .and_then(|c| Some(c.last_transition_time.as_ref()?.0.as_second())),
-        ..volume
-    })
+    volume.resize_message = conditions()
+        .filter(|condition| condition.type_.contains("Resiz"))
+        .find_map(|condition| condition.message.clone());
+    volume.resize_pending_since = conditions()
+        .find(|condition| condition.type_ == "FileSystemResizePending")
+        .and_then(|condition| condition.last_transition_time.as_ref())
+        .map(|time| time.0.as_second());
 }
 
 /// Parses `<time>/<number>`.
-fn timed<T: std::str::FromStr>(text: Option<&String>) -> Option<(i64, T)> {
+fn time_and_number<T: std::str::FromStr>(text: Option<&String>) -> Option<(i64, T)> {
     let (time, number) = text?.split_once('/')?;
     time.parse().ok().zip(number.parse().ok())
 }
 
-/// Examines the volumes of members whose pods cannot be scheduled.
+/// Finds the members whose pods cannot be scheduled because no node can reach their volumes.
 pub(super) async fn find_stranded(objects: &Objects<'_>, view: &mut View, live: &Live) {
     for slot in view.slots.values_mut() {
-        let waiting = slot
+        let is_unschedulable = slot
             .usable_pod()
             .is_some_and(|pod| matches!(pod.state, PodState::Unschedulable(_)));
-        if let Some(volume) = slot.volume.as_mut().filter(|_| waiting) {
+        if is_unschedulable && let Some(volume) = &mut slot.volume {
             let stranded = is_stranded(objects, &live.claims[&volume.name]).await == Some(true);
+            // `StrandedVolumes::backdate` replaces this time by that of the first such pass.
             volume.stranded_since = stranded.then_some(view.now);
         }
     }
 }
 
-/// None if that cannot be established, as in an install without cluster-wide permissions.
+/// Whether the claim's volume is tied to nodes of which none exists. None if the volume is not tied
+/// to nodes, or if that cannot be established, as in an install without cluster-wide permissions.
 async fn is_stranded(objects: &Objects<'_>, claim: &PersistentVolumeClaim) -> Option<bool> {
     let name = claim.spec.as_ref()?.volume_name.as_deref()?;
     let volumes = Api::<PersistentVolume>::all(objects.client.clone());
     let volume = request::<PersistentVolume, _>("read", name, volumes.get(name))
         .await
         .ok()?;
+
+    // The terms are alternatives: a node that matches any one of them can reach the volume.
     let nodes = Api::<Node>::all(objects.client.clone());
     for term in volume.spec?.node_affinity?.required?.node_selector_terms {
-        let params = selecting(&term)?;
+        let params = node_selector(&term)?;
         let found = request::<Node, _>("list", "", nodes.list_metadata(&params))
             .await
             .ok()?;
@@ -168,25 +214,21 @@ async fn is_stranded(objects: &Objects<'_>, claim: &PersistentVolumeClaim) -> Op
     Some(true)
 }
 
-/// Selects the nodes of a term, if it uses only `In`, as provisioners do.
-fn selecting(term: &NodeSelectorTerm) -> Option<ListParams> {
-    let (mut labels, mut fields) = (Vec::new(), Vec::new());
+/// Selects the nodes that match a term. None unless the term uses only `In`, as provisioners do.
+fn node_selector(term: &NodeSelectorTerm) -> Option<ListParams> {
+    let mut labels = Vec::new();
     for rule in term.match_expressions.iter().flatten() {
         let values = rule.values.as_ref().filter(|_| rule.operator == "In")?;
         labels.push(format!("{} in ({})", rule.key, values.join(",")));
     }
+
+    let mut fields = Vec::new();
     for rule in term.match_fields.iter().flatten() {
-        // Kubernetes allows a field only one value.
-        let value = rule
-            .values
-            .as_ref()
-            .filter(|_| rule.operator == "In")?
-            .first()?;
-        fields.push(format!("{}={value}", rule.key));
+        let values = rule.values.as_ref().filter(|_| rule.operator == "In")?;
+        // Kubernetes allows only one value in a rule for a field.
+        fields.push(format!("{}={}", rule.key, values.first()?));
     }
-    Some(
-        ListParams::default()
-            .labels(&labels.join(","))
-            .fields(&fields.join(",")),
-    )
+
+    let params = ListParams::default().labels(&labels.join(","));
+    Some(params.fields(&fields.join(",")))
 }

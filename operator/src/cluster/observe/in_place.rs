@@ -1,11 +1,16 @@
 //! Reads a store's StoreRestores, and summarises the pods that work for them.
+//!
+//! Such a pod is a *job*. The *fill* restores data onto the staged claim, and then checks it. A
+//! *survey* only checks the claim of a stopped member. Both report the check as an `Inspection`.
+
+use std::collections::BTreeSet;
 
 use ballast_api::{ClusterId, MemberId};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
-use kube::core::DeserializeGuard;
 
-use super::{Live, complete};
+use super::backups::read_backup;
+use super::{Live, read_missing};
 use crate::agent::Inspection;
 use crate::cluster::build::helper::{AGENT_CONTAINER, Helper, restored_revision};
 use crate::cluster::build::in_place::{SURVEY_CONTAINER, job_hash};
@@ -13,7 +18,7 @@ use crate::cluster::desired::Desired;
 use crate::cluster::ownership::presence;
 use crate::cluster::view::{Filled, Job, JobState, Survey, View};
 use crate::crd::labels::{HASH_ANNOTATION, RESTORED_FROM_ANNOTATION, STAGED_FOR_ANNOTATION};
-use crate::crd::{RestoredData, RestoredPoint, StoreBackup, StoreRestore};
+use crate::crd::{RestoredData, RestoredPoint, StoreRestore};
 use crate::objects::{Objects, RequestError};
 use crate::pod_state::{self, Outcome};
 
@@ -28,6 +33,7 @@ pub(super) async fn unfinished(objects: &Objects<'_>) -> Result<Vec<StoreRestore
     Ok(all)
 }
 
+/// Records those of the namespace's `restores` that concern this store, their sources and the jobs.
 pub(super) async fn observe(
     objects: &Objects<'_>,
     view: &mut View,
@@ -36,27 +42,44 @@ pub(super) async fn observe(
 ) -> Result<(), RequestError> {
     let desired = view.desired.clone();
     restores.retain(|restore| restore.spec.cluster_ref.name == desired.name);
-    for wanted in restores.iter().flat_map(|it| &it.spec.source.backup_ref) {
-        let backup = objects.get::<DeserializeGuard<StoreBackup>>(&wanted.name);
-        let backup = backup.await?.and_then(|guard| guard.0.ok());
-        view.in_place.sources.extend(backup);
+
+    // A source is read by name, because it may be another store's backup.
+    for restore in &restores {
+        if let Some(source) = &restore.spec.source.backup_ref {
+            let backup = read_backup(objects, &source.name).await?;
+            view.in_place.sources.extend(backup);
+        }
     }
-    let surveys = view.slots.keys().map(|n| desired.survey_pod(*n));
-    let names: Vec<String> = surveys.chain([desired.fill_pod()]).collect();
+
+    // An unlabelled pod with a job's name matters only while a restore may need the name.
+    let surveys = view
+        .slots
+        .keys()
+        .map(|ordinal| desired.survey_pod(*ordinal));
+    let job_names: BTreeSet<String> = surveys.chain([desired.fill_pod()]).collect();
     if !restores.is_empty() {
-        complete(objects, &mut live.pods, names.iter().cloned().collect()).await?;
+        read_missing(objects, &mut live.pods, job_names.clone()).await?;
     }
     view.in_place.restores = restores;
-    let jobs = live.pods.iter().filter(|(name, pod)| {
-        names.contains(name) || pod.annotations().contains_key(STAGED_FOR_ANNOTATION)
-    });
-    view.in_place.jobs = jobs.map(|(_, pod)| summarise(&desired, pod)).collect();
+
+    // The annotation finds a survey whose slot is gone, so that the planner can delete it.
+    view.in_place.jobs = live
+        .pods
+        .iter()
+        .filter(|(name, pod)| {
+            job_names.contains(*name) || pod.annotations().contains_key(STAGED_FOR_ANNOTATION)
+        })
+        .map(|(_, pod)| summarise(&desired, pod))
+        .collect();
     Ok(())
 }
 
 fn summarise(desired: &Desired, pod: &Pod) -> Job {
     let annotation = |key| pod.annotations().get(key);
     let state = state(desired, pod);
+
+    // A result stays valid. A job without one is replaced if its pod has ended, or if the user has
+    // changed the settings that may have kept it from starting.
     let is_current = match state {
         JobState::Pending(_) | JobState::Running => {
             !pod_state::has_terminated(pod)
@@ -64,18 +87,22 @@ fn summarise(desired: &Desired, pod: &Pod) -> Job {
         }
         _ => true,
     };
-    let deadline = pod.metadata.deletion_timestamp.as_ref();
-    let presence = presence(desired, Some(pod), |_| is_current);
+
+    // The planner deletes a pod by force after its deadline, so a pod that no restore has created
+    // gets none.
+    let restore_uid = annotation(STAGED_FOR_ANNOTATION);
+    let deadline = pod
+        .metadata
+        .deletion_timestamp
+        .as_ref()
+        .filter(|_| restore_uid.is_some())
+        .map(|time| time.0.as_second());
+
     Job {
         name: pod.name_any(),
-        presence,
-        // Only our own pods are ever forced.
-        deadline: deadline
-            .filter(|_| annotation(STAGED_FOR_ANNOTATION).is_some())
-            .map(|time| time.0.as_second()),
-        restore: annotation(STAGED_FOR_ANNOTATION)
-            .cloned()
-            .unwrap_or_default(),
+        presence: presence(desired, Some(pod), |_| is_current),
+        deadline,
+        restore: restore_uid.cloned().unwrap_or_default(),
         claim: pod_state::claim(pod, "data").unwrap_or_default().to_owned(),
         state,
     }
@@ -83,93 +110,109 @@ fn summarise(desired: &Desired, pod: &Pod) -> Job {
 
 fn state(desired: &Desired, pod: &Pod) -> JobState {
     let is_fill = pod.name_any() == desired.fill_pod();
+
+    // The check is the last container of both kinds of job.
     if let Outcome::Succeeded(exit) = pod_state::outcome(pod, SURVEY_CONTAINER, None) {
-        let found = serde_json::from_str(exit.message.as_deref().unwrap_or_default());
-        return match found {
-            Ok(found) if is_fill => filled(pod, found).map_or_else(JobState::Failed, |filled| {
-                JobState::Filled(Box::new(filled))
-            }),
-            Ok(found) => JobState::Surveyed(survey(found)),
+        let report = exit.message.as_deref().unwrap_or_default();
+        return match serde_json::from_str(report) {
+            Ok(inspection) if is_fill => match filled(pod, &inspection) {
+                Ok(filled) => JobState::Filled(Box::new(filled)),
+                Err(why) => JobState::Failed(why),
+            },
+            Ok(inspection) => JobState::Surveyed(survey(inspection)),
             Err(error) => JobState::Failed(format!("cannot read the check's result: {error}")),
         };
     }
-    let status = pod.status.as_ref().filter(|_| is_fill);
-    if let Some(status) = status.filter(|it| it.reason.as_deref() == Some("Evicted")) {
-        return JobState::Evicted {
-            pod_uid: pod.uid().unwrap_or_default(),
-            message: status
-                .message
-                .as_deref()
-                .unwrap_or_default()
-                .trim()
-                .to_owned(),
-        };
+
+    // The kubelet restarts a survey that fails. The fill runs once, so its failure is a result.
+    if is_fill && let Some(failure) = fill_failure(pod) {
+        return failure;
     }
+
+    match pod_state::problem(pod) {
+        None if pod_state::phase(pod) == "Running" => JobState::Running,
+        problem => JobState::Pending(problem),
+    }
+}
+
+/// How the fill has failed, if it has.
+fn fill_failure(pod: &Pod) -> Option<JobState> {
+    // A kubelet evicts a pod for lack of disk or memory, which the fill itself may have caused.
+    if let Some(status) = &pod.status
+        && status.reason.as_deref() == Some("Evicted")
+    {
+        let message = status.message.as_deref().unwrap_or_default();
+        return Some(JobState::Evicted {
+            pod_uid: pod.uid().unwrap_or_default(),
+            message: message.trim().to_owned(),
+        });
+    }
+
     // A pod that was drained or preempted says nothing about the source, and runs again.
-    let failed = [AGENT_CONTAINER, Helper::Restore.name(), SURVEY_CONTAINER]
+    if pod_state::is_disrupted(pod) {
+        return None;
+    }
+
+    [AGENT_CONTAINER, Helper::Restore.name(), SURVEY_CONTAINER]
         .into_iter()
-        .find_map(|name| match pod_state::outcome(pod, name, None) {
-            Outcome::Failed(exit) => Some(exit),
+        .find_map(|container| match pod_state::outcome(pod, container, None) {
+            Outcome::Failed(exit) => Some(JobState::Failed(pod_state::crash_message(exit))),
             _ => None,
         })
-        .filter(|_| is_fill && !pod_state::is_disrupted(pod));
-    match (failed, pod_state::problem(pod)) {
-        (Some(exit), _) => JobState::Failed(pod_state::crash_message(exit)),
-        (None, None) if pod_state::phase(pod) == "Running" => JobState::Running,
-        (None, why) => JobState::Pending(why),
-    }
 }
 
-fn survey(found: Inspection) -> Survey {
+fn survey(inspection: Inspection) -> Survey {
     Survey {
-        cluster_id: hex(found.cluster_id.as_deref()).map(ClusterId),
-        term: found.term.unwrap_or(0),
-        index: found.index.unwrap_or(0),
-        revision: found.revision.unwrap_or(0),
-        problem: found.problems.into_iter().next(),
+        cluster_id: parse_id(inspection.cluster_id.as_deref()).map(ClusterId),
+        term: inspection.term.unwrap_or(0),
+        index: inspection.index.unwrap_or(0),
+        revision: inspection.revision.unwrap_or(0),
+        problem: inspection.problems.into_iter().next(),
     }
 }
 
-fn filled(pod: &Pod, found: Inspection) -> Result<Filled, String> {
-    let Inspection {
-        cluster_id,
-        member_id,
-        revision,
-        problems,
-        ..
-    } = found;
-    if let Some(problem) = problems.first() {
+/// What a finished fill has put on the staged claim, or why the store must not switch to it.
+fn filled(pod: &Pod, inspection: &Inspection) -> Result<Filled, String> {
+    if let Some(problem) = inspection.problems.first() {
         return Err(format!("the restored data fails its check: {problem}"));
     }
-    let unreadable = || "the restore has not reported its result".to_owned();
-    let ids = hex(cluster_id.as_deref()).zip(hex(member_id.as_deref()));
-    let ((cluster_id, member_id), start) = ids.zip(revision).ok_or_else(unreadable)?;
+    reported_fill(pod, inspection)
+        .ok_or_else(|| "the restore has not reported its result".to_owned())
+}
+
+/// Combines the reports of the fill's containers. None if a part is missing or unreadable.
+fn reported_fill(pod: &Pod, inspection: &Inspection) -> Option<Filled> {
+    // The check tells the identity and the first revision of the new cluster.
+    let cluster_id = ClusterId(parse_id(inspection.cluster_id.as_deref())?);
     let mut filled = Filled {
-        cluster_id: ClusterId(cluster_id),
-        member_id: MemberId(member_id),
+        cluster_id,
+        member_id: MemberId(parse_id(inspection.member_id.as_deref())?),
         source_cluster: None,
         data: RestoredData {
-            start_revision: start,
-            cluster_id: ClusterId(cluster_id).to_string(),
+            start_revision: inspection.revision?,
+            cluster_id: cluster_id.to_string(),
             ..RestoredData::default()
         },
     };
-    let (data, reported) = (
-        &mut filled.data,
-        restored_revision(pod).ok_or_else(unreadable)?,
-    );
-    if let Some(backup) = pod.annotations().get(RESTORED_FROM_ANNOTATION) {
-        data.source.clone_from(backup);
-        data.revision = reported.parse().map_err(|_| unreadable())?;
-        return Ok(filled);
+
+    // The restore tells where the data came from. For a backup it reports only a revision, and the
+    // pod's annotation names the file. For any other source it reports a `RestoredPoint`.
+    let report = restored_revision(pod)?;
+    if let Some(backup_uri) = pod.annotations().get(RESTORED_FROM_ANNOTATION) {
+        filled.data.source.clone_from(backup_uri);
+        filled.data.revision = report.parse().ok()?;
+    } else {
+        let point: RestoredPoint = serde_json::from_str(report).ok()?;
+        filled.data.source = point.uri;
+        filled.data.revision = point.revision;
+        filled.data.time = Some(point.time);
+        filled.data.warnings = point.warnings;
+        filled.source_cluster = Some(point.cluster_id);
     }
-    let point: RestoredPoint = serde_json::from_str(reported).map_err(|_| unreadable())?;
-    (data.source, data.revision) = (point.uri, point.revision);
-    (data.time, data.warnings) = (Some(point.time), point.warnings);
-    filled.source_cluster = Some(point.cluster_id);
-    Ok(filled)
+    Some(filled)
 }
 
-fn hex(id: Option<&str>) -> Option<u64> {
+/// Parses the ID of a cluster or a member, which is hexadecimal.
+fn parse_id(id: Option<&str>) -> Option<u64> {
     u64::from_str_radix(id?, 16).ok()
 }

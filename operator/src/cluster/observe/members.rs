@@ -1,96 +1,106 @@
 //! Asks all members for their status at once, and then one of them for the group.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 
-use super::{Live, complete};
+use super::{Live, read_missing};
 use crate::cluster::build::secret::credentials;
 use crate::cluster::desired::PREFIX_QUOTA;
-use crate::cluster::desired::names::{CLIENT_PORT, Holder, METRICS_PORT};
+use crate::cluster::desired::names::{CLIENT_PORT, Holder, METRICS_PORT, Ordinal};
 use crate::cluster::ownership::is_ours;
 use crate::cluster::plan::usage_source;
 use crate::cluster::view::{Response, Slot, View};
 use crate::objects::{Objects, RequestError};
 use crate::pod_state;
 use crate::store::{Group, StoreClient, Target};
+use crate::tls::Credentials;
 
-/// The first source may be a leader that was just cut off. More attempts would only slow the pass.
+/// How many members are asked for the group. The first may be a leader that was just cut off, and
+/// more attempts would only slow the pass.
 const GROUP_ATTEMPTS: usize = 2;
 
+/// Records what the members say. A member that does not answer is an observation, not an error.
 pub(super) async fn observe(
     objects: &Objects<'_>,
     store: &dyn StoreClient,
     view: &mut View,
     live: &mut Live,
 ) -> Result<(), RequestError> {
-    let desired = view.desired.clone();
-    let name = desired.secret(&Holder::Operator);
+    let credentials = operator_credentials(objects, view, live).await?;
+    live.targets = targets(view, live, &Arc::new(credentials));
+
+    // The members' reports tell which of them can be asked for the group.
+    read_reports(store, view, live).await;
+    let group = read_group(store, view, live).await;
+    view.set_group(group);
+
+    // Only the group tells which members are voters and learners, and which are healthy.
+    read_usage(store, view, live).await;
+    read_learner_progress(store, view, live).await;
+    Ok(())
+}
+
+/// The operator's client certificate. It is empty if its Secret is missing: calls with TLS then
+/// fail, and the pass goes on so that it can write the Secret again.
+async fn operator_credentials(
+    objects: &Objects<'_>,
+    view: &View,
+    live: &mut Live,
+) -> Result<Credentials, RequestError> {
+    let name = view.desired.secret(&Holder::Operator);
+    let secrets = &mut live.secrets.found;
     if view.pods().any(|pod| pod.transport.has_tls()) {
-        complete(objects, &mut live.secrets.found, [name.clone()].into()).await?;
+        read_missing(objects, secrets, [name.clone()].into()).await?;
     }
-    let secret = live
-        .secrets
-        .found
+
+    let secret = secrets
         .get(&name)
-        .filter(|secret| is_ours(&desired, *secret));
-    let own = Arc::new(secret.map(credentials).unwrap_or_default());
+        .filter(|secret| is_ours(&view.desired, *secret));
+    Ok(secret.map(credentials).unwrap_or_default())
+}
+
+/// How to reach each member whose pod is running.
+fn targets(view: &View, live: &Live, credentials: &Arc<Credentials>) -> BTreeMap<Ordinal, Target> {
+    let mut targets = BTreeMap::new();
     for slot in view.slots.values() {
         if let Some(pod) = slot.usable_pod()
-            && let Some(address) = address(&live.pods[&view.name(slot)])
+            && let Some(address) = running_address(&live.pods[&view.name(slot)], CLIENT_PORT)
         {
             let target = Target {
                 address,
-                host: desired.member_host(slot.ordinal),
-                credentials: pod.transport.has_tls().then(|| own.clone()),
-                timeout_factor: desired.timeout_factor(),
+                host: view.desired.member_host(slot.ordinal),
+                // Each pod's own transport counts, because pods differ while a store is converted.
+                credentials: pod.transport.has_tls().then(|| credentials.clone()),
+                timeout_factor: view.desired.timeout_factor(),
             };
-            live.targets.insert(slot.ordinal, target);
+            targets.insert(slot.ordinal, target);
         }
     }
+    targets
+}
+
+/// Asks all members at once, or the writes in between would look like lag.
+async fn read_reports(store: &dyn StoreClient, view: &mut View, live: &Live) {
     let calls: Vec<_> = live
         .targets
         .values()
         .map(|target| store.status(target))
         .collect();
-    for (ordinal, result) in live.targets.keys().zip(join_all(calls).await) {
-        view.slot_mut(*ordinal).response = result.map_or_else(
-            |error| Response::Failed(error.to_string()),
-            Response::Report,
-        );
-    }
-    let group = group(store, view, live).await;
-    view.set_group(group);
-    read_usage(store, view, live).await;
-    for slot in view.slots.values_mut().filter(|slot| slot.is_catching_up()) {
-        if let Some(target) = live.targets.get(&slot.ordinal) {
-            let metrics = SocketAddr::new(target.address.ip(), METRICS_PORT);
-            slot.progress = store.progress(metrics).await.ok();
-        }
-    }
-    Ok(())
-}
+    let results = join_all(calls).await;
 
-async fn read_usage(store: &dyn StoreClient, view: &mut View, live: &Live) {
-    let for_space = usage_source(view);
-    let has_quotas = view.desired.options.contains_key(PREFIX_QUOTA);
-    let able = |slot: &&Slot| slot.healthy && slot.report().is_some_and(|it| it.history.is_some());
-    let for_quotas = (view
-        .voters()
-        .filter(|slot| has_quotas && !slot.refuses_clients()))
-    .find(able);
-    let source = for_space.or(for_quotas.map(|slot| slot.ordinal));
-    if let Some(target) = source.and_then(|ordinal| live.targets.get(&ordinal))
-        && let Ok(usage) = store.usage(target).await
-    {
-        view.chores.prefix_quotas = Some(usage.quotas.clone());
-        view.chores.usage = for_space.map(|_| usage);
+    for (ordinal, result) in live.targets.keys().zip(results) {
+        view.slot_mut(*ordinal).response = match result {
+            Ok(report) => Response::Report(report),
+            Err(error) => Response::Failed(error.to_string()),
+        };
     }
 }
 
-async fn group(store: &dyn StoreClient, view: &mut View, live: &Live) -> Option<Group> {
+async fn read_group(store: &dyn StoreClient, view: &mut View, live: &Live) -> Option<Group> {
     for ordinal in view.group_sources().into_iter().take(GROUP_ATTEMPTS) {
         match store.group(&live.targets[&ordinal]).await {
             Ok(group) => return Some(group),
@@ -100,7 +110,50 @@ async fn group(store: &dyn StoreClient, view: &mut View, live: &Live) -> Option<
     None
 }
 
-pub(super) fn address(pod: &Pod) -> Option<SocketAddr> {
+/// Asks one member what fills the store, if space is short or the spec has quotas for prefixes. One
+/// call answers both questions.
+async fn read_usage(store: &dyn StoreClient, view: &mut View, live: &Live) {
+    let source_for_space = usage_source(view);
+    let source = source_for_space.or_else(|| source_for_prefix_quotas(view));
+    let Some(target) = source.and_then(|ordinal| live.targets.get(&ordinal)) else {
+        return;
+    };
+    let Ok(usage) = store.usage(target).await else {
+        return;
+    };
+
+    view.chores.prefix_quotas = Some(usage.quotas.clone());
+    if source_for_space.is_some() {
+        view.chores.usage = Some(usage);
+    }
+}
+
+/// The member to ask how full the prefixes are, if the spec has quotas for them.
+fn source_for_prefix_quotas(view: &View) -> Option<Ordinal> {
+    if !view.desired.options.contains_key(PREFIX_QUOTA) {
+        return None;
+    }
+
+    // Release 7e08721 reports no history, and does not answer the call for usage either.
+    let has_usage = |slot: &Slot| slot.report().is_some_and(|report| report.history.is_some());
+    view.voters()
+        .find(|slot| slot.healthy && !slot.refuses_clients() && has_usage(slot))
+        .map(|slot| slot.ordinal)
+}
+
+/// Reads how far each learner has caught up. A learner may answer no call until it has, but its
+/// metrics port answers from its start.
+async fn read_learner_progress(store: &dyn StoreClient, view: &mut View, live: &Live) {
+    for slot in view.slots.values_mut().filter(|slot| slot.is_catching_up()) {
+        if let Some(target) = live.targets.get(&slot.ordinal) {
+            let metrics = SocketAddr::new(target.address.ip(), METRICS_PORT);
+            slot.progress = store.progress(metrics).await.ok();
+        }
+    }
+}
+
+/// The address of one of the pod's ports. None unless the pod is running and has an IP address.
+pub(super) fn running_address(pod: &Pod, port: u16) -> Option<SocketAddr> {
     let ip = pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?;
-    (pod_state::phase(pod) == "Running").then_some(SocketAddr::new(ip, CLIENT_PORT))
+    (pod_state::phase(pod) == "Running").then_some(SocketAddr::new(ip, port))
 }

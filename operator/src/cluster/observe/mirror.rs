@@ -1,9 +1,7 @@
-//! Reads the pod of a store that is moved in, and what that pod reports.
+//! Reads the pod that mirrors the source of a move, and what that pod reports.
 
-use std::net::SocketAddr;
-
-use super::members::address;
-use super::{Live, complete};
+use super::members::running_address;
+use super::{Live, read_missing};
 use crate::cluster::build::helper::Helper;
 use crate::cluster::desired::names::METRICS_PORT;
 use crate::cluster::ownership::is_ours;
@@ -20,7 +18,7 @@ pub(super) async fn observe(
 ) -> Result<(), RequestError> {
     let name = Helper::Mirror.pod_name(&view.desired);
     if view.desired.mirror.is_some() {
-        complete(objects, &mut live.pods, [name.clone()].into()).await?;
+        read_missing(objects, &mut live.pods, [name.clone()].into()).await?;
     }
     let Some(pod) = live.pods.get(&name) else {
         return Ok(());
@@ -29,13 +27,14 @@ pub(super) async fn observe(
     if !is_ours(&view.desired, pod) || is_terminating(pod) {
         return Ok(());
     }
+
+    // A running pod is asked for its state. One that has succeeded has left its last state in its
+    // termination message.
     if let Outcome::Succeeded(exit) = pod_state::outcome(pod, Helper::Mirror.name(), None) {
-        let result = serde_json::from_str(&pod_state::termination_message(exit));
-        view.mirror.response = result.ok().map(Ok);
-    } else if let Some(address) = address(pod) {
-        let response = store
-            .mirror_state(SocketAddr::new(address.ip(), METRICS_PORT))
-            .await;
+        let last_state = serde_json::from_str(&pod_state::termination_message(exit));
+        view.mirror.response = last_state.ok().map(Ok);
+    } else if let Some(address) = running_address(pod, METRICS_PORT) {
+        let response = store.mirror_state(address).await;
         view.mirror.response = Some(response.map(Box::new).map_err(|error| error.to_string()));
     }
     Ok(())

@@ -45,6 +45,7 @@ pub(crate) struct Live {
     pub pods: BTreeMap<String, Pod>,
     pub claims: BTreeMap<String, PersistentVolumeClaim>,
     pub secrets: Secrets,
+    /// How to reach each member whose pod is running.
     pub targets: BTreeMap<Ordinal, Target>,
     pub routes: Routes,
 }
@@ -58,51 +59,41 @@ pub(crate) async fn observe(
     memory: &StoreMemory,
     now: i64,
 ) -> Result<(View, Live), RequestError> {
-    let mut view = View::new(
-        Arc::new(desired),
-        cluster.status.clone().unwrap_or_default(),
-        now,
-    );
-    // Read before querying the members, so that their sizes are at least as new as the result.
+    let last_status = cluster.status.clone().unwrap_or_default();
+    let mut view = View::new(Arc::new(desired), last_status, now);
+    let mut live = Live::default();
+
+    // A defragmentation's result is read before the members are asked, so that the sizes which they
+    // report are at least as new as that result.
     view.defragmentation = memory.defragmentation.as_ref().map(|run| match run.get() {
         None => Defragmentation::Running,
         Some(Ok(figures)) => Defragmentation::Ended(figures.clone()),
         Some(Err(error)) => Defragmentation::Failed(error.clone()),
     });
-    let mut live = Live::default();
-    let desired = view.desired.clone();
+
+    // The pods and claims come first. They fill the slots, and the claims may be all that tells the
+    // cluster ID by which the store's backups are recognized.
     let restores;
     (live.pods, live.claims, restores) = tokio::try_join!(
-        labelled(objects, &desired),
-        labelled(objects, &desired),
+        list_labelled(objects, &view.desired),
+        list_labelled(objects, &view.desired),
         in_place::unfinished(objects)
     )?;
-    let member_names = || Ordinal::below(desired.replicas).map(|n| desired.member_name(n));
-    let recorded = view
-        .last_status
-        .members
-        .iter()
-        .map(|member| member.name.clone());
-    complete(
-        objects,
-        &mut live.pods,
-        member_names().chain(recorded).collect(),
-    )
-    .await?;
+    read_missing(objects, &mut live.pods, expected_member_pods(&view)).await?;
     claims::observe(objects, &mut view, &mut live).await?;
     backups::observe(objects, cluster, &mut view, &live, &restores).await?;
     in_place::observe(objects, &mut view, &mut live, restores).await?;
 
-    let running = live
-        .pods
-        .get(&desired.member_name(Ordinal::FIRST))
-        .filter(|pod| is_ours(&desired, *pod));
-    view.desired = Arc::new(effective::resolve(&view, running));
-    view.inputs = PodInputs::of(&view.desired).hash();
-    view.stable_inputs = PodInputs::stable(&view.last_status).map(|inputs| inputs.hash());
+    // The claims limit which settings are safe, and the pods are compared with those settings.
+    resolve_settings(&mut view, &live);
     pods::observe_members(&mut view, &live);
+
+    // The group must be read after the claims: `View::set_group` takes a claim whose member is not
+    // listed for that of a removed member.
     members::observe(objects, store, &mut view, &mut live).await?;
 
+    // The group has settled each slot's claim and the store's transport, which most of the
+    // remaining reads depend on.
     claims::find_stranded(objects, &mut view, &live).await;
     placement::observe(objects, &mut view).await;
     pods::observe_check(objects, &mut view, &mut live).await?;
@@ -113,33 +104,55 @@ pub(crate) async fn observe(
     Ok((view, live))
 }
 
-async fn labelled<K: Kind>(
+/// The names of the members that the spec asks for, and of those in the last status.
+fn expected_member_pods(view: &View) -> BTreeSet<String> {
+    let desired = &view.desired;
+    let specified = Ordinal::below(desired.replicas).map(|ordinal| desired.member_name(ordinal));
+    let recorded = view
+        .last_status
+        .members
+        .iter()
+        .map(|member| member.name.clone());
+    specified.chain(recorded).collect()
+}
+
+/// Replaces the spec's settings in the view by those that are safe to apply now.
+fn resolve_settings(view: &mut View, live: &Live) {
+    // A store of release 0.1 has its current settings only in the pod of its one member.
+    let first_pod = live
+        .pods
+        .get(&view.desired.member_name(Ordinal::FIRST))
+        .filter(|pod| is_ours(&view.desired, *pod));
+    view.desired = Arc::new(effective::resolve(view, first_pod));
+
+    view.inputs = PodInputs::of(&view.desired).hash();
+    view.stable_inputs = PodInputs::stable(&view.last_status).map(|inputs| inputs.hash());
+}
+
+/// Lists the objects that are labelled with the store's name, by their own names.
+async fn list_labelled<K: Kind>(
     objects: &Objects<'_>,
     desired: &Desired,
 ) -> Result<BTreeMap<String, K>, RequestError> {
-    let all: Vec<K> = objects
-        .list(&format!("{CLUSTER_LABEL}={}", desired.name))
-        .await?;
-    Ok(all
+    let selector = format!("{CLUSTER_LABEL}={}", desired.name);
+    let listed: Vec<K> = objects.list(&selector).await?;
+    Ok(listed
         .into_iter()
         .map(|object| (object.name_any(), object))
         .collect())
 }
 
-/// Reads by name the expected objects that are not in `found`. An object that has lost its labels,
-/// or belongs to another owner, must not be taken for absent.
-async fn complete<K: Kind>(
+/// Reads by name the expected objects that are not in `found`, and adds those that exist. An object
+/// that has lost its labels, or belongs to another owner, must not be taken for absent.
+async fn read_missing<K: Kind>(
     objects: &Objects<'_>,
     found: &mut BTreeMap<String, K>,
     mut expected: BTreeSet<String>,
 ) -> Result<(), RequestError> {
     expected.retain(|name| !found.contains_key(name));
     let reads: Vec<_> = expected.iter().map(|name| objects.get::<K>(name)).collect();
-    let read = try_join_all(reads).await?;
-    found.extend(
-        read.into_iter()
-            .flatten()
-            .map(|object| (object.name_any(), object)),
-    );
+    for object in try_join_all(reads).await?.into_iter().flatten() {
+        found.insert(object.name_any(), object);
+    }
     Ok(())
 }

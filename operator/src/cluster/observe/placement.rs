@@ -13,23 +13,26 @@ use crate::objects::{Objects, RequestError, request};
 /// A smaller store survives no failure, wherever it runs.
 const MEMBERS_MIN: usize = 3;
 
+/// Reads the zones again whenever a member runs on a node that the status does not know.
 pub(super) async fn observe(objects: &Objects<'_>, view: &mut View) {
     if view.slots.len() < MEMBERS_MIN {
         return;
     }
+
     let pods = view.slots.values().filter_map(|slot| slot.usable_pod());
-    let nodes: BTreeSet<_> = pods.filter_map(|pod| pod.node.as_ref()).collect();
-    let known = view.last_status.placement.clone();
-    let is_new = |node: &&String| {
-        known
+    let nodes: BTreeSet<&String> = pods.filter_map(|pod| pod.node.as_ref()).collect();
+    let recorded = view.last_status.placement.clone();
+    let is_recorded = |node: &str| {
+        recorded
             .as_ref()
-            .is_none_or(|it| !it.zones.contains_key(*node))
+            .is_some_and(|placement| placement.zones.contains_key(node))
     };
-    // A failure leaves the next pass to ask again.
-    view.placement = if nodes.iter().any(is_new) {
-        look_up(objects, &nodes).await.ok().or(known)
+
+    view.placement = if nodes.iter().all(|node| is_recorded(node)) {
+        recorded
     } else {
-        known
+        // After a failure the new node is still not recorded, so the next pass asks again.
+        look_up(objects, &nodes).await.ok().or(recorded)
     };
 }
 
@@ -37,32 +40,35 @@ async fn look_up(
     objects: &Objects<'_>,
     nodes: &BTreeSet<&String>,
 ) -> Result<PlacementStatus, RequestError> {
+    // A node without a zone is recorded too, so that no later pass asks about it again.
     let mut placement = PlacementStatus::default();
-    for node in nodes {
-        let named = ListParams::default().fields(&format!("metadata.name={node}"));
-        let zone = first_zone(objects, named).await?;
-        placement
-            .zones
-            .insert((*node).clone(), zone.unwrap_or_default());
+    for &node in nodes {
+        let by_name = ListParams::default().fields(&format!("metadata.name={node}"));
+        let zone = first_zone(objects, by_name).await?.unwrap_or_default();
+        placement.zones.insert(node.clone(), zone);
     }
+
+    // Members that share a zone are worth a warning only if the Kubernetes cluster has another.
     if let Some(zone) = placement.zones.values().find(|zone| !zone.is_empty()) {
-        let others = ListParams::default().labels(&format!("{ZONE_LABEL},{ZONE_LABEL}!={zone}"));
-        placement.has_other_zones = first_zone(objects, others).await?.is_some();
+        let elsewhere = ListParams::default().labels(&format!("{ZONE_LABEL},{ZONE_LABEL}!={zone}"));
+        placement.has_other_zones = first_zone(objects, elsewhere).await?.is_some();
     }
     Ok(placement)
 }
 
-/// None too in an install without cluster-wide permissions.
+/// The zone of the first node that `params` selects. None if there is no such node or zone, or if
+/// the operator is installed without the permission to list nodes.
 async fn first_zone(
     objects: &Objects<'_>,
     params: ListParams,
 ) -> Result<Option<String>, RequestError> {
-    let (nodes, params) = (Api::<Node>::all(objects.client.clone()), params.limit(1));
-    match request::<Node, _>("list", "", nodes.list_metadata(&params)).await {
-        Ok(found) => Ok(found
-            .items
-            .first()
-            .and_then(|it| it.labels().get(ZONE_LABEL).cloned())),
+    let nodes = Api::<Node>::all(objects.client.clone());
+    let only_first = params.limit(1);
+    match request::<Node, _>("list", "", nodes.list_metadata(&only_first)).await {
+        Ok(found) => {
+            let first = found.items.first();
+            Ok(first.and_then(|node| node.labels().get(ZONE_LABEL).cloned()))
+        }
         Err(error) if error.is_refusal() => Ok(None),
         Err(error) => Err(error),
     }

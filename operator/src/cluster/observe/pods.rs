@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-use super::{Live, complete};
+use super::{Live, read_missing};
 use crate::cluster::build::helper::{Helper, check_hash};
 use crate::cluster::build::inputs::PodInputs;
 use crate::cluster::build::neighbours::eviction_changes;
@@ -24,6 +24,7 @@ use crate::crd::labels::{
 use crate::objects::{Objects, RequestError, has_label};
 use crate::pod_state;
 
+/// Puts each pod that has a member's name into its slot.
 pub(super) fn observe_members(view: &mut View, live: &Live) {
     let desired = view.desired.clone();
     let inputs = PodInputs::of(&desired);
@@ -35,33 +36,22 @@ pub(super) fn observe_members(view: &mut View, live: &Live) {
 }
 
 fn summarise(desired: &Desired, wanted: &PodInputs, pod: &Pod) -> MemberPod {
+    // Another owner's pod only blocks the name, and says nothing about the member.
     if !is_ours(desired, pod) {
         return MemberPod {
             presence: Presence::Foreign,
             ..MemberPod::default()
         };
     }
+
     let annotation = |key: &str| pod.annotations().get(key);
     let flag = |name| pod_state::argument(pod, STORE_CONTAINER, name);
-    let (inputs, needs_check) = match annotation(INPUTS_ANNOTATION) {
-        Some(hash) => (
-            hash.clone(),
-            annotation(CHECKED_INPUTS_ANNOTATION) != Some(&wanted.checked_hash()),
-        ),
-        None if wanted.describe(pod) => (wanted.hash(), false),
-        None => ("unknown".to_owned(), true),
-    };
+    let inputs = running_inputs(wanted, pod);
     let created = pod
         .creation_timestamp()
         .map_or(0, |time| time.0.as_second());
-    let is_marked = |pod: &Pod| {
-        has_metadata(desired, pod)
-            && annotation(INPUTS_ANNOTATION).is_some()
-            && !pod.owner_references().is_empty()
-            && eviction_changes(desired, pod.annotations()).count() == 0
-    };
     MemberPod {
-        presence: presence(desired, Some(pod), is_marked),
+        presence: presence(desired, Some(pod), |pod| has_member_metadata(desired, pod)),
         marks: PodMarks {
             serving: has_label(pod, SERVING_LABEL, "true"),
             secret: annotation(SECRET_ANNOTATION).cloned(),
@@ -84,17 +74,58 @@ fn summarise(desired: &Desired, wanted: &PodInputs, pod: &Pod) -> MemberPod {
         claim: pod_state::claim(pod, "data").unwrap_or_default().to_owned(),
         volume_bytes: annotation(VOLUME_SIZE_ANNOTATION).and_then(|bytes| bytes.parse().ok()),
         image: pod_state::container(pod, STORE_CONTAINER)
-            .and_then(|c| c.image.clone())
+            .and_then(|container| container.image.clone())
             .unwrap_or_default(),
         transport: annotation(TRANSPORT_ANNOTATION)
             .and_then(|name| Transport::parse(name))
             .unwrap_or_default(),
-        inputs,
-        needs_check,
+        inputs: inputs.hash,
+        needs_check: inputs.needs_check,
         lacks_pull_secret: lacks_pull_secret(desired, pod),
+        // These flags give away a pod that release 0.1 created.
         one_learner: flag("--max-learners").is_none(),
         always_founds: flag("--initial-cluster-state") == Some("new"),
     }
+}
+
+/// The settings with which a pod runs.
+struct RunningInputs {
+    /// The hash of the pod's `PodInputs`.
+    hash: String,
+    /// The spec differs from the pod in a setting that a check pod must try first.
+    needs_check: bool,
+}
+
+fn running_inputs(wanted: &PodInputs, pod: &Pod) -> RunningInputs {
+    let annotations = pod.annotations();
+    if let Some(hash) = annotations.get(INPUTS_ANNOTATION) {
+        return RunningInputs {
+            hash: hash.clone(),
+            needs_check: annotations.get(CHECKED_INPUTS_ANNOTATION) != Some(&wanted.checked_hash()),
+        };
+    }
+
+    // Release 0.1 recorded no inputs. Its pod is compared with the spec directly, so that an
+    // upgrade of the operator alone does not restart the member.
+    if wanted.describe(pod) {
+        RunningInputs {
+            hash: wanted.hash(),
+            needs_check: false,
+        }
+    } else {
+        RunningInputs {
+            hash: "unknown".to_owned(),
+            needs_check: true,
+        }
+    }
+}
+
+/// Whether a member's pod has all labels and annotations that it should have, and an owner.
+fn has_member_metadata(desired: &Desired, pod: &Pod) -> bool {
+    has_metadata(desired, pod)
+        && pod.annotations().contains_key(INPUTS_ANNOTATION)
+        && !pod.owner_references().is_empty()
+        && eviction_changes(desired, pod.annotations()).count() == 0
 }
 
 fn state(pod: &Pod) -> PodState {
@@ -114,39 +145,47 @@ fn state(pod: &Pod) -> PodState {
     }
 }
 
+/// Whether the pod cannot pull its image, and the spec has a pull secret that the pod lacks. Only a
+/// new pod can get that secret.
 fn lacks_pull_secret(desired: &Desired, pod: &Pod) -> bool {
-    let has = pod
+    let present = pod
         .spec
         .as_ref()
-        .and_then(|spec| spec.image_pull_secrets.as_deref());
-    desired
-        .pod
-        .image_pull_secrets
-        .iter()
-        .any(|secret| !has.unwrap_or_default().contains(secret))
+        .and_then(|spec| spec.image_pull_secrets.as_deref())
+        .unwrap_or_default();
+    let mut wanted = desired.pod.image_pull_secrets.iter();
+    wanted.any(|secret| !present.contains(secret))
         && pod_state::failure(pod).is_some_and(|why| why.contains("ImagePull"))
 }
 
+/// Reads the pod that tries a changed spec before a member is stopped for it.
 pub(super) async fn observe_check(
     objects: &Objects<'_>,
     view: &mut View,
     live: &mut Live,
 ) -> Result<(), RequestError> {
     let desired = &view.desired;
-    let (name, container) = (Helper::Check.pod_name(desired), Helper::Check.name());
+    let name = Helper::Check.pod_name(desired);
+    let container = Helper::Check.name();
+
+    // An unlabelled pod of this name matters only while an update may need the name.
     if view.slots.values().any(|slot| is_outdated(view, slot)) {
-        complete(objects, &mut live.pods, [name.clone()].into()).await?;
+        read_missing(objects, &mut live.pods, [name.clone()].into()).await?;
     }
     let Some(pod) = live.pods.get(&name) else {
         return Ok(());
     };
+
+    // The check must run again if it tried an earlier spec, or if its pod ended without a result.
     let passed = pod_state::outcome(pod, container, None).has_succeeded();
     let presence = presence(desired, Some(pod), |pod| {
-        pod.annotations().get(HASH_ANNOTATION) == Some(&check_hash(view))
-            && (passed || !pod_state::has_terminated(pod))
+        let tries_this_spec = pod.annotations().get(HASH_ANNOTATION) == Some(&check_hash(view));
+        tries_this_spec && (passed || !pod_state::has_terminated(pod))
     });
+
     let state = if passed && presence == Presence::Current {
-        // An API server that cannot reach the kubelet has no logs. The tag then has to do.
+        // The check prints the image's release. An API server that cannot reach the kubelet has no
+        // logs, and the image's tag then stands in.
         let log = objects.log(&name, container).await.unwrap_or_default();
         let release = printed_release(&log).or(image_tag(&desired.image));
         CheckState::Passed {
@@ -155,10 +194,13 @@ pub(super) async fn observe_check(
     } else {
         pod_state::problem(pod).map_or(CheckState::Running, CheckState::Failed)
     };
-    let volume =
-        pod_state::claim(pod, "data").and_then(|claim| parse_volume_name(&desired.name, claim));
+
+    // The claim that the pod declares tells for which member the check runs.
+    let ordinal = pod_state::claim(pod, "data")
+        .and_then(|claim| parse_volume_name(&desired.name, claim))
+        .map_or(Ordinal::FIRST, |(ordinal, _serial)| ordinal);
     view.check = Some(Check {
-        ordinal: volume.map_or(Ordinal::FIRST, |(ordinal, _)| ordinal),
+        ordinal,
         presence,
         state,
     });

@@ -13,9 +13,11 @@ use crate::crd::IssuerRef;
 use crate::objects::Objects;
 use crate::tls::{self, Chain, Credentials, Link};
 
-/// A supplied certificate is near its end in the last tenth of its life, or else this long before.
+/// A supplied certificate is near its end in the last tenth of its life, but at most for this long.
 const NEAR_END_SECS_MAX: i64 = 30 * 86_400;
-/// cert-manager does not backdate, so a fresh certificate may start this much after a pass did.
+/// cert-manager does not backdate, so a certificate that it issues during a pass is not valid yet
+/// at the pass's time. One that starts within this time is waited for, and is not reported as
+/// invalid.
 const EARLY_SECS_MAX: i64 = 300;
 
 /// Verified credentials from another issuer.
@@ -34,55 +36,75 @@ impl Offer {
 }
 
 impl Secrets {
+    /// Finds out whether a certificate is available for the holder. A valid one from another issuer
+    /// is kept in `supplied`.
     pub(super) async fn supply(
         &mut self,
         objects: &Objects<'_>,
         view: &View,
         holder: &Holder,
     ) -> Supply {
+        let source = &view.desired.tls.source;
+        match (source, source_name(&view.desired, holder)) {
+            // The operator can issue a certificate at any time.
+            (Source::Operator, _) => Supply::Ready,
+            // The user supplies no certificate for this client.
+            (_, None) => Supply::NotNeeded,
+            (Source::Secrets(_), Some(name)) => {
+                self.accept(view, holder, &name).unwrap_or_else(|| {
+                    Supply::Invalid(format!(
+                        "Secret {name} does not exist: \
+                         create it with `kubectl create secret generic {name}`"
+                    ))
+                })
+            }
+            (Source::CertManager(issuer), Some(name)) => {
+                self.supply_by_cert_manager(objects, view, holder, issuer, &name)
+                    .await
+            }
+        }
+    }
+
+    /// `name` is that of the holder's Certificate, and of the Secret that cert-manager writes.
+    async fn supply_by_cert_manager(
+        &mut self,
+        objects: &Objects<'_>,
+        view: &View,
+        holder: &Holder,
+        issuer: &IssuerRef,
+        name: &str,
+    ) -> Supply {
         let desired = &view.desired;
-        let Some(name) = source_name(desired, holder) else {
-            return if desired.tls.source == Source::Operator {
-                Supply::Ready
-            } else {
-                Supply::NotNeeded
-            };
-        };
-        let Source::CertManager(issuer) = &desired.tls.source else {
-            return self.accept(view, holder, &name).unwrap_or_else(|| {
-                Supply::Invalid(format!(
-                    "Secret {name} does not exist: \
-                     create it with `kubectl create secret generic {name}`"
-                ))
-            });
-        };
-        let live = match objects.get::<Certificate>(&name).await {
+        let live = match objects.get::<Certificate>(name).await {
             Ok(live) => live,
             Err(error) => return Supply::Invalid(format!("is cert-manager installed? {error}")),
         };
-        let built = self.certificate(desired, holder, issuer).spec;
-        // Another time of renewal does not make the issued certificate a wrong one.
-        let asks_for_the_same = |live: &Certificate| {
-            let renew_before = built.renew_before.clone();
-            CertificateSpec {
-                renew_before,
-                ..live.spec.clone()
-            } == built
-        };
-        match presence(desired, live.as_ref(), asks_for_the_same) {
+
+        // What cert-manager has issued counts only if the Certificate asks for the right thing.
+        let wanted = self.certificate(desired, holder, issuer).spec;
+        let is_current = |live: &Certificate| asks_for_the_same(&live.spec, &wanted);
+        match presence(desired, live.as_ref(), is_current) {
             Presence::Absent | Presence::Differs => return Supply::NotRequested,
             Presence::Foreign => {
                 return Supply::Invalid(format!("Certificate {name} belongs to another owner"));
             }
             Presence::Terminating | Presence::Current => {}
         }
-        let issued = self.found.get(&name);
-        let is_from_issuer = issued.is_some_and(|it| secret::is_from(it, &built.issuer_ref));
-        let supply = is_from_issuer.then(|| self.accept(view, holder, &name));
-        if live.is_some_and(|live| live.spec != built) {
+
+        // After a change of issuer, the Secret holds the old issuer's certificate for a while.
+        let issued = self.found.get(name);
+        let supply = if issued.is_some_and(|issued| secret::is_from(issued, &wanted.issuer_ref)) {
+            self.accept(view, holder, name)
+        } else {
+            None
+        };
+
+        // The time of renewal may still need an update. That is checked after `accept`, so that
+        // the authority of a good certificate stays known meanwhile.
+        if live.is_some_and(|live| live.spec != wanted) {
             return Supply::NotRequested;
         }
-        supply.flatten().unwrap_or_else(|| {
+        supply.unwrap_or_else(|| {
             Supply::Pending(format!(
                 "waiting for cert-manager: see `kubectl describe certificate {name}`"
             ))
@@ -105,48 +127,57 @@ impl Secrets {
 
     /// Verifies the Secret `name`, and keeps its files if they are good. None if it is absent.
     fn accept(&mut self, view: &View, holder: &Holder, name: &str) -> Option<Supply> {
-        let (desired, files) = (&view.desired, credentials(self.found.get(name)?));
+        let desired = &view.desired;
+        let files = credentials(self.found.get(name)?);
+
+        // Members recognize each other, the operator and the backup pods by their common names. A
+        // client may have any other name.
         let common_name = (!holder.is_client()).then(|| subject(desired, holder).common_name);
         let hosts = required_hosts(desired, holder);
-        Some(
-            match tls::verify(&files, common_name.as_deref(), &hosts, view.now) {
-                Ok(chain) => {
-                    self.supplied.insert(holder.clone(), Offer { files, chain });
-                    Supply::Ready
-                }
-                Err(_) if starts_soon(&files, view.now) => Supply::Pending(format!(
-                    "waiting for the certificate in Secret {name} to become valid"
-                )),
-                Err(why) => {
-                    let remedy = match desired.tls.source {
-                        Source::CertManager(_) => "correct the issuer, then run `cmctl renew",
-                        _ => "correct it with `kubectl edit secret",
-                    };
-                    Supply::Invalid(format!(
-                        "Secret {name} is not used: {why:#}; {remedy} {name}`"
-                    ))
-                }
-            },
-        )
+
+        let supply = match tls::verify(&files, common_name.as_deref(), &hosts, view.now) {
+            Ok(chain) => {
+                self.supplied.insert(holder.clone(), Offer { files, chain });
+                Supply::Ready
+            }
+            Err(_) if starts_soon(&files, view.now) => Supply::Pending(format!(
+                "waiting for the certificate in Secret {name} to become valid"
+            )),
+            Err(why) => {
+                let remedy = match desired.tls.source {
+                    Source::CertManager(_) => {
+                        format!("correct the issuer, then run `cmctl renew {name}`")
+                    }
+                    _ => format!("correct it with `kubectl edit secret {name}`"),
+                };
+                Supply::Invalid(format!("Secret {name} is not used: {why:#}; {remedy}"))
+            }
+        };
+        Some(supply)
     }
 
-    /// The most pressing end among the supplied certificates, if any is worth a report.
+    /// The most pressing end among the supplied certificates that are near their end or outlive an
+    /// authority.
     pub(super) fn expiry(&self, view: &View) -> Option<Expiry> {
-        let all = self.supplied.iter().filter_map(|(holder, offer)| {
-            let link = offer.chain.first_to_end();
+        let expiries = self.supplied.iter().filter_map(|(holder, offer)| {
+            let ending = offer.chain.first_to_end();
+            let near_end_secs = (ending.lifetime() / 10).min(NEAR_END_SECS_MAX);
             Some(Expiry {
                 secret: source_name(&view.desired, holder)?,
-                not_after: link.not_after,
+                not_after: ending.not_after,
                 authority: offer.chain.outlived().map(|link| link.name.clone()),
-                is_near: link.not_after - view.now < (link.lifetime() / 10).min(NEAR_END_SECS_MAX),
+                is_near: ending.not_after - view.now < near_end_secs,
             })
         });
-        all.filter(|expiry| expiry.is_near || expiry.authority.is_some())
+
+        // A near end comes before any other, and then the earliest end comes first.
+        expiries
+            .filter(|expiry| expiry.is_near || expiry.authority.is_some())
             .min_by_key(|expiry| (!expiry.is_near, expiry.not_after))
     }
 
     /// Those of `names` under which cert-manager still has a Certificate or a Secret of this store.
-    /// A failed read counts as none: most clusters do not know the kind.
+    /// A failed read counts as nothing left, because most Kubernetes clusters have no cert-manager.
     pub(super) async fn left_by_cert_manager(
         &self,
         objects: &Objects<'_>,
@@ -160,12 +191,25 @@ impl Secrets {
                 Ok(None) => self.found.get(&name).is_some_and(is_issued),
                 Err(_) => false,
             };
-            left.extend(is_left.then_some(name));
+            if is_left {
+                left.push(name);
+            }
         }
         left
     }
 }
 
+/// Whether two Certificates ask for the same certificate. Another time of renewal does not make an
+/// issued certificate a wrong one.
+fn asks_for_the_same(live: &CertificateSpec, wanted: &CertificateSpec) -> bool {
+    let with_wanted_renewal = CertificateSpec {
+        renew_before: wanted.renew_before.clone(),
+        ..live.clone()
+    };
+    with_wanted_renewal == *wanted
+}
+
+/// Whether the certificate is not valid yet, but will be in a moment.
 fn starts_soon(files: &Credentials, now: i64) -> bool {
     let sent = Link::all(&files.certificate);
     sent.first()
