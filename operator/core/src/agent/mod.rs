@@ -133,6 +133,8 @@ pub enum AgentError {
     Damaged(String),
     #[error("the store's release cannot do this: raise spec.version to 0.3.0 or later first")]
     OldRelease,
+    #[error("cannot tell the store's release: `ballast --version` printed {0:?}")]
+    UnknownRelease(String),
     #[error("cannot encrypt the backup: {0}")]
     Key(String),
     #[error(

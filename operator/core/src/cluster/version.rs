@@ -1,6 +1,8 @@
-//! Reads Ballast releases from image tags and `--version`, and decides which may follow which.
+//! Reads Ballast releases from image tags, and decides which may follow which.
 //!
 //! Releases 7e08721 and cc67d14 both report 0.2.0, so that number says nothing about features.
+
+use crate::store::release::minor;
 
 /// The release of a member that does not report one.
 pub const FIRST_RELEASE: &str = "0.1.0";
@@ -9,14 +11,6 @@ pub const FIRST_RELEASE: &str = "0.1.0";
 pub fn image_tag(image: &str) -> Option<&str> {
     let name = image.split('@').next()?.rsplit('/').next()?;
     Some(name.split_once(':')?.1)
-}
-
-/// The release in the output of `ballast --version`.
-pub fn printed_release(output: &str) -> Option<&str> {
-    output
-        .lines()
-        .find_map(|line| line.strip_prefix("Ballast Version:"))
-        .map(str::trim)
 }
 
 /// Whether the tag names release 0.1, which cannot restrict the operator's certificate.
@@ -43,14 +37,6 @@ pub fn may_follow(from: &str, to: &str) -> bool {
 /// Whether members of this release are known not to compare their data with the others'.
 pub fn compares_no_data(release: &str) -> bool {
     minor(release).is_some_and(|minor| minor < (0, 4))
-}
-
-fn minor(release: &str) -> Option<(u32, u32)> {
-    let mut numbers = release
-        .trim_start_matches('v')
-        .split('.')
-        .map(|n| n.parse::<u16>().ok());
-    Some((numbers.next()??.into(), numbers.next()??.into()))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 mod grpc;
 mod pool;
 mod progress;
+pub mod release;
 pub mod slow;
 mod tool_state;
 mod usage;

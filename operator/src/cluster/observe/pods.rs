@@ -12,7 +12,7 @@ use crate::cluster::desired::Desired;
 use crate::cluster::desired::names::{Ordinal, ordinal_of, parse_volume_name};
 use crate::cluster::ownership::{has_metadata, is_ours, presence};
 use crate::cluster::plan::is_outdated;
-use crate::cluster::version::{image_tag, printed_release};
+use crate::cluster::version::image_tag;
 use crate::cluster::view::{
     Check, CheckState, MemberPod, PodMarks, PodState, Presence, Requests, Transport, View,
 };
@@ -23,6 +23,7 @@ use crate::crd::labels::{
 };
 use crate::objects::{Objects, RequestError, has_label};
 use crate::pod_state;
+use crate::store::release::printed_release;
 
 /// Puts each pod that has a member's name into its slot.
 pub(super) fn observe_members(view: &mut View, live: &Live) {

@@ -118,9 +118,15 @@ case "$2" in
 esac
 "#;
 
-/// A `ballast` that runs `script` for `snapshot restore`.
+/// The first line of a script that answers `--version` as this release does.
+fn of_release(release: &str) -> String {
+    format!("[ \"$1\" != --version ] || {{ echo 'Ballast Version: {release}'; exit 0; }}\n")
+}
+
+/// A `ballast` of release 0.2.0 that runs `script` for `snapshot restore`.
 fn restoring(script: &str) -> String {
-    format!("{SAVE}[ \"$2\" = restore ] || exit 0\n{script}")
+    let version = of_release("0.2.0");
+    format!("{version}{SAVE}[ \"$2\" = restore ] || exit 0\n{script}")
 }
 
 /// Two sectors of content, with the magic number of a database, and their hash.
@@ -220,6 +226,15 @@ fn an_interrupted_restore_begins_again() {
     sandbox.set_script(&restoring("mkdir \"$5\"; echo whole > \"$5/db\""));
     sandbox.restore().unwrap();
     assert!(exists(&sandbox.path("data/db")) && !exists(&sandbox.path("data/half")));
+}
+
+#[test]
+fn a_server_that_does_not_tell_its_release_restores_nothing() {
+    let sandbox = Sandbox::new(SAVE);
+    let error = sandbox.restore().unwrap_err().to_string();
+    assert!(error.contains("cannot tell the store's release"), "{error}");
+    assert_eq!(sandbox.calls(), "--version\n");
+    assert!(!exists(&sandbox.path("data")));
 }
 
 #[test]

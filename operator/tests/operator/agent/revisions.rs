@@ -5,7 +5,7 @@ use std::fs;
 use ballast_operator::agent::revision_floor;
 use ballast_operator::clock;
 
-use super::{RESTORE, Sandbox};
+use super::{RESTORE, Sandbox, of_release};
 
 fn floor() -> i64 {
     revision_floor(clock::now_micros())
@@ -14,8 +14,9 @@ fn floor() -> i64 {
 /// Restores a snapshot whose last record and whose store had these revisions. Returns the new
 /// store's revision and the agent's log.
 fn restore(last_record: i64, revision: i64, bump: i64) -> (i64, String) {
+    let version = of_release("0.2.0");
     let sandbox = Sandbox::new(&format!(
-        r#"case "$2" in
+        r#"{version}case "$2" in
   status) echo '{{"revision":{last_record},"totalKey":7}}' ;;
   restore) mkdir "$5"; start=$(({revision} + ${{6#*=}})); printf $start > "$5/start"
     echo "restored 7 records at revision $start, 0 leases" ;;
@@ -62,9 +63,9 @@ fn a_snapshot_that_is_ahead_of_the_clock_is_bumped_with_a_warning() {
 #[test]
 fn a_release_whose_restore_takes_a_snapshot_chooses_the_revision_itself() {
     let restored = serde_json::json!(ballast_archive::report::Restored::default());
+    let version = of_release("0.3.0");
     let sandbox = Sandbox::new(&format!(
-        r#"case "$2" in
-  --help) echo '      --skip-hash-check' ;;
+        r#"{version}case "$2" in
   --json) mkdir "$7"; echo "$@" > "$7/flags"; echo '{restored}' ;;
 esac"#
     ));
