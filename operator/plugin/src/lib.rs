@@ -8,6 +8,7 @@ mod backup;
 mod backups;
 mod bucket;
 mod confirm;
+mod deployment;
 mod fleet;
 mod forward;
 mod in_place;

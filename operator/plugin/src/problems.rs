@@ -11,20 +11,14 @@ use ballast_operator_core::crd::conditions::{
     reason,
 };
 use ballast_operator_core::crd::owner;
-use ballast_operator_core::objects::request;
 use ballast_operator_core::store::{mismatch, slow};
-use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use kube::api::ListParams;
-use kube::{Api, ResourceExt};
 use serde::Serialize;
 
+use super::deployment::{self, OPERATOR_SELECTOR};
 use super::live::Live;
-use super::output::note;
 use super::session::{Session, Store};
 
-/// Selects the Deployment of the operator's chart.
-const OPERATOR_SELECTOR: &str = "app.kubernetes.io/name=ballast-operator";
 /// How late the clock of the user's machine may be.
 const CLOCK_SKEW_SECS: i64 = 600;
 
@@ -43,7 +37,9 @@ impl Problem {
 
 /// The store's problems, the most fundamental first.
 pub(super) async fn find(session: &Session<'_>, store: &Store) -> Vec<Problem> {
-    let mut problems = Vec::from_iter(operator(session).await.or_else(|| unobserved(store)));
+    let outage = deployment::outage(session.objects.client).await;
+    let outage = outage.map(|outage| Problem::new(outage.reason, outage.message));
+    let mut problems = Vec::from_iter(outage.or_else(|| unobserved(store)));
     for (type_, bad) in [
         (DEGRADED, "True"),
         (READY, "False"),
@@ -163,44 +159,4 @@ fn unobserved(store: &Store) -> Option<Problem> {
          watches this namespace: `kubectl get pods -A -l {OPERATOR_SELECTOR}`"
     );
     (!store.is_observed()).then(|| Problem::new("SpecNotObserved", message))
-}
-
-pub(super) async fn warn_of_operator(session: &Session<'_>) {
-    if let Some(problem) = operator(session).await {
-        note(&format!("warning: {}", session.scoped(&problem.message)));
-    }
-}
-
-/// None if the user may not list Deployments.
-pub(super) async fn operator_deployments(session: &Session<'_>) -> Option<Vec<Deployment>> {
-    let api = Api::<Deployment>::all(session.objects.client.clone());
-    let params = ListParams::default().labels(OPERATOR_SELECTOR);
-    let listed = request::<Deployment, _>("list", OPERATOR_SELECTOR, api.list(&params)).await;
-    Some(listed.ok()?.items)
-}
-
-/// Reports an operator that is not running. None also if the user may not list Deployments.
-async fn operator(session: &Session<'_>) -> Option<Problem> {
-    let all = operator_deployments(session).await?;
-    if all
-        .iter()
-        .any(|d| d.status.as_ref().and_then(|s| s.ready_replicas) > Some(0))
-    {
-        return None;
-    }
-    let Some(deployment) = all.first() else {
-        let message = "found no Deployment of the operator, so the status may be stale: \
-                       look for its chart with `helm list -A`, and install it if it is missing";
-        return Some(Problem::new("OperatorNotFound", message.to_owned()));
-    };
-    let (name, namespace) = (deployment.name_any(), deployment.namespace()?);
-    let advice = if deployment.spec.as_ref()?.replicas == Some(0) {
-        format!("start it with `kubectl scale deployment {name} --replicas=1 -n {namespace}`")
-    } else {
-        format!("see `kubectl describe pods -l {OPERATOR_SELECTOR} -n {namespace}`")
-    };
-    let message = format!(
-        "the operator is not running, so the status is stale and nothing is repaired: {advice}"
-    );
-    Some(Problem::new("OperatorNotRunning", message))
 }

@@ -14,7 +14,7 @@ use kube::{Api, ResourceExt};
 use serde_json::json;
 
 use super::output::note;
-use super::{Options, problems};
+use super::{Options, deployment};
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -152,10 +152,17 @@ impl Session<'_> {
         Ok(events)
     }
 
+    /// Prints a warning if the operator is not running.
+    pub(super) async fn warn_of_operator(&self) {
+        if let Some(outage) = deployment::outage(self.objects.client).await {
+            note(&format!("warning: {}", self.scoped(&outage.message)));
+        }
+    }
+
     /// Polls until the request is done, and prints each new state. An API server that is briefly
     /// unavailable does not end the wait.
     pub(super) async fn wait(&self, poll: impl AsyncFn() -> Result<Progress>) -> Result<String> {
-        problems::warn_of_operator(self).await;
+        self.warn_of_operator().await;
         if !self.options.wait {
             return Ok("requested".to_owned());
         }

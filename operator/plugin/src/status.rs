@@ -110,7 +110,7 @@ pub(super) async fn status(session: &Session<'_>, args: &StatusArgs) -> Result<O
 
 pub(super) async fn members(session: &Session<'_>, args: &StatusArgs) -> Result<Output> {
     let store = session.store(&args.store).await?;
-    problems::warn_of_operator(session).await;
+    session.warn_of_operator().await;
     let live = Live::ask(session, &store, args.secret.as_ref()).await;
     Ok(Output::new(
         member_table(&store, &live),

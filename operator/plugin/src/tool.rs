@@ -21,8 +21,8 @@ use kube::api::LogParams;
 use serde::de::DeserializeOwned;
 
 use super::bucket::Place;
+use super::deployment;
 use super::output::note;
-use super::problems;
 use super::session::{POLL_INTERVAL, Session, Store};
 
 /// Whose image, placement and labels a pod gets.
@@ -173,7 +173,7 @@ fn json_in<T: DeserializeOwned>(log: &str) -> Option<T> {
 
 /// The operator's defaults for stores, from its Deployment.
 async fn operator_settings(session: &Session<'_>) -> Option<Settings> {
-    let deployments = problems::operator_deployments(session).await?;
+    let deployments = deployment::list(session.objects.client).await?;
     let pod = deployments.into_iter().next()?.spec?.template.spec?;
     let variable = |name: &str| {
         let mut all = pod.containers.iter().flat_map(|c| c.env.iter().flatten());
