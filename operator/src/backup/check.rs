@@ -11,7 +11,8 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
 use super::build::{FIND_CONTAINER, build_find_pod};
-use super::plan::{BackupStep, View};
+use super::step::{BackupStep, Finding};
+use super::view::View;
 use crate::agent::MISSING;
 use crate::cluster::build::backup_file::BackupFile;
 use crate::cluster::desired::{Desired, Destination};
@@ -25,16 +26,6 @@ pub(crate) const NEWEST_INTERVAL_SECS: i64 = 900;
 const INTERVAL_SECS: i64 = 86_400;
 /// Time that a pod gets to look for a file.
 pub(crate) const TIMEOUT_SECS: i64 = 300;
-
-/// The result of a check.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Finding {
-    Present,
-    /// The message says what is there instead.
-    Missing(String),
-    /// The message says why the check gave no answer.
-    Unknown(String),
-}
 
 /// The next step for a finished backup.
 pub(super) fn plan(view: &View, status: &StoreBackupStatus) -> BackupStep {

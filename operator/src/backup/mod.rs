@@ -8,4 +8,6 @@ pub(crate) mod check;
 pub(crate) mod plan;
 pub(crate) mod record;
 pub(crate) mod status;
+pub(crate) mod step;
 pub(crate) mod verify;
+pub(crate) mod view;

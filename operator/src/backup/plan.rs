@@ -7,8 +7,9 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
 use super::build::{backup_pod_hash, build_backup_pod};
-use super::check::{self, Finding};
-use super::{record, verify};
+use super::step::{BackupStep, Finding};
+use super::view::{FALLBACK_DEADLINE_SECS, View};
+use super::{check, record, verify};
 use crate::agent::BackupReport;
 use crate::clock::is_in_future;
 use crate::cluster::build::backup::BACKUP_CONTAINER;
@@ -16,75 +17,15 @@ use crate::cluster::build::backup_file::{BackupFile, COMPRESSED_SUFFIX, ENCRYPTE
 use crate::cluster::desired::{Desired, Destination};
 use crate::crd::conditions::{self, READY, backup_reason};
 use crate::crd::labels::HASH_ANNOTATION;
-use crate::crd::{
-    BackupLocation, BackupProof, MemberStatus, Standing, StoreBackup, StoreBackupStatus,
-    StoreClusterStatus, role,
-};
+use crate::crd::{BackupLocation, MemberStatus, Standing, StoreBackup, StoreBackupStatus, role};
 use crate::objects::{is_owned_by, is_terminating};
 use crate::pod_state;
 use crate::store::AlarmType;
 
 /// How long a StoreBackup waits for a StoreCluster that does not exist.
 const CLUSTER_WAIT_SECS: i64 = 600;
-/// Deadline of a running backup after `spec.backup` was removed from its StoreCluster.
-pub(super) const FALLBACK_DEADLINE_SECS: i64 = 3600;
 /// The pause before each attempt but the first. The backup fails when no attempt is left.
 const PAUSES_SECS: [i64; 2] = [15, 60];
-
-/// The planner's input.
-#[derive(Clone, Debug)]
-pub(crate) struct View {
-    /// Seconds since the epoch.
-    pub now: i64,
-    pub backup: StoreBackup,
-    /// The StoreCluster, or a message on why it cannot be backed up.
-    pub cluster: Result<Desired, String>,
-    /// The status of that StoreCluster.
-    pub store: StoreClusterStatus,
-    /// The pod with the name of this backup's pod. It may belong to another owner.
-    pub pod: Option<Pod>,
-    /// The other StoreBackups of that StoreCluster.
-    pub others: Vec<StoreBackup>,
-}
-
-/// The next step for a StoreBackup.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum BackupStep {
-    /// The backup has finished and its pod is deleted.
-    Done,
-    Wait {
-        message: String,
-    },
-    /// Record where the file will be before anything is written there.
-    Begin {
-        cluster_uid: String,
-        file: BackupFile,
-    },
-    CreatePod(Box<Pod>),
-    DeletePod,
-    /// Delete the failed pod; the next one starts `at` that time.
-    Retry {
-        message: String,
-        at: i64,
-    },
-    Pause,
-    Complete(BackupReport),
-    /// Give an object that was handed back the status from its record.
-    Recover {
-        record: Box<StoreBackupStatus>,
-        finding: Finding,
-    },
-    /// Set the time of the first check of the file.
-    ScheduleCheck,
-    Checked(Finding),
-    /// Record that a proof has started, before its pod is created.
-    BeginProof,
-    Proved(BackupProof),
-    Fail {
-        reason: &'static str,
-        message: String,
-    },
-}
 
 /// Chooses the next step.
 pub(crate) fn plan(view: &View) -> BackupStep {

@@ -3,8 +3,9 @@
 use kube::{Resource, ResourceExt};
 
 use super::build::Inherited;
-use super::check::{self, Finding};
-use super::plan::{BackupStep, View};
+use super::check;
+use super::step::{BackupStep, Finding};
+use super::view::View;
 use crate::clock;
 use crate::cluster::build::backup_file::BackupFile;
 use crate::crd::StoreBackupStatus;

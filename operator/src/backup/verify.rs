@@ -13,7 +13,8 @@ use kube::ResourceExt;
 
 use super::build::{VERIFY_CONTAINER, build_verify_pod};
 use super::check::{TIMEOUT_SECS, access};
-use super::plan::{BackupStep, FALLBACK_DEADLINE_SECS, View};
+use super::step::BackupStep;
+use super::view::{FALLBACK_DEADLINE_SECS, View};
 use crate::clock::{self, is_in_future};
 use crate::cluster::build::backup_file::BackupFile;
 use crate::cluster::desired::Desired;

@@ -16,9 +16,9 @@ use serde_json::json;
 
 use self::cleanup::Removal;
 use super::{Context, Reconcile, ReconcileError, in_stage};
-use crate::backup::check::Finding;
-use crate::backup::plan::{self, BackupStep, View};
-use crate::backup::{record, status, verify};
+use crate::backup::step::{BackupStep, Finding};
+use crate::backup::view::View;
+use crate::backup::{plan, record, status, verify};
 use crate::clock;
 use crate::cluster::build::backup::run_pod_name;
 use crate::cluster::desired::Desired;
