@@ -109,6 +109,20 @@ const CORE_CLUSTER: Layers = Layers {
         desired version wait",
 };
 
+const BACKUP: Layers = Layers {
+    folder: "operator/src/backup/",
+    modules: "status plan verify check record build step view",
+};
+
+const PLUGIN: Layers = Layers {
+    folder: "operator/plugin/src/",
+    modules: "
+        status report fleet top shell members move_in objects
+        backup verify recover in_place backups restore store_restore
+        tool problems live archive forward room bucket
+        session deployment confirm output proxy",
+};
+
 const HARNESS: Layers = Layers {
     folder: "e2e/src/",
     modules: "
@@ -132,7 +146,8 @@ const DRAWN: [Layers; 7] = [
 const LABEL_COLUMNS: usize = 12;
 
 fn all_layers() -> impl Iterator<Item = Layers> {
-    DRAWN.into_iter().chain(SERVER_FOLDERS).chain([HARNESS])
+    let undrawn = [BACKUP, PLUGIN, HARNESS];
+    DRAWN.into_iter().chain(SERVER_FOLDERS).chain(undrawn)
 }
 
 /// The module path of a file or folder within its crate: `["rpc", "kv"]`.
