@@ -2,19 +2,22 @@
 //!
 //!     for each mark:  lease grants, one Txn for each revision, revocations, the compaction
 //!
-//! Only a mark tells the TTL of a lease that its revisions use, so they wait for it, on disk if
-//! there are many. No revocation deletes a key: the store's own has, in one of the revisions.
+//! Only a mark tells the TTL of a lease that its revisions use. So the revisions wait for their
+//! mark, on disk if there are many.
+//!
+//! A revocation in etcd's log deletes no key, and so makes no revision. The store's own revocation
+//! has deleted the lease's keys, and those deletions are among the transactions before it.
 //!
 //! Promises: cancelling a read loses nothing.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufReader, Read, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use ballast_api::ballast::v1::archive_client::ArchiveClient;
-use ballast_api::ballast::v1::{FollowRequest, FollowResponse, FollowStart, Mark};
+use ballast_api::ballast::v1::{Chunk, FollowRequest, FollowResponse, FollowStart, Mark};
 use ballast_api::etcdserverpb::{self as pb, InternalRaftRequest, request_op};
 use ballast_api::mvccpb::Event;
 use ballast_api::mvccpb::event::EventType;
@@ -26,41 +29,50 @@ use prost::Message as _;
 use tempfile::SpooledTempFile;
 use tonic::{Code, Status, Streaming};
 
-use super::standby::{self, Standby};
+use super::etcd_folder::{self, EtcdFolder};
 use crate::consensus::client::{Channel, ClientError, Connection};
 use crate::tools::migrate::mirror::Report;
 
+/// Transactions that wait for their mark go to a file when they exceed this size.
 const SPOOL_MEMORY_BYTES: usize = 8 << 20;
-/// For a lease that ended before the mark. It lasts only in a log that is torn before its end.
+/// The TTL for a lease that ended before the mark, so that the mark does not list it. The same
+/// append revokes the lease, so this TTL matters only if a kill tears that append.
 const ENDED_LEASE_TTL: i64 = 60;
 /// A member sends a mark each second, unless it has lost its quorum.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// The copy has reached a mark.
-pub(super) struct Marked {
+/// A mark of the store that the copy has reached.
+pub(super) struct ReachedMark {
     pub(super) revision: i64,
-    /// Of the store's log.
+    /// The index of the store's log at the mark.
     pub(super) index: u64,
-    /// Of that revision's events; empty if it is unknown.
+    /// The digest of that revision's events, or nothing if it is unknown.
     pub(super) digest: Bytes,
-    /// False if the store's users or TTLs differ from the copy's, which only a new base cures.
+    /// Whether the copy also has the store's users and TTLs. Only a new base cures a difference.
     pub(super) is_exact: bool,
 }
 
+/// Reads one stream of the store, and extends the log of one [`EtcdFolder`] from it.
 pub(super) struct Follower {
     responses: Streaming<FollowResponse>,
     endpoint: String,
-    dir: PathBuf,
+    spool_dir: PathBuf,
     /// The events of a revision that may be incomplete.
     events: Vec<Event>,
     /// The last complete revision, and its digest.
     revision: i64,
     digest: Bytes,
-    /// The transactions since the last mark, each behind its length, and the leases that they use.
-    spool: SpooledTempFile,
-    spooled: u64,
-    used: BTreeSet<i64>,
+    /// The transactions since the last mark, and the leases that they use.
+    spool: Spool,
+    used_leases: BTreeSet<i64>,
+    /// The store's leases, users and roles at the last mark.
     tables: Tables,
+}
+
+/// A stream of `Archive.Follow` whose first response has been read.
+pub(super) struct Opened {
+    pub(super) start: FollowStart,
+    responses: Streaming<FollowResponse>,
 }
 
 pub(super) fn client(channel: Channel) -> ArchiveClient<Channel> {
@@ -68,214 +80,311 @@ pub(super) fn client(channel: Channel) -> ArchiveClient<Channel> {
 }
 
 /// Opens the stream of the revisions after `revision`, where 0 is the current one.
-pub(super) async fn open(
-    source: &Connection,
-    revision: i64,
-) -> Result<(FollowStart, Streaming<FollowResponse>)> {
+pub(super) async fn open(source: &Connection, revision: i64) -> Result<Opened> {
     let format = ballast_archive::FORMAT;
     let request = FollowRequest { revision, format };
-    let opened = source
-        .call(async |it| client(it).follow(request).await)
-        .await;
-    let mut responses = match opened {
+    let call = async |channel| client(channel).follow(request).await;
+    let mut responses = match source.call(call).await {
         Err(ClientError::Call { endpoint, status }) if status.code() == Code::Unimplemented => {
             bail!("{endpoint} is etcd, or a release of Ballast without archives")
         }
-        opened => opened?,
+        answer => answer?,
     };
-    let first = responses.message().await.map_err(|it| source.error(it))?;
-    let start = first.and_then(|it| it.start);
-    Ok((start.context("the member sent no start")?, responses))
+
+    let first = responses
+        .message()
+        .await
+        .map_err(|status| source.error(status))?;
+    let start = first
+        .and_then(|response| response.start)
+        .context("the member sent no start")?;
+    Ok(Opened { start, responses })
 }
 
 impl Follower {
-    /// Follows from the revision in the report. None if there is no copy or the store has compacted
-    /// past it. Fails if the store is not the one that was copied.
+    /// Continues the log of `folder`. Returns none if a new base is needed, because there is no
+    /// folder or the store has compacted past it.
+    ///
+    /// Fails if the store is not the one that was copied, or has lost what was copied. The copy may
+    /// then be the last one of that data, and no base must replace it.
     pub(super) async fn resume(
         source: &Connection,
         report: &mut Report,
-        standby: Option<&Standby>,
-        dir: &Path,
+        folder: Option<&EtcdFolder>,
+        spool_dir: &Path,
     ) -> Result<Option<Self>> {
-        // A kill can leave the log ahead of the report.
-        let copied = standby.map_or(0, |it| it.revision);
-        let from = Some(report.revision).filter(|it| (1..copied).contains(it));
-        let from = from.unwrap_or(copied);
-        let (start, responses) = open(source, from).await?;
-        let kept = "the copy is kept, so give another --data-dir to follow this store";
-        report.require_source(start.cluster_id).context(kept)?;
-        let is_known = from == report.revision && !report.digest.is_empty();
-        let is_same = if start.digest.is_empty() {
-            // An entry of the log makes at most one revision, but a restore raises them at once.
-            let entries = start.index.saturating_sub(report.index).cast_signed();
-            let has_jumped = report.index > 0 && start.revision - report.revision > entries;
-            !has_jumped && !report.has_diverged
+        // A kill can leave the log ahead of the report. The stream then starts at the report's
+        // revision, because only that one has a digest to compare.
+        let copied = folder.map_or(0, |folder| folder.revision);
+        let is_report_behind = (1..copied).contains(&report.revision);
+        let from = if is_report_behind {
+            report.revision
         } else {
-            !is_known || hex::encode(&start.digest) == report.digest
+            copied
         };
-        report.has_diverged = start.revision < copied || !is_same;
+        let opened = open(source, from).await?;
+        let start = &opened.start;
+
+        // A store that was wiped or restored can have the same cluster ID as before, so its
+        // revisions are checked too.
+        let advice = "the copy is kept, so give another --data-dir to follow this store";
+        report.require_source(start.cluster_id).context(advice)?;
+        report.has_diverged = start.revision < copied || has_other_past(start, report, from);
         ensure!(
             !report.has_diverged,
             "the store no longer has the copy's revision {copied}, so it has lost its data or was \
-             restored; {kept}"
+             restored; {advice}"
         );
-        let continues = start.continues && standby.is_some();
-        Ok(continues.then(|| Self::new(source, from, start, responses, dir)))
+
+        let continues = start.continues && folder.is_some();
+        Ok(continues.then(|| Self::new(source, from, opened, spool_dir)))
     }
 
     /// Follows from a base that was just built.
-    pub(super) async fn after(source: &Connection, base: &Standby, dir: &Path) -> Result<Self> {
-        let (start, responses) = open(source, base.revision).await?;
-        if !start.continues {
+    pub(super) async fn after(
+        source: &Connection,
+        base: &EtcdFolder,
+        spool_dir: &Path,
+    ) -> Result<Self> {
+        let opened = open(source, base.revision).await?;
+        if !opened.start.continues {
+            // This error counts as transient, so the mirror tries again with another base.
             bail!(source.error(Status::unavailable("a compaction overtook the new base")));
         }
-        Ok(Self::new(source, base.revision, start, responses, dir))
+        Ok(Self::new(source, base.revision, opened, spool_dir))
     }
 
-    fn new(
-        source: &Connection,
-        revision: i64,
-        start: FollowStart,
-        responses: Streaming<FollowResponse>,
-        dir: &Path,
-    ) -> Self {
+    fn new(source: &Connection, revision: i64, opened: Opened, spool_dir: &Path) -> Self {
         Self {
-            responses,
+            responses: opened.responses,
             endpoint: source.endpoint().to_owned(),
-            dir: dir.to_owned(),
+            spool_dir: spool_dir.to_owned(),
             events: Vec::new(),
             revision,
-            digest: start.digest,
-            spool: tempfile::spooled_tempfile_in(SPOOL_MEMORY_BYTES, dir),
-            spooled: 0,
-            used: BTreeSet::new(),
+            digest: opened.start.digest,
+            spool: Spool::new(spool_dir),
+            used_leases: BTreeSet::new(),
             tables: Tables::default(),
         }
     }
 
-    pub(super) async fn next_mark(&mut self, standby: &mut Standby) -> Result<Marked> {
+    /// Reads up to the store's next mark, and appends all that came before it to the folder's log.
+    ///
+    /// Callers cancel this. That is safe because it waits only for the next chunk, and keeps all
+    /// that it has read in `self`.
+    pub(super) async fn next_mark(&mut self, folder: &mut EtcdFolder) -> Result<ReachedMark> {
         loop {
-            let received = tokio::time::timeout(SILENCE_MAX, self.responses.message()).await;
-            let chunk = match received {
-                Ok(Ok(Some(response))) => response.chunk.unwrap_or_default(),
-                // The next connection finds out whether there is a gap, or a missing right.
-                Ok(Err(status)) => bail!(self.ended(status.message())),
-                Ok(Ok(None)) => bail!(self.ended("the stream was closed")),
-                Err(_) => bail!(self.ended("the member has fallen silent")),
-            };
+            let chunk = self.next_chunk().await?;
+
+            // A revision is complete when the next one begins, or when a chunk ends with it.
             for event in chunk.events {
-                if self
-                    .events
-                    .first()
-                    .is_some_and(|it| revision_of(it) != revision_of(&event))
-                {
-                    self.complete_revision(standby)?;
+                let pending_revision = self.events.first().map(revision_of);
+                if pending_revision.is_some_and(|pending| pending != revision_of(&event)) {
+                    self.complete_revision(folder)?;
                 }
                 self.events.push(event);
             }
             if !chunk.partial {
-                self.complete_revision(standby)?;
+                self.complete_revision(folder)?;
             }
+
+            // A mark without tables only notes a time. It tells no TTLs, so it is passed over.
             if let Some(mark) = chunk.mark
                 && let Some(changes) = &mark.tables
             {
                 self.tables.apply(changes).map_err(|why| anyhow!(why))?;
-                self.append(&mark, standby)?;
-                return Ok(Marked {
+                self.append(&mark, folder)?;
+                return Ok(ReachedMark {
                     revision: mark.revision,
                     index: changes.index,
                     digest: self.digest.clone(),
-                    is_exact: self.is_exact(standby),
+                    is_exact: self.is_exact(folder),
                 });
             }
         }
     }
 
-    /// Whether the copy had the store's users and TTLs at the last mark.
-    pub(super) fn is_exact(&self, standby: &Standby) -> bool {
-        let leases = standby::leases_of(self.tables.table(Table::Lease.prefix()));
-        standby.auth == standby::auth_of(self.tables.table(Table::Auth.prefix()))
-            && leases.is_ok_and(|leases| leases == standby.leases)
+    /// Whether the copy had the store's users and TTLs at the last mark. The log carries no change
+    /// to a user or a role, and misses a lease that is granted again with another TTL between two
+    /// marks.
+    pub(super) fn is_exact(&self, folder: &EtcdFolder) -> bool {
+        let leases = self.live_leases();
+        let auth = etcd_folder::auth_of(self.tables.table(Table::Auth.prefix()));
+        auth == folder.auth && leases.is_ok_and(|leases| leases == folder.leases)
     }
 
-    fn ended(&self, why: &str) -> ClientError {
+    /// The granted TTL of each lease that the store had at the last mark.
+    fn live_leases(&self) -> Result<BTreeMap<i64, i64>> {
+        etcd_folder::leases_of(self.tables.table(Table::Lease.prefix()))
+    }
+
+    /// Reports every end of the stream as a transient error. The next connection finds out whether
+    /// the cause is a gap or a missing permission.
+    async fn next_chunk(&mut self) -> Result<Chunk> {
+        match tokio::time::timeout(SILENCE_MAX, self.responses.message()).await {
+            Ok(Ok(Some(response))) => Ok(response.chunk.unwrap_or_default()),
+            Ok(Err(status)) => bail!(self.unavailable(status.message())),
+            Ok(Ok(None)) => bail!(self.unavailable("the stream was closed")),
+            Err(_) => bail!(self.unavailable("the member has fallen silent")),
+        }
+    }
+
+    fn unavailable(&self, why: &str) -> ClientError {
         ClientError::Call {
             endpoint: self.endpoint.clone(),
             status: Status::unavailable(why),
         }
     }
 
-    fn complete_revision(&mut self, standby: &Standby) -> Result<()> {
+    /// Turns the gathered events, if there are any, into a transaction that waits for its mark.
+    fn complete_revision(&mut self, folder: &EtcdFolder) -> Result<()> {
         let Some(revision) = self.events.first().map(revision_of) else {
             return Ok(());
         };
+        // etcd numbers the revisions itself, so a missing one would shift all that follow.
         ensure!(
             revision == self.revision + 1,
             "the store sent revision {revision} after {}",
             self.revision
         );
-        let mut digest = RevisionDigest::default();
-        self.events.iter().for_each(|event| digest.add(event));
-        (self.revision, self.digest) = (revision, digest.finish());
+
         let events = std::mem::take(&mut self.events);
-        if revision <= standby.revision {
+        let mut digest = RevisionDigest::default();
+        for event in &events {
+            digest.add(event);
+        }
+        self.revision = revision;
+        self.digest = digest.finish();
+
+        // A resumed stream may begin with revisions that the log has already.
+        if revision <= folder.revision {
             return Ok(());
         }
-        let leases = events.iter().filter_map(|it| Some(it.kv.as_ref()?.lease));
-        self.used.extend(leases.filter(|id| *id != 0));
-        let txn = pb::TxnRequest {
+
+        let leases = events
+            .iter()
+            .filter_map(|event| Some(event.kv.as_ref()?.lease));
+        self.used_leases.extend(leases.filter(|id| *id != 0));
+        self.spool.push(&pb::TxnRequest {
             success: events.into_iter().map(operation).collect(),
             ..pb::TxnRequest::default()
-        };
-        let encoded = txn.encode_to_vec();
-        self.spool
-            .write_all(&(encoded.len() as u64).to_le_bytes())?;
-        self.spool.write_all(&encoded)?;
-        self.spooled += 1;
-        Ok(())
+        })
     }
 
-    fn append(&mut self, mark: &Mark, standby: &mut Standby) -> Result<()> {
-        let command = InternalRaftRequest::default;
-        let live = standby::leases_of(self.tables.table(Table::Lease.prefix()))?;
-        let mut known = std::mem::take(&mut self.used);
-        known.extend(live.keys().chain(standby.leases.keys()));
-        let grant = |&id: &i64| InternalRaftRequest {
-            lease_grant: Some(pb::LeaseGrantRequest {
-                id,
-                ttl: live.get(&id).copied().unwrap_or(ENDED_LEASE_TTL),
-            }),
-            ..command()
-        };
-        let new = known.iter().filter(|id| !standby.leases.contains_key(id));
-        let new: Vec<i64> = new.copied().collect();
-        let revoke = |&id: &i64| InternalRaftRequest {
-            lease_revoke: Some(pb::LeaseRevokeRequest { id }),
-            ..command()
-        };
-        let ended = known.iter().filter(|id| !live.contains_key(id));
-        let compaction = (mark.compact_revision > standby.compact_revision)
+    /// Appends the commands that take the folder from the last mark to this one.
+    fn append(&mut self, mark: &Mark, folder: &mut EtcdFolder) -> Result<()> {
+        // A lease that began and ended between the two marks shows only in the puts that used it.
+        // etcd would refuse those puts without the lease, so it is granted and revoked too.
+        let live = self.live_leases()?;
+        let mut lease_ids = std::mem::take(&mut self.used_leases);
+        lease_ids.extend(live.keys().chain(folder.leases.keys()));
+
+        let is_new = |id: &i64| !folder.leases.contains_key(id);
+        let new_ids: Vec<i64> = lease_ids.iter().copied().filter(is_new).collect();
+        let ttl_of = |id| live.get(&id).copied().unwrap_or(ENDED_LEASE_TTL);
+        let grants = new_ids.into_iter().map(|id| grant(id, ttl_of(id)));
+
+        let ended_ids = lease_ids
+            .iter()
+            .copied()
+            .filter(|id| !live.contains_key(id));
+        let revocations = ended_ids.map(revoke);
+
+        let compaction = (mark.compact_revision > folder.compact_revision)
             .then(|| compact(mark.compact_revision));
 
-        let empty = tempfile::spooled_tempfile_in(SPOOL_MEMORY_BYTES, &self.dir);
-        let mut spool = std::mem::replace(&mut self.spool, empty);
-        spool.rewind()?;
-        let mut spool = BufReader::new(spool);
-        let txns = (0..std::mem::take(&mut self.spooled)).map(|_| {
-            Ok(InternalRaftRequest {
-                txn: Some(read_txn(&mut spool)?),
-                ..command()
-            })
-        });
-        let last = ended.map(revoke).chain(compaction).map(Ok);
-        standby.append(new.iter().map(grant).map(Ok).chain(txns).chain(last))?;
+        // The compaction comes after the transactions, because it may name one of their revisions.
+        let spool = std::mem::replace(&mut self.spool, Spool::new(&self.spool_dir));
+        let commands = grants
+            .map(Ok)
+            .chain(spool.into_commands()?)
+            .chain(revocations.map(Ok))
+            .chain(compaction.map(Ok));
+        folder.append(commands)?;
+
         ensure!(
-            standby.revision == mark.revision,
+            folder.revision == mark.revision,
             "the copy is at revision {}, and the store's mark at {}",
-            standby.revision,
+            folder.revision,
             mark.revision
         );
         Ok(())
+    }
+}
+
+/// Whether the start of a stream from the revision `from` shows that the store's past is not the
+/// one that the report describes.
+fn has_other_past(start: &FollowStart, report: &Report, from: i64) -> bool {
+    // While the store has that revision's events, their digest decides, if the report has it too.
+    if !start.digest.is_empty() {
+        let has_digest = from == report.revision && !report.digest.is_empty();
+        return has_digest && hex::encode(&start.digest) != report.digest;
+    }
+
+    // Without the events, a restore must be told from an ordinary compaction. An entry of the log
+    // makes at most one revision, but a restore raises the revision without any entries.
+    let new_entries = start.index.saturating_sub(report.index).cast_signed();
+    let has_jumped = report.index > 0 && start.revision - report.revision > new_entries;
+
+    // A store that has diverged can write and compact until nothing shows it any more, so an
+    // earlier finding stands.
+    has_jumped || report.has_diverged
+}
+
+/// Transactions that wait for their mark. Each is stored behind its length.
+struct Spool {
+    file: SpooledTempFile,
+    count: u64,
+}
+
+impl Spool {
+    fn new(dir: &Path) -> Self {
+        Self {
+            file: tempfile::spooled_tempfile_in(SPOOL_MEMORY_BYTES, dir),
+            count: 0,
+        }
+    }
+
+    fn push(&mut self, txn: &pb::TxnRequest) -> Result<()> {
+        let encoded = txn.encode_to_vec();
+        self.file.write_all(&(encoded.len() as u64).to_le_bytes())?;
+        self.file.write_all(&encoded)?;
+        self.count += 1;
+        Ok(())
+    }
+
+    /// Reads the transactions back in order, one at a time.
+    fn into_commands(mut self) -> Result<impl Iterator<Item = Result<InternalRaftRequest>>> {
+        self.file.rewind()?;
+        let mut reader = BufReader::new(self.file);
+        Ok((0..self.count).map(move |_| {
+            Ok(InternalRaftRequest {
+                txn: Some(read_txn(&mut reader)?),
+                ..InternalRaftRequest::default()
+            })
+        }))
+    }
+}
+
+fn read_txn(spool: &mut impl Read) -> Result<pb::TxnRequest> {
+    let mut length = [0; 8];
+    spool.read_exact(&mut length)?;
+    let mut encoded = vec![0; u64::from_le_bytes(length) as usize];
+    spool.read_exact(&mut encoded)?;
+    Ok(pb::TxnRequest::decode(Bytes::from(encoded))?)
+}
+
+fn grant(id: i64, ttl: i64) -> InternalRaftRequest {
+    InternalRaftRequest {
+        lease_grant: Some(pb::LeaseGrantRequest { id, ttl }),
+        ..InternalRaftRequest::default()
+    }
+}
+
+fn revoke(id: i64) -> InternalRaftRequest {
+    InternalRaftRequest {
+        lease_revoke: Some(pb::LeaseRevokeRequest { id }),
+        ..InternalRaftRequest::default()
     }
 }
 
@@ -289,14 +398,7 @@ pub(super) fn compact(revision: i64) -> InternalRaftRequest {
     }
 }
 
-fn read_txn(spool: &mut impl Read) -> Result<pb::TxnRequest> {
-    let mut length = [0; 8];
-    spool.read_exact(&mut length)?;
-    let mut encoded = vec![0; u64::from_le_bytes(length) as usize];
-    spool.read_exact(&mut encoded)?;
-    Ok(pb::TxnRequest::decode(Bytes::from(encoded))?)
-}
-
+/// The put or the deletion that makes etcd record the same event.
 fn operation(event: Event) -> pb::RequestOp {
     let request = match (event.r#type(), event.kv.unwrap_or_default()) {
         (EventType::Put, kv) => request_op::Request::RequestPut(pb::PutRequest {

@@ -4,16 +4,16 @@
 //!     DIR/member.next    the next base, while it is built and proved
 //!     DIR/mirror.json    the report
 //!
-//! A base is replaced when its log is long, after a gap, and when the log cannot express a change.
-//! The old log goes on meanwhile.
+//! A base is replaced when its log is long, after a gap, and when the log cannot express a change,
+//! such as one to a user. The present base's log keeps growing while the next base is built.
 //!
 //! Promises: from the first base on, `member` always holds one revision of the store, whenever this
 //! process is killed. It is never replaced once etcd has run on it, or by another store's data.
 
 mod base;
+mod etcd_folder;
 mod follower;
 mod proof;
-mod standby;
 
 use std::convert::Infallible;
 use std::fs::File;
@@ -36,16 +36,17 @@ use crate::runtime::clock;
 use crate::runtime::signals;
 use crate::tools::offline::staging;
 use crate::tools::offline::target::Target;
-use follower::{Follower, Marked};
-use standby::Standby;
+use etcd_folder::EtcdFolder;
+use follower::{Follower, ReachedMark};
 
 /// The report of an idle store is rewritten this often.
 const IDLE_SAVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Users that keep changing cause a base at most this often.
 const BASE_INTERVAL_MIN: Duration = Duration::from_secs(2);
-/// The share of etcd's quota from which the copy is warned of.
+/// A warning is logged when the copy outgrows this share of etcd's quota.
 const WARNED_PERCENT: u64 = 80;
 
+/// A mirror from Ballast into a data directory of etcd.
 #[derive(Clone, Copy)]
 pub(crate) struct WayBack<'a> {
     pub(crate) endpoints: &'a Endpoints,
@@ -54,11 +55,11 @@ pub(crate) struct WayBack<'a> {
     pub(crate) target: &'a Target,
     /// The etcd program that proves each base.
     pub(crate) prove_with: Option<&'a Path>,
-    /// That member's `--quota-backend-bytes`.
+    /// The etcd member's `--quota-backend-bytes`.
     pub(crate) quota_bytes: u64,
 }
 
-/// The seal of the cut-over to the copy in `data_dir`.
+/// The seal of the cut-over to the copy in `data_dir`, if that cut-over is complete.
 pub(crate) fn switched(data_dir: &Path) -> Result<Option<Seal>> {
     Ok(match Journal::new(data_dir).load()? {
         Some(Step::Done(seal)) => Some(seal),
@@ -76,90 +77,109 @@ impl WayBack<'_> {
             dir.display()
         );
         let stop = signals::stop_signal()?;
+
         if !dir.join(report::FILE).exists() {
             self.create().await?;
         }
-        let mut kept = Kept::open(self)?;
+        let mut mirror = Mirror::open(self)?;
         tokio::select! {
-            error = kept.follow_and_reconnect() => return Err(error),
+            error = mirror.follow_and_reconnect() => return Err(error),
             () = stop => {}
         }
-        kept.save()?;
-        Ok(kept.report)
+
+        mirror.save_report()?;
+        Ok(mirror.report)
     }
 
-    /// Returns a report for the user.
+    /// Blocks the store's writes and completes the copy, so that etcd can start on it. Returns a
+    /// report for the user.
     pub(crate) async fn cut_over(self, options: &Options) -> Result<String> {
         let dir = &self.target.data_dir;
-        let done = |seal: &Seal| {
+        let describe = |seal: &Seal| {
             format!(
                 "{} is cut over at revision {}",
                 dir.display(),
                 seal.revision
             )
         };
+
+        // A script may start etcd when a repeated command succeeds, so the store must have stopped.
         if let Some(seal) = switched(dir)? {
             cutover::require_stop(self.endpoints, &seal).await?;
-            return Ok(format!("{}\n", done(&seal)));
+            return Ok(format!("{}\n", describe(&seal)));
         }
-        // The report names the store, so a mistyped flag cannot fence another one.
+
+        // The report names the store, so a mistyped flag cannot block the writes of another one.
         ensure!(
             dir.join(report::FILE).exists(),
             "{} holds no way back: run `ballast mirror back` without --cutover first",
             dir.display()
         );
-        let mut kept = Kept::open(self)?;
+        let mut mirror = Mirror::open(self)?;
         let mut cutover = Cutover::new(dir.clone(), self.endpoints, options, self.monitor);
-        let seal = cutover.run(&mut kept).await?;
-        let saved = Journal::new(dir).save(&Step::Done(seal.clone()));
-        saved.context("the store still refuses writes")?;
+        let seal = cutover.run(&mut mirror).await?;
+
+        // This record is the decision. Once it is saved, no command lifts the write block.
+        Journal::new(dir)
+            .save(&Step::Done(seal.clone()))
+            .context("the store still refuses writes")?;
         self.monitor.enter(Phase::Switched);
+
         let next = match options.stop {
             Stop::Awaited => "ballast has stopped:",
             _ => "ballast refuses writes: stop it, and",
         };
         Ok(format!(
             "{}\n{next} start etcd on that directory\n",
-            done(&seal)
+            describe(&seal)
         ))
     }
 
-    /// Leaves nothing behind unless the endpoints lead to a store that can be followed.
+    /// Creates the directory, with a report that ties it to the store's cluster ID.
     async fn create(self) -> Result<()> {
         let dir = &self.target.data_dir;
-        let path = dir.join(report::FILE);
-        staging::remove(&staging::part_of(&path))?;
+        let report_path = dir.join(report::FILE);
+
+        // A kill during an earlier attempt may have left a part of the report, which is no data.
+        staging::remove(&staging::part_of(&report_path))?;
         staging::check_free(dir)?;
-        let (start, _) = follower::open(&self.endpoints.connect_from(0).await?, 0).await?;
+
+        // The store is asked first, so that wrong endpoints leave nothing behind.
+        let start = follower::open(&self.endpoints.connect_from(0).await?, 0)
+            .await?
+            .start;
+
         dirs::make(dir, DIR_MODE)?;
         let report = Report {
             way_back: true,
             source_cluster_id: ClusterId(start.cluster_id).to_string(),
             ..Report::new()
         };
-        report.save(&path)
+        report.save(&report_path)
     }
 }
 
-/// The locked directory.
-struct Kept<'a> {
-    way: WayBack<'a>,
+/// The directory of a way back, while this process has locked it.
+struct Mirror<'a> {
+    way_back: WayBack<'a>,
     dir: PathBuf,
-    /// None until the first base is complete.
-    standby: Option<Standby>,
+    /// The folder `member`, which is missing until the first base is complete.
+    folder: Option<EtcdFolder>,
     report: Report,
-    saved: Instant,
-    has_warned: bool,
+    report_saved_at: Instant,
+    /// The copy was near etcd's quota at the last mark, and that has been logged.
+    has_warned_of_quota: bool,
     _lock: File,
 }
 
-impl<'a> Kept<'a> {
-    fn open(way: WayBack<'a>) -> Result<Self> {
-        let dir = way.target.data_dir.clone();
+impl<'a> Mirror<'a> {
+    fn open(way_back: WayBack<'a>) -> Result<Self> {
+        let dir = way_back.target.data_dir.clone();
         ensure!(
-            way.target.members.len() == 1,
+            way_back.target.members.len() == 1,
             "the way back is a cluster of one member: list only this one in --initial-cluster"
         );
+
         let lock = File::open(&dir).with_context(|| format!("open {}", dir.display()))?;
         if lock.try_lock().is_err() {
             bail!(
@@ -167,20 +187,26 @@ impl<'a> Kept<'a> {
                 dir.display()
             );
         }
-        let (report, member) = (Report::load(&dir.join(report::FILE))?, dir.join("member"));
+        let report = Report::load(&dir.join(report::FILE))?;
+
+        // An etcd that is started before the first base exists must not serve an empty store. The
+        // reservation is a link to nothing, so it does not count as an existing folder below.
         data_dir::reserve(&dir);
-        let standby = member
-            .exists()
-            .then(|| Standby::open(&member))
-            .transpose()?;
-        way.monitor.show(&report);
+        let member = dir.join("member");
+        let folder = if member.exists() {
+            Some(EtcdFolder::open(&member)?)
+        } else {
+            None
+        };
+
+        way_back.monitor.show(&report);
         Ok(Self {
-            way,
+            way_back,
             dir,
-            standby,
+            folder,
             report,
-            saved: clock::now(),
-            has_warned: false,
+            report_saved_at: clock::now(),
+            has_warned_of_quota: false,
             _lock: lock,
         })
     }
@@ -189,158 +215,212 @@ impl<'a> Kept<'a> {
     async fn follow_and_reconnect(&mut self) -> anyhow::Error {
         let mut failures = 0;
         loop {
+            // After each failure the next endpoint is tried first.
             let Err(error) = self.follow(failures).await;
             if !is_transient(&error) {
                 return error;
             }
+
             tracing::warn!(%error, "failed to follow the mirror's source; reconnecting");
-            self.way.monitor.warn(&error);
+            self.way_back.monitor.warn(&error);
             failures += 1;
             sleep(RETRY_INTERVAL).await;
         }
     }
 
-    async fn follow(&mut self, failures: usize) -> Result<Infallible> {
-        let source = self.way.endpoints.connect_from(failures).await?;
+    /// Connects to the store, and keeps the copy current until something fails.
+    async fn follow(&mut self, first_endpoint: usize) -> Result<Infallible> {
+        let source = self.way_back.endpoints.connect_from(first_endpoint).await?;
+        // A cut-over that was killed may have left its write block on the store.
         cutover::abort(&Journal::new(&self.dir), &source, &self.report).await?;
         let mut follower = self.become_current(&source).await?;
-        let mut based = clock::now();
+
+        let mut last_base_at = clock::now();
         loop {
-            self.way.monitor.enter(Phase::Shadowing);
-            let Marked { is_exact, .. } = self.next_mark(&mut follower).await?;
-            let is_long = self.standby.as_ref().is_some_and(Standby::is_long);
-            if is_long || (!is_exact && clock::now() - based >= BASE_INTERVAL_MIN) {
-                follower = self.replace(&source, Some(follower)).await?;
-                based = clock::now();
+            self.way_back.monitor.enter(Phase::Shadowing);
+            let ReachedMark { is_exact, .. } = self.next_mark(&mut follower).await?;
+
+            let is_log_long = self.folder.as_ref().is_some_and(EtcdFolder::is_log_long);
+            if is_log_long || (!is_exact && clock::now() - last_base_at >= BASE_INTERVAL_MIN) {
+                follower = self.replace_base(&source, Some(follower)).await?;
+                last_base_at = clock::now();
             }
         }
     }
 
     /// Returns when the copy holds all that the store held at some moment since the call.
     async fn become_current(&mut self, source: &Connection) -> Result<Follower> {
-        let standby = self.standby.as_ref();
-        let resumed = Follower::resume(source, &mut self.report, standby, &self.dir).await;
+        // A divergence is saved before its error is returned. The next run could otherwise mistake
+        // it for a gap, once the store has compacted past the copy.
+        let folder = self.folder.as_ref();
+        let resumed = Follower::resume(source, &mut self.report, folder, &self.dir).await;
         if self.report.has_diverged {
             self.report.save(&self.dir.join(report::FILE))?;
         }
-        let mut old = resumed?;
-        let is_for_target = standby.is_some_and(|it| it.member_id == self.way.target.member_id);
-        let is_proved = self.way.prove_with.is_none() || self.report.checks > 0;
-        if let Some(mut follower) = old.take() {
-            if self.next_mark(&mut follower).await?.is_exact && is_for_target && is_proved {
+
+        // The present base is enough if its log can be continued and misses no change.
+        let mut old_follower = None;
+        if let Some(mut follower) = resumed? {
+            let reached = self.next_mark(&mut follower).await?;
+            if reached.is_exact && self.base_fits_flags() {
                 return Ok(follower);
             }
-            old = Some(follower);
+            old_follower = Some(follower);
         }
+
+        // Users or TTLs may change again while a base is built, and then another one is needed.
         loop {
-            let mut follower = self.replace(source, old).await?;
-            if self
-                .standby
-                .as_ref()
-                .is_some_and(|it| follower.is_exact(it))
-            {
+            let mut follower = self.replace_base(source, old_follower).await?;
+            let folder = self.folder.as_ref();
+            if folder.is_some_and(|folder| follower.is_exact(folder)) {
                 return Ok(follower);
             }
             self.next_mark(&mut follower).await?;
-            old = Some(follower);
+            old_follower = Some(follower);
         }
     }
 
-    async fn next_mark(&mut self, follower: &mut Follower) -> Result<Marked> {
-        let standby = self.standby.as_mut().context("there is no base")?;
-        let marked = follower.next_mark(standby).await?;
-        self.record(&marked)?;
-        Ok(marked)
+    /// Whether the present base suits this command. An earlier one may have built it for another
+    /// member, or without `--prove-with`.
+    fn base_fits_flags(&self) -> bool {
+        let folder = self.folder.as_ref();
+        let is_for_target =
+            folder.is_some_and(|folder| folder.member_id == self.way_back.target.member_id);
+        let lacks_proof = self.way_back.prove_with.is_some() && self.report.checks == 0;
+        is_for_target && !lacks_proof
     }
 
-    /// Builds a base while `old` keeps the present one current, and exchanges the two.
-    async fn replace(&mut self, source: &Connection, old: Option<Follower>) -> Result<Follower> {
-        let (way, cluster_id) = (self.way, self.report.source_cluster_id.clone());
-        let keep = async {
-            if let Some(mut follower) = old {
-                let error = loop {
-                    if let Err(error) = self.next_mark(&mut follower).await {
-                        break error;
-                    }
-                };
-                // The new base may yet succeed.
-                if !is_transient(&error) {
-                    return error;
-                }
-            }
-            std::future::pending().await
-        };
+    /// Extends the present base's log up to the store's next mark.
+    async fn next_mark(&mut self, follower: &mut Follower) -> Result<ReachedMark> {
+        let folder = self.folder.as_mut().context("there is no base")?;
+        let reached = follower.next_mark(folder).await?;
+        self.record_mark(&reached)?;
+        Ok(reached)
+    }
+
+    /// Builds a base while `old_follower` keeps the present one current, and exchanges the two.
+    /// Returns the new base's follower.
+    async fn replace_base(
+        &mut self,
+        source: &Connection,
+        old_follower: Option<Follower>,
+    ) -> Result<Follower> {
+        let way_back = self.way_back;
+        let cluster_id = self.report.source_cluster_id.clone();
         let mut next = tokio::select! {
-            next = Box::pin(base::build(way, source, &cluster_id)) => next?,
-            error = keep => return Err(error),
+            built = Box::pin(base::build(way_back, source, &cluster_id)) => built?,
+            error = self.keep_current(old_follower) => return Err(error),
         };
+
+        // A base that has failed its proof must not replace the present one.
         if let Some(check) = next.check.take() {
-            self.judge(&check)?;
+            self.judge_proof(&check)?;
         }
-        // So that the copy never goes back.
-        let mut marked = next.follower.next_mark(&mut next.standby).await?;
-        while marked.revision < self.report.revision {
-            marked = next.follower.next_mark(&mut next.standby).await?;
+
+        // The present base has moved on meanwhile. The new one first catches up with it, so that
+        // the copy never goes back to an earlier revision.
+        let mut reached = next.follower.next_mark(&mut next.folder).await?;
+        while reached.revision < self.report.revision {
+            reached = next.follower.next_mark(&mut next.folder).await?;
         }
-        next.standby.lock_log()?;
-        let replaced = next.staging.path().to_owned();
-        if self.standby.is_some() {
+
+        // A proof copies the log, and closing it afterwards has released its lock.
+        next.folder.lock_log()?;
+        if self.folder.is_some() {
+            // The exchange leaves the replaced folder under the staging directory's name.
+            let replaced = next.staging.path().to_owned();
             next.staging.exchange()?;
             staging::remove(&replaced)?;
         } else {
             next.staging.publish()?;
         }
-        self.standby = Some(next.standby);
+        self.folder = Some(next.folder);
+
         self.report.snapshots += 1;
-        self.record(&marked)?;
-        self.save()?;
-        tracing::info!(revision = marked.revision, "the way back has a new base");
+        self.record_mark(&reached)?;
+        self.save_report()?;
+        tracing::info!(revision = reached.revision, "the way back has a new base");
         Ok(next.follower)
     }
 
-    fn judge(&mut self, check: &Check) -> Result<()> {
-        let is_equal = check.source_hash == check.mirror_hash;
+    /// Extends the present base's log while the next base is built. Returns only with an error that
+    /// a new connection would not cure.
+    async fn keep_current(&mut self, follower: Option<Follower>) -> anyhow::Error {
+        if let Some(mut follower) = follower {
+            let error = loop {
+                if let Err(error) = self.next_mark(&mut follower).await {
+                    break error;
+                }
+            };
+            if !is_transient(&error) {
+                return error;
+            }
+        }
+        // The new base has streams of its own, so it may succeed without this one.
+        std::future::pending().await
+    }
+
+    /// Saves the result of a proof in the report, and then fails if the hashes differ.
+    fn judge_proof(&mut self, check: &Check) -> Result<()> {
         self.report.add(check.clone());
-        self.save()?;
+        self.save_report()?;
+
+        let is_equal = check.source_hash == check.mirror_hash;
         ensure!(is_equal, "etcd's copy differs from the store: {check}");
         tracing::info!(revision = check.revision, "the mirror equals its source");
         Ok(())
     }
 
-    fn record(&mut self, marked: &Marked) -> Result<()> {
-        let (report, standby) = (&mut self.report, self.standby.as_ref());
-        let standby = standby.context("there is no base")?;
-        let is_new = marked.revision != report.revision;
+    /// Notes in the report that the copy has reached a mark.
+    fn record_mark(&mut self, reached: &ReachedMark) -> Result<()> {
+        let folder = self.folder.as_ref().context("there is no base")?;
+        let report = &mut self.report;
+        let is_new_revision = reached.revision != report.revision;
+
+        // The revisions up to the first mark came with the first base, and are not counted.
         if report.revision > 0 {
-            report.revisions += (marked.revision - report.revision).max(0).cast_unsigned();
+            report.revisions += (reached.revision - report.revision).max(0).cast_unsigned();
         }
-        (report.revision, report.digest) = (marked.revision, hex::encode(&marked.digest));
-        report.index = marked.index;
-        (report.bytes, report.leases) = (standby.bytes(), standby.leases.len());
-        (report.auth, report.current_time) = (Some(standby.auth), Some(report::now()));
-        let is_large = report.bytes > self.way.quota_bytes / 100 * WARNED_PERCENT;
-        if is_large && !self.has_warned {
-            tracing::warn!(
-                bytes = report.bytes,
-                quota_bytes = self.way.quota_bytes,
-                "the way back nearly fills etcd's quota, which counts uncompressed bytes"
-            );
+
+        // `Follower::resume` recognises the store by these three.
+        report.revision = reached.revision;
+        report.digest = hex::encode(&reached.digest);
+        report.index = reached.index;
+
+        report.bytes = folder.bytes();
+        report.leases = folder.leases.len();
+        report.auth = Some(folder.auth);
+        report.current_time = Some(report::now());
+        self.warn_if_near_quota();
+
+        // An idle store also sends a mark each second, and each save is a synced write.
+        if is_new_revision || clock::now() - self.report_saved_at >= IDLE_SAVE_INTERVAL {
+            self.save_report()?;
         }
-        self.has_warned = is_large;
-        if is_new || clock::now() - self.saved >= IDLE_SAVE_INTERVAL {
-            self.save()?;
-        }
-        self.way.monitor.show(&self.report);
+        self.way_back.monitor.show(&self.report);
         Ok(())
     }
 
-    fn save(&mut self) -> Result<()> {
-        self.saved = clock::now();
+    /// Warns once each time that the copy comes near etcd's quota.
+    fn warn_if_near_quota(&mut self) {
+        let is_near_quota = self.report.bytes > self.way_back.quota_bytes / 100 * WARNED_PERCENT;
+        if is_near_quota && !self.has_warned_of_quota {
+            tracing::warn!(
+                bytes = self.report.bytes,
+                quota_bytes = self.way_back.quota_bytes,
+                "the way back nearly fills etcd's quota, which counts uncompressed bytes"
+            );
+        }
+        self.has_warned_of_quota = is_near_quota;
+    }
+
+    fn save_report(&mut self) -> Result<()> {
+        self.report_saved_at = clock::now();
         self.report.save(&self.dir.join(report::FILE))
     }
 }
 
-impl Mirrored for Kept<'_> {
+impl Mirrored for Mirror<'_> {
     fn report(&self) -> &Report {
         &self.report
     }
@@ -351,26 +431,29 @@ impl Mirrored for Kept<'_> {
 
     async fn finish(&mut self, source: &Connection) -> Result<i64> {
         self.become_current(source).await?;
-        let standby = self.standby.as_ref().context("there is no base")?;
-        let revision = standby.revision;
-        if let Some(etcd) = self.way.prove_with {
-            let scratch = staging::Staging::beside(&self.dir, base::NEXT)?;
+        let folder = self.folder.as_ref().context("there is no base")?;
+        let revision = folder.revision;
+
+        // The proof of the base did not cover the entries that its log has gained since.
+        if let Some(etcd) = self.way_back.prove_with {
+            let staging = staging::Staging::beside(&self.dir, base::NEXT)?;
             let member = self.dir.join("member");
-            let check =
-                proof::prove(etcd, source, &member, standby.point(), &scratch.scratch()?).await;
-            // Closing the log after it was copied has released its lock.
-            standby.lock_log()?;
-            self.judge(&check?)?;
+            let proved =
+                proof::prove(etcd, source, &member, folder.point(), &staging.scratch()?).await;
+            // Even a failed proof may have copied the log, and closing it has released its lock.
+            folder.lock_log()?;
+            self.judge_proof(&proved?)?;
         }
         Ok(revision)
     }
 
     fn finish_again(&mut self) -> Result<i64> {
-        let standby = self.standby.as_ref().context("there is no base")?;
+        // A copy for another member would need a new base, which a stopped store cannot give.
+        let folder = self.folder.as_ref().context("there is no base")?;
         ensure!(
-            standby.member_id == self.way.target.member_id,
+            folder.member_id == self.way_back.target.member_id,
             "the copy was made for a member with other peer URLs: repeat the flags of that attempt"
         );
-        Ok(standby.revision)
+        Ok(folder.revision)
     }
 }

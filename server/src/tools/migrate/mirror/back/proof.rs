@@ -10,7 +10,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use ballast_api::ballast::v1::WitnessRequest;
+use ballast_api::ballast::v1::{WitnessRequest, WitnessResponse};
 use ballast_api::error::Error as EtcdError;
 use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use ballast_api::etcdserverpb::{AuthDisableRequest, HashKvRequest, InternalRaftRequest};
@@ -18,8 +18,8 @@ use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
+use super::etcd_folder::{self, Point};
 use super::follower;
-use super::standby::{self, Point};
 use crate::consensus::client::{ClientError, Connection, Options};
 use crate::runtime::clock;
 use crate::tools::migrate::etcd_wal::FIRST_SEGMENT;
@@ -29,12 +29,17 @@ use crate::transport::net::url::Url;
 
 /// etcd wants a socket's name to look like a host and a port.
 const CLIENT_SOCKET: &str = "client:0";
-/// For etcd's start and its hash.
+/// The time that etcd gets to start and to give its hash.
 const TIME_MAX: Duration = Duration::from_mins(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Without a live key, etcd also hashes the records that a compaction has yet to delete.
+/// A hash that differs is asked for again for this long. If the store has no live key, etcd's hash
+/// also covers the records that a compaction has yet to delete.
 const COMPACTION_WAIT: Duration = Duration::from_secs(10);
+/// In HashKV, this revision stands for the current one.
+const CURRENT_REVISION: i64 = 0;
 
+/// Hashes the folder `member` as it was at `point`, and the store at the same revision. Hashes that
+/// differ are no error here: the caller judges the result.
 pub(super) async fn prove(
     etcd: &Path,
     source: &Connection,
@@ -43,42 +48,39 @@ pub(super) async fn prove(
     scratch: &Path,
 ) -> Result<Check> {
     let began = clock::now();
-    let request = WitnessRequest {
-        revision: point.revision,
-        compact_revision: point.compact_revision,
-    };
-    let call = async |channel| follower::client(channel).witness(request).await;
-    let witness = match source.call(call).await {
-        Err(error) if error.is(EtcdError::Compacted) => {
-            bail!(source.error(Status::unavailable("a compaction overtook the proof")))
-        }
-        answer => answer?,
-    };
-    let (from, to) = (member.to_owned(), scratch.join("data/member"));
+
+    // A hash depends on the compact revision, so the store is asked first, and the copy then gets
+    // the witness's compaction. etcd must never run on the folder itself.
+    let witness = ask_witness(source, point).await?;
     let compact_revision = witness.compact_revision;
+    let from = member.to_owned();
+    let to = scratch.join("data/member");
     tokio::task::spawn_blocking(move || copy(&from, &to, point, compact_revision)).await??;
+
+    // At exactly its compact revision, etcd answers with the hash from before that compaction. The
+    // copy ends at `point`, so asking for its current revision avoids that.
+    let revision = if point.revision == compact_revision {
+        CURRENT_REVISION
+    } else {
+        point.revision
+    };
 
     let log = scratch.join("etcd.log");
     let mut child = start(etcd, scratch, &log)?;
-    // At exactly its compact revision, etcd answers with the hash from before that compaction.
-    let revision = Some(point.revision).filter(|it| *it != compact_revision);
     let hashed = tokio::select! {
-        hash = timeout(TIME_MAX, hash(scratch, revision.unwrap_or(0), witness.hash)) => {
-            hash.unwrap_or_else(|_| Err(anyhow!("it gave no hash within {TIME_MAX:?}")))
+        in_time = timeout(TIME_MAX, ask_etcd(scratch, revision, witness.hash)) => {
+            in_time.unwrap_or_else(|_| Err(anyhow!("it gave no hash within {TIME_MAX:?}")))
         }
         status = child.wait() => Err(anyhow!("it ended with {}", status?)),
     };
     child.kill().await.context("stop etcd")?;
-    // Only as text, so that it is not taken for a failure of the store's connection.
-    let hash = hashed.map_err(|why| {
-        let log = fs::read_to_string(&log).unwrap_or_default();
-        let mut lines = log.lines().rev();
-        let fatal = lines
-            .clone()
-            .find(|it| it.contains("\"fatal\"") || it.contains("panic"));
-        let last = fatal.or(lines.next()).unwrap_or_default();
+
+    // The cause is passed on only as text. As a client's error it would be taken for a failure of
+    // the store's connection, and the mirror would try again for ever.
+    let mirror_hash = hashed.map_err(|why| {
+        let line = most_telling_line(&log);
         anyhow!(
-            "{} does not serve the copy: {why:#}; {last:.500}",
+            "{} does not serve the copy: {why:#}; {line:.500}",
             etcd.display()
         )
     })?;
@@ -87,44 +89,79 @@ pub(super) async fn prove(
         revision: point.revision,
         compact_revision,
         source_hash: witness.hash,
-        mirror_hash: hash,
+        mirror_hash,
         seconds: (clock::now() - began).as_secs_f64(),
     })
 }
 
-/// Copies the folder as it was at `point`. Two more entries give it the witness's compaction, and
-/// then let this process ask for the hash without a password.
+/// Asks the store for its hash at the revision of `point`.
+async fn ask_witness(source: &Connection, point: Point) -> Result<WitnessResponse> {
+    let request = WitnessRequest {
+        revision: point.revision,
+        compact_revision: point.compact_revision,
+    };
+    let call = async |channel| follower::client(channel).witness(request).await;
+    match source.call(call).await {
+        // A later proof can succeed, so this becomes an error that counts as transient.
+        Err(error) if error.is(EtcdError::Compacted) => {
+            bail!(source.error(Status::unavailable("a compaction overtook the proof")))
+        }
+        answer => Ok(answer?),
+    }
+}
+
+/// The last line of etcd's log that reports a fatal error or a panic, or else its very last line.
+fn most_telling_line(log: &Path) -> String {
+    let text = fs::read_to_string(log).unwrap_or_default();
+    let is_fatal = |line: &&str| line.contains("\"fatal\"") || line.contains("panic");
+    let line = text.lines().rfind(is_fatal).or(text.lines().next_back());
+    line.unwrap_or_default().to_owned()
+}
+
+/// Copies the folder as it was at `point`, and prepares the copy for a hash that can be compared.
 fn copy(from: &Path, to: &Path, mut point: Point, compact_revision: i64) -> Result<()> {
     fs::create_dir_all(to)?;
     for name in ["snap", "wal"] {
         staging::copy(&from.join(name), &to.join(name))?;
     }
+
+    // The follower may have extended the log since `point`.
     let mut log = File::options()
         .append(true)
         .open(to.join("wal").join(FIRST_SEGMENT))?;
     log.set_len(point.end.offset)?;
-    let compact =
+
+    // Up to two more entries give the copy the witness's compaction, and let this process ask for
+    // the hash without a password.
+    let compaction =
         (compact_revision > point.compact_revision).then(|| follower::compact(compact_revision));
-    let open = point.auth.enabled.then(|| InternalRaftRequest {
+    let disable_auth = point.auth.enabled.then(|| InternalRaftRequest {
         auth_disable: Some(AuthDisableRequest {}),
         ..InternalRaftRequest::default()
     });
-    for command in compact.into_iter().chain(open) {
-        log.write_all(&standby::entry(&mut point.end, point.auth, command))?;
+    for command in compaction.into_iter().chain(disable_auth) {
+        log.write_all(&etcd_folder::entry(&mut point.end, point.auth, command))?;
     }
     Ok(log.write_all(&point.end.commit())?)
 }
 
+/// Starts etcd on the copy in `scratch`, with its output in the file `log`.
 fn start(etcd: &Path, scratch: &Path, log: &Path) -> Result<Child> {
     let log = File::create(log)?;
     let client = format!("unix://{CLIENT_SOCKET}");
-    // A name without a slash is looked up on the PATH.
+
+    // etcd runs in the scratch folder, where a relative path would lead elsewhere. A name without a
+    // slash stays as it is, and is looked up on the PATH.
     let has_folder = etcd.components().count() > 1;
     let program = if has_folder {
         std::path::absolute(etcd)?
     } else {
         etcd.to_owned()
     };
+
+    // `ballast mirror child` has the kernel kill etcd when this process ends, even by SIGKILL. The
+    // environment is cleared because etcd takes settings from it. The copy is thrown away, so it
+    // needs neither a quota nor syncs, and its only member can elect itself at once.
     let started = Command::new("/proc/self/exe")
         .args(["mirror", "child", "--"])
         .arg(program)
@@ -144,23 +181,28 @@ fn start(etcd: &Path, scratch: &Path, log: &Path) -> Result<Child> {
     started.with_context(|| format!("start {}", etcd.display()))
 }
 
-async fn hash(scratch: &Path, revision: i64, expected: u32) -> Result<u32> {
-    // The folder's own path may be longer than a socket's can be.
+/// Waits until the etcd in `scratch` listens, and returns its hash at `revision`.
+async fn ask_etcd(scratch: &Path, revision: i64, expected: u32) -> Result<u32> {
+    // The socket is reached through a descriptor of its folder, because the folder's own path may
+    // be longer than a socket's can be.
     let folder = File::open(scratch)?;
-    let url = format!(
+    let socket = format!(
         "unix:///proc/self/fd/{}/{CLIENT_SOCKET}",
         folder.as_raw_fd()
     );
-    let url = Url::parse(&url).map_err(anyhow::Error::msg)?;
+    let url = Url::parse(&socket).map_err(anyhow::Error::msg)?;
     let etcd = loop {
         match Connection::open(&url, None, &Options::default()).await {
             Err(ClientError::Unreachable(_)) => sleep(POLL_INTERVAL).await,
             opened => break opened?,
         }
     };
+
+    // etcd compacts in the background, so a hash that differs may still become the expected one.
     let request = HashKvRequest { revision };
     let call = async |channel| MaintenanceClient::new(channel).hash_kv(request).await;
-    let (began, mut hash) = (clock::now(), etcd.call(call).await?.hash);
+    let began = clock::now();
+    let mut hash = etcd.call(call).await?.hash;
     while hash != expected && clock::now() - began < COMPACTION_WAIT {
         sleep(POLL_INTERVAL).await;
         hash = etcd.call(call).await?.hash;
