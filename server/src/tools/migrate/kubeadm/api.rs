@@ -24,7 +24,16 @@ const CONFIGURATION: &str = "configmaps/kubeadm-config";
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// The fields of `etcd.local` from which kubeadm makes etcd's image.
-pub(super) const IMAGE_FIELDS: [&str; 2] = ["imageRepository", "imageTag"];
+const IMAGE_FIELDS: [&str; 2] = ["imageRepository", "imageTag"];
+
+/// The values of `IMAGE_FIELDS`, in that order. Null stands for a field that is absent.
+pub(super) type ImageFields = [Value; 2];
+
+/// kubeadm's ConfigMap, and the ClusterConfiguration that it holds as text.
+struct Configuration {
+    config_map: Value,
+    cluster: Value,
+}
 
 pub(super) struct Api {
     url: Url,
@@ -40,23 +49,27 @@ impl Api {
 
     fn of_kubeconfig() -> Result<Self> {
         let config: Value = serde_yaml_ng::from_slice(&std::fs::read(KUBECONFIG)?)?;
-        let (cluster, user) = (
-            &config["clusters"][0]["cluster"],
-            &config["users"][0]["user"],
-        );
+        let cluster = &config["clusters"][0]["cluster"];
+        let user = &config["users"][0]["user"];
+
+        // The kubeconfig embeds its certificates and key, but `Tls` reads them only from files.
         let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
         let files = tempfile::Builder::new().permissions(private).tempdir()?;
-        let file = |section: &Value, field: &str| {
-            let (data, path) = (section[field].as_str(), files.path().join(field));
-            let data = data.with_context(|| format!("it has no {field}"))?;
-            std::fs::write(&path, BASE64_STANDARD.decode(data)?)?;
+        let write_file = |section: &Value, field: &str| {
+            let encoded = section[field]
+                .as_str()
+                .with_context(|| format!("it has no {field}"))?;
+            let path = files.path().join(field);
+            std::fs::write(&path, BASE64_STANDARD.decode(encoded)?)?;
             anyhow::Ok(Some(path))
         };
         let options = TlsOptions::for_tool(
-            file(cluster, "certificate-authority-data")?,
-            file(user, "client-certificate-data")?,
-            file(user, "client-key-data")?,
+            write_file(cluster, "certificate-authority-data")?,
+            write_file(user, "client-certificate-data")?,
+            write_file(user, "client-key-data")?,
         );
+
+        // A kubeconfig may leave out the port, which `Url` requires.
         let server = cluster["server"].as_str().context("it has no server")?;
         let url = Url::parse(server).or_else(|_| Url::parse(&format!("{server}:443")));
         Ok(Self {
@@ -71,54 +84,61 @@ impl Api {
         let pod = self
             .call(Method::GET, &format!("pods/etcd-{name}"), None)
             .await?;
+        // The API server has only a mirror pod, whose own UID is another one.
         let uid = pod["metadata"]["annotations"]["kubernetes.io/config.hash"].as_str();
         let uid = uid.with_context(|| format!("kube-system has no static pod etcd-{name}"))?;
         Ok(uid.to_owned())
     }
 
-    /// Makes the kubelet publish the static pod again. It does not while the pod keeps its UID.
+    /// Deletes the API server's mirror pod, so that the kubelet publishes the static pod again. The
+    /// kubelet does not do so by itself while the pod keeps its UID.
     pub(super) async fn refresh_pod(&self, name: &str) -> Result<()> {
         let path = format!("pods/etcd-{name}");
         self.call(Method::DELETE, &path, None).await.map(drop)
     }
 
-    /// The values of [`IMAGE_FIELDS`] in kubeadm's configuration.
-    pub(super) async fn image_fields(&self) -> Result<[Value; 2]> {
-        let (_, configuration) = self.configuration().await?;
-        Ok(IMAGE_FIELDS.map(|field| configuration["etcd"]["local"][field].clone()))
+    /// Reads how kubeadm's configuration names the member's image.
+    pub(super) async fn image_fields(&self) -> Result<ImageFields> {
+        let cluster = self.configuration().await?.cluster;
+        Ok(IMAGE_FIELDS.map(|field| cluster["etcd"]["local"][field].clone()))
     }
 
-    /// Null removes a field.
-    pub(super) async fn set_image_fields(&self, values: &[Value; 2]) -> Result<()> {
-        let (mut object, mut configuration) = self.configuration().await?;
-        if let Some(local) = configuration["etcd"]["local"].as_object_mut() {
-            local.extend(
-                IMAGE_FIELDS
-                    .map(str::to_owned)
-                    .into_iter()
-                    .zip(values.clone()),
-            );
+    /// Names another image in kubeadm's configuration. A null value removes its field.
+    pub(super) async fn set_image_fields(&self, values: &ImageFields) -> Result<()> {
+        let Configuration {
+            mut config_map,
+            mut cluster,
+        } = self.configuration().await?;
+
+        if let Some(local) = cluster["etcd"]["local"].as_object_mut() {
+            let names = IMAGE_FIELDS.map(str::to_owned);
+            local.extend(names.into_iter().zip(values.clone()));
             local.retain(|_, value| !value.is_null());
         }
-        object["data"]["ClusterConfiguration"] = ballast_text::yaml::write(&configuration)?.into();
-        self.call(Method::PUT, CONFIGURATION, Some(&object))
+
+        config_map["data"]["ClusterConfiguration"] = ballast_text::yaml::write(&cluster)?.into();
+        self.call(Method::PUT, CONFIGURATION, Some(&config_map))
             .await
             .map(drop)
     }
 
-    /// The ConfigMap, and the ClusterConfiguration in it.
-    async fn configuration(&self) -> Result<(Value, Value)> {
-        let object = self.call(Method::GET, CONFIGURATION, None).await?;
-        let text = object["data"]["ClusterConfiguration"].as_str();
-        let configuration: Value = serde_yaml_ng::from_str(text.unwrap_or_default())?;
+    /// Reads kubeadm's configuration, and fails unless kubeadm runs etcd itself.
+    async fn configuration(&self) -> Result<Configuration> {
+        let config_map = self.call(Method::GET, CONFIGURATION, None).await?;
+        let text = config_map["data"]["ClusterConfiguration"].as_str();
+        let cluster: Value = serde_yaml_ng::from_str(text.unwrap_or_default())?;
         ensure!(
-            configuration["etcd"]["local"].is_object(),
+            cluster["etcd"]["local"].is_object(),
             "the ConfigMap kubeadm-config has no etcd.local: move an external etcd with `ballast mirror`"
         );
-        Ok((object, configuration))
+        Ok(Configuration {
+            config_map,
+            cluster,
+        })
     }
 
-    /// `path` is within kube-system. An object that does not exist is null, except for a PUT.
+    /// Makes one request for `path` within kube-system. An object that does not exist is returned
+    /// as null, so a deletion can be repeated. Only for a PUT is that an error.
     async fn call(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value> {
         let request = Request::builder()
             .method(&method)
@@ -127,28 +147,37 @@ impl Api {
             .body(Full::<Bytes>::from(
                 body.map(Value::to_string).unwrap_or_default(),
             ))?;
-        let exchange = async {
-            let dial = Dial::new(Some(Arc::clone(&self.tls)), TIMEOUT);
-            let stream = TokioIo::new(channel::connect(&self.url, &dial).await?);
-            let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
-            tokio::spawn(connection);
-            let (head, body) = sender.send_request(request).await?.into_parts();
-            let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-            let body = body.map_err(anyhow::Error::from_boxed)?.to_bytes();
-            if head.status == StatusCode::NOT_FOUND && method != Method::PUT {
-                return Ok(Value::Null);
-            }
-            let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
-            ensure!(
-                head.status.is_success(),
-                "{}: {}",
-                head.status,
-                answer["message"]
-            );
-            anyhow::Ok(answer)
-        };
-        let answer = tokio::time::timeout(TIMEOUT, exchange).await;
-        (answer.unwrap_or_else(|elapsed| Err(elapsed.into())))
+
+        tokio::time::timeout(TIMEOUT, self.send(request))
+            .await
+            .unwrap_or_else(|elapsed| Err(elapsed.into()))
             .with_context(|| format!("{method} {path} at the API server {}", self.url))
+    }
+
+    /// Sends the request on a connection of its own, and returns the JSON of the response.
+    async fn send(&self, request: Request<Full<Bytes>>) -> Result<Value> {
+        let needs_object = request.method() == Method::PUT;
+
+        let dial = Dial::new(Some(Arc::clone(&self.tls)), TIMEOUT);
+        let stream = TokioIo::new(channel::connect(&self.url, &dial).await?);
+        let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
+        tokio::spawn(connection);
+
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        let collected = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
+        let json = collected.map_err(anyhow::Error::from_boxed)?.to_bytes();
+        if head.status == StatusCode::NOT_FOUND && !needs_object {
+            return Ok(Value::Null);
+        }
+
+        // The body of an error need not be JSON, and its status must still be reported.
+        let answer: Value = serde_json::from_slice(&json).unwrap_or_default();
+        ensure!(
+            head.status.is_success(),
+            "{}: {}",
+            head.status,
+            answer["message"]
+        );
+        Ok(answer)
     }
 }

@@ -1,7 +1,12 @@
-//! The part of the first machine: it mirrors the store, decides the move, and starts the new store.
+//! Plays the first machine's part: mirrors the store, decides the move, and starts the new store.
+//!
+//! `move prepare` runs [`mirror`], and `move cutover` then takes the copy over in another process.
+//! The move is decided when the copy is cut over. A failure before that leaves the old store in
+//! service. Each step after it first looks at what an earlier run has done.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::fs::File;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -9,13 +14,12 @@ use ballast_api::MemberId;
 use ballast_api::etcdserverpb::MoveLeaderRequest;
 use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use ballast_storage::mvcc::RestoreOptions;
-use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use super::api::Api;
-use super::machine::{self, DECIDED, MANIFEST, Machine, Peer, STANDBY, STATE, WAY_BACK_POD};
+use super::machine::{DECIDED, MANIFEST, Machine, Peer, STATE, WAY_BACK_POD};
 use super::manifest::Manifest;
-use super::{POLL_INTERVAL, Store, persist};
+use super::{POLL_INTERVAL, Store, persist, way_back_pod};
 use crate::config::data_dir::EXCHANGED;
 use crate::config::flags::INITIAL_CLUSTER_TOKEN;
 use crate::consensus::client::Endpoints;
@@ -26,24 +30,32 @@ use crate::tools::migrate::export::export;
 use crate::tools::migrate::import::import;
 use crate::tools::migrate::mirror::back::{self, WayBack};
 use crate::tools::migrate::mirror::inward::{self, Inward};
-use crate::tools::migrate::mirror::survey::{self, Survey};
+use crate::tools::migrate::mirror::survey::{self, Answer, Survey};
 use crate::tools::migrate::mirror::write_block::{self, WriteBlock};
 use crate::tools::migrate::mirror::{Monitor, Options, Report, Seal, Stop, read_header};
 use crate::tools::offline::staging;
 use crate::tools::offline::target::Target;
 use crate::transport::net::url::Url;
 
+/// The time between two comparisons of a copy for Ballast with the old store.
 const CHECK_INTERVAL: Duration = Duration::from_mins(5);
-/// For a request that needs a quorum, which the old store loses at any moment after the decision.
+/// The limit for a request that needs a quorum. After the decision, the old store may lose its
+/// quorum at any moment.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The file by which `move cutover` asks the mirror to end, and the one that the mirror locks.
-fn request_and_lock() -> [std::path::PathBuf; 2] {
-    ["cutover-requested", "lock"].map(|name| Path::new(STATE).join(name))
+/// The file by which `move cutover` asks the mirror of `move prepare` to end.
+fn request_path() -> PathBuf {
+    Path::new(STATE).join("cutover-requested")
 }
 
-pub(super) fn lock() -> Result<std::fs::File> {
-    let lock = std::fs::File::create(&request_and_lock()[1])?;
+/// The file that a command locks while it works on the copy.
+fn lock_path() -> PathBuf {
+    Path::new(STATE).join("lock")
+}
+
+/// Takes the lock on the copy, or fails at once.
+pub(super) fn lock() -> Result<File> {
+    let lock = File::create(lock_path())?;
     ensure!(
         lock.try_lock().is_ok(),
         "another `ballast move` runs on this machine"
@@ -54,23 +66,32 @@ pub(super) fn lock() -> Result<std::fs::File> {
 /// Keeps the copy current until `move cutover` takes it over.
 pub(super) async fn mirror(machine: &Machine, monitor: &Monitor) -> Result<String> {
     ensure!(
-        !machine.record.is_decided && switched(machine)?.is_none(),
+        !is_decided(machine)?,
         "the move is decided: run `ballast move cutover` again"
     );
-    let ([request, _], _lock) = (request_and_lock(), lock()?);
+    let _lock = lock()?;
+    // A request that an interrupted `move cutover` has left would end this mirror.
+    let request = request_path();
     staging::remove(&request)?;
-    let (endpoints, target) = (machine.endpoints([machine.own()])?, target(machine)?);
+
+    let own_endpoint = machine.own_endpoint()?;
+    let target = target(machine)?;
     let follow = async {
         match machine.record.to {
             Store::Ballast => {
-                inward(&endpoints, monitor)
+                inward(&own_endpoint, monitor)
                     .run(&target.data_dir, CHECK_INTERVAL)
                     .await
             }
-            Store::Etcd => way_back(machine, &endpoints, &target, monitor).run().await,
+            Store::Etcd => {
+                way_back(machine, &own_endpoint, &target, monitor)
+                    .run()
+                    .await
+            }
         }
     };
-    let requested = async {
+
+    let await_request = async {
         monitor.say("this machine mirrors the store: copying");
         while !monitor.is_shadowing() {
             sleep(POLL_INTERVAL).await;
@@ -80,16 +101,20 @@ pub(super) async fn mirror(machine: &Machine, monitor: &Monitor) -> Result<Strin
             sleep(POLL_INTERVAL).await;
         }
     };
+
+    // The mirror itself ends only at an error or a signal.
     tokio::select! {
         report = Box::pin(follow) => bail!("the mirror was stopped\n{}", report?),
-        () = requested => Ok("`ballast move cutover` has taken over\n".to_owned()),
+        () = await_request => Ok("`ballast move cutover` has taken over\n".to_owned()),
     }
 }
 
+/// Decides the move, unless an earlier run has, and replaces the store on this machine.
 pub(crate) async fn cut_over(timeout: Duration, monitor: &Monitor) -> Result<String> {
-    let machine = Machine::load()?;
-    let mut machine = machine.context("run `ballast move prepare` on each machine first")?;
-    let (to, first) = (machine.record.to, machine.first().name.clone());
+    let mut machine =
+        Machine::load()?.context("run `ballast move prepare` on each machine first")?;
+    let to = machine.record.to;
+    let first = &machine.first().name;
     ensure!(
         machine.is_first(),
         "run this on {first}, which mirrors the store"
@@ -98,39 +123,56 @@ pub(crate) async fn cut_over(timeout: Duration, monitor: &Monitor) -> Result<Str
         return Ok(format!("the store is {} already\n", to.name()));
     }
     signals::survive_hangup()?;
-    let is_decided = machine.record.is_decided || switched(&machine)?.is_some();
-    if !is_decided {
-        check(&machine).await?;
+
+    // The checks come before the mirror is ended, so that a refusal leaves it running.
+    let was_decided = is_decided(&machine)?;
+    if !was_decided {
+        check_readiness(&machine).await?;
     }
     let _lock = take_over().await?;
-    if !is_decided {
-        Box::pin(seal(&machine, timeout, monitor)).await?;
+    if !was_decided {
+        Box::pin(decide(&machine, timeout, monitor)).await?;
     }
+
+    // Up to the decision, the mirror's cut-over answers a signal by lifting its write block. From
+    // here on nothing is undone.
     let stop = signals::stop_signal()?;
     tokio::select! {
         done = Box::pin(go_forward(&mut machine, monitor)) => done?,
         () = stop => bail!("interrupted after the decision: run `ballast move cutover` again"),
     }
-    let others = match machine.record.members.len() {
+
+    let warning = match machine.record.members.len() {
         1 => "",
         _ => "; until a second machine has joined, new writes are on one disk",
     };
-    Ok(format!("the store is {} now{others}\n", to.name()))
+    Ok(format!("the store is {} now{warning}\n", to.name()))
 }
 
-async fn check(machine: &Machine) -> Result<()> {
-    let (record, command) = (&machine.record, machine.record.to.command());
-    let own = machine.endpoints([machine.own()])?.connect_from(0).await?;
+/// Whether the move is decided. The copy shows that first, and the record only a moment later.
+fn is_decided(machine: &Machine) -> Result<bool> {
+    Ok(machine.record.is_decided || seal_of_copy(machine)?.is_some())
+}
+
+/// Fails unless the record still describes the store, every other machine waits for the decision,
+/// and the mirror has a sound copy.
+async fn check_readiness(machine: &Machine) -> Result<()> {
+    let record = &machine.record;
+    let command = record.to.command();
+    let own_member = machine.own_endpoint()?.connect_from(0).await?;
+
+    // The new manifest and the new members come from the record, so a later change would be lost.
     ensure!(
         Manifest::read(Path::new(MANIFEST))? == record.old
-            && Peer::all_of(survey::members(&own).await?)? == record.members,
+            && Peer::all_of(survey::members(&own_member).await?)? == record.members,
         "the manifest or the members have changed: run {command} on each machine again"
     );
+
+    // A machine that waits keeps a lease alive. Under the write block of an interrupted attempt no
+    // lease can be granted, but none expires either, so a second attempt finds the same leases.
     let others = &record.members[1..];
-    let leases = own
-        .leases(others.iter().map(|it| it.lease(record.to)))
-        .await?;
-    // Under the fence of an interrupted attempt no lease can be granted, and none expires.
+    let lease_ids = others.iter().map(|peer| peer.lease(record.to));
+    let leases = own_member.leases(lease_ids).await?;
     for (peer, lease) in others.iter().zip(leases) {
         ensure!(
             lease.ttl > 0,
@@ -138,16 +180,19 @@ async fn check(machine: &Machine) -> Result<()> {
             peer.name
         );
     }
-    let report = Report::find(&machine.work_dir());
-    (report.and_then(|it| it.verdict())).with_context(|| format!("{command} is not ready here"))
+
+    Report::find(&machine.work_dir())
+        .and_then(|report| report.verdict())
+        .with_context(|| format!("{command} is not ready here"))
 }
 
 /// Ends the mirror of `move prepare`, and returns the lock that it held.
-async fn take_over() -> Result<std::fs::File> {
+async fn take_over() -> Result<File> {
     const PATIENCE: Duration = Duration::from_mins(5);
-    let [request, lock] = request_and_lock();
-    let lock = std::fs::File::create(lock)?;
+    let lock = File::create(lock_path())?;
+    let request = request_path();
     staging::write(&request, "")?;
+
     let began = clock::now();
     while lock.try_lock().is_err() {
         ensure!(
@@ -156,24 +201,30 @@ async fn take_over() -> Result<std::fs::File> {
         );
         sleep(POLL_INTERVAL).await;
     }
+
     staging::remove(&request)?;
     Ok(lock)
 }
 
-/// Completes the copy, which is the decision. After a failure the old store accepts writes.
-async fn seal(machine: &Machine, timeout: Duration, monitor: &Monitor) -> Result<()> {
-    let (endpoints, target) = (
-        machine.endpoints(&machine.record.members)?,
-        target(machine)?,
-    );
-    let (survey, target_id) = (Survey::take(&endpoints).await, machine.own().id);
-    let leads = |it: &survey::Answer<'_>| it.status.leader == it.id && it.id != target_id;
-    if let Some(leader) = survey.answers().find(leads) {
-        let request = MoveLeaderRequest { target_id };
+/// Blocks the old store's writes and cuts the copy over, which is the decision. After a failure the
+/// mirror's cut-over lifts the write block.
+async fn decide(machine: &Machine, timeout: Duration, monitor: &Monitor) -> Result<()> {
+    let endpoints = machine.all_endpoints()?;
+    let target = target(machine)?;
+
+    // This machine's member must end up with every write, and a leader's log has them all.
+    let survey = Survey::take(&endpoints).await;
+    let own_id = machine.own().id;
+    let leads_elsewhere =
+        |answer: &Answer<'_>| answer.status.leader == answer.id && answer.id != own_id;
+    if let Some(leader) = survey.answers().find(leads_elsewhere) {
+        let request = MoveLeaderRequest { target_id: own_id };
         let call = async |channel| MaintenanceClient::new(channel).move_leader(request).await;
         let moved = leader.connection.call(call).await;
         moved.context("make this machine's member the leader")?;
     }
+
+    // The old members stop only once they see the decision, so the cut-over cannot wait for that.
     let options = Options {
         timeout,
         stop: Stop::ByCaller,
@@ -182,7 +233,7 @@ async fn seal(machine: &Machine, timeout: Duration, monitor: &Monitor) -> Result
         once: false,
     };
     monitor.say("comparing the copy; writes pause from the second comparison on");
-    match machine.record.to {
+    let outcome = match machine.record.to {
         Store::Ballast => {
             inward(&endpoints, monitor)
                 .cut_over(&target, &options)
@@ -193,155 +244,235 @@ async fn seal(machine: &Machine, timeout: Duration, monitor: &Monitor) -> Result
                 .cut_over(&options)
                 .await
         }
-    }
-    .map(drop)
+    };
+    // The mirror's text tells a person to stop the old store, which this command does itself.
+    outcome.map(drop)
 }
 
+/// Carries out a decided move, from wherever an earlier run has left it.
 async fn go_forward(machine: &mut Machine, monitor: &Monitor) -> Result<()> {
     if !machine.record.is_decided {
-        let seal = switched(machine)?.context("the copy has no seal")?;
-        let own = machine.endpoints([machine.own()])?;
-        // Its data replaces the copy if the fence does not hold.
-        let has_seal = async || {
-            let status = survey::status(&own.connect_from(0).await?).await?;
-            ensure!(status.raft_applied_index >= seal.index, "it is behind");
-            Ok(())
-        };
-        persist("see the fence on this machine's member", monitor, has_seal).await;
-        (machine.record.seal, machine.record.is_decided) = (Some(seal), true);
-        machine.save()?;
+        record_decision(machine, monitor).await?;
     }
     let seal = machine
         .record
         .seal
         .clone()
         .context("the record has no seal")?;
-    let aside = machine.record.data_dir.join(EXCHANGED);
-    if aside.exists() && !machine.member_dir().exists() {
-        staging::rename(&aside, &machine.member_dir())?;
-    }
+
+    undo_interrupted_exchange(machine)?;
     if machine.holds_old_data() {
-        // A single member has a quorum by itself, so it may have been disarmed since the last run.
-        let own = machine.endpoints([machine.own()])?;
-        if !machine.record.is_confirmed || Survey::take(&own).await.check(&seal).is_err() {
-            monitor.say(&format!(
-                "the move is decided at revision {}",
-                seal.revision
-            ));
-            machine.record.is_confirmed = await_others(machine, &seal, monitor).await?;
-            machine.save()?;
-        }
+        confirm_copy(machine, &seal, monitor).await?;
         switch(machine, monitor).await?;
     }
-    let (record, replaced) = (&machine.record, machine.work_dir().join("member"));
-    machine.start_new_member(&[format!("{}={}", record.name, machine.own().raft_url)])?;
-    if record.to.other().owns(&replaced) {
+
+    // `switch` has written the new manifest only if it could use the mirror's copy.
+    start_as_only_member(machine)?;
+
+    // The exchange has left the old data in the work directory, which is about to be deleted.
+    let replaced = machine.work_dir().join("member");
+    if machine.record.to.other().owns(&replaced) {
         machine.keep_old_data(&replaced)?;
     }
     staging::remove(&machine.work_dir())?;
 
-    let own = machine.endpoints([machine.own()])?;
+    await_new_member(machine, monitor).await?;
+    update_kubernetes(machine, monitor).await?;
+    machine.record.is_done = true;
+    machine.save()
+}
+
+/// Saves the decision and the copy's seal in the record, which outlives the work directory.
+async fn record_decision(machine: &mut Machine, monitor: &Monitor) -> Result<()> {
+    let seal = seal_of_copy(machine)?.context("the copy has no seal")?;
+
+    // If the write block does not hold, this member's data replaces the copy. So the member must
+    // have all that the copy has, before the others are told to stop.
+    let own_endpoint = machine.own_endpoint()?;
+    let has_reached_seal = async || {
+        let status = survey::status(&own_endpoint.connect_from(0).await?).await?;
+        ensure!(status.raft_applied_index >= seal.index, "it is behind");
+        Ok(())
+    };
+    persist(
+        "see the fence on this machine's member",
+        monitor,
+        has_reached_seal,
+    )
+    .await;
+
+    machine.record.seal = Some(seal);
+    machine.record.is_decided = true;
+    machine.save()
+}
+
+/// Some file systems need three renames to exchange two folders. If a kill came after the first,
+/// this gives the old data its name back.
+fn undo_interrupted_exchange(machine: &Machine) -> Result<()> {
+    let aside = machine.record.data_dir.join(EXCHANGED);
+    if aside.exists() && !machine.member_dir().exists() {
+        staging::rename(&aside, &machine.member_dir())?;
+    }
+    Ok(())
+}
+
+/// Has the other machines stop their members, and records whether the copy still has every write.
+async fn confirm_copy(machine: &mut Machine, seal: &Seal, monitor: &Monitor) -> Result<()> {
+    // An earlier run's confirmation is checked again. The only member of a store has a quorum by
+    // itself, so someone may have lifted its write block since.
+    let own_endpoint = machine.own_endpoint()?;
+    let is_still_confirmed =
+        machine.record.is_confirmed && Survey::take(&own_endpoint).await.check(seal).is_ok();
+    if is_still_confirmed {
+        return Ok(());
+    }
+
+    monitor.say(&format!(
+        "the move is decided at revision {}",
+        seal.revision
+    ));
+    machine.record.is_confirmed = await_others(machine, seal, monitor).await?;
+    machine.save()
+}
+
+/// Tells the other machines of the decision, and waits until their members are silent. Returns
+/// whether this machine's member then shows that nothing was written since the seal.
+async fn await_others(machine: &Machine, seal: &Seal, monitor: &Monitor) -> Result<bool> {
+    let endpoints = machine.all_endpoints()?;
+    let mut survey = Survey::take(&endpoints).await;
+    let is_own = |answer: &Answer<'_>| answer.id == machine.own().id;
+
+    let mut last_line = String::new();
+    loop {
+        let mut running: Vec<_> = survey.running(seal).into_iter().map(Url::as_str).collect();
+        running.retain(|url| *url != machine.own().client_url);
+        if running.is_empty() {
+            break;
+        }
+
+        // The decision is announced only through this machine's member, which thereby has every
+        // entry that came before the announcement.
+        let line = match survey.answers().find(is_own) {
+            Some(own_answer) => {
+                announce_decision(&own_answer, seal).await;
+                let command = machine.record.to.command();
+                let urls = running.join(", ");
+                format!("waiting for {command} on other machines to stop {urls}")
+            }
+            None => "waiting for this machine's old member to answer".to_owned(),
+        };
+        if line != last_line {
+            monitor.say(&line);
+            last_line = line;
+        }
+
+        sleep(POLL_INTERVAL).await;
+        survey.repeat().await;
+    }
+
+    // All members were asked at once, so this member may have answered before the others' last
+    // write. It is asked again, and the copy stays unconfirmed if it does not answer.
+    survey.repeat().await;
+    let has_answered = survey.answers().any(|answer| is_own(&answer));
+    Ok(has_answered && survey.check(seal).is_ok())
+}
+
+/// Raises the alarm that tells the other machines of the decision, if the member that gave `answer`
+/// is of the old store and does not show that alarm yet.
+async fn announce_decision(answer: &Answer<'_>, seal: &Seal) {
+    let is_old_store = answer.cluster_id == seal.cluster_id;
+    let is_announced = write_block::alarms_in(answer.status).any(|id| id == DECIDED);
+    if is_old_store && !is_announced {
+        // A failure is ignored, because the caller tries again until a status shows the alarm.
+        let alarm = WriteBlock::new(answer.connection, DECIDED);
+        let _ = timeout(QUORUM_TIMEOUT, alarm.raise()).await;
+    }
+}
+
+/// Stops the old member, and puts the new data in place of its own.
+async fn switch(machine: &Machine, monitor: &Monitor) -> Result<()> {
+    let record = &machine.record;
+    let target = target(machine)?;
+
+    let _lock = if record.is_confirmed {
+        // The new manifest makes the kubelet stop the old container and start the new one. The
+        // exchange is quicker than that start, and a new member that came first would refuse the
+        // old data.
+        start_as_only_member(machine)?;
+        machine.lock_old_data().await?
+    } else {
+        // The mirror's copy may lack writes, so it is made again from the old member. Without a
+        // manifest, the kubelet stops that member and starts nothing meanwhile.
+        monitor.say("the old store may have accepted writes since: copying its stopped member");
+        staging::remove(Path::new(MANIFEST))?;
+        let lock = machine.lock_old_data().await?;
+
+        staging::remove(&target.data_dir)?;
+        let output = match record.to {
+            Store::Ballast => import(&record.data_dir, None, RestoreOptions::default(), &target)?,
+            Store::Etcd => export(&record.data_dir, None, &target)?,
+        };
+        monitor.say(output.lines().last().unwrap_or_default());
+        lock
+    };
+
+    staging::exchange(&target.data_dir.join("member"), &machine.member_dir())
+}
+
+/// Writes the manifest of a new store that has only this machine's member.
+fn start_as_only_member(machine: &Machine) -> Result<()> {
+    let member = format!("{}={}", machine.record.name, machine.own().raft_url);
+    machine.start_new_member(&[member])
+}
+
+/// Waits until the new member serves. It has the old one's URL, but another cluster ID.
+async fn await_new_member(machine: &Machine, monitor: &Monitor) -> Result<()> {
+    let own_endpoint = machine.own_endpoint()?;
     let serves = async || {
-        let header = read_header(&own.connect_from(0).await?, 0).await?;
+        let header = read_header(&own_endpoint.connect_from(0).await?, 0).await?;
         ensure!(
-            header.cluster_id != record.cluster_id,
+            header.cluster_id != machine.record.cluster_id,
             "the old member still runs"
         );
         Ok(())
     };
     persist("see the new member serve", monitor, serves).await;
+    Ok(())
+}
+
+/// Starts or stops the pod of the way back, and tells kubeadm and the API server of the new image.
+async fn update_kubernetes(machine: &Machine, monitor: &Monitor) -> Result<()> {
+    let record = &machine.record;
     match record.to {
-        Store::Ballast => way_back_pod(machine)?.write(Path::new(WAY_BACK_POD))?,
+        Store::Ballast => way_back_pod::manifest(machine)?.write(Path::new(WAY_BACK_POD))?,
         Store::Etcd => staging::remove(Path::new(WAY_BACK_POD))?,
     }
-    // Without that, the next `kubeadm upgrade` would bring the old image back.
+
+    // Unless its configuration names the new image, `kubeadm upgrade` brings the old one back.
     let configure = async || {
         let api = Api::open()?;
         api.set_image_fields(&record.new_image_fields).await?;
         api.refresh_pod(&record.name).await
     };
     persist("update kubeadm's configuration", monitor, configure).await;
-    machine.record.is_done = true;
-    machine.save()
+    Ok(())
 }
 
-/// Tells the other machines, and waits until their members are silent. Returns whether this
-/// machine's member then shows that nothing was written since the seal.
-async fn await_others(machine: &Machine, seal: &Seal, monitor: &Monitor) -> Result<bool> {
-    let endpoints = machine.endpoints(&machine.record.members)?;
-    let (mut survey, mut said) = (Survey::take(&endpoints).await, String::new());
-    loop {
-        let own = survey.answers().find(|it| it.id == machine.own().id);
-        let mut running: Vec<_> = survey.running(seal).into_iter().map(Url::as_str).collect();
-        running.retain(|url| *url != machine.own().client_url);
-        let is_told =
-            |it: &survey::Answer<'_>| write_block::alarms_in(it.status).any(|id| id == DECIDED);
-        if running.is_empty() {
-            // That status is as old as the others' silence, and a newer one has their last write.
-            survey.repeat().await;
-            let answers = survey.answers().any(|it| it.id == machine.own().id);
-            return Ok(answers && survey.check(seal).is_ok());
-        }
-        // Only through its own member, which thereby has all that came before.
-        if let Some(teller) = own
-            .as_ref()
-            .filter(|it| it.cluster_id == seal.cluster_id && !is_told(it))
-        {
-            // It is tried again for as long as it does not show.
-            let _ = timeout(
-                QUORUM_TIMEOUT,
-                WriteBlock::new(teller.connection, DECIDED).raise(),
-            )
-            .await;
-        }
-        let (running, command) = (running.join(", "), machine.record.to.command());
-        let line = match own {
-            Some(_) => format!("waiting for {command} on other machines to stop {running}"),
-            None => "waiting for this machine's old member to answer".to_owned(),
-        };
-        if line != said {
-            monitor.say(&line);
-            said = line;
-        }
-        sleep(POLL_INTERVAL).await;
-        survey.repeat().await;
-    }
-}
-
-/// Stops the old member, and puts the new data in place of its own.
-async fn switch(machine: &Machine, monitor: &Monitor) -> Result<()> {
-    let (record, target) = (&machine.record, target(machine)?);
-    let _lock = if record.is_confirmed {
-        // The exchange is quicker than the new container. One that won would refuse the old data.
-        machine.start_new_member(&[format!("{}={}", record.name, machine.own().raft_url)])?;
-        machine.lock_old_data().await?
-    } else {
-        monitor.say("the old store may have accepted writes since: copying its stopped member");
-        staging::remove(Path::new(MANIFEST))?;
-        let lock = machine.lock_old_data().await?;
-        staging::remove(&target.data_dir)?;
-        let copied = match record.to {
-            Store::Ballast => import(&record.data_dir, None, RestoreOptions::default(), &target)?,
-            Store::Etcd => export(&record.data_dir, None, &target)?,
-        };
-        monitor.say(copied.lines().last().unwrap_or_default());
-        lock
-    };
-    staging::exchange(&target.data_dir.join("member"), &machine.member_dir())
-}
-
-fn switched(machine: &Machine) -> Result<Option<Seal>> {
+/// The seal of the copy in the work directory, if that copy is cut over.
+fn seal_of_copy(machine: &Machine) -> Result<Option<Seal>> {
     match machine.record.to {
         Store::Ballast => inward::switched(&machine.work_dir()),
         Store::Etcd => back::switched(&machine.work_dir()),
     }
 }
 
+/// The member that the copy is made for: the only one of a new cluster, with the old member's name
+/// and peer URL.
 fn target(machine: &Machine) -> Result<Target> {
     let own = machine.own();
-    let url = Url::parse(&own.raft_url).map_err(anyhow::Error::msg)?;
-    let listed = BTreeMap::from([(own.name.clone(), vec![url])]);
-    let members = cluster::founders(&listed, INITIAL_CLUSTER_TOKEN.default);
+    let peer_url = Url::parse(&own.raft_url).map_err(anyhow::Error::msg)?;
+    let initial_cluster = BTreeMap::from([(own.name.clone(), vec![peer_url])]);
+    let members = cluster::founders(&initial_cluster, INITIAL_CLUSTER_TOKEN.default);
     Ok(Target {
         data_dir: machine.work_dir(),
         member_id: MemberId(members[0].id),
@@ -370,58 +501,4 @@ fn way_back<'a>(
         prove_with: None,
         quota_bytes: machine.quota_bytes(),
     }
-}
-
-/// The static pod that keeps a directory for etcd current, for a day when Ballast does not start.
-fn way_back_pod(machine: &Machine) -> Result<Manifest> {
-    let (record, own) = (&machine.record, machine.own());
-    let urls: Vec<_> = record
-        .members
-        .iter()
-        .map(|it| it.client_url.as_str())
-        .collect();
-    let command = [
-        "ballast mirror back --credentials-dir=/pki --listen=127.0.0.1:2383".to_owned(),
-        format!("--endpoints={} --data-dir={STANDBY}", urls.join(",")),
-        format!(
-            "--name={0} --initial-cluster={0}={1}",
-            own.name, own.raft_url
-        ),
-        format!("--initial-advertise-peer-urls={}", own.raft_url),
-        format!("--quota-backend-bytes={}", machine.quota_bytes()),
-    ];
-    let mut volumes = vec![
-        json!({"name": "standby", "hostPath": {"path": STANDBY, "type": "DirectoryOrCreate"}}),
-    ];
-    let mut mounts = vec![json!({"name": "standby", "mountPath": STANDBY})];
-    // Single files, because their folder also holds the authority's key.
-    for (file, path) in ["ca.crt", "tls.crt", "tls.key"]
-        .iter()
-        .zip(machine::client_files(&record.old)?)
-    {
-        let name = file.replace('.', "-");
-        volumes.push(json!({"name": name, "hostPath": {"path": path, "type": "File"}}));
-        mounts.push(json!({"name": name, "mountPath": format!("/pki/{file}"), "readOnly": true}));
-    }
-    let container = json!({
-        "name": "way-back",
-        "image": record.new.image(),
-        "imagePullPolicy": "IfNotPresent",
-        "command": command.iter().flat_map(|it| it.split(' ')).collect::<Vec<_>>(),
-        "readinessProbe": {"httpGet": {"host": "127.0.0.1", "port": 2383, "path": "/health"}},
-        "resources": {"requests": {"cpu": "25m", "memory": "64Mi"}},
-        "securityContext": {"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true},
-        "volumeMounts": mounts,
-    });
-    Ok(Manifest(json!({
-        "apiVersion": "v1",
-        "kind": "Pod",
-        "metadata": {"name": "ballast-way-back", "namespace": "kube-system"},
-        "spec": {
-            "hostNetwork": true,
-            "priorityClassName": "system-node-critical",
-            "containers": [container],
-            "volumes": volumes,
-        },
-    })))
 }

@@ -1,4 +1,7 @@
-//! The part of every machine but the first: it waits, stops its member, and joins the new store.
+//! Plays the part of every machine but the first: waits, stops its member, and joins the new store.
+//!
+//! The machines talk only through the old store. This one shows by a lease that it is ready, and
+//! the first announces its decision by an alarm.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,41 +18,47 @@ use super::machine::{DECIDED, MANIFEST, Machine};
 use super::{POLL_INTERVAL, RETRY_INTERVAL, persist};
 use crate::config::data_dir;
 use crate::consensus::client::{Connection, Endpoints};
-use crate::tools::migrate::mirror::survey::{self, Survey};
+use crate::tools::migrate::mirror::survey::{self, Answer, Survey};
 use crate::tools::migrate::mirror::{Monitor, read_header, write_block};
 use crate::tools::offline::staging;
 
+/// The TTL in seconds of the lease that shows this machine to be ready.
 const LEASE_TTL: i64 = 10;
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Moves this machine's member, from wherever an earlier run has left it.
 pub(super) async fn run(machine: &mut Machine, monitor: &Monitor) -> Result<String> {
     if !machine.record.is_decided {
-        let endpoints = machine.endpoints(&machine.record.members)?;
+        let endpoints = machine.all_endpoints()?;
         tokio::select! {
             () = await_decision(machine, &endpoints) => {}
             () = show_readiness(machine, &endpoints, monitor) => {}
         }
+        // The decision is saved before the member stops, so that a later run only goes forward.
         machine.record.is_decided = true;
         machine.save()?;
     }
-    let (own, data_dir) = (machine.own(), &machine.record.data_dir);
+
     if machine.holds_old_data() {
         monitor.say("the move is decided: stopping this machine's member");
-        staging::remove(Path::new(MANIFEST))?;
-        let _lock = machine.lock_old_data().await?;
-        machine.keep_old_data(&machine.member_dir())?;
-        // In case the kubelet starts the old container once more.
-        data_dir::reserve(data_dir);
+        stop_old_member(machine).await?;
     }
+
+    // The new member starts empty, and gets its data from the first machine. Each attempt connects
+    // anew, because the old member may still answer at that machine's URL.
     let first = machine.endpoints([machine.first()])?;
-    let add = async || add_learner(machine, &connect(machine, &first).await?).await;
-    let members = persist("join the new store", monitor, add).await;
-    data_dir::unreserve(data_dir)?;
+    let join = async || add_learner(machine, &connect_to_new_store(machine, &first).await?).await;
+    let members = persist("join the new store", monitor, join).await;
+    data_dir::unreserve(&machine.record.data_dir)?;
     machine.start_new_member(&members)?;
-    let promote = async || promote(machine, &connect(machine, &first).await?).await;
+
+    // The store refuses the promotion until the learner has caught up.
+    let promote = async || promote(machine, &connect_to_new_store(machine, &first).await?).await;
     persist("promote the new member", monitor, promote).await;
-    let refresh = async || Api::open()?.refresh_pod(&own.name).await;
+
+    let refresh = async || Api::open()?.refresh_pod(&machine.own().name).await;
     persist("publish the new pod", monitor, refresh).await;
+
     machine.record.is_done = true;
     machine.save()?;
     Ok(format!(
@@ -58,16 +67,30 @@ pub(super) async fn run(machine: &mut Machine, monitor: &Monitor) -> Result<Stri
     ))
 }
 
-/// The alarm shows on any member that still runs, and the new store on the first machine.
+/// Makes the kubelet stop the old member, and sets that member's data aside.
+async fn stop_old_member(machine: &Machine) -> Result<()> {
+    staging::remove(Path::new(MANIFEST))?;
+    let _lock = machine.lock_old_data().await?;
+    machine.keep_old_data(&machine.member_dir())?;
+
+    // The kubelet may start the old container once more, and etcd must not create new data then.
+    data_dir::reserve(&machine.record.data_dir);
+    Ok(())
+}
+
+/// Waits for either sign of the decision: its alarm on a member of the old store, or another store
+/// on the first machine. The second sign remains when all old members have stopped.
 async fn await_decision(machine: &Machine, endpoints: &Endpoints) {
-    let mut survey = Survey::take(endpoints).await;
-    let shows_decision = |answer: survey::Answer<'_>| {
-        if answer.cluster_id == machine.record.cluster_id {
+    let shows_decision = |answer: Answer<'_>| {
+        let is_old_store = answer.cluster_id == machine.record.cluster_id;
+        if is_old_store {
             write_block::alarms_in(answer.status).any(|id| id == DECIDED)
         } else {
             answer.url.as_str() == machine.first().client_url
         }
     };
+
+    let mut survey = Survey::take(endpoints).await;
     while !survey.answers().any(shows_decision) {
         sleep(POLL_INTERVAL).await;
         survey.repeat().await;
@@ -76,23 +99,29 @@ async fn await_decision(machine: &Machine, endpoints: &Endpoints) {
 
 /// Keeps this machine's lease alive, and never returns.
 async fn show_readiness(machine: &Machine, endpoints: &Endpoints, monitor: &Monitor) {
-    let (id, mut is_shown) = (machine.own().lease(machine.record.to), false);
-    let (mut connection, mut failures) = (None, 0);
+    let lease_id = machine.own().lease(machine.record.to);
+    let mut connection = None;
+    let mut failures = 0;
+    let mut has_said_ready = false;
     loop {
+        // A connection is kept while it works. After each failure the next endpoint is tried first.
         let renewal = async {
             let member = match connection.take() {
                 Some(kept) => kept,
                 None => endpoints.connect_from(failures).await?,
             };
-            renew(&member, id).await.map(|()| member)
+            renew_or_grant(&member, lease_id).await.map(|()| member)
         };
-        // A failure needs no report: the cut-over names a machine whose lease is missing.
         connection = timeout(RENEWAL_TIMEOUT, renewal)
             .await
             .ok()
             .and_then(Result::ok);
-        failures += usize::from(connection.is_none());
-        if connection.is_some() && !std::mem::replace(&mut is_shown, true) {
+
+        if connection.is_none() {
+            // A failure needs no report: the cut-over names a machine whose lease is missing.
+            failures += 1;
+        } else if !has_said_ready {
+            has_said_ready = true;
             let first = &machine.first().name;
             monitor.say(&format!(
                 "ready: waiting for `ballast move cutover` on {first}"
@@ -102,11 +131,13 @@ async fn show_readiness(machine: &Machine, endpoints: &Endpoints, monitor: &Moni
     }
 }
 
-async fn renew(member: &Connection, id: i64) -> Result<()> {
-    let request = || stream::iter([pb::LeaseKeepAliveRequest { id }]);
-    let renew = async |channel| LeaseClient::new(channel).lease_keep_alive(request()).await;
+/// Renews the lease `id`, or grants it if the store does not have it.
+async fn renew_or_grant(member: &Connection, id: i64) -> Result<()> {
+    let requests = || stream::iter([pb::LeaseKeepAliveRequest { id }]);
+    let renew = async |channel| LeaseClient::new(channel).lease_keep_alive(requests()).await;
     let renewed = member.call(renew).await?.message().await?;
-    if renewed.is_none_or(|it| it.ttl <= 0) {
+
+    if renewed.is_none_or(|response| response.ttl <= 0) {
         let request = pb::LeaseGrantRequest { id, ttl: LEASE_TTL };
         let grant = async |channel| LeaseClient::new(channel).lease_grant(request).await;
         member.call(grant).await?;
@@ -114,7 +145,8 @@ async fn renew(member: &Connection, id: i64) -> Result<()> {
     Ok(())
 }
 
-async fn connect(machine: &Machine, first: &Endpoints) -> Result<Connection> {
+/// Connects to the first machine's member, and fails while that is still the old one.
+async fn connect_to_new_store(machine: &Machine, first: &Endpoints) -> Result<Connection> {
     let connection = first.connect_from(0).await?;
     ensure!(
         read_header(&connection, 0).await?.cluster_id != machine.record.cluster_id,
@@ -124,14 +156,18 @@ async fn connect(machine: &Machine, first: &Endpoints) -> Result<Connection> {
     Ok(connection)
 }
 
-/// Returns the members as `name=URL`. The store takes one learner at a time.
+/// Adds this machine's member as a learner, unless an earlier attempt has. Returns all members as
+/// `name=URL`, for `--initial-cluster`.
 async fn add_learner(machine: &Machine, store: &Connection) -> Result<Vec<String>> {
+    // A member has no name until it has started, so this machine's is known by its peer URL.
     let own = machine.own();
     let is_own = |member: &pb::Member| member.peer_ur_ls.contains(&own.raft_url);
+
     let mut members = survey::members(store).await?;
     if !members.iter().any(is_own) {
+        // The store takes one learner at a time.
         ensure!(
-            !members.iter().any(|it| it.is_learner),
+            !members.iter().any(|member| member.is_learner),
             "another machine is joining"
         );
         let request = pb::MemberAddRequest {
@@ -145,27 +181,30 @@ async fn add_learner(machine: &Machine, store: &Connection) -> Result<Vec<String
         };
         members = store.call(add).await?.members;
     }
-    let entry = |member: &pb::Member| {
+
+    // The list needs every name, so it must wait for another member that has yet to start.
+    let name_and_urls = |member: &pb::Member| {
         let name = if is_own(member) {
             &own.name
         } else {
             &member.name
         };
         ensure!(!name.is_empty(), "another machine is joining");
-        Ok(format!(
-            "{name}={}",
-            member.peer_ur_ls.join(&format!(",{name}="))
-        ))
+        // `--initial-cluster` repeats the name before each of a member's URLs.
+        let urls = member.peer_ur_ls.join(&format!(",{name}="));
+        Ok(format!("{name}={urls}"))
     };
-    members.iter().map(entry).collect()
+    members.iter().map(name_and_urls).collect()
 }
 
+/// Makes this machine's member a voter, unless it is one.
 async fn promote(machine: &Machine, store: &Connection) -> Result<()> {
     let members = survey::members(store).await?;
     let own = members
         .iter()
-        .find(|it| it.peer_ur_ls.contains(&machine.own().raft_url));
-    let own = own.context("it has been removed: run this command again")?;
+        .find(|member| member.peer_ur_ls.contains(&machine.own().raft_url))
+        .context("it has been removed: run this command again")?;
+
     if own.is_learner {
         let request = pb::MemberPromoteRequest { id: own.id };
         let promote = async |channel| ClusterClient::new(channel).member_promote(request).await;

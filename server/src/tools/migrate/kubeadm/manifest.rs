@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -13,27 +13,38 @@ use crate::tools::offline::staging;
 /// The first release of etcd that has none of the [`Retired`] flags.
 const WITHOUT_RETIRED_FLAGS: Version = Version { major: 3, minor: 7 };
 
+/// A static pod. It stays untyped, so that every field which a move does not change is kept.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Manifest(pub(super) Value);
+#[serde(transparent)]
+pub(super) struct Manifest {
+    pub(super) pod: Value,
+}
 
 impl Manifest {
+    /// Fails for a container with `args`, because flags are read and changed only in `command`.
     pub(super) fn read(path: &Path) -> Result<Self> {
         let failed = || format!("read {}", path.display());
         let text = std::fs::read_to_string(path).with_context(failed)?;
-        let manifest = Self(serde_yaml_ng::from_str(&text).with_context(failed)?);
+        let manifest = Self {
+            pod: serde_yaml_ng::from_str(&text).with_context(failed)?,
+        };
+
         let container = manifest.container();
-        (container["command"].is_array() && container["args"].is_null())
-            .then_some(manifest)
-            .with_context(|| format!("{} has not all its flags in `command`", path.display()))
+        ensure!(
+            container["command"].is_array() && container["args"].is_null(),
+            "{} has not all its flags in `command`",
+            path.display()
+        );
+        Ok(manifest)
     }
 
-    /// Replaces the file by one rename.
+    /// Replaces the file by one rename, so that the kubelet never reads a part of it.
     pub(super) fn write(&self, path: &Path) -> Result<()> {
-        staging::write(path, &ballast_text::yaml::write(&self.0)?)
+        staging::write(path, &ballast_text::yaml::write(&self.pod)?)
     }
 
     fn container(&self) -> &Value {
-        &self.0["spec"]["containers"][0]
+        &self.pod["spec"]["containers"][0]
     }
 
     pub(super) fn image(&self) -> &str {
@@ -41,13 +52,13 @@ impl Manifest {
     }
 
     pub(super) fn set_image(&mut self, image: &str) {
-        self.0["spec"]["containers"][0]["image"] = json!(image);
+        self.pod["spec"]["containers"][0]["image"] = json!(image);
     }
 
     /// With the UID of the running pod, the kubelet only restarts its container. For a new pod it
     /// would first call the API server, which hangs for half a minute without its store.
     pub(super) fn set_uid(&mut self, uid: &str) {
-        self.0["metadata"]["uid"] = json!(uid);
+        self.pod["metadata"]["uid"] = json!(uid);
     }
 
     /// The words behind the program's name.
@@ -57,6 +68,7 @@ impl Manifest {
         words.map(str::to_owned).collect()
     }
 
+    /// The value of `--name=VALUE`. If the flag is repeated, the last one counts.
     pub(super) fn flag(&self, name: &str) -> Option<String> {
         let prefix = format!("--{name}=");
         let mut flags = self.flags().into_iter().rev();
@@ -71,8 +83,8 @@ impl Manifest {
     /// Removes the flag, and adds it again if there is a value.
     pub(super) fn set_flag(&mut self, name: &str, value: Option<&str>) {
         let prefix = format!("--{name}=");
-        if let Some(words) = self.0["spec"]["containers"][0]["command"].as_array_mut() {
-            words.retain(|word| !word.as_str().is_some_and(|it| it.starts_with(&prefix)));
+        if let Some(words) = self.pod["spec"]["containers"][0]["command"].as_array_mut() {
+            words.retain(|word| !word.as_str().is_some_and(|text| text.starts_with(&prefix)));
             words.extend(value.map(|value| json!(format!("{prefix}{value}"))));
         }
     }
@@ -81,10 +93,14 @@ impl Manifest {
     pub(super) fn mounts(&self, path: &str) -> bool {
         let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
         let mounts = list(&self.container()["volumeMounts"]);
-        list(&self.0["spec"]["volumes"]).iter().any(|volume| {
-            volume["hostPath"]["path"] == path
-                && (mounts.iter()).any(|it| it["name"] == volume["name"] && it["mountPath"] == path)
-        })
+        let is_mounted_at_path = |volume: &Value| {
+            mounts
+                .iter()
+                .any(|mount| mount["name"] == volume["name"] && mount["mountPath"] == path)
+        };
+        list(&self.pod["spec"]["volumes"])
+            .iter()
+            .any(|volume| volume["hostPath"]["path"] == path && is_mounted_at_path(volume))
     }
 
     /// Refuses flags of an older etcd if the image is of a release that has dropped them. Ballast
@@ -92,7 +108,9 @@ impl Manifest {
     pub(super) fn check_flags_for_etcd(&self) -> Result<()> {
         let (_, tag) = self.image().rsplit_once("/etcd:").unwrap_or_default();
         let release = tag.trim_start_matches('v').split(['-', '@']).next();
-        if release.and_then(Version::parse) < Some(WITHOUT_RETIRED_FLAGS) {
+        // A tag that names no release, such as `latest`, is not checked.
+        let version = release.and_then(Version::parse);
+        if version.is_none_or(|version| version < WITHOUT_RETIRED_FLAGS) {
             return Ok(());
         }
 
@@ -126,7 +144,9 @@ mod tests {
             "--snapshot-count=10000",
         ];
         let container = json!({"command": command, "image": format!("example.test/etcd:{tag}")});
-        Manifest(json!({"spec": {"containers": [container]}}))
+        Manifest {
+            pod: json!({"spec": {"containers": [container]}}),
+        }
     }
 
     #[test]

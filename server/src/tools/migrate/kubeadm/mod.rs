@@ -1,6 +1,6 @@
 //! Moves the store of kubeadm's control-plane machines from etcd to Ballast, or back.
 //!
-//!     the first machine   mirror --> lead, fence, compare --> decide --> wait --> switch
+//!     the first machine   mirror --> lead, block writes, compare --> decide --> wait --> switch
 //!     each other          say that it is ready --> see the decision --> stop --> join
 //!
 //! The first machine is the one whose member's name sorts first. Its decision is on its disk before
@@ -14,6 +14,7 @@ mod first;
 mod joiner;
 mod machine;
 mod manifest;
+mod way_back_pod;
 
 use std::path::Path;
 use std::time::Duration;
@@ -29,11 +30,12 @@ use super::mirror::survey::Survey;
 use crate::runtime::signals;
 use crate::tools::offline::staging;
 pub(crate) use first::cut_over;
-use machine::{Machine, STANDBY, STATE, WAY_BACK_POD};
+use machine::{ETCD_FOLDER, Machine, STATE, WAY_BACK_POD};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// One of the two programs between which a move goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Store {
     Ballast,
@@ -71,8 +73,8 @@ impl Store {
         }
     }
 
-    /// The name under which its folder `member` is kept after a move.
-    fn kept(self) -> &'static str {
+    /// The name under which this store's folder `member` is kept after a move away from it.
+    fn kept_name(self) -> &'static str {
         match self {
             Self::Ballast => "member.ballast",
             Self::Etcd => adopt::ORIGINAL,
@@ -84,30 +86,35 @@ impl Store {
 pub(crate) async fn prepare(to: Store, image: Option<String>, monitor: &Monitor) -> Result<String> {
     signals::survive_hangup()?;
     let stop = signals::stop_signal()?;
-    let work = async {
-        let mut machine = match Machine::load()? {
-            Some(done) if done.record.is_done && done.record.to == to => {
-                return Ok(format!("this machine runs {} already\n", to.name()));
-            }
-            Some(earlier) if !earlier.record.is_done && earlier.is_under_way().await? => {
-                let command = earlier.record.to.command();
-                ensure!(
-                    earlier.record.to == to,
-                    "a move is under way: run {command} again"
-                );
-                earlier
-            }
-            earlier => Machine::plan(to, image, earlier).await?,
-        };
-        if machine.is_first() {
-            first::mirror(&machine, monitor).await
-        } else {
-            joiner::run(&mut machine, monitor).await
-        }
-    };
     tokio::select! {
-        done = Box::pin(work) => done,
+        done = Box::pin(play_part(to, image, monitor)) => done,
         () = stop => Err(anyhow::anyhow!("interrupted: run the command again to go on")),
+    }
+}
+
+/// Resumes the move that is under way on this machine, or else plans a new one.
+async fn play_part(to: Store, image: Option<String>, monitor: &Monitor) -> Result<String> {
+    let mut machine = match Machine::load()? {
+        Some(earlier) if earlier.record.is_done && earlier.record.to == to => {
+            return Ok(format!("this machine runs {} already\n", to.name()));
+        }
+        // Planning needs the old store and the API server, which may both be gone by now.
+        Some(earlier) if !earlier.record.is_done && earlier.is_under_way().await? => {
+            let command = earlier.record.to.command();
+            ensure!(
+                earlier.record.to == to,
+                "a move is under way: run {command} again"
+            );
+            earlier
+        }
+        // Nothing is under way, so the record is made again from today's manifest and members.
+        earlier => Machine::plan(to, image, earlier).await?,
+    };
+
+    if machine.is_first() {
+        first::mirror(&machine, monitor).await
+    } else {
+        joiner::run(&mut machine, monitor).await
     }
 }
 
@@ -116,60 +123,82 @@ pub(crate) async fn finish() -> Result<String> {
     let Some(machine) = Machine::load()? else {
         return Ok("no move has left anything on this machine\n".to_owned());
     };
-    let (record, endpoints) = (&machine.record, machine.endpoints([machine.own()])?);
+    let record = &machine.record;
+    let own_endpoint = machine.own_endpoint()?;
     ensure!(
         record.is_done || !machine.is_under_way().await?,
         "the move to {} is not complete on this machine, so nothing was deleted",
         record.to.name()
     );
-    let survey = Survey::take(&endpoints).await;
-    let serves = survey
-        .quorum(|id| !record.is_done || id != record.cluster_id)
-        .await;
-    serves.context("this machine's member does not serve, so nothing was deleted")?;
+
+    // The kept data may be the last good copy unless this machine's member serves. After a
+    // complete move, an answer from the old store does not count.
+    let survey = Survey::take(&own_endpoint).await;
+    let is_current_store = |cluster_id| !record.is_done || cluster_id != record.cluster_id;
+    let serving = survey.quorum(is_current_store).await;
+    serving.context("this machine's member does not serve, so nothing was deleted")?;
+
+    // A mirror that still runs holds the lock, and its copy must not be deleted under it.
     let _lock = first::lock()?;
     staging::remove(&machine.work_dir())?;
     staging::remove(Path::new(WAY_BACK_POD))?;
-    let mut removed = String::new();
-    for entry in std::fs::read_dir(&record.data_dir)? {
-        let entry = entry?;
-        let is_kept = |store: &Store| {
-            entry
-                .file_name()
-                .to_string_lossy()
-                .starts_with(store.kept())
-        };
-        if [Store::Etcd, Store::Ballast].iter().any(is_kept) {
-            staging::remove(&entry.path())?;
-            removed += &format!("deleted {}\n", entry.path().display());
-        }
-    }
-    // The pod of the way back holds this lock until the kubelet has stopped it.
-    if let Ok(standby) = std::fs::File::open(STANDBY) {
-        while standby.try_lock().is_err() {
-            sleep(POLL_INTERVAL).await;
-        }
-        for entry in std::fs::read_dir(STANDBY)? {
-            staging::remove(&entry?.path())?;
-        }
-    }
+    let deleted = delete_old_data(&record.data_dir)?;
+    empty_etcd_folder().await?;
+
+    // The record goes last, so that an interrupted command can be run again.
     staging::remove(Path::new(STATE))?;
-    Ok(removed + "the move is finished on this machine\n")
+    Ok(deleted + "the move is finished on this machine\n")
 }
 
-/// Repeats an attempt until it succeeds, and prints each new reason why it has not.
+/// Deletes the folders that moves in either direction have kept, and returns a line for each.
+fn delete_old_data(data_dir: &Path) -> Result<String> {
+    let mut deleted = String::new();
+    for entry in std::fs::read_dir(data_dir)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        // A kept folder has a number behind its name if that name was taken.
+        let is_kept = [Store::Etcd, Store::Ballast]
+            .iter()
+            .any(|store| name.to_string_lossy().starts_with(store.kept_name()));
+        if is_kept {
+            staging::remove(&entry.path())?;
+            deleted += &format!("deleted {}\n", entry.path().display());
+        }
+    }
+    Ok(deleted)
+}
+
+/// Deletes what the pod of the way back has written. The folder itself stays, because the script
+/// mounts it into this command's container.
+async fn empty_etcd_folder() -> Result<()> {
+    let Ok(etcd_folder) = std::fs::File::open(ETCD_FOLDER) else {
+        return Ok(());
+    };
+
+    // The pod of the way back holds this lock until the kubelet has stopped it.
+    while etcd_folder.try_lock().is_err() {
+        sleep(POLL_INTERVAL).await;
+    }
+    for entry in std::fs::read_dir(ETCD_FOLDER)? {
+        staging::remove(&entry?.path())?;
+    }
+    Ok(())
+}
+
+/// Repeats an attempt until it succeeds, and prints each new reason why it has not. It serves the
+/// steps after the decision, when the move can no longer be given up.
 async fn persist<T>(what: &str, monitor: &Monitor, attempt: impl AsyncFn() -> Result<T>) -> T {
     const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
-    let mut last = String::new();
+    let mut last_why = String::new();
     loop {
         let why = match tokio::time::timeout(ATTEMPT_TIMEOUT, attempt()).await {
             Ok(Ok(done)) => return done,
             Ok(Err(error)) => format!("{error:#}"),
             Err(_) => "no answer".to_owned(),
         };
-        if why != last {
+        if why != last_why {
             monitor.say(&format!("waiting to {what}: {why}"));
-            last = why;
+            last_why = why;
         }
         sleep(RETRY_INTERVAL).await;
     }
