@@ -26,14 +26,19 @@ use crate::tools::migrate::etcd_wal::{Logged, Tail};
 use crate::tools::offline::staging::{self, Staging};
 use crate::tools::offline::target::Target;
 
-/// Where etcd's folder `member` is kept.
+/// The name under which etcd's folder `member` is kept.
 pub(crate) const ORIGINAL: &str = "member.etcd";
 /// The staging directory, exchanged with etcd's `member` when it is complete.
 const ADOPTING: &str = "member.adopting";
 
+/// Adopts etcd's files or sets them aside, if the data directory has any.
 pub(crate) fn prepare(config: &Config) -> Result<()> {
-    let (dir, member) = (&config.data_dir, config.data_dir.join("member"));
+    let dir = &config.data_dir;
+    let member = dir.join("member");
+
+    // An earlier start may have been killed just after its exchange.
     keep_original(config)?;
+
     if !foreign::has_etcd_files(&member) {
         Ok(())
     } else if foreign::has_own_database(&member) {
@@ -42,14 +47,17 @@ pub(crate) fn prepare(config: &Config) -> Result<()> {
         adopt(config).with_context(|| format!("--adopt-etcd-data: {}", dir.display()))?;
         keep_original(config)
     } else {
+        // The server refuses the directory when it opens it, and says what to do.
         Ok(())
     }
 }
 
+/// Imports etcd's data beside its folder `member`, and then exchanges the two folders.
 fn adopt(config: &Config) -> Result<()> {
     let dir = &config.data_dir;
     let etcd = EtcdDir::open(dir, config.wal_dir.as_deref())?;
     let target = target(config, &etcd)?;
+
     tracing::info!(data_dir = %dir.display(), "adopting the data of etcd");
     let mut import = Import {
         staging: Staging::beside(dir, ADOPTING)?,
@@ -60,58 +68,78 @@ fn adopt(config: &Config) -> Result<()> {
         notes: Vec::new(),
     };
     let store = etcd.load(&mut import)?;
+
+    // An import drops the alarms, so damaged or replaced data would serve again without anyone
+    // having chosen that. The check follows the load, because the alarm may be only in etcd's log.
+    let has_corrupt_alarm = alarms(&store)?
+        .iter()
+        .any(|alarm| alarm.alarm() == AlarmType::Corrupt);
     ensure!(
-        alarms(&store)?
-            .iter()
-            .all(|alarm| alarm.alarm() != AlarmType::Corrupt),
+        !has_corrupt_alarm,
         "etcd has a CORRUPT alarm, so its data is damaged or a cut-over has replaced it. Start the \
          store that replaced it; only if this data is the right one, run `ballast import`"
     );
+
     let summary = import.assign(&store, &target)?;
     import.staging.exchange()?;
-    for note in import
-        .notes
-        .iter()
-        .filter_map(|it| it.strip_prefix("warning: "))
-    {
+
+    // The notes are what `ballast import` would print. Only their warnings go to the log.
+    let notes = import.notes.iter();
+    for note in notes.filter_map(|line| line.strip_prefix("warning: ")) {
         tracing::warn!(note, "the adoption has warned");
     }
     tracing::info!(summary, "adopted the data of etcd");
     Ok(())
 }
 
-/// The members keep their IDs. Those of a cluster that has run may hold different data, and would
+/// The member that the adopted data is for, and its cluster. All members keep their IDs.
+///
+/// A cluster of several that has run is refused. Its members may hold different data, and would
 /// change one at a time, so that Ballast and etcd would have to serve together.
 fn target(config: &Config, etcd: &EtcdDir) -> Result<Target> {
-    let own = etcd.tail.member_id;
-    let members = if etcd.members.iter().eq([&own]) {
+    let own_id = etcd.tail.member_id;
+    let is_single_member = etcd.members.iter().eq([&own_id]);
+
+    let members = if is_single_member {
+        // No other member has to agree, so the name and the URLs come from the server's flags.
         let urls = config.initial_cluster.advertised.iter();
         vec![Member {
-            id: own,
+            id: own_id,
             name: config.name.clone(),
             peer_ur_ls: urls.map(ToString::to_string).collect(),
             ..Member::default()
         }]
     } else {
-        let mut listed = listed_members(&etcd.database)?;
-        listed.retain(|member| etcd.members.contains(&member.id));
-        // A restore writes the first term, and every election a later one.
-        let never_ran = etcd.tail.last.term == 1 && listed.len() == etcd.members.len();
-        ensure!(
-            never_ran && etcd.members.contains(&own),
-            "this is a member of an etcd cluster of {}, and only a single member or a restore that \
-             never ran is adopted. Start etcd again, and move the cluster with `ballast mirror`",
-            etcd.members.len()
-        );
-        listed
+        members_of_restore(etcd)?
     };
+
     Ok(Target {
         data_dir: config.data_dir.clone(),
-        member_id: MemberId(own),
+        member_id: MemberId(own_id),
         members,
     })
 }
 
+/// The members of a restored cluster that never ran, which all hold the same data. Fails for any
+/// other cluster.
+fn members_of_restore(etcd: &EtcdDir) -> Result<Vec<Member>> {
+    // The log has the last word on who is a member, but the names and URLs are in the database.
+    let mut listed = listed_members(&etcd.database)?;
+    listed.retain(|member| etcd.members.contains(&member.id));
+    let are_all_listed = listed.len() == etcd.members.len();
+
+    // A restore writes the first term, and every election a later one.
+    let never_ran = etcd.tail.last.term == 1;
+    ensure!(
+        never_ran && are_all_listed && etcd.members.contains(&etcd.tail.member_id),
+        "this is a member of an etcd cluster of {}, and only a single member or a restore that \
+         never ran is adopted. Start etcd again, and move the cluster with `ballast mirror`",
+        etcd.members.len()
+    );
+    Ok(listed)
+}
+
+/// Reads the members that etcd's database lists, each as a row of JSON.
 fn listed_members(database: &BoltFile) -> Result<Vec<Member>> {
     #[derive(Deserialize)]
     struct Listed {
@@ -121,6 +149,7 @@ fn listed_members(database: &BoltFile) -> Result<Vec<Member>> {
         #[serde(rename = "peerURLs")]
         peer_urls: Vec<String>,
     }
+
     let rows = database.entries(etcd::MEMBERS)?.into_iter();
     rows.map(|(_, json)| {
         let listed: Listed = serde_json::from_slice(&json).context("read etcd's members")?;
@@ -134,12 +163,15 @@ fn listed_members(database: &BoltFile) -> Result<Vec<Member>> {
     .collect()
 }
 
-/// After the exchange, etcd's folder has the name of the staging directory.
+/// Gives etcd's folder its lasting name, if an exchange has left it under that of the staging
+/// directory.
 fn keep_original(config: &Config) -> Result<()> {
     let exchanged = config.data_dir.join(ADOPTING);
     if !foreign::has_etcd_files(&exchanged) {
         return Ok(());
     }
+
+    // The folder is renamed last, because its name tells the next start that work remains.
     keep_separate_log(config)?;
     let kept = staging::unused(&config.data_dir.join(ORIGINAL));
     staging::rename(&exchanged, &kept)?;
@@ -147,7 +179,7 @@ fn keep_original(config: &Config) -> Result<()> {
     Ok(())
 }
 
-/// Frees `--wal-dir` for Ballast's log.
+/// Frees `--wal-dir` for Ballast's log, if etcd's is there.
 fn keep_separate_log(config: &Config) -> Result<()> {
     match config.wal_dir.as_deref() {
         Some(dir) if foreign::has_etcd_log(dir) => {
@@ -157,11 +189,15 @@ fn keep_separate_log(config: &Config) -> Result<()> {
     }
 }
 
-/// etcd was started on a directory of an earlier release, which did not keep it out.
+/// Moves etcd's files out of a folder `member` that also holds Ballast's database. That happens if
+/// etcd was started on the directory of an earlier release, which did not keep it out.
 fn set_aside(config: &Config) -> Result<()> {
-    let (dir, member) = (&config.data_dir, config.data_dir.join("member"));
+    let dir = &config.data_dir;
+    let member = dir.join("member");
     let database = open_locked(dir)?;
     let log = config.wal_dir.clone().unwrap_or(member.join("wal"));
+
+    // That etcd began empty. If clients have written to it, only a person can choose a store.
     ensure!(
         !holds_keys(&database, &log)?,
         "etcd was started on {0}, and clients have written to it, so it holds the data of two \
@@ -170,6 +206,8 @@ fn set_aside(config: &Config) -> Result<()> {
         dir.display(),
         log.display()
     );
+
+    // The database in `snap` moves last, because a start after a kill needs it to get here again.
     let kept = staging::unused(&dir.join(ORIGINAL));
     dirs::make(&kept, DIR_MODE)?;
     keep_separate_log(config)?;
@@ -184,6 +222,7 @@ fn set_aside(config: &Config) -> Result<()> {
     Ok(())
 }
 
+/// Whether etcd's database has a key, or its log a later command that could have written one.
 fn holds_keys(database: &BoltFile, log: &Path) -> Result<bool> {
     let mut found = database.scan(etcd::KEY)?.next().transpose()?.is_some();
     if foreign::has_etcd_log(log) {
