@@ -172,7 +172,7 @@ impl CutoverArgs {
         let measured = syncs::measure(data_dir)?.context("the disk hangs")?;
         let [median, p99] = [measured.median_us, measured.p99_us].map(milliseconds);
         let text = format!("median {median}, p99 {p99}; `ballast doctor` judges that");
-        plan.rows.push(("fsync", text));
+        plan.add_row("fsync", text);
         print(&plan.to_string());
         plan.verdict()?;
         Ok("nothing speaks against the cut-over, and nothing was changed\n".to_owned())

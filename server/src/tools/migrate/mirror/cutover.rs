@@ -1,12 +1,13 @@
 //! Takes a source out of service, and proves that a copy of either direction has all its writes.
 //!
-//!     plan --> catch up --> raise the alarm --> catch up, compare --> seal --> wait for the stop
+//!     plan --> catch up --> block writes --> catch up, compare --> seal --> wait for the stop
 //!
-//! The caller then decides, by one rename or one record.
+//! The caller then *decides* the move, by one rename or one record in the journal. Until then the
+//! cut-over can be withdrawn, and the source goes on serving.
 //!
-//! Promises: after a failure or a signal the alarm is lifted if the source has a quorum, and the
-//! error says whether it was. A stop that this process did not see needs a person's word: the alarm
-//! could have been lifted for a while before it.
+//! Promises: after a failure or a signal the write block is lifted if the source has a quorum, and
+//! the error says whether it was. A person must vouch for each member whose stop this process did
+//! not see, because somebody could have lifted the write block for a while before that stop.
 
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
@@ -15,55 +16,64 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use ballast_text::mirror::Phase;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::journal::{Journal, Seal, Step};
 use super::plan::{self, Plan};
-use super::survey::{self, Broken, Survey};
+use super::survey::{self, BrokenSeal, Survey};
 use super::write_block::WriteBlock;
-use super::{Monitor, Report, read_header};
+use super::{CURRENT_REVISION, Monitor, Report, read_header};
 use crate::consensus::client::{Connection, Endpoints};
 use crate::runtime::clock;
 use crate::runtime::signals;
 
+/// The pause between two looks at a source that is expected to stop.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A source has stopped when it was silent at every look for this long.
 const SILENCE: Duration = Duration::from_secs(1);
+/// A member that cannot serve a linearizable read within this time is taken to have no quorum.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
-    /// How long the source may refuse writes.
+    /// How long the source may refuse writes before the cut-over gives up.
     pub(crate) timeout: Duration,
     pub(crate) stop: Stop,
-    /// The members for whose stop a person vouches.
+    /// The names or IDs of the members for whose stop a person vouches.
     pub(crate) stopped: Vec<String>,
     /// The new store's quota.
     pub(crate) quota_bytes: u64,
-    /// Make no further attempt after one that has ended, since a program repeats this command.
+    /// Whether an earlier attempt in the journal forbids a new one. The operator's pod sets this:
+    /// the kubelet restarts its command, and one request must not block writes twice.
     pub(crate) once: bool,
 }
 
-/// Who sees to it that the source stops before the copy serves.
+/// Says who makes sure that the source stops before the copy serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
-    /// The user. No plan is checked, and the endpoints need not lead to every member.
+    /// The user stops the source afterwards. No plan is checked, and the endpoints need not lead to
+    /// every member.
     Unchecked,
     /// The cut-over waits until no member answers.
     Awaited,
-    /// The caller, who needs the endpoints to lead to every member.
+    /// The caller sees to the stop afterwards. The plan is checked, so the endpoints must lead to
+    /// every member.
     ByCaller,
 }
 
+/// What a cut-over needs from a copy, in either direction.
 pub(super) trait Mirrored {
     fn report(&self) -> &Report;
-    /// Does all that can be done while the source accepts writes.
+    /// Does all that can be done while the source accepts writes, to keep their pause short.
     async fn catch_up(&mut self, source: &Connection) -> Result<()>;
-    /// Makes the copy equal to a source that refuses writes, and returns its revision.
+    /// Makes the copy equal to a source that refuses writes, and returns the copy's revision.
     async fn finish(&mut self, source: &Connection) -> Result<i64>;
-    /// The same without a source, for a copy that an earlier process has finished.
+    /// Takes up a copy that an earlier process has finished, and returns the copy's revision. The
+    /// source is not needed.
     fn finish_again(&mut self) -> Result<i64>;
 }
 
+/// One attempt to cut over to one copy.
 pub(super) struct Cutover<'a> {
     /// The folder of the copy's report.
     dir: PathBuf,
@@ -71,8 +81,21 @@ pub(super) struct Cutover<'a> {
     endpoints: &'a Endpoints,
     options: &'a Options,
     monitor: &'a Monitor,
-    /// The connection that raised the alarm. A new one may no longer reach the source.
+    /// The connection that raises the write block. It is kept for lifting the block, because a new
+    /// connection may not reach a source that fails its health check.
     source: Option<Rc<Connection>>,
+}
+
+/// The point from which an attempt goes on after its preparation.
+enum Prepared<'a> {
+    /// The copy has nearly caught up. The write block and the seal are still to come.
+    CaughtUp {
+        source: Rc<Connection>,
+        /// There is no survey with [`Stop::Unchecked`].
+        survey: Option<Survey<'a>>,
+    },
+    /// An earlier attempt has sealed the source. Only the wait for the source's stop is left.
+    Resumed { seal: Seal, survey: Survey<'a> },
 }
 
 impl<'a> Cutover<'a> {
@@ -92,130 +115,184 @@ impl<'a> Cutover<'a> {
         }
     }
 
+    /// Returns the seal once the caller may decide the move. After a failure, tries to make the
+    /// source accept writes again.
     pub(super) async fn run(&mut self, copy: &mut impl Mirrored) -> Result<Seal> {
-        let stop = pin!(signals::stop_signal()?);
-        let error = match Box::pin(self.attempt(copy, stop)).await {
+        let signal = pin!(signals::stop_signal()?);
+        let error = match Box::pin(self.attempt(copy, signal)).await {
             Ok(seal) => return Ok(seal),
             Err(error) => error,
         };
+
+        // The journal tells whether there is a write block to lift, because the block may be that
+        // of an earlier process.
         let why = format!("{error:#}");
         if !self.journal.is_blocked()? {
             self.journal.save(&Step::Failed(why))?;
             return Err(error);
         }
-        if error.is::<Broken>() {
+
+        // A withdrawal that finds no quorum keeps the seal, so that a later attempt can resume from
+        // it. No attempt may resume from a seal that is known to be broken.
+        if error.is::<BrokenSeal>() {
             self.journal.unseal()?;
         }
-        Err(error.context(match self.withdraw(copy.report(), why).await {
+
+        let outcome = match self.withdraw(copy.report(), why).await {
             Ok(()) => "the cut-over failed, and its alarm on the source is disarmed".to_owned(),
             Err(error) => format!(
                 "the cut-over failed, and the source may still refuse writes ({error:#}); once it \
                  has a quorum, run the mirror or the cut-over again, or `etcdctl alarm disarm`"
             ),
-        }))
+        };
+        Err(error.context(outcome))
     }
 
-    /// Lifts the alarm, and records why the cut-over has failed.
+    /// Lifts the write block, and records why the cut-over has failed. If no member of the source
+    /// has a quorum, this fails and changes nothing.
     pub(super) async fn withdraw(&self, report: &Report, why: String) -> Result<()> {
-        let mut source = self.source.clone();
-        if let Some(kept) = &source
-            && !has_quorum(kept, report).await
-        {
-            source = None;
-        }
-        let source = match source {
-            Some(kept) => kept,
-            None => plan::find_source(&Survey::take(self.endpoints).await, report).await?,
+        let source = match &self.source {
+            Some(kept) if has_quorum(kept, report).await => Rc::clone(kept),
+            _ => plan::find_source(&Survey::take(self.endpoints).await, report).await?,
         };
         lift(&self.journal, &source, report).await?;
         self.journal.save(&Step::Failed(why))
     }
 
+    /// Goes through the steps of the cut-over. Undoing them after a failure is left to the caller.
     async fn attempt(
         &mut self,
         copy: &mut impl Mirrored,
-        mut stop: Pin<&mut impl Future<Output = ()>>,
+        mut signal: Pin<&mut impl Future<Output = ()>>,
     ) -> Result<Seal> {
-        let (mut survey, resumed) = unless(stop.as_mut(), self.prepare(copy)).await?;
+        let prepared = unless_interrupted(signal.as_mut(), self.prepare(copy)).await?;
+
+        // From here on the source refuses writes. A closed terminal must not leave it like that,
+        // and the timeout, which limits the pause of writes, begins only now.
         signals::survive_hangup()?;
-        let (timeout, source) = (sleep(self.options.timeout), self.source.clone());
-        let mut raised = Ok(());
-        if let Some(source) = source.as_ref().filter(|_| resumed.is_none()) {
-            self.journal.save(&Step::Raised)?;
-            // Never cancelled: a request in flight could raise the alarm after its withdrawal.
-            raised = WriteBlock::new(source, copy.report().alarm_id())
-                .raise()
-                .await;
-        }
-        let rest = async {
-            raised?;
-            let seal = match resumed {
-                Some(seal) => seal,
-                None => self.seal(copy).await?,
-            };
-            if let Some(survey) = survey
-                .as_mut()
-                .filter(|_| self.options.stop == Stop::Awaited)
-            {
-                self.await_stop(survey, &seal).await?;
+        let deadline = sleep(self.options.timeout);
+
+        // The journal is written first, so that a later process knows of the block after a kill.
+        // Neither a signal nor the deadline cancels the request: if it were still in flight, it
+        // could raise the block after the withdrawal.
+        let raised = match &prepared {
+            Prepared::CaughtUp { source, .. } => {
+                self.journal.save(&Step::Raised)?;
+                let write_block = WriteBlock::new(source, copy.report().alarm_id());
+                write_block.raise().await
             }
-            Ok(seal)
+            Prepared::Resumed { .. } => Ok(()),
+        };
+
+        let under_write_block = async {
+            raised?;
+            self.seal_and_await_stop(prepared, copy).await
         };
         tokio::select! {
-            finished = unless(stop, rest) => finished,
-            () = timeout => Err(anyhow!("--timeout has expired")),
+            sealed = unless_interrupted(signal, under_write_block) => sealed,
+            () = deadline => Err(anyhow!("--timeout has expired")),
         }
     }
 
-    /// Returns the seal of an earlier attempt, if the source has lost its quorum since.
-    async fn prepare(
-        &mut self,
-        copy: &mut impl Mirrored,
-    ) -> Result<(Option<Survey<'a>>, Option<Seal>)> {
+    /// Decides from the journal whether this attempt starts afresh, resumes an earlier one, or is
+    /// refused. Then does all that needs no write block. The source is not changed.
+    async fn prepare(&mut self, copy: &mut impl Mirrored) -> Result<Prepared<'a>> {
         if self.options.stop == Stop::Unchecked {
-            let source = Rc::new(self.endpoints.connect_from(0).await?);
-            let report = copy.report();
-            report.require_source(read_header(&source, 0).await?.cluster_id)?;
-            let write_block = WriteBlock::new(&source, report.alarm_id());
-            write_block.refuse_corrupt_source().await?;
-            copy.catch_up(self.source.insert(source)).await?;
-            return Ok((None, None));
+            return self.catch_up_without_plan(copy).await;
         }
-        let (survey, earlier) = (Survey::take(self.endpoints).await, self.journal.load()?);
-        let found = plan::find_source(&survey, copy.report()).await;
-        match earlier {
-            Some(Step::Sealed(seal)) if found.is_err() && self.options.stop == Stop::Awaited => {
+
+        let survey = Survey::take(self.endpoints).await;
+        let earlier_attempt = self.journal.load()?;
+        let source = plan::find_source(&survey, copy.report()).await;
+        let source_has_quorum = source.is_ok();
+        let awaits_stop = self.options.stop == Stop::Awaited;
+
+        match earlier_attempt {
+            // The earlier attempt has asked for the source's stop, and the quorum is gone. No new
+            // comparison is possible, so only the earlier seal can finish the move. That raises no
+            // new write block, and so is allowed even with `once`.
+            Some(Step::Sealed(seal)) if awaits_stop && !source_has_quorum => {
                 self.resume(&survey, &seal, copy)?;
-                return Ok((Some(survey), Some(seal)));
+                return Ok(Prepared::Resumed { seal, survey });
             }
+
+            // A restarted pod must not block writes a second time. It repeats the reason of the
+            // first failure, and `run` lifts any write block that is left.
             Some(Step::Failed(why)) if self.options.once => bail!(why),
             Some(_) if self.options.once => bail!("the cut-over was interrupted"),
-            Some(Step::Sealed(_)) if found.is_ok() => self.journal.unseal()?,
+
+            // The source may have accepted writes while no cut-over watched it. It can be compared
+            // again, so the earlier seal is not relied on.
+            Some(Step::Sealed(_)) if source_has_quorum => self.journal.unseal()?,
+
             _ => {}
         }
-        let source = found?;
-        self.check(&survey, &source, copy.report()).await?;
-        copy.catch_up(&source).await?;
-        // Again, because catching up may take minutes.
-        let survey = Survey::take(self.endpoints).await;
-        let source = plan::find_source(&survey, copy.report()).await?;
-        self.check(&survey, &source, copy.report()).await?;
-        self.source = Some(source);
-        Ok((Some(survey), None))
+
+        self.catch_up_with_plan(&survey, source?, copy).await
     }
 
-    async fn check(&self, survey: &Survey<'_>, source: &Connection, report: &Report) -> Result<()> {
+    /// Prepares a cut-over through the first endpoint that answers. Only the wrong cluster and a
+    /// corrupt one are refused beforehand.
+    async fn catch_up_without_plan(&mut self, copy: &mut impl Mirrored) -> Result<Prepared<'a>> {
+        let source = Rc::new(self.endpoints.connect_from(0).await?);
+        let report = copy.report();
+        report.require_source(read_header(&source, CURRENT_REVISION).await?.cluster_id)?;
+        let write_block = WriteBlock::new(&source, report.alarm_id());
+        write_block.refuse_corrupt_source().await?;
+
+        self.source = Some(Rc::clone(&source));
+        copy.catch_up(&source).await?;
+        Ok(Prepared::CaughtUp {
+            source,
+            survey: None,
+        })
+    }
+
+    /// Prepares a cut-over whose plan must pass both before and after the copy catches up.
+    async fn catch_up_with_plan(
+        &mut self,
+        first_survey: &Survey<'_>,
+        first_source: Rc<Connection>,
+        copy: &mut impl Mirrored,
+    ) -> Result<Prepared<'a>> {
+        self.check_plan(first_survey, &first_source, copy.report())
+            .await?;
+        copy.catch_up(&first_source).await?;
+
+        // Catching up may take minutes, in which the members, the leader or the copy's size can
+        // change.
+        let survey = Survey::take(self.endpoints).await;
+        let source = plan::find_source(&survey, copy.report()).await?;
+        self.check_plan(&survey, &source, copy.report()).await?;
+
+        self.source = Some(Rc::clone(&source));
+        Ok(Prepared::CaughtUp {
+            source,
+            survey: Some(survey),
+        })
+    }
+
+    async fn check_plan(
+        &self,
+        survey: &Survey<'_>,
+        source: &Connection,
+        report: &Report,
+    ) -> Result<()> {
         let plan = Plan::make(survey, source, report, &self.dir, self.options).await?;
         plan.verdict()
     }
 
+    /// Fails unless the seal of an earlier attempt still holds, for the source and for the copy.
     fn resume(&self, survey: &Survey<'_>, seal: &Seal, copy: &mut impl Mirrored) -> Result<()> {
+        // A member that still answers shows whether it has got past the seal. A silent member
+        // cannot, so a person must vouch for it.
         survey.check(seal)?;
         survey.cover(&seal.members, &self.options.stopped).context(
             "the source stopped while no cut-over watched it, so it may have accepted writes: start \
              it again, and repeat the cut-over. Only if nobody has disarmed its alarm, name its \
              members as stopped instead",
         )?;
+
         let revision = copy.finish_again()?;
         ensure!(
             revision == seal.revision,
@@ -225,19 +302,40 @@ impl<'a> Cutover<'a> {
         Ok(())
     }
 
-    async fn seal(&self, copy: &mut impl Mirrored) -> Result<Seal> {
-        let source = self
-            .source
-            .as_ref()
-            .context("the source is not connected")?;
+    /// Takes the steps that need the write block. The caller may cancel them at any point.
+    async fn seal_and_await_stop(
+        &self,
+        prepared: Prepared<'_>,
+        copy: &mut impl Mirrored,
+    ) -> Result<Seal> {
+        let (seal, survey) = match prepared {
+            Prepared::CaughtUp { source, survey } => (self.seal(&source, copy).await?, survey),
+            Prepared::Resumed { seal, survey } => (seal, Some(survey)),
+        };
+
+        if self.options.stop == Stop::Awaited
+            && let Some(mut survey) = survey
+        {
+            self.await_stop(&mut survey, &seal).await?;
+        }
+        Ok(seal)
+    }
+
+    /// Makes the copy equal to the blocked source, and records in the journal that it is.
+    async fn seal(&self, source: &Connection, copy: &mut impl Mirrored) -> Result<Seal> {
         let alarm_id = copy.report().alarm_id();
         let revision = copy.finish(source).await?;
+
+        // Somebody may have disarmed the alarm during the comparison. The copy has the source's
+        // last write only if the block still holds, and the revision has not moved on.
         let is_raised = WriteBlock::new(source, alarm_id).is_raised().await?;
-        let header = read_header(source, 0).await?;
+        let header = read_header(source, CURRENT_REVISION).await?;
         ensure!(
             is_raised && header.revision == revision,
             "the alarm was disarmed during the cut-over"
         );
+
+        // The index is read after the alarm was seen, so the log up to that index has the alarm.
         let seal = Seal {
             cluster_id: header.cluster_id,
             revision,
@@ -249,36 +347,48 @@ impl<'a> Cutover<'a> {
         Ok(seal)
     }
 
+    /// Asks for the source's stop and waits for it, because a blocked source still serves reads.
+    /// Fails as soon as a member shows that the seal is broken.
     async fn await_stop(&self, survey: &mut Survey<'_>, seal: &Seal) -> Result<()> {
-        // A member may have been added since the plan was checked.
+        // A member may have been added since the plan was checked, and its stop must be seen too.
         survey.cover(&seal.members, &self.options.stopped)?;
+
         self.monitor.enter(Phase::Fenced);
         self.monitor.say(&format!(
             "the source refuses writes, and equals the copy at revision {}: stop all its members now",
             seal.revision
         ));
+
         let mut silent_since = None;
         loop {
             survey.repeat().await;
             survey.check(seal)?;
-            if !survey.running(seal).is_empty() {
+
+            if survey.running(seal).is_empty() {
+                let now = clock::now();
+                if now - *silent_since.get_or_insert(now) >= SILENCE {
+                    return Ok(());
+                }
+            } else {
                 silent_since = None;
-            } else if clock::now() - *silent_since.get_or_insert_with(clock::now) >= SILENCE {
-                return Ok(());
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// Lifts the alarm of a cut-over that is not decided. `source` must have just shown a quorum: a
-/// request whose outcome stays unknown costs the seal too.
+/// Lifts the write block of a cut-over that is not decided.
+///
+/// The seal is given up first, because the request may take effect even if it seems to fail. So
+/// `source` must have just shown a quorum. Otherwise the block would stay, and the seal, without
+/// which no cut-over from a stopped source can finish, would be lost for nothing.
 pub(super) async fn lift(journal: &Journal, source: &Connection, report: &Report) -> Result<()> {
     journal.unseal()?;
     WriteBlock::new(source, report.alarm_id()).lift().await
 }
 
-/// For a command that is repeated after the decision, which may have been made without a wait.
+/// Fails if the source of a decided move still answers. A command that is repeated after the
+/// decision checks this, because the first command may not have waited for the source's stop.
 pub(super) async fn require_stop(endpoints: &Endpoints, seal: &Seal) -> Result<()> {
     if let Some(url) = Survey::take(endpoints).await.running(seal).first() {
         bail!("the copy is cut over, but {url} still answers: stop it before you start the copy");
@@ -286,27 +396,31 @@ pub(super) async fn require_stop(endpoints: &Endpoints, seal: &Seal) -> Result<(
     Ok(())
 }
 
-/// Ends what a cut-over has left, because the copy follows its source again.
+/// Removes the write block and the journal that an undecided cut-over has left. A mirror calls this
+/// before it follows its source again.
 pub(super) async fn abort(journal: &Journal, source: &Connection, report: &Report) -> Result<()> {
     if journal.is_blocked()? {
-        report.require_source(read_header(source, 0).await?.cluster_id)?;
+        // This read also shows the quorum that `lift` requires.
+        report.require_source(read_header(source, CURRENT_REVISION).await?.cluster_id)?;
         lift(journal, source, report).await?;
         tracing::info!("disarmed the alarm of an unfinished cut-over");
     }
     journal.clear()
 }
 
+/// Whether the connection leads to a member of the mirror's source that serves linearizable reads.
 async fn has_quorum(source: &Connection, report: &Report) -> bool {
-    let read = tokio::time::timeout(Duration::from_secs(3), read_header(source, 0)).await;
+    let read = timeout(QUORUM_TIMEOUT, read_header(source, CURRENT_REVISION)).await;
     matches!(read, Ok(Ok(header)) if report.is_source(header.cluster_id))
 }
 
-async fn unless<T>(
-    stop: Pin<&mut impl Future<Output = ()>>,
+/// Runs `work`, but cancels it and fails if the signal comes first.
+async fn unless_interrupted<T>(
+    signal: Pin<&mut impl Future<Output = ()>>,
     work: impl Future<Output = Result<T>>,
 ) -> Result<T> {
     tokio::select! {
         done = work => done,
-        () = stop => Err(anyhow!("interrupted")),
+        () = signal => Err(anyhow!("interrupted")),
     }
 }

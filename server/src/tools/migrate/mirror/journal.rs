@@ -1,7 +1,8 @@
 //! Records how far a cut-over has got, in a file beside the mirror's report.
 //!
-//! Promises: `Raised` is on disk before the alarm is requested, and `Sealed` is gone before the
-//! alarm is lifted. So a command that finds `Sealed` knows of no write that the copy lacks.
+//! Promises: `Raised` is on disk before the write block is requested, and `Sealed` is gone before
+//! the block is lifted. So a command that finds `Sealed` knows that no mirror or cut-over of this
+//! copy has let the source accept a write since the comparison.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -12,63 +13,78 @@ use serde::{Deserialize, Serialize};
 
 use crate::tools::offline::staging;
 
+/// The last step that a cut-over has recorded.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Step {
-    /// The source may refuse writes.
+    /// The write block is about to be requested, or has been. The source may refuse writes.
     Raised,
+    /// The source refused writes, and the copy was found equal to it.
     Sealed(Seal),
-    /// The way back was cut over to. A copy for Ballast shows that by its new name.
+    /// The move to the way back is decided. A copy for Ballast stays at `Sealed`, and shows its
+    /// decision by the new name of its folder.
     Done(Seal),
-    /// For this reason. The source does not have this mirror's alarm.
+    /// The cut-over has failed for this reason. The source does not have this mirror's write block.
     Failed(String),
 }
 
-/// A source that refuses writes, at the moment when it equalled the copy.
+/// The state of a source that refused writes, at the moment when the copy was found equal to it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Seal {
     pub(crate) cluster_id: u64,
+    /// The last revision of both the source and the copy.
     pub(crate) revision: i64,
-    /// The member ID in the alarm, and an index of the source's log that includes the alarm.
+    /// The member ID in the alarm that blocks the writes.
     pub(crate) alarm_id: u64,
+    /// An index of the source's log. A member that has applied this entry has applied the alarm.
     pub(crate) index: u64,
-    /// The ID and the name of each member.
-    pub(crate) members: Vec<(u64, String)>,
+    /// The members that must stop before the copy serves.
+    pub(crate) members: Vec<IdAndName>,
 }
 
-pub(super) struct Journal(PathBuf);
+/// The ID and the name of a member of the source. Released files hold the two as a JSON array.
+pub(crate) type IdAndName = (u64, String);
+
+/// The file that holds the last [`Step`]. It does not exist before a cut-over, or after an abort.
+pub(super) struct Journal {
+    path: PathBuf,
+}
 
 impl Journal {
     pub(super) fn new(dir: &Path) -> Self {
-        Self(dir.join("cutover.json"))
+        let path = dir.join("cutover.json");
+        Self { path }
     }
 
     pub(super) fn load(&self) -> Result<Option<Step>> {
-        let failed = || format!("read {}", self.0.display());
-        match fs::read(&self.0) {
+        let failed = || format!("read {}", self.path.display());
+        match fs::read(&self.path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             read => serde_json::from_slice(&read.with_context(failed)?).with_context(failed),
         }
     }
 
-    /// Whether the source may have the alarm of a cut-over that is not decided.
+    /// Whether the source may have the write block of a cut-over that is not decided.
     pub(super) fn is_blocked(&self) -> Result<bool> {
         Ok(matches!(self.load()?, Some(Step::Raised | Step::Sealed(_))))
     }
 
+    /// Replaces the recorded step, atomically and durably.
     pub(super) fn save(&self, step: &Step) -> Result<()> {
-        staging::write(&self.0, &serde_json::to_string(step)?)
+        staging::write(&self.path, &serde_json::to_string(step)?)
     }
 
-    /// Takes a seal back, also on a full disk.
+    /// Goes back from `Sealed` to `Raised`, and leaves any other step as it is.
     pub(super) fn unseal(&self) -> Result<()> {
         match self.load()? {
+            // A full disk must not keep the write block from being lifted. Removing the file needs
+            // no space, and takes the seal back too.
             Some(Step::Sealed(_)) => self.save(&Step::Raised).or_else(|_| self.clear()),
             _ => Ok(()),
         }
     }
 
     pub(super) fn clear(&self) -> Result<()> {
-        staging::remove(&self.0)
+        staging::remove(&self.path)
     }
 }

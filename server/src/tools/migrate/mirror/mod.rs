@@ -2,10 +2,12 @@
 //!
 //!     inward/    from etcd or Ballast, into a data directory of Ballast
 //!     back/      from Ballast, into a data directory of etcd
-//!     cutover    for both: check --> fence the source --> compare --> wait for its stop
+//!     cutover    for both: check --> block the source's writes --> compare --> wait for its stop
 //!
-//! Promises: every command can be killed and run again. Only a cut-over changes the source. It
-//! succeeds only if the copy has the last write that the source acknowledged.
+//! Promises: every command can be killed and run again. Only a cut-over changes the source. A
+//! cut-over succeeds only if the copy has the last write that the source acknowledged.
+//!
+//! `docs/internals/moves.md` describes the design.
 
 pub(crate) mod back;
 mod cutover;
@@ -30,14 +32,20 @@ pub(crate) use monitor::Monitor;
 pub(crate) use plan::Plan;
 pub(crate) use report::Report;
 
+/// The pause before a mirror tries its source again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// In a request, this stands for whichever revision is the source's newest.
+const CURRENT_REVISION: i64 = 0;
 
 /// Whether a new connection may cure the error.
 fn is_transient(error: &anyhow::Error) -> bool {
     error.downcast_ref().is_some_and(ClientError::is_transient)
 }
 
-/// Makes a linearizable read at `revision`, where 0 is the current one.
+/// Makes a small linearizable read at `revision`, where 0 is the current one.
+///
+/// Success shows that the member has a quorum and can still read that revision. The header has the
+/// cluster's ID and its current revision, whichever revision was read.
 pub(super) async fn read_header(
     source: &Connection,
     revision: i64,

@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use super::Report;
 use crate::transport::net::status_port::{Pages, Series};
 
+/// The state that `--listen` serves. It is kept in memory only.
 #[derive(Debug)]
 pub(crate) struct Monitor {
     state: Mutex<State>,
@@ -31,28 +32,39 @@ impl Monitor {
         change(&mut self.state.lock());
     }
 
+    /// Shows a new phase, and forgets the problem.
     pub(super) fn enter(&self, phase: Phase) {
-        self.update(|state| (state.phase, state.problem) = (phase, None));
+        self.update(|state| {
+            state.phase = phase;
+            state.problem = None;
+        });
     }
 
-    /// Shows a problem that may pass.
+    /// Shows a problem that may pass, and keeps the phase.
     pub(super) fn warn(&self, error: &anyhow::Error) {
         self.update(|state| state.problem = Some(format!("{error:#}")));
     }
 
     pub(super) fn fail(&self, why: String) {
-        self.update(|state| (state.phase, state.problem) = (Phase::Failed, Some(why)));
+        self.update(|state| {
+            state.phase = Phase::Failed;
+            state.problem = Some(why);
+        });
     }
 
+    /// Shows the report's figures, and keeps the phase and the problem.
     pub(super) fn show(&self, report: &Report) {
+        let last_check = report.last_check.as_ref();
         self.update(|state| {
             state
                 .source_cluster_id
                 .clone_from(&report.source_cluster_id);
             state.current_time.clone_from(&report.current_time);
-            (state.revision, state.bytes) = (report.revision, report.bytes);
-            (state.checks, state.mismatches) = (report.checks, report.mismatches);
-            state.last_check_time = report.last_check.as_ref().map(|it| it.time.clone());
+            state.revision = report.revision;
+            state.bytes = report.bytes;
+            state.checks = report.checks;
+            state.mismatches = report.mismatches;
+            state.last_check_time = last_check.map(|check| check.time.clone());
         });
     }
 }
@@ -64,6 +76,7 @@ impl Pages for Monitor {
         serde_json::to_string(&*self.state.lock()).expect("the state is plain data")
     }
 
+    /// A mirror is not healthy until its copy is complete, even if nothing has gone wrong.
     fn problem(&self) -> Option<String> {
         let state = self.state.lock();
         let copying = (state.phase == Phase::Copying).then(|| "copying the source".to_owned());
@@ -76,11 +89,14 @@ impl Pages for Monitor {
 
     #[rustfmt::skip]
     fn series(&self) -> Vec<Series> {
-        let flag = |is: bool| Some(f64::from(u8::from(is)));
+        let flag = |is_set: bool| Some(f64::from(u8::from(is_set)));
         let time = |text: &Option<String>| {
             Some(text.as_ref()?.parse::<jiff::Timestamp>().ok()?.as_second() as f64)
         };
-        let (is_healthy, state) = (self.problem().is_none(), self.state.lock());
+
+        // `problem` takes the lock too, so it must be called first.
+        let is_healthy = self.problem().is_none();
+        let state = self.state.lock();
         vec![
             ("healthy", flag(is_healthy), "Whether the copy follows its source without a problem."),
             ("fenced", flag(state.phase == Phase::Fenced), "Whether a cut-over waits for the source's stop."),

@@ -1,4 +1,4 @@
-//! Checks all that a cut-over needs before it fences the source, and describes it for a person.
+//! Checks all that a cut-over needs before it blocks writes, and describes it for a person.
 //!
 //! Promises: nothing is changed, and the mirror may be running.
 
@@ -6,7 +6,7 @@ use std::fmt;
 use std::path::Path;
 use std::rc::Rc;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use ballast_api::etcdserverpb::AuthRoleListRequest;
 use ballast_api::etcdserverpb::auth_client::AuthClient;
 use ballast_storage::space;
@@ -16,29 +16,40 @@ use super::write_block::WriteBlock;
 use super::{Options, Report};
 use crate::consensus::client::{Connection, Endpoints};
 
-/// Room for the first segments of the new member's log, in Ballast or in etcd.
+/// The first segments of the new member's log need this much room, in Ballast or in etcd.
 const LOG_BYTES: u64 = 128 << 20;
 /// A store that starts fuller than this would soon refuse writes.
 const QUOTA_PERCENT_MAX: u64 = 90;
 
+/// What a cut-over would find. All refusals are collected, so that a person sees them at once.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
-    pub(crate) rows: Vec<(&'static str, String)>,
+    rows: Vec<Row>,
+    /// The reasons why the cut-over must not begin.
     refusals: Vec<String>,
 }
 
+/// One line of the description.
+#[derive(Debug)]
+struct Row {
+    label: &'static str,
+    text: String,
+}
+
 impl Plan {
-    /// The plan for the mirror in `data_dir`.
+    /// Makes the plan for the mirror in `data_dir`.
     pub(crate) async fn of(
         data_dir: &Path,
         endpoints: &Endpoints,
         options: &Options,
     ) -> Result<Self> {
-        let (report, survey) = (Report::find(data_dir)?, Survey::take(endpoints).await);
+        let report = Report::find(data_dir)?;
+        let survey = Survey::take(endpoints).await;
         let source = find_source(&survey, &report).await?;
         Self::make(&survey, &source, &report, data_dir, options).await
     }
 
+    /// Fails only if the source or the disk cannot be examined. [`Self::verdict`] has the refusals.
     pub(super) async fn make(
         survey: &Survey<'_>,
         source: &Connection,
@@ -46,20 +57,15 @@ impl Plan {
         dir: &Path,
         options: &Options,
     ) -> Result<Self> {
+        require_root_role(source).await?;
+
         let mut plan = Self::default();
-        let roles = async |channel| {
-            AuthClient::new(channel)
-                .role_list(AuthRoleListRequest {})
-                .await
-        };
-        // It is as restricted as the alarm, and changes nothing.
-        let listed = source.call(roles).await;
-        listed.map_err(|error| anyhow!("{error}; a cut-over needs a user with the root role"))?;
         plan.add_source(survey, source, report, options).await?;
         plan.add_copy(report, dir, options)?;
         Ok(plan)
     }
 
+    /// Describes the source. Refuses a source that is corrupt, or whose stop could not be seen.
     async fn add_source(
         &mut self,
         survey: &Survey<'_>,
@@ -68,92 +74,129 @@ impl Plan {
         options: &Options,
     ) -> Result<()> {
         let status = survey::status(source).await?;
-        let (id, revision) = (
-            &report.source_cluster_id,
-            status.header.unwrap_or_default().revision,
+        let revision = status.header.unwrap_or_default().revision;
+        let description = format!(
+            "cluster {}, version {}, revision {revision}",
+            report.source_cluster_id, status.version
         );
-        let text = format!(
-            "cluster {id}, version {}, revision {revision}",
-            status.version
-        );
-        self.rows.push(("source", text));
+        self.add_row("source", description);
+
         let members = survey::named(&survey::members(source).await?);
         for (id, name) in &members {
-            let answer = survey.answers().find(|it| it.id == *id);
-            let place = answer.map_or("no endpoint".to_owned(), |it| it.url.to_string());
-            self.rows.push(("member", format!("{name} at {place}")));
+            let place = match survey.answers().find(|answer| answer.id == *id) {
+                Some(answer) => answer.url.to_string(),
+                None => "no endpoint".to_owned(),
+            };
+            self.add_row("member", format!("{name} at {place}"));
         }
-        self.refuse(survey.cover(&members, &options.stopped));
-        let alarms: Vec<_> = status.errors.iter().map(|it| it.trim()).collect();
-        let alarms = Some(alarms.join(", ")).filter(|all| !all.is_empty());
-        self.rows.push(("alarms", alarms.unwrap_or("none".into())));
+        self.refuse_on_error(survey.cover(&members, &options.stopped));
+
+        let errors: Vec<_> = status.errors.iter().map(|error| error.trim()).collect();
+        let mut alarms = errors.join(", ");
+        if alarms.is_empty() {
+            alarms.push_str("none");
+        }
+        self.add_row("alarms", alarms);
         let write_block = WriteBlock::new(source, report.alarm_id());
-        self.refuse(write_block.refuse_corrupt_source().await);
+        self.refuse_on_error(write_block.refuse_corrupt_source().await);
         Ok(())
     }
 
+    /// Describes the copy. Refuses a copy that would leave the new store too little quota or disk,
+    /// and one that has ever differed from its source.
     fn add_copy(&mut self, report: &Report, dir: &Path, options: &Options) -> Result<()> {
-        let (bytes, quota, free) = (report.bytes, options.quota_bytes, space::available(dir)?);
-        let mib = |bytes: u64| format!("{} MiB", bytes.div_ceil(1 << 20));
-        self.rows
-            .push(("quota", format!("{} of {}", mib(bytes), mib(quota))));
-        if bytes > quota / 100 * QUOTA_PERCENT_MAX {
+        let free_bytes = space::available(dir)?;
+
+        let size = mebibytes(report.bytes);
+        let quota = mebibytes(options.quota_bytes);
+        self.add_row("quota", format!("{size} of {quota}"));
+        if report.bytes > options.quota_bytes / 100 * QUOTA_PERCENT_MAX {
             self.refusals.push(format!(
-                "the copy of {} leaves no room in a quota of {}: give the new store a larger one, \
-                 and name it with --quota-backend-bytes",
-                mib(bytes),
-                mib(quota)
+                "the copy of {size} leaves no room in a quota of {quota}: give the new store a \
+                 larger one, and name it with --quota-backend-bytes"
             ));
         }
-        self.rows.push(("free disk", mib(free)));
-        self.refuse(space::check(dir, LOG_BYTES).map_err(Into::into));
-        let (checks, mismatches) = (report.checks, report.mismatches);
-        self.rows
-            .push(("checks", format!("{checks}, with {mismatches} mismatches")));
-        if mismatches > 0 {
+
+        self.add_row("free disk", mebibytes(free_bytes));
+        self.refuse_on_error(space::check(dir, LOG_BYTES).map_err(Into::into));
+
+        let checks = format!("{}, with {} mismatches", report.checks, report.mismatches);
+        self.add_row("checks", checks);
+        if report.mismatches > 0 {
             let why = "the copy has differed from its source: see `ballast mirror report`";
             self.refusals.push(why.to_owned());
         }
+
+        // The cut-over compares once more under the write block, which takes about as long.
         if let Some(check) = &report.last_check {
-            let text = format!(
+            let estimate = format!(
                 "{:.1}s; writes pause for that, the source's stop and the new store's start",
                 check.seconds
             );
-            self.rows.push(("comparison", text));
+            self.add_row("comparison", estimate);
         }
         Ok(())
     }
 
-    fn refuse(&mut self, checked: Result<()>) {
-        self.refusals
-            .extend(checked.err().map(|why| format!("{why:#}")));
+    /// Adds a line to the description. It has no effect on the verdict.
+    pub(crate) fn add_row(&mut self, label: &'static str, text: String) {
+        self.rows.push(Row { label, text });
     }
 
+    fn refuse_on_error(&mut self, checked: Result<()>) {
+        if let Err(why) = checked {
+            self.refusals.push(format!("{why:#}"));
+        }
+    }
+
+    /// Fails with all refusals, if there are any.
     pub(crate) fn verdict(&self) -> Result<()> {
         ensure!(self.refusals.is_empty(), "{}", self.refusals.join("; "));
         Ok(())
     }
 }
 
-/// A member of the mirror's source that has a quorum. No endpoint may lead to another cluster.
+/// Fails unless the user has the root role, with which the alarm can be raised. Listing the roles
+/// needs that role too, and changes nothing.
+async fn require_root_role(source: &Connection) -> Result<()> {
+    let list_roles = async |channel| {
+        AuthClient::new(channel)
+            .role_list(AuthRoleListRequest {})
+            .await
+    };
+    if let Err(error) = source.call(list_roles).await {
+        bail!("{error}; a cut-over needs a user with the root role");
+    }
+    Ok(())
+}
+
+fn mebibytes(bytes: u64) -> String {
+    format!("{} MiB", bytes.div_ceil(1 << 20))
+}
+
+/// Returns a member of the mirror's source that has a quorum. Fails if there is none, or if any
+/// endpoint leads to another cluster.
 pub(super) async fn find_source(survey: &Survey<'_>, report: &Report) -> Result<Rc<Connection>> {
     for answer in survey.answers() {
-        let required = report.require_source(answer.cluster_id);
-        required.map_err(|why| why.context(answer.url.to_string()))?;
+        report
+            .require_source(answer.cluster_id)
+            .with_context(|| answer.url.to_string())?;
     }
-    survey
-        .quorum(|id| report.is_source(id))
-        .await
-        .ok_or_else(|| {
-            let mut why = vec!["no endpoint leads to a member with a quorum".to_owned()];
-            why.extend(survey.failures());
-            anyhow!(why.join("; "))
-        })
+
+    let is_source = |cluster_id| report.is_source(cluster_id);
+    let Some(source) = survey.quorum(is_source).await else {
+        let mut reasons = vec!["no endpoint leads to a member with a quorum".to_owned()];
+        reasons.extend(survey.failures());
+        bail!(reasons.join("; "));
+    };
+    Ok(source)
 }
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut rows = self.rows.iter();
-        rows.try_for_each(|(label, text)| writeln!(f, "{:12}{text}", format!("{label}:")))
+        for Row { label, text } in &self.rows {
+            writeln!(f, "{:12}{text}", format!("{label}:"))?;
+        }
+        Ok(())
     }
 }

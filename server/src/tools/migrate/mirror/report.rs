@@ -2,6 +2,8 @@
 //!
 //! Promises: the file is replaced atomically, so it can be read while the mirror runs. Its size
 //! does not grow, and a mismatch stays in it for good.
+//!
+//! Later releases continue from this file, so no field is renamed, and a new field has a default.
 
 use std::fmt;
 use std::fs;
@@ -18,32 +20,36 @@ use crate::tools::offline::staging;
 
 pub(super) const FILE: &str = "mirror.json";
 
+/// What a mirror of either direction remembers between its runs.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Report {
-    /// Random; distinguishes this mirror's alarm.
+    /// A random number that tells this mirror's write block from that of any other.
     pub(super) mirror_id: u32,
-    /// The copy is a directory for etcd.
+    /// Whether the copy is a directory for etcd, rather than for Ballast.
     #[serde(default)]
     pub(super) way_back: bool,
-    /// Empty until the source has answered.
+    /// The ID is hexadecimal, and empty until the source has answered.
     pub(super) source_cluster_id: String,
+    /// When the mirror was created.
     pub(super) started: String,
-    /// Full copies. One after the first means that a compaction overtook the mirror.
+    /// The number of full copies. Into Ballast, a second one means that a compaction overtook the
+    /// mirror. The way back counts each of its bases.
     pub(super) snapshots: u64,
-    /// Revisions that came through the watch.
+    /// The number of revisions that the copy got one by one, rather than in a full copy.
     pub(super) revisions: u64,
-    /// The last revision in the copy when that was last known to be current, and that time.
+    /// The copy's last revision at `current_time`.
     #[serde(default)]
     pub(super) revision: i64,
+    /// When the copy was last known to be current.
     #[serde(default)]
     pub(super) current_time: Option<String>,
-    /// On the way back, the SHA-256 of that revision's events; empty if it is unknown.
+    /// On the way back, the SHA-256 of the events of `revision`. It is empty if it is unknown.
     #[serde(default)]
     pub(super) digest: String,
-    /// On the way back, the index of the store's log at that revision.
+    /// On the way back, the index of the store's log at `revision`.
     #[serde(default)]
     pub(super) index: u64,
-    /// On the way back, the store was last seen without the copy's revision.
+    /// On the way back, whether the store was last seen without the copy's revision.
     #[serde(default)]
     pub(super) has_diverged: bool,
     /// What the copy counts against a quota.
@@ -52,12 +58,15 @@ pub(crate) struct Report {
     pub(super) leases: usize,
     /// The source's state just before its users and roles were copied.
     pub(super) auth: Option<AuthState>,
+    /// The number of comparisons of the hashes.
     pub(super) checks: u64,
+    /// The number of differences found, by those comparisons or while following the source.
     pub(super) mismatches: u64,
     pub(super) last_check: Option<Check>,
     pub(super) first_mismatch: Option<Check>,
 }
 
+/// A store's answer to AuthStatus. Every change to a user or a role raises `revision`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct AuthState {
     pub(super) enabled: bool,
@@ -72,11 +81,12 @@ pub(super) struct Check {
     pub(super) compact_revision: i64,
     pub(super) source_hash: u32,
     pub(super) mirror_hash: u32,
-    /// How long it took.
+    /// How long the comparison took. The plan estimates the pause of writes from it.
     #[serde(default)]
     pub(super) seconds: f64,
 }
 
+/// The wall-clock time in RFC 3339 form, in whole seconds.
 pub(super) fn now() -> String {
     let now = jiff::Timestamp::try_from(clock::wall());
     format!("{:.0}", now.unwrap_or_default())
@@ -91,7 +101,8 @@ impl Report {
         }
     }
 
-    /// The member ID in this mirror's alarm.
+    /// The member ID in the alarm of this mirror's write block. Its upper half is the same for all
+    /// mirrors, so that anyone can tell a write block from real corruption.
     pub(super) fn alarm_id(&self) -> u64 {
         FENCE_MARK << 32 | u64::from(self.mirror_id)
     }
@@ -110,11 +121,15 @@ impl Report {
         Ok(())
     }
 
-    /// The report of a mirror in either direction, before or after its cut-over.
+    /// Loads the report of a mirror in either direction, before or after its cut-over.
     pub(crate) fn find(data_dir: &Path) -> Result<Self> {
-        let paths = [MIRRORING, "member", ""].map(|dir| data_dir.join(dir).join(FILE));
-        let path = paths.iter().find(|path| path.try_exists().unwrap_or(true));
-        Self::load(path.with_context(|| format!("{} holds no mirror", data_dir.display()))?)
+        // A copy for Ballast is renamed by its cut-over. The way back has its report at the top.
+        let candidates = [MIRRORING, "member", ""].map(|dir| data_dir.join(dir).join(FILE));
+        // A path that cannot be examined counts as found, so that loading it reports the reason.
+        let found = candidates
+            .iter()
+            .find(|path| path.try_exists().unwrap_or(true));
+        Self::load(found.with_context(|| format!("{} holds no mirror", data_dir.display()))?)
     }
 
     pub(super) fn load(path: &Path) -> Result<Self> {
@@ -130,6 +145,7 @@ impl Report {
         serde_json::to_string_pretty(self).expect("strings and numbers have a JSON form") + "\n"
     }
 
+    /// Counts a comparison, and keeps it if it is the first to find a difference.
     pub(super) fn add(&mut self, check: Check) {
         self.checks += 1;
         if check.source_hash != check.mirror_hash {
@@ -139,10 +155,13 @@ impl Report {
         self.last_check = Some(check);
     }
 
+    /// Fails unless the mirror has been compared with its source, and has never differed from it.
     pub(crate) fn verdict(&self) -> Result<()> {
-        // Only an etcd can hash the way back, and its user may have named none.
+        // Only an etcd can hash the way back, and the user need not name one. So a way back passes
+        // as soon as it has a base.
+        let is_complete_way_back = self.way_back && self.snapshots > 0;
         ensure!(
-            self.checks > 0 || (self.way_back && self.snapshots > 0),
+            self.checks > 0 || is_complete_way_back,
             "the mirror has not been compared with its source yet"
         );
         ensure!(
@@ -168,6 +187,7 @@ impl fmt::Display for Report {
                 "copy:       for {kind}, revision {revision}, current at {time}"
             )?;
         }
+
         writeln!(f, "snapshots:  {}", self.snapshots)?;
         writeln!(f, "revisions:  {}", self.revisions)?;
         writeln!(f, "leases:     {}", self.leases)?;
@@ -175,6 +195,7 @@ impl fmt::Display for Report {
             let state = if enabled { "enabled" } else { "disabled" };
             writeln!(f, "auth:       {state}, revision {revision}")?;
         }
+
         writeln!(
             f,
             "checks:     {}, with {} mismatches",

@@ -1,8 +1,8 @@
 //! Asks every endpoint of a source for its status, and tells one that has stopped from a slow one.
 //!
 //! An endpoint is silent only if nothing accepts a connection at any of its addresses. Connections
-//! and addresses are kept from the first look: a fenced member is not ready, so Kubernetes may take
-//! its name and its Service away while it runs.
+//! and addresses are kept from the first look: a member under a write block is not ready, so
+//! Kubernetes may take its name and its Service away while it runs.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -19,38 +19,46 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::net::{TcpStream, UnixStream, lookup_host};
 use tokio::time::timeout;
 
-use super::{Seal, read_header, write_block};
+use super::journal::IdAndName;
+use super::{CURRENT_REVISION, Seal, read_header, write_block};
 use crate::consensus::client::{ClientError, Connection, Endpoints};
 use crate::transport::net::url::{Scheme, Url};
 
-/// For a connection, a login and the answer, or for a read that needs a quorum.
+/// The first look at an endpoint has this long to connect, log in and get the status. A read that
+/// needs a quorum has as long.
 const FIRST_PATIENCE: Duration = Duration::from_secs(10);
-/// For each step of a later look, which writers wait for.
+/// Each step of a later look has only this long, because writers wait for the cut-over meanwhile.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// A proxy without a backend accepts a connection, and closes it within this time.
 const PROXY_PATIENCE: Duration = Duration::from_millis(300);
 
-/// The source has accepted writes since it was compared, or could have.
+/// The source has accepted writes since it was sealed, or could have.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Broken(pub(super) String);
+pub(crate) struct BrokenSeal(String);
 
+/// What each endpoint of a source did at the last look.
 pub(crate) struct Survey<'a> {
     endpoints: &'a Endpoints,
-    posts: Vec<Post<'a>>,
+    probes: Vec<Probe<'a>>,
 }
 
-struct Post<'a> {
+/// One endpoint, and what the survey keeps about it between looks.
+struct Probe<'a> {
     url: &'a Url,
+    /// Every address to which the URL's host has resolved so far.
     addresses: BTreeSet<SocketAddr>,
     connection: Option<Rc<Connection>>,
     seen: Seen,
 }
 
 enum Seen {
+    /// A member has given this status. It may belong to any cluster.
     Status(Box<StatusResponse>),
-    /// Something accepts connections, and this is why it gave no status.
+    /// Something accepts connections, and this is why it gave no status. It may be a member that
+    /// hangs, so it does not count as stopped.
     Listening(String),
+    /// Nothing accepts connections.
     Silent,
 }
 
@@ -60,40 +68,40 @@ pub(crate) struct Answer<'a> {
     pub(crate) connection: &'a Rc<Connection>,
     pub(crate) status: &'a StatusResponse,
     pub(crate) cluster_id: u64,
+    /// The member's own ID.
     pub(crate) id: u64,
 }
 
 impl<'a> Survey<'a> {
+    /// Takes the first look, at all endpoints at once.
     pub(crate) async fn take(endpoints: &'a Endpoints) -> Self {
-        let post = |url| Post {
-            url,
-            addresses: BTreeSet::new(),
-            connection: None,
-            seen: Seen::Silent,
+        let mut probes: Vec<_> = endpoints.urls.iter().map(Probe::new).collect();
+        let first_look = async |probe: &mut Probe<'_>| {
+            // The addresses are noted even if the member answers, because its name may be gone by
+            // the time that they are needed.
+            probe.resolve(FIRST_PATIENCE).await;
+            probe.look(endpoints, FIRST_PATIENCE).await;
         };
-        let mut posts: Vec<_> = endpoints.urls.iter().map(post).collect();
-        let first = async |post: &mut Post<'_>| {
-            post.resolve(FIRST_PATIENCE).await;
-            post.look(endpoints, FIRST_PATIENCE).await;
-        };
-        join_all(posts.iter_mut().map(first)).await;
-        Self { endpoints, posts }
+        join_all(probes.iter_mut().map(first_look)).await;
+        Self { endpoints, probes }
     }
 
+    /// Looks at all endpoints again, over the connections that exist already.
     pub(crate) async fn repeat(&mut self) {
-        let posts = self.posts.iter_mut();
-        join_all(posts.map(|post| post.look(self.endpoints, PATIENCE))).await;
+        let probes = self.probes.iter_mut();
+        join_all(probes.map(|probe| probe.look(self.endpoints, PATIENCE))).await;
     }
 
+    /// The members that gave their status at the last look, whichever cluster they belong to.
     pub(crate) fn answers(&self) -> impl Iterator<Item = Answer<'_>> {
-        self.posts.iter().filter_map(|post| {
-            let Seen::Status(status) = &post.seen else {
+        self.probes.iter().filter_map(|probe| {
+            let Seen::Status(status) = &probe.seen else {
                 return None;
             };
             let header = status.header.unwrap_or_default();
             Some(Answer {
-                url: post.url,
-                connection: post.connection.as_ref()?,
+                url: probe.url,
+                connection: probe.connection.as_ref()?,
                 status,
                 cluster_id: header.cluster_id,
                 id: header.member_id,
@@ -101,55 +109,74 @@ impl<'a> Survey<'a> {
         })
     }
 
-    /// A voter of that cluster that has just served a linearizable read; the leader if it can.
+    /// Returns a voter that has a quorum, and the leader if possible. `is_source` says which
+    /// cluster IDs count.
     pub(crate) async fn quorum(&self, is_source: impl Fn(u64) -> bool) -> Option<Rc<Connection>> {
-        let mut led: Vec<_> = self.answers().filter(|it| it.status.leader != 0).collect();
-        led.retain(|it| is_source(it.cluster_id) && !it.status.is_learner);
-        led.sort_by_key(|it| it.status.leader != it.id);
-        for Answer { connection, .. } in led {
-            match timeout(FIRST_PATIENCE, read_header(connection, 0)).await {
-                Ok(Err(error)) if error.is_transient() => {}
-                // The next call reports a refusal.
-                Ok(_) => return Some(Rc::clone(connection)),
-                Err(_) => {}
+        let is_candidate = |answer: &Answer<'_>| {
+            let knows_leader = answer.status.leader != 0;
+            knows_leader && is_source(answer.cluster_id) && !answer.status.is_learner
+        };
+        let is_follower = |answer: &Answer<'_>| answer.status.leader != answer.id;
+        let mut candidates: Vec<_> = self.answers().filter(is_candidate).collect();
+        candidates.sort_by_key(is_follower);
+
+        // A member may name a leader that it has lost. Only a linearizable read proves a quorum.
+        for Answer { connection, .. } in candidates {
+            let read = timeout(FIRST_PATIENCE, read_header(connection, CURRENT_REVISION)).await;
+            let is_usable = match read {
+                Ok(Ok(_header)) => true,
+                // A refusal, as for a missing permission, is not a lost quorum. The caller's next
+                // request will report it.
+                Ok(Err(error)) => !error.is_transient(),
+                Err(_elapsed) => false,
+            };
+            if is_usable {
+                return Some(Rc::clone(connection));
             }
         }
         None
     }
 
-    /// What each endpoint without a status has done instead.
+    /// Says for each endpoint without a status why it gave none.
     pub(crate) fn failures(&self) -> Vec<String> {
-        let failure = |post: &Post<'_>| match &post.seen {
+        let failure = |probe: &Probe<'_>| match &probe.seen {
             Seen::Status(_) => None,
             Seen::Listening(why) => Some(why.clone()),
-            Seen::Silent => Some(format!("{} does not answer", post.url)),
+            Seen::Silent => Some(format!("{} does not answer", probe.url)),
         };
-        self.posts.iter().filter_map(failure).collect()
+        self.probes.iter().filter_map(failure).collect()
     }
 
-    /// Fails unless the stop of each member can be seen, or a person has vouched for it.
-    pub(crate) fn cover(&self, members: &[(u64, String)], stopped: &[String]) -> Result<()> {
-        let is_named = |(id, name): &(u64, String), it: &String| {
-            it == name || *it == MemberId(*id).to_string()
-        };
+    /// Fails unless the stop of each of `members` can be seen, or a person has vouched for it.
+    ///
+    /// A member's stop can be seen if the member answers at an endpoint now. A person vouches for a
+    /// member by putting its name or its hexadecimal ID into `stopped`.
+    pub(crate) fn cover(&self, members: &[IdAndName], stopped: &[String]) -> Result<()> {
+        // A word that fits no member is a mistake, and is not passed over.
         let names: Vec<_> = members.iter().map(|(_, name)| name.as_str()).collect();
         for name in stopped {
             ensure!(
-                members.iter().any(|member| is_named(member, name)),
+                members.iter().any(|member| is_called(member, name)),
                 "the source has no member {name:?}; its members are {}",
                 names.join(", ")
             );
         }
-        for post in &self.posts {
-            if let Seen::Listening(why) = &post.seen {
+
+        // A listener without a status could be any member, even one that is said to have stopped.
+        for probe in &self.probes {
+            if let Seen::Listening(why) = &probe.seen {
                 bail!("an endpoint accepts connections, but gives no status: {why}");
             }
         }
-        let unseen = members.iter().filter(|member| {
-            !stopped.iter().any(|it| is_named(member, it))
-                && !self.answers().any(|it| it.id == member.0)
-        });
-        let unseen: Vec<_> = unseen.map(|(_, name)| name.as_str()).collect();
+
+        let mut unseen = Vec::new();
+        for member @ (id, name) in members {
+            let is_vouched_for = stopped.iter().any(|word| is_called(member, word));
+            let answers = self.answers().any(|answer| answer.id == *id);
+            if !is_vouched_for && !answers {
+                unseen.push(name.as_str());
+            }
+        }
         ensure!(
             unseen.is_empty(),
             "no endpoint leads to the source's {}, so its stop cannot be seen. List each member's \
@@ -159,33 +186,37 @@ impl<'a> Survey<'a> {
         Ok(())
     }
 
-    /// The endpoints at which the sealed source may still run.
+    /// The endpoints at which the sealed source may still run. An endpoint at which another cluster
+    /// answers is not among them: the new store may have taken it over.
     pub(crate) fn running(&self, seal: &Seal) -> Vec<&'a Url> {
-        let runs = |post: &&Post<'a>| match &post.seen {
+        let may_run = |probe: &&Probe<'a>| match &probe.seen {
             Seen::Status(status) => status.header.unwrap_or_default().cluster_id == seal.cluster_id,
             Seen::Listening(_) => true,
             Seen::Silent => false,
         };
-        self.posts.iter().filter(runs).map(|it| it.url).collect()
+        let running = self.probes.iter().filter(may_run);
+        running.map(|probe| probe.url).collect()
     }
 
-    /// Fails if a member has got past the seal.
-    pub(crate) fn check(&self, seal: &Seal) -> Result<(), Broken> {
-        for Answer { url, status, .. } in
-            self.answers().filter(|it| it.cluster_id == seal.cluster_id)
-        {
+    /// Fails if a member of the sealed source has accepted a write since the seal, or could accept
+    /// one now. Members that gave no status at the last look are not judged.
+    pub(crate) fn check(&self, seal: &Seal) -> Result<(), BrokenSeal> {
+        let is_of_source = |answer: &Answer<'_>| answer.cluster_id == seal.cluster_id;
+        for Answer { url, status, .. } in self.answers().filter(is_of_source) {
             let revision = status.header.unwrap_or_default().revision;
             if revision > seal.revision {
-                return Err(Broken(format!(
+                return Err(BrokenSeal(format!(
                     "the alarm was disarmed during the cut-over: {url} is at revision {revision}, \
                      and the copy at {}",
                     seal.revision
                 )));
             }
-            if status.raft_applied_index >= seal.index
-                && !write_block::alarms_in(status).any(|id| id == seal.alarm_id)
-            {
-                return Err(Broken(format!(
+
+            // A member that lags may lack the alarm only because it has yet to apply it.
+            let has_reached_seal = status.raft_applied_index >= seal.index;
+            let has_alarm = write_block::alarms_in(status).any(|id| id == seal.alarm_id);
+            if has_reached_seal && !has_alarm {
+                return Err(BrokenSeal(format!(
                     "the alarm was disarmed during the cut-over, as {url} shows"
                 )));
             }
@@ -194,42 +225,56 @@ impl<'a> Survey<'a> {
     }
 }
 
-impl Post<'_> {
-    fn is_socket(&self) -> bool {
+/// Whether `word` is the member's name or its hexadecimal ID.
+fn is_called((id, name): &IdAndName, word: &str) -> bool {
+    word == name || word == MemberId(*id).to_string()
+}
+
+impl<'a> Probe<'a> {
+    fn new(url: &'a Url) -> Self {
+        Self {
+            url,
+            addresses: BTreeSet::new(),
+            connection: None,
+            seen: Seen::Silent,
+        }
+    }
+
+    fn is_unix_socket(&self) -> bool {
         matches!(self.url.scheme, Scheme::Unix | Scheme::Unixs)
     }
 
+    /// Adds the host's present addresses to the known ones. A failed lookup changes nothing.
     async fn resolve(&mut self, patience: Duration) {
-        if !self.is_socket()
+        if !self.is_unix_socket()
             && let Ok(Ok(found)) = timeout(patience, lookup_host(&self.url.address)).await
         {
             self.addresses.extend(found);
         }
     }
 
+    /// Asks the endpoint for its status, and records what it does.
     async fn look(&mut self, endpoints: &Endpoints, patience: Duration) {
-        let why = match timeout(patience, self.ask(endpoints)).await {
+        let why_no_status = match timeout(patience, self.ask(endpoints)).await {
             Ok(Ok(status)) => {
                 self.seen = Seen::Status(Box::new(status));
                 return;
             }
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("{} has not answered for {patience:?}", self.url),
+            Err(_elapsed) => format!("{} has not answered for {patience:?}", self.url),
         };
+
+        // A member that gives no status may only be slow, or have come back at another address. It
+        // has stopped only if nothing listens at any address, old or new.
         self.resolve(PATIENCE).await;
-        let is_listening = if self.is_socket() {
-            accepts(UnixStream::connect(&self.url.address)).await
-        } else {
-            let attempts = self.addresses.iter().map(TcpStream::connect).map(accepts);
-            join_all(attempts).await.contains(&true)
-        };
-        self.seen = if is_listening {
-            Seen::Listening(why)
+        self.seen = if self.is_listening().await {
+            Seen::Listening(why_no_status)
         } else {
             Seen::Silent
         };
     }
 
+    /// Gets the status over the kept connection, which is opened if there is none yet.
     async fn ask(&mut self, endpoints: &Endpoints) -> Result<StatusResponse, ClientError> {
         let connection = match &mut self.connection {
             Some(connection) => connection,
@@ -237,15 +282,30 @@ impl Post<'_> {
         };
         status(connection).await
     }
+
+    async fn is_listening(&self) -> bool {
+        if self.is_unix_socket() {
+            return accepts(UnixStream::connect(&self.url.address)).await;
+        }
+        let attempts = self.addresses.iter().map(TcpStream::connect).map(accepts);
+        join_all(attempts).await.contains(&true)
+    }
 }
 
+/// Whether something accepts the connection, and does not close it at once.
 async fn accepts(connect: impl Future<Output = std::io::Result<impl AsyncRead + Unpin>>) -> bool {
     let Ok(Ok(mut stream)) = timeout(PATIENCE, connect).await else {
         return false;
     };
-    !matches!(timeout(PROXY_PATIENCE, stream.read_u8()).await, Ok(Err(_)))
+
+    // A server sends its greeting, or waits for the client's. A proxy whose backend has stopped
+    // closes the connection, which makes this read fail.
+    let first_byte = timeout(PROXY_PATIENCE, stream.read_u8()).await;
+    let was_closed = matches!(first_byte, Ok(Err(_)));
+    !was_closed
 }
 
+/// Asks a member for its status, which it gives without a quorum too.
 pub(crate) async fn status(member: &Connection) -> Result<StatusResponse, ClientError> {
     let call = async |channel| {
         MaintenanceClient::new(channel)
@@ -255,20 +315,24 @@ pub(crate) async fn status(member: &Connection) -> Result<StatusResponse, Client
     member.call(call).await
 }
 
-/// The members of a store, in the order of their names.
+/// Lists the members of a store in the order of their names. The store needs a quorum.
 pub(crate) async fn members(source: &Connection) -> Result<Vec<Member>, ClientError> {
     let request = MemberListRequest { linearizable: true };
     let call = async |channel| ClusterClient::new(channel).member_list(request).await;
     let mut members = source.call(call).await?.members;
-    members.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
+    members.sort_by(|left, right| left.name.cmp(&right.name).then(left.id.cmp(&right.id)));
     Ok(members)
 }
 
-/// The ID and the name of each member. One that never started has only its ID for a name.
-pub(crate) fn named(members: &[Member]) -> Vec<(u64, String)> {
-    let name = |member: &Member| match member.name.as_str() {
-        "" => MemberId(member.id).to_string(),
-        name => name.to_owned(),
+/// The ID and the name of each member. A member that has never started has no name yet, and gets
+/// its hexadecimal ID for one.
+pub(crate) fn named(members: &[Member]) -> Vec<IdAndName> {
+    let id_and_name = |member: &Member| {
+        let name = match member.name.as_str() {
+            "" => MemberId(member.id).to_string(),
+            name => name.to_owned(),
+        };
+        (member.id, name)
     };
-    members.iter().map(|it| (it.id, name(it))).collect()
+    members.iter().map(id_and_name).collect()
 }

@@ -15,26 +15,37 @@ use crate::runtime::signals;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Runs until a signal.
+/// Looks for the cluster `source` at `endpoints` until a signal, and shows the result on `monitor`.
 pub(crate) async fn run(source: ClusterId, endpoints: &Endpoints, monitor: &Monitor) -> Result<()> {
     monitor.enter(Phase::Switched);
     monitor.update(|state| state.source_cluster_id = source.to_string());
-    let watch = async {
-        let mut answered = false;
-        loop {
-            let survey = Survey::take(endpoints).await;
-            let found = survey.answers().find(|it| it.cluster_id == source.0);
-            if let Some(answer) = found.as_ref().filter(|_| !answered) {
-                tracing::warn!(endpoint = %answer.url, "the old store answers after its cut-over");
-            }
-            answered = found.is_some();
-            let problem = found.map(|it| format!("the old store answers at {}", it.url));
-            monitor.update(|state| (state.source_answers, state.problem) = (answered, problem));
-            tokio::time::sleep(INTERVAL).await;
-        }
-    };
+
     tokio::select! {
-        () = watch => Ok(()),
+        () = keep_looking(source, endpoints, monitor) => Ok(()),
         () = signals::stop_signal()? => Ok(()),
+    }
+}
+
+/// Never returns. The log gets one warning each time that the source comes back.
+async fn keep_looking(source: ClusterId, endpoints: &Endpoints, monitor: &Monitor) {
+    let mut answered_last_time = false;
+    loop {
+        // The new store may have taken over the endpoints, so only the old cluster ID counts.
+        let survey = Survey::take(endpoints).await;
+        let old_member = survey
+            .answers()
+            .find(|answer| ClusterId(answer.cluster_id) == source);
+
+        if !answered_last_time && let Some(answer) = &old_member {
+            tracing::warn!(endpoint = %answer.url, "the old store answers after its cut-over");
+        }
+        answered_last_time = old_member.is_some();
+
+        let problem = old_member.map(|answer| format!("the old store answers at {}", answer.url));
+        monitor.update(|state| {
+            state.source_answers = problem.is_some();
+            state.problem = problem;
+        });
+        tokio::time::sleep(INTERVAL).await;
     }
 }

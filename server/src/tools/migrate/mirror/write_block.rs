@@ -1,10 +1,13 @@
-//! Makes the source refuse writes, by raising its CORRUPT alarm.
+//! Makes a move's source refuse writes, by raising its CORRUPT alarm.
 //!
 //! That alarm is replicated and survives restarts. Unlike NOSPACE it also stops deletions,
 //! compactions and lease expiry, so the revision cannot change. Reads and watches continue.
 //!
-//! Promises: each mirror raises the alarm under an ID of its own, so a cut-over that fails does not
-//! withdraw the alarm of another member's that succeeded.
+//! The code calls this a *write block*, because to fence means to stop one member. What users see
+//! keeps the word "fence": messages, metrics, endpoints and files, and so the phase `Fenced` too.
+//!
+//! Promises: each mirror raises the alarm under an ID of its own. So where several new members cut
+//! over from one source, a cut-over that fails does not lift the block of one that has succeeded.
 //!
 //! etcd: server/etcdserver/apply/corrupt.go.
 
@@ -16,21 +19,22 @@ use ballast_text::mirror::is_of_mirror;
 
 use crate::consensus::client::Connection;
 
-/// One CORRUPT alarm on a source, known by the member ID that it names.
+/// A handle to one CORRUPT alarm on a source, whether or not that alarm is raised.
 pub(crate) struct WriteBlock<'a> {
     source: &'a Connection,
-    id: u64,
+    /// The member ID that the alarm names. It is made up, and only tells the alarms apart.
+    alarm_id: u64,
 }
 
 impl<'a> WriteBlock<'a> {
-    pub(crate) fn new(source: &'a Connection, id: u64) -> Self {
-        Self { source, id }
+    pub(crate) fn new(source: &'a Connection, alarm_id: u64) -> Self {
+        Self { source, alarm_id }
     }
 
-    /// Fails if etcd itself has raised the alarm.
+    /// Fails if the source has an alarm that no mirror has raised, as when etcd finds damaged data.
     pub(super) async fn refuse_corrupt_source(&self) -> Result<()> {
-        let raised = self.alarm(AlarmAction::Get).await?;
-        match raised.iter().find(|id| !is_of_mirror(**id)) {
+        let raised = self.send(AlarmAction::Get).await?;
+        match raised.into_iter().find(|&id| !is_of_mirror(id)) {
             Some(id) => bail!("the source has a CORRUPT alarm for member {id:x}: repair it first"),
             None => Ok(()),
         }
@@ -38,8 +42,9 @@ impl<'a> WriteBlock<'a> {
 
     /// Fails if the source has been cut over to another copy, or is about to be.
     pub(super) async fn refuse_abandoned_source(&self) -> Result<()> {
-        let raised = self.alarm(AlarmAction::Get).await?;
-        if raised.iter().any(|id| is_of_mirror(*id) && *id != self.id) {
+        let raised = self.send(AlarmAction::Get).await?;
+        let is_of_another_mirror = |id: u64| is_of_mirror(id) && id != self.alarm_id;
+        if raised.into_iter().any(is_of_another_mirror) {
             bail!(
                 "another cut-over has fenced the source, so newer data is elsewhere: restore the \
                  store that replaced it. Only if there is none, run `etcdctl alarm disarm` on it"
@@ -49,39 +54,48 @@ impl<'a> WriteBlock<'a> {
     }
 
     pub(crate) async fn raise(&self) -> Result<()> {
-        self.alarm(AlarmAction::Activate).await?;
-        tracing::info!(alarm_member_id = self.id, "the source now refuses writes");
+        self.send(AlarmAction::Activate).await?;
+        tracing::info!(
+            alarm_member_id = self.alarm_id,
+            "the source now refuses writes"
+        );
         Ok(())
     }
 
     pub(super) async fn is_raised(&self) -> Result<bool> {
-        Ok(self.alarm(AlarmAction::Get).await?.contains(&self.id))
+        Ok(self.send(AlarmAction::Get).await?.contains(&self.alarm_id))
     }
 
+    /// Disarms this alarm, and no other.
     pub(super) async fn lift(&self) -> Result<()> {
-        self.alarm(AlarmAction::Deactivate).await.map(drop)
+        self.send(AlarmAction::Deactivate).await.map(drop)
     }
 
-    /// Returns the member IDs in the response.
-    async fn alarm(&self, action: AlarmAction) -> Result<Vec<u64>> {
+    /// Sends an alarm request, and returns the member IDs of the alarms in the response.
+    async fn send(&self, action: AlarmAction) -> Result<Vec<u64>> {
         let request = AlarmRequest {
             action: action.into(),
-            member_id: self.id,
+            member_id: self.alarm_id,
             alarm: AlarmType::Corrupt.into(),
         };
         let call = async |channel| MaintenanceClient::new(channel).alarm(request).await;
+        // The call has no timeout, because a request that was given up could still take effect
+        // after the opposite request.
         let alarms = self.source.call_to_the_end(call).await?.alarms;
         Ok(alarms.iter().map(|alarm| alarm.member_id).collect())
     }
 }
 
-/// The member IDs in the CORRUPT alarms that a member reports, which it does without a quorum too.
+/// The member IDs in the CORRUPT alarms of a member's status. Unlike an alarm request, a status
+/// needs no quorum.
 pub(crate) fn alarms_in(status: &StatusResponse) -> impl Iterator<Item = u64> {
-    // Each is protobuf's text, as in `memberID:7 alarm:CORRUPT`. Go varies its blanks on purpose.
-    let corrupt = status.errors.iter().filter(|it| it.contains("CORRUPT"));
-    corrupt.filter_map(|text| {
-        let rest = text.split_once("memberID:")?.1;
-        rest.split_whitespace().next()?.parse().ok()
+    // A status has each alarm in protobuf's text format, as in `memberID:7 alarm:CORRUPT`. Go
+    // varies the blanks in that format on purpose.
+    let errors = status.errors.iter();
+    let corrupt_alarms = errors.filter(|error| error.contains("CORRUPT"));
+    corrupt_alarms.filter_map(|alarm| {
+        let (_, after_label) = alarm.split_once("memberID:")?;
+        after_label.split_whitespace().next()?.parse().ok()
     })
 }
 
