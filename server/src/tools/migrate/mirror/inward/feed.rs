@@ -15,14 +15,23 @@ use tonic::{Request, Status, Streaming};
 
 use crate::consensus::client::{ClientError, Connection};
 
+/// One watch of the whole key space.
 pub(super) struct Feed {
     responses: Streaming<WatchResponse>,
+    /// The events that have been received and not yet returned, oldest first.
     events: VecDeque<Event>,
-    /// The last response was a fragment, so its last revision may be incomplete.
+    /// Whether the last response was a fragment, so that its last revision may be incomplete.
     in_fragment: bool,
 }
 
+/// All the events of one revision of the source.
+pub(super) struct WholeRevision {
+    pub(super) revision: i64,
+    pub(super) events: Vec<Event>,
+}
+
 impl Feed {
+    /// Opens a watch whose first events are those of `start_revision`.
     pub(super) async fn open(
         source: &Connection,
         start_revision: i64,
@@ -35,12 +44,16 @@ impl Feed {
                 fragment: true,
                 ..WatchCreateRequest::default()
             }));
+            // The stream of requests stays open for as long as the watch lasts.
             let requests = stream::iter([WatchRequest { request_union }]).chain(stream::pending());
+
+            // With this header, a member that is cut off from its cluster ends the watch. Otherwise
+            // the watch would only fall silent, and the mirror would not try another member.
             let mut request = Request::new(requests);
-            // Otherwise a member that is cut off from its cluster would only fall silent.
             request
                 .metadata_mut()
                 .insert("hasleader", AsciiMetadataValue::from_static("true"));
+
             WatchClient::new(channel)
                 .max_decoding_message_size(usize::MAX)
                 .watch(request)
@@ -53,33 +66,56 @@ impl Feed {
         })
     }
 
-    /// The next revision and its events.
-    pub(super) async fn next(&mut self) -> Result<(i64, Vec<Event>), Status> {
-        let revision_of = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
+    /// Waits until all events of the next revision have arrived, and returns them.
+    pub(super) async fn next(&mut self) -> Result<WholeRevision, Status> {
         loop {
-            if let Some(revision) = self.events.front().map(revision_of) {
-                let count = self
-                    .events
-                    .iter()
-                    .take_while(|it| revision_of(it) == revision)
-                    .count();
-                if count < self.events.len() || !self.in_fragment {
-                    return Ok((revision, self.events.drain(..count).collect()));
-                }
+            if let Some(whole) = self.take_whole_revision() {
+                return Ok(whole);
             }
-            let why = match self.responses.message().await? {
-                Some(response) if response.compact_revision != 0 => {
-                    "a compaction overtook it".into()
-                }
-                Some(response) if response.canceled => response.cancel_reason,
-                Some(response) => {
-                    self.in_fragment = response.fragment;
-                    self.events.extend(response.events);
-                    continue;
-                }
-                None => "the stream was closed".into(),
-            };
-            return Err(Status::unavailable(format!("the watch ended: {why}")));
+            self.receive().await?;
         }
     }
+
+    /// Removes the oldest revision from the received events, unless more of it may be on its way.
+    fn take_whole_revision(&mut self) -> Option<WholeRevision> {
+        let revision = revision_of(self.events.front()?);
+        let events = self.events.iter();
+        let count = events
+            .take_while(|event| revision_of(event) == revision)
+            .count();
+
+        // Only a fragment can end in the middle of a revision.
+        let later_revision_has_begun = count < self.events.len();
+        if self.in_fragment && !later_revision_has_begun {
+            return None;
+        }
+        Some(WholeRevision {
+            revision,
+            events: self.events.drain(..count).collect(),
+        })
+    }
+
+    /// Adds the events of the next response to the received ones.
+    async fn receive(&mut self) -> Result<(), Status> {
+        // The end of the watch is a transient error, so the mirror reconnects. It then finds out
+        // whether it can resume, or needs a new snapshot.
+        let ended = |why: &str| Status::unavailable(format!("the watch ended: {why}"));
+        let Some(response) = self.responses.message().await? else {
+            return Err(ended("the stream was closed"));
+        };
+        if response.compact_revision != 0 {
+            return Err(ended("a compaction overtook it"));
+        }
+        if response.canceled {
+            return Err(ended(&response.cancel_reason));
+        }
+
+        self.in_fragment = response.fragment;
+        self.events.extend(response.events);
+        Ok(())
+    }
+}
+
+fn revision_of(event: &Event) -> i64 {
+    event.kv.as_ref().map_or(0, |record| record.mod_revision)
 }

@@ -6,8 +6,8 @@
 //! The copy is a database without a server. Nothing else can write to it, no lease expires in it,
 //! and no request limit applies, so each revision of the source becomes the same revision here.
 //!
-//! Promises: a cut-over succeeds only if the hashes are equal under the fence. The rename is its
-//! decision: before it, running the mirror again lifts the fence.
+//! Promises: a cut-over succeeds only if the hashes are equal under the write block. The rename
+//! decides the move: before the rename, running the mirror again lifts the write block.
 
 mod feed;
 pub(crate) mod own_store;
@@ -16,16 +16,17 @@ mod session;
 
 use std::convert::Infallible;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_text::mirror::Phase;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::cutover::{self, Cutover, Mirrored};
 use super::journal::{Journal, Step};
 use super::{
-    Monitor, Options, RETRY_INTERVAL, Report, Seal, Stop, is_transient, read_header, report,
+    CURRENT_REVISION, Monitor, Options, RETRY_INTERVAL, Report, Seal, Stop, is_transient,
+    read_header, report,
 };
 use crate::config::data_dir::MIRRORING;
 use crate::consensus::client::{Connection, Endpoints};
@@ -36,19 +37,22 @@ use crate::tools::offline::target::Target;
 use own_store::Owner;
 use session::{Mirror, Session};
 
+/// The time between two measurements of how far the copy is behind its source.
 const LAG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A mirror's source, and who looks on.
+/// What the commands of a mirror into Ballast have in common.
 #[derive(Clone, Copy)]
 pub(crate) struct Inward<'a> {
+    /// The client URLs of the source.
     pub(crate) endpoints: &'a Endpoints,
     pub(crate) monitor: &'a Monitor,
-    /// The StoreCluster that the copy is for.
+    /// The StoreCluster that the copy is for, if the mirror runs in a pod of the operator.
     pub(crate) owner: Option<&'a Owner>,
 }
 
-/// The seal of the cut-over that has made `data_dir` a member's.
+/// Returns the seal of the cut-over that has made `data_dir` a member's, if one has.
 pub(crate) fn switched(data_dir: &Path) -> Result<Option<Seal>> {
+    // The rename that decides the move takes the journal along into `member`.
     let member = data_dir.join("member");
     Ok(match Journal::new(&member).load()? {
         Some(Step::Sealed(seal)) => Some(seal),
@@ -56,50 +60,63 @@ pub(crate) fn switched(data_dir: &Path) -> Result<Option<Seal>> {
     })
 }
 
-impl Inward<'_> {
+impl<'a> Inward<'a> {
     /// Follows the source until a signal.
     pub(crate) async fn run(self, data_dir: &Path, check_interval: Duration) -> Result<Report> {
         // A mistyped endpoint is an error at once, and only later failures are retried.
-        read_header(&self.endpoints.connect_from(0).await?, 0).await?;
+        read_header(&self.endpoints.connect_from(0).await?, CURRENT_REVISION).await?;
+
         let mut mirror = Mirror::open(data_dir, self)?;
-        let stop = signals::stop_signal()?;
+        let signal = signals::stop_signal()?;
         tokio::select! {
             error = self.follow_and_reconnect(&mut mirror, check_interval) => return Err(error),
-            () = stop => {}
+            () = signal => {}
         }
+
         mirror.close()?;
         Ok(mirror.report)
     }
 
-    /// Returns the first error that a new connection would not cure.
+    /// Follows the source, and returns the first error that a new connection would not cure.
     async fn follow_and_reconnect(
         self,
         mirror: &mut Mirror<'_>,
-        interval: Duration,
+        check_interval: Duration,
     ) -> anyhow::Error {
         let mut failures = 0;
         loop {
+            // Each attempt begins with another endpoint, because a member that accepts connections
+            // may still be of no use.
             let attempt = async {
                 let source = self.endpoints.connect_from(failures).await?;
-                follow(mirror, &source, interval).await
+                follow(mirror, &source, check_interval).await
             };
             let Err(error) = attempt.await;
             if !is_transient(&error) {
                 return error;
             }
+
             tracing::warn!(%error, "failed to follow the mirror's source; reconnecting");
-            if !mirror.journal().is_blocked().is_ok_and(|is| is) {
+            // While a cut-over's write block is left on the source, the monitor already shows that
+            // graver problem, and a lost connection must not replace it.
+            let is_blocked = mirror.journal().is_blocked().unwrap_or(false);
+            if !is_blocked {
                 self.monitor.warn(&error);
             }
+
             failures += 1;
             sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// Returns a report for the user.
+    /// Makes the mirror the data directory of `target`. Returns the text to print for the user.
     pub(crate) async fn cut_over(self, target: &Target, options: &Options) -> Result<String> {
         let dir = target.data_dir.display();
-        if let Some(seal) = switched(&target.data_dir)?.filter(|_| options.stop != Stop::Unchecked)
+
+        // A command that is repeated after the decision succeeds once the source has stopped. An
+        // unchecked command never looks for that stop, and fails below because no mirror is left.
+        if let Some(seal) = switched(&target.data_dir)?
+            && options.stop != Stop::Unchecked
         {
             cutover::require_stop(self.endpoints, &seal).await?;
             return Ok(format!(
@@ -107,73 +124,86 @@ impl Inward<'_> {
                 seal.revision
             ));
         }
+
         let mut copy = self.open_copy(target)?;
         let folder = copy.mirror.staging.path().to_owned();
         let mut cutover = Cutover::new(folder, self.endpoints, options, self.monitor);
         cutover.run(&mut copy).await?;
-        let (blocked_at, summary) = (copy.blocked_at, copy.publish()?);
-        let pause = blocked_at.map(|at| format!(" for {:.1?}", clock::now() - at));
-        let pause = pause.unwrap_or_default();
+        let blocked_since = copy.blocked_since;
+        let summary = copy.publish()?;
+
+        let pause = match blocked_since {
+            Some(since) => format!(" for {:.1?}", clock::now() - since),
+            None => String::new(),
+        };
         let next = match options.stop {
             Stop::Awaited => format!("the source has stopped, and refused writes{pause}:"),
-            _ => format!("etcd has refused writes{pause}: stop it, and"),
+            Stop::Unchecked | Stop::ByCaller => {
+                format!("etcd has refused writes{pause}: stop it, and")
+            }
         };
         Ok(format!(
             "cut over at {summary}\n{next} start ballast on {dir}\n"
         ))
     }
-}
 
-impl<'a> Inward<'a> {
-    fn open_copy(self, target: &'a Target) -> Result<Assigned<'a>> {
-        // The mirror names its source, so a mistyped flag cannot fence another cluster.
+    /// Opens and locks an existing mirror for its cut-over.
+    fn open_copy(self, target: &'a Target) -> Result<FutureMember<'a>> {
+        // A cut-over never creates the mirror. An existing report names the source, so a mistyped
+        // flag cannot block the writes of another cluster.
         ensure!(
             target.data_dir.join(MIRRORING).join(report::FILE).exists(),
             "{} holds no mirror: it is cut over already, or `ballast mirror run` has not copied to it",
             target.data_dir.display()
         );
-        Ok(Assigned {
+        Ok(FutureMember {
             mirror: Mirror::open(&target.data_dir, self)?,
             target,
             summary: String::new(),
-            blocked_at: None,
+            blocked_since: None,
         })
     }
 }
 
+/// Applies the source's revisions, and compares the hashes at each interval, until something fails.
 async fn follow(
     mirror: &mut Mirror<'_>,
     source: &Connection,
-    interval: Duration,
+    check_interval: Duration,
 ) -> Result<Infallible> {
+    // Running the mirror again is how a person, or the operator, gives up an undecided cut-over.
     cutover::abort(&mirror.journal(), source, &mirror.report).await?;
+
     let monitor = mirror.inward.monitor;
     let mut session = Session::start(mirror, source).await?;
     loop {
         session.check().await?;
         monitor.enter(Phase::Shadowing);
-        let checked = clock::now();
-        while let Some(left) = interval.checked_sub(clock::now() - checked) {
-            timeout(left.min(LAG_INTERVAL), session.apply_until(i64::MAX))
-                .await
-                .unwrap_or(Ok(()))?;
+
+        let checked_at = clock::now();
+        while let Some(until_next_check) = check_interval.checked_sub(clock::now() - checked_at) {
+            session
+                .apply_for(until_next_check.min(LAG_INTERVAL))
+                .await?;
             session.show_lag().await?;
         }
     }
 }
 
-/// A mirror, and the member that it is to become.
-struct Assigned<'a> {
+/// A mirror during its cut-over, and the member that it is to become.
+struct FutureMember<'a> {
     mirror: Mirror<'a>,
     target: &'a Target,
+    /// Describes the finished copy for the user. It is empty until the copy is finished.
     summary: String,
-    blocked_at: Option<std::time::Instant>,
+    /// When this process blocked the source's writes. It is None if an earlier process did.
+    blocked_since: Option<Instant>,
 }
 
-impl Assigned<'_> {
-    /// Returns the summary of the data.
+impl FutureMember<'_> {
+    /// Decides the move, by renaming the mirror's folder to `member`. Returns the summary.
     fn publish(self) -> Result<String> {
-        // The directory may be in place even if this fails, so the source stays fenced.
+        // The rename may have happened even if this fails, so the write block is not lifted.
         let published = self.mirror.staging.publish();
         published.context("the source still refuses writes")?;
         self.mirror.inward.monitor.enter(Phase::Switched);
@@ -181,19 +211,22 @@ impl Assigned<'_> {
     }
 }
 
-impl Mirrored for Assigned<'_> {
+impl Mirrored for FutureMember<'_> {
     fn report(&self) -> &Report {
         &self.mirror.report
     }
 
     async fn catch_up(&mut self, source: &Connection) -> Result<()> {
+        // A copy that differs is found here, before any write is refused.
         let mut session = Session::start(&mut self.mirror, source).await?;
         session.check().await?;
+
+        // The source has gone on writing during the comparison.
         session.apply_until(session.source_revision().await?).await
     }
 
     async fn finish(&mut self, source: &Connection) -> Result<i64> {
-        self.blocked_at = Some(clock::now());
+        self.blocked_since = Some(clock::now());
         let mut session = Session::start(&mut self.mirror, source).await?;
         let hash = session.check().await?;
         self.summary = database::assign(&session.store, hash, self.target)?;
@@ -201,11 +234,8 @@ impl Mirrored for Assigned<'_> {
     }
 
     fn finish_again(&mut self) -> Result<i64> {
-        let store = self
-            .mirror
-            .store
-            .as_ref()
-            .context("the copy has no database")?;
+        let store = self.mirror.store.as_ref();
+        let store = store.context("the copy has no database")?;
         let hash = database::current_hash(store)?;
         self.summary = database::assign(store, hash, self.target)?;
         Ok(hash.hash_revision)

@@ -1,6 +1,6 @@
 //! Refuses a source that stores the StoreCluster for which the mirror runs.
 //!
-//! The fence would stop the API server through which the operator starts the new store.
+//! The write block would stop the API server through which the operator starts the new store.
 //!
 //! Promises: a value under that StoreCluster's key passes only if it was read, and has another UID.
 
@@ -17,8 +17,10 @@ use serde::Deserialize;
 /// A StoreCluster, written as `NAMESPACE/NAME/UID`.
 #[derive(Clone, Debug)]
 pub(crate) struct Owner {
-    /// The end of its key, behind any `--etcd-prefix`.
-    key: String,
+    /// The end of the StoreCluster's key. The start is the API server's `--etcd-prefix`, which the
+    /// mirror does not know.
+    key_suffix: String,
+    /// The UID tells this StoreCluster from a namesake in another Kubernetes cluster.
     uid: String,
 }
 
@@ -28,7 +30,7 @@ impl FromStr for Owner {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text.rsplit_once('/') {
             Some((name, uid)) if name.contains('/') && !uid.is_empty() => Ok(Self {
-                key: format!("/ballast.dev/storeclusters/{name}"),
+                key_suffix: format!("/ballast.dev/storeclusters/{name}"),
                 uid: uid.to_owned(),
             }),
             _ => Err("must be NAMESPACE/NAME/UID"),
@@ -37,29 +39,36 @@ impl FromStr for Owner {
 }
 
 impl Owner {
+    /// Checks every version of every key in a snapshot of the source.
     pub(super) fn refuse_own_store(&self, snapshot: &BoltFile) -> Result<()> {
         for entry in snapshot.scan(etcd::KEY)? {
-            self.check(&KeyValue::decode(entry?.1)?)?;
+            let (_revision, record) = entry?;
+            self.check(&KeyValue::decode(record)?)?;
         }
         Ok(())
     }
 
-    /// Checks a copy that exists already. Release 0.3.0 may have made it, whose check could not
-    /// read a compressed value.
+    /// Checks the live keys of a copy that exists already. Release 0.3.0 may have made the copy,
+    /// and that release's check could not read a compressed value.
     pub(super) fn refuse_own_copy(&self, copy: &Store) -> Result<()> {
         let view = copy.view();
         let keys = view.live_keys(Span::new(b"\0", b"\0")).map(|(key, _)| key);
-        for key in keys.filter(|key| key.ends_with(self.key.as_bytes())) {
+        for key in keys.filter(|key| self.may_be_stored_at(key)) {
             let found = view.range(key, b"", &RangeOptions::default())?;
             found.kvs.iter().try_for_each(|record| self.check(record))?;
         }
         Ok(())
     }
 
+    fn may_be_stored_at(&self, key: &[u8]) -> bool {
+        key.ends_with(self.key_suffix.as_bytes())
+    }
+
+    /// Fails if the record is this StoreCluster, or has its key and cannot be read.
     fn check(&self, record: &KeyValue) -> Result<()> {
         // The record of a deletion has nothing but its key.
         let is_deletion = record.version == 0 && record.value.is_empty();
-        if is_deletion || !record.key.ends_with(self.key.as_bytes()) {
+        if is_deletion || !self.may_be_stored_at(&record.key) {
             return Ok(());
         }
 
