@@ -2,14 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The upper half of the member ID in the CORRUPT alarm with which a mirror fences its source.
-pub const FENCE_MARK: u64 = 0xba11_a570;
+/// The upper half of the member ID in the CORRUPT alarm that blocks the writes of a source.
+pub const WRITE_BLOCK_PREFIX: u64 = 0xba11_a570;
 /// The same for the second alarm, by which kubeadm machines learn that the move is decided.
-pub const DECIDED_MARK: u64 = 0xba11_a571;
+pub const DECIDED_PREFIX: u64 = 0xba11_a571;
 
 /// Whether an alarm that names this member ID was raised by a mirror.
 pub fn is_of_mirror(member_id: u64) -> bool {
-    [FENCE_MARK, DECIDED_MARK].contains(&(member_id >> 32))
+    [WRITE_BLOCK_PREFIX, DECIDED_PREFIX].contains(&(member_id >> 32))
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,13 +16,13 @@ use crate::crd::{CutoverSpec, MirrorSpec};
 use crate::pod_state;
 
 const CREDENTIALS_MOUNT: &str = "/etc/ballast/source";
-/// Time to lift the fence.
+/// Time to lift the write block.
 const GRACE_SECS: i64 = 30;
 
 /// What the pod does. Until the switch it has the first member's claim, which it fills.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Task {
-    /// Copies and compares. It also lifts the fence of an unfinished cut-over.
+    /// Copies and compares. It also lifts the write block of an unfinished cut-over.
     Follow {
         claim: String,
     },

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use ballast_api::etcdserverpb::Member;
 use ballast_storage::dirs;
-use ballast_text::mirror::DECIDED_MARK;
+use ballast_text::mirror::DECIDED_PREFIX;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -33,7 +33,7 @@ pub(super) const ETCD_FOLDER: &str = "/var/lib/etcd-standby";
 /// the script `packaging/kubeadm/ballast` reads.
 pub(super) const STATE: &str = "/etc/kubernetes/ballast-move";
 /// The member ID in the alarm that says that the move is decided.
-pub(super) const DECIDED: u64 = DECIDED_MARK << 32;
+pub(super) const DECIDED: u64 = DECIDED_PREFIX << 32;
 /// The time between two tries to lock the old data. It is short because writers are waiting.
 const LOCK_INTERVAL: Duration = Duration::from_millis(5);
 

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::ClusterId;
-use ballast_text::mirror::FENCE_MARK;
+use ballast_text::mirror::WRITE_BLOCK_PREFIX;
 use serde::{Deserialize, Serialize};
 
 use crate::config::data_dir::MIRRORING;
@@ -104,7 +104,7 @@ impl Report {
     /// The member ID in the alarm of this mirror's write block. Its upper half is the same for all
     /// mirrors, so that anyone can tell a write block from real corruption.
     pub(super) fn alarm_id(&self) -> u64 {
-        FENCE_MARK << 32 | u64::from(self.mirror_id)
+        WRITE_BLOCK_PREFIX << 32 | u64::from(self.mirror_id)
     }
 
     pub(super) fn is_source(&self, cluster_id: u64) -> bool {
