@@ -4,8 +4,8 @@
 //! the block is lifted. So a command that finds `Sealed` knows that no mirror or cut-over of this
 //! copy has let the source accept a write since the comparison.
 
-use std::fs;
-use std::io::ErrorKind;
+use std::fs::{self, File};
+use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
@@ -76,15 +76,54 @@ impl Journal {
 
     /// Goes back from `Sealed` to `Raised`, and leaves any other step as it is.
     pub(super) fn unseal(&self) -> Result<()> {
-        match self.load()? {
-            // A full disk must not keep the write block from being lifted. Removing the file needs
-            // no space, and takes the seal back too.
-            Some(Step::Sealed(_)) => self.save(&Step::Raised).or_else(|_| self.clear()),
-            _ => Ok(()),
+        if !matches!(self.load()?, Some(Step::Sealed(_))) {
+            return Ok(());
         }
+
+        // A full disk must not keep the write block from being lifted. Removing the file takes the
+        // seal back too, but it comes last, because a later command would not know of the block.
+        self.save(&Step::Raised)
+            .or_else(|_| self.overwrite(&Step::Raised))
+            .or_else(|_| self.clear())
+    }
+
+    /// Replaces a longer record in place. This is not atomic, but most file systems need no space
+    /// for it. Blanks fill the rest, so that a single write leaves valid JSON.
+    fn overwrite(&self, step: &Step) -> Result<()> {
+        let mut file = File::options().write(true).open(&self.path)?;
+        let width = file.metadata()?.len() as usize;
+        let record = format!("{:width$}", serde_json::to_string(step)?);
+
+        file.write_all(record.as_bytes())?;
+        Ok(file.sync_data()?)
     }
 
     pub(super) fn clear(&self) -> Result<()> {
         staging::remove(&self.path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_journal_that_cannot_be_replaced_gives_up_its_seal_and_remembers_the_block() {
+        let dir = tempfile::tempdir().unwrap();
+        let journal = Journal::new(dir.path());
+        let seal = Seal {
+            cluster_id: 1,
+            revision: 2,
+            alarm_id: 3,
+            index: 4,
+            members: vec![(5, "a".to_owned())],
+        };
+        journal.save(&Step::Sealed(seal)).unwrap();
+        // As on a full disk, no new file can be written.
+        fs::create_dir(staging::part_of(&journal.path)).unwrap();
+
+        journal.unseal().unwrap();
+
+        assert!(matches!(journal.load().unwrap(), Some(Step::Raised)));
     }
 }
