@@ -177,6 +177,22 @@ pub(crate) fn exchange(new: &Path, old: &Path) -> Result<()> {
     }
 }
 
+/// Cleans up after an [`exchange`] that was killed between its three renames. It is undone if `old`
+/// is missing, and otherwise completed. Without such a kill, this does nothing.
+pub(crate) fn settle_exchange(new: &Path, old: &Path) -> Result<()> {
+    let aside = old.with_file_name(data_dir::EXCHANGED);
+    if !aside.exists() {
+        Ok(())
+    } else if !old.exists() {
+        rename(&aside, old)
+    } else if !new.exists() {
+        rename(&aside, new)
+    } else {
+        // No kill leaves all three names, so the folder is somebody else's.
+        Ok(())
+    }
+}
+
 /// `path`, with a number behind it if it exists.
 pub(crate) fn unused(path: &Path) -> PathBuf {
     let (mut candidate, mut number) = (path.to_owned(), 1);
@@ -245,4 +261,34 @@ pub(crate) fn remove(path: &Path) -> Result<()> {
         _ => fs::remove_file(path),
     };
     removed.with_context(|| format!("remove {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_exchange_that_is_killed_after_any_rename_is_undone_or_completed() {
+        for (renames, member_is_new) in [(0, false), (1, false), (2, true), (3, true)] {
+            let dir = tempfile::tempdir().unwrap();
+            let [new, old, aside] =
+                ["member.next", "member", data_dir::EXCHANGED].map(|name| dir.path().join(name));
+            fs::create_dir_all(new.join("new")).unwrap();
+            fs::create_dir_all(old.join("old")).unwrap();
+            for (from, to) in &[(&old, &aside), (&new, &old), (&aside, &new)][..renames] {
+                fs::rename(from, to).unwrap();
+            }
+
+            settle_exchange(&new, &old).unwrap();
+
+            let (with_new, with_old) = if member_is_new {
+                (&old, &new)
+            } else {
+                (&new, &old)
+            };
+            assert!(with_new.join("new").exists(), "{renames} renames");
+            assert!(with_old.join("old").exists(), "{renames} renames");
+            assert!(!aside.exists(), "{renames} renames");
+        }
+    }
 }

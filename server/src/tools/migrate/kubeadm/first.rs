@@ -20,7 +20,6 @@ use super::api::Api;
 use super::machine::{DECIDED, MANIFEST, Machine, Peer, STATE, WAY_BACK_POD};
 use super::manifest::Manifest;
 use super::{POLL_INTERVAL, Store, persist, way_back_pod};
-use crate::config::data_dir::EXCHANGED;
 use crate::config::flags::INITIAL_CLUSTER_TOKEN;
 use crate::consensus::client::Endpoints;
 use crate::runtime::clock;
@@ -260,7 +259,8 @@ async fn go_forward(machine: &mut Machine, monitor: &Monitor) -> Result<()> {
         .clone()
         .context("the record has no seal")?;
 
-    undo_interrupted_exchange(machine)?;
+    let replaced = machine.work_dir().join("member");
+    staging::settle_exchange(&replaced, &machine.member_dir())?;
     if machine.holds_old_data() {
         confirm_copy(machine, &seal, monitor).await?;
         switch(machine, monitor).await?;
@@ -270,7 +270,6 @@ async fn go_forward(machine: &mut Machine, monitor: &Monitor) -> Result<()> {
     start_as_only_member(machine)?;
 
     // The exchange has left the old data in the work directory, which is about to be deleted.
-    let replaced = machine.work_dir().join("member");
     if machine.record.to.other().owns(&replaced) {
         machine.keep_old_data(&replaced)?;
     }
@@ -304,16 +303,6 @@ async fn record_decision(machine: &mut Machine, monitor: &Monitor) -> Result<()>
     machine.record.seal = Some(seal);
     machine.record.is_decided = true;
     machine.save()
-}
-
-/// Some file systems need three renames to exchange two folders. If a kill came after the first,
-/// this gives the old data its name back.
-fn undo_interrupted_exchange(machine: &Machine) -> Result<()> {
-    let aside = machine.record.data_dir.join(EXCHANGED);
-    if aside.exists() && !machine.member_dir().exists() {
-        staging::rename(&aside, &machine.member_dir())?;
-    }
-    Ok(())
 }
 
 /// Has the other machines stop their members, and records whether the copy still has every write.

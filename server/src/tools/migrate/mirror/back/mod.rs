@@ -189,10 +189,12 @@ impl<'a> Mirror<'a> {
         }
         let report = Report::load(&dir.join(report::FILE))?;
 
+        let member = dir.join("member");
+        staging::settle_exchange(&dir.join(base::NEXT), &member)?;
+
         // An etcd that is started before the first base exists must not serve an empty store. The
         // reservation is a link to nothing, so it does not count as an existing folder below.
         data_dir::reserve(&dir);
-        let member = dir.join("member");
         let folder = if member.exists() {
             Some(EtcdFolder::open(&member)?)
         } else {
