@@ -102,6 +102,23 @@ async fn a_secret_from_before_a_rotation_locks_nobody_out() {
 }
 
 #[tokio::test]
+async fn an_older_copy_of_the_authority_gives_clients_as_long_as_its_deletion_does() {
+    let world = World::replicated(json!({ "tls": { "overlapSeconds": 0 } })).await;
+    let saved = world.kube.get(SECRETS, "sample-ca").unwrap();
+    world.edit(json!({ "tls": { "authorityGeneration": 1 } }));
+    world.converge().await;
+    world.edit(json!({ "tls": { "overlapSeconds": null } }));
+    let client = world.credentials("sample-client");
+
+    world.kube.put(SECRETS, saved);
+    world.converge().await;
+    super::let_pass(&world, 30);
+    world.converge().await;
+
+    assert!(goes_on(&world, &client));
+}
+
+#[tokio::test]
 async fn a_deleted_authority_is_announced_and_the_old_certificates_stay_in_use() {
     let world = World::replicated(json!({})).await;
     let client = world.credentials("sample-client");

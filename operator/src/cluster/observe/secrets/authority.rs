@@ -341,20 +341,19 @@ fn is_new_to_clients(
 /// Why another authority should sign, if one should. The cause decides how long clients get to load
 /// the new authority.
 fn cause(desired: &Desired, trusted: &Trusted<'_>) -> Cause {
-    let is_intact = trusted.evidence == Evidence::AuthoritySecret;
+    // A lost Secret or an older copy differs from the spec without any change to the spec.
+    if trusted.evidence != Evidence::AuthoritySecret {
+        return Cause::Secret;
+    }
 
     let recorded_source = annotation::<String>(trusted.secret, AUTHORITY_SOURCE_ANNOTATION);
     let source_differs = recorded_source.is_some_and(|source| source != source_hash(desired));
-    // A Secret of release 7e08721 records no source, so the generation is compared as well. A lost
-    // Secret or an older copy has the wrong generation without any change to the spec.
-    let generation_differs =
-        operator_issues(desired) && is_intact && !trusted.has_generation(desired);
-    if source_differs || generation_differs {
-        return Cause::Spec;
-    }
+    // A Secret of release 7e08721 records no source, so the generation is compared as well.
+    let generation_differs = operator_issues(desired) && !trusted.has_generation(desired);
 
-    let user_supplies = matches!(desired.tls.source, Source::Secrets(_));
-    if !is_intact || user_supplies {
+    if source_differs || generation_differs {
+        Cause::Spec
+    } else if matches!(desired.tls.source, Source::Secrets(_)) {
         Cause::Secret
     } else {
         Cause::Renewal
