@@ -1,13 +1,19 @@
 //! The archiver: keeps the archive of one store current, proved and within its retention.
 //!
-//!     attach --> continues or begins a timeline --> a tenure:   log      revisions to segments
-//!      ^  |                                            |        bases    snapshots when due
-//!      |  `--> another advances it: watch --.          |        upkeep   proofs and retention
-//!      `------------------------------------+----------'        looks    what others have done
+//! The archiver alternates between attaching and a *tenure*. `attach` compares the store with the
+//! archive, waits in `standby` while another archiver has to go first, and chooses a timeline. In
+//! the tenure, four loops extend that timeline until one of them finds a reason to attach again:
+//!
+//!     log      reads the store's revisions into segments, which are the timeline's *log*
+//!     bases    takes a snapshot when one is due
+//!     upkeep   has the bases proved, and prunes the archive
+//!     looks    notices what others have done to the bucket
 //!
 //! Promises: all state is in the bucket, so every start, takeover and gap goes through `attach`.
-//! Failures of the store and of the bucket are reported and outlasted. Only an archive of a newer
-//! release, or an encrypted one without a key, ends the archiver.
+//! The archiver reports failures of the store and of the bucket, and retries. It gives up only on
+//! an archive of a newer release, or on an encrypted one if it has no key.
+//!
+//! The design is in docs/internals/archiver.md.
 
 mod attach;
 mod bases;
@@ -40,22 +46,22 @@ use super::Archive;
 use super::source::{Chunks, Source};
 use status::{Part, Status};
 
-/// A mark that is further ahead of the archiver's clock gets that clock's time.
+/// How far a member's clock may differ from the archiver's before it counts as wrong.
 const CLOCK_SKEW_MAX: Duration = Duration::from_mins(1);
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
-    /// The time after which a segment is closed. None takes bases only.
+    /// The time after which a segment is closed. Without one, the archiver takes bases only.
     pub(crate) interval: Option<Duration>,
     pub(crate) base_every: Duration,
     pub(crate) policy: Policy,
     pub(crate) name: String,
     pub(crate) note: Option<String>,
-    /// Cluster IDs.
+    /// The cluster IDs of the stores that this one replaces, as a person has confirmed.
     pub(crate) replaces: Vec<String>,
-    /// What was probably meant otherwise. It is reported, and does not stop the archiving.
+    /// One sentence for each setting that looks mistyped. The archiver reports them and goes on.
     pub(crate) doubts: Vec<String>,
 }
 
@@ -77,98 +83,124 @@ pub(crate) struct Archiver<'a, S> {
 struct Attached {
     about: TimelineDocument,
     writer: Writer,
+    /// Where the timeline ends.
     tip: Tip,
+    /// The store's revisions after `tip`.
     chunks: Chunks,
-    /// The newest base, if the log leads on from it, and the bytes of that log.
+    /// The newest base, if the log leads from it to `tip` without a hole.
     base: Option<BaseDocument>,
+    /// The size of the segments after the newest base.
     bytes_since_base: u64,
 }
 
-/// Why a tenure ended.
+/// Why a tenure ended, as far as the next attach cannot see that in the store and the bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
-    /// The store does not continue the timeline, or the archiver is stopping.
-    Broken,
+enum Ending {
+    /// The next attach needs no hint: the archiver is starting or stopping, the store no longer
+    /// fits the timeline, or objects are missing.
+    Ordinary,
+    /// This timeline failed a proof, and must not be resumed.
     ProofFailed(Name),
-    /// An older archiver writes to this timeline.
+    /// An older archiver of the same store writes to this timeline, and goes first.
     SteppedBack(Name),
-    /// A copy of the store writes to this timeline's history.
+    /// A copy of the store writes to the lineage of this timeline, so the store must leave it.
     Forked(Name),
 }
 
-/// The time in which one writer extends one timeline. Its loops run on one task.
+/// The time in which one writer extends one timeline, and the state that its loops share.
+///
+/// The loops run on one task, so they need no locks.
 struct Tenure<'a, S> {
     archiver: &'a Archiver<'a, S>,
     about: TimelineDocument,
     writer: Writer,
     /// How far the log is in the bucket.
     uploaded: watch::Sender<Moment>,
+    /// The size of the segments after the newest base.
     bytes_since_base: Cell<u64>,
-    /// A base is in the bucket, and the log leads on from it.
+    /// A base is in the bucket, and the log leads on from it. Until then, what the log uploads
+    /// cannot be restored.
     has_base: Cell<bool>,
-    /// The log closes its segment at the next mark, because a base waits for it.
-    hurry: Cell<bool>,
-    /// The newest base waits for its proof.
+    /// The newest base waits for its first attempt at a proof.
     is_unproved: Cell<bool>,
+    /// Asks the log to close its segment at the next mark, without waiting for the interval.
+    wants_segment: Cell<bool>,
+    /// Asks the upkeep to survey the archive when it next wakes.
     wants_survey: Cell<bool>,
     wake_upkeep: Notify,
-    end: Cell<End>,
+    ending: Cell<Ending>,
     ended: CancellationToken,
 }
 
 impl<S> Tenure<'_, S> {
+    /// The timeline's name.
     fn name(&self) -> Name {
         self.about.name
     }
 
-    fn finish(&self, end: End) {
+    /// Ends the tenure. Only the first reason counts, because every loop ends it again as it stops.
+    fn finish(&self, ending: Ending) {
         if !self.ended.is_cancelled() {
-            self.end.set(end);
+            self.ending.set(ending);
             self.ended.cancel();
         }
     }
 }
 
 impl<S: Source> Archiver<'_, S> {
-    /// Returns after `stop`, when all that was read from the store is in the bucket.
+    /// Archives until `stop`, and returns when all that was read from the store is in the bucket.
     pub(crate) async fn run(&self, stop: &CancellationToken) -> Result<()> {
-        let mut end = End::Broken;
-        while let Some(attached) = stop.run_until_cancelled(Box::pin(self.attach(end))).await {
-            end = Box::pin(self.serve(attached?, stop)).await?;
+        let mut ending = Ending::Ordinary;
+        while let Some(attached) = stop
+            .run_until_cancelled(Box::pin(self.attach(ending)))
+            .await
+        {
+            ending = Box::pin(self.serve(attached?, stop)).await?;
         }
         Ok(())
     }
 
-    async fn serve(&self, attached: Attached, stop: &CancellationToken) -> Result<End> {
-        let (position, time) = (attached.tip.position, attached.tip.time);
+    /// Runs one tenure to its end.
+    async fn serve(&self, attached: Attached, stop: &CancellationToken) -> Result<Ending> {
         let has_base = attached.base.is_some();
         let tenure = Tenure {
             archiver: self,
             about: attached.about,
             writer: attached.writer,
-            uploaded: watch::Sender::new(Moment { position, time }),
+            uploaded: watch::Sender::new(Moment {
+                position: attached.tip.position,
+                time: attached.tip.time,
+            }),
             bytes_since_base: Cell::new(attached.bytes_since_base),
             has_base: Cell::new(has_base),
-            hurry: Cell::new(false),
             is_unproved: Cell::new(false),
+            wants_segment: Cell::new(false),
+            // A timeline without a base gets its first survey after that base.
             wants_survey: Cell::new(has_base),
             wake_upkeep: Notify::new(),
-            end: Cell::new(End::Broken),
+            ending: Cell::new(Ending::Ordinary),
             ended: stop.child_token(),
         };
+
         self.status.resolve(Part::Folder);
         self.status.begin(Role::Active, &tenure.about);
         self.status
-            .update(|it| it.last_writer = Some(tenure.writer));
+            .update(|facts| facts.last_writer = Some(tenure.writer));
+
+        // The log is not cancelled when the tenure ends: it first uploads what it has read.
         let log = async {
             let Some(interval) = self.settings.interval else {
+                // Nobody will read the stream, and an unread one delays the store's compactions.
                 drop(attached.chunks);
                 tenure.ended.cancelled().await;
                 return Ok(());
             };
             Box::pin(tenure.ship_log(attached.tip, attached.chunks, interval)).await
         };
-        let others = tenure.ended.run_until_cancelled(async {
+
+        // The other loops can stop anywhere. A base counts only once its document is written, and
+        // retention deletes in an order that is safe to interrupt.
+        let loops = tenure.ended.run_until_cancelled(async {
             tokio::select! {
                 biased;
                 never = Box::pin(tenure.take_bases(attached.base)) => match never {},
@@ -177,29 +209,37 @@ impl<S: Source> Archiver<'_, S> {
             }
         });
         let others = async {
-            let result = others.await;
-            tenure.finish(End::Broken);
+            let result = loops.await;
+            // If the upkeep has failed, the log must stop too.
+            tenure.finish(Ending::Ordinary);
             result.unwrap_or(Ok(()))
         };
-        let (log, others) = tokio::join!(biased; log, others);
+
+        let (log_result, others_result) = tokio::join!(biased; log, others);
         self.status.resolve(Part::Base);
-        log.and(others).map(|()| tenure.end.get())
+        log_result.and(others_result).map(|()| tenure.ending.get())
     }
 
-    /// A member's time, unless it is far ahead: no later mark could then have an earlier one.
-    fn plausible(&self, time_ms: i64) -> Timestamp {
-        let (time, now) = (clock::at(time_ms), (self.now)());
+    /// The time to record for a member's `time_ms`: the archiver's own if the member is far ahead.
+    ///
+    /// Times never decrease along a timeline, so one time from the future would be given to every
+    /// later mark as well.
+    fn plausible_time(&self, time_ms: i64) -> Timestamp {
+        let time = clock::at(time_ms);
+        let now = (self.now)();
         let is_ahead = clock::between(now, time) > CLOCK_SKEW_MAX;
         self.status.note_clock_ahead(is_ahead);
         if is_ahead { now } else { time }
     }
 
-    /// Whether the clock has stepped back since a mark got this time.
+    /// Whether the clock has stepped back since a mark got this time. No mark is further ahead than
+    /// [`CLOCK_SKEW_MAX`] when it is recorded.
     fn is_in_future(&self, time: Timestamp) -> bool {
         clock::between((self.now)(), time) > 2 * CLOCK_SKEW_MAX
     }
 
-    /// Repeats a request to the bucket until it succeeds, or finds the work of a newer release.
+    /// Repeats a request for as long as the bucket fails, and reports each failure. Any other
+    /// error, such as an object of a newer release, is returned.
     async fn patiently<T, E: Into<ballast_archive::Error>>(
         &self,
         request: impl AsyncFn() -> Result<T, E>,
@@ -220,7 +260,7 @@ impl<S: Source> Archiver<'_, S> {
     }
 }
 
-/// Pauses that double.
+/// The pauses between attempts, which double up to a limit.
 struct Backoff {
     next: Duration,
     max: Duration,

@@ -11,63 +11,98 @@ use ballast_archive::catalogue::{Catalogue, Depth};
 use ballast_archive::clock;
 use ballast_archive::report::Outcome;
 use ballast_archive::retention::{self, Suspended};
+use ballast_archive::timeline::Timeline;
 use jiff::Timestamp;
 use tokio::time::Instant;
 
-use super::{End, Tenure};
+use super::{Ending, Tenure};
 use crate::tools::archive::source::Source;
 
 /// A survey lists every object, so a week's archive takes over a hundred requests.
 const SURVEY_INTERVAL_MAX: Duration = Duration::from_hours(1);
 const SURVEY_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// How long the second timeline in a row with a failed proof is kept. The time doubles: if the
-/// witness is the corrupt member, no new timeline helps.
+const SURVEYS_PER_BASE: u32 = 6;
+/// How long the second timeline in a row with a failed proof is kept.
 const FAILED_TIMELINE_MIN: Duration = Duration::from_mins(1);
-/// An archiver that starts with an unproved base waits this many times its age.
+/// An archiver that starts with an unproved base waits this many times the base's age.
 const PAUSE_PER_AGE: u32 = 3;
 
-/// What a survey has found of the timeline's proofs.
-struct Surveyed {
-    /// None if it has no proof.
-    has_failed: Option<bool>,
-    /// The time of the newest base, if that has none.
-    unproved: Option<Timestamp>,
+/// What the bucket says of a timeline's proofs.
+#[derive(Default)]
+struct ListedProofs {
+    /// The outcome of the newest proof, whoever ran it.
+    last_outcome: Option<Outcome>,
+    /// The time of the newest base, if that has no proof.
+    unproved_base: Option<Timestamp>,
+}
+
+impl ListedProofs {
+    fn of(timeline: &Timeline) -> Self {
+        let last_proof = timeline.proofs.last();
+        let newest_base = timeline.bases.last();
+        Self {
+            last_outcome: last_proof.map(|(_, document)| document.proof.outcome),
+            unproved_base: newest_base
+                .filter(|base| timeline.outcome_of(base.name).is_none())
+                .map(|base| base.name.time),
+        }
+    }
 }
 
 impl<S: Source> Tenure<'_, S> {
-    /// Returns only when it has ended the tenure, or has found the work of a newer release.
+    /// Proves and surveys. Returns only when it has ended the tenure after a failed proof, or has
+    /// found the work of a newer release.
     pub(super) async fn keep_up(&self) -> Result<()> {
-        let (settings, status) = (&self.archiver.settings, &self.archiver.status);
-        let period = (settings.base_every / 6).clamp(SURVEY_INTERVAL_MIN, SURVEY_INTERVAL_MAX);
+        let settings = &self.archiver.settings;
+        let status = &self.archiver.status;
+        let survey_interval = (settings.base_every / SURVEYS_PER_BASE)
+            .clamp(SURVEY_INTERVAL_MIN, SURVEY_INTERVAL_MAX);
         let began = clock::monotonic();
-        let (mut next_survey, mut has_failed, mut next_proof) = (began + period, false, None);
+
+        let mut next_survey = began + survey_interval;
+        let mut next_proof: Option<Instant> = None;
+        let mut has_failed = false;
         loop {
-            if self.is_unproved.get() || next_proof.is_some_and(|at| at <= clock::monotonic()) {
-                (has_failed, next_proof) = (self.prove().await == Outcome::Failed, None);
+            // A new base is proved at once, and an older one at the time that a survey has set.
+            let is_retry_due = next_proof.is_some_and(|due| due <= clock::monotonic());
+            if self.is_unproved.get() || is_retry_due {
+                has_failed = self.prove().await == Outcome::Failed;
+                next_proof = None;
             }
+
+            // A survey also follows a failed proof. The newest proof in the bucket then counts,
+            // whoever ran it: a person may have found damage, or repaired it.
             if self.wants_survey.take() || has_failed || clock::monotonic() >= next_survey {
-                let found = self.survey().await?;
-                has_failed = found.has_failed.unwrap_or(has_failed);
-                next_survey = clock::monotonic() + period;
-                let unproved = found.unproved.filter(|_| settings.policy.needs_proof);
-                next_proof = unproved.map(|base| next_proof.unwrap_or(self.next_attempt(base)));
+                let listed = self.survey().await?;
+                next_survey = clock::monotonic() + survey_interval;
+                if let Some(outcome) = listed.last_outcome {
+                    has_failed = outcome == Outcome::Failed;
+                }
+                next_proof = match listed.unproved_base {
+                    // A time that is set already stays, or each survey would put the proof off.
+                    Some(base_time) if settings.policy.needs_proof => {
+                        next_proof.or_else(|| Some(self.next_attempt(base_time)))
+                    }
+                    _ => None,
+                };
             }
             status.note_proof(has_failed);
+
+            // The base's member may be corrupt, so a new timeline is taken from the next member.
             let mut wake_at = next_survey.min(next_proof.unwrap_or(next_survey));
             if has_failed {
-                let pause = match status.update(|it| it.failed_timelines).checked_sub(1) {
-                    Some(doublings) => FAILED_TIMELINE_MIN * (1 << doublings.min(16)),
-                    None => Duration::ZERO,
-                };
-                wake_at = wake_at.min(began + pause.min(settings.base_every));
-                if began.elapsed() >= pause.min(settings.base_every) {
-                    status.update(|it| it.failed_timelines += 1);
+                let given_up = status.read(|facts| facts.failed_timelines);
+                let lifetime = failed_timeline_lifetime(given_up, settings.base_every);
+                if began.elapsed() >= lifetime {
+                    status.update(|facts| facts.failed_timelines += 1);
                     self.archiver.source.move_on();
-                    self.finish(End::ProofFailed(self.name()));
+                    self.finish(Ending::ProofFailed(self.name()));
                     return Ok(());
                 }
+                wake_at = wake_at.min(began + lifetime);
             }
-            // A timeout is one of the two reasons to go on.
+
+            // The loop goes on at `wake_at`, or sooner if a base or a look has work for it.
             let _ = tokio::time::timeout_at(wake_at, self.wake_upkeep.notified()).await;
         }
     }
@@ -80,74 +115,97 @@ impl<S: Source> Tenure<'_, S> {
         outcome
     }
 
-    /// When to prove the base of this time again. An attempt that could not run is repeated after
-    /// each survey. One that was cut short may have taken the whole container with it.
-    fn next_attempt(&self, base: Timestamp) -> Instant {
+    /// When to prove a base that a survey has found without a proof.
+    fn next_attempt(&self, base_time: Timestamp) -> Instant {
         let archiver = self.archiver;
-        let longest = archiver.settings.base_every.min(SURVEY_INTERVAL_MAX);
-        let age = clock::between(base, (archiver.now)());
-        match archiver.status.update(|it| it.last_attempt) {
-            Some(last) => last + longest / 12,
-            None => clock::monotonic() + longest.min(PAUSE_PER_AGE * age),
+        let longest_pause = archiver.settings.base_every.min(SURVEY_INTERVAL_MAX);
+        let base_age = clock::between(base_time, (archiver.now)());
+        match archiver.status.read(|facts| facts.last_attempt) {
+            // This process has outlived an attempt, so it can try again after each survey.
+            Some(last_attempt) => last_attempt + longest_pause / 12,
+            // The last attempt may have killed the whole container. Nothing counts such attempts,
+            // but the base's age grows with each, and so does this pause.
+            None => clock::monotonic() + longest_pause.min(PAUSE_PER_AGE * base_age),
         }
     }
 
-    async fn survey(&self) -> Result<Surveyed> {
-        let (archiver, lineage) = (self.archiver, &self.about.lineage);
-        let load = async || Catalogue::load(&archiver.archive.bucket, Depth::Whole).await;
+    /// Lists the whole archive, checks that the tenure may go on, updates the status, and prunes.
+    async fn survey(&self) -> Result<ListedProofs> {
+        let archiver = self.archiver;
+        let lineage = &self.about.lineage;
+
         let expected = self.expected();
+        let load = async || Catalogue::load(&archiver.archive.bucket, Depth::Whole).await;
         let mut catalogue = archiver.patiently(load).await?;
         let own = catalogue.timeline(self.name());
+        let proofs = own.map(ListedProofs::of).unwrap_or_default();
+
         self.check_end(own, expected);
+        // A person has replaced or released this lineage, so the store needs a new one.
         if catalogue.closed().contains(lineage) {
-            self.finish(End::Broken);
+            self.finish(Ending::Ordinary);
         }
-        let last_proof = own.and_then(|it| it.proofs.last());
-        let newest = own.and_then(|it| Some((it, it.bases.last()?.name)));
-        let unproved = newest.filter(|(own, base)| own.outcome_of(*base).is_none());
-        let found = Surveyed {
-            has_failed: last_proof.map(|(_, it)| it.proof.outcome == Outcome::Failed),
-            unproved: unproved.map(|(_, base)| base.time),
-        };
-        if !self.ended.is_cancelled() {
-            archiver
-                .status
-                .surveyed(&catalogue, lineage, (archiver.now)());
-            if self.prune(&mut catalogue).await {
-                archiver
-                    .status
-                    .surveyed(&catalogue, lineage, (archiver.now)());
-            }
+        // An archiver that has lost its place must not delete anything, or vouch for the listing.
+        if self.ended.is_cancelled() {
+            return Ok(proofs);
         }
-        Ok(found)
+
+        // Pruning can take long, so the status is updated both before and after it.
+        let status = &archiver.status;
+        status.surveyed(&catalogue, lineage, (archiver.now)());
+        if self.prune(&mut catalogue).await {
+            status.surveyed(&catalogue, lineage, (archiver.now)());
+        }
+        Ok(proofs)
     }
 
-    /// Returns whether all that had expired is deleted, and taken out of the catalogue.
+    /// Deletes what has expired. Returns true if there was something, and all of it has gone from
+    /// both the bucket and `catalogue`.
     async fn prune(&self, catalogue: &mut Catalogue) -> bool {
-        let (archiver, status) = (self.archiver, &self.archiver.status);
+        let archiver = self.archiver;
+        let status = &archiver.status;
+
+        // Nothing expires before a first proof has passed either, but that is no cause for alarm.
         let expired = retention::expired(catalogue, &self.about.lineage, archiver.settings.policy);
         let is_suspended = matches!(expired, Err(Suspended::ProofFailed));
-        status.update(|it| it.is_retention_suspended = is_suspended);
+        status.update(|facts| facts.is_retention_suspended = is_suspended);
+
         let groups = expired.unwrap_or_default();
-        let pruned = retention::delete(&archiver.archive.bucket, &groups).await;
-        let (objects, failure) =
-            pruned.map_or_else(|it| (0, Some(it)), |it| (it.deleted, it.refused));
+        let (objects, failure) = match retention::delete(&archiver.archive.bucket, &groups).await {
+            Ok(pruned) => (pruned.deleted, pruned.refused),
+            Err(error) => (0, Some(error)),
+        };
         if objects > 0 {
             tracing::info!(objects, "pruned the archive");
         }
+
+        // What is left costs only space, so a failure does not make the archiver unhealthy.
         match failure {
             None => {
                 catalogue.forget(&groups.concat().into_iter().collect::<BTreeSet<_>>());
-                return objects > 0;
+                objects > 0
             }
             Some(error) if error.is_locked() => {
                 tracing::info!(%error, "the bucket still protects objects that have expired");
+                false
             }
             Some(error) => {
-                status.update(|it| it.prune_failures += 1);
+                status.update(|facts| facts.prune_failures += 1);
                 tracing::warn!(%error, "failed to prune the archive; the next survey will retry");
+                false
             }
         }
-        false
     }
+}
+
+/// How long after its start a tenure with a failed proof ends, if `given_up` timelines in a row
+/// have failed before it.
+///
+/// The first is given up at once, and then the time doubles. If the witness is the corrupt member,
+/// no new timeline helps, and each costs a base.
+fn failed_timeline_lifetime(given_up: u32, base_every: Duration) -> Duration {
+    let Some(doublings) = given_up.checked_sub(1) else {
+        return Duration::ZERO;
+    };
+    (FAILED_TIMELINE_MIN * (1 << doublings.min(16))).min(base_every)
 }
