@@ -15,9 +15,13 @@ pub(in crate::cli) fn json(value: &impl Serialize) -> String {
 
 pub(super) fn listing(listing: &Listing, uri: &str) -> String {
     let mut parts: Vec<String> = listing.archives.iter().map(summary).collect();
-    let backups = listing.backups.iter().map(|it| {
-        let time = it.time.strftime("%Y-%m-%dT%H:%M:%SZ");
-        format!("  {time}  {:>7}  {}\n", human_bytes(it.bytes), it.uri)
+    let backups = listing.backups.iter().map(|backup| {
+        let time = backup.time.strftime("%Y-%m-%dT%H:%M:%SZ");
+        format!(
+            "  {time}  {:>7}  {}\n",
+            human_bytes(backup.bytes),
+            backup.uri
+        )
     });
     if !listing.backups.is_empty() {
         parts.push(format!("snapshot files\n{}", backups.collect::<String>()));
@@ -62,14 +66,17 @@ fn summary(summary: &Summary) -> String {
             "timeline",
             &format!("{name}{latest} of cluster {cluster}: {}", timeline.reason),
         );
-        for it in &timeline.intervals {
-            let (from, to) = (it.from_revision, it.to_revision);
-            let interval = if (it.from, from) == (it.to, to) {
-                format!("{}, revision {from}", it.from)
+        for interval in &timeline.intervals {
+            let (from, to) = (interval.from_revision, interval.to_revision);
+            let text = if (interval.from, from) == (interval.to, to) {
+                format!("{}, revision {from}", interval.from)
             } else {
-                format!("{} to {}, revisions {from} to {to}", it.from, it.to)
+                format!(
+                    "{} to {}, revisions {from} to {to}",
+                    interval.from, interval.to
+                )
             };
-            row("restorable", &interval);
+            row("restorable", &text);
         }
     }
     for gap in &summary.gaps {

@@ -41,16 +41,20 @@ impl ChildProver<'_> {
         command.arg("--scratch-dir").arg(scratch.path());
         let (identity, bucket) = (&self.read.identity, &self.read.bucket);
         let (secrets, settings) = (&bucket.bucket_secrets, &bucket.bucket_settings);
-        command.envs(identity.iter().map(|it| ("BALLAST_ARCHIVE_IDENTITY", it)));
+        command.envs(
+            identity
+                .iter()
+                .map(|path| ("BALLAST_ARCHIVE_IDENTITY", path)),
+        );
         command.envs(
             secrets
                 .iter()
-                .map(|it| ("BALLAST_ARCHIVE_BUCKET_SECRETS", it)),
+                .map(|path| ("BALLAST_ARCHIVE_BUCKET_SECRETS", path)),
         );
         command.envs(
             settings
                 .iter()
-                .map(|it| ("BALLAST_ARCHIVE_BUCKET_SETTINGS", it)),
+                .map(|path| ("BALLAST_ARCHIVE_BUCKET_SETTINGS", path)),
         );
         command.arg("--").arg(self.archive.to_string());
         command

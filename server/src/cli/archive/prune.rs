@@ -74,12 +74,12 @@ pub(super) async fn prune(args: &Prune) -> Result<String> {
     }
 }
 
-/// What `--replaces` confirms for the one open history that it does not name.
+/// What `--replaces` confirms for the one open lineage that it does not name.
 fn confirmations(catalogue: &Catalogue, replaces: &[String]) -> Result<Vec<Record>> {
     let mut others = catalogue.candidates();
-    others.retain(|it| !replaces.contains(&it.about.lineage.cluster_id));
+    others.retain(|head| !replaces.contains(&head.about.lineage.cluster_id));
     match others[..] {
-        _ if replaces.iter().all(|it| catalogue.is_spent(it)) => Ok(Vec::new()),
+        _ if replaces.iter().all(|cluster| catalogue.is_spent(cluster)) => Ok(Vec::new()),
         [successor] => Ok(catalogue.confirmations(&successor.about.lineage, replaces)),
         _ => bail!(
             "--replaces does not leave exactly one history as the successor; `ballast archive \
@@ -88,13 +88,13 @@ fn confirmations(catalogue: &Catalogue, replaces: &[String]) -> Result<Vec<Recor
     }
 }
 
-/// For each open history, by its own policy.
+/// For each open lineage, by its own policy.
 fn expired(catalogue: &Catalogue, flags: &RetentionArgs) -> Result<Vec<Group>> {
-    let heads = catalogue.heads(|it| !it.bases.is_empty());
+    let heads = catalogue.heads(|timeline| !timeline.bases.is_empty());
     let (mut groups, mut suspended) = (Vec::new(), Vec::new());
     for head in &heads {
         let own = &head.about.lineage;
-        let recorded = catalogue.records.policy(own).map(|it| it.0);
+        let recorded = catalogue.records.policy(own).map(|(policy, _keys)| policy);
         let policy = flags.applied_to(recorded.unwrap_or(DEFAULT_POLICY));
         if recorded.is_none() {
             print_error(&format!(
@@ -130,7 +130,7 @@ fn expired(catalogue: &Catalogue, flags: &RetentionArgs) -> Result<Vec<Group>> {
         ),
         _ => {}
     }
-    // A released history expires for each of the open ones.
+    // A released lineage expires for each of the open ones.
     let mut seen = BTreeSet::new();
     groups.retain(|group: &Group| seen.insert(group.clone()));
     Ok(groups)
@@ -145,15 +145,18 @@ pub(super) async fn release(args: &Release) -> Result<String> {
             let names = catalogue
                 .history(lineage)
                 .into_iter()
-                .map(|it| it.name().to_string());
+                .map(|timeline| timeline.name().to_string());
             let what = format!("the timelines {}", names.collect::<Vec<_>>().join(", "));
             (Record::Released(lineage.clone()), what)
         }
         (None, key) => {
-            let bases = catalogue.timelines.iter().flat_map(|it| &it.bases);
+            let bases = catalogue
+                .timelines
+                .iter()
+                .flat_map(|timeline| &timeline.bases);
             let is_meant = |known: &&String| key.is_some_and(|key| key.starts_with(known.as_str()));
             // The text is not repeated: it may be a secret key.
-            let key = bases.flat_map(|it| &it.keys).find(is_meant).context(
+            let key = bases.flat_map(|base| &base.keys).find(is_meant).context(
                 "no base is encrypted to that key; `ballast archive list` prints the public keys",
             )?;
             (
@@ -179,9 +182,11 @@ fn releasable(catalogue: &Catalogue, name: Name) -> Result<&Lineage> {
         .with_context(missing)?
         .about
         .lineage;
-    let mut open = catalogue.heads(|it| !it.bases.is_empty()).into_iter();
+    let mut open = catalogue
+        .heads(|timeline| !timeline.bases.is_empty())
+        .into_iter();
     ensure!(
-        open.any(|it| it.about.lineage != *lineage),
+        open.any(|head| head.about.lineage != *lineage),
         "timeline {name} belongs to the only history that may be the store's, so it stays"
     );
     Ok(lineage)

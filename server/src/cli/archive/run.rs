@@ -86,7 +86,7 @@ fn unknown_variables(variables: impl Iterator<Item = String>) -> Vec<String> {
         .collect();
     // Kubernetes sets these for a Service named ballast-archive.
     let is_link = |name: &str| name.contains("PORT") || name.contains("SERVICE_");
-    let is_unknown = |name: &str| !known.iter().any(|it| it == name) && !is_link(name);
+    let is_unknown = |name: &str| !known.iter().any(|flag| flag == name) && !is_link(name);
     variables
         .filter(|name| {
             name.strip_prefix("BALLAST_ARCHIVE_")
@@ -187,7 +187,7 @@ impl Args {
             .next()
             .unwrap_or_default();
         let policy = self.retention.applied_to(DEFAULT_POLICY);
-        let variables = std::env::vars_os().map(|it| it.0.to_string_lossy().into_owned());
+        let variables = std::env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned());
         let mut doubts = unknown_variables(variables);
         doubts.extend(self.to.1.as_ref().map(|why| format!("--to: {why}")));
         doubts.extend(
@@ -229,7 +229,11 @@ impl Args {
             .bucket_secrets
             .iter()
             .flat_map(std::fs::read_dir);
-        let mut paths: Vec<PathBuf> = secrets.flatten().flatten().map(|it| it.path()).collect();
+        let mut paths: Vec<PathBuf> = secrets
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path())
+            .collect();
         paths.extend(self.read.identity.clone());
         paths.retain(|path| path.is_file());
         paths.sort();

@@ -28,7 +28,7 @@ use super::Archive;
 use super::copy::StoreCopy;
 use super::replay::{Replay, blame};
 use super::scratch::Scratch;
-use super::target::{Target, invent_leases};
+use super::target::{EVERY_COMPACTION, Target, invent_leases};
 use crate::runtime::clock;
 use crate::tools::offline::snapshot_file;
 
@@ -94,17 +94,17 @@ fn choose(
     timeline: Option<Name>,
     base: Option<Name>,
 ) -> Result<(&Timeline, Option<&BaseDocument>)> {
-    let is_meant = |it: &Timeline| {
+    let is_meant = |listed: &Timeline| {
         let has_base = match base {
-            Some(base) => it.bases.iter().any(|it| it.name == base),
-            None => !it.bases.is_empty() || !it.damage.is_empty(),
+            Some(base) => listed.bases.iter().any(|document| document.name == base),
+            None => !listed.bases.is_empty() || !listed.damage.is_empty(),
         };
-        has_base && timeline.is_none_or(|name| name == it.name())
+        has_base && timeline.is_none_or(|name| name == listed.name())
     };
     let found = if timeline.or(base).is_none() && !catalogue.candidates().is_empty() {
         Some(catalogue.latest()?)
     } else {
-        catalogue.timelines.iter().rfind(|it| is_meant(it))
+        catalogue.timelines.iter().rfind(|listed| is_meant(listed))
     };
     let Some(found) = found else {
         let such = if timeline.or(base).is_some() {
@@ -117,7 +117,7 @@ fn choose(
     let mut bases = found.bases.iter();
     Ok((
         found,
-        bases.rfind(|it| base.is_none_or(|name| name == it.name)),
+        bases.rfind(|document| base.is_none_or(|name| name == document.name)),
     ))
 }
 
@@ -140,11 +140,18 @@ async fn prove_base(
     proof: &mut Proof,
 ) -> Result<()> {
     proof.revision = base.position.revision;
-    proof.witness = base.witness.as_ref().map(|it| it.member_id.clone());
+    proof.witness = base
+        .witness
+        .as_ref()
+        .map(|witness| witness.member_id.clone());
     let witness = base.witness.as_ref();
-    let compact_revision = witness.map_or(base.compact_revision, |it| it.compact_revision);
+    let compact_revision =
+        witness.map_or(base.compact_revision, |witness| witness.compact_revision);
     let at_base = Moment::of(base);
-    let is_newest = timeline.bases.last().is_some_and(|it| it.name == base.name);
+    let is_newest = timeline
+        .bases
+        .last()
+        .is_some_and(|newest| newest.name == base.name);
     let end = timeline.end().filter(|_| is_newest).unwrap_or(at_base);
     let route = |from: &BaseDocument, to: Moment| {
         if !archive.keys.can_open(&from.keys) {
@@ -169,7 +176,7 @@ async fn prove_base(
         bail!(blame(archive, base, why));
     }
     replay
-        .advance_to(&Target::at(end.position, i64::MAX, end.time))
+        .advance_to(&Target::at(end.position, EVERY_COMPACTION, end.time))
         .await?;
     proof.keys = Some(replay.copy.keys());
     proof.restore_seconds = finish(replay.copy, scratch, started)?.as_secs_f64();
@@ -178,8 +185,11 @@ async fn prove_base(
     let has_log = timeline
         .segments
         .iter()
-        .any(|it| at_base.reaches(Moment::after(it)));
-    let previous = timeline.bases.iter().rfind(|it| it.name < base.name);
+        .any(|segment| at_base.reaches(Moment::after(segment)));
+    let previous = timeline
+        .bases
+        .iter()
+        .rfind(|earlier| earlier.name < base.name);
     let Some(previous) = previous.filter(|_| has_log) else {
         return Ok(());
     };
@@ -229,7 +239,7 @@ fn finish(mut copy: StoreCopy, scratch: &Path, started: std::time::Instant) -> R
 /// Proves a snapshot file in the same way.
 pub(crate) fn prove_file(file: &Path, witness: Option<&Witness>, scratch: &Path) -> Proof {
     let mut proof = blank(Timestamp::default());
-    proof.witness = witness.map(|it| it.member_id.clone());
+    proof.witness = witness.map(|witness| witness.member_id.clone());
     let mut restore = || {
         let started = clock::now();
         std::fs::File::open(file).with_context(|| format!("open {}", file.display()))?;
@@ -237,7 +247,7 @@ pub(crate) fn prove_file(file: &Path, witness: Option<&Witness>, scratch: &Path)
         let mut copy = StoreCopy::load(file, 0, Scratch::new(scratch)?)?;
         proof.restore_seconds = (clock::now() - started).as_secs_f64();
         proof.revision = copy.revision();
-        copy.compact(witness.map_or(-1, |it| it.compact_revision))?;
+        copy.compact(witness.map_or(-1, |witness| witness.compact_revision))?;
         let hash = *proof.hash.insert(copy.hash()?);
         if let Some(why) = witness.and_then(|witness| disagreement(witness, hash)) {
             bail!(Differs(format!("{} {why}", file.display())));

@@ -63,9 +63,9 @@ impl CandidateArchive {
         let archive = archive.context(UNREADABLE)?;
         let catalogue = Catalogue::load(&archive.bucket, Depth::Whole).await;
         let (catalogue, cluster) = (catalogue.context(UNREADABLE)?, cluster_of(survivor));
-        let heads = catalogue.heads(|it| {
-            it.about.lineage.cluster_id == cluster
-                && wish.timeline.is_none_or(|name| name == it.name())
+        let heads = catalogue.heads(|timeline| {
+            timeline.about.lineage.cluster_id == cluster
+                && wish.timeline.is_none_or(|name| name == timeline.name())
         });
         if heads.len() > 1 {
             let why = "it holds several histories of the member's cluster, and one may have started \
@@ -137,16 +137,17 @@ impl End {
         let base = timeline
             .bases
             .iter()
-            .find(|it| it.position.index == end.index);
+            .find(|base| base.position.index == end.index);
         let mut term = base.map(|base| base.term);
         let segments = timeline.segments.iter().rev();
-        let mut segments = segments.filter(|it| it.to.index == end.index);
+        let mut segments = segments.filter(|segment| segment.to.index == end.index);
         while term.is_none()
             && let Some(segment) = segments.next()
         {
             scan(archive, timeline.name(), *segment, |chunk, _| {
                 let tables = chunk.mark.as_ref().and_then(|mark| mark.tables.as_ref());
-                term = term.max(tables.filter(|it| it.index == end.index).map(|it| it.term));
+                let at_end = tables.filter(|tables| tables.index == end.index);
+                term = term.max(at_end.map(|tables| tables.term));
             })
             .await?;
         }
@@ -187,7 +188,7 @@ pub(crate) async fn recover(
     let (copy, mut restored) = candidate.compete(survivor, own, scratch).await?;
     publish(copy, &mut restored, plan, staging)?;
     let source = end.and_then(|end| catalogue.timeline(end.wish.timeline?));
-    let source = source.map(|it| &it.about.lineage);
+    let source = source.map(|timeline| &timeline.about.lineage);
     succeed(archive, catalogue, source, plan.takes_over, &mut restored).await;
     Ok(restored)
 }

@@ -141,7 +141,7 @@ impl<'a> Replay<'a> {
             if self
                 .pending
                 .first()
-                .is_some_and(|it| revision_of(it) != revision_of(&event))
+                .is_some_and(|first| revision_of(first) != revision_of(&event))
             {
                 self.apply_pending()?;
             }
@@ -154,11 +154,13 @@ impl<'a> Replay<'a> {
         }
         let Some(mark) = chunk
             .mark
-            .filter(|it| it.revision <= target.position.revision)
+            .filter(|mark| mark.revision <= target.position.revision)
         else {
             return Ok(());
         };
-        if let Some(changes) = mark.tables.filter(|it| it.index <= target.position.index)
+        if let Some(changes) = mark
+            .tables
+            .filter(|tables| tables.index <= target.position.index)
             && let Err(why) = self.copy.tables.apply(&changes)
         {
             return Err(self.misfit(&why));

@@ -96,7 +96,7 @@ impl Plan<'_> {
         let contents = revisions
             .iter()
             .chain(contents)
-            .map(|it| it.cast_unsigned());
+            .map(|number| number.cast_unsigned());
         let cluster_id = self.member.cluster_id(&contents.collect::<Vec<_>>());
         restored.new_cluster_id = cluster_id.to_string();
         RestoreOptions {
@@ -123,8 +123,8 @@ pub(crate) async fn restore(archive: &Archive, wish: Wish, mut plan: Plan<'_>) -
         .timeline
         .parse()
         .ok()
-        .and_then(|it| catalogue.timeline(it));
-    let source = source.map(|it| &it.about.lineage);
+        .and_then(|name| catalogue.timeline(name));
+    let source = source.map(|timeline| &timeline.about.lineage);
     succeed(archive, &catalogue, source, plan.takes_over, &mut restored).await;
     Ok(restored)
 }
@@ -138,10 +138,12 @@ pub(super) async fn succeed(
     takes_over: bool,
     restored: &mut Restored,
 ) {
-    let replaced = source.map(|it| catalogue.replaced_by_restore(it));
+    let replaced = source.map(|lineage| catalogue.replaced_by_restore(lineage));
     let replaced = replaced.unwrap_or_default();
-    let clusters = replaced.iter().map(|it| it.cluster_id.clone());
-    restored.replaces = clusters.filter(|it| !catalogue.is_spent(it)).collect();
+    let clusters = replaced.iter().map(|lineage| lineage.cluster_id.clone());
+    restored.replaces = clusters
+        .filter(|cluster| !catalogue.is_spent(cluster))
+        .collect();
     restored.replaces.dedup();
     let successor = catalogue.new_lineage(&restored.new_cluster_id);
     // An equal restore is in the archive already, as when another host was quicker.
@@ -171,7 +173,7 @@ pub(super) fn publish(
 ) -> Result<()> {
     plan.start.apply(restored)?;
     let tables = crc32c::crc32c(&copy.tables.checksum());
-    let history = if restored.source == Source::Archive {
+    let origin = if restored.source == Source::Archive {
         restored.timeline.clone()
     } else {
         format!("{} {}", restored.cluster_id, copy.tables.index)
@@ -184,7 +186,7 @@ pub(super) fn publish(
     let contents = [
         compacted,
         tables.into(),
-        crc32c::crc32c(history.as_bytes()).into(),
+        crc32c::crc32c(origin.as_bytes()).into(),
     ];
     let options = plan.options_for(restored, &contents);
     restored.auth_enabled = copy
@@ -279,11 +281,18 @@ pub(super) async fn with_contents(
             continue;
         };
         let is_large =
-            (timeline.bases.last()).is_some_and(|it| it.snapshot_bytes > COUNTED_BYTES_MAX);
-        let proved = timeline.proofs.iter().rev().find_map(|it| it.1.proof.keys);
+            (timeline.bases.last()).is_some_and(|base| base.snapshot_bytes > COUNTED_BYTES_MAX);
+        let proved = timeline
+            .proofs
+            .iter()
+            .rev()
+            .find_map(|(_, document)| document.proof.keys);
         if let Some(keys) = proved.filter(|_| is_large) {
             candidate.contents = Some(format!("{keys} keys at the last proof"));
-        } else if let Some(goal) = timeline.stretches().pop().map(|it| Goal::Moment(it.end))
+        } else if let Some(goal) = timeline
+            .stretches()
+            .pop()
+            .map(|stretch| Goal::Moment(stretch.end))
             && let Some(route) = Route::shortest(timeline, goal, &archive.keys)
             && let Ok((copy, _)) = Box::pin(attempt(archive, &route, goal, scratch)).await
         {
@@ -311,7 +320,9 @@ pub(super) async fn rebuild(
     {
         match Box::pin(attempt(archive, &route, goal, scratch)).await {
             Ok((copy, mut restored)) => {
-                let avoided = found.iter().map(|it| format!("{it}; it was not needed"));
+                let avoided = found
+                    .iter()
+                    .map(|damage| format!("{damage}; it was not needed"));
                 restored
                     .warnings
                     .extend(avoided.chain(catalogue.problems()));
@@ -359,7 +370,9 @@ async fn attempt(
 /// What the user should know before relying on the result.
 fn doubts(catalogue: &Catalogue, timeline: &Timeline, route: &Route, goal: Goal) -> Vec<String> {
     let mut doubts = Vec::new();
-    let proof = timeline.proof_of(route.base.name).map(|it| &it.proof);
+    let proof = timeline
+        .proof_of(route.base.name)
+        .map(|document| &document.proof);
     if let Some(proof) = proof.filter(|proof| proof.outcome == Outcome::Failed) {
         let why = proof.message.as_deref().unwrap_or_default();
         doubts.push(format!(
@@ -369,9 +382,9 @@ fn doubts(catalogue: &Catalogue, timeline: &Timeline, route: &Route, goal: Goal)
     }
     let own = &timeline.about.lineage;
     doubts.extend(catalogue.doubts(timeline, goal));
-    let follows = |it: &&Timeline| {
-        let previous = it.about.previous.map(|(name, _)| name);
-        it.bases.is_empty() && (it.about.lineage == *own || previous == Some(timeline.name()))
+    let follows = |head: &&Timeline| {
+        let previous = head.about.previous.map(|(name, _)| name);
+        head.bases.is_empty() && (head.about.lineage == *own || previous == Some(timeline.name()))
     };
     let unbased = catalogue.heads(|_| true).into_iter().find(follows);
     if let Some(end) = unbased.and_then(Timeline::end)

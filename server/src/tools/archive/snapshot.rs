@@ -67,7 +67,10 @@ impl Snapshot {
     /// When it was written, as far as a file tells. Otherwise now.
     fn time(&self) -> Timestamp {
         let written = match self {
-            Self::File(path) => path.metadata().and_then(|it| it.modified()).ok(),
+            Self::File(path) => path
+                .metadata()
+                .and_then(|metadata| metadata.modified())
+                .ok(),
             Self::Object(..) => None,
         };
         let written = written.and_then(|time| Timestamp::try_from(time).ok());
@@ -114,7 +117,7 @@ pub(crate) async fn restore(
         staging.join("db"),
     );
     let progress = Progress::bytes("building the database", Some(file.size()));
-    let report = restore_with_progress(&file, &db, &options, &mut |it| progress.advance(it))?;
+    let report = restore_with_progress(&file, &db, &options, &mut |bytes| progress.advance(bytes))?;
     drop((progress, file));
     for alarm in &report.dropped_alarms {
         let (kind, member) = (alarm.alarm().as_str_name(), MemberId(alarm.member_id));

@@ -70,13 +70,13 @@ impl<C: AsyncFn(usize) -> Result<Connection, ClientError>> Source for Members<C>
         let mut responses = in_time(member.call(call)).await?.map_err(explain)?;
         let first = in_time(responses.message())
             .await?
-            .map_err(|it| member.error(it))?;
+            .map_err(|status| member.error(status))?;
         let start = first
-            .and_then(|it| it.start)
+            .and_then(|response| response.start)
             .context("the member sent no start")?;
         let chunks = responses.map(move |response| {
             Ok(response
-                .map_err(|it| member.error(it))?
+                .map_err(|status| member.error(status))?
                 .chunk
                 .unwrap_or_default())
         });
@@ -87,9 +87,12 @@ impl<C: AsyncFn(usize) -> Result<Connection, ClientError>> Source for Members<C>
         let member = self.connect().await?;
         let call = async |channel| client(channel).base(BaseRequest {}).await;
         let mut responses = member.call(call).await.map_err(explain)?;
-        let first = responses.message().await.map_err(|it| member.error(it))?;
+        let first = responses
+            .message()
+            .await
+            .map_err(|status| member.error(status))?;
         let start = first
-            .and_then(|it| it.start)
+            .and_then(|response| response.start)
             .context("the member sent no start")?;
         let request = WitnessRequest {
             revision: start.revision,
@@ -100,8 +103,8 @@ impl<C: AsyncFn(usize) -> Result<Connection, ClientError>> Source for Members<C>
             let call = async |channel| client(channel).witness(request).await;
             Ok(asked.call_to_the_end(call).await?)
         };
-        let blobs =
-            responses.map(move |response| Ok(response.map_err(|it| member.error(it))?.blob));
+        let blobs = responses
+            .map(move |response| Ok(response.map_err(|status| member.error(status))?.blob));
         Ok(Base {
             start,
             blobs: blobs.boxed_local(),

@@ -82,7 +82,10 @@ fn a_clock_that_steps_ahead_and_back_leaves_the_newest_write_restorable() {
         }
         let archive = run.copy();
         let timelines = load(&archive).await.timelines;
-        let reasons: Vec<_> = timelines.iter().map(|it| &it.about.reason).collect();
+        let reasons: Vec<_> = timelines
+            .iter()
+            .map(|timeline| &timeline.about.reason)
+            .collect();
         assert_eq!(reasons, ["the archive began", "the clock stepped back"]);
         let (_, restored) = run.rebuild(&archive, wish(Point::Latest, None)).await;
         assert_eq!(restored.revision, run.world.store.view().revision());
@@ -107,14 +110,17 @@ fn a_revision_of_several_chunks_crosses_a_thin_link() {
             () = run.archiver() => unreachable!("nothing stops the archiver"),
         }
         let catalogue = load(&run.copy()).await;
-        let segments = catalogue.timelines.iter().flat_map(|it| &it.segments);
-        let archived = segments.map(|it| it.to.revision).max();
+        let segments = catalogue
+            .timelines
+            .iter()
+            .flat_map(|timeline| &timeline.segments);
+        let archived = segments.map(|segment| segment.to.revision).max();
         assert_eq!(archived, Some(run.world.store.view().revision()));
     }));
 }
 
 fn seeds(default_count: u64) -> std::ops::Range<u64> {
-    let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
+    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
     let (first, count) = (
         number("BALLAST_ARCHIVE_SEED", 1),
         number("BALLAST_ARCHIVE_SEEDS", default_count),
@@ -168,7 +174,8 @@ impl Prover for Run {
             // A base has just been listed, so the log that leads to it must be there.
             let listed = load(&self.copy()).await;
             let own = listed.timeline(timeline).unwrap();
-            let is_led_to = |base: Position| own.segments.iter().any(|it| it.to.reaches(base));
+            let is_led_to =
+                |base: Position| own.segments.iter().any(|segment| segment.to.reaches(base));
             assert!(
                 own.bases.iter().all(|it| is_led_to(it.position)),
                 "seed {}",
@@ -293,8 +300,11 @@ impl Run {
             "seed {seed}"
         );
         // Of the two archivers, one has stepped back.
-        let segments = catalogue.timelines.iter().flat_map(|it| &it.segments);
-        let late = segments.filter(|it| clock::between(it.time, world.now()) < CALM / 2);
+        let segments = catalogue
+            .timelines
+            .iter()
+            .flat_map(|timeline| &timeline.segments);
+        let late = segments.filter(|segment| clock::between(segment.time, world.now()) < CALM / 2);
         assert!(
             late.map(|it| it.writer).collect::<BTreeSet<_>>().len() <= 1,
             "seed {seed}"
@@ -304,7 +314,7 @@ impl Run {
     fn state(&self, is_meant: impl Fn(&State) -> bool) -> std::cell::Ref<'_, State> {
         let history = self.world.history.borrow();
         std::cell::Ref::map(history, |history| {
-            history.iter().rfind(|it| is_meant(it)).unwrap()
+            history.iter().rfind(|state| is_meant(state)).unwrap()
         })
     }
 
@@ -319,7 +329,7 @@ impl Run {
             self.state(|it| it.revision == restored.revision).keys,
             "{place}"
         );
-        let marked = self.state(|it| it.index == copy.tables.index);
+        let marked = self.state(|state| state.index == copy.tables.index);
         assert!(marked.revision <= restored.revision, "{place}");
         let mut expected = marked.rows.clone();
         // A lease that is newer than the mark has its own TTL, unless a warning says otherwise.
@@ -328,8 +338,11 @@ impl Run {
                 Table::Lease.prefix(),
                 kv.lease.to_be_bytes().to_vec().into(),
             );
-            let is_unknown = restored.warnings.iter().any(|it| it.contains("TTL"));
-            let granted = self.state(|it| it.rows.contains_key(&row));
+            let is_unknown = restored
+                .warnings
+                .iter()
+                .any(|warning| warning.contains("TTL"));
+            let granted = self.state(|state| state.rows.contains_key(&row));
             let value = if is_unknown {
                 &copy.tables.rows
             } else {
@@ -346,7 +359,11 @@ impl Run {
         let (archive, seed) = (self.copy(), self.seed);
         let catalogue = load(&archive).await;
         let mut marks = Vec::new();
-        for timeline in catalogue.timelines.iter().filter(|it| !it.bases.is_empty()) {
+        for timeline in catalogue
+            .timelines
+            .iter()
+            .filter(|timeline| !timeline.bases.is_empty())
+        {
             for name in &timeline.segments {
                 let segment = Segment::fetch(&archive.bucket, timeline.name(), *name)
                     .await
@@ -368,7 +385,7 @@ impl Run {
                 .rebuild(&archive, wish(Point::Time(mark.time), Some(*timeline)))
                 .await;
             // Several states can share a millisecond.
-            let last = self.state(|it| it.time <= mark.time).index;
+            let last = self.state(|state| state.time <= mark.time).index;
             assert!(
                 (mark.position.index..=last).contains(&copy.tables.index),
                 "seed {seed}: {mark:?}"
@@ -388,8 +405,10 @@ impl Run {
                 clock::plus(from, self.seconds(clock::between(from, to).as_secs() + 1)).min(to);
             let (_, restored) = self.rebuild(&archive, wish(Point::Time(time), None)).await;
             let before = clock::minus(time, Duration::from_secs(3));
-            let surely = self.state(|it| it.time <= before || it.index == 0).revision;
-            let allowed = surely..=self.state(|it| it.time <= time).revision;
+            let surely = self
+                .state(|state| state.time <= before || state.index == 0)
+                .revision;
+            let allowed = surely..=self.state(|state| state.time <= time).revision;
             assert!(
                 allowed.contains(&restored.revision),
                 "seed {seed}: {time}: {restored:?}"
@@ -409,14 +428,14 @@ impl Run {
         let timelines: Vec<_> = catalogue
             .timelines
             .iter()
-            .filter(|it| !it.bases.is_empty())
+            .filter(|timeline| !timeline.bases.is_empty())
             .collect();
         for round in 0..8 {
             let (archive, timeline) = (self.copy(), *self.pick(&timelines));
             let (name, base) = (timeline.name(), timeline.bases.last().unwrap());
             let mut keys = vec![base.data().key(name); 3];
             let revision = timeline
-                .follow(base, |it| keys.push(it.key(name)))
+                .follow(base, |segment| keys.push(segment.key(name)))
                 .end
                 .position
                 .revision;
@@ -480,11 +499,19 @@ impl Run {
         let keys = retention::expired(&before, own, Policy { keep, ..POLICY })
             .unwrap()
             .concat();
-        let end = intervals(&before).iter().map(|it| it.to).max().unwrap();
+        let end = intervals(&before)
+            .iter()
+            .map(|interval| interval.to)
+            .max()
+            .unwrap();
         let window = |catalogue: &Catalogue| {
             let (intervals, seconds) = (intervals(catalogue), 0..keep.as_secs());
             let times = seconds.map(|back| clock::minus(end, Duration::from_secs(back)));
-            let listed = |time| intervals.iter().any(|it| (it.from..=it.to).contains(&time));
+            let listed = |time| {
+                intervals
+                    .iter()
+                    .any(|interval| (interval.from..=interval.to).contains(&time))
+            };
             times.map(listed).collect::<Vec<_>>()
         };
         let stop = self.world.below(keys.len() as u64 + 1) as usize;
@@ -494,7 +521,10 @@ impl Run {
             assert_eq!(after.problems(), [""; 0], "seed {seed}: after {key}");
             assert_eq!(window(&after), window(&before), "seed {seed}: after {key}");
             if deleted == stop || deleted == keys.len() {
-                for time in intervals(&after).iter().flat_map(|it| [it.from, it.to]) {
+                for time in intervals(&after)
+                    .iter()
+                    .flat_map(|interval| [interval.from, interval.to])
+                {
                     self.rebuild(&archive, wish(Point::Time(time), None)).await;
                 }
             }

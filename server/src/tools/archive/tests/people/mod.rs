@@ -54,7 +54,7 @@ enum Act {
 }
 
 impl Act {
-    fn keeps_the_history(self) -> bool {
+    fn keeps_the_lineage(self) -> bool {
         !matches!(self, Self::Wipe | Self::Drill | Self::Clone)
     }
 }
@@ -143,7 +143,10 @@ impl People {
         sleep(SETTLE / 2).await;
         self.judge().await;
         for _ in 0..ACTS {
-            let act = WEIGHTS.choose_weighted(&mut self.rng, |it| it.1).unwrap().0;
+            let act = WEIGHTS
+                .choose_weighted(&mut self.rng, |(_, weight)| *weight)
+                .unwrap()
+                .0;
             self.acts.push(act);
             self.act(act).await;
             sleep(SETTLE).await;
@@ -222,7 +225,7 @@ impl People {
     /// Restores what the confirmed store last archived. Returns the store, and its `--replaces`.
     async fn restored(&mut self, takes_over: bool) -> (Rc<World>, Vec<String>) {
         let mut copies = self.last_copies.iter().chain(&self.archived);
-        let copy = copies.rfind(|it| Rc::ptr_eq(&it.world, &self.confirmed));
+        let copy = copies.rfind(|copy| Rc::ptr_eq(&copy.world, &self.confirmed));
         let (wish, dir) = (
             wish(Point::Latest, Some(copy.unwrap().timeline)),
             tempfile::tempdir().unwrap(),
@@ -269,7 +272,7 @@ impl People {
         let replaced = std::mem::replace(&mut self.confirmed, world).cluster_id;
         self.last_copies.extend(self.archived.take());
         self.last_copies
-            .retain(|it| it.world.cluster_id != replaced);
+            .retain(|copy| copy.world.cluster_id != replaced);
     }
 
     /// Rotates the key as the manual says, or overwrites its file.
@@ -287,7 +290,11 @@ impl People {
     async fn empty_folder(&mut self) {
         self.beside = None;
         let bucket = self.archive().bucket;
-        for key in bucket.list("", None, |it| Some(it.key)).await.unwrap() {
+        for key in bucket
+            .list("", None, |listed| Some(listed.key))
+            .await
+            .unwrap()
+        {
             bucket.delete(&key).await.unwrap();
         }
         self.confirmed = self.production.world();
@@ -309,7 +316,7 @@ impl People {
         }
     }
 
-    /// People accept what production runs, and give up all other histories.
+    /// People accept what production runs, and give up all other lineages.
     async fn release(&mut self) {
         let Some(archived) = self.archived.clone() else {
             return;
@@ -318,7 +325,11 @@ impl People {
         let archive = self.archive();
         let catalogue = load(&archive).await;
         let own = lineage_of(&catalogue, archived.timeline);
-        for other in catalogue.candidates().iter().map(|it| &it.about.lineage) {
+        for other in catalogue
+            .candidates()
+            .iter()
+            .map(|head| &head.about.lineage)
+        {
             if other != own {
                 let record = Record::Released(other.clone());
                 catalogue
@@ -329,7 +340,7 @@ impl People {
             }
         }
         self.last_copies
-            .retain(|it| lineage_of(&catalogue, it.timeline) == own);
+            .retain(|copy| lineage_of(&catalogue, copy.timeline) == own);
         self.confirmed = archived.world;
     }
 

@@ -39,9 +39,12 @@ pub(super) struct LastCopy {
 /// Whether the store held these keys at some time of `from..=to`.
 fn held(world: &World, found: &[KeyValue], from: Timestamp, to: Timestamp) -> bool {
     let history = world.history.borrow();
-    let first = history.iter().rposition(|it| it.time <= from).unwrap_or(0);
-    let states = history[first..].iter().take_while(|it| it.time <= to);
-    states.into_iter().any(|it| it.keys == found)
+    let first = history
+        .iter()
+        .rposition(|state| state.time <= from)
+        .unwrap_or(0);
+    let states = history[first..].iter().take_while(|state| state.time <= to);
+    states.into_iter().any(|state| state.keys == found)
 }
 
 impl People {
@@ -116,7 +119,7 @@ impl People {
     async fn judge_plain_restores(&mut self) {
         let (place, now) = (self.place(), self.clock.true_time());
         let mut copies = self.last_copies.iter().chain(&self.archived);
-        let newest = copies.rfind(|it| Rc::ptr_eq(&it.world, &self.confirmed));
+        let newest = copies.rfind(|copy| Rc::ptr_eq(&copy.world, &self.confirmed));
         match self.try_restore(wish(Point::Latest, None), &ALL_KEYS).await {
             Ok((found, _)) => {
                 let is_right = held(&self.confirmed, &found, newest.unwrap().since, now);
@@ -124,7 +127,7 @@ impl People {
             }
             // Unless there was a second store, a restore does not ask.
             other => {
-                let is_plain = self.acts.iter().all(|it| it.keeps_the_history());
+                let is_plain = self.acts.iter().all(|act| act.keeps_the_lineage());
                 assert!(other.is_ok() || !is_plain, "{place}: {other:?}");
             }
         }
@@ -137,7 +140,11 @@ impl People {
                 continue;
             };
             let from = clock::minus(time, TIME_SLACK);
-            let first = self.served.iter().rposition(|it| it.0 <= from).unwrap_or(0);
+            let first = self
+                .served
+                .iter()
+                .rposition(|(since, _)| *since <= from)
+                .unwrap_or(0);
             let mut served = self.served[first..].iter();
             let is_right = served.any(|(_, world)| held(world, &found, from, time));
             assert!(is_right, "{place}: {time} has {found:?}");
