@@ -118,7 +118,7 @@ async fn at_time(
         }
     }
 
-    // Restoring too much is graver than restoring too little, so that warning comes first.
+    // Marks do not date every write. If both doubts apply, the user hears of the later writes.
     let Some(mut target) = marks.last_before.take() else {
         return Ok(None);
     };
