@@ -16,13 +16,17 @@ use std::time::Duration;
 use anyhow::Context as _;
 use ballast_api::error::Error as EtcdError;
 use ballast_api::etcdserverpb::auth_client::AuthClient;
+use ballast_api::etcdserverpb::kv_client::KvClient;
 use ballast_api::etcdserverpb::lease_client::LeaseClient;
 use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
-use ballast_api::etcdserverpb::{AuthenticateRequest, LeaseTimeToLiveRequest, SnapshotRequest};
+use ballast_api::etcdserverpb::{
+    AuthenticateRequest, LeaseTimeToLiveRequest, RangeRequest, RangeResponse, SnapshotRequest,
+};
 use ballast_api::leasepb::Lease;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use prost::Message as _;
 use tokio::runtime::Runtime;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
@@ -41,6 +45,10 @@ const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// kine's answer to LeaseTimeToLive.
 const KINE_HAS_NO_TTL: &str = "lease time to live is not supported";
 const CONCURRENT_CALLS: usize = 64;
+/// The limit with which to begin [`Connection::read_page`], while the size of values is unknown.
+pub(crate) const FIRST_PAGE_KEYS: i64 = 16;
+const PAGE_KEYS_MAX: i64 = 2048;
+const PAGE_BYTES_MAX: usize = 16 << 20;
 /// Only the owner may read a store.
 const SNAPSHOT_MODE: u32 = 0o600;
 /// The refusals after which a new token helps.
@@ -277,6 +285,44 @@ impl Connection {
         }
     }
 
+    /// Reads one page of a range, and adapts the request's limit to the size of the values.
+    pub(crate) async fn read_page(
+        &self,
+        request: &mut RangeRequest,
+    ) -> Result<RangeResponse, ClientError> {
+        loop {
+            // A page of one key cannot be made smaller, so it may have any size.
+            let bytes_max = if request.limit > 1 {
+                PAGE_BYTES_MAX
+            } else {
+                usize::MAX
+            };
+            let read = async |channel| {
+                let mut client = KvClient::new(channel).max_decoding_message_size(bytes_max);
+                client.range(request.clone()).await
+            };
+
+            match self.call(read).await {
+                Ok(page) => {
+                    if page.encoded_len() < PAGE_BYTES_MAX / 4 {
+                        request.limit = (request.limit * 2).min(PAGE_KEYS_MAX);
+                    }
+                    return Ok(page);
+                }
+                // tonic refuses a response that is too large with the code that etcd uses for a
+                // compacted revision.
+                Err(ClientError::Call { status, .. })
+                    if status.code() == Code::OutOfRange
+                        && !EtcdError::Compacted.is(&status)
+                        && request.limit > 1 =>
+                {
+                    request.limit = (request.limit / 8).max(1);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
     /// Looks up the TTL that each lease was granted with. It is 0 for a lease that has ended.
     pub(crate) async fn leases(
         &self,
@@ -360,6 +406,19 @@ impl Connection {
         token.set_sensitive(true);
         *self.token.0.lock() = Some(token);
         Ok(())
+    }
+}
+
+/// A read of all keys with a prefix that is not empty.
+pub(crate) fn range_of(prefix: &str) -> RangeRequest {
+    let mut end = prefix.as_bytes().to_vec();
+    // UTF-8 has no byte 0xff, so this cannot overflow.
+    *end.last_mut()
+        .expect("the flag's parser refuses an empty prefix") += 1;
+    RangeRequest {
+        key: prefix.to_owned().into(),
+        range_end: end.into(),
+        ..RangeRequest::default()
     }
 }
 

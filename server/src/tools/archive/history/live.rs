@@ -29,9 +29,8 @@ use tonic::{Code, Streaming};
 
 use super::collect::{Collector, When};
 use super::{Question, Selection};
-use crate::consensus::client::{Channel, ClientError, Connection};
+use crate::consensus::client::{Channel, ClientError, Connection, FIRST_PAGE_KEYS};
 use crate::tools::archive::copy::create_private;
-use crate::tools::migrate::prefix::{FIRST_PAGE_KEYS, read_page};
 use crate::tools::offline::snapshot_file;
 
 /// A watch says only on request that it has caught up.
@@ -73,7 +72,7 @@ impl<'a> Live<'a> {
             Err(error) if is_denied(&error) => {
                 let mut range = selection.ranges().next().context("no key is given")?;
                 (range.limit, range.keys_only, live.may_follow) = (1, true, false);
-                let page = read_page(&live.member, &mut range).await?;
+                let page = live.member.read_page(&mut range).await?;
                 let header = page.header.unwrap_or_default();
                 (live.cluster, live.revision) =
                     (ClusterId(header.cluster_id).to_string(), header.revision);
@@ -231,7 +230,9 @@ impl<'a> Live<'a> {
                 ..range
             };
             loop {
-                let page = match read_page(&self.member, &mut request)
+                let page = match self
+                    .member
+                    .read_page(&mut request)
                     .await
                     .map_err(anyhow::Error::new)
                 {

@@ -29,8 +29,7 @@ use ballast_archive::point::Point;
 use jiff::Timestamp;
 
 use super::scratch::Scratch;
-use crate::consensus::client::{ClientError, Connection};
-use crate::tools::migrate::prefix::range_of;
+use crate::consensus::client::{ClientError, Connection, range_of};
 pub(crate) use archived::Archived;
 use archived::Pass;
 use collect::Collector;

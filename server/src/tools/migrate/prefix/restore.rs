@@ -23,8 +23,7 @@ use pb::lease_client::LeaseClient;
 use pb::request_op::Request;
 use prost::Message as _;
 
-use super::range_of;
-use crate::consensus::client::{ClientError, Connection};
+use crate::consensus::client::{ClientError, Connection, range_of};
 use crate::runtime::signals;
 use crate::tools::offline::snapshot_file::{open_verified, revision_of};
 

@@ -13,21 +13,14 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::error::Error as EtcdError;
-use ballast_api::etcdserverpb::kv_client::KvClient;
-use ballast_api::etcdserverpb::{RangeRequest, RangeResponse};
+use ballast_api::etcdserverpb::RangeRequest;
 use ballast_storage::Revision;
 use ballast_storage::bolt::KeysSnapshot;
 use prost::Message as _;
-use tonic::Code;
 
-use super::range_of;
-use crate::consensus::client::{ClientError, Connection};
+use crate::consensus::client::{Connection, FIRST_PAGE_KEYS, range_of};
 use crate::runtime::progress::Progress;
 use crate::tools::offline::staging::parent;
-
-pub(crate) const FIRST_PAGE_KEYS: i64 = 16;
-const PAGE_KEYS_MAX: i64 = 2048;
-const PAGE_BYTES_MAX: usize = 16 << 20;
 
 /// Writes and syncs the file at `path`, and returns a summary.
 pub(crate) async fn save(member: &Connection, prefix: &str, path: &Path) -> Result<String> {
@@ -40,7 +33,7 @@ pub(crate) async fn save(member: &Connection, prefix: &str, path: &Path) -> Resu
     };
     let progress = Progress::items("downloading", "keys", None);
     loop {
-        let mut page = match read_page(member, &mut request).await {
+        let mut page = match member.read_page(&mut request).await {
             Err(error) if error.is(EtcdError::Compacted) => {
                 return Err(error).context("a compaction overtook the snapshot; save it again");
             }
@@ -95,39 +88,4 @@ pub(crate) async fn save(member: &Connection, prefix: &str, path: &Path) -> Resu
         "{keys} keys and {leases} leases at revision {}\n",
         request.revision
     ))
-}
-
-/// Reads a page, and adapts the request's limit to the size of the values.
-pub(crate) async fn read_page(
-    member: &Connection,
-    request: &mut RangeRequest,
-) -> Result<RangeResponse, ClientError> {
-    loop {
-        let bytes_max = if request.limit > 1 {
-            PAGE_BYTES_MAX
-        } else {
-            usize::MAX
-        };
-        let read = async |channel| {
-            let mut client = KvClient::new(channel).max_decoding_message_size(bytes_max);
-            client.range(request.clone()).await
-        };
-        match member.call(read).await {
-            Ok(page) => {
-                if page.encoded_len() < PAGE_BYTES_MAX / 4 {
-                    request.limit = (request.limit * 2).min(PAGE_KEYS_MAX);
-                }
-                return Ok(page);
-            }
-            // tonic's code for a response that is too large.
-            Err(ClientError::Call { status, .. })
-                if status.code() == Code::OutOfRange
-                    && !EtcdError::Compacted.is(&status)
-                    && request.limit > 1 =>
-            {
-                request.limit = (request.limit / 8).max(1);
-            }
-            Err(error) => return Err(error),
-        }
-    }
 }
