@@ -1,50 +1,61 @@
 //! Chooses the timeline that holds a time or a revision.
 //!
-//! Promises: where two histories could be meant, the user chooses. A timeline that spans a time
+//! Within a lineage a revision means one state, but a time need not: after a clock has jumped,
+//! several timelines can span the same time. Revisions never go back, so a wrong clock shows where
+//! the order of times contradicts the order of revisions.
+//!
+//! Promises: where two lineages could be meant, the user chooses. A timeline that spans a time
 //! only because a clock jumped does not answer for it.
 
 use jiff::Timestamp;
 
 use crate::catalogue::Catalogue;
+use crate::documents::Lineage;
 use crate::route::Goal;
 use crate::timeline::{SILENCE_MAX, Timeline};
 use crate::{Error, clock};
 
-/// What a timeline's listing says of a time.
-struct Around<'a> {
+/// What one timeline's listing says about the store at some time.
+struct Account<'a> {
     timeline: &'a Timeline,
-    /// An archiver wrote to it shortly before, by the clock of that moment.
-    is_marked: bool,
-    /// The revisions at the nearest names before and after.
-    before: i64,
-    after: i64,
+    /// Whether a base or a segment is dated shortly before the time, as one is while an archiver
+    /// runs. Otherwise the timeline may span the time only because its clock jumped over it.
+    has_recent_mark: bool,
+    /// By this account, the store's revision at the time was between these two.
+    revision_min: i64,
+    revision_max: i64,
 }
 
-impl<'a> Around<'a> {
+impl<'a> Account<'a> {
     fn new(timeline: &'a Timeline, time: Timestamp) -> Self {
-        let earlier = || timeline.moments().filter(|it| it.time <= time);
-        let later = timeline.moments().filter(|it| it.time > time);
-        let before = earlier().map(|it| it.position.revision).max().unwrap_or(0);
+        let earlier = || timeline.moments().filter(|moment| moment.time <= time);
+        let later = timeline.moments().filter(|moment| moment.time > time);
+
+        let revision_min = earlier().map(|moment| moment.position.revision).max();
+        let revision_max = later.map(|moment| moment.position.revision).min();
         Self {
             timeline,
-            is_marked: earlier().any(|it| clock::between(it.time, time) <= SILENCE_MAX),
-            before,
-            after: later
-                .map(|it| it.position.revision)
-                .fold(i64::MAX, i64::min),
+            has_recent_mark: earlier()
+                .any(|moment| clock::between(moment.time, time) <= SILENCE_MAX),
+            revision_min: revision_min.unwrap_or(0),
+            revision_max: revision_max.unwrap_or(i64::MAX),
         }
     }
 }
 
 impl Catalogue {
-    /// None if no timeline has the point.
+    /// The timeline to restore `goal` from. None if no timeline has that point.
     pub fn covering(&self, goal: Goal) -> Result<Option<&Timeline>, Error> {
-        let covers = |it: &&Timeline| it.stretches().into_iter().any(|it| goal.is_within(it));
-        let found: Vec<_> = self.in_order().into_iter().filter(covers).collect();
+        let has_goal = |timeline: &&Timeline| {
+            let mut stretches = timeline.stretches().into_iter();
+            stretches.any(|stretch| goal.is_within(stretch))
+        };
+        let found: Vec<_> = self.in_order().into_iter().filter(has_goal).collect();
         self.choose_among(&found, goal)
     }
 
-    /// `found` are the timelines that have the point, in the order of [`Self::in_order`].
+    /// Chooses one of the timelines that have the point, or asks the user to. `found` must be in
+    /// the order of [`Self::in_order`].
     pub fn choose_among<'a>(
         &'a self,
         found: &[&'a Timeline],
@@ -54,111 +65,171 @@ impl Catalogue {
             return Ok(None);
         };
         let lineage = &last.about.lineage;
-        if found.iter().any(|it| it.about.lineage != *lineage) {
+        if found.iter().any(|other| other.about.lineage != *lineage) {
             return Err(self.choice("several histories have that point", found));
         }
+
+        // The timelines of one lineage agree on what a revision holds.
         let Goal::Time(time) = goal else {
             return Ok(Some(last));
         };
         let chosen = self.by_the_right_clock(found, time)?;
-        let mut others = self.candidates();
-        others.retain(|it| {
-            let mut history = self.history(&it.about.lineage).into_iter();
-            it.about.lineage != *lineage
-                && !self.predecessors(&it.about.lineage).contains(lineage)
-                && history.any(|it| it.name().time <= time)
-        });
-        if others.is_empty() {
+
+        // Only this lineage has the time, but that does not make it the store's. It may be what a
+        // member wrote after it had lost its data, while the real data ends in another lineage.
+        let mut rivals = self.rivals(lineage, time);
+        if rivals.is_empty() {
             return Ok(Some(chosen));
         }
-        others.push(chosen);
+        rivals.push(chosen);
         Err(self.choice(
             "nobody has confirmed that the history with that time, the last one below, is the \
              store's: it may have started empty, or be a drill. The others need another --at",
-            &others,
+            &rivals,
         ))
     }
 
-    /// Why `timeline` may not be what the store held at `goal`.
+    /// The last timelines of the other open lineages that could have been the store's at `time`.
+    ///
+    /// A confirmed successor of `own` is no rival, and neither is a lineage that began later.
+    fn rivals(&self, own: &Lineage, time: Timestamp) -> Vec<&Timeline> {
+        let had_begun = |lineage: &Lineage| {
+            let mut timelines = self.history(lineage).into_iter();
+            timelines.any(|timeline| timeline.name().time <= time)
+        };
+
+        let mut rivals = self.candidates();
+        rivals.retain(|candidate| {
+            let other = &candidate.about.lineage;
+            other != own && !self.predecessors(other).contains(own) && had_begun(other)
+        });
+        rivals
+    }
+
+    /// One sentence for each reason why `timeline` may not be what the store held at `goal`.
     pub fn doubts(&self, timeline: &Timeline, goal: Goal) -> Vec<String> {
-        let (own, mut doubts) = (&timeline.about.lineage, Vec::new());
-        let is_released = self.records.released().any(|it| it == own);
+        let mut doubts = Vec::new();
+
+        // Being closed is no reason for doubt by itself, since every confirmed restore closes a
+        // lineage. It is one for a later generation, which a store begins when it comes back under
+        // its old cluster ID with other data.
+        let own = &timeline.about.lineage;
+        let is_released = self.records.released().any(|released| released == own);
         if self.candidates().len() > 1 {
             doubts.push("the archive holds several histories, and nobody has confirmed which is the store's");
         } else if is_released || (own.generation > 0 && self.closed().contains(own)) {
             doubts.push("this history was given up: it may have started empty, or be a copy's");
         }
+
         if let Goal::Time(time) = goal
-            && self.is_misdated(&Around::new(timeline, time), time)
+            && self.is_misdated(&Account::new(timeline, time), time)
         {
             doubts.push(
                 "another timeline dates this part of the history otherwise, so a clock was wrong",
             );
         }
-        let described = |it| format!("{it}; `ballast archive list` shows the timelines");
-        doubts.into_iter().map(described).collect()
+
+        doubts
+            .into_iter()
+            .map(|doubt| format!("{doubt}; `ballast archive list` shows the timelines"))
+            .collect()
     }
 
-    /// `found` are timelines of one history.
+    /// Chooses the timeline whose clock was right at `time`, or asks the user to. `found` are the
+    /// timelines of one lineage that span that time, and there is at least one.
     fn by_the_right_clock<'a>(
         &self,
         found: &[&'a Timeline],
         time: Timestamp,
     ) -> Result<&'a Timeline, Error> {
-        let mut all: Vec<_> = found.iter().map(|it| Around::new(it, time)).collect();
-        for around in &mut all {
-            around.is_marked &= !self.has_jumped_past(around.timeline, time);
+        // A timeline that was being written at the time outranks those that only span it.
+        let mut accounts = Vec::new();
+        for timeline in found {
+            let mut account = Account::new(timeline, time);
+            account.has_recent_mark &= !self.has_jumped_past(timeline, time);
+            accounts.push(account);
         }
-        if all.iter().any(|it| it.is_marked) {
-            all.retain(|it| it.is_marked);
+        if accounts.iter().any(|account| account.has_recent_mark) {
+            accounts.retain(|account| account.has_recent_mark);
         }
-        // Of those that agree, the earliest state holds no later write.
-        let best = all.iter().rev().min_by_key(|it| it.before);
-        let best = best.expect("a timeline has the time");
-        let mut doubted: Vec<_> = all.iter().filter(|it| it.before > best.after).collect();
-        if doubted.is_empty() && (all.len() > 1 || best.is_marked || !self.is_misdated(best, time))
-        {
+
+        // A restore to a time must not hold later writes, so the lowest revision is the safest.
+        // Among equal accounts, that of the newest timeline is taken.
+        let best = accounts
+            .iter()
+            .rev()
+            .min_by_key(|account| account.revision_min)
+            .expect("a timeline has the time");
+        let contradicting: Vec<_> = accounts
+            .iter()
+            .filter(|account| account.revision_min > best.revision_max)
+            .map(|account| account.timeline)
+            .collect();
+
+        // An account that has neither a second one nor a recent mark to support it must at least
+        // fit the other timelines of its lineage.
+        let is_supported = accounts.len() > 1 || best.has_recent_mark;
+        if contradicting.is_empty() && (is_supported || !self.is_misdated(best, time)) {
             return Ok(best.timeline);
         }
-        doubted.insert(0, best);
-        let doubted: Vec<_> = doubted.iter().map(|it| it.timeline).collect();
+
+        let choices = [vec![best.timeline], contradicting].concat();
         Err(self.choice(
             "a clock was wrong, so that time is uncertain; --at=revision:N is exact",
-            &doubted,
+            &choices,
         ))
     }
 
-    /// Whether a timeline that had a successor by `time` reaches that time only by a long step. Its
-    /// clock was ahead for that step, however shortly before `time` it was still right.
+    /// Whether `timeline` reaches `time` only by a long step, although a later timeline had begun
+    /// by then. Its clock was ahead for that step, however shortly before `time` it was still
+    /// right.
     fn has_jumped_past(&self, timeline: &Timeline, time: Timestamp) -> bool {
-        let times = timeline.moments().map(|moment| moment.time);
-        let next = times.filter(|next| *next > time).min();
-        let is_long_step = next.is_some_and(|next| clock::between(time, next) > SILENCE_MAX);
+        let is_long_step = next_time_after(timeline, time)
+            .is_some_and(|next_time| clock::between(time, next_time) > SILENCE_MAX);
 
-        let history = self.history(&timeline.about.lineage).into_iter();
-        let later = history.skip_while(|other| other.name() != timeline.name());
-        is_long_step && later.skip(1).any(|next| next.name().time <= time)
+        let mut later_timelines = self
+            .history(&timeline.about.lineage)
+            .into_iter()
+            .skip_while(|other| other.name() != timeline.name())
+            .skip(1);
+        is_long_step && later_timelines.any(|later| later.name().time <= time)
     }
 
-    /// Whether an earlier timeline of the same history ends after `time`, or a later one begins
-    /// before it. So is a time whose next name is dated after a later timeline's higher revision.
-    fn is_misdated(&self, around: &Around<'_>, time: Timestamp) -> bool {
-        let history = self.history(&around.timeline.about.lineage);
-        let mut sides = history.split(|it| it.name() == around.timeline.name());
-        let (earlier, later) = (sides.next().unwrap_or(&[]), sides.next().unwrap_or(&[]));
-        let is_before = |it: &&Timeline| {
-            let mut moments = it.moments();
-            moments.any(|it| it.time > time && it.position.revision <= around.before)
+    /// Whether another timeline of the same lineage contradicts the account of `time`, so that one
+    /// of their clocks was wrong.
+    fn is_misdated(&self, account: &Account<'_>, time: Timestamp) -> bool {
+        let own = account.timeline;
+        let timelines = self.history(&own.about.lineage);
+        let mut sides = timelines.split(|timeline| timeline.name() == own.name());
+        let earlier_timelines = sides.next().unwrap_or(&[]);
+        let later_timelines = sides.next().unwrap_or(&[]);
+
+        // By the account, the store had reached `revision_min` at `time`. An earlier timeline
+        // contradicts that if it was still being written after `time`, at no higher revision.
+        let ends_too_late = |earlier: &&Timeline| {
+            earlier.moments().any(|moment| {
+                moment.time > time && moment.position.revision <= account.revision_min
+            })
         };
-        let next = around.timeline.moments().map(|it| it.time);
-        let next = next.filter(|it| *it > time).min().unwrap_or(time);
-        let is_after = |it: &&Timeline| {
-            let mut moments = it.moments();
-            it.name().time <= time
-                || moments.any(|it| it.time < next && it.position.revision > around.after)
+
+        // By the account, the store stayed within `revision_max` until `next_time`. A later
+        // timeline contradicts that if it had begun by `time`, or passed that revision sooner.
+        let next_time = next_time_after(own, time).unwrap_or(time);
+        let begins_too_early = |later: &&Timeline| {
+            later.name().time <= time
+                || later.moments().any(|moment| {
+                    moment.time < next_time && moment.position.revision > account.revision_max
+                })
         };
-        earlier.iter().any(is_before) || later.iter().any(is_after)
+
+        earlier_timelines.iter().any(ends_too_late) || later_timelines.iter().any(begins_too_early)
     }
+}
+
+/// The time of the timeline's first base or segment after `time`.
+fn next_time_after(timeline: &Timeline, time: Timestamp) -> Option<Timestamp> {
+    let times = timeline.moments().map(|moment| moment.time);
+    times.filter(|other| *other > time).min()
 }
 
 #[cfg(test)]

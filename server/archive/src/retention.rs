@@ -1,9 +1,11 @@
 //! Decides which objects of an archive have expired, and deletes them.
 //!
 //! Promises: the window, the base before it, and the newest proved base with all that follows it
-//! stay. An object goes only for a proved base of its own history or of a confirmed successor, or
+//! stay. An object goes only for a proved base of its own lineage or of a confirmed successor, or
 //! because a person has released it. The last base of a key that the archiver lacks stays. Whenever
 //! deleting stops, every point that the listing still shows can be restored.
+//!
+//! Not here: how old an object is (`window.rs`), and which keys the archiver lacks (`held.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,18 +23,19 @@ use crate::timeline::{Moment, Timeline};
 use crate::window::{self, Dated};
 
 const CONCURRENT_DELETES: usize = 8;
-/// After this many refusals the rest is taken to be locked too.
+/// After this many refusals, the remaining objects are taken to be protected too.
 const REFUSALS_MAX: usize = 100;
 const DAY_SECONDS: i64 = 86_400;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Policy {
+    /// The length of the window, in which every second stays restorable.
     pub keep: Duration,
     /// One base stays for each of this many of the last days and weeks that have one.
     pub daily: usize,
     pub weekly: usize,
-    /// If false, the newest base counts as proved.
+    /// If this is false, the newest base counts as proved.
     pub needs_proof: bool,
 }
 
@@ -45,172 +48,259 @@ pub enum Suspended {
     NothingProved,
 }
 
-/// Keys to delete in order. A key stays if one before it in its group does.
+/// The keys of objects to delete, in order. If one cannot be deleted, those after it stay too.
 pub type Group = Vec<String>;
 
+/// What has expired for the archiver of `own`, in the order in which to delete it.
+pub fn expired(
+    catalogue: &Catalogue,
+    own: &Lineage,
+    policy: Policy,
+) -> Result<Vec<Group>, Suspended> {
+    // A closed lineage is no longer the store's, so its bases justify no deletion.
+    if catalogue.closed().contains(own) {
+        return Ok(Vec::new());
+    }
+
+    // After a failed proof, the older objects may be the only ones that restore.
+    let own_timelines = catalogue.history(own);
+    let has_failed = has_last_proof_failed(&own_timelines);
+    if policy.needs_proof && has_failed {
+        return Err(Suspended::ProofFailed);
+    }
+
+    // The lineage's own end serves as the present. A later time came from a clock that was ahead.
+    let own_end = own_timelines.last().and_then(|newest| newest.end());
+    let present = own_end.map(|end| end.time).unwrap_or_default();
+    let own_dated = Dated::all(own_timelines, present);
+    let mut timelines = giving_way(catalogue, own, present);
+
+    // Only a proved base can stand in for older objects, so the bases after it are set aside.
+    let mut own_bases = sound_bases(&own_dated);
+    let is_proved = |sound: &SoundBase<'_>| sound.has_passed || !policy.needs_proof;
+    let Some(newest_proved) = own_bases.iter().rposition(is_proved) else {
+        return Err(if has_failed {
+            Suspended::ProofFailed
+        } else {
+            Suspended::NothingProved
+        });
+    };
+    let proved_date = own_bases[newest_proved].date;
+    let unproved = own_bases.split_off(newest_proved + 1);
+
+    // One window spans the lineage and those that give way to it.
+    let mut bases = sound_bases(&timelines);
+    bases.append(&mut own_bases);
+    bases.sort_by_key(|sound| sound.date);
+    timelines.extend(own_dated);
+
+    let Some(window_start) = window::start(&timelines, policy.keep) else {
+        return Ok(Vec::new());
+    };
+    let Some(cutoff) = Cutoff::new(window_start.min(proved_date), &bases) else {
+        return Ok(Vec::new());
+    };
+
+    // Daily, weekly and locked bases stay although they are older than the cutoff.
+    let locked = catalogue.locked_bases(own);
+    let all_bases: Vec<_> = bases.iter().chain(&unproved).collect();
+    let mut spared = daily_and_weekly(&all_bases, policy);
+    spared.extend(locked.iter().map(|base| base.name));
+
+    // The bases go first. Once its base is gone, deleting a segment opens no hole in a stretch.
+    let mut base_groups = Vec::new();
+    let mut other_groups = Vec::new();
+    for dated in &timelines {
+        let kept = cutoff.kept_of(dated, &locked);
+        let expired = expired_in(dated.timeline, kept, &spared);
+        base_groups.extend(expired.bases);
+        other_groups.extend(expired.others);
+    }
+    base_groups.extend(other_groups);
+    Ok(base_groups)
+}
+
+/// Whether the newest proof in the `timelines` of a lineage, which come oldest first, has failed.
+fn has_last_proof_failed(timelines: &[&Timeline]) -> bool {
+    let mut newest_first = timelines.iter().rev();
+    let last_proof = newest_first.find_map(|timeline| timeline.proofs.last());
+    last_proof.is_some_and(|(_, document)| document.proof.outcome == Outcome::Failed)
+}
+
+/// The timelines of other lineages that the archiver of `own` may prune.
+fn giving_way<'a>(catalogue: &'a Catalogue, own: &Lineage, present: Timestamp) -> Vec<Dated<'a>> {
+    let closed = catalogue.giving_way_to(&[own.clone()].into());
+    let mut timelines = Vec::new();
+    for lineage in &closed {
+        timelines.extend(Dated::all(catalogue.history(lineage), present));
+    }
+
+    // An archiver whose folder is emptied goes on writing segments for a while. Those have neither
+    // a base nor a `timeline.json`, and so no lineage. A timeline with leftovers stays, because
+    // damage may be what hides its lineage.
+    let mut orphans = catalogue.history(&Lineage::unknown());
+    orphans.retain(|orphan| orphan.leftovers.is_empty());
+    timelines.extend(Dated::all(orphans, present));
+    timelines
+}
+
 /// A base that has not failed a proof.
-struct Sound<'a> {
+struct SoundBase<'a> {
     base: &'a BaseDocument,
     date: Timestamp,
     has_passed: bool,
 }
 
 /// The sound bases of these timelines, in their order.
-fn sound_bases<'a>(timelines: &[Dated<'a>]) -> Vec<Sound<'a>> {
+fn sound_bases<'a>(timelines: &[Dated<'a>]) -> Vec<SoundBase<'a>> {
     let mut sound = Vec::new();
     for dated in timelines {
-        sound.extend(dated.timeline.sound_bases().map(|base| Sound {
+        sound.extend(dated.timeline.sound_bases().map(|base| SoundBase {
             base,
             date: dated.date(base.name.time),
+            // A proof that could not run is never recorded, so a sound base's proof has passed.
             has_passed: dated.timeline.outcome_of(base.name).is_some(),
         }));
     }
     sound
 }
 
-/// The timelines that the history `own` may prune besides its own.
-fn giving_way<'a>(catalogue: &'a Catalogue, own: &Lineage, until: Timestamp) -> Vec<Dated<'a>> {
-    let closed = catalogue.giving_way_to(&[own.clone()].into());
-    let mut histories: Vec<_> = closed.iter().map(|it| catalogue.history(it)).collect();
-    // Segments that were written into a folder which had just been emptied.
-    let mut orphans = catalogue.history(&Lineage::unknown());
-    orphans.retain(|it| it.leftovers.is_empty());
-    histories.push(orphans);
-    let dated = histories.into_iter().map(|it| Dated::all(it, until));
-    dated.flatten().collect()
+/// The date from which every second must stay restorable.
+struct Cutoff<'a> {
+    date: Timestamp,
+    /// The sound bases up to that date, oldest first.
+    older_bases: &'a [SoundBase<'a>],
+    /// The newest of the older bases. A restore to the date itself begins with it.
+    base_before: &'a BaseDocument,
 }
 
-/// What has expired for the history `own`: bases first, and the oldest of a kind first.
-pub fn expired(
-    catalogue: &Catalogue,
-    own: &Lineage,
-    policy: Policy,
-) -> Result<Vec<Group>, Suspended> {
-    if catalogue.closed().contains(own) {
-        return Ok(Vec::new());
+impl<'a> Cutoff<'a> {
+    /// None if no base is as old as `date`, so that nothing can expire. `bases` are oldest first.
+    fn new(date: Timestamp, bases: &'a [SoundBase<'a>]) -> Option<Self> {
+        let older_bases = &bases[..bases.partition_point(|sound| sound.date <= date)];
+        Some(Self {
+            date,
+            older_bases,
+            base_before: older_bases.last()?.base,
+        })
     }
-    let history = catalogue.history(own);
-    let last_proof = history.iter().rev().find_map(|it| it.proofs.last());
-    let has_failed = last_proof.is_some_and(|it| it.1.proof.outcome == Outcome::Failed);
-    if policy.needs_proof && has_failed {
-        return Err(Suspended::ProofFailed);
-    }
-    let until = history.last().and_then(|it| it.end()).map(|end| end.time);
-    let until = until.unwrap_or_default();
-    let (history, mut timelines) = (
-        Dated::all(history, until),
-        giving_way(catalogue, own, until),
-    );
-    let mut own_bases = sound_bases(&history);
-    let proved = (own_bases.iter()).rposition(|it| it.has_passed || !policy.needs_proof);
-    let proved = proved.ok_or(if has_failed {
-        Suspended::ProofFailed
-    } else {
-        Suspended::NothingProved
-    })?;
-    let (proved_at, unproved) = (own_bases[proved].date, own_bases.split_off(proved + 1));
-    let mut sound = sound_bases(&timelines);
-    sound.append(&mut own_bases);
-    sound.sort_by_key(|it| it.date);
-    timelines.extend(history);
-    let Some(limit) = window::start(&timelines, policy.keep).map(|it| it.min(proved_at)) else {
-        return Ok(Vec::new());
-    };
-    let older = &sound[..sound.partition_point(|it| it.date <= limit)];
-    let Some(before_window) = older.last() else {
-        return Ok(Vec::new());
-    };
-    let locked = catalogue.locked_bases(own);
-    let all: Vec<_> = sound.iter().chain(&unproved).collect();
-    let mut spared = daily_and_weekly(&all, policy);
-    spared.extend(locked.iter().map(|base| base.name));
 
-    let (mut bases, mut rest) = (Vec::new(), Vec::new());
-    for dated in &timelines {
-        let (timeline, name) = (dated.timeline, dated.timeline.name());
+    /// What stays of a timeline. `locked` are the last bases of keys that the archiver lacks.
+    fn kept_of(&self, dated: &Dated<'_>, locked: &[&BaseDocument]) -> Kept<'a> {
+        let name = dated.timeline.name();
+
         // The segments after a locked base lead to the last state that its key opens.
-        let last = timeline.sound_bases().last();
-        let is_locked = last.is_some_and(|last| locked.iter().any(|it| it.name == last.name));
-        let kept = if dated.end() < limit && before_window.base.timeline != name && !is_locked {
-            Kept::Nothing
-        } else {
-            let first = older.iter().rfind(|it| it.base.timeline == name);
-            first.map_or(Kept::All, |first| Kept::From(first.base))
-        };
-        let (own_bases, own_rest) = expired_in(timeline, kept, &spared);
-        bases.extend(own_bases);
-        rest.extend(own_rest);
+        let last_base = dated.timeline.sound_bases().last();
+        let ends_locked =
+            last_base.is_some_and(|last| locked.iter().any(|base| base.name == last.name));
+        let has_base_before = self.base_before.timeline == name;
+        if dated.end() < self.date && !has_base_before && !ends_locked {
+            return Kept::Nothing;
+        }
+
+        // Segments restore only from a base of their own timeline, so each timeline that stays
+        // keeps its own last base before the date.
+        let mut older_bases = self.older_bases.iter();
+        match older_bases.rfind(|older| older.base.timeline == name) {
+            Some(older) => Kept::From(older.base),
+            None => Kept::All,
+        }
     }
-    bases.extend(rest);
-    Ok(bases)
 }
 
-/// What stays of a timeline, besides daily and weekly bases.
+/// What stays of a timeline, besides the bases that are spared.
 #[derive(Clone, Copy)]
 enum Kept<'a> {
     All,
+    /// This base stays, with all that follows it.
     From(&'a BaseDocument),
     Nothing,
 }
 
-/// Returns the groups of bases, and the others.
-fn expired_in(
-    timeline: &Timeline,
-    kept: Kept<'_>,
-    spared: &BTreeSet<Name>,
-) -> (Vec<Group>, Vec<Group>) {
-    let is_old = |name: Name| match kept {
+/// What has expired in one timeline, with the oldest of each kind first.
+struct Expired {
+    bases: Vec<Group>,
+    /// Segments, proofs and leftovers, or else the `timeline.json`.
+    others: Vec<Group>,
+}
+
+/// Lists the objects of `timeline` that are not `kept`. The bases in `spared` stay with their
+/// proofs, but without their segments.
+fn expired_in(timeline: &Timeline, kept: Kept<'_>, spared: &BTreeSet<Name>) -> Expired {
+    let is_expired = |name: Name| match kept {
         Kept::All => false,
         Kept::From(first) => name < first.name && !spared.contains(&name),
         Kept::Nothing => !spared.contains(&name),
     };
-    let group = |objects: &[Object]| objects.iter().map(|it| it.key(timeline.name())).collect();
-    let old_bases = timeline.bases.iter().filter(|base| is_old(base.name));
-    // Without its document a base is no longer listed, so that goes first.
-    let bases: Vec<Group> = old_bases
-        .map(|it| group(&[Object::Base(it.name), it.data()]))
+    let key_of = |object: Object| object.key(timeline.name());
+
+    // A base is listed for as long as it has its document, so the document goes before the data.
+    let bases = timeline
+        .bases
+        .iter()
+        .filter(|base| is_expired(base.name))
+        .map(|base| vec![key_of(Object::Base(base.name)), key_of(base.data())])
         .collect();
-    let segments = timeline.segments.iter().filter(|segment| match kept {
-        Kept::All => false,
-        Kept::From(first) => Moment::of(first).reaches(Moment::after(segment)),
-        Kept::Nothing => true,
-    });
+
+    let segments = timeline
+        .segments
+        .iter()
+        .filter(|segment| match kept {
+            Kept::All => false,
+            Kept::From(first) => Moment::of(first).reaches(Moment::after(segment)),
+            Kept::Nothing => true,
+        })
+        .map(|segment| Object::Segment(*segment));
     let proofs = timeline
         .proofs
         .iter()
-        .filter(|(_, proof)| is_old(proof.base));
+        .filter(|(_, proof)| is_expired(proof.base))
+        .map(|(name, _)| Object::Proof(*name));
     let leftovers = timeline.leftovers.iter().filter(|object| match object {
-        Object::Base(name) | Object::BaseData { name, .. } | Object::Proof(name) => is_old(*name),
+        Object::Base(name) | Object::BaseData { name, .. } | Object::Proof(name) => {
+            is_expired(*name)
+        }
         Object::Timeline | Object::Segment(_) => false,
     });
-    let mut rest: Vec<Group> = (segments.map(|it| Object::Segment(*it)))
-        .chain(proofs.map(|it| Object::Proof(it.0)))
+    let mut others: Vec<Group> = segments
+        .chain(proofs)
         .chain(leftovers.copied())
-        .map(|object| group(&[object]))
+        .map(|object| vec![key_of(object)])
         .collect();
-    // This names the cluster, so it goes in a later run, when nothing else is left.
-    if matches!(kept, Kept::Nothing) && timeline.bases.is_empty() && rest.is_empty() {
-        rest.push(group(&[Object::Timeline]));
+
+    // The `timeline.json` says whose the other objects are. So it goes in a later run, when
+    // nothing else is left.
+    if matches!(kept, Kept::Nothing) && timeline.bases.is_empty() && others.is_empty() {
+        others.push(vec![key_of(Object::Timeline)]);
     }
-    (bases, rest)
+    Expired { bases, others }
 }
 
-/// The first proved base, or else the first base, of each of the last days and weeks.
-fn daily_and_weekly(bases: &[&Sound<'_>], policy: Policy) -> BTreeSet<Name> {
-    let mut spared = BTreeSet::new();
-    for (count, days) in [(policy.daily, 1), (policy.weekly, 7)] {
-        let mut chosen = BTreeMap::new();
-        for base in bases {
-            // 1970 began on a Thursday, and a week begins on Monday.
-            let period = (base.date.as_second().div_euclid(DAY_SECONDS) + 3).div_euclid(days);
-            let first = chosen.entry(period).or_insert(base);
-            if base.has_passed && !first.has_passed {
-                *first = base;
-            }
+/// The bases that stay for the last days and weeks.
+fn daily_and_weekly(bases: &[&SoundBase<'_>], policy: Policy) -> BTreeSet<Name> {
+    let daily = one_for_each_period(bases, 1);
+    let weekly = one_for_each_period(bases, 7);
+
+    let last_days = daily.into_iter().rev().take(policy.daily);
+    let last_weeks = weekly.into_iter().rev().take(policy.weekly);
+    last_days.chain(last_weeks).collect()
+}
+
+/// The first proved base, or else the first base, of each period that has one. The oldest period
+/// comes first.
+fn one_for_each_period(bases: &[&SoundBase<'_>], period_days: i64) -> Vec<Name> {
+    let mut by_period = BTreeMap::new();
+    for base in bases {
+        // 1970 began on a Thursday, and a week begins on Monday.
+        let day = base.date.as_second().div_euclid(DAY_SECONDS);
+        let period = (day + 3).div_euclid(period_days);
+
+        let chosen = by_period.entry(period).or_insert(base);
+        if base.has_passed && !chosen.has_passed {
+            *chosen = base;
         }
-        spared.extend(chosen.values().rev().take(count).map(|it| it.base.name));
     }
-    spared
+    by_period.values().map(|sound| sound.base.name).collect()
 }
 
 #[derive(Clone, Debug, Default)]
@@ -220,20 +310,20 @@ pub struct Pruned {
     pub refused: Option<BucketError>,
 }
 
+/// Deletes several groups at a time, beginning them in their order.
+///
+/// A refusal may concern only one object, so the other groups are still tried. Any other error ends
+/// the run.
 pub async fn delete(bucket: &Bucket, groups: &[Group]) -> Result<Pruned, BucketError> {
-    let deletions = stream::iter(groups).map(|group| async move {
-        for (deleted, key) in group.iter().enumerate() {
-            if let Err(error) = bucket.delete(key).await {
-                return (deleted, Some(error));
-            }
-        }
-        (group.len(), None)
-    });
-    let mut deletions = deletions.buffered(CONCURRENT_DELETES);
-    let (mut pruned, mut refusals) = (Pruned::default(), 0);
-    while let Some((deleted, failure)) = deletions.next().await {
-        pruned.deleted += deleted;
-        match failure {
+    let mut deletions = stream::iter(groups)
+        .map(|group| delete_group(bucket, group))
+        .buffered(CONCURRENT_DELETES);
+
+    let mut pruned = Pruned::default();
+    let mut refusals = 0;
+    while let Some(deletion) = deletions.next().await {
+        pruned.deleted += deletion.deleted;
+        match deletion.failure {
             Some(error) if error.is_refusal() => {
                 pruned.refused.get_or_insert(error);
                 refusals += 1;
@@ -246,6 +336,27 @@ pub async fn delete(bucket: &Bucket, groups: &[Group]) -> Result<Pruned, BucketE
         }
     }
     Ok(pruned)
+}
+
+/// How far the deletion of one group came.
+struct GroupDeletion {
+    deleted: usize,
+    failure: Option<BucketError>,
+}
+
+async fn delete_group(bucket: &Bucket, group: &[String]) -> GroupDeletion {
+    for (deleted, key) in group.iter().enumerate() {
+        if let Err(error) = bucket.delete(key).await {
+            return GroupDeletion {
+                deleted,
+                failure: Some(error),
+            };
+        }
+    }
+    GroupDeletion {
+        deleted: group.len(),
+        failure: None,
+    }
 }
 
 #[cfg(test)]
@@ -273,8 +384,11 @@ mod tests {
             for key in &keys {
                 timeline.forget(key);
             }
-            let intervals = timeline.stretches().into_iter().map(|it| it.interval());
-            left.extend(intervals.map(|it| (it.from_revision, it.to_revision)));
+            let intervals = timeline
+                .stretches()
+                .into_iter()
+                .map(|stretch| stretch.interval());
+            left.extend(intervals.map(|interval| (interval.from_revision, interval.to_revision)));
         }
         Ok(left)
     }
@@ -337,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn another_history_stays_until_it_is_replaced_or_released() {
+    fn another_lineage_stays_until_it_is_replaced_or_released() {
         let (new, kept) = (proved(timeline(2000, 3000, &[2001])), (2001, 3000));
         for other in ["a1", "b0"] {
             let mut archive = catalogue([of(other, timeline(0, 100, &[1])), new.clone()]);

@@ -1,10 +1,11 @@
-//! Tells which of an archive's histories is the store's, from what people have recorded.
+//! Tells which of an archive's lineages is the store's, from what people have recorded.
 //!
-//! A *history* is the timelines of one lineage. It is *open* until a person closes it, by
-//! confirming a successor or by releasing it.
+//! A *lineage* is the timelines of one store, for as long as that store keeps its data. Messages
+//! and the user docs call it a history. It is *open* until a person closes it, by confirming a
+//! successor or by releasing it.
 //!
-//! Promises: no clock and no revision decides between two histories. With several open ones, the
-//! user chooses. A cluster ID confirms one succession, and is then spent.
+//! Promises: no clock and no revision decides between two lineages. If several are open, the user
+//! chooses. A cluster ID confirms one succession, and is then spent.
 
 use std::collections::BTreeSet;
 
@@ -14,58 +15,94 @@ use crate::documents::Lineage;
 use crate::records::Record;
 use crate::timeline::Timeline;
 
-/// A successor, and a history that it replaces.
-type Succession = (Lineage, Lineage);
+/// A person's confirmation that one lineage replaces another.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Succession {
+    successor: Lineage,
+    replaced: Lineage,
+}
 
 impl Catalogue {
-    /// The timelines of a history, oldest first. They are stretches of one log, so their ends order
-    /// them. Of two that end alike, one has recorded that it follows the other.
+    /// The timelines of a lineage, oldest first.
+    ///
+    /// They are parts of one Raft log, so the positions of their ends order them even if a clock
+    /// was wrong. Two timelines of an idle store can end at the same position. The later one has
+    /// then recorded that it follows the other, and so has more ancestors.
     pub fn history(&self, lineage: &Lineage) -> Vec<&Timeline> {
-        let own = self.timelines.iter();
-        let mut own: Vec<_> = own.filter(|it| it.about.lineage == *lineage).collect();
-        own.sort_by_cached_key(|it| {
-            let end = it
-                .end()
-                .map(|end| (end.position.revision, end.position.index));
-            (end, self.ancestors(it).count(), it.name())
+        let mut timelines: Vec<_> = self
+            .timelines
+            .iter()
+            .filter(|timeline| timeline.about.lineage == *lineage)
+            .collect();
+
+        timelines.sort_by_cached_key(|timeline| {
+            let end = timeline.end();
+            let position = end.map(|end| (end.position.revision, end.position.index));
+            (position, self.ancestors(timeline).count(), timeline.name())
         });
-        own
+        timelines
     }
 
-    /// The timeline that `timeline` has recorded as the one before it, and so on.
+    /// The timeline that `timeline` has recorded as the one before it, then the one before that,
+    /// and so on.
     fn ancestors<'a>(&'a self, timeline: &Timeline) -> impl Iterator<Item = &'a Timeline> {
-        let previous = |it: &Timeline| self.timeline(it.about.previous?.0);
-        std::iter::successors(previous(timeline), move |it| previous(it)).take(self.timelines.len())
+        let previous = |later: &Timeline| {
+            let (name, _end) = later.about.previous?;
+            self.timeline(name)
+        };
+        // The limit ends the walk even if the documents name each other in a circle.
+        std::iter::successors(previous(timeline), move |later| previous(later))
+            .take(self.timelines.len())
     }
 
-    /// All timelines: closed histories before open ones, and each before its successor.
+    /// All timelines, with closed lineages before open ones, and each lineage before its successor.
     pub fn in_order(&self) -> Vec<&Timeline> {
-        let (closed, mut lineages) = (self.closed(), Vec::from_iter(self.lineages(|_| true)));
-        lineages.sort_by_cached_key(|it| (!closed.contains(it), self.predecessors(it).len()));
-        lineages.iter().flat_map(|it| self.history(it)).collect()
+        let closed = self.closed();
+        let mut lineages = Vec::from_iter(self.lineages_with(|_| true));
+
+        // A successor inherits the predecessors of what it replaces, so it has more of them.
+        lineages.sort_by_cached_key(|lineage| {
+            let is_open = !closed.contains(lineage);
+            (is_open, self.predecessors(lineage).len())
+        });
+
+        lineages
+            .iter()
+            .flat_map(|lineage| self.history(lineage))
+            .collect()
     }
 
-    fn lineages(&self, counts: impl Fn(&Timeline) -> bool) -> BTreeSet<Lineage> {
-        let counted = self.timelines.iter().filter(|it| counts(it));
-        counted.map(|it| it.about.lineage.clone()).collect()
+    /// The lineages that have a timeline for which `counts` is true.
+    fn lineages_with(&self, counts: impl Fn(&Timeline) -> bool) -> BTreeSet<Lineage> {
+        self.timelines
+            .iter()
+            .filter(|timeline| counts(timeline))
+            .map(|timeline| timeline.about.lineage.clone())
+            .collect()
     }
 
-    /// The last timeline that `counts` of each open history, or else of each closed one.
+    /// The last timeline of each open lineage, or of each closed one if none is open.
+    ///
+    /// Only timelines that hold something, and for which `counts` is true, are considered.
     pub fn heads(&self, counts: impl Fn(&Timeline) -> bool) -> Vec<&Timeline> {
-        let counts = |it: &Timeline| it.end().is_some() && counts(it);
-        let (all, closed) = (self.lineages(counts), self.closed());
-        let open = &all - &closed;
-        let head = |lineage| self.history(lineage).into_iter().rfind(|it| counts(it));
+        let is_eligible = |timeline: &Timeline| timeline.end().is_some() && counts(timeline);
+        let all = self.lineages_with(is_eligible);
+        let open = &all - &self.closed();
         let lineages = if open.is_empty() { &all } else { &open };
-        let mut heads: Vec<_> = lineages.iter().filter_map(head).collect();
-        heads.sort_by_key(|it| it.name());
+
+        let head_of = |lineage| {
+            let mut timelines = self.history(lineage).into_iter();
+            timelines.rfind(|timeline| is_eligible(timeline))
+        };
+        let mut heads: Vec<_> = lineages.iter().filter_map(head_of).collect();
+        heads.sort_by_key(|head| head.name());
         heads
     }
 
     /// The timelines that `latest` could mean.
     pub fn candidates(&self) -> Vec<&Timeline> {
         // A damaged base must be reported, not passed over for an older timeline.
-        self.heads(|it| !it.bases.is_empty() || !it.damage.is_empty())
+        self.heads(|timeline| !timeline.bases.is_empty() || !timeline.damage.is_empty())
     }
 
     /// The timeline that `latest` means.
@@ -84,55 +121,76 @@ impl Catalogue {
         }
     }
 
-    /// The histories that are released, or replaced by one that has had a base.
+    /// The lineages that a person has released or replaced.
+    ///
+    /// A confirmation takes effect only with the successor's first base. Until then nothing can be
+    /// restored from the successor.
     pub fn closed(&self) -> BTreeSet<Lineage> {
-        self.giving_way_to(&self.lineages(|it| !it.bases.is_empty()))
+        self.giving_way_to(&self.lineages_with(|timeline| !timeline.bases.is_empty()))
     }
 
-    /// The histories that are released, or replaced by one of `successors`.
+    /// The lineages that are released, or replaced by one of `successors`.
+    ///
+    /// Releasing a successor does not open its predecessors again, so those are included too.
     pub(crate) fn giving_way_to(&self, successors: &BTreeSet<Lineage>) -> BTreeSet<Lineage> {
         let released: BTreeSet<_> = self.records.released().cloned().collect();
-        &self.replaced_by(successors | &released) | &released
+        let replaced = self.replaced_by(successors | &released);
+        &replaced | &released
     }
 
-    /// The histories that `successor` has replaced, directly or through others.
+    /// The lineages that `successor` has replaced, directly or through others.
     pub fn predecessors(&self, successor: &Lineage) -> BTreeSet<Lineage> {
         self.replaced_by([successor.clone()].into())
     }
 
+    /// The lineages that any of `successors` has replaced, directly or through others.
     fn replaced_by(&self, successors: BTreeSet<Lineage>) -> BTreeSet<Lineage> {
-        let (successions, mut found) = (self.successions(), BTreeSet::new());
+        let successions = self.successions();
+        let mut found = BTreeSet::new();
         let mut unvisited = Vec::from_iter(successors);
-        while let Some(next) = unvisited.pop() {
-            for (_, replaced) in successions.iter().filter(|it| it.0 == next) {
-                if found.insert(replaced.clone()) {
-                    unvisited.push(replaced.clone());
+
+        while let Some(lineage) = unvisited.pop() {
+            for succession in &successions {
+                if succession.successor == lineage && found.insert(succession.replaced.clone()) {
+                    unvisited.push(succession.replaced.clone());
                 }
             }
         }
         found
     }
 
+    /// All successions that people have confirmed, in records or in the older way.
     fn successions(&self) -> BTreeSet<Succession> {
         let recorded = self.records.all.iter().filter_map(|record| match record {
             Record::Confirmed {
                 successor,
                 replaced,
-            } => Some((successor.clone(), replaced.clone())),
+            } => Some(Succession {
+                successor: successor.clone(),
+                replaced: replaced.clone(),
+            }),
             _ => None,
         });
         recorded.chain(self.implied_successions()).collect()
     }
 
-    /// Release cc67d14 wrote `--replaces` into `timeline.json`, without generations.
+    /// The successions that release cc67d14 wrote into `timeline.json`, before there were records.
+    ///
+    /// That release wrote only the cluster IDs of `--replaces`, without generations. An ID is taken
+    /// to mean its first generation, and each generation that is among the timeline's ancestors.
     fn implied_successions(&self) -> BTreeSet<Succession> {
         let mut implied = BTreeSet::new();
         for timeline in &self.timelines {
             for cluster in &timeline.about.replaces {
-                let earlier = self.ancestors(timeline).map(|it| it.about.lineage.clone());
-                let earlier = earlier.filter(|it| it.cluster_id == *cluster);
-                let replaced = earlier.chain([Lineage::first(cluster)]);
-                implied.extend(replaced.map(|it| (timeline.about.lineage.clone(), it)));
+                let generations = self
+                    .ancestors(timeline)
+                    .map(|ancestor| ancestor.about.lineage.clone())
+                    .filter(|lineage| lineage.cluster_id == *cluster)
+                    .chain([Lineage::first(cluster)]);
+                implied.extend(generations.map(|replaced| Succession {
+                    successor: timeline.about.lineage.clone(),
+                    replaced,
+                }));
             }
         }
         implied
@@ -140,51 +198,75 @@ impl Catalogue {
 
     /// Whether `--replaces` with this ID has confirmed a succession already.
     pub fn is_spent(&self, cluster: &str) -> bool {
-        let successions = self.successions();
-        successions.iter().any(|it| it.1.cluster_id == cluster)
+        self.successions()
+            .iter()
+            .any(|succession| succession.replaced.cluster_id == cluster)
     }
 
-    /// The records that are missing if `successor` was given `clusters` as `--replaces`.
-    ///
-    /// Its own ID confirms nothing, since a store that has lost its data starts with that again.
-    /// What a `timeline.json` implies is recorded too, because that file expires.
+    /// The records that the archive still lacks if `successor` is given `clusters` as `--replaces`.
     pub fn confirmations(&self, successor: &Lineage, clusters: &[String]) -> Vec<Record> {
+        // What a `timeline.json` implies gets a record too, because that file expires.
         let mut successions = self.implied_successions();
+
         for cluster in clusters {
-            if *cluster != successor.cluster_id && !self.is_spent(cluster) {
-                let mut replaced = self.lineages(|it| it.about.lineage.cluster_id == *cluster);
-                replaced.insert(Lineage::first(cluster));
-                successions.extend(replaced.into_iter().map(|it| (successor.clone(), it)));
+            // A store that has lost its data starts again with the same ID and the same flags. So
+            // neither the successor's own ID nor an ID that was used before confirms anything.
+            if *cluster == successor.cluster_id || self.is_spent(cluster) {
+                continue;
             }
+
+            let mut generations =
+                self.lineages_with(|timeline| timeline.about.lineage.cluster_id == *cluster);
+            generations.insert(Lineage::first(cluster));
+            successions.extend(generations.into_iter().map(|replaced| Succession {
+                successor: successor.clone(),
+                replaced,
+            }));
         }
-        let record = |(successor, replaced)| Record::Confirmed {
-            successor,
-            replaced,
-        };
-        let records = successions.into_iter().map(record);
-        records
-            .filter(|it| !self.records.all.contains(it))
+
+        successions
+            .into_iter()
+            .map(|succession| Record::Confirmed {
+                successor: succession.successor,
+                replaced: succession.replaced,
+            })
+            .filter(|record| !self.records.all.contains(record))
             .collect()
     }
 
-    /// What a store replaces that is restored from `source`: that history, its successors, and what
-    /// its cluster has held since, as after a loss of its data.
+    /// The candidates for `latest` that a store replaces if it is restored from `source`.
+    ///
+    /// Those are `source` itself, the lineages that its cluster has begun since, as after a loss of
+    /// its data, and its successors.
     pub fn replaced_by_restore(&self, source: &Lineage) -> BTreeSet<Lineage> {
-        let open = self.candidates().into_iter().map(|it| &it.about.lineage);
-        let heirs = open.filter(|it| {
-            (it.cluster_id == source.cluster_id && it.generation >= source.generation)
-                || self.predecessors(it).contains(source)
-        });
-        heirs.cloned().collect()
+        let is_replaced = |lineage: &Lineage| {
+            let is_same_or_later_generation =
+                lineage.cluster_id == source.cluster_id && lineage.generation >= source.generation;
+            is_same_or_later_generation || self.predecessors(lineage).contains(source)
+        };
+
+        self.candidates()
+            .into_iter()
+            .map(|candidate| &candidate.about.lineage)
+            .filter(|lineage| is_replaced(lineage))
+            .cloned()
+            .collect()
     }
 
-    /// The lineage of a store that continues none of the open histories. One that has been begun or
-    /// confirmed, but holds nothing yet, is taken again.
+    /// The lineage for a store of `cluster` that continues none of the open lineages.
+    ///
+    /// A generation is used up once it holds something or is closed. One that has only been begun
+    /// or confirmed is taken again, so that its confirmation applies to the store.
     pub fn new_lineage(&self, cluster: &str) -> Lineage {
-        let used = &self.lineages(|it| it.end().is_some()) | &self.closed();
-        let own = used.iter().filter(|it| it.cluster_id == cluster);
+        let used_up = &self.lineages_with(|timeline| timeline.end().is_some()) | &self.closed();
+        let next_generation = used_up
+            .iter()
+            .filter(|lineage| lineage.cluster_id == cluster)
+            .map(|lineage| lineage.generation + 1)
+            .max();
+
         Lineage {
-            generation: own.map(|it| it.generation + 1).max().unwrap_or(0),
+            generation: next_generation.unwrap_or(0),
             ..Lineage::first(cluster)
         }
     }
@@ -196,11 +278,14 @@ mod tests {
     use crate::testing::{catalogue, confirm, lineage, name, of, timeline};
 
     fn latest(archive: &Catalogue) -> Option<Lineage> {
-        archive.latest().ok().map(|it| it.about.lineage.clone())
+        archive
+            .latest()
+            .ok()
+            .map(|timeline| timeline.about.lineage.clone())
     }
 
     #[test]
-    fn neither_times_nor_revisions_choose_between_histories() {
+    fn neither_times_nor_revisions_choose_between_lineages() {
         for (from, to) in [(0, 50), (50, 150), (200, 300)] {
             for other in ["a1", "b0"] {
                 let mut archive = catalogue([

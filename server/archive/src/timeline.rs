@@ -1,4 +1,7 @@
-//! One unbroken history as its listing shows it, and the stretches of it that can be restored.
+//! Describes a timeline as its listing shows it, and finds the stretches that can be restored.
+//!
+//! A *timeline* is a run of bases and segments that was written without a gap. Objects can be lost
+//! or expire later, so it may have holes. A *stretch* is a part of it that has none.
 
 use std::time::Duration;
 
@@ -18,7 +21,7 @@ pub const SILENCE_MAX: Duration = Duration::from_secs(75);
 #[derive(Clone, Debug)]
 pub struct Timeline {
     pub about: TimelineDocument,
-    /// These three are oldest first.
+    /// The bases, the segments and the proofs are each sorted oldest first.
     pub bases: Vec<BaseDocument>,
     pub segments: Vec<SegmentName>,
     pub proofs: Vec<(Name, ProofDocument)>,
@@ -29,13 +32,13 @@ pub struct Timeline {
     /// Stray objects, and proofs that may not be read. No restore needs them.
     pub warnings: Vec<String>,
     pub bytes: u64,
-    /// Of the segments after the newest base.
+    /// The size of the segments after the newest base.
     pub bytes_since_base: u64,
     /// When an object was last written, by the bucket's clock.
     pub written: Timestamp,
 }
 
-/// A moment of a history.
+/// How far the store had come at some time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moment {
     pub position: Position,
@@ -57,6 +60,7 @@ impl Moment {
         }
     }
 
+    /// The earliest moment that reaches both.
     #[must_use]
     pub fn join(self, other: Self) -> Self {
         Self {
@@ -65,12 +69,13 @@ impl Moment {
         }
     }
 
+    /// Whether this moment is not before `other`, in its position or in its time.
     pub fn reaches(self, other: Self) -> bool {
         self.position.reaches(other.position) && self.time >= other.time
     }
 }
 
-/// A base, and as far as the segments lead from it without a hole.
+/// The span from a base to as far as the segments lead from it without a hole.
 #[derive(Clone, Copy, Debug)]
 pub struct Stretch {
     pub start: Moment,
@@ -78,7 +83,10 @@ pub struct Stretch {
 }
 
 impl Stretch {
-    /// Rounding up is right at the end too: a time drops up to a second wherever it lies.
+    /// The stretch in whole seconds.
+    ///
+    /// The end is rounded up too. A restore to a time gives the last mark at or before it, and so
+    /// may be up to a second behind anywhere in the stretch.
     pub fn interval(&self) -> Interval {
         Interval {
             from: clock::round_up(self.start.time),
@@ -94,7 +102,7 @@ impl Timeline {
         self.about.name
     }
 
-    /// Those of the bases, and then those at which the segments end.
+    /// The moments of the bases, and then those at which the segments end.
     pub fn moments(&self) -> impl Iterator<Item = Moment> {
         let bases = self.bases.iter().map(Moment::of);
         bases.chain(self.segments.iter().map(Moment::after))
@@ -106,15 +114,19 @@ impl Timeline {
     }
 
     /// Follows the segments from `base`, and passes each that goes beyond it to `take`.
-    /// The segments of two writers may overlap.
     pub fn follow(&self, base: &BaseDocument, mut take: impl FnMut(&SegmentName)) -> Stretch {
         let start = Moment::of(base);
         let mut end = start;
+
         for segment in &self.segments {
-            let is_later = segment.time > start.time && segment.to.reaches(base.position);
-            if end.position.reaches(segment.from)
-                && (is_later || !base.position.reaches(segment.to))
-            {
+            // The segments of two writers may overlap, so one need not begin exactly at the end.
+            // Nor does a hole end the search: a later segment of another writer may bridge it.
+            let connects = end.position.reaches(segment.from);
+            let adds_changes = !base.position.reaches(segment.to);
+            // A segment of an idle store changes nothing, but makes a later time restorable.
+            let adds_time = segment.time > start.time && segment.to.reaches(base.position);
+
+            if connects && (adds_changes || adds_time) {
                 end = end.join(Moment::after(segment));
                 take(segment);
             }
@@ -126,26 +138,33 @@ impl Timeline {
     pub fn stretches(&self) -> Vec<Stretch> {
         let mut stretches: Vec<Stretch> = Vec::new();
         for base in &self.bases {
-            let last = stretches.last();
-            if last.is_none_or(|last| !last.end.reaches(Moment::of(base))) {
+            let is_covered = stretches
+                .last()
+                .is_some_and(|last| last.end.reaches(Moment::of(base)));
+            if !is_covered {
                 stretches.push(self.follow(base, |_| ()));
             }
         }
         stretches
     }
 
-    /// Whether the newest base leads to the end.
+    /// Whether the segments lead from the newest base to the timeline's end.
     pub fn is_whole_at_end(&self) -> bool {
-        let reached = self.bases.last().map(|base| self.follow(base, |_| ()).end);
-        let both = reached.zip(self.end());
-        both.is_some_and(|(reached, end)| reached.position.reaches(end.position))
+        let Some(newest_base) = self.bases.last() else {
+            return false;
+        };
+        let reached = self.follow(newest_base, |_| ()).end;
+        self.end()
+            .is_some_and(|end| reached.position.reaches(end.position))
     }
 
-    /// Says which segments are missing after `reached`, if later ones exist.
+    /// Says what is missing after `reached`. None if no segment lies beyond a hole.
     pub fn hole_after(&self, reached: Moment) -> Option<String> {
         let mut segments = self.segments.iter();
-        let next = segments.find(|it| !reached.position.reaches(it.from))?;
-        let (last, until) = (reached.position.revision, next.from.revision);
+        let beyond_hole = segments.find(|segment| !reached.position.reaches(segment.from))?;
+
+        let last = reached.position.revision;
+        let until = beyond_hole.from.revision;
         let lost = if last < until {
             format!("revisions {} to {until}", last + 1)
         } else {
@@ -164,14 +183,16 @@ impl Timeline {
         proofs.find(|proof| proof.base == base)
     }
 
+    /// The outcome of the newest proof of a base.
     pub fn outcome_of(&self, base: Name) -> Option<Outcome> {
-        self.proof_of(base).map(|it| it.proof.outcome)
+        self.proof_of(base).map(|document| document.proof.outcome)
     }
 
     /// The bases that have not failed a proof.
     pub fn sound_bases(&self) -> impl Iterator<Item = &BaseDocument> {
-        let all = self.bases.iter();
-        all.filter(|it| self.outcome_of(it.name) != Some(Outcome::Failed))
+        self.bases
+            .iter()
+            .filter(|base| self.outcome_of(base.name) != Some(Outcome::Failed))
     }
 
     /// Leaves out the base or the segment with this key. Returns false if there is none.
@@ -187,8 +208,8 @@ impl Timeline {
         self.bases.len() + self.segments.len() < before
     }
 
-    /// This timeline without the objects that a proof has found damaged, unless it has passed
-    /// since.
+    /// This timeline without the objects that a proof has found damaged. They count again once a
+    /// later proof of the same base has passed.
     #[must_use]
     pub fn without_failed(&self) -> Self {
         let mut sound = self.clone();
@@ -202,36 +223,49 @@ impl Timeline {
         sound
     }
 
-    /// Keeps one side of a fork: what `writer` wrote, and what came before. Returns false if it
-    /// wrote nothing here.
+    /// Keeps one side of a fork: what `writer` wrote, and what came before its first segment.
+    /// Returns false, and changes nothing, if it wrote no segment of this timeline.
     pub fn keep_writer(&mut self, writer: Writer) -> bool {
-        let first = self.segments.iter().find(|it| it.writer == writer);
-        let Some(start) = first.map(|first| first.from) else {
+        let mut segments = self.segments.iter();
+        let Some(first) = segments.find(|segment| segment.writer == writer) else {
             return false;
         };
+        let start = first.from;
+
         self.segments
-            .retain(|it| it.writer == writer || start.reaches(it.to));
+            .retain(|segment| segment.writer == writer || start.reaches(segment.to));
         self.bases
-            .retain(|it| it.name.writer == writer || start.reaches(it.position));
+            .retain(|base| base.name.writer == writer || start.reaches(base.position));
         true
     }
 
-    /// How much longer an archiver that still runs could be silent. It uploads the segment after a
-    /// change as promptly as the one before, and otherwise one each minute.
+    /// How much longer this timeline's archiver could be silent if it still runs. Zero means that
+    /// it has stopped.
     pub fn advancing_for(&self, now: Timestamp) -> Duration {
-        let mut newest = self.segments.iter().rev();
-        let Some(last) = newest.next() else {
+        let mut newest_first = self.segments.iter().rev();
+        let Some(last) = newest_first.next() else {
             return Duration::ZERO;
         };
-        let before = newest.find(|it| it.writer == last.writer);
-        let interval = clock::between(before.map_or(last.time, |it| it.time), last.time);
-        let silence = if last.from == last.to {
+
+        // The listing does not show the archiver's `--interval`, but its last two segments do.
+        let previous = newest_first.find(|segment| segment.writer == last.writer);
+        let interval = previous.map_or(Duration::ZERO, |previous| {
+            clock::between(previous.time, last.time)
+        });
+
+        // After a segment with a change, an archiver uploads the next one within its interval even
+        // if the store has become idle. Only then does it slow down to one segment a minute.
+        let is_idle = last.from == last.to;
+        let silence_max = if is_idle {
             SILENCE_MAX
         } else {
             (2 * interval.max(DEFAULT_INTERVAL) + DEFAULT_INTERVAL).min(SILENCE_MAX)
         };
-        // Whichever of the two clocks is wrong, the later time errs on the safe side.
-        silence.saturating_sub(clock::between(last.time.max(self.written), now))
+
+        // The member's clock or the bucket's may be wrong. Counting from the later of their times
+        // errs towards an archiver that still runs, which is the safe side.
+        let silent_since = last.time.max(self.written);
+        silence_max.saturating_sub(clock::between(silent_since, now))
     }
 }
 
@@ -242,9 +276,12 @@ mod tests {
     use super::*;
 
     fn revisions(timeline: &Timeline) -> Vec<(i64, i64)> {
-        let intervals = timeline.stretches().into_iter().map(|it| it.interval());
+        let intervals = timeline
+            .stretches()
+            .into_iter()
+            .map(|stretch| stretch.interval());
         intervals
-            .map(|it| (it.from_revision, it.to_revision))
+            .map(|interval| (interval.from_revision, interval.to_revision))
             .collect()
     }
 

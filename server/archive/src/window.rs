@@ -1,8 +1,10 @@
-//! Dates a history's objects for retention, although clocks may have been wrong, and finds where
-//! the window begins.
+//! Dates a lineage's objects for retention, and finds where the window of `--keep` begins.
 //!
-//! Promises: dates never decrease along a history, so a clock that was behind makes nothing old.
-//! A time that lies after the bucket's own, or after the history's end, counts for nothing.
+//! An object's *time* is in its name, and comes from a clock that may have been wrong. Its *date*
+//! is that time, corrected so that retention can rely on it.
+//!
+//! Promises: dates never decrease along a lineage, so a clock that was behind makes nothing old.
+//! A time that lies after the bucket's own, or after the lineage's end, counts for nothing.
 
 use std::time::Duration;
 
@@ -17,61 +19,81 @@ const GRACE_MAX: Duration = Duration::from_hours(1);
 /// A timeline, and the bounds of its dates.
 pub(crate) struct Dated<'a> {
     pub(crate) timeline: &'a Timeline,
-    /// Where the timelines before it end.
+    /// The date at which the earlier timelines of the lineage end.
     floor: Timestamp,
-    /// Its last plausible time.
-    last: Timestamp,
+    /// The timeline's last plausible time, or 1970 if it has none.
+    ceiling: Timestamp,
 }
 
 impl<'a> Dated<'a> {
-    /// `history` is oldest first, and nothing was written after `until`.
-    pub(crate) fn all(history: Vec<&'a Timeline>, until: Timestamp) -> Vec<Self> {
-        let mut ended = Timestamp::default();
-        let dated = history.into_iter().map(|timeline| {
-            let times = timeline.moments().map(|it| it.time);
-            let plausible = times.filter(|time| *time <= until.min(timeline.written));
-            let (floor, last) = (ended, plausible.max().unwrap_or_default());
-            ended = floor.max(last);
-            Self {
+    /// Dates the `timelines` of one lineage, which come oldest first. The caller knows that nothing
+    /// was written to them after `until`.
+    pub(crate) fn all(timelines: Vec<&'a Timeline>, until: Timestamp) -> Vec<Self> {
+        let mut dated = Vec::new();
+        let mut floor = Timestamp::default();
+
+        for timeline in timelines {
+            // A time after the bucket received the timeline's last object came from a clock that
+            // was ahead.
+            let plausible_until = until.min(timeline.written);
+            let ceiling = timeline
+                .moments()
+                .map(|moment| moment.time)
+                .filter(|time| *time <= plausible_until)
+                .max()
+                .unwrap_or_default();
+
+            dated.push(Self {
                 timeline,
                 floor,
-                last,
-            }
-        });
-        dated.collect()
+                ceiling,
+            });
+            floor = floor.max(ceiling);
+        }
+        dated
     }
 
+    /// The date of one of the timeline's times. If the bounds conflict, the floor wins.
     pub(crate) fn date(&self, time: Timestamp) -> Timestamp {
-        time.min(self.last).max(self.floor)
+        time.min(self.ceiling).max(self.floor)
     }
 
-    /// One that holds nothing yet may be about to.
+    /// The date at which the timeline ends.
     pub(crate) fn end(&self) -> Timestamp {
         match self.timeline.end() {
             Some(end) => self.date(end.time),
+            // An archiver may have just begun this timeline, and be about to upload its first
+            // object. So an empty timeline is only as old as its name.
             None => self.timeline.name().time,
         }
     }
 }
 
-/// Counts `keep` and the grace back from the newest date. None if the archive is shorter.
+/// The date at which the window begins: `keep` and the grace before the newest date. None if the
+/// archive does not reach back that far.
 ///
 /// A pause counts for at most a quarter of the window, so that neither an archiver that returns
 /// after weeks nor a clock that jumps makes everything expire at once.
 pub(crate) fn start(timelines: &[Dated<'_>], keep: Duration) -> Option<Timestamp> {
     let mut dates: Vec<Timestamp> = Vec::new();
     for dated in timelines {
-        dates.extend(dated.timeline.moments().map(|it| dated.date(it.time)));
+        let moments = dated.timeline.moments();
+        dates.extend(moments.map(|moment| dated.date(moment.time)));
     }
+    // The date 1970 only means that no time was plausible.
     dates.retain(|date| *date > Timestamp::default());
     dates.sort_unstable();
-    let mut left = keep + GRACE_MAX.min(keep / 4);
-    for pair in dates.windows(2).rev() {
-        let step = clock::between(pair[0], pair[1]).min(keep / 4);
-        if step >= left {
-            return Some(clock::minus(pair[1], left));
+
+    let grace = GRACE_MAX.min(keep / 4);
+    let pause_max = keep / 4;
+    let mut remaining = keep + grace;
+    for neighbours in dates.windows(2).rev() {
+        let (earlier, later) = (neighbours[0], neighbours[1]);
+        let step = clock::between(earlier, later).min(pause_max);
+        if step >= remaining {
+            return Some(clock::minus(later, remaining));
         }
-        left -= step;
+        remaining -= step;
     }
     None
 }
