@@ -85,18 +85,21 @@ pub(in crate::cli) fn run(args: &Args) -> Result<String> {
         let why = "KEY is empty; with --prefix that means all keys";
         bail!(BadArgs(why.to_owned()));
     }
+    // A local time that is typed with a `Z` would otherwise give the present state in silence.
     if let Some(Point::Time(time)) = args.at.or(args.since)
         && clock::minus(time, CLOCK_SKEW) > clock::now()
     {
         let why = format!("{time} is in the future: check its time zone, or give --at=latest");
         bail!(BadArgs(why));
     }
+
     let selection = Selection::new(args.keys.clone(), args.prefix, args.contains.clone());
     let question = args.at.map_or(Question::Since(args.since), Question::At);
     let mut lines = Lines {
         out: BufWriter::new(io::stdout()),
         has_values: !args.keys_only,
     };
+
     let read = client::runtime()?.block_on(async {
         let uses_store = args.archive.is_none() || args.client.names_a_store();
         if uses_store {
@@ -110,6 +113,7 @@ pub(in crate::cli) fn run(args: &Args) -> Result<String> {
             }),
             None => None,
         };
+
         let reader = Reader {
             selection: &selection,
             archived,
@@ -122,8 +126,9 @@ pub(in crate::cli) fn run(args: &Args) -> Result<String> {
         }
         anyhow::Ok(lines.out.flush()?)
     });
+
     match read {
-        // The reader has seen enough, as `head` does.
+        // A program that closes the pipe, as `head` does, has seen enough. That is no failure.
         Err(error)
             if error.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::BrokenPipe) =>
         {

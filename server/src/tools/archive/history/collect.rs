@@ -1,6 +1,9 @@
 //! Turns events and marks into the answer: the state at the point, and then each change.
 //!
-//! An event waits for the next mark, which gives it its time and so its side of the point.
+//! A source calls [`Collector::begin`], and then [`Collector::add`] and [`Collector::settle`] in
+//! turn. An added event waits until it is settled, because only the next mark gives it a time, and
+//! so tells whether it is before the point. An event before the point only updates the state. When
+//! the point is passed, that state is put out, and after it each later event if changes are wanted.
 
 use std::path::Path;
 
@@ -14,46 +17,67 @@ use ballast_storage::bolt::{BoltFile, etcd};
 use jiff::Timestamp;
 use prost::Message as _;
 
-use super::spool::Spool;
+use super::spool::{Order, RestoreChange, Spool};
 use super::{Origin, Output, Question, Selection};
 
-/// What a source knows about the time of events.
+/// What a source knows about the time of the events that it settles.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum When {
-    /// The first mark after them.
+    /// This is the time of the first mark after the events.
     Mark(Timestamp),
-    /// The source has made sure that they are not after a point that is a time.
+    /// The time is unknown. But if the point is a time, the source vouches that the events are not
+    /// after it.
     Earlier,
+    /// The time is unknown. If the point is a time, the events count as after it.
     Unknown,
+}
+
+impl When {
+    fn time(self) -> Option<Timestamp> {
+        match self {
+            Self::Mark(time) => Some(time),
+            Self::Earlier | Self::Unknown => None,
+        }
+    }
 }
 
 pub(super) struct Collector<'a> {
     selection: &'a Selection,
     pub(super) question: Question,
-    /// The cluster whose history is being read, and how far it has been read.
+    /// The cluster whose history is being read. None until the first source begins.
     pub(super) cluster: Option<String>,
+    /// The revision up to which that history has been read.
     pub(super) reached: i64,
     spool: Spool,
-    /// The revision of the newest event that waits; 0 for none.
+    /// The revision of the newest event that waits, or 0 if none does.
     newest_waiting: i64,
-    /// While the state after a restore is being added: the revision at which the old store ended.
-    undone: Option<i64>,
+    /// The revision at which the old store ended. It is set only while the first records of a
+    /// restored store are being added.
+    restored_after: Option<i64>,
     answer: Answer<'a>,
 }
 
 struct Answer<'a> {
     output: &'a mut dyn Output,
-    /// The point is passed, and the state there has been put out.
-    is_past: bool,
+    /// Whether the point is passed, so that the state there has been put out.
+    is_past_point: bool,
 }
 
 impl Answer<'_> {
-    fn pass(&mut self, spool: &Spool, question: Question) -> Result<()> {
-        if std::mem::replace(&mut self.is_past, true) {
+    /// Puts out the state, unless that has been done.
+    fn pass_point(&mut self, spool: &Spool, question: Question) -> Result<()> {
+        if self.is_past_point {
             return Ok(());
         }
-        let each = |event, time| Ok(self.output.version(event, time, Origin::Write)?);
-        spool.state(question.wants_changes(), each)
+        self.is_past_point = true;
+
+        let order = match question {
+            Question::Since(_) => Order::ByRevision,
+            Question::At(_) => Order::ByKey,
+        };
+        spool.state(order, |event, time| {
+            Ok(self.output.version(event, time, Origin::Write)?)
+        })
     }
 }
 
@@ -71,10 +95,10 @@ impl<'a> Collector<'a> {
             reached: 0,
             spool: Spool::create(scratch)?,
             newest_waiting: 0,
-            undone: None,
+            restored_after: None,
             answer: Answer {
                 output,
-                is_past: false,
+                is_past_point: false,
             },
         })
     }
@@ -85,26 +109,37 @@ impl<'a> Collector<'a> {
 
     /// Whether no further event can change the answer.
     pub(super) fn is_done(&self) -> bool {
-        self.answer.is_past && !self.question.wants_changes()
+        self.answer.is_past_point && !self.question.wants_changes()
     }
 
     /// Begins a source that holds the state at `compacted`, and each revision from there to
     /// `revision`. Returns the revision up to which its records are known already.
     pub(super) fn begin(&mut self, cluster: &str, compacted: i64, revision: i64) -> Result<i64> {
-        let (reached, compacted) = (self.reached, compacted.max(1));
-        let Some(before) = self.cluster.replace(cluster.to_owned()) else {
+        // A store that was never compacted holds everything from its first revision, which is 1.
+        let compacted = compacted.max(1);
+        let reached = self.reached;
+
+        let Some(previous_cluster) = self.cluster.replace(cluster.to_owned()) else {
+            // A question for all that is kept begins at the oldest state of the first source.
             if self.question.point().is_none() {
                 self.question = Question::Since(Some(Point::Revision(compacted)));
             }
             return Ok(0);
         };
+
+        // All of the previous source is put out before anything is said about this one.
         self.finish()?;
-        if before != cluster || revision < reached {
+
+        let has_gone_back = revision < reached;
+        if previous_cluster != cluster || has_gone_back {
             self.note(&format!(
                 "the store was restored or replaced after revision {reached}, and goes on as \
                  cluster {cluster}"
             ));
-            self.undone = (revision >= reached && self.question.wants_changes()).then_some(reached);
+            // A restore raises the revision above all of the old store's, so `reached` separates
+            // the restored records from the new ones. After a step back, nothing separates them.
+            let lists_restore = !has_gone_back && self.question.wants_changes();
+            self.restored_after = lists_restore.then_some(reached);
         } else if compacted > reached {
             self.note(&format!(
                 "gap: of revisions {} to {compacted}, only the versions that were current at the \
@@ -112,7 +147,9 @@ impl<'a> Collector<'a> {
                 reached + 1
             ));
         }
-        if revision < reached {
+
+        // A store that has gone back uses its revisions again, so none of its records is known.
+        if has_gone_back {
             self.reached = 0;
         }
         Ok(self.reached)
@@ -120,30 +157,25 @@ impl<'a> Collector<'a> {
 
     /// Forgets what has been read.
     pub(super) fn start_over(&mut self) -> Result<()> {
-        (self.cluster, self.reached, self.newest_waiting) = (None, 0, 0);
+        self.cluster = None;
+        self.reached = 0;
+        self.newest_waiting = 0;
         self.spool.take(i64::MAX, |_| Ok(()))?;
         self.spool.clear_state()
     }
 
     /// Adds those events that come after the revision `known`.
     pub(super) fn add(&mut self, events: &[Event], known: i64) -> Result<()> {
-        if let Some(ended) = self.undone {
+        // Known events are not put out again, but they show what a restored store began with.
+        if let Some(old_end) = self.restored_after {
             for event in events {
-                let kv = event.kv.as_ref().filter(|kv| self.selection.has(&kv.key));
-                match kv.map(|kv| (kv.create_revision, kv.mod_revision)) {
-                    Some((_, written)) if written <= ended => self.spool.bring_back(event)?,
-                    Some((created @ 1.., _)) if created <= ended => self.spool.spare(event)?,
-                    _ => {}
-                }
+                self.note_if_restored(event, old_end)?;
             }
         }
-        for event in events.iter().filter(|it| revision_of(it) > known) {
+
+        for event in events.iter().filter(|event| revision_of(event) > known) {
             self.reached = self.reached.max(revision_of(event));
-            if event
-                .kv
-                .as_ref()
-                .is_some_and(|kv| self.selection.has(&kv.key))
-            {
+            if self.selection.select(event).is_some() {
                 self.newest_waiting = self.newest_waiting.max(revision_of(event));
                 self.spool.push(event)?;
             }
@@ -151,74 +183,125 @@ impl<'a> Collector<'a> {
         Ok(())
     }
 
+    /// Notes what an event of a restored store shows about the state that it began with.
+    fn note_if_restored(&self, event: &Event, old_end: i64) -> Result<()> {
+        let Some(kv) = self.selection.select(event) else {
+            return Ok(());
+        };
+
+        if kv.mod_revision <= old_end {
+            self.spool.note_restored_record(event)
+        } else if (1..=old_end).contains(&kv.create_revision) {
+            // The restored store has overwritten a key that the old one created. So the restore
+            // kept that key, even if a compaction has since removed the version that it kept. A
+            // tombstone shows nothing of the kind: its create revision is 0.
+            self.spool.note_restored_key(event)
+        } else {
+            Ok(())
+        }
+    }
+
     /// Adds the records of a snapshot that come after `known`, up to `until`.
     pub(super) fn add_snapshot(&mut self, file: &BoltFile, known: i64, until: i64) -> Result<()> {
         each_record(file, until, |event| self.add(&[event], known))
     }
 
-    /// Puts out how the state after a restore differs from that of the store which `ended`.
-    fn put_out_restore(&mut self, ended: i64) -> Result<()> {
+    /// Puts out how the state after a restore differs from the old store's, at `old_end`.
+    fn put_out_restore(&mut self, old_end: i64) -> Result<()> {
         let output = &mut self.answer.output;
-        self.spool.restore(|mut event, is_gone| {
-            if is_gone {
-                event.kv = event.kv.map(|kv| KeyValue {
-                    key: kv.key,
-                    mod_revision: ended + 1,
-                    ..KeyValue::default()
-                });
-                event.set_type(EventType::Delete);
-            }
+        self.spool.restore(|change| {
+            let event = match change {
+                RestoreChange::BroughtBack(version) => version,
+                // No revision deleted the key, so its removal is listed right after the old end.
+                RestoreChange::Removed(last_version) => deletion_of(last_version, old_end + 1),
+            };
             Ok(output.version(event, None, Origin::Restore)?)
         })
     }
 
-    /// All events up to `revision` have been added.
+    /// Works off the waiting events up to `revision`. The source has added all of those by now.
     pub(super) fn settle(&mut self, revision: i64, when: When) -> Result<()> {
-        if let Some(ended) = self.undone.take() {
-            self.put_out_restore(ended)?;
+        // A source first settles after it has added its whole state, so a restore can be compared
+        // now. The restore's changes come before any write of the restored store.
+        if let Some(old_end) = self.restored_after.take() {
+            self.put_out_restore(old_end)?;
         }
         self.reached = self.reached.max(revision);
-        let (question, spool, answer) = (self.question, &self.spool, &mut self.answer);
-        let is_before = |revision| match (question.point(), when) {
-            (Some(Point::Revision(point)), _) => revision <= point,
-            (Some(Point::Time(point)), When::Mark(time)) => time <= point,
-            (Some(Point::Time(_)), When::Unknown) | (None, _) => false,
-            (Some(Point::Time(_)), When::Earlier) | (Some(Point::Latest), _) => true,
-        };
-        let time = match when {
-            When::Mark(time) => Some(time),
-            When::Earlier | When::Unknown => None,
-        };
+
+        // Most marks have no selected event before them, and need no query of the spool.
         if self.newest_waiting > 0 {
-            spool.take(revision, |event| {
-                if !answer.is_past && is_before(revision_of(&event)) {
-                    return spool.apply(&event, time);
-                }
-                answer.pass(spool, question)?;
-                if question.wants_changes() {
-                    spool.apply(&event, time)?;
-                    answer.output.version(event, time, Origin::Write)?;
-                }
-                Ok(())
-            })?;
+            self.take_waiting(revision, when)?;
         }
         if self.newest_waiting <= revision {
             self.newest_waiting = 0;
         }
-        if !is_before(revision.saturating_add(1)) {
-            answer.pass(spool, question)?;
+
+        // If the next revision is after the point, the state is final. Waiting for a selected key
+        // to change could mean reading the whole source.
+        if !is_up_to_point(self.question, revision.saturating_add(1), when) {
+            self.answer.pass_point(&self.spool, self.question)?;
         }
         Ok(())
+    }
+
+    /// Moves each waiting event up to `revision` into the state, and puts out those after the
+    /// point.
+    fn take_waiting(&mut self, revision: i64, when: When) -> Result<()> {
+        let question = self.question;
+        let spool = &self.spool;
+        let answer = &mut self.answer;
+
+        spool.take(revision, |event| {
+            if !answer.is_past_point && is_up_to_point(question, revision_of(&event), when) {
+                return spool.apply(&event, when.time());
+            }
+
+            answer.pass_point(spool, question)?;
+            if question.wants_changes() {
+                // The state is kept up to date, because a later restore is compared with it.
+                spool.apply(&event, when.time())?;
+                answer.output.version(event, when.time(), Origin::Write)?;
+            }
+            Ok(())
+        })
     }
 
     /// Puts out all that has been added. Whatever is added later comes after the point.
     pub(super) fn finish(&mut self) -> Result<()> {
         self.settle(self.reached, When::Unknown)?;
-        self.answer.pass(&self.spool, self.question)
+        self.answer.pass_point(&self.spool, self.question)
     }
 }
 
-/// Passes on a snapshot's records up to the revision `until`, in their order.
+/// Whether an event with this revision and time belongs to the state at the question's point.
+fn is_up_to_point(question: Question, revision: i64, when: When) -> bool {
+    match question.point() {
+        None => false,
+        Some(Point::Latest) => true,
+        Some(Point::Revision(point)) => revision <= point,
+        Some(Point::Time(point)) => match when {
+            When::Mark(time) => time <= point,
+            When::Earlier => true,
+            When::Unknown => false,
+        },
+    }
+}
+
+/// An event that deletes the key of `version` at `revision`.
+fn deletion_of(version: Event, revision: i64) -> Event {
+    let mut deletion = Event {
+        kv: version.kv.map(|kv| KeyValue {
+            key: kv.key,
+            mod_revision: revision,
+            ..KeyValue::default()
+        }),
+        ..version
+    };
+    deletion.set_type(EventType::Delete);
+    deletion
+}
+
+/// Passes on a snapshot's records up to the revision `until` as events, oldest first.
 pub(super) fn each_record(
     file: &BoltFile,
     until: i64,
@@ -226,13 +309,18 @@ pub(super) fn each_record(
 ) -> Result<()> {
     for record in file.scan(etcd::KEY)? {
         let (key, value) = record?;
-        let found = Revision::from_bytes(&key).filter(|(at, _)| at.main <= until);
-        let Some((at, is_tombstone)) = found else {
+        let Some((revision, is_tombstone)) = Revision::from_bytes(&key) else {
             continue;
         };
+        if revision.main > until {
+            continue;
+        }
+
+        // A tombstone's value holds only the key, so the revision is taken from the record's own
+        // key in the snapshot.
         let mut event = Event {
             kv: Some(KeyValue {
-                mod_revision: at.main,
+                mod_revision: revision.main,
                 ..KeyValue::decode(value)?
             }),
             ..Event::default()

@@ -1,12 +1,14 @@
 //! Reads the versions of keys, or their state at a point, from an archive and from a running store.
 //!
 //!     archived, live   pass on the records and the marks of each source
+//!     pieces           divides an archive into the parts that can be read without a hole
 //!     search           finds where the newest changes begin, without reading the whole archive
 //!     collect, spool   give each version its time and its place; keep what waits in a file
+//!     recording        holds an answer back until it is known to be long enough
 //!
 //! Promises: each version comes once, and again if a restore brings it back. The state at a point
 //! is exact, or is refused. A gap in the versions is named. Memory does not grow with the number of
-//! versions, and with that of the keys only in a search.
+//! versions. It grows with the number of keys only in a search.
 //!
 //! Not here: what a value means. Kubernetes' objects are decoded by `kubectl ballast`.
 
@@ -23,7 +25,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use ballast_api::etcdserverpb::RangeRequest;
-use ballast_api::mvccpb::Event;
+use ballast_api::mvccpb::{Event, KeyValue};
 use ballast_archive::catalogue::Catalogue;
 use ballast_archive::point::Point;
 use jiff::Timestamp;
@@ -36,12 +38,12 @@ use collect::Collector;
 use live::Live;
 use pieces::Piece;
 use recording::Recording;
-use search::{Found, search};
+use search::{Found, Sought, search};
 
 /// Which keys are wanted.
 #[derive(Debug)]
 pub(crate) struct Selection {
-    /// Sorted, and none covers another.
+    /// The keys or prefixes are sorted, and none covers another.
     keys: Vec<String>,
     are_prefixes: bool,
     /// A key must contain one of these, if there are any.
@@ -59,16 +61,29 @@ impl Selection {
         }
     }
 
+    /// The event's key and value, if that key is wanted.
+    fn select<'e>(&self, event: &'e Event) -> Option<&'e KeyValue> {
+        event.kv.as_ref().filter(|kv| self.has(&kv.key))
+    }
+
     fn has(&self, key: &[u8]) -> bool {
-        let after = self.keys.partition_point(|it| it.as_bytes() <= key);
-        let nearest = self.keys[..after].last().map(String::as_bytes);
-        let holds = |text: &String| {
-            text.is_empty() || key.windows(text.len()).any(|it| it == text.as_bytes())
-        };
         // The record that raises a restored store's revision has no key.
-        !key.is_empty()
-            && nearest.is_some_and(|it| key == it || (self.are_prefixes && key.starts_with(it)))
-            && (self.contains.is_empty() || self.contains.iter().any(holds))
+        !key.is_empty() && self.covers(key) && self.passes_contains(key)
+    }
+
+    /// Whether `key` is one of the keys, or has one of the prefixes.
+    fn covers(&self, key: &[u8]) -> bool {
+        // No entry covers another, so only the last one that sorts at or before the key can match.
+        let after = self.keys.partition_point(|entry| entry.as_bytes() <= key);
+        let nearest = self.keys[..after].last().map(String::as_bytes);
+        nearest.is_some_and(|entry| key == entry || (self.are_prefixes && key.starts_with(entry)))
+    }
+
+    fn passes_contains(&self, key: &[u8]) -> bool {
+        let is_in_key = |text: &String| {
+            text.is_empty() || key.windows(text.len()).any(|part| part == text.as_bytes())
+        };
+        self.contains.is_empty() || self.contains.iter().any(is_in_key)
     }
 
     /// How many keys there can be, if that is known.
@@ -76,8 +91,10 @@ impl Selection {
         (!self.are_prefixes && self.contains.is_empty()).then_some(self.keys.len())
     }
 
+    /// The requests that cover the selected keys. The store does not apply `contains`.
     fn ranges(&self) -> impl Iterator<Item = RangeRequest> {
         self.keys.iter().map(|key| match key.as_str() {
+            // The empty prefix means all keys, which etcd writes as this range.
             "" => RangeRequest {
                 key: "\0".into(),
                 range_end: "\0".into(),
@@ -94,9 +111,10 @@ impl Selection {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Question {
-    /// The state at a point, or at the oldest that is kept, and then each change; by revision.
+    /// Asks for the state at a point and then each change, ordered by revision. Without a point,
+    /// the answer begins with the oldest state that is kept.
     Since(Option<Point>),
-    /// The state at a point, by key.
+    /// Asks for the state at a point, ordered by key.
     At(Point),
 }
 
@@ -132,52 +150,73 @@ pub(crate) trait Output {
 pub(crate) struct Reader<'a, C> {
     pub(crate) selection: &'a Selection,
     pub(crate) archived: Option<Archived>,
-    /// It is called only if the store is needed.
+    /// Connects to the store. It is not called if the archive has the whole answer.
     pub(crate) connect: Option<C>,
     pub(crate) scratch: &'a Path,
 }
 
 impl<C: AsyncFn() -> Result<Connection, ClientError>> Reader<'_, C> {
     pub(crate) async fn read(&self, question: Question, output: &mut dyn Output) -> Result<()> {
-        let is_present = self.connect.is_some() && matches!(question, Question::At(Point::Latest));
-        let catalogue = match self.archived.as_ref().filter(|_| !is_present) {
-            Some(archived) => Some(archived.load(self.connect.is_some(), output).await?),
-            None => None,
+        // A store always has its present state, so the archive would add nothing to that.
+        let has_store = self.connect.is_some();
+        let store_suffices = has_store && matches!(question, Question::At(Point::Latest));
+        let catalogue = match &self.archived {
+            Some(archived) if !store_suffices => Some(archived.load(has_store, output).await?),
+            _ => None,
         };
+
         self.answer(question, catalogue.as_ref(), &Found::default(), output)
             .await
     }
 
-    /// Reads at least the `wanted` newest changes, from as late a base as has them.
+    /// Reads at least the `wanted` newest changes, from the latest base that has so many after it.
     pub(crate) async fn read_last(&self, wanted: u64, output: &mut dyn Output) -> Result<()> {
         let all = Question::Since(None);
         let Some(archived) = &self.archived else {
             return self.read(all, output).await;
         };
-        let catalogue = archived.load(self.connect.is_some(), output).await?;
+
+        let has_store = self.connect.is_some();
+        let catalogue = archived.load(has_store, output).await?;
         let timelines = archived.timelines(&catalogue, all)?;
         let pieces: Vec<_> = timelines.iter().flat_map(Piece::all).collect();
+
         let mut found = Found::default();
-        if let Some(newest) = pieces.last().and_then(|it| it.bases.last()) {
-            found.base = Some(newest.name);
-            let mut recent = Recording::since(newest.position.revision);
-            self.answer(all, Some(&catalogue), &found, &mut recent)
-                .await?;
-            let missing = wanted.saturating_sub(recent.changes);
-            if missing == 0 && recent.is_complete() {
-                return Ok(recent.play(output)?);
-            } else if missing > 0 {
-                let (scratch, goal) = (Scratch::new(self.scratch)?, (missing, recent.changes > 0));
-                found = search(
-                    &archived.archive,
-                    &pieces,
-                    self.selection,
-                    goal,
-                    scratch.path(),
-                )
-                .await?;
-            }
+        let Some(newest_base) = pieces.last().and_then(|piece| piece.bases.last()) else {
+            return self.answer(all, Some(&catalogue), &found, output).await;
+        };
+
+        // Only reading the changes after the newest base can count them. Their versions are held
+        // back, because older ones must come first if these are too few.
+        found.base = Some(newest_base.name);
+        let mut recent = Recording::since(newest_base.position.revision);
+        self.answer(all, Some(&catalogue), &found, &mut recent)
+            .await?;
+        let missing = wanted.saturating_sub(recent.changes);
+        if missing == 0 && recent.is_complete() {
+            return Ok(recent.play(output)?);
         }
+
+        // Either the changes were too few, and an older base is needed, or they were too large to
+        // record, and are read again from the same base.
+        if missing > 0 {
+            let sought = Sought {
+                changes: missing,
+                has_later_changes: recent.changes > 0,
+            };
+            let scratch = Scratch::new(self.scratch)?;
+            found = search(
+                &archived.archive,
+                &pieces,
+                self.selection,
+                sought,
+                scratch.path(),
+            )
+            .await?;
+        }
+        // The recording would otherwise stay in memory during the second reading.
+        drop(recent);
+
         if found.may_miss {
             output.note(
                 "what came and went between two bases may be missing; --since reads every change",
@@ -186,6 +225,7 @@ impl<C: AsyncFn() -> Result<Connection, ClientError>> Reader<'_, C> {
         self.answer(all, Some(&catalogue), &found, output).await
     }
 
+    /// Reads the archive if its `catalogue` is given, and then the store if that has more to add.
     async fn answer(
         &self,
         question: Question,
@@ -193,9 +233,12 @@ impl<C: AsyncFn() -> Result<Connection, ClientError>> Reader<'_, C> {
         found: &Found,
         output: &mut dyn Output,
     ) -> Result<()> {
-        let (scratch, has_archive) = (Scratch::new(self.scratch)?, self.archived.is_some());
+        let scratch = Scratch::new(self.scratch)?;
         let mut collector = Collector::new(self.selection, question, scratch.path(), output)?;
-        if let Some((archived, catalogue)) = self.archived.as_ref().zip(catalogue) {
+
+        if let Some(archived) = &self.archived
+            && let Some(catalogue) = catalogue
+        {
             let pass = Pass {
                 archived,
                 catalogue,
@@ -205,20 +248,27 @@ impl<C: AsyncFn() -> Result<Connection, ClientError>> Reader<'_, C> {
             };
             Box::pin(pass.read(&mut collector)).await?;
         }
-        if let Some(connect) = self.connect.as_ref().filter(|_| !collector.is_done()) {
-            let read = async {
+
+        if let Some(connect) = &self.connect
+            && !collector.is_done()
+        {
+            let has_archive = self.archived.is_some();
+            let read_store = async {
                 let live = Live::open(connect().await?, self.selection).await?;
                 live.read(&mut collector, has_archive, scratch.path()).await
             };
-            let read = Box::pin(read).await;
-            if has_archive && read.as_ref().is_err_and(anyhow::Error::is::<ClientError>) {
-                return read.context(
-                    "cannot read the newest changes from the store; without --endpoints and \
-                     ETCDCTL_ENDPOINTS the archive alone is read",
-                );
+            match Box::pin(read_store).await {
+                // The endpoints may come from a variable, without the user meaning to give them.
+                Err(error) if has_archive && error.is::<ClientError>() => {
+                    return Err(error).context(
+                        "cannot read the newest changes from the store; without --endpoints and \
+                         ETCDCTL_ENDPOINTS the archive alone is read",
+                    );
+                }
+                result => result?,
             }
-            read?;
         }
+
         collector.finish()
     }
 }

@@ -9,17 +9,25 @@ use prost::Message as _;
 
 use super::{Origin, Output};
 
-/// A longer answer is only counted, and then read again.
+/// Of a longer answer only the changes are counted, and the caller reads it a second time.
 const BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Recording {
     /// Versions up to this revision are the state that the answer begins with.
     since: i64,
+    /// The number of later versions, and of those that a restore changed.
     pub(super) changes: u64,
-    versions: Vec<(Event, Option<Timestamp>, Origin)>,
+    versions: Vec<Recorded>,
     notes: Vec<String>,
     bytes: usize,
+}
+
+#[derive(Debug)]
+struct Recorded {
+    event: Event,
+    time: Option<Timestamp>,
+    origin: Origin,
 }
 
 impl Recording {
@@ -30,25 +38,39 @@ impl Recording {
         }
     }
 
+    /// Whether all versions have been kept, so that the recording can be played.
     pub(super) fn is_complete(&self) -> bool {
         self.bytes <= BYTES_MAX
     }
 
     pub(super) fn play(self, output: &mut dyn Output) -> io::Result<()> {
-        self.notes.iter().for_each(|text| output.note(text));
-        let mut versions = self.versions.into_iter();
-        versions.try_for_each(|(event, time, origin)| output.version(event, time, origin))
+        for text in &self.notes {
+            output.note(text);
+        }
+        for version in self.versions {
+            output.version(version.event, version.time, version.origin)?;
+        }
+        Ok(())
     }
 }
 
 impl Output for Recording {
     fn version(&mut self, event: Event, time: Option<Timestamp>, origin: Origin) -> io::Result<()> {
-        self.changes += u64::from(revision_of(&event) > self.since || origin == Origin::Restore);
+        // A version that a restore brings back is a change, although it has its old revision.
+        if revision_of(&event) > self.since || origin == Origin::Restore {
+            self.changes += 1;
+        }
+
         self.bytes += event.encoded_len() + size_of::<Event>();
         if self.is_complete() {
-            // The event's bytes may be part of a whole segment.
-            let own = Event::decode(&event.encode_to_vec()[..])?;
-            self.versions.push((own, time, origin));
+            // The event's bytes may be slices of a much larger buffer, which they would keep in
+            // memory. A copy holds only its own.
+            let copy = Event::decode(&event.encode_to_vec()[..])?;
+            self.versions.push(Recorded {
+                event: copy,
+                time,
+                origin,
+            });
         }
         Ok(())
     }

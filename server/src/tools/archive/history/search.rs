@@ -9,6 +9,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::Path;
 
 use anyhow::Result;
+use ballast_api::mvccpb::Event;
 use ballast_api::mvccpb::event::EventType;
 use ballast_archive::documents::BaseDocument;
 use ballast_archive::layout::{Name, SegmentName};
@@ -21,121 +22,185 @@ use crate::runtime::progress::Progress;
 use crate::tools::archive::Archive;
 use crate::tools::archive::replay::fetch_base;
 
-/// Where to begin, and what to leave out.
+/// What a search is to find.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sought {
+    /// How many changes are wanted from before the newest base.
+    pub(super) changes: u64,
+    /// Whether the keys have changed after the newest base.
+    pub(super) has_later_changes: bool,
+}
+
+/// Where to begin reading, and which segments to leave out. The default restricts nothing.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     pub(super) base: Option<Name>,
-    /// Each has a timeline, and two revisions between which the keys did not change.
-    quiet: Vec<(Name, i64, i64)>,
-    /// Whether a key was absent at both ends of one of those.
+    quiet: Vec<QuietSpan>,
+    /// Whether a key could have come and gone within a quiet span, unseen by the bases at its ends.
     pub(super) may_miss: bool,
 }
 
+/// The revisions of two neighbouring bases in which the selected keys are equal.
+#[derive(Debug)]
+struct QuietSpan {
+    timeline: Name,
+    from: i64,
+    to: i64,
+}
+
 impl Found {
+    /// Whether a segment lies within a quiet span, so that it need not be read.
     pub(super) fn skips(&self, timeline: Name, segment: &SegmentName) -> bool {
-        let mut quiet = self.quiet.iter();
-        quiet.any(|&(name, from, to)| {
-            name == timeline && from <= segment.from.revision && segment.to.revision < to
+        self.quiet.iter().any(|span| {
+            span.timeline == timeline
+                && span.from <= segment.from.revision
+                && segment.to.revision < span.to
         })
     }
 }
 
+/// What identifies one version of a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Version {
-    created: i64,
-    written: i64,
+    create_revision: i64,
+    mod_revision: i64,
+    /// The number of writes since the key was created.
     number: i64,
 }
 
-/// The selected keys of a base, by their hashes.
+/// The selected keys of a base. Each is known only by its hash, which saves memory.
 type Keys = HashMap<u64, Version>;
 
-/// `pieces` are oldest first. `is_seen` says that the keys have changed after the newest base.
+/// A base that the search has visited.
+struct Visited {
+    /// The index of its piece. Between two pieces, segments are missing.
+    piece: usize,
+    revision: i64,
+    keys: Keys,
+}
+
+/// Goes back through the bases until enough changes lie after one. `pieces` are oldest first.
 pub(super) async fn search(
     archive: &Archive,
     pieces: &[Piece<'_>],
     selection: &Selection,
-    (mut wanted, mut is_seen): (u64, bool),
+    sought: Sought,
     scratch: &Path,
 ) -> Result<Found> {
     let mut bases = Vec::new();
-    for (number, piece) in pieces.iter().enumerate() {
-        bases.extend(piece.bases.iter().map(|base| (number, *base)));
+    for (index, piece) in pieces.iter().enumerate() {
+        bases.extend(piece.bases.iter().map(|base| (index, *base)));
     }
     let progress = Progress::items("searching the archive", "bases", Some(bases.len() as u64));
-    let (mut found, mut later) = (Found::default(), None::<(usize, i64, Keys)>);
-    let is_whole = |keys: &Keys| Some(keys.len()) == selection.count();
+
+    // Under a prefix any key could be missing, so this is true only for keys that were named.
+    let has_every_key = |keys: &Keys| Some(keys.len()) == selection.count();
+
+    let mut found = Found::default();
+    let mut missing = sought.changes;
+    let mut has_seen_keys = sought.has_later_changes;
+    let mut later_base: Option<Visited> = None;
     for (piece, base) in bases.into_iter().rev() {
-        // The newest one is read anyway, which names the key that it needs.
-        if wanted == 0 || !archive.keys.can_open(&base.keys) {
+        // A base that cannot be decrypted ends the search without an error. If it were the newest,
+        // the caller would already have failed to read it, and named the key that it needs.
+        if missing == 0 || !archive.keys.can_open(&base.keys) {
             break;
         }
+
+        // If the later base has every key, and none was written after this base, then this one
+        // holds the same versions and need not be downloaded.
         let revision = base.position.revision;
-        let unchanged = later.as_ref().filter(|(other, _, keys)| {
-            *other == piece && is_whole(keys) && keys.values().all(|it| it.written <= revision)
+        let same_as_later = later_base.as_ref().filter(|later| {
+            let mut versions = later.keys.values();
+            later.piece == piece
+                && has_every_key(&later.keys)
+                && versions.all(|version| version.mod_revision <= revision)
         });
-        let keys = match unchanged {
-            Some((.., keys)) => keys.clone(),
+        let keys = match same_as_later {
+            Some(later) => later.keys.clone(),
             None => keys_in(archive, base, selection, scratch).await?,
         };
-        if let Some((other, until, later)) = &later {
-            let changes = changes_between(&keys, later);
-            if changes == 0 && *other == piece {
-                found.quiet.push((base.timeline, revision, *until));
-                found.may_miss |= !is_whole(&keys);
+
+        if let Some(later) = &later_base {
+            let changes = changes_between(&keys, &later.keys);
+            if changes == 0 && later.piece == piece {
+                found.quiet.push(QuietSpan {
+                    timeline: base.timeline,
+                    from: revision,
+                    to: later.revision,
+                });
+                found.may_miss |= !has_every_key(&keys);
             }
-            wanted = wanted.saturating_sub(changes);
-            is_seen |= changes > 0;
+            missing = missing.saturating_sub(changes);
+            has_seen_keys |= changes > 0;
         }
-        is_seen |= is_whole(&keys);
-        (found.base, later) = (Some(base.name), Some((piece, revision, keys)));
+        has_seen_keys |= has_every_key(&keys);
+
+        found.base = Some(base.name);
+        later_base = Some(Visited {
+            piece,
+            revision,
+            keys,
+        });
         progress.advance(1);
     }
-    // What no base has can only be in the segments.
-    if !is_seen {
-        (found.quiet, found.may_miss) = (Vec::new(), false);
+
+    // The search has found neither a change nor a base with every key. What the user looks for can
+    // then only have come and gone between two bases, so no segment may be skipped.
+    if !has_seen_keys {
+        found.quiet.clear();
+        found.may_miss = false;
     }
     Ok(found)
 }
 
-/// At least so many.
+/// The least number of changes that can lead from the `earlier` keys to the `later` ones.
 fn changes_between(earlier: &Keys, later: &Keys) -> u64 {
     let deleted = earlier.keys().filter(|key| !later.contains_key(key));
-    let written = later.iter().map(|(key, new)| match earlier.get(key) {
+    let changes_by_key = later.iter().map(|(key, new)| match earlier.get(key) {
         Some(old) if old == new => 0,
-        Some(old) if old.created == new.created => (new.number - old.number).max(1),
-        old => new.number + i64::from(old.is_some()),
+        // A restore can bring a lower number back, which is one change too.
+        Some(old) if old.create_revision == new.create_revision => (new.number - old.number).max(1),
+        // The key was deleted once, and then created again.
+        Some(_) => new.number + 1,
+        None => new.number,
     });
-    deleted.count() as u64 + written.sum::<i64>().unsigned_abs()
+    deleted.count() as u64 + changes_by_key.sum::<i64>().unsigned_abs()
 }
 
+/// Downloads a base, and returns the selected keys that exist at its revision.
 async fn keys_in(
     archive: &Archive,
     base: &BaseDocument,
     selection: &Selection,
     scratch: &Path,
 ) -> Result<Keys> {
-    let (snapshot, mut keys) = (fetch_base(archive, base, scratch).await?, Keys::new());
-    each_record(
-        &BoltFile::open(&snapshot)?,
-        base.position.revision,
-        |event| {
-            if let Some(kv) = event.kv.as_ref().filter(|kv| selection.has(&kv.key)) {
-                let mut hasher = DefaultHasher::new();
-                kv.key.hash(&mut hasher);
-                let version = Version {
-                    created: kv.create_revision,
-                    written: kv.mod_revision,
-                    number: kv.version,
-                };
-                match event.r#type() {
-                    EventType::Put => keys.insert(hasher.finish(), version),
-                    EventType::Delete => keys.remove(&hasher.finish()),
-                };
-            }
-            Ok(())
-        },
-    )?;
+    let snapshot = fetch_base(archive, base, scratch).await?;
+
+    let mut keys = Keys::new();
+    let apply = |event: Event| {
+        let Some(kv) = selection.select(&event) else {
+            return Ok(());
+        };
+        let version = Version {
+            create_revision: kv.create_revision,
+            mod_revision: kv.mod_revision,
+            number: kv.version,
+        };
+        match event.r#type() {
+            EventType::Put => keys.insert(hash_of(&kv.key), version),
+            EventType::Delete => keys.remove(&hash_of(&kv.key)),
+        };
+        Ok(())
+    };
+    each_record(&BoltFile::open(&snapshot)?, base.position.revision, apply)?;
+
     fs::remove_file(&snapshot)?;
     Ok(keys)
+}
+
+fn hash_of(key: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    key.hash(&mut hasher);
+    hasher.finish()
 }

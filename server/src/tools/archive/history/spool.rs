@@ -1,4 +1,10 @@
 //! Keeps versions in a scratch database, which sorts them and bounds the memory that they take.
+//!
+//! The database has three tables:
+//!
+//!     waiting    events whose time is not known yet, because their mark has not come
+//!     state      the newest version of each key that exists, as far as the history has been read
+//!     restored   while the first records of a restored store are read: the keys it began with
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -13,7 +19,9 @@ use jiff::Timestamp;
 use prost::Message as _;
 use rusqlite::{Connection, Row, params};
 
-/// Each order has its index, so SQLite never sorts in a file of its own. Nothing is committed.
+/// Each order has its index, so SQLite never sorts in a file outside the scratch directory. The
+/// database is thrown away afterwards, so it has no journal, and its transaction is never
+/// committed.
 const SCHEMA: &str = "
     PRAGMA journal_mode = OFF;
     PRAGMA synchronous = OFF;
@@ -29,8 +37,22 @@ const SPARE_BYTES: u64 = 128 << 20;
 /// How much is written between two looks at the free space.
 const UNCHECKED_BYTES_MAX: usize = 8 << 20;
 
-/// The events that wait for their mark, the newest version of each key, and what a restore has
-/// made of the keys.
+/// The order in which the state is read.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Order {
+    ByRevision,
+    ByKey,
+}
+
+/// What a restore did to one key.
+#[derive(Debug)]
+pub(super) enum RestoreChange {
+    /// The key has this earlier version again.
+    BroughtBack(Event),
+    /// The key is gone. This was its last version.
+    Removed(Event),
+}
+
 #[derive(Debug)]
 pub(super) struct Spool {
     database: Connection,
@@ -56,6 +78,21 @@ impl Spool {
             .context(FAILED)
     }
 
+    /// Passes on the event in the first column of each row that `query` selects.
+    fn each_event(
+        &self,
+        query: &str,
+        values: impl rusqlite::Params,
+        mut each: impl FnMut(Event) -> Result<()>,
+    ) -> Result<()> {
+        let mut statement = self.database.prepare(query)?;
+        let mut rows = statement.query(values)?;
+        while let Some(row) = rows.next()? {
+            each(event_in(row)?)?;
+        }
+        Ok(())
+    }
+
     /// Encodes an event that is about to be written, if the disk has room.
     fn encode(&self, event: &Event) -> Result<Vec<u8>> {
         let encoded = event.encode_to_vec();
@@ -67,23 +104,17 @@ impl Spool {
         Ok(encoded)
     }
 
+    /// Adds an event to those that wait.
     pub(super) fn push(&self, event: &Event) -> Result<()> {
         let values = params![revision_of(event), self.encode(event)?];
         self.write("INSERT INTO waiting VALUES (?, ?)", values)
     }
 
-    /// Takes the waiting events up to `revision`, in order.
-    pub(super) fn take(
-        &self,
-        revision: i64,
-        mut each: impl FnMut(Event) -> Result<()>,
-    ) -> Result<()> {
+    /// Passes on the waiting events up to `revision`, and removes them. The events of one revision
+    /// come in the order in which they were pushed.
+    pub(super) fn take(&self, revision: i64, each: impl FnMut(Event) -> Result<()>) -> Result<()> {
         let query = "SELECT event FROM waiting WHERE revision <= ? ORDER BY revision, rowid";
-        let mut query = self.database.prepare(query)?;
-        let mut rows = query.query([revision])?;
-        while let Some(row) = rows.next()? {
-            each(event_in(row)?)?;
-        }
+        self.each_event(query, [revision], each)?;
         self.write("DELETE FROM waiting WHERE revision <= ?", [revision])
     }
 
@@ -93,63 +124,82 @@ impl Spool {
         if event.r#type() == EventType::Delete {
             return self.write("DELETE FROM state WHERE key = ?", [key]);
         }
-        let time = time.map(Timestamp::as_millisecond);
-        let values = params![key, revision_of(event), time, self.encode(event)?];
+
+        let time_ms = time.map(Timestamp::as_millisecond);
+        let values = params![key, revision_of(event), time_ms, self.encode(event)?];
         self.write("REPLACE INTO state VALUES (?, ?, ?, ?)", values)
     }
 
+    /// Passes on each version of the state, with its time if that is known.
     pub(super) fn state(
         &self,
-        by_revision: bool,
+        order: Order,
         mut each: impl FnMut(Event, Option<Timestamp>) -> Result<()>,
     ) -> Result<()> {
-        let mut query = self.database.prepare(if by_revision {
-            "SELECT event, time FROM state ORDER BY revision, rowid"
-        } else {
-            "SELECT event, time FROM state ORDER BY key"
+        let mut statement = self.database.prepare(match order {
+            Order::ByRevision => "SELECT event, time FROM state ORDER BY revision, rowid",
+            Order::ByKey => "SELECT event, time FROM state ORDER BY key",
         })?;
-        let mut rows = query.query([])?;
+
+        let mut rows = statement.query([])?;
         while let Some(row) = rows.next()? {
-            each(event_in(row)?, row.get::<_, Option<i64>>(1)?.map(clock::at))?;
+            let event = event_in(row)?;
+            let time_ms: Option<i64> = row.get(1)?;
+            each(event, time_ms.map(clock::at))?;
         }
         Ok(())
     }
 
-    /// Notes a version from before a restore that the restored store has.
-    pub(super) fn bring_back(&self, event: &Event) -> Result<()> {
+    /// Notes a record that a restored store has from before its restore.
+    ///
+    /// Records must come oldest first. What is left of each key is then the version with which the
+    /// restored store began.
+    pub(super) fn note_restored_record(&self, event: &Event) -> Result<()> {
+        let key = key_of(event);
         if event.r#type() == EventType::Delete {
-            return self.write("DELETE FROM restored WHERE key = ?", [key_of(event)]);
+            return self.write("DELETE FROM restored WHERE key = ?", [key]);
         }
-        let values = params![key_of(event), revision_of(event), self.encode(event)?];
+
+        let values = params![key, revision_of(event), self.encode(event)?];
         self.write("REPLACE INTO restored VALUES (?, ?, ?)", values)
     }
 
-    /// Notes that the restored store had the event's key, in a version that may be unknown.
-    pub(super) fn spare(&self, event: &Event) -> Result<()> {
-        self.write(
-            "INSERT OR IGNORE INTO restored (key) VALUES (?)",
-            [key_of(event)],
-        )
+    /// Notes that a restored store began with the event's key, so that the key does not count as
+    /// removed. The row has no event unless [`Self::note_restored_record`] has given it one.
+    pub(super) fn note_restored_key(&self, event: &Event) -> Result<()> {
+        let statement = "INSERT OR IGNORE INTO restored (key) VALUES (?)";
+        self.write(statement, [key_of(event)])
     }
 
-    /// Gives the state what was noted. Passes on each version that has come back, and each that is
-    /// gone with `true`.
-    pub(super) fn restore(&self, mut each: impl FnMut(Event, bool) -> Result<()>) -> Result<()> {
-        let mut query = self.database.prepare(
-            "SELECT restored.event, 0 FROM restored LEFT JOIN state USING (key)
-             WHERE restored.event NOT NULL AND restored.revision IS NOT state.revision
-             UNION ALL SELECT event, 1 FROM state WHERE key NOT IN (SELECT key FROM restored)",
-        )?;
-        let mut rows = query.query([])?;
-        while let Some(row) = rows.next()? {
-            each(event_in(row)?, row.get(1)?)?;
-        }
-        let applied = self.database.execute_batch(
-            "DELETE FROM state WHERE key NOT IN (SELECT key FROM restored);
-             REPLACE INTO state SELECT key, revision, NULL, event FROM restored WHERE event NOT NULL;
-             DELETE FROM restored;",
-        );
-        applied.context(FAILED)
+    /// Passes on what a restore changed, and makes the state that of the restored store.
+    ///
+    /// A restore writes no events for what it undoes. Its changes are found by comparing `state`,
+    /// where the old store ended, with `restored`, where the new one began:
+    ///
+    /// | in `restored`, the key | change                       | in `state` afterwards |
+    /// |------------------------|------------------------------|-----------------------|
+    /// | has another version    | that version is brought back | that version          |
+    /// | has the same version   | none                         | that version          |
+    /// | has an unknown version | none is known                | as before             |
+    /// | is absent              | the key is removed           | nothing               |
+    pub(super) fn restore(&self, mut each: impl FnMut(RestoreChange) -> Result<()>) -> Result<()> {
+        // The left join and `IS NOT` also find a key that the old store had deleted.
+        let brought_back = "
+            SELECT restored.event FROM restored LEFT JOIN state USING (key)
+            WHERE restored.event NOT NULL AND restored.revision IS NOT state.revision";
+        self.each_event(brought_back, [], |event| {
+            each(RestoreChange::BroughtBack(event))
+        })?;
+
+        let removed = "SELECT event FROM state WHERE key NOT IN (SELECT key FROM restored)";
+        self.each_event(removed, [], |event| each(RestoreChange::Removed(event)))?;
+
+        // A later restore is compared with this store's state, and needs `restored` to be empty.
+        let adopt = "
+            DELETE FROM state WHERE key NOT IN (SELECT key FROM restored);
+            REPLACE INTO state SELECT key, revision, NULL, event FROM restored WHERE event NOT NULL;
+            DELETE FROM restored;";
+        self.database.execute_batch(adopt).context(FAILED)
     }
 
     pub(super) fn clear_state(&self) -> Result<()> {
