@@ -58,7 +58,7 @@ impl Catalogue {
         };
         let names = timeline_names(bucket).await?;
         match documents::read::<ArchiveDocument>(bucket, ARCHIVE_DOCUMENT).await {
-            Ok(document) => catalogue.store = document.map(|it| it.store),
+            Ok(document) => catalogue.store = document.map(|document| document.store),
             Err(error @ Error::Damaged { .. }) => catalogue.problems.push(error.to_string()),
             Err(error) => return Err(error),
         }
@@ -73,15 +73,20 @@ impl Catalogue {
 
     /// One sentence for each damaged, unreadable or stray object.
     pub fn problems(&self) -> Vec<String> {
-        let damage = self.timelines.iter().flat_map(|it| &it.damage);
-        let warnings = self.timelines.iter().flat_map(|it| &it.warnings);
+        let damage = self.timelines.iter().flat_map(|timeline| &timeline.damage);
+        let warnings = self
+            .timelines
+            .iter()
+            .flat_map(|timeline| &timeline.warnings);
         let all = damage.map(|(_, problem)| problem).chain(&self.problems);
         let all = all.chain(&self.records.problems).chain(warnings);
         all.cloned().collect()
     }
 
     pub fn timeline(&self, name: Name) -> Option<&Timeline> {
-        self.timelines.iter().find(|it| it.name() == name)
+        self.timelines
+            .iter()
+            .find(|timeline| timeline.name() == name)
     }
 
     /// Leaves out the bases and segments that have been deleted.
@@ -89,15 +94,20 @@ impl Catalogue {
         for timeline in &mut self.timelines {
             let name = timeline.name();
             let stays = |object: Object| !keys.contains(&object.key(name));
-            timeline.bases.retain(|it| stays(Object::Base(it.name)));
-            timeline.segments.retain(|it| stays(Object::Segment(*it)));
+            timeline.bases.retain(|base| stays(Object::Base(base.name)));
+            timeline
+                .segments
+                .retain(|segment| stays(Object::Segment(*segment)));
         }
     }
 }
 
 pub async fn timeline_names(bucket: &Bucket) -> Result<Vec<Name>, Error> {
     let (folders, _) = bucket.children("").await?;
-    let mut names: Vec<Name> = folders.iter().filter_map(|it| it.parse().ok()).collect();
+    let mut names: Vec<Name> = folders
+        .iter()
+        .filter_map(|folder| folder.parse().ok())
+        .collect();
     names.sort();
     Ok(names)
 }
@@ -134,9 +144,9 @@ async fn list_timeline(
     name: Name,
     depth: Depth,
 ) -> Result<(Vec<Entry>, Option<String>), Error> {
-    let entry = move |it: Listed| {
-        let object = Object::parse(name, &it.key).ok_or(it.key);
-        Some((object, it.bytes, it.modified))
+    let entry = move |listed: Listed| {
+        let object = Object::parse(name, &listed.key).ok_or(listed.key);
+        Some((object, listed.bytes, listed.modified))
     };
     // Bases first: a base's document is written after the segments that lead to it.
     let mut entries = bucket.list(&format!("{name}/base"), None, entry).await?;
@@ -157,8 +167,8 @@ async fn list_timeline(
             .nth_back(count - 1),
     };
     entries.retain(|entry| match entry.0 {
-        Ok(Object::Base(it) | Object::BaseData { name: it, .. } | Object::Proof(it)) => {
-            Some(it.time) >= since
+        Ok(Object::Base(name) | Object::BaseData { name, .. } | Object::Proof(name)) => {
+            Some(name.time) >= since
         }
         _ => true,
     });
@@ -209,10 +219,10 @@ pub async fn load_timeline(
     let objects = || {
         entries
             .iter()
-            .filter_map(|it| Some((*it.0.as_ref().ok()?, it.1)))
+            .filter_map(|(object, bytes, _)| Some((*object.as_ref().ok()?, *bytes)))
     };
     let parts: Vec<_> = objects()
-        .filter(|it| !matches!(it.0, Object::Segment(_)))
+        .filter(|(object, _)| !matches!(object, Object::Segment(_)))
         .collect();
     load_bases(bucket, &mut timeline, &parts).await?;
     load_proofs(bucket, &mut timeline, &entries).await?;
@@ -259,7 +269,7 @@ async fn load_proofs(
     }
     timeline
         .proofs
-        .sort_by_key(|(name, it)| (it.proof.time, *name));
+        .sort_by_key(|(name, document)| (document.proof.time, *name));
     Ok(())
 }
 
@@ -296,12 +306,16 @@ async fn load_bases(
     timeline: &mut Timeline,
     parts: &[(Object, u64)],
 ) -> Result<(), Error> {
-    let documents = parts.iter().filter(|it| matches!(it.0, Object::Base(_)));
-    let documents = documents.map(|it| it.0).collect();
+    let documents = parts
+        .iter()
+        .map(|(object, _)| *object)
+        .filter(|object| matches!(object, Object::Base(_)))
+        .collect();
     for (object, base) in read_all::<BaseDocument>(bucket, timeline, documents).await? {
         let (data, bytes) = (base.data(), base.object_bytes);
         let belongs = (Object::Base(base.name), base.timeline) == (object, timeline.name());
-        let (blamed, why) = match parts.iter().find(|it| it.0 == data).map(|it| it.1) {
+        let listed_data = parts.iter().find(|(part, _)| *part == data);
+        let (blamed, why) = match listed_data.map(|(_, listed_bytes)| *listed_bytes) {
             _ if !belongs => (
                 object,
                 "does not belong here: it is another base's".to_owned(),
@@ -322,7 +336,7 @@ async fn load_bases(
         timeline.leftovers.push(object);
     }
     timeline.bases.sort_by_key(|base| base.name);
-    let unused = parts.iter().map(|it| it.0).filter(|object| {
+    let unused = parts.iter().map(|(object, _)| *object).filter(|object| {
         matches!(object, Object::BaseData { .. })
             && timeline.bases.iter().all(|base| base.data() != *object)
     });

@@ -1,4 +1,4 @@
-//! Describes the histories among which the user must choose, with the flag for each.
+//! Describes the timelines among which the user must choose, with the flag for each.
 
 use std::fmt;
 
@@ -29,18 +29,18 @@ pub struct Candidate {
 impl fmt::Display for Choice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}. Add one of:", self.question)?;
-        for it in &self.candidates {
-            let contents = it.contents.as_ref().map(|text| format!("{text}; "));
+        for candidate in &self.candidates {
+            let contents = candidate.contents.as_ref().map(|text| format!("{text}; "));
             write!(
                 f,
                 "\n  --timeline={}    {}{} to {}, up to revision {} of cluster {} ({})",
-                it.timeline,
+                candidate.timeline,
                 contents.unwrap_or_default(),
-                clock::round_up(it.from),
-                clock::round_up(it.end.time),
-                it.end.position.revision,
-                it.cluster_id,
-                it.reason,
+                clock::round_up(candidate.from),
+                clock::round_up(candidate.end.time),
+                candidate.end.position.revision,
+                candidate.cluster_id,
+                candidate.reason,
             )?;
         }
         Ok(())
@@ -53,14 +53,18 @@ impl Catalogue {
     }
 
     pub(crate) fn question(&self, question: &str, timelines: &[&Timeline]) -> Error {
-        let candidate = |it: &&Timeline| {
+        let candidate = |timeline: &&Timeline| {
             Some(Candidate {
-                timeline: it.name(),
+                timeline: timeline.name(),
                 contents: None,
-                cluster_id: it.about.lineage.cluster_id.clone(),
-                from: it.bases.first().map_or(it.name(), |base| base.name).time,
-                end: it.end()?,
-                reason: it.about.reason.clone(),
+                cluster_id: timeline.about.lineage.cluster_id.clone(),
+                from: timeline
+                    .bases
+                    .first()
+                    .map_or(timeline.name(), |base| base.name)
+                    .time,
+                end: timeline.end()?,
+                reason: timeline.about.reason.clone(),
             })
         };
         Error::Choice(Choice {

@@ -55,7 +55,7 @@ pub async fn load_existing(bucket: &Bucket) -> Result<Catalogue, Error> {
     for folder in found.archives.iter().take(10) {
         text += &format!("\nThere is one in {}", bucket.folder(folder).uri(""));
     }
-    if let Some(newest) = found.backups.iter().max_by_key(|it| it.time) {
+    if let Some(newest) = found.backups.iter().max_by_key(|backup| backup.time) {
         text += &format!("\nIt holds snapshot files; the newest is {}", newest.uri);
     }
     Err(Error::Refused(text))
@@ -97,20 +97,21 @@ async fn search(bucket: &Bucket) -> Result<Found, Error> {
             let within = |name: &str| format!("{folder}/{name}").trim_matches('/').to_owned();
             level.extend(others.into_iter().map(|name| within(name)));
             let document = within(ARCHIVE_DOCUMENT);
-            if !timelines.is_empty() || objects.iter().any(|it| it.key == document) {
+            if !timelines.is_empty() || objects.iter().any(|object| object.key == document) {
                 archives.push(folder);
             }
             let files = objects.into_iter();
-            let files = files.filter(|it| BACKUP_ENDINGS.iter().any(|end| it.key.ends_with(end)));
-            backups.extend(files.map(|it| PlainBackup {
-                uri: bucket.uri(&it.key),
-                time: it.modified,
-                bytes: it.bytes,
+            let files =
+                files.filter(|file| BACKUP_ENDINGS.iter().any(|end| file.key.ends_with(end)));
+            backups.extend(files.map(|file| PlainBackup {
+                uri: bucket.uri(&file.key),
+                time: file.modified,
+                bytes: file.bytes,
             }));
         }
     }
     archives.sort();
-    backups.sort_by(|a, b| a.uri.cmp(&b.uri));
+    backups.sort_by(|one, other| one.uri.cmp(&other.uri));
     Ok(Found {
         archives,
         backups,

@@ -26,13 +26,14 @@ pub struct ArchiveDocument {
     pub store: String,
 }
 
-/// Timelines with the same lineage are parts of one history.
+/// Names the timelines of one store, for as long as that store keeps its data. Messages and the
+/// user docs call a lineage a history.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Lineage {
     /// Hexadecimal.
     pub cluster_id: String,
-    /// How often that cluster has come back with another history, as after a restore.
+    /// How often that cluster has come back with other data, as after a restore.
     pub generation: u32,
 }
 

@@ -95,11 +95,15 @@ impl Keys {
     }
 
     pub(crate) fn recipients(&self) -> impl Iterator<Item = &dyn age::Recipient> {
-        self.recipients.iter().map(|(_, it)| it.as_ref() as _)
+        self.recipients
+            .iter()
+            .map(|(_, recipient)| recipient.as_ref() as _)
     }
 
     pub(crate) fn identities(&self) -> impl Iterator<Item = &dyn age::Identity> {
-        self.identities.iter().map(|(_, it)| it.as_ref() as _)
+        self.identities
+            .iter()
+            .map(|(_, identity)| identity.as_ref() as _)
     }
 }
 

@@ -20,7 +20,7 @@ pub const RECORDS_FOLDER: &str = "records";
 /// The characters of a time in a name that make its hour.
 const HOUR_CHARS: usize = "20270105T14".len();
 
-/// How far a history has come. Keys are at `revision`; leases and users at the log's `index`.
+/// How far a store has come. Keys are at `revision`; leases and users at the log's `index`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Position {

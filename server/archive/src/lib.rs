@@ -1,6 +1,6 @@
 //! The archive of a store: bases and segments in a bucket, from which any second can be restored.
 //!
-//!     succession, covering, route   whose history counts; which timeline, and which objects
+//!     succession, covering, route   whose lineage counts; which timeline, and which objects
 //!     retention, window, held       what may go; how old it is; what waits for a person
 //!     catalogue, records            what the bucket holds; what people have decided
 //!     segment, documents, tables    the contents of objects

@@ -25,7 +25,7 @@ impl Point {
         }
         if let Some(number) = ["revision", "rev"]
             .iter()
-            .find_map(|it| text.strip_prefix(it))
+            .find_map(|prefix| text.strip_prefix(prefix))
         {
             let number = number.trim_start_matches([':', '=', ' ']).parse().ok();
             let revision = number.filter(|revision| *revision > 0).map(Self::Revision);

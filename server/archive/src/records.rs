@@ -16,17 +16,18 @@ use crate::{Error, clock};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub enum Record {
-    /// A person has said that one history replaces another. It counts once that has a base.
+    /// A person has said that one lineage replaces another. It counts once that has a base.
     Confirmed {
         successor: Lineage,
         replaced: Lineage,
     },
-    /// A person has given up a history.
+    /// A person has given up a lineage.
     Released(Lineage),
     /// A person has given up what is encrypted to the key with this fingerprint.
     KeyReleased(String),
-    /// What the archiver of a history keeps, and the fingerprints of the keys that it can use.
+    /// What the archiver of a lineage keeps, and the fingerprints of the keys that it can use.
     Policy {
+        /// The lineage. The field has this name in the archive's format.
         history: Lineage,
         policy: Policy,
         keys: Vec<String>,
@@ -77,7 +78,7 @@ impl Records {
         Ok(bucket.put(&key, documents::encode(record)).await?)
     }
 
-    /// The policy and the keys that the archiver of a history had last.
+    /// The policy and the keys that the archiver of a lineage had last.
     pub fn policy(&self, of: &Lineage) -> Option<(Policy, &[String])> {
         self.all.iter().rev().find_map(|record| match record {
             Record::Policy {
@@ -91,7 +92,7 @@ impl Records {
 
     pub(crate) fn released(&self) -> impl Iterator<Item = &Lineage> {
         self.all.iter().filter_map(|record| match record {
-            Record::Released(history) => Some(history),
+            Record::Released(lineage) => Some(lineage),
             _ => None,
         })
     }

@@ -88,7 +88,7 @@ pub struct Summary {
     pub problems: Vec<String>,
 }
 
-/// One unbroken history of an archive.
+/// One timeline of an archive.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TimelineSummary {
@@ -106,7 +106,7 @@ pub struct TimelineSummary {
     pub standing: Standing,
 }
 
-/// What people have said of a history.
+/// What people have said of a lineage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Standing {
     /// It may be the store's, so its last state never expires.
@@ -159,7 +159,7 @@ pub struct State {
     /// The newest proof, whatever its outcome.
     pub last_proof: Option<Proof>,
     pub last_passed_proof: Option<Timestamp>,
-    /// The histories and keys whose last state is kept until a person releases it.
+    /// The lineages and keys whose last state is kept until a person releases it.
     #[serde(default)]
     pub held: u64,
 }

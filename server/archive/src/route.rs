@@ -1,7 +1,7 @@
 //! Chooses the timeline, the base and the segments that a restore needs, from the listing alone.
 //!
 //! Promises: a point that cannot be reached is refused before anything is downloaded, with its
-//! cause and the nearest points that can. Where two histories fit, the user chooses.
+//! cause and the nearest points that can. Where two lineages fit, the user chooses.
 
 use jiff::Timestamp;
 
@@ -10,7 +10,6 @@ use crate::documents::BaseDocument;
 use crate::keys::Keys;
 use crate::layout::{Name, SegmentName, Writer};
 use crate::point::Point;
-use crate::report::Interval;
 use crate::timeline::{Moment, Stretch, Timeline};
 use crate::{Error, clock};
 
@@ -34,9 +33,11 @@ impl Goal {
     pub(crate) fn is_within(self, Stretch { start, end }: Stretch) -> bool {
         match self {
             Self::Time(time) => (start.time..=clock::round_up(end.time)).contains(&time),
-            Self::Revision(it) => (start.position.revision..=end.position.revision).contains(&it),
-            Self::Moment(it) => {
-                it.position.reaches(start.position) && end.position.reaches(it.position)
+            Self::Revision(revision) => {
+                (start.position.revision..=end.position.revision).contains(&revision)
+            }
+            Self::Moment(goal) => {
+                goal.position.reaches(start.position) && end.position.reaches(goal.position)
             }
         }
     }
@@ -45,7 +46,7 @@ impl Goal {
         match self {
             Self::Time(time) => time >= moment.time,
             Self::Revision(revision) => revision >= moment.position.revision,
-            Self::Moment(it) => it.time >= moment.time,
+            Self::Moment(goal) => goal.time >= moment.time,
         }
     }
 }
@@ -70,7 +71,7 @@ impl Route {
     pub fn shortest(timeline: &Timeline, goal: Goal, keys: &Keys) -> Option<Self> {
         let bases = timeline.bases.iter().rev();
         let mut usable =
-            bases.filter(|it| goal.is_after(Moment::of(it)) && keys.can_open(&it.keys));
+            bases.filter(|base| goal.is_after(Moment::of(base)) && keys.can_open(&base.keys));
         usable.find_map(|base| Self::from_base(timeline, base, goal))
     }
 }
@@ -117,25 +118,38 @@ impl Catalogue {
     ) -> Error {
         let timelines = || {
             let all = self.timelines.iter();
-            all.map(|it| searched.filter(|own| own.name() == it.name()).unwrap_or(it))
+            all.map(|listed| {
+                searched
+                    .filter(|own| own.name() == listed.name())
+                    .unwrap_or(listed)
+            })
         };
         let locked = searched.filter(|_| found.is_none()).and_then(|timeline| {
             let mut bases = timeline
                 .bases
                 .iter()
                 .rev()
-                .filter(|it| !keys.can_open(&it.keys));
+                .filter(|base| !keys.can_open(&base.keys));
             bases.find(|base| Route::from_base(timeline, base, goal).is_some())
         });
         if let Some(base) = locked {
             return self.locked(base, keys);
         }
         let mut stretches: Vec<_> = timelines()
-            .flat_map(|it| it.stretches().into_iter().map(move |stretch| (it, stretch)))
+            .flat_map(|timeline| {
+                timeline
+                    .stretches()
+                    .into_iter()
+                    .map(move |stretch| (timeline, stretch))
+            })
             .collect();
         stretches.sort_by_key(|(_, stretch)| stretch.end.time);
-        let before = stretches.iter().rfind(|it| goal.is_after(it.1.end));
-        let after = stretches.iter().find(|it| !goal.is_after(it.1.start));
+        let before = stretches
+            .iter()
+            .rfind(|(_, stretch)| goal.is_after(stretch.end));
+        let after = stretches
+            .iter()
+            .find(|(_, stretch)| !goal.is_after(stretch.start));
         let cause = match (found, before, after) {
             (Some(found), ..) => found.to_string(),
             (None, Some((timeline, stretch)), after) => timeline
@@ -157,16 +171,13 @@ impl Catalogue {
         };
         let causes = [vec![cause], self.problems()].concat().join("; ");
         let mut text = format!("cannot restore {} to {point}: {causes}.", self.uri);
-        let ends = |it: Interval| (it.to, it.to_revision);
-        let starts = |it: Interval| (it.from, it.from_revision);
-        for (side, nearest) in [
-            ("before", before.map(|it| ends(it.1.interval()))),
-            ("after", after.map(|it| starts(it.1.interval()))),
-        ] {
-            if let Some((time, revision)) = nearest {
-                text +=
-                    &format!("\nThe nearest point {side} it: --at={time} (revision {revision})");
-            }
+        if let Some((_, stretch)) = before {
+            let interval = stretch.interval();
+            text += &nearest_point("before", interval.to, interval.to_revision);
+        }
+        if let Some((_, stretch)) = after {
+            let interval = stretch.interval();
+            text += &nearest_point("after", interval.from, interval.from_revision);
         }
         Error::Refused(text)
     }
@@ -179,9 +190,12 @@ impl Catalogue {
             "it is encrypted, and no key was given"
         };
         let needed = base.keys.join(" or ");
-        let history = self.history(&base.lineage);
-        let opened = history.iter().rev().find_map(|timeline| {
-            let base = timeline.bases.iter().rfind(|it| keys.can_open(&it.keys))?;
+        let timelines = self.history(&base.lineage);
+        let opened = timelines.iter().rev().find_map(|timeline| {
+            let base = timeline
+                .bases
+                .iter()
+                .rfind(|base| keys.can_open(&base.keys))?;
             let is_last = timeline.bases.last()?.name == base.name;
             let last = timeline.follow(base, |_| ()).end;
             let end = if is_last { last } else { Moment::of(base) };
@@ -200,6 +214,11 @@ impl Catalogue {
     }
 }
 
+/// The line that offers a point on one `side` of a goal that cannot be reached.
+fn nearest_point(side: &str, time: Timestamp, revision: i64) -> String {
+    format!("\nThe nearest point {side} it: --at={time} (revision {revision})")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -214,7 +233,8 @@ mod tests {
             writer,
         });
         let (timeline, goal) = aimed.map_err(|error| error.to_string())?;
-        let route = Route::shortest(&timeline, goal, &keys).map(|it| it.base.position.revision);
+        let route =
+            Route::shortest(&timeline, goal, &keys).map(|route| route.base.position.revision);
         route.ok_or_else(|| {
             catalogue
                 .unreachable(goal, Some(&timeline), &keys, None)

@@ -53,7 +53,7 @@ impl RevisionDigest {
     }
 }
 
-/// The end of a history so far. Equal chains at a revision mean equal histories up to it.
+/// The end of a timeline so far. Equal chains at a revision mean equal changes up to it.
 #[derive(Clone, Debug)]
 pub struct Tip {
     pub position: Position,
@@ -79,7 +79,7 @@ impl Tip {
     }
 
     /// Adds a chunk, and calls `completed` after each revision. Fails if the chunk does not
-    /// continue this history.
+    /// continue this tip.
     pub fn advance(
         &mut self,
         chunk: &Chunk,
@@ -376,7 +376,7 @@ impl Segment {
 pub struct SegmentReader<'a> {
     segment: &'a Segment,
     input: Box<dyn Read + 'a>,
-    /// The history up to the last chunk that was returned.
+    /// The end of the last chunk that was returned.
     pub tip: Tip,
 }
 
@@ -467,7 +467,9 @@ mod tests {
     fn the_chain_depends_on_the_revisions_and_not_on_the_chunks() {
         let chain = |chunks: &[Chunk]| {
             let mut tip = start();
-            let advanced = chunks.iter().try_for_each(|it| tip.advance(it, |_| ()));
+            let advanced = chunks
+                .iter()
+                .try_for_each(|chunk| tip.advance(chunk, |_| ()));
             advanced.map(|()| tip.chain)
         };
         let whole = chain(&[chunk(&[2, 3, 3, 4], false)]).unwrap();

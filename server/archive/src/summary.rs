@@ -10,19 +10,23 @@ use crate::report::{Gap, Outcome, Proof, Standing, Summary, TimelineSummary};
 use crate::timeline::{Stretch, Timeline};
 
 impl Catalogue {
-    /// Leaves only a history and those that it has replaced.
+    /// Leaves only a lineage and those that it has replaced.
     pub fn retain_ancestry(&mut self, own: &Lineage) {
         let earlier = self.predecessors(own);
-        let is_kept = |it: &Lineage| it == own || earlier.contains(it);
-        self.timelines.retain(|it| is_kept(&it.about.lineage));
+        let is_kept = |lineage: &Lineage| lineage == own || earlier.contains(lineage);
+        self.timelines
+            .retain(|timeline| is_kept(&timeline.about.lineage));
     }
 
     /// The last proof with an outcome that `counts`.
     pub fn last_proof(&self, counts: impl Fn(Outcome) -> bool) -> Option<&Proof> {
-        let proofs = self.in_order().into_iter().flat_map(|it| &it.proofs);
+        let proofs = self
+            .in_order()
+            .into_iter()
+            .flat_map(|timeline| &timeline.proofs);
         proofs
-            .map(|(_, it)| &it.proof)
-            .rfind(|it| counts(it.outcome))
+            .map(|(_, document)| &document.proof)
+            .rfind(|proof| counts(proof.outcome))
     }
 
     /// What failed a proof does not count as restorable here.
@@ -37,7 +41,10 @@ impl Catalogue {
         let (mut stretches, mut keys, closed) = (Vec::new(), BTreeSet::new(), self.closed());
         for timeline in &self.timelines {
             let (about, own) = (&timeline.about, timeline.without_failed().stretches());
-            let is_released = self.records.released().any(|it| *it == about.lineage);
+            let is_released = self
+                .records
+                .released()
+                .any(|released| *released == about.lineage);
             summary.timelines.push(TimelineSummary {
                 name: timeline.name().to_string(),
                 cluster_id: about.lineage.cluster_id.clone(),
@@ -56,8 +63,8 @@ impl Catalogue {
             keys.extend(timeline.bases.iter().flat_map(|base| base.keys.clone()));
             summary.bytes += timeline.bytes;
             let silence = timeline.advancing_for(now).as_secs_f64().ceil() as u64;
-            // One that was dated ahead would seem to advance until that date.
-            if self.end_of_history(timeline) >= timeline.end().map(|end| end.time) {
+            // A timeline that was dated ahead would seem to advance until that date.
+            if self.end_of_lineage(timeline) >= timeline.end().map(|end| end.time) {
                 summary.advancing_for_seconds = summary.advancing_for_seconds.max(silence);
             }
         }
@@ -73,21 +80,21 @@ impl Catalogue {
         }
         stretches.sort_by_key(|stretch| stretch.start.time);
         let intervals = || stretches.iter().map(Stretch::interval);
-        summary.restorable_from = intervals().map(|it| it.from).min();
-        summary.restorable_to = intervals().map(|it| it.to).max();
+        summary.restorable_from = intervals().map(|interval| interval.from).min();
+        summary.restorable_to = intervals().map(|interval| interval.to).max();
         summary.gaps = gaps(&stretches);
         summary.keys = keys.into_iter().collect();
         summary
     }
 
-    fn end_of_history(&self, timeline: &Timeline) -> Option<Timestamp> {
+    fn end_of_lineage(&self, timeline: &Timeline) -> Option<Timestamp> {
         Some(self.history(&timeline.about.lineage).last()?.end()?.time)
     }
 
-    /// Ends a timeline's stretches where its history ends. Later times came from a wrong clock.
+    /// Ends a timeline's stretches where its lineage ends. Later times came from a wrong clock.
     fn without_future(&self, timeline: &Timeline, mut stretches: Vec<Stretch>) -> Vec<Stretch> {
-        let until = self.end_of_history(timeline).unwrap_or_default();
-        stretches.retain(|it| it.start.time <= until);
+        let until = self.end_of_lineage(timeline).unwrap_or_default();
+        stretches.retain(|stretch| stretch.start.time <= until);
         for stretch in &mut stretches {
             stretch.end.time = stretch.end.time.min(until);
         }
@@ -98,7 +105,10 @@ impl Catalogue {
 /// The times between stretches. Daily and weekly bases come first, and are meant to stand alone.
 fn gaps(stretches: &[Stretch]) -> Vec<Gap> {
     let (mut gaps, mut covered) = (Vec::new(), None::<Timestamp>);
-    for stretch in stretches.iter().skip_while(|it| it.start == it.end) {
+    for stretch in stretches
+        .iter()
+        .skip_while(|stretch| stretch.start == stretch.end)
+    {
         let interval = stretch.interval();
         if let Some(from) = covered.filter(|covered| *covered < interval.from) {
             let to = interval.from;

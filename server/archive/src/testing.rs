@@ -66,7 +66,7 @@ pub(crate) fn timeline(from: i64, to: i64, bases: &[i64]) -> Timeline {
         bases: bases.iter().map(base).collect(),
         segments: (from..to)
             .step_by(5)
-            .map(|it| segment(it, it + 5, 0))
+            .map(|second| segment(second, second + 5, 0))
             .collect(),
         about: TimelineDocument {
             name: name(from),
@@ -121,11 +121,11 @@ pub(crate) fn lineage(text: &str) -> Lineage {
     }
 }
 
-/// Moves a timeline to another history.
-pub(crate) fn of(history: &str, mut timeline: Timeline) -> Timeline {
-    timeline.about.lineage = lineage(history);
+/// Moves a timeline to another lineage.
+pub(crate) fn of(name: &str, mut timeline: Timeline) -> Timeline {
+    timeline.about.lineage = lineage(name);
     for base in &mut timeline.bases {
-        base.lineage = lineage(history);
+        base.lineage = lineage(name);
     }
     timeline
 }

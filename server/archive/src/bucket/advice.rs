@@ -73,7 +73,10 @@ impl Adviser {
     /// For a request that no service of this kind has answered.
     fn unanswered(&self, cause: &Cause) -> String {
         let (endpoint, proxy) = (self.name("endpoint"), self.name("proxy"));
-        let has_proxy = self.settings.as_ref().is_some_and(|s| s.proxy.is_some());
+        let has_proxy = self
+            .settings
+            .as_ref()
+            .is_some_and(|settings| settings.proxy.is_some());
         if self.asks_metadata && self.settings.is_none() {
             format!(
                 "unless this machine has an identity, set {}",

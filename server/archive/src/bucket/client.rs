@@ -114,7 +114,8 @@ fn check(variables: &Variables, client: &Adviser) -> Result<(), String> {
         ));
     }
     let is_label = |text: &str| {
-        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+        let is_allowed =
+            |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
         text.chars().all(is_allowed)
     };
     if !variables.get("AWS_REGION").is_none_or(is_label) {
@@ -235,7 +236,8 @@ fn options(variables: &Variables, client: &Adviser, secrets: &Path) -> Outcome<C
             .with_proxy_url(proxy_url(proxy, secrets)?)
             .with_proxy_excludes(format!("{NEVER_PROXIED},{}", excluded.replace("*.", ".")));
     }
-    let (name, pem) = if let Some(secret) = settings.and_then(|s| s.ca_secret_ref.as_ref()) {
+    let ca_secret = settings.and_then(|settings| settings.ca_secret_ref.as_ref());
+    let (name, pem) = if let Some(secret) = ca_secret {
         let pem = read(secrets, CA_KEY)?.ok_or_else(|| secret.lacks(CA_KEY))?;
         (format!("{CA_KEY} in Secret {}", secret.name), pem.into())
     } else if let Some(path) = variables.get("AWS_CA_BUNDLE") {

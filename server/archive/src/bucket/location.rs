@@ -155,10 +155,10 @@ impl FromStr for Location {
 fn bucket(kind: Kind, path: &str) -> Result<Location, String> {
     let mut parts = path.split('/').filter(|part| !matches!(*part, "" | "."));
     let name = parts.next().unwrap_or_default();
-    let is_name = name.starts_with(|c: char| c.is_ascii_alphanumeric())
+    let is_name = name.starts_with(|character: char| character.is_ascii_alphanumeric())
         && name
             .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+            .all(|character| character.is_ascii_alphanumeric() || "._-".contains(character));
     // A container's name has no dot, so this is the account's host.
     if !is_name || path.contains('?') || (kind == Kind::Azure && name.contains('.')) {
         return Err(format!(

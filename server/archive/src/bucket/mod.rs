@@ -536,7 +536,10 @@ fn require_directory(path: &Path) -> Outcome {
 
 /// Makes the directory and its missing parents durably.
 fn create_directory(path: &Path) -> io::Result<()> {
-    let missing: Vec<&Path> = path.ancestors().take_while(|p| !p.exists()).collect();
+    let missing: Vec<&Path> = path
+        .ancestors()
+        .take_while(|ancestor| !ancestor.exists())
+        .collect();
     if !missing.is_empty() {
         fs::DirBuilder::new()
             .recursive(true)

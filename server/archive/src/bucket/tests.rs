@@ -75,7 +75,7 @@ async fn a_missing_object_is_no_error_and_an_oversized_one_is() {
 
 #[tokio::test]
 async fn an_upload_appears_whole_at_its_end_or_not_at_all() {
-    let content: Vec<u8> = (0..17).flat_map(|n| vec![n; 1 << 20]).collect();
+    let content: Vec<u8> = (0..17).flat_map(|byte| vec![byte; 1 << 20]).collect();
     let directory = TempDir::new().unwrap();
     for bucket in both(&directory) {
         for length in [0, 8 << 20, 16 << 20, content.len()] {

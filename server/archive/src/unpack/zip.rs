@@ -36,7 +36,9 @@ pub(super) fn each_file(
     }
     for index in 0..archive.len() {
         let name = String::from_utf8_lossy(archive.by_index_data(index)?.name_raw()).into_owned();
-        let mut content = archive.by_index(index).map_err(|it| explain(&name, it))?;
+        let mut content = archive
+            .by_index(index)
+            .map_err(|error| explain(&name, error))?;
         if ![Stored, Deflated].contains(&content.compression()) {
             let why = format!("{name} is compressed, but not with deflate: unpack it");
             return Err(io::Error::other(why));
@@ -108,7 +110,7 @@ mod tests {
     fn the_directory_is_bounded_and_the_content_is_not() {
         let large = archive(&["a".into()], &vec![0; 5 << 20]);
         assert_eq!(read(&large).unwrap(), 5 << 20);
-        let names: Vec<_> = (0..1100).map(|n| format!("{n:04000}")).collect();
+        let names: Vec<_> = (0..1100).map(|number| format!("{number:04000}")).collect();
         let error = read(&archive(&names, b"")).unwrap_err().to_string();
         assert!(error.contains("lists too many files"), "{error}");
     }
@@ -116,7 +118,10 @@ mod tests {
     #[test]
     fn an_unreadable_entry_is_refused_with_its_cause() {
         let sound = archive(&["a".into(), "b".into()], b"text");
-        let entry = sound.windows(4).position(|it| it == b"PK\x01\x02").unwrap();
+        let entry = sound
+            .windows(4)
+            .position(|bytes| bytes == b"PK\x01\x02")
+            .unwrap();
         // In the directory's first entry: the flags, the method, the file's offset and its name.
         for (at, byte, why) in [
             (8, 1, "a has a password"),
