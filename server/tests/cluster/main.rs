@@ -20,6 +20,7 @@ mod large_requests;
 mod lost_disk;
 mod membership;
 mod mismatch;
+mod moves;
 mod no_majority;
 mod not_ready;
 mod relay;

@@ -1,0 +1,204 @@
+//! Tests cut-overs that run to their end, and those that are killed and then repeated or aborted.
+
+use super::proxy::{Call, Point, Proxy};
+use super::steps::{Step, end_cutover_at, run_cutover_to};
+use super::world::{DIRECTIONS, Direction, Move, Writes};
+
+/// A cut-over looks at its source at most ten times a second, and takes a second of silence for a
+/// stop. If it overlooked a running member, it would finish in fewer looks than this.
+const LOOKS_BEYOND_SILENCE: usize = 15;
+
+#[tokio::test]
+async fn a_cutover_copies_the_last_writes_and_no_later_command_unblocks_the_source() {
+    for direction in DIRECTIONS {
+        let mut world = Move::mirrored(direction).await;
+        let proxy = Proxy::open(&world.source.members[0]).await;
+        let cutover = run_cutover_to(&world, &proxy, Step::Sealed).await;
+        world.stop_source();
+        drop(proxy);
+        cutover.succeeds().await;
+
+        // After its decision a cut-over only prints, so a kill there leaves this same state. The
+        // user would not know the outcome, and would run one of the two commands again.
+        let endpoints = world.endpoints();
+        let output = world.spawn_cutover(&endpoints, &[]).succeeds().await;
+        assert!(output.contains("cut over at revision"), "{output}");
+
+        world.restart_source().await;
+        let cutover = world.spawn_cutover(&endpoints, &[]);
+        cutover.fails_with("still answers").await;
+        let refusal = match direction {
+            Direction::Inward => "not empty",
+            Direction::Back => "is cut over",
+        };
+        world.spawn_mirror(&endpoints).fails_with(refusal).await;
+        world.stop_source();
+
+        world.assert_moved().await;
+    }
+}
+
+#[tokio::test]
+async fn nothing_is_published_while_one_member_of_three_still_answers() {
+    for direction in DIRECTIONS {
+        let mut world = Move::start(direction, 3).await;
+        world.run_mirror().await;
+        let members = &world.source.members;
+        let proxy = Proxy::open(&members[2]).await;
+        let urls = [
+            members[0].client_url(),
+            members[1].client_url(),
+            proxy.url(),
+        ];
+        let mut cutover = world.spawn_cutover(&urls.join(","), &[]);
+        world.wait_until_sealed(&mut cutover).await;
+
+        world.source.members[0].kill();
+        world.source.members[1].kill();
+        for _ in 0..LOOKS_BEYOND_SILENCE {
+            let look = proxy.hold(Point::Request(Call::Status));
+            cutover.reaches(&look).await;
+            assert!(!world.is_published());
+            look.release();
+        }
+
+        world.stop_source();
+        drop(proxy);
+        cutover.succeeds().await;
+        world.assert_moved().await;
+    }
+}
+
+async fn repeat_after(step: Step) {
+    for direction in DIRECTIONS {
+        let mut world = Move::mirrored(direction).await;
+        end_cutover_at(&world, step).await;
+
+        world.cut_over().await;
+        world.assert_moved().await;
+    }
+}
+
+#[tokio::test]
+async fn a_cutover_killed_while_it_catches_up_can_be_repeated() {
+    repeat_after(Step::CatchingUp).await;
+}
+
+#[tokio::test]
+async fn a_cutover_killed_before_its_write_block_arrives_can_be_repeated() {
+    repeat_after(Step::BlockRequested).await;
+}
+
+#[tokio::test]
+async fn a_cutover_killed_under_its_write_block_can_be_repeated() {
+    repeat_after(Step::Blocked).await;
+}
+
+#[tokio::test]
+async fn a_cutover_killed_after_its_comparison_can_be_repeated() {
+    repeat_after(Step::Compared).await;
+}
+
+#[tokio::test]
+async fn a_cutover_killed_after_its_seal_can_be_repeated() {
+    repeat_after(Step::Sealed).await;
+}
+
+#[tokio::test]
+async fn a_cutover_killed_before_it_lifts_its_write_block_can_be_repeated() {
+    repeat_after(Step::LiftRequested).await;
+}
+
+#[tokio::test]
+async fn a_cutover_that_has_withdrawn_can_be_repeated() {
+    repeat_after(Step::Withdrawn).await;
+}
+
+#[tokio::test]
+async fn a_cutover_killed_after_it_lifts_its_write_block_must_compare_again() {
+    for direction in DIRECTIONS {
+        let mut world = Move::mirrored(direction).await;
+        end_cutover_at(&world, Step::Lifted).await;
+
+        // The source has taken writes since the seal, so the user's word must not be enough.
+        world.stop_source();
+        let stopped = format!("--stopped={}", world.source.members[0].name);
+        let cutover = world.spawn_cutover(&world.endpoints(), &[&stopped]);
+        cutover.fails_with("a member with a quorum").await;
+        assert!(!world.is_published());
+
+        world.restart_source().await;
+        world.cut_over().await;
+        world.assert_moved().await;
+    }
+}
+
+/// Kills a cut-over after its seal, stops the source, and sees the next cut-over refuse to go on.
+async fn stop_source_unwatched(direction: Direction) -> Move {
+    let mut world = Move::mirrored(direction).await;
+    end_cutover_at(&world, Step::Sealed).await;
+    world.stop_source();
+
+    let cutover = world.spawn_cutover(&world.endpoints(), &[]);
+    cutover.fails_with("while no cut-over watched").await;
+    assert!(!world.is_published());
+    world
+}
+
+#[tokio::test]
+async fn a_source_that_stopped_unwatched_can_be_started_and_cut_over_again() {
+    for direction in DIRECTIONS {
+        let mut world = stop_source_unwatched(direction).await;
+
+        world.restart_source().await;
+        assert_eq!(world.source_writes().await, Writes::Blocked);
+        world.cut_over().await;
+        world.assert_moved().await;
+    }
+}
+
+#[tokio::test]
+async fn a_source_that_stopped_unwatched_can_be_named_as_stopped() {
+    for direction in DIRECTIONS {
+        let mut world = stop_source_unwatched(direction).await;
+
+        let stopped = format!("--stopped={}", world.source.members[0].name);
+        let cutover = world.spawn_cutover(&world.endpoints(), &[&stopped]);
+        cutover.succeeds().await;
+        world.assert_moved().await;
+    }
+}
+
+#[tokio::test]
+async fn a_source_that_stopped_unwatched_can_be_started_and_kept() {
+    for direction in DIRECTIONS {
+        let mut world = stop_source_unwatched(direction).await;
+
+        world.restart_source().await;
+        world.run_mirror().await;
+        world.assert_stayed().await;
+    }
+}
+
+/// One copy goes through all the aborts, and must still be good for a move afterwards.
+async fn abort_after_each_step(direction: Direction) {
+    let mut world = Move::mirrored(direction).await;
+    for step in Step::ALL {
+        end_cutover_at(&world, step).await;
+        world.run_mirror().await;
+        world.assert_stayed().await;
+    }
+
+    world.cut_over().await;
+    world.assert_moved().await;
+}
+
+#[tokio::test]
+async fn the_mirror_aborts_a_cutover_that_was_killed_at_any_step() {
+    abort_after_each_step(Direction::Inward).await;
+}
+
+#[tokio::test]
+async fn the_way_back_aborts_a_cutover_that_was_killed_at_any_step() {
+    abort_after_each_step(Direction::Back).await;
+}
