@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use ballast_api::etcdserverpb as pb;
+use ballast_api::mvccpb::KeyValue;
 use ballast_api::{ClusterId, MemberId};
 use ballast_archive::clock;
 use ballast_archive::floor::{AHEAD_BUMP_MIN, revision_floor};
@@ -59,33 +60,76 @@ async fn recover(bucket: &Bucket, survivor: &Member, flags: &str) -> (Cluster, R
     bucket.start_copy(&flags).await
 }
 
-#[tokio::test]
-async fn a_killed_survivor_is_only_read_and_gives_keys_and_leases_without_alarms() {
-    let (mut cluster, bucket) = (Cluster::start(1, &[]).await, Bucket::new());
-    let member = &cluster.members[0];
-    let grant = pb::LeaseGrantRequest { ttl: 600, id: 7 };
-    member.lease().lease_grant(grant).await.unwrap();
-    for n in 0..20 {
-        member.put(&format!("k{n}"), "v").await.unwrap();
-    }
-    let alarm = pb::AlarmRequest {
-        action: pb::alarm_request::AlarmAction::Activate.into(),
-        member_id: member.id().await,
-        alarm: pb::AlarmType::Nospace.into(),
-    };
-    member.maintenance().alarm(alarm).await.unwrap();
-    let (status, (revision, keys)) = (member.status().await.unwrap(), all_keys(member).await);
-    let (dir, restore) = (member.data_dir(), format!("restore {}", from(member)));
+/// A store of one member that was killed with 20 keys, a lease and a NOSPACE alarm.
+struct Killed {
+    cluster: Cluster,
+    dir: PathBuf,
+    /// What the member served last.
+    status: pb::StatusResponse,
+    revision: i64,
+    keys: Vec<KeyValue>,
+    /// The files as the kill has left them.
+    files: BTreeMap<PathBuf, (SystemTime, u32)>,
+}
 
-    bucket.refuses(&restore, &["is in use"]);
-    let (code, in_use) = check(&bucket, &dir);
+impl Killed {
+    async fn new() -> Self {
+        let mut cluster = Cluster::start(1, &[]).await;
+        let member = &mut cluster.members[0];
+        let grant = pb::LeaseGrantRequest { ttl: 600, id: 7 };
+        member.lease().lease_grant(grant).await.unwrap();
+        for n in 0..20 {
+            member.put(&format!("k{n}"), "v").await.unwrap();
+        }
+        let alarm = pb::AlarmRequest {
+            action: pb::alarm_request::AlarmAction::Activate.into(),
+            member_id: member.id().await,
+            alarm: pb::AlarmType::Nospace.into(),
+        };
+        member.maintenance().alarm(alarm).await.unwrap();
+
+        let status = member.status().await.unwrap();
+        let (revision, keys) = all_keys(member).await;
+        member.kill();
+
+        let dir = member.data_dir();
+        Self {
+            files: contents(&dir),
+            cluster,
+            dir,
+            status,
+            revision,
+            keys,
+        }
+    }
+
+    #[track_caller]
+    fn assert_only_read(&self) {
+        assert_eq!(contents(&self.dir), self.files);
+    }
+}
+
+#[tokio::test]
+async fn a_running_member_is_neither_restored_nor_checked() {
+    let cluster = Cluster::start(1, &[]).await;
+    let member = &cluster.members[0];
+    let bucket = Bucket::new();
+
+    bucket.refuses(&format!("restore {}", from(member)), &["is in use"]);
+
+    let (code, in_use) = check(&bucket, &member.data_dir());
     assert_eq!((code, &in_use["clusterId"]), (Some(1), &Value::Null));
     assert!(in_use["problems"][0].as_str().unwrap().contains("in use"));
     assert_eq!(in_use["inUse"], true);
+}
 
-    cluster.members[0].kill();
-    let (before, header) = (contents(&dir), status.header.unwrap());
-    let (code, checked) = check(&bucket, &dir);
+#[tokio::test]
+async fn a_check_tells_who_a_killed_survivor_is_and_how_far_it_has_got() {
+    let survivor = Killed::new().await;
+    let status = &survivor.status;
+    let header = status.header.unwrap();
+
+    let (code, checked) = check(&Bucket::new(), &survivor.dir);
     assert_eq!((code, &checked["problems"]), (Some(0), &json!([])));
     assert_eq!(
         checked["clusterId"],
@@ -94,19 +138,26 @@ async fn a_killed_survivor_is_only_read_and_gives_keys_and_leases_without_alarms
     assert_eq!(checked["memberId"], MemberId(header.member_id).to_string());
     assert_eq!(checked["term"], status.raft_term);
     assert!(checked["index"].as_u64().unwrap() >= status.raft_index);
-    assert!(checked["revision"].as_i64().unwrap() <= revision);
+    assert!(checked["revision"].as_i64().unwrap() <= survivor.revision);
+    survivor.assert_only_read();
+}
+
+#[tokio::test]
+async fn a_killed_survivor_gives_keys_and_leases_without_alarms() {
+    let mut survivor = Killed::new().await;
+    let cluster = &mut survivor.cluster;
+    let floor = revision_floor(clock::now());
 
     // The same name, address and token give the new member the ID that the alarm names.
-    let floor = revision_floor(clock::now());
     cluster.members[0].lose_data();
     let token = format!("--initial-cluster-token={}", cluster.token());
-    let flags = format!("--from={} --json {token}", dir.display());
-    let json = succeeds(&mut bucket.restore_member(&cluster, 0, &flags));
+    let flags = format!("--from={} --json {token}", survivor.dir.display());
+    let json = succeeds(&mut Bucket::new().restore_member(cluster, 0, &flags));
     let restored: Restored = serde_json::from_str(&json).unwrap();
     assert!(json.contains(r#""source": "directory""#), "{json}");
     assert_eq!(
         (restored.revision, restored.keys, restored.leases),
-        (revision, 20, 1)
+        (survivor.revision, 20, 1)
     );
     assert_eq!(
         (restored.timeline.as_str(), restored.other_revision),
@@ -114,14 +165,27 @@ async fn a_killed_survivor_is_only_read_and_gives_keys_and_leases_without_alarms
     );
     assert!(restored.start_revision >= floor && restored.time <= clock::now());
     assert!(restored.warnings[0].contains("NOSPACE"), "{json}");
+
     cluster.run(0, "new");
     let member = &mut cluster.members[0];
     member.wait_for_log(READY).await;
-    assert_eq!(member.id().await, header.member_id);
-    assert_eq!(all_keys(member).await, (restored.start_revision, keys));
+    assert_eq!(member.id().await, survivor.status.header.unwrap().member_id);
+    assert_eq!(
+        all_keys(member).await,
+        (restored.start_revision, survivor.keys.clone())
+    );
     member.put("new", "v").await.unwrap();
+    survivor.assert_only_read();
+}
 
-    let printed = bucket.run(&format!("{restore}/member --keep-revision"));
+#[tokio::test]
+async fn a_restore_that_keeps_the_revision_of_a_survivor_warns_of_lost_writes() {
+    let survivor = Killed::new().await;
+    let revision = survivor.revision;
+
+    let folder = survivor.dir.join("member");
+    let restore = format!("restore --from={} --keep-revision", folder.display());
+    let printed = Bucket::new().run(&restore);
     for words in [
         &format!("recovered revision {revision} "),
         &format!("starts at revision {revision}."),
@@ -129,7 +193,7 @@ async fn a_killed_survivor_is_only_read_and_gives_keys_and_leases_without_alarms
     ] {
         assert!(printed.contains(words), "{words}: {printed}");
     }
-    assert_eq!(contents(&dir), before);
+    survivor.assert_only_read();
 }
 
 #[tokio::test]
