@@ -1,8 +1,12 @@
 //! Tests mirrors that are killed: while they copy, while they follow, and while they abort.
 
+use std::fs;
+
+use serde_json::{Value, json};
+
 use super::proxy::{Call, Point, Proxy};
 use super::steps::{Step, end_cutover_at};
-use super::world::{DIRECTIONS, Journal, Move, Writes};
+use super::world::{DIRECTIONS, Direction, Journal, Move, Writes};
 
 async fn kill_mirror_at(world: &Move, point: Point) {
     let proxy = Proxy::open(&world.source.members[0]).await;
@@ -59,4 +63,26 @@ async fn a_mirror_killed_while_it_aborts_a_cutover_finishes_that_the_next_time()
             world.assert_stayed().await;
         }
     }
+}
+
+#[tokio::test]
+async fn a_failed_proof_does_not_vouch_for_the_base_that_was_kept() {
+    let world = Move::mirrored(Direction::Back).await;
+
+    // This is the report after a run whose new base has failed its proof, and was discarded.
+    let path = world.mirror_file("mirror.json");
+    let mut report: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    report["checks"] = json!(1);
+    report["last_check"] = json!({
+        "time": report["started"],
+        "revision": report["revision"],
+        "compact_revision": 0,
+        "source_hash": 1,
+        "mirror_hash": 2,
+    });
+    fs::write(&path, report.to_string()).unwrap();
+
+    // The next run must try another proof, which fails because this program is no etcd.
+    let mirror = world.spawn_proving_mirror("/bin/false");
+    mirror.fails_with("does not serve the copy").await;
 }

@@ -91,6 +91,12 @@ impl Move {
         }
     }
 
+    /// A mirror for the way back, which has each base proved by the program `etcd`.
+    pub(super) fn spawn_proving_mirror(&self, etcd: &str) -> Tool {
+        let words = ["back", "--prove-with", etcd];
+        self.spawn(&words, &self.member_flags(), &self.endpoints())
+    }
+
     pub(super) fn spawn_cutover(&self, endpoints: &str, flags: &[&str]) -> Tool {
         let command: &[&str] = match self.direction {
             Direction::Inward => &["cutover"],
@@ -133,7 +139,7 @@ impl Move {
     }
 
     /// A file of the mirror. On the way in, the cut-over renames the folder that holds it.
-    fn mirror_file(&self, name: &str) -> PathBuf {
+    pub(super) fn mirror_file(&self, name: &str) -> PathBuf {
         let folder = match self.direction {
             Direction::Inward if self.is_published() => "member",
             Direction::Inward => "member.mirroring",

@@ -86,6 +86,12 @@ pub(super) struct Check {
     pub(super) seconds: f64,
 }
 
+impl Check {
+    pub(super) fn is_equal(&self) -> bool {
+        self.source_hash == self.mirror_hash
+    }
+}
+
 /// The wall-clock time in RFC 3339 form, in whole seconds.
 pub(super) fn now() -> String {
     let now = jiff::Timestamp::try_from(clock::wall());
@@ -148,7 +154,7 @@ impl Report {
     /// Counts a comparison, and keeps it if it is the first to find a difference.
     pub(super) fn add(&mut self, check: Check) {
         self.checks += 1;
-        if check.source_hash != check.mirror_hash {
+        if !check.is_equal() {
             self.mismatches += 1;
             self.first_mismatch.get_or_insert_with(|| check.clone());
         }

@@ -288,7 +288,10 @@ impl<'a> Mirror<'a> {
         let folder = self.folder.as_ref();
         let is_for_target =
             folder.is_some_and(|folder| folder.member_id == self.way_back.target.member_id);
-        let lacks_proof = self.way_back.prove_with.is_some() && self.report.checks == 0;
+
+        // A base that fails its proof is discarded, which may leave one that was never proved.
+        let is_proved = self.report.last_check.as_ref().is_some_and(Check::is_equal);
+        let lacks_proof = self.way_back.prove_with.is_some() && !is_proved;
         is_for_target && !lacks_proof
     }
 
@@ -367,8 +370,10 @@ impl<'a> Mirror<'a> {
         self.report.add(check.clone());
         self.save_report()?;
 
-        let is_equal = check.source_hash == check.mirror_hash;
-        ensure!(is_equal, "etcd's copy differs from the store: {check}");
+        ensure!(
+            check.is_equal(),
+            "etcd's copy differs from the store: {check}"
+        );
         tracing::info!(revision = check.revision, "the mirror equals its source");
         Ok(())
     }
