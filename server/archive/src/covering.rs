@@ -94,7 +94,7 @@ impl Catalogue {
     /// A confirmed successor of `own` is no rival, and neither is a lineage that began later.
     fn rivals(&self, own: &Lineage, time: Timestamp) -> Vec<&Timeline> {
         let had_begun = |lineage: &Lineage| {
-            let mut timelines = self.history(lineage).into_iter();
+            let mut timelines = self.timelines_of(lineage).into_iter();
             timelines.any(|timeline| timeline.name().time <= time)
         };
 
@@ -188,7 +188,7 @@ impl Catalogue {
             .is_some_and(|next_time| clock::between(time, next_time) > SILENCE_MAX);
 
         let mut later_timelines = self
-            .history(&timeline.about.lineage)
+            .timelines_of(&timeline.about.lineage)
             .into_iter()
             .skip_while(|other| other.name() != timeline.name())
             .skip(1);
@@ -199,7 +199,7 @@ impl Catalogue {
     /// of their clocks was wrong.
     fn is_misdated(&self, account: &Account<'_>, time: Timestamp) -> bool {
         let own = account.timeline;
-        let timelines = self.history(&own.about.lineage);
+        let timelines = self.timelines_of(&own.about.lineage);
         let mut sides = timelines.split(|timeline| timeline.name() == own.name());
         let earlier_timelines = sides.next().unwrap_or(&[]);
         let later_timelines = sides.next().unwrap_or(&[]);

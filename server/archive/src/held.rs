@@ -97,7 +97,7 @@ impl Catalogue {
         if let Some((_policy, keys)) = self.records.policy(own) {
             return keys;
         }
-        let mut newest_first = self.history(own).into_iter().rev();
+        let mut newest_first = self.timelines_of(own).into_iter().rev();
         let newest_base = newest_first.find_map(|timeline| timeline.bases.last());
         newest_base.map_or(&[], |base| &base.keys)
     }

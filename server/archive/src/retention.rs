@@ -63,7 +63,7 @@ pub fn expired(
     }
 
     // After a failed proof, the older objects may be the only ones that restore.
-    let own_timelines = catalogue.history(own);
+    let own_timelines = catalogue.timelines_of(own);
     let has_failed = has_last_proof_failed(&own_timelines);
     if policy.needs_proof && has_failed {
         return Err(Suspended::ProofFailed);
@@ -132,13 +132,13 @@ fn giving_way<'a>(catalogue: &'a Catalogue, own: &Lineage, present: Timestamp) -
     let closed = catalogue.giving_way_to(&[own.clone()].into());
     let mut timelines = Vec::new();
     for lineage in &closed {
-        timelines.extend(Dated::all(catalogue.history(lineage), present));
+        timelines.extend(Dated::all(catalogue.timelines_of(lineage), present));
     }
 
     // An archiver whose folder is emptied goes on writing segments for a while. Those have neither
     // a base nor a `timeline.json`, and so no lineage. A timeline with leftovers stays, because
     // damage may be what hides its lineage.
-    let mut orphans = catalogue.history(&Lineage::unknown());
+    let mut orphans = catalogue.timelines_of(&Lineage::unknown());
     orphans.retain(|orphan| orphan.leftovers.is_empty());
     timelines.extend(Dated::all(orphans, present));
     timelines

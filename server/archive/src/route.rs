@@ -190,7 +190,7 @@ impl Catalogue {
             "it is encrypted, and no key was given"
         };
         let needed = base.keys.join(" or ");
-        let timelines = self.history(&base.lineage);
+        let timelines = self.timelines_of(&base.lineage);
         let opened = timelines.iter().rev().find_map(|timeline| {
             let base = timeline
                 .bases

@@ -28,7 +28,7 @@ impl Catalogue {
     /// They are parts of one Raft log, so the positions of their ends order them even if a clock
     /// was wrong. Two timelines of an idle store can end at the same position. The later one has
     /// then recorded that it follows the other, and so has more ancestors.
-    pub fn history(&self, lineage: &Lineage) -> Vec<&Timeline> {
+    pub fn timelines_of(&self, lineage: &Lineage) -> Vec<&Timeline> {
         let mut timelines: Vec<_> = self
             .timelines
             .iter()
@@ -68,7 +68,7 @@ impl Catalogue {
 
         lineages
             .iter()
-            .flat_map(|lineage| self.history(lineage))
+            .flat_map(|lineage| self.timelines_of(lineage))
             .collect()
     }
 
@@ -91,7 +91,7 @@ impl Catalogue {
         let lineages = if open.is_empty() { &all } else { &open };
 
         let head_of = |lineage| {
-            let mut timelines = self.history(lineage).into_iter();
+            let mut timelines = self.timelines_of(lineage).into_iter();
             timelines.rfind(|timeline| is_eligible(timeline))
         };
         let mut heads: Vec<_> = lineages.iter().filter_map(head_of).collect();

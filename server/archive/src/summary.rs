@@ -88,7 +88,12 @@ impl Catalogue {
     }
 
     fn end_of_lineage(&self, timeline: &Timeline) -> Option<Timestamp> {
-        Some(self.history(&timeline.about.lineage).last()?.end()?.time)
+        Some(
+            self.timelines_of(&timeline.about.lineage)
+                .last()?
+                .end()?
+                .time,
+        )
     }
 
     /// Ends a timeline's stretches where its lineage ends. Later times came from a wrong clock.

@@ -143,7 +143,7 @@ pub(super) async fn release(args: &Release) -> Result<String> {
         (Some(name), _) => {
             let lineage = releasable(&catalogue, name)?;
             let names = catalogue
-                .history(lineage)
+                .timelines_of(lineage)
                 .into_iter()
                 .map(|timeline| timeline.name().to_string());
             let what = format!("the timelines {}", names.collect::<Vec<_>>().join(", "));

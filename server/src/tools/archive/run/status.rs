@@ -307,7 +307,7 @@ impl Status {
         let state = &mut facts.state;
         state.restorable_from = summary.restorable_from;
         state.gaps = summary.gaps;
-        let timelines = ancestry.history(own);
+        let timelines = ancestry.timelines_of(own);
         if timelines.iter().any(|timeline| !timeline.bases.is_empty()) {
             state.restorable_to = state.restorable_to.or(summary.restorable_to);
         }
