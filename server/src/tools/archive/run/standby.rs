@@ -4,8 +4,8 @@
 //! only cost more, so the younger one is a *standby*, and takes over when the archive stops
 //! advancing. An archiver whose folder is in use by another store waits in the same way.
 //!
-//! Promises: a standby is healthy only while the timeline holds its own store. Deadlines are on
-//! this archiver's monotonic clock, so no wrong clock can make it wait for ever.
+//! Promises: a standby is healthy only while the timeline can restore its own store. Deadlines are
+//! on this archiver's monotonic clock, so no wrong clock can make it wait for ever.
 
 use std::time::Duration;
 
@@ -49,10 +49,14 @@ impl<S: Source> Archiver<'_, S> {
         let mut timeline = timeline.clone();
         let mut deadline = clock::monotonic() + allowed_silence(&timeline, (self.now)());
 
+        // Segments restore nothing without a base.
+        let has_base = !timeline.bases.is_empty();
         let mut looks = 0;
         while let Some(end) = timeline.end() {
             if role == Role::Standby {
-                self.status.reached(end);
+                if has_base {
+                    self.status.reached(end);
+                }
                 // A write after a rest must show in the archive as soon as any other, so it brings
                 // a distant deadline forward.
                 let is_deadline_distant = deadline > clock::monotonic() + 2 * busy_silence;
@@ -72,6 +76,12 @@ impl<S: Source> Archiver<'_, S> {
                 deadline = clock::monotonic() + allowed_silence(&timeline, Timestamp::default());
             } else if is_last_look {
                 return Ok(Waited::StoppedAt(end));
+            }
+
+            // Only `attach` lists the bases, so a standby that has seen none starts over. Just
+            // after a new segment, it has no counted silence to lose.
+            if role == Role::Standby && !has_base && timeline.end() != Some(end) {
+                return Ok(Waited::Undecided);
             }
 
             looks += 1;

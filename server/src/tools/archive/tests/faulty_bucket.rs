@@ -24,6 +24,8 @@ pub(super) struct Faults {
     pub(super) chance: f64,
     /// Nothing may be overwritten or deleted.
     pub(super) is_locked: bool,
+    /// The upload of a base waits while this is set.
+    pub(super) stalls_bases: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -38,6 +40,7 @@ impl FaultyBucket {
             rng: StdRng::seed_from_u64(seed),
             chance: 0.0,
             is_locked: false,
+            stalls_bases: false,
         };
         Self {
             inner: Arc::new(InMemory::new()),
@@ -86,6 +89,9 @@ impl fmt::Display for FaultyBucket {
 #[async_trait::async_trait]
 impl ObjectStore for FaultyBucket {
     async fn put_opts(&self, key: &Path, bytes: PutPayload, how: PutOptions) -> Result<PutResult> {
+        while key.as_ref().contains("/base/") && self.faults.lock().stalls_bases {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
         self.protect(key).await?;
         self.disturb(self.inner.put_opts(key, bytes, how)).await
     }

@@ -20,7 +20,7 @@ use ballast_archive::clock;
 use ballast_archive::keys::Keys;
 use ballast_archive::layout::{Name, Position};
 use ballast_archive::point::Point;
-use ballast_archive::report::{Interval, Outcome, Proof, Restored};
+use ballast_archive::report::{Interval, Outcome, Proof, Restored, Role};
 use ballast_archive::retention::{self, Policy};
 use ballast_archive::route::Wish;
 use ballast_archive::segment::Segment;
@@ -116,6 +116,38 @@ fn a_revision_of_several_chunks_crosses_a_thin_link() {
             .flat_map(|timeline| &timeline.segments);
         let archived = segments.map(|segment| segment.to.revision).max();
         assert_eq!(archived, Some(run.world.store.view().revision()));
+    }));
+}
+
+#[test]
+fn a_standby_is_healthy_only_once_the_timeline_has_a_base() {
+    paused_runtime().block_on(Box::pin(async {
+        let run = Run::new(1);
+        run.faulty.faults.lock().stalls_bases = true;
+        let (elder, younger) = (run.new_status(), run.new_status());
+        let archivers = async {
+            let joins_later = async {
+                sleep(Duration::from_secs(15)).await;
+                run.archiver_with(&younger).await;
+            };
+            tokio::join!(biased; run.archiver_with(&elder), joins_later)
+        };
+
+        let steps = async {
+            let _ = timeout(Duration::from_secs(50), run.world.write()).await;
+            let state = younger.state(run.world.now());
+            assert_eq!((state.role, state.healthy), (Role::Standby, false));
+
+            run.faulty.faults.lock().stalls_bases = false;
+            let _ = timeout(Duration::from_secs(30), run.world.write()).await;
+            let state = younger.state(run.world.now());
+            assert_eq!((state.role, state.healthy), (Role::Standby, true));
+        };
+        tokio::select! {
+            biased;
+            () = steps => {}
+            _ = archivers => unreachable!("nothing stops the archivers"),
+        }
     }));
 }
 
@@ -222,8 +254,8 @@ impl Run {
         Duration::from_millis(self.world.below(limit * 1000))
     }
 
-    async fn archiver(&self) {
-        let settings = Settings {
+    fn settings(&self) -> Settings {
+        Settings {
             interval: Some(Duration::from_secs(1 + self.seed % 2 * 4)),
             base_every: Duration::from_secs(50),
             policy: POLICY,
@@ -231,12 +263,23 @@ impl Run {
             note: None,
             replaces: Vec::new(),
             doubts: Vec::new(),
-        };
+        }
+    }
+
+    fn new_status(&self) -> Arc<Status> {
+        Arc::new(Status::new(String::new(), &self.settings()))
+    }
+
+    async fn archiver(&self) {
+        self.archiver_with(&self.new_status()).await;
+    }
+
+    async fn archiver_with(&self, status: &Arc<Status>) {
         let archiver = Archiver {
             archive: archive_in(Arc::new(self.faulty.clone())),
             source: Rc::clone(&self.world),
-            status: Arc::new(Status::new(String::new(), &settings)),
-            settings,
+            status: Arc::clone(status),
+            settings: self.settings(),
             prover: self,
             now: &|| self.world.now(),
         };
