@@ -416,7 +416,9 @@ fn elder_timeline<'a>(
         return None;
     };
     let elder = catalogue.timeline(name)?;
-    (elder.about.lineage == head.about.lineage).then_some(elder)
+
+    // A timeline whose objects are gone has no end to watch, so a wait for it would never finish.
+    (elder.about.lineage == head.about.lineage && elder.end().is_some()).then_some(elder)
 }
 
 /// Whether the store that sent `start` may begin a timeline of `lineage` after `previous`.
@@ -432,5 +434,43 @@ fn still_fits(start: &FollowStart, lineage: &Lineage, previous: Option<&Timeline
             .end()
             .is_some_and(|end| position(start).reaches(end.position)),
         _ => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn nobody_waits_for_an_elder_whose_timeline_is_empty() {
+        let time = Timestamp::UNIX_EPOCH;
+        let writer = Writer::new(time);
+        let about = TimelineDocument {
+            name: Name { time, writer },
+            release: String::new(),
+            reason: String::new(),
+            previous: None,
+            replaces: Vec::new(),
+            lineage: Lineage::unknown(),
+        };
+        let empty = Timeline {
+            about,
+            bases: Vec::new(),
+            segments: Vec::new(),
+            proofs: Vec::new(),
+            leftovers: Vec::new(),
+            damage: Vec::new(),
+            warnings: Vec::new(),
+            bytes: 0,
+            bytes_since_base: 0,
+            written: time,
+        };
+        let mut catalogue = Catalogue::default();
+        catalogue.timelines.push(empty.clone());
+
+        let ending = Ending::SteppedBack(empty.name());
+        assert!(elder_timeline(&catalogue, &empty, ending).is_none());
     }
 }
