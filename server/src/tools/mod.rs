@@ -4,7 +4,7 @@
 //! - `migrate` moves data between Ballast and etcd.
 //! - `offline` works on data that no server has open.
 //!
-//! No tool imports another. Their arguments and output are in `cli`.
+//! The first two build on `offline`, and not on each other. All arguments and output are in `cli`.
 
 pub(crate) mod archive;
 pub(crate) mod migrate;
