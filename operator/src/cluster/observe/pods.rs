@@ -169,7 +169,8 @@ pub(super) async fn observe_check(
     let name = Helper::Check.pod_name(desired);
     let container = Helper::Check.name();
 
-    // An unlabelled pod of this name matters only while an update may need the name.
+    // Pods are listed by their labels, so somebody else's pod of this name must be read by itself.
+    // It matters only while an update may need the name.
     if view.slots.values().any(|slot| is_outdated(view, slot)) {
         read_missing(objects, &mut live.pods, [name.clone()].into()).await?;
     }

@@ -31,7 +31,8 @@ pub(super) fn plan(view: &View, group: &Group) -> Next {
         return Ok(None);
     }
     if let Some(slot) = learners().find(|slot| !slot.healthy) {
-        // `LearnerCatchingUp` brings a pass every second, which only a running learner is worth.
+        // With `LearnerCatchingUp` the operator looks again every second. That is of use only if
+        // the learner runs, as its pod or its own answer shows.
         let reason = if slot.is_catching_up() || slot.report().is_some() {
             Reason::LearnerCatchingUp
         } else {
@@ -43,6 +44,7 @@ pub(super) fn plan(view: &View, group: &Group) -> Next {
         )));
     }
 
+    // A learner on the wrong side of a data mismatch must not get a vote.
     if let Some(slot) = learners().find(|slot| view.is_wrong(slot)) {
         return Err(Reason::WaitingForMembers.because(format!(
             "not promoting learner {}, because its data is wrong",

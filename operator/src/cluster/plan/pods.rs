@@ -1,7 +1,7 @@
 //! Gives every member a pod, replaces pods that do not work, and stops all pods for hibernation.
 //!
-//! None of this needs a quorum, because it is how a quorum comes back. To stop a working member for
-//! an update or a fence does need one, and `roll.rs` plans that.
+//! None of this needs a quorum, because it is how a quorum comes back. When a working member may
+//! stop for an update or a fence is decided in `roll.rs`.
 //!
 //! A pod's *inputs* are the parts of the spec whose change replaces it. The *stable* inputs are
 //! those that all members last ran, so they are known to work.

@@ -64,7 +64,7 @@ fn why_lost(view: &View, slot: &Slot) -> Option<&'static str> {
         return Some(REQUESTED);
     }
 
-    // A fence promises to keep the member's volume and its place, so only a request overrides it.
+    // A fence asks to keep the member's volume and its place, so it is not repaired automatically.
     if view.desired.repair.automatic && !view.is_fenced(slot) {
         evidence
     } else {

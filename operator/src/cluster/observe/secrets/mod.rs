@@ -278,7 +278,8 @@ impl Secrets {
             }
         };
 
-        // `held` has the Secret's own certificate, so only the other files can differ.
+        // `held` keeps the Secret's own certificate if the holder needs one, so one that is only
+        // due for renewal does not make the Secret differ.
         let is_current = |live: &Secret| {
             self.has_metadata(view, live) && live.data == Some(holder_data(view, holder, &held))
         };

@@ -29,7 +29,8 @@ enum Reading {
 /// fields is the order of the comparison.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate<'a> {
-    /// The worth of the member's side of a mismatch, as `View::data_rank` gives it.
+    /// If the members' data has differed, the side with the higher revision ranks first, and a
+    /// member that is known to be wrong last. Otherwise all ranks are equal.
     data_rank: u8,
     term: u64,
     index: u64,

@@ -36,7 +36,8 @@ pub(super) fn next(restore: &Restore<'_>) -> Result<Step, Halt> {
         return Ok(restore.record(status, Stopping, "the old members have stopped"));
     };
 
-    // A recovery takes the newer of the best survivor and the archive, so both must be settled.
+    // A recovery is a restore after a lost quorum. It takes the newer of the best survivor and the
+    // archive, so both must be settled.
     if restore.is_recovery() {
         if restore.status.survey.is_none() {
             return survey::compare(restore, view.now - closed_at);
@@ -44,6 +45,7 @@ pub(super) fn next(restore: &Restore<'_>) -> Result<Step, Halt> {
         stop_old_members::check_archive_is_final(view)?;
     }
 
+    // Until the staged claim holds the data, this halts with the step that fills it.
     let staged = fill::filled(restore)?;
     if !revisions::starts_above_old_store(restore, &staged, closed_at) {
         // A later pass fills another claim, which the closed store cannot overtake.
@@ -96,6 +98,8 @@ fn commit(restore: &Restore<'_>, staged: &FilledVolume<'_>, closed_at: i64) -> S
         ..staged.volume.marks.clone()
     };
 
+    // The old claims are kept for a while. The restored store's first revision tells its backups
+    // from those of the old store.
     let keep_secs = restore.object.spec.keep_old_volumes_seconds;
     let retention = Retention {
         until: closed_at + keep_secs.unwrap_or(KEEP_OLD_VOLUMES_SECS),

@@ -138,6 +138,8 @@ impl<'a> Live<'a> {
         if self.joint(collector) != Joint::Continues && !question.wants_changes() {
             collector.start_over()?;
         }
+
+        // After starting over, the store is the first source.
         let joint = self.joint(collector);
         self.check_point(collector, joint, has_archive)?;
 
@@ -154,12 +156,14 @@ impl<'a> Live<'a> {
             followed = Some(chunks);
         }
 
+        // Unless the archive has led up to `from`, the state at that revision is read first.
         if joint != Joint::Continues {
             let known = collector.begin(&self.cluster, from, self.revision)?;
             self.add_state(collector, from, known, scratch).await?;
             collector.settle(from, When::Earlier)?;
         }
 
+        // Only the stream has times. A user who may not follow it gets the changes from a watch.
         if let Some(chunks) = followed {
             let unchecked_point = question.point().filter(|_| joint == Joint::First);
             self.add_chunks(collector, chunks, from, unchecked_point, has_archive)

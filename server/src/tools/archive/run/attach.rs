@@ -325,7 +325,8 @@ impl<S: Source> Archiver<'_, S> {
             self.patiently(put).await?;
         }
 
-        // Whoever prunes the archive reads from the records what to keep, and which keys are lost.
+        // Whoever prunes the archive learns from the records what to keep. They also name the
+        // encryption keys that the archiver has, which shows the bases that it can no longer read.
         let mut missing = catalogue.confirmations(own, &self.settings.replaces);
         let policy = self.settings.policy;
         let keys = self.archive.keys.identity_fingerprints();

@@ -448,6 +448,8 @@ impl ClientFiles {
     }
 }
 
+/// The settings for calls to these members, with the certificate of kubeadm's health checks.
+///
 /// Each of `url_lists` is one URL or several with commas between them, as in a flag.
 fn endpoints<'a>(
     manifest: &Manifest,
@@ -467,6 +469,7 @@ fn endpoints<'a>(
         .map(Url::parse);
     Ok(Endpoints {
         urls: urls.collect::<Result<_, _>>().map_err(anyhow::Error::msg)?,
+        // A data directory and host names matter only to a member that generates its certificate.
         tls: Some(Tls::load(tls, Path::new(""), &[])?),
         options: Options {
             dial_timeout: Duration::from_secs(5),
