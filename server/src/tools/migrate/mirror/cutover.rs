@@ -156,7 +156,7 @@ impl<'a> Cutover<'a> {
             _ => plan::find_source(&Survey::take(self.endpoints).await, report).await?,
         };
         lift(&self.journal, &source, report).await?;
-        self.journal.save(&Step::Failed(why))
+        self.journal.save_despite_full_disk(&Step::Failed(why))
     }
 
     /// Goes through the steps of the cut-over. Undoing them after a failure is left to the caller.

@@ -82,13 +82,18 @@ impl Journal {
 
         // A full disk must not keep the write block from being lifted. Removing the file takes the
         // seal back too, but it comes last, because a later command would not know of the block.
-        self.save(&Step::Raised)
-            .or_else(|_| self.overwrite(&Step::Raised))
+        self.save_despite_full_disk(&Step::Raised)
             .or_else(|_| self.clear())
     }
 
-    /// Replaces a longer record in place. This is not atomic, but most file systems need no space
-    /// for it. Blanks fill the rest, so that a single write leaves valid JSON.
+    /// Like [`Self::save`], for the steps of a withdrawal.
+    pub(super) fn save_despite_full_disk(&self, step: &Step) -> Result<()> {
+        self.save(step)
+            .or_else(|error| self.overwrite(step).map_err(|_| error))
+    }
+
+    /// Replaces the record in place. This is not atomic, but most file systems need no space for
+    /// it. Blanks fill the rest, so that a single write leaves valid JSON.
     fn overwrite(&self, step: &Step) -> Result<()> {
         let mut file = File::options().write(true).open(&self.path)?;
         let width = file.metadata()?.len() as usize;
@@ -123,7 +128,10 @@ mod tests {
         fs::create_dir(staging::part_of(&journal.path)).unwrap();
 
         journal.unseal().unwrap();
-
         assert!(matches!(journal.load().unwrap(), Some(Step::Raised)));
+
+        let failed = Step::Failed("a reason that is longer than the seal".repeat(5));
+        journal.save_despite_full_disk(&failed).unwrap();
+        assert!(matches!(journal.load().unwrap(), Some(Step::Failed(_))));
     }
 }
