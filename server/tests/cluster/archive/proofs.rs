@@ -97,9 +97,10 @@ async fn a_source_with_one_changed_value_fails_the_proof_and_another_member_take
     cluster.ready().await;
 
     let mut archiver = Archiver::start(&bucket, &cluster.members.all, &[]).await;
-    let first = archiver.state().await.unwrap().timeline;
+    // The archiver may have left its first timeline already, so only the bucket can name that.
+    let first = Some(bucket.summary().timelines.remove(0).name);
     archiver
-        .until("another timeline", |it| it.timeline != first)
+        .until("another timeline", |state| state.timeline != first)
         .await;
     assert!(archiver.metric(FAILED).await > 0);
     let log = archiver.stop().await;
