@@ -152,6 +152,27 @@ impl ClientArgs {
         Ok(Endpoints { urls, tls, options })
     }
 
+    pub(super) fn with_endpoints(self, endpoints: &[String]) -> Self {
+        Self {
+            endpoints: endpoints.to_vec(),
+            discovery_srv: None,
+            ..self
+        }
+    }
+
+    pub(super) fn without_credentials(self) -> Self {
+        Self {
+            cacert: None,
+            cert: None,
+            key: None,
+            insecure_skip_tls_verify: false,
+            user: None,
+            password: None,
+            auth_jwt_token: None,
+            ..self
+        }
+    }
+
     /// Takes what the flags leave open from a folder with the keys of a Kubernetes Secret.
     pub(super) fn with_files_of(&self, dir: &Path) -> Result<Self, ClientError> {
         let file = |name| Some(dir.join(name)).filter(|path| path.exists());
@@ -188,6 +209,7 @@ impl ClientArgs {
     fn options(&self) -> Result<Options, ClientError> {
         Ok(Options {
             credentials: self.credentials()?,
+            address: None,
             dial_timeout: self.dial_timeout,
             call_timeout: self.command_timeout,
             ping_interval: self.keepalive_time,

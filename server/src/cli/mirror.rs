@@ -2,7 +2,6 @@
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,19 +9,21 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use ballast_api::ClusterId;
 use ballast_text::slow::milliseconds;
-use rustix::process::{Signal, set_parent_process_death_signal};
 
 use super::args::{TargetArgs, address, duration};
 use super::connect::ClientArgs;
 use super::output::print;
+use super::successor::SuccessorArgs;
 use crate::config::QUOTA_BYTES_DEFAULT;
 use crate::consensus::client::{self, Endpoints};
 use crate::serve::connections::tcp;
 use crate::tools::migrate::mirror::back::WayBack;
 use crate::tools::migrate::mirror::inward::Inward;
 use crate::tools::migrate::mirror::inward::own_store::Owner;
-use crate::tools::migrate::mirror::{Monitor, Options, Plan, Report, Stop, watch};
+use crate::tools::migrate::mirror::{Monitor, Options, Plan, Report, Stop, Successor, watch};
+use crate::tools::migrate::rehearsal::child;
 use crate::tools::offline::syncs;
+use crate::tools::offline::target::Target;
 use crate::transport::net::status_port::{self, Pages as _};
 
 /// Keeps a copy of a running store, with the same revisions, and cuts over to it
@@ -47,7 +48,11 @@ pub(super) enum Command {
     Watch(Watch),
     /// Runs a program that is killed when its parent ends.
     #[command(hide = true)]
-    Child { words: Vec<OsString> },
+    Child {
+        #[arg(long)]
+        prelude: Option<String>,
+        words: Vec<OsString>,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -73,6 +78,8 @@ pub(super) struct Cutover {
     #[command(flatten)]
     target: TargetArgs,
     #[command(flatten)]
+    successor: SuccessorArgs,
+    #[command(flatten)]
     source: SourceArgs,
 }
 
@@ -90,6 +97,8 @@ pub(super) struct Back {
     how: CutoverArgs,
     #[command(flatten)]
     target: TargetArgs,
+    #[command(flatten)]
+    successor: SuccessorArgs,
     #[command(flatten)]
     source: SourceArgs,
 }
@@ -118,7 +127,7 @@ struct CutoverArgs {
     /// Give up, and let the source accept writes again, once it has refused them for this long.
     #[arg(long, default_value = "2m", value_parser = duration)]
     timeout: Duration,
-    /// The quota that the new store will have.
+    /// The quota that the new store will have, unless its server is given.
     #[arg(long, default_value_t = QUOTA_BYTES_DEFAULT.cast_unsigned())]
     quota_backend_bytes: u64,
 }
@@ -152,7 +161,11 @@ struct SourceArgs {
 }
 
 impl CutoverArgs {
-    fn options(&self, once: bool) -> Options {
+    fn options(&self, once: bool, successor: Successor) -> Options {
+        let quota_bytes = match &successor {
+            Successor::Known(new) => new.settings.quota_bytes(),
+            Successor::Unknown | Successor::OfCaller => self.quota_backend_bytes,
+        };
         let stopped = self.stopped.iter().map(|name| name.trim().to_owned());
         Options {
             timeout: self.timeout,
@@ -162,21 +175,23 @@ impl CutoverArgs {
                 Stop::Unchecked
             },
             stopped: stopped.filter(|name| !name.is_empty()).collect(),
-            quota_bytes: self.quota_backend_bytes,
+            quota_bytes,
             once,
+            successor,
         }
     }
+}
 
-    async fn print_plan(&self, data_dir: &Path, endpoints: &Endpoints) -> Result<String> {
-        let mut plan = Plan::of(data_dir, endpoints, &self.options(false)).await?;
-        let measured = syncs::measure(data_dir)?.context("the disk hangs")?;
-        let [median, p99] = [measured.median_us, measured.p99_us].map(milliseconds);
-        let text = format!("median {median}, p99 {p99}; `ballast doctor` judges that");
-        plan.add_row("fsync", text);
-        print(&plan.to_string());
-        plan.verdict()?;
-        Ok("nothing speaks against the cut-over, and nothing was changed\n".to_owned())
-    }
+async fn print_plan(target: &Target, endpoints: &Endpoints, options: &Options) -> Result<String> {
+    let mut plan = Plan::rehearsed(target, endpoints, options).await?;
+    let measured = syncs::measure(&target.data_dir)?.context("the disk hangs")?;
+    let [median, p99] = [measured.median_us, measured.p99_us].map(milliseconds);
+    let text = format!("median {median}, p99 {p99}; `ballast doctor` judges that");
+    plan.add_row("fsync", text);
+
+    print(&plan.to_string());
+    plan.verdict()?;
+    Ok("nothing speaks against the cut-over, and nothing was changed\n".to_owned())
 }
 
 impl PodArgs {
@@ -191,16 +206,20 @@ impl PodArgs {
 }
 
 impl SourceArgs {
+    fn client(&self) -> Result<ClientArgs> {
+        Ok(match &self.credentials_dir {
+            Some(dir) => self.client.with_files_of(dir)?,
+            None => self.client.clone(),
+        })
+    }
+
     /// Runs `work` while the port of `--listen` is served.
     fn with(
         &self,
         work: impl AsyncFnOnce(&Endpoints, &Monitor) -> Result<String>,
     ) -> Result<String> {
         client::runtime()?.block_on(Box::pin(async {
-            let endpoints = match &self.credentials_dir {
-                Some(dir) => self.client.with_files_of(dir)?.resolve().await?,
-                None => self.client.resolve().await?,
-            };
+            let endpoints = self.client()?.resolve().await?;
             let monitor = Arc::new(Monitor::new(print));
             if let Some(address) = self.listen {
                 let listener = tcp::listen_alone(address);
@@ -229,22 +248,7 @@ pub(super) fn run(command: &Command) -> Result<String> {
             inward.run_for_owner(&args.data_dir, interval).await?;
             write_result(result, monitor)
         }),
-        Command::Cutover(args) => {
-            let target = args.target.resolve()?;
-            let options = args.how.options(args.pod.owner.is_some());
-            args.source.with(async |endpoints, monitor| {
-                let inward = args.pod.inward(endpoints, monitor);
-                let others = target.advice_on_others();
-                if args.how.dry_run {
-                    Ok(args.how.print_plan(&target.data_dir, endpoints).await? + &others)
-                } else if let Some(result) = &args.pod.result_file {
-                    inward.cut_over_for_owner(&target, &options).await?;
-                    write_result(result, monitor)
-                } else {
-                    Ok(inward.cut_over(&target, &options).await? + &others)
-                }
-            })
-        }
+        Command::Cutover(args) => cut_over(args),
         Command::Back(args) => back(args),
         Command::Watch(args) => args.source.with(async |endpoints, monitor| {
             watch::run(args.source_cluster_id, endpoints, monitor).await?;
@@ -259,32 +263,53 @@ pub(super) fn run(command: &Command) -> Result<String> {
             });
             report.verdict().map(|()| String::new())
         }
-        Command::Child { words } => {
-            let (program, args) = words.split_first().context("no program is named")?;
-            set_parent_process_death_signal(Some(Signal::KILL))?;
-            let error = std::process::Command::new(program).args(args).exec();
-            Err(error).with_context(|| format!("start {}", program.display()))
-        }
+        Command::Child { prelude, words } => child::execute(prelude.as_deref(), words),
     }
+}
+
+fn cut_over(args: &Cutover) -> Result<String> {
+    let target = args.target.resolve()?;
+    args.source.with(async |endpoints, monitor| {
+        let own_program = std::env::current_exe().context("find this program")?;
+        let successor = args
+            .successor
+            .resolve(&args.source.client()?, own_program)
+            .await?;
+        let options = args.how.options(args.pod.owner.is_some(), successor);
+
+        let inward = args.pod.inward(endpoints, monitor);
+        let others = target.advice_on_others();
+        if args.how.dry_run {
+            Ok(print_plan(&target, endpoints, &options).await? + &others)
+        } else if let Some(result) = &args.pod.result_file {
+            inward.cut_over_for_owner(&target, &options).await?;
+            write_result(result, monitor)
+        } else {
+            Ok(inward.cut_over(&target, &options).await? + &others)
+        }
+    })
 }
 
 fn back(args: &Back) -> Result<String> {
     let target = args.target.resolve()?;
     args.source.with(async |endpoints, monitor| {
+        let etcd = args.prove_with.clone().unwrap_or("etcd".into());
+        let successor = args.successor.resolve(&args.source.client()?, etcd).await?;
+        let mut options = args.how.options(false, successor);
+        if options.stop == Stop::Unchecked {
+            options.stop = Stop::ByCaller;
+        }
+
         let way = WayBack {
             endpoints,
             monitor,
             target: &target,
             prove_with: args.prove_with.as_deref(),
-            quota_bytes: args.how.quota_backend_bytes,
+            quota_bytes: options.quota_bytes,
         };
         if args.how.dry_run {
-            args.how.print_plan(&target.data_dir, endpoints).await
+            print_plan(&target, endpoints, &options).await
         } else if args.cutover {
-            let mut options = args.how.options(false);
-            if options.stop == Stop::Unchecked {
-                options.stop = Stop::ByCaller;
-            }
             way.cut_over(&options).await
         } else {
             Ok(way.run().await?.to_string())

@@ -25,6 +25,7 @@ mod output;
 mod rebuild;
 mod server;
 mod snapshot;
+mod successor;
 mod systemd;
 mod tool;
 mod top;

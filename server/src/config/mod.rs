@@ -12,7 +12,7 @@ pub(crate) mod client_share;
 pub(crate) mod data_dir;
 mod default_route;
 pub(crate) mod discovery;
-mod file;
+pub(crate) mod file;
 pub mod flags;
 pub(crate) mod gates;
 pub mod initial_cluster;
@@ -47,6 +47,7 @@ use crate::transport::tls::options::TlsOptions;
 pub use auto_defrag::AutoDefrag;
 use gates::Gate;
 use initial_cluster::InitialCluster;
+pub(crate) use syntax::parse_int;
 pub(crate) use validate::{ELECTION_MS_MAX, QUOTA_BYTES_DEFAULT};
 pub use values::{Stop, Values};
 

@@ -8,6 +8,7 @@
 
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
+use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -139,6 +140,8 @@ pub(crate) enum Credentials {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Options {
     pub(crate) credentials: Option<Credentials>,
+    /// An address to connect to in place of the URL's.
+    pub(crate) address: Option<SocketAddr>,
     pub(crate) dial_timeout: Duration,
     pub(crate) call_timeout: Duration,
     pub(crate) ping_interval: Duration,
@@ -151,9 +154,16 @@ async fn dial(
     options: &Options,
 ) -> Result<transport::Channel, transport::Error> {
     let (url, dial) = (url.clone(), Dial::new(tls, options.ping_timeout));
+    let address = options.address;
     let connector = service_fn(move |_| {
         let (url, dial) = (url.clone(), dial.clone());
-        async move { channel::connect(&url, &dial).await.map(TokioIo::new) }
+        async move {
+            let stream = match address {
+                Some(address) => channel::connect_instead(&url, address, &dial).await,
+                None => channel::connect(&url, &dial).await,
+            };
+            stream.map(TokioIo::new)
+        }
     });
     // The URI is a placeholder: the connector has the address.
     let mut endpoint = Endpoint::from_static("http://member");
@@ -200,6 +210,10 @@ impl Endpoints {
         for url in after.iter().chain(before) {
             match self.connect_to(url).await {
                 Err(ClientError::Unreachable(why)) => failures.push(why),
+                // A learner lets nobody log in.
+                Err(error) if error.is(EtcdError::NotSupportedForLearner) => {
+                    failures.push(error.to_string());
+                }
                 opened => return opened,
             }
         }
@@ -246,6 +260,12 @@ impl Connection {
 
     pub(crate) fn endpoint(&self) -> &str {
         &self.endpoint
+    }
+
+    /// The token of the last login, which every member of the cluster accepts.
+    pub(crate) fn token(&self) -> Option<Secret> {
+        let token = self.token.0.lock();
+        Some(Secret(token.as_ref()?.to_str().ok()?.to_owned()))
     }
 
     /// Gives `work` up when the timeout of a call expires.

@@ -46,4 +46,7 @@ pub struct State {
     /// The source answers after the switch.
     pub source_answers: bool,
     pub problem: Option<String>,
+    /// What the cut-over's rehearsal has shown, or why there was none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rehearsal: Option<String>,
 }

@@ -129,7 +129,7 @@ async fn members_cut_over_one_by_one_and_a_failure_disarms_only_its_own_alarm() 
     for (n, member) in members[..2].iter().enumerate() {
         fails(
             creating(member, &cutover).arg("--timeout=1ns"),
-            "--timeout has expired",
+            "the timeout has expired",
         )?;
         assert_eq!(ctl(&etcd, "", "put a 1").is_ok(), n == 0);
         stdout(&mut creating(member, &cutover))?;

@@ -75,6 +75,27 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Values, String> {
     Ok(values)
 }
 
+/// The options at the top of a file for any release of etcd or Ballast, without judging them. The
+/// items of a list are joined by commas, and a section has the names of its options.
+pub(crate) fn top_level_options(text: &str) -> Result<BTreeMap<String, String>, String> {
+    fn flattened(node: &Node) -> String {
+        let parts: Vec<_> = match node {
+            Node::Null => Vec::new(),
+            Node::Scalar(text) => vec![text.clone()],
+            Node::List(items) => items.iter().map(flattened).collect(),
+            Node::Map(entries) => entries.iter().map(|(name, _)| name.clone()).collect(),
+        };
+        parts.join(",")
+    }
+
+    let (root, _) = yaml::parse(text).map_err(|error| syntax_error(text, &error))?;
+    let entries = root
+        .entries()
+        .ok_or("not a mapping of option names to values")?;
+    let option = |(name, value): (&str, &Node)| (name.to_ascii_lowercase(), flattened(value));
+    Ok(entries.into_iter().map(option).collect())
+}
+
 /// The parser's message, plus the likely cause if that is an invisible character.
 fn syntax_error(text: &str, error: &serde_yaml_ng::Error) -> String {
     let stopped_at = error.location().map_or(0, |at| at.line());

@@ -138,6 +138,12 @@ pub async fn connect(url: &Url, dial: &Dial) -> io::Result<Stream> {
     connected.await.map_err(|error| with_url(url, &error))
 }
 
+/// Like [`connect`], but at another address. The certificate must still have the URL's host.
+pub async fn connect_instead(url: &Url, address: SocketAddr, dial: &Dial) -> io::Result<Stream> {
+    let connected = connect_at(url, &[address], dial).await;
+    connected.map_err(|error| with_url(url, &error))
+}
+
 /// The error names the URL, and uses etcd's text where there is one.
 fn with_url(url: &Url, error: &io::Error) -> io::Error {
     let text = format!("{url}: {}", tls::describe_error(error));

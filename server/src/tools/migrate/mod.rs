@@ -10,6 +10,7 @@ pub(crate) mod import;
 pub(crate) mod kubeadm;
 pub(crate) mod mirror;
 pub(crate) mod prefix;
+pub(crate) mod rehearsal;
 
 use std::path::Path;
 

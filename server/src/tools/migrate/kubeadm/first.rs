@@ -31,7 +31,7 @@ use crate::tools::migrate::mirror::back::{self, WayBack};
 use crate::tools::migrate::mirror::inward::{self, Inward};
 use crate::tools::migrate::mirror::survey::{self, Answer, Survey};
 use crate::tools::migrate::mirror::write_block::{self, WriteBlock};
-use crate::tools::migrate::mirror::{Monitor, Options, Report, Seal, Stop, read_header};
+use crate::tools::migrate::mirror::{Monitor, Options, Report, Seal, Stop, Successor, read_header};
 use crate::tools::offline::staging;
 use crate::tools::offline::target::Target;
 use crate::transport::net::url::Url;
@@ -230,6 +230,7 @@ async fn decide(machine: &Machine, timeout: Duration, monitor: &Monitor) -> Resu
         stopped: Vec::new(),
         quota_bytes: machine.quota_bytes(),
         once: false,
+        successor: Successor::OfCaller,
     };
     monitor.say("comparing the copy; writes pause from the second comparison on");
     let outcome = match machine.record.to {

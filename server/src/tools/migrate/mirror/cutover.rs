@@ -1,6 +1,6 @@
 //! Takes a source out of service, and proves that a copy of either direction has all its writes.
 //!
-//!     plan --> catch up --> block writes --> catch up, compare --> seal --> wait for the stop
+//!     plan, rehearse --> catch up --> block writes --> compare --> seal --> await the stop
 //!
 //! The caller then *decides* the move, by one rename or one record in the journal. Until then the
 //! cut-over can be withdrawn, and the source goes on serving.
@@ -15,17 +15,20 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use ballast_api::etcdserverpb::AlarmType;
 use ballast_text::mirror::Phase;
 use tokio::time::{sleep, timeout};
 
 use super::journal::{Journal, Seal, Step};
 use super::plan::{self, Plan};
+use super::successor::Handover;
 use super::survey::{self, BrokenSeal, Survey};
 use super::write_block::WriteBlock;
-use super::{CURRENT_REVISION, Monitor, Report, read_header};
+use super::{CURRENT_REVISION, Monitor, Report, Successor, connect_to_voter, read_header};
 use crate::consensus::client::{Connection, Endpoints};
 use crate::runtime::clock;
 use crate::runtime::signals;
+use crate::tools::offline::target::Target;
 
 /// The pause between two looks at a source that is expected to stop.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -46,6 +49,7 @@ pub(crate) struct Options {
     /// Whether an earlier attempt in the journal forbids a new one. The operator's pod sets this:
     /// the kubelet restarts its command, and one request must not block writes twice.
     pub(crate) once: bool,
+    pub(crate) successor: Successor,
 }
 
 /// Says who makes sure that the source stops before the copy serves.
@@ -64,6 +68,8 @@ pub(crate) enum Stop {
 /// What a cut-over needs from a copy, in either direction.
 pub(super) trait Mirrored {
     fn report(&self) -> &Report;
+    /// The member that the copy is for.
+    fn target(&self) -> &Target;
     /// Does all that can be done while the source accepts writes, to keep their pause short.
     async fn catch_up(&mut self, source: &Connection) -> Result<()>;
     /// Makes the copy equal to a source that refuses writes, and returns the copy's revision.
@@ -190,7 +196,10 @@ impl<'a> Cutover<'a> {
         };
         tokio::select! {
             sealed = unless_interrupted(signal, under_write_block) => sealed,
-            () = deadline => Err(anyhow!("--timeout has expired")),
+            () = deadline => Err(anyhow!(
+                "the timeout has expired: the source may refuse writes for at most {:?}",
+                self.options.timeout
+            )),
         }
     }
 
@@ -231,14 +240,15 @@ impl<'a> Cutover<'a> {
         self.catch_up_with_plan(&survey, source?, copy).await
     }
 
-    /// Prepares a cut-over through the first endpoint that answers. Only the wrong cluster and a
-    /// corrupt one are refused beforehand.
+    /// Prepares a cut-over through the first endpoint that answers. Only the wrong cluster, a
+    /// corrupt one and a failed rehearsal are refused beforehand.
     async fn catch_up_without_plan(&mut self, copy: &mut impl Mirrored) -> Result<Prepared<'a>> {
-        let source = Rc::new(self.endpoints.connect_from(0).await?);
+        let source = Rc::new(connect_to_voter(self.endpoints, 0).await?);
         let report = copy.report();
         report.require_source(read_header(&source, CURRENT_REVISION).await?.cluster_id)?;
         let write_block = WriteBlock::new(&source, report.alarm_id());
         write_block.refuse_corrupt_source().await?;
+        self.rehearse(&source, copy).await?;
 
         self.source = Some(Rc::clone(&source));
         copy.catch_up(&source).await?;
@@ -257,6 +267,7 @@ impl<'a> Cutover<'a> {
     ) -> Result<Prepared<'a>> {
         self.check_plan(first_survey, &first_source, copy.report())
             .await?;
+        self.rehearse(&first_source, copy).await?;
         copy.catch_up(&first_source).await?;
 
         // Catching up may take minutes, in which the members, the leader or the copy's size can
@@ -282,6 +293,24 @@ impl<'a> Cutover<'a> {
         plan.verdict()
     }
 
+    /// Fails unless the new server would replace the source, and says what was tried.
+    async fn rehearse(&self, source: &Connection, copy: &impl Mirrored) -> Result<()> {
+        let successor = &self.options.successor;
+        if let Some(result) = successor.rehearse(self.handover(copy), source).await? {
+            self.monitor.say(&format!("rehearsal: {result}"));
+            self.monitor.update(|state| state.rehearsal = Some(result));
+        }
+        Ok(())
+    }
+
+    fn handover<'b>(&'b self, copy: &'b impl Mirrored) -> Handover<'b> {
+        Handover {
+            target: copy.target(),
+            report: copy.report(),
+            endpoints: self.endpoints,
+        }
+    }
+
     /// Fails unless the seal of an earlier attempt still holds, for the source and for the copy.
     fn resume(&self, survey: &Survey<'_>, seal: &Seal, copy: &mut impl Mirrored) -> Result<()> {
         // A member that still answers shows whether it has got past the seal. A silent member
@@ -292,6 +321,9 @@ impl<'a> Cutover<'a> {
              it again, and repeat the cut-over. Only if nobody has disarmed its alarm, name its \
              members as stopped instead",
         )?;
+
+        // The source cannot serve a rehearsal now, but this command may name another server.
+        self.options.successor.require_copy(self.handover(copy))?;
 
         let revision = copy.finish_again()?;
         ensure!(
@@ -313,6 +345,9 @@ impl<'a> Cutover<'a> {
             Prepared::Resumed { seal, survey } => (seal, Some(survey)),
         };
 
+        // This can still fail, so it comes before the source is asked to stop.
+        self.options.successor.equip(self.handover(copy))?;
+
         if self.options.stop == Stop::Awaited
             && let Some(mut survey) = survey
         {
@@ -324,11 +359,14 @@ impl<'a> Cutover<'a> {
     /// Makes the copy equal to the blocked source, and records in the journal that it is.
     async fn seal(&self, source: &Connection, copy: &mut impl Mirrored) -> Result<Seal> {
         let alarm_id = copy.report().alarm_id();
+        let write_block = WriteBlock::new(source, alarm_id);
         let revision = copy.finish(source).await?;
 
         // Somebody may have disarmed the alarm during the comparison. The copy has the source's
         // last write only if the block still holds, and the revision has not moved on.
-        let is_raised = WriteBlock::new(source, alarm_id).is_raised().await?;
+        let has_guard = write_block.needs_guard().await?;
+        let is_raised = write_block.has(AlarmType::Corrupt).await?
+            && (!has_guard || write_block.has(AlarmType::Nospace).await?);
         let header = read_header(source, CURRENT_REVISION).await?;
         ensure!(
             is_raised && header.revision == revision,
@@ -342,6 +380,8 @@ impl<'a> Cutover<'a> {
             alarm_id,
             index: survey::status(source).await?.raft_index,
             members: survey::named(&survey::members(source).await?),
+            has_guard,
+            overtaken: None,
         };
         self.journal.save(&Step::Sealed(seal.clone()))?;
         Ok(seal)
@@ -385,15 +425,6 @@ impl<'a> Cutover<'a> {
 pub(super) async fn lift(journal: &Journal, source: &Connection, report: &Report) -> Result<()> {
     journal.unseal()?;
     WriteBlock::new(source, report.alarm_id()).lift().await
-}
-
-/// Fails if the source of a decided move still answers. A command that is repeated after the
-/// decision checks this, because the first command may not have waited for the source's stop.
-pub(super) async fn require_stop(endpoints: &Endpoints, seal: &Seal) -> Result<()> {
-    if let Some(url) = Survey::take(endpoints).await.running(seal).first() {
-        bail!("the copy is cut over, but {url} still answers: stop it before you start the copy");
-    }
-    Ok(())
 }
 
 /// Removes the write block and the journal that an undecided cut-over has left. A mirror calls this

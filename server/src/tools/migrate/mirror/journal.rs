@@ -40,6 +40,12 @@ pub(crate) struct Seal {
     pub(crate) index: u64,
     /// The members that must stop before the copy serves.
     pub(crate) members: Vec<IdAndName>,
+    /// Whether the write block needs its guard, as on etcd 3.5.
+    #[serde(default)]
+    pub(crate) has_guard: bool,
+    /// How the source was seen to be in service again after the move was decided.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) overtaken: Option<String>,
 }
 
 /// The ID and the name of a member of the source. Released files hold the two as a JSON array.
@@ -122,6 +128,8 @@ mod tests {
             alarm_id: 3,
             index: 4,
             members: vec![(5, "a".to_owned())],
+            has_guard: false,
+            overtaken: None,
         };
         journal.save(&Step::Sealed(seal)).unwrap();
         // As on a full disk, no new file can be written.

@@ -2,7 +2,7 @@
 //!
 //!     inward/    from etcd or Ballast, into a data directory of Ballast
 //!     back/      from Ballast, into a data directory of etcd
-//!     cutover    for both: check --> block the source's writes --> compare --> wait for its stop
+//!     cutover    for both: rehearse --> block the source's writes --> compare --> await its stop
 //!
 //! Promises: every command can be killed and run again. Only a cut-over changes the source. A
 //! cut-over succeeds only if the copy has the last write that the source acknowledged.
@@ -11,35 +11,57 @@
 
 pub(crate) mod back;
 mod cutover;
+mod decided;
 pub(crate) mod inward;
 mod journal;
 mod monitor;
 mod plan;
 mod report;
+mod successor;
 pub(super) mod survey;
 pub(crate) mod watch;
 pub(super) mod write_block;
 
 use std::time::Duration;
 
+use ballast_api::error::Error as EtcdError;
 use ballast_api::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 
-use crate::consensus::client::{ClientError, Connection};
+use crate::consensus::client::{ClientError, Connection, Endpoints};
 pub(crate) use cutover::{Options, Stop};
 pub(crate) use journal::Seal;
 pub(crate) use monitor::Monitor;
 pub(crate) use plan::Plan;
 pub(crate) use report::Report;
+pub(crate) use successor::{NewServer, Successor};
 
 /// The pause before a mirror tries its source again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// In a request, this stands for whichever revision is the source's newest.
 const CURRENT_REVISION: i64 = 0;
 
-/// Whether a new connection may cure the error.
+/// Whether a new connection may cure the error. One name can lead to a learner now, and to a voter
+/// the next time.
 fn is_transient(error: &anyhow::Error) -> bool {
-    error.downcast_ref().is_some_and(ClientError::is_transient)
+    error.downcast_ref().is_some_and(|error: &ClientError| {
+        error.is_transient() || error.is(EtcdError::NotSupportedForLearner)
+    })
+}
+
+/// Connects to the first endpoint that accepts and is no learner, from the one at `first`. A
+/// learner refuses nearly every request of a mirror.
+async fn connect_to_voter(endpoints: &Endpoints, first: usize) -> Result<Connection, ClientError> {
+    for next in first..first + endpoints.urls.len() {
+        let member = endpoints.connect_from(next).await?;
+        // Any other failure is left to the caller's first request, which can judge it.
+        let status = survey::status(&member).await;
+        if !status.is_ok_and(|status| status.is_learner) {
+            return Ok(member);
+        }
+    }
+    let why = "a voter: each endpoint that answers is a learner";
+    Err(ClientError::Unreachable(why.to_owned()))
 }
 
 /// Makes a small linearizable read at `revision`, where 0 is the current one.

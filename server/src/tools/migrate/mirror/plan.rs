@@ -11,13 +11,15 @@ use ballast_api::etcdserverpb::AuthRoleListRequest;
 use ballast_api::etcdserverpb::auth_client::AuthClient;
 use ballast_storage::space;
 
+use super::successor::Handover;
 use super::survey::{self, Survey};
 use super::write_block::WriteBlock;
-use super::{Options, Report};
+use super::{Options, Report, back, inward};
 use crate::consensus::client::{Connection, Endpoints};
+use crate::tools::offline::target::Target;
 
 /// The first segments of the new member's log need this much room, in Ballast or in etcd.
-const LOG_BYTES: u64 = 128 << 20;
+pub(super) const LOG_BYTES: u64 = 128 << 20;
 /// A store that starts fuller than this would soon refuse writes.
 const QUOTA_PERCENT_MAX: u64 = 90;
 
@@ -37,16 +39,49 @@ struct Row {
 }
 
 impl Plan {
-    /// Makes the plan for the mirror in `data_dir`.
-    pub(crate) async fn of(
-        data_dir: &Path,
+    /// Makes the plan for the mirror of `target`, and rehearses the new server for it.
+    pub(crate) async fn rehearsed(
+        target: &Target,
         endpoints: &Endpoints,
         options: &Options,
     ) -> Result<Self> {
-        let report = Report::find(data_dir)?;
+        let dir = &target.data_dir;
+        ensure!(
+            inward::switched(dir)?.is_none() && back::switched(dir)?.is_none(),
+            "{} is cut over already: repeat the cut-over with --await-stop, which says whether the \
+             copy is still good",
+            dir.display()
+        );
+
+        let report = Report::find(dir)?;
         let survey = Survey::take(endpoints).await;
         let source = find_source(&survey, &report).await?;
-        Self::make(&survey, &source, &report, data_dir, options).await
+        let mut plan = Self::make(&survey, &source, &report, dir, options).await?;
+
+        for member in &target.members {
+            let urls = member.peer_ur_ls.join(", ");
+            plan.add_row(
+                "new member",
+                format!("{}, for peers at {urls}", member.name),
+            );
+        }
+
+        let handover = Handover {
+            target,
+            report: &report,
+            endpoints,
+        };
+        match options.successor.rehearse(handover, &source).await {
+            Ok(result) => plan.rows.extend(result.map(|text| Row {
+                label: "rehearsal",
+                text,
+            })),
+            Err(why) => {
+                plan.add_row("rehearsal", "failed".to_owned());
+                plan.refusals.push(format!("{why:#}"));
+            }
+        }
+        Ok(plan)
     }
 
     /// Fails only if the source or the disk cannot be examined. [`Self::verdict`] has the refusals.
@@ -80,6 +115,11 @@ impl Plan {
             report.source_cluster_id, status.version
         );
         self.add_row("source", description);
+        if status.version.starts_with("3.5.") {
+            let text = "the keys and users of etcd's v2 API, if the source has any; with \
+                        --enable-v2 it lists them at /v2/keys";
+            self.add_row("not copied", text.to_owned());
+        }
 
         let members = survey::named(&survey::members(source).await?);
         for (id, name) in &members {
@@ -113,7 +153,7 @@ impl Plan {
         if report.bytes > options.quota_bytes / 100 * QUOTA_PERCENT_MAX {
             self.refusals.push(format!(
                 "the copy of {size} leaves no room in a quota of {quota}: give the new store a \
-                 larger one, and name it with --quota-backend-bytes"
+                 larger --quota-backend-bytes"
             ));
         }
 
@@ -123,7 +163,8 @@ impl Plan {
         let checks = format!("{}, with {} mismatches", report.checks, report.mismatches);
         self.add_row("checks", checks);
         if report.mismatches > 0 {
-            let why = "the copy has differed from its source: see `ballast mirror report`";
+            let why = "the copy has differed from its source: see `ballast mirror report`, and \
+                       once the cause is mended, begin again in an empty directory";
             self.refusals.push(why.to_owned());
         }
 

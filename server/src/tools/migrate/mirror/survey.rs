@@ -11,9 +11,13 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use ballast_api::MemberId;
+use ballast_api::error::Error as EtcdError;
+use ballast_api::etcdserverpb::auth_client::AuthClient;
 use ballast_api::etcdserverpb::cluster_client::ClusterClient;
 use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
-use ballast_api::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
+use ballast_api::etcdserverpb::{
+    AuthStatusRequest, Member, MemberListRequest, StatusRequest, StatusResponse,
+};
 use futures::future::join_all;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::net::{TcpStream, UnixStream, lookup_host};
@@ -21,7 +25,7 @@ use tokio::time::timeout;
 
 use super::journal::IdAndName;
 use super::{CURRENT_REVISION, Seal, read_header, write_block};
-use crate::consensus::client::{ClientError, Connection, Endpoints};
+use crate::consensus::client::{ClientError, Connection, Credentials, Endpoints};
 use crate::transport::net::url::{Scheme, Url};
 
 /// The first look at an endpoint has this long to connect, log in and get the status. A read that
@@ -83,7 +87,26 @@ impl<'a> Survey<'a> {
             probe.look(endpoints, FIRST_PATIENCE).await;
         };
         join_all(probes.iter_mut().map(first_look)).await;
-        Self { endpoints, probes }
+
+        let mut survey = Self { endpoints, probes };
+        survey.lend_token_to_learners().await;
+        survey
+    }
+
+    /// A learner refuses every login, but gives its status for the token of a voter.
+    async fn lend_token_to_learners(&mut self) {
+        let Some(token) = self.answers().find_map(|answer| answer.connection.token()) else {
+            return;
+        };
+        let mut with_token = self.endpoints.clone();
+        with_token.options.credentials = Some(Credentials::Token(token));
+
+        let refusal = EtcdError::NotSupportedForLearner.text();
+        for probe in &mut self.probes {
+            if matches!(&probe.seen, Seen::Listening(why) if why.ends_with(refusal)) {
+                probe.look(&with_token, FIRST_PATIENCE).await;
+            }
+        }
     }
 
     /// Looks at all endpoints again, over the connections that exist already.
@@ -214,8 +237,7 @@ impl<'a> Survey<'a> {
 
             // A member that lags may lack the alarm only because it has yet to apply it.
             let has_reached_seal = status.raft_applied_index >= seal.index;
-            let has_alarm = write_block::alarms_in(status).any(|id| id == seal.alarm_id);
-            if has_reached_seal && !has_alarm {
+            if has_reached_seal && !write_block::shows(status, seal) {
                 return Err(BrokenSeal(format!(
                     "the alarm was disarmed during the cut-over, as {url} shows"
                 )));
@@ -313,6 +335,16 @@ pub(crate) async fn status(member: &Connection) -> Result<StatusResponse, Client
             .await
     };
     member.call(call).await
+}
+
+/// Whether the store has authentication enabled.
+pub(crate) async fn has_auth(source: &Connection) -> Result<bool, ClientError> {
+    let call = async |channel| {
+        AuthClient::new(channel)
+            .auth_status(AuthStatusRequest {})
+            .await
+    };
+    Ok(source.call(call).await?.enabled)
 }
 
 /// Lists the members of a store in the order of their names. The store needs a quorum.

@@ -13,6 +13,7 @@
 mod base;
 mod etcd_folder;
 mod follower;
+pub(super) mod log_folder;
 mod proof;
 
 use std::convert::Infallible;
@@ -29,7 +30,9 @@ use tokio::time::sleep;
 use super::cutover::{self, Cutover, Mirrored};
 use super::journal::{Journal, Step};
 use super::report::{self, Check};
-use super::{Monitor, Options, RETRY_INTERVAL, Report, Seal, Stop, is_transient};
+use super::{
+    Monitor, Options, RETRY_INTERVAL, Report, Seal, Stop, connect_to_voter, decided, is_transient,
+};
 use crate::config::data_dir::{self, DIR_MODE};
 use crate::consensus::client::{Connection, Endpoints};
 use crate::runtime::clock;
@@ -95,18 +98,16 @@ impl WayBack<'_> {
     /// report for the user.
     pub(crate) async fn cut_over(self, options: &Options) -> Result<String> {
         let dir = &self.target.data_dir;
-        let describe = |seal: &Seal| {
-            format!(
-                "{} is cut over at revision {}",
-                dir.display(),
-                seal.revision
-            )
-        };
+        let journal = Journal::new(dir);
+        let wal_dir = options.successor.wal_dir();
 
         // A script may start etcd when a repeated command succeeds, so the store must have stopped.
         if let Some(seal) = switched(dir)? {
-            cutover::require_stop(self.endpoints, &seal).await?;
-            return Ok(format!("{}\n", describe(&seal)));
+            if let Some(wal_dir) = &wal_dir {
+                log_folder::settle(wal_dir, dir, &Report::find(dir)?)?;
+            }
+            options.successor.require_log_of(dir)?;
+            return decided::confirm(dir, &journal, Step::Done, seal, self.endpoints).await;
         }
 
         // The report names the store, so a mistyped flag cannot block the writes of another one.
@@ -120,18 +121,27 @@ impl WayBack<'_> {
         let seal = cutover.run(&mut mirror).await?;
 
         // This record is the decision. Once it is saved, no command lifts the write block.
-        Journal::new(dir)
+        journal
             .save(&Step::Done(seal.clone()))
             .context("the store still refuses writes")?;
         self.monitor.enter(Phase::Switched);
+
+        let log = match &wal_dir {
+            Some(wal_dir) => {
+                log_folder::settle(wal_dir, dir, &mirror.report)?;
+                format!("with --wal-dir={}", wal_dir.display())
+            }
+            None => "without --wal-dir, because its log is in there".to_owned(),
+        };
 
         let next = match options.stop {
             Stop::Awaited => "ballast has stopped:",
             _ => "ballast refuses writes: stop it, and",
         };
         Ok(format!(
-            "{}\n{next} start etcd on that directory\n",
-            describe(&seal)
+            "{} is cut over at revision {}\n{next} start etcd on that directory, {log}\n",
+            dir.display(),
+            seal.revision
         ))
     }
 
@@ -145,9 +155,8 @@ impl WayBack<'_> {
         staging::check_free(dir)?;
 
         // The store is asked first, so that wrong endpoints leave nothing behind.
-        let start = follower::open(&self.endpoints.connect_from(0).await?, 0)
-            .await?
-            .start;
+        let source = connect_to_voter(self.endpoints, 0).await?;
+        let start = follower::open(&source, 0).await?.start;
 
         dirs::make(dir, DIR_MODE)?;
         let report = Report {
@@ -232,7 +241,7 @@ impl<'a> Mirror<'a> {
 
     /// Connects to the store, and keeps the copy current until something fails.
     async fn follow(&mut self, first_endpoint: usize) -> Result<Infallible> {
-        let source = self.way_back.endpoints.connect_from(first_endpoint).await?;
+        let source = connect_to_voter(self.way_back.endpoints, first_endpoint).await?;
         // A cut-over that was killed may have left its write block on the store.
         cutover::abort(&Journal::new(&self.dir), &source, &self.report).await?;
         let mut follower = self.become_current(&source).await?;
@@ -430,6 +439,10 @@ impl<'a> Mirror<'a> {
 impl Mirrored for Mirror<'_> {
     fn report(&self) -> &Report {
         &self.report
+    }
+
+    fn target(&self) -> &Target {
+        self.way_back.target
     }
 
     async fn catch_up(&mut self, source: &Connection) -> Result<()> {

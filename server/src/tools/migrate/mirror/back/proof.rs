@@ -6,7 +6,6 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::fd::AsRawFd as _;
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
@@ -14,7 +13,7 @@ use ballast_api::ballast::v1::{WitnessRequest, WitnessResponse};
 use ballast_api::error::Error as EtcdError;
 use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use ballast_api::etcdserverpb::{AuthDisableRequest, HashKvRequest, InternalRaftRequest};
-use tokio::process::{Child, Command};
+use tokio::process::Child;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
@@ -24,6 +23,8 @@ use crate::consensus::client::{ClientError, Connection, Options};
 use crate::runtime::clock;
 use crate::tools::migrate::etcd_wal::FIRST_SEGMENT;
 use crate::tools::migrate::mirror::report::{self, Check};
+use crate::tools::migrate::rehearsal::Server;
+use crate::tools::migrate::rehearsal::child::{self, RealPaths};
 use crate::tools::offline::staging;
 use crate::transport::net::url::Url;
 
@@ -66,21 +67,21 @@ pub(super) async fn prove(
     };
 
     let log = scratch.join("etcd.log");
-    let mut child = start(etcd, scratch, &log)?;
+    let mut started = start(etcd, scratch, &log)?;
     let hashed = tokio::select! {
         in_time = timeout(TIME_MAX, ask_etcd(scratch, revision, witness.hash)) => {
             in_time.unwrap_or_else(|_| Err(anyhow!("it gave no hash within {TIME_MAX:?}")))
         }
-        status = child.wait() => Err(anyhow!("it ended with {}", status?)),
+        status = started.wait() => Err(anyhow!("it ended with {}", status?)),
     };
-    child.kill().await.context("stop etcd")?;
+    started.kill().await.context("stop etcd")?;
 
     // The cause is passed on only as text. As a client's error it would be taken for a failure of
     // the store's connection, and the mirror would try again for ever.
     let mirror_hash = hashed.map_err(|why| {
-        let line = most_telling_line(&log);
+        let line = child::last_words(&log);
         anyhow!(
-            "{} does not serve the copy: {why:#}; {line:.500}",
+            "{} does not serve the copy: {why:#}; {line}",
             etcd.display()
         )
     })?;
@@ -108,14 +109,6 @@ async fn ask_witness(source: &Connection, point: Point) -> Result<WitnessRespons
         }
         answer => Ok(answer?),
     }
-}
-
-/// The last line of etcd's log that reports a fatal error or a panic, or else its very last line.
-fn most_telling_line(log: &Path) -> String {
-    let text = fs::read_to_string(log).unwrap_or_default();
-    let is_fatal = |line: &&str| line.contains("\"fatal\"") || line.contains("panic");
-    let line = text.lines().rfind(is_fatal).or(text.lines().next_back());
-    line.unwrap_or_default().to_owned()
 }
 
 /// Copies the folder as it was at `point`, and prepares the copy for a hash that can be compared.
@@ -147,9 +140,6 @@ fn copy(from: &Path, to: &Path, mut point: Point, compact_revision: i64) -> Resu
 
 /// Starts etcd on the copy in `scratch`, with its output in the file `log`.
 fn start(etcd: &Path, scratch: &Path, log: &Path) -> Result<Child> {
-    let log = File::create(log)?;
-    let client = format!("unix://{CLIENT_SOCKET}");
-
     // etcd runs in the scratch folder, where a relative path would lead elsewhere. A name without a
     // slash stays as it is, and is looked up on the PATH.
     let has_folder = etcd.components().count() > 1;
@@ -159,26 +149,24 @@ fn start(etcd: &Path, scratch: &Path, log: &Path) -> Result<Child> {
         etcd.to_owned()
     };
 
-    // `ballast mirror child` has the kernel kill etcd when this process ends, even by SIGKILL. The
-    // environment is cleared because etcd takes settings from it. The copy is thrown away, so it
-    // needs neither a quota nor syncs, and its only member can elect itself at once.
-    let started = Command::new("/proc/self/exe")
-        .args(["mirror", "child", "--"])
-        .arg(program)
-        .args(["--data-dir=data", "--listen-peer-urls=unix://peer:0"])
-        .arg(format!("--listen-client-urls={client}"))
-        .arg(format!("--advertise-client-urls={client}"))
-        .args(["--heartbeat-interval=10", "--election-timeout=100"])
-        .args(["--quota-backend-bytes=-1", "--unsafe-no-fsync"])
-        .env_clear()
-        .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
-        .current_dir(scratch)
-        .stdin(Stdio::null())
-        .stdout(log.try_clone()?)
-        .stderr(log)
-        .kill_on_drop(true)
-        .spawn();
-    started.with_context(|| format!("start {}", etcd.display()))
+    // The environment is cleared because etcd takes settings from it. The copy is thrown away, so
+    // it needs neither a quota nor syncs, and its only member can elect itself at once.
+    let mut server = Server::of_program(program)?;
+    server.variables = server.path_variable();
+    scratch.clone_into(&mut server.working_dir);
+    server.args = [
+        "--data-dir=data",
+        "--listen-peer-urls=unix://peer:0",
+        &format!("--listen-client-urls=unix://{CLIENT_SOCKET}"),
+        &format!("--advertise-client-urls=unix://{CLIENT_SOCKET}"),
+        "--heartbeat-interval=10",
+        "--election-timeout=100",
+        "--quota-backend-bytes=-1",
+        "--unsafe-no-fsync",
+    ]
+    .map(str::to_owned)
+    .to_vec();
+    child::start(&server, &RealPaths::default(), log)
 }
 
 /// Waits until the etcd in `scratch` listens, and returns its hash at `revision`.

@@ -25,8 +25,8 @@ use tokio::time::sleep;
 use super::cutover::{self, Cutover, Mirrored};
 use super::journal::{Journal, Step};
 use super::{
-    CURRENT_REVISION, Monitor, Options, RETRY_INTERVAL, Report, Seal, Stop, is_transient,
-    read_header, report,
+    CURRENT_REVISION, Monitor, Options, RETRY_INTERVAL, Report, Seal, Stop, connect_to_voter,
+    decided, is_transient, read_header, report,
 };
 use crate::config::data_dir::MIRRORING;
 use crate::consensus::client::{Connection, Endpoints};
@@ -64,7 +64,9 @@ impl<'a> Inward<'a> {
     /// Follows the source until a signal.
     pub(crate) async fn run(self, data_dir: &Path, check_interval: Duration) -> Result<Report> {
         // A mistyped endpoint is an error at once, and only later failures are retried.
-        read_header(&self.endpoints.connect_from(0).await?, CURRENT_REVISION).await?;
+        let source = connect_to_voter(self.endpoints, 0).await?;
+        read_header(&source, CURRENT_REVISION).await?;
+        drop(source);
 
         let mut mirror = Mirror::open(data_dir, self)?;
         let signal = signals::stop_signal()?;
@@ -88,7 +90,7 @@ impl<'a> Inward<'a> {
             // Each attempt begins with another endpoint, because a member that accepts connections
             // may still be of no use.
             let attempt = async {
-                let source = self.endpoints.connect_from(failures).await?;
+                let source = connect_to_voter(self.endpoints, failures).await?;
                 follow(mirror, &source, check_interval).await
             };
             let Err(error) = attempt.await;
@@ -118,11 +120,9 @@ impl<'a> Inward<'a> {
         if let Some(seal) = switched(&target.data_dir)?
             && options.stop != Stop::Unchecked
         {
-            cutover::require_stop(self.endpoints, &seal).await?;
-            return Ok(format!(
-                "{dir} was cut over at revision {}\n",
-                seal.revision
-            ));
+            let data_dir = &target.data_dir;
+            let journal = Journal::new(&data_dir.join("member"));
+            return decided::confirm(data_dir, &journal, Step::Sealed, seal, self.endpoints).await;
         }
 
         let mut copy = self.open_copy(target)?;
@@ -214,6 +214,10 @@ impl FutureMember<'_> {
 impl Mirrored for FutureMember<'_> {
     fn report(&self) -> &Report {
         &self.mirror.report
+    }
+
+    fn target(&self) -> &Target {
+        self.target
     }
 
     async fn catch_up(&mut self, source: &Connection) -> Result<()> {

@@ -1,0 +1,380 @@
+//! Rehearses the server that will run on a copy, and readies the copy's folders for it.
+//!
+//! A server that starts is not enough: it must also open the copy and no other data, find its ports
+//! free once the source has stopped, and be where the source's clients will look for it.
+//!
+//! Promises: a rehearsal leaves every folder and its owner as they were.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::net::{SocketAddr, TcpListener};
+use std::os::unix::fs::chown;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use ballast_storage::{dirs, space};
+use rustix::process::geteuid;
+use tokio::net::lookup_host;
+
+use super::back::log_folder;
+use super::plan::LOG_BYTES;
+use super::{Report, survey};
+use crate::config::data_dir::{self, DIR_MODE};
+use crate::config::flags;
+use crate::consensus::client::{Connection, Endpoints};
+use crate::tools::migrate::rehearsal::{self, Clients, Server, Settings, User};
+use crate::tools::offline::target::Target;
+use crate::transport::net::url::Url;
+
+/// A folder above one that is created for another user must let that user pass.
+const PARENT_MODE: u32 = 0o755;
+
+/// What a cut-over knows about the server that will replace the source.
+#[derive(Clone, Debug)]
+pub(crate) enum Successor {
+    /// The user has not said how it is started.
+    Unknown,
+    Known(Box<NewServer>),
+    /// The caller rehearses it and readies its folders, as `ballast move` does.
+    OfCaller,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct NewServer {
+    pub(crate) server: Server,
+    pub(crate) settings: Settings,
+    /// The clients' credentials, and their URLs if the user has given any.
+    pub(crate) clients: Endpoints,
+    /// Whether `clients` has the URLs of the source, from which the new ones are derived.
+    pub(crate) has_source_urls: bool,
+    /// In an emergency the server is not tried, but its folders are still readied.
+    pub(crate) skips_rehearsal: bool,
+}
+
+/// The copy that a successor is to run on, and the store that it replaces.
+#[derive(Clone, Copy)]
+pub(super) struct Handover<'a> {
+    pub(super) target: &'a Target,
+    pub(super) report: &'a Report,
+    pub(super) endpoints: &'a Endpoints,
+}
+
+impl Successor {
+    /// Fails unless the server would replace the source. Returns what a plan says about that.
+    pub(super) async fn rehearse(
+        &self,
+        handover: Handover<'_>,
+        source: &Connection,
+    ) -> Result<Option<String>> {
+        let new = match self {
+            Self::OfCaller => return Ok(None),
+            Self::Unknown => return Ok(Some(not_rehearsed(handover))),
+            Self::Known(new) => new,
+        };
+
+        // A server on the wrong folders would serve the wrong data, so no emergency skips this.
+        new.require_copy(handover)?;
+        if new.skips_rehearsal {
+            return Ok(Some("none, because of --skip-rehearsal".to_owned()));
+        }
+        let outcome = new.rehearse(handover, source).await;
+        outcome.map(Some).context("the rehearsal has failed")
+    }
+
+    /// Gives the copy to the server's user, and puts etcd's log where the server will look for it.
+    /// It can be repeated, and leaves a copy that a mirror can go on with.
+    pub(super) fn equip(&self, handover: Handover<'_>) -> Result<()> {
+        let data_dir = &handover.target.data_dir;
+        let new = match self {
+            Self::OfCaller => return Ok(()),
+            Self::Unknown => None,
+            Self::Known(new) => Some(new),
+        };
+
+        // A cut-over that root runs adds files of root's, even to a copy that another user made.
+        let user = match new.and_then(|new| new.server.user.clone()) {
+            Some(user) => user,
+            None => User::owner_of(data_dir)?,
+        };
+        if let Some(wal_dir) = self.wal_dir() {
+            make_folder(&wal_dir)?;
+            if handover.report.way_back {
+                log_folder::fill(&wal_dir, data_dir, handover.report)?;
+            }
+            user.take_over(&wal_dir)?;
+        }
+        user.take_over(data_dir)
+    }
+
+    /// Fails if the server is known, and would not open the copy.
+    pub(super) fn require_copy(&self, handover: Handover<'_>) -> Result<()> {
+        match self {
+            Self::Known(new) => new.require_copy(handover),
+            Self::Unknown | Self::OfCaller => Ok(()),
+        }
+    }
+
+    /// Fails if the server would not find the log of the decided way back in `data_dir`. The
+    /// command that decided may not have known the server.
+    pub(super) fn require_log_of(&self, data_dir: &Path) -> Result<()> {
+        let own_log = data_dir.join("member/wal");
+        match self.wal_dir() {
+            Some(wal_dir) if without_links(&wal_dir) != without_links(&own_log) => bail!(
+                "the copy is cut over with its log in {}, not in the server's --wal-dir {}: start \
+                 etcd without that flag, or move the log there",
+                own_log.display(),
+                wal_dir.display()
+            ),
+            _ => Ok(()),
+        }
+    }
+
+    /// The folder of the server's log, if that is outside its folder `member`.
+    pub(super) fn wal_dir(&self) -> Option<PathBuf> {
+        match self {
+            Self::Known(new) => new.wal_dir(),
+            Self::Unknown | Self::OfCaller => None,
+        }
+    }
+}
+
+fn not_rehearsed(handover: Handover<'_>) -> String {
+    let dir = handover.target.data_dir.display();
+    format!(
+        "none, so nothing shows that the new server accepts its flags, can read its certificates, \
+         can write to its folders, or serves the old clients. Give it with --server-command or \
+         --server-file. It must have --data-dir={dir}, and must not have the old --wal-dir"
+    )
+}
+
+impl NewServer {
+    fn wal_dir(&self) -> Option<PathBuf> {
+        let default = self.settings.data_dir().join("member/wal");
+        let given = self.settings.wal_dir();
+
+        // The default may be a link to the given folder, which is then still another place.
+        let parent = without_links(default.parent()?);
+        given.filter(|dir| *dir != default && without_links(dir) != parent.join("wal"))
+    }
+
+    /// Fails unless the server would open the copy, as the member that the copy is for.
+    fn require_copy(&self, handover: Handover<'_>) -> Result<()> {
+        let Handover { target, report, .. } = handover;
+        let data_dir = self.settings.data_dir();
+        ensure!(
+            without_links(&data_dir) == without_links(&target.data_dir),
+            "the server's data directory is {}, but the copy is in {}: change the server's \
+             --data-dir, or move the copy there",
+            data_dir.display(),
+            target.data_dir.display()
+        );
+        self.require_member(target)?;
+
+        let Some(wal_dir) = self.wal_dir() else {
+            return Ok(());
+        };
+        ensure!(
+            data_dir::is_free(&wal_dir) || log_folder::is_of(&wal_dir, report),
+            "the server's --wal-dir {} holds another store's log, which does not fit the copy. \
+             Give the server another --wal-dir, or move that log aside if its store has stopped",
+            wal_dir.display()
+        );
+        let nearest = wal_dir.ancestors().find(|folder| folder.exists());
+        Ok(space::check(nearest.unwrap_or(&wal_dir), LOG_BYTES)?)
+    }
+
+    /// A member's peer URLs are in its data. With others in its settings it would start, but no
+    /// second member could ever reach it.
+    fn require_member(&self, target: &Target) -> Result<()> {
+        let mut members = target.members.iter();
+        let Some(member) = members.find(|member| member.id == target.member_id.0) else {
+            return Ok(());
+        };
+
+        if let Some(name) = self.settings.get(flags::NAME.name) {
+            ensure!(
+                name == member.name,
+                "the server's name is {name}, but this command has --name={}",
+                member.name
+            );
+        }
+
+        let flag = flags::INITIAL_ADVERTISE_PEER_URLS;
+        let recorded = member.peer_ur_ls.join(",");
+        if let Some(advertised) = self.settings.get(flag.name) {
+            ensure!(
+                Url::parse_list(advertised) == Url::parse_list(&recorded),
+                "the server's peer URLs are {advertised}, but this command has --{}={recorded}",
+                flag.name
+            );
+        }
+        Ok(())
+    }
+
+    async fn rehearse(&self, handover: Handover<'_>, source: &Connection) -> Result<String> {
+        let data_dir = &handover.target.data_dir;
+        self.require_free_ports(handover.endpoints, source).await?;
+
+        let mut endpoints = self.clients.clone();
+        if self.has_source_urls {
+            endpoints.urls = self.client_urls().await?;
+        }
+        let clients = Clients {
+            endpoints,
+            has_auth: survey::has_auth(source).await?,
+        };
+
+        // Root gives these folders to the server's user during the cut-over. They are lent for now,
+        // so that the server meets them as it will find them then.
+        let folders = [Some(data_dir.clone()), self.wal_dir()]
+            .into_iter()
+            .flatten();
+        let loans = folders.map(|folder| Loan::of(folder, self.server.user.as_ref()));
+        let _loans = loans.collect::<Result<Vec<_>>>()?;
+
+        let outcome = rehearsal::rehearse(&self.server, &clients, data_dir).await?;
+        let kind = if handover.report.way_back {
+            "etcd"
+        } else {
+            "Ballast"
+        };
+        ensure!(
+            outcome.program.is_ballast != handover.report.way_back,
+            "the copy is for {kind}, but {} is {}",
+            self.server.program.display(),
+            outcome.program
+        );
+        Ok(outcome.to_string())
+    }
+
+    /// Fails if something other than the source holds a port for clients or peers. A source does
+    /// not tell its other ports, such as that of its metrics.
+    async fn require_free_ports(&self, endpoints: &Endpoints, source: &Connection) -> Result<()> {
+        let mut source_urls = endpoints.urls.clone();
+        for member in survey::members(source).await? {
+            let urls = member.client_ur_ls.iter().chain(&member.peer_ur_ls);
+            source_urls.extend(urls.filter_map(|url| Url::parse(url).ok()));
+        }
+
+        for flag in [flags::LISTEN_CLIENT_URLS, flags::LISTEN_PEER_URLS] {
+            for address in self.settings.addresses(flag)? {
+                let is_of_source = source_urls
+                    .iter()
+                    .any(|url| url.port() == Some(address.port()));
+                let is_taken = || {
+                    let bound = TcpListener::bind(address);
+                    bound.is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+                };
+                if !is_of_source && is_taken() {
+                    bail!(
+                        "the server's --{} has {address}, which is in use, and is no port of the \
+                         source",
+                        flag.name
+                    );
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The URLs that clients will use. A server that takes over endpoints of the source gets their
+    /// clients. Any other gets them under the names that it advertises, with their old scheme.
+    async fn client_urls(&self) -> Result<Vec<Url>> {
+        let listeners = self.settings.addresses(flags::LISTEN_CLIENT_URLS)?;
+        let mut urls = Vec::new();
+        for url in self.clients.urls.iter().filter(|url| url.host().is_some()) {
+            let mut addresses = lookup_host(&url.address).await.into_iter().flatten();
+            let is_served = |address| listeners.iter().any(|&bound| accepts(bound, address));
+            if addresses.any(is_served) {
+                urls.push(url.clone());
+            }
+        }
+        if !urls.is_empty() {
+            return Ok(urls);
+        }
+
+        let advertised = self.settings.urls(flags::ADVERTISE_CLIENT_URLS)?;
+        let is_secure = self.clients.urls.iter().any(Url::is_secure);
+        let (fitting, others): (Vec<_>, Vec<_>) = advertised
+            .into_iter()
+            .partition(|url| url.is_secure() == is_secure);
+        match others.first() {
+            Some(url) if fitting.is_empty() => bail!(
+                "the source's clients speak {}, but the server advertises {url}. If they will \
+                 change, say how with --client-endpoints and --client-credentials-dir",
+                if is_secure { "TLS" } else { "plain text" }
+            ),
+            _ => Ok(fitting),
+        }
+    }
+}
+
+/// Whether a listener at `bound` gets the connections to `address`.
+fn accepts(bound: SocketAddr, address: SocketAddr) -> bool {
+    let is_of_this_machine = || TcpListener::bind((address.ip(), 0)).is_ok();
+    bound == address
+        || (bound.port() == address.port() && bound.ip().is_unspecified() && is_of_this_machine())
+}
+
+/// Resolves the links in as much of `path` as exists.
+fn without_links(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let resolved = path.ancestors().find_map(|head| {
+        let tail = path.strip_prefix(head).ok()?;
+        Some(head.canonicalize().ok()?.join(tail))
+    });
+    resolved.unwrap_or(path)
+}
+
+fn make_folder(folder: &Path) -> Result<()> {
+    if let Some(parent) = folder.parent() {
+        dirs::make(parent, PARENT_MODE)?;
+    }
+    Ok(dirs::make(folder, DIR_MODE)?)
+}
+
+/// A folder that belongs to the server's user until the loan is dropped.
+struct Loan {
+    folder: PathBuf,
+    /// The owner to which the folder returns. None if it was not lent.
+    owner: Option<User>,
+    /// The folders that were missing, from the innermost on.
+    created: Vec<PathBuf>,
+}
+
+impl Loan {
+    fn of(folder: PathBuf, borrower: Option<&User>) -> Result<Self> {
+        let mut loan = Self {
+            folder,
+            owner: None,
+            created: Vec::new(),
+        };
+        let Some(borrower) = borrower.filter(|_| geteuid().is_root()) else {
+            return Ok(loan);
+        };
+
+        let missing = loan
+            .folder
+            .ancestors()
+            .take_while(|folder| !folder.exists());
+        loan.created = missing.map(Path::to_owned).collect();
+        make_folder(&loan.folder)?;
+
+        loan.owner = Some(User::owner_of(&loan.folder)?);
+        chown(&loan.folder, Some(borrower.uid), Some(borrower.gid))
+            .with_context(|| format!("change the owner of {}", loan.folder.display()))?;
+        Ok(loan)
+    }
+}
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        // A failure leaves only what the cut-over would do anyway.
+        if let Some(owner) = &self.owner {
+            let _ = chown(&self.folder, Some(owner.uid), Some(owner.gid));
+        }
+        for folder in &self.created {
+            let _ = fs::remove_dir(folder);
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! Starts a server as a child that cannot outlive this process, and reads why it has failed.
+//!
+//! The child begins as `ballast mirror child`, which becomes the server's user, tries the real
+//! folders as that user, and then executes the server. Doing that between fork and exec would need
+//! unsafe code.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use anyhow::{Context as _, Result, anyhow};
+use rustix::process::{Signal, geteuid, set_parent_process_death_signal};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::process::{Child, Command};
+
+use super::{Server, User, user};
+
+/// A longer line of a log is cut, so that it fits into a refusal.
+const WORDS_MAX: usize = 500;
+
+/// The paths that the real server will use, and the rehearsed one must not.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct RealPaths {
+    /// The server creates files in these folders, and creates a folder that is missing.
+    pub(crate) folders: Vec<PathBuf>,
+    /// The server appends to these files, and creates a file that is missing.
+    pub(crate) logs: Vec<PathBuf>,
+    pub(crate) config_file: Option<PathBuf>,
+}
+
+/// What the child does before it executes the server. It is passed as one argument, in JSON.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Prelude {
+    user: Option<User>,
+    paths: RealPaths,
+}
+
+/// Starts `server` with its output in the file `log`. Dropping the child kills it.
+pub(crate) fn start(server: &Server, paths: &RealPaths, log: &Path) -> Result<Child> {
+    let log = File::create(log).with_context(|| format!("create {}", log.display()))?;
+    let mut command = command(server, paths)?;
+    let started = command.stdout(log.try_clone()?).stderr(log).spawn();
+    started.with_context(|| format!("start {}", server.program.display()))
+}
+
+pub(super) fn command(server: &Server, paths: &RealPaths) -> Result<Command> {
+    let prelude = serde_json::to_string(&Prelude {
+        user: server.user.clone(),
+        paths: paths.clone(),
+    })?;
+
+    let mut command = Command::new("/proc/self/exe");
+    command
+        .args(["mirror", "child", "--prelude", &prelude, "--"])
+        .arg(&server.program)
+        .args(&server.args)
+        .env_clear()
+        .envs(&server.variables)
+        .current_dir(&server.working_dir)
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
+    Ok(command)
+}
+
+/// Runs in the child, and returns only with an error.
+pub(crate) fn execute(prelude: Option<&str>, words: &[OsString]) -> Result<String> {
+    let (program, args) = words.split_first().context("no program is named")?;
+    let prelude = prelude.map(serde_json::from_str::<Prelude>).transpose()?;
+    let Prelude { user, paths } = prelude.unwrap_or_default();
+
+    // A change of user clears the signal, so the signal is set afterwards.
+    if let Some(user) = user {
+        user.assume()?;
+    }
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    paths.probe()?;
+
+    let error = std::process::Command::new(program).args(args).exec();
+    Err(error).with_context(|| format!("start {}", program.display()))
+}
+
+impl RealPaths {
+    /// Fails unless this process can use the paths as the server will. Nothing is left behind.
+    fn probe(&self) -> Result<()> {
+        let refusal = |action: &str, path: &Path, error: std::io::Error| {
+            let user = user::name_of(geteuid().as_raw());
+            anyhow!("{user} cannot {action} {}: {error}", path.display())
+        };
+
+        for folder in &self.folders {
+            write_temporary_file(folder).map_err(|error| refusal("write to", folder, error))?;
+        }
+        for log in &self.logs {
+            let appended = match log.parent() {
+                // The server creates the file, but not its folder.
+                Some(folder) if !log.exists() => tempfile::tempfile_in(folder).map(drop),
+                _ => File::options().append(true).open(log).map(drop),
+            };
+            appended.map_err(|error| refusal("write to", log, error))?;
+        }
+        if let Some(file) = &self.config_file {
+            File::open(file).map_err(|error| refusal("read", file, error))?;
+        }
+        Ok(())
+    }
+}
+
+/// Writes and syncs a file in `folder`, or in the folder in which `folder` would be created.
+fn write_temporary_file(folder: &Path) -> std::io::Result<()> {
+    // A folder that cannot be examined counts as present, so that the write reports the reason.
+    let is_present = |path: &&Path| path.try_exists().unwrap_or(true) || path.is_symlink();
+    let nearest = folder.ancestors().find(is_present).unwrap_or(folder);
+
+    let mut file = tempfile::tempfile_in(nearest)?;
+    file.write_all(b"rehearsal")?;
+    file.sync_data()
+}
+
+/// The line of a server's output that best says why it has ended.
+pub(crate) fn last_words(log: &Path) -> String {
+    telling_line(&read(log))
+}
+
+/// Why the server has last turned a connection away, which a client of TLS is not told.
+pub(super) fn last_rejection(log: &Path) -> Option<String> {
+    let text = read(log);
+    // The rehearsal's own test of the port closes its connection without a word.
+    let is_rejection = |line: &&str| line.contains("rejected connection") && !line.contains("EOF");
+    text.lines().rfind(is_rejection).map(readable)
+}
+
+fn read(log: &Path) -> String {
+    String::from_utf8_lossy(&fs::read(log).unwrap_or_default()).into_owned()
+}
+
+/// Picks the line of `output` that says why a server has ended.
+pub(crate) fn telling_line(output: &str) -> String {
+    let lines = || output.lines().filter(|line| !line.trim().is_empty());
+    let has_level = |line: &str, level: &str| {
+        line.contains(&format!("\"level\":\"{level}\"")) || line.contains(&format!("\t{level}\t"))
+    };
+
+    // After a bad flag comes the usage, and after a panic come the stacks.
+    let has_usage = lines().any(|line| line.to_lowercase().starts_with("usage"));
+    let bad_flag = lines().next().filter(|_| has_usage);
+    let fatal = lines().find(|line| {
+        has_level(line, "fatal") || has_level(line, "panic") || line.starts_with("panic")
+    });
+    let error = lines().rfind(|line| has_level(line, "error"));
+
+    let line = bad_flag.or(fatal).or(error).or(lines().next_back());
+    line.map_or_else(|| "it printed nothing".to_owned(), readable)
+}
+
+/// Reduces a line in JSON to its message and its error, without the time and the stack.
+fn readable(line: &str) -> String {
+    let record: Value = serde_json::from_str(line).unwrap_or_default();
+    let words = match (record["msg"].as_str(), record["error"].as_str()) {
+        (Some(message), Some(error)) => format!("{message}: {error}"),
+        _ => line.trim().trim_start_matches("Error: ").to_owned(),
+    };
+    format!("{words:.WORDS_MAX$}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cause_is_found_among_usage_stacks_and_other_lines() {
+        let info = r#"{"level":"info","msg":"closing"}"#;
+        let fatal = r#"{"level":"fatal","msg":"failed","error":"no key","stacktrace":"main"}"#;
+        for (output, expected) in [
+            (
+                "not defined: -x\nUsage:\n\n  etcd [flags]\n",
+                "not defined: -x",
+            ),
+            (&format!("{info}\n{fatal}\n{info}\n"), "failed: no key"),
+            ("panic: bad\n\ngoroutine 1:\nmain.main()\n", "panic: bad"),
+            (
+                "t\tinfo\tup\nt\terror\tdown\nt\tinfo\tend\n",
+                "t\terror\tdown",
+            ),
+            ("Error: etcd cannot read /a\n", "etcd cannot read /a"),
+            ("\n", "it printed nothing"),
+        ] {
+            assert_eq!(telling_line(output), expected);
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Reads the file that says how a server is started: a unit, variables, or a configuration file.
+//!
+//! systemd: src/basic/env-file.c.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read as _;
+use std::iter::Peekable;
+use std::path::Path;
+use std::str::Chars;
+
+use anyhow::{Context as _, Result, ensure};
+use ballast_archive::text_file;
+
+use super::server::assignment;
+use super::{Server, unit};
+
+/// A larger file is something else, such as a database.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+impl Server {
+    /// Adds what the file at `path` says. A unit replaces everything.
+    pub(crate) fn with_file(mut self, path: &Path) -> Result<Self> {
+        let text = read_text(path)?;
+        let lines = || text.lines().map(str::trim);
+        let sets_variable = |line: &str| assignment(line.trim_start_matches("export ")).is_some();
+
+        if lines().any(|line| line == "[Service]") {
+            return unit::read(path, &text).with_context(|| path.display().to_string());
+        }
+        // The file of a package has only comments until somebody edits it.
+        if lines().any(sets_variable) || lines().all(is_comment_or_empty) {
+            // A file that no unit names may be one that a shell reads.
+            let plain = text.lines().map(|line| line.trim_start_matches("export "));
+            self.variables
+                .extend(variables_in(&plain.collect::<Vec<_>>().join("\n")));
+        } else {
+            let path = std::path::absolute(path)?;
+            self.args.push(format!("--config-file={}", path.display()));
+        }
+        Ok(self)
+    }
+}
+
+pub(super) fn read_text(path: &Path) -> Result<String> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .with_context(|| format!("open {}", path.display()))?;
+    ensure!(
+        bytes.len() as u64 <= FILE_BYTES_MAX,
+        "{} has more than {FILE_BYTES_MAX} bytes, so it holds no settings",
+        path.display()
+    );
+    Ok(text_file::decode(&bytes))
+}
+
+pub(super) fn is_comment_or_empty(line: &str) -> bool {
+    line.is_empty() || line.starts_with(['#', ';'])
+}
+
+/// Reads variables as systemd reads an `EnvironmentFile`. Unlike in a shell, a value goes to the
+/// end of its line, with blanks and with what looks like a comment, and nothing is expanded.
+pub(super) fn variables_in(text: &str) -> BTreeMap<String, String> {
+    let text = text.replace("\r\n", "\n");
+    let mut letters = text.chars().peekable();
+
+    let mut variables = BTreeMap::new();
+    while letters.peek().is_some() {
+        let mut name = String::new();
+        while let Some(letter) = letters.next_if(|&letter| letter != '\n' && letter != '=') {
+            name.push(letter);
+        }
+
+        let name = name.trim();
+        if is_comment_or_empty(name) {
+            letters.find(|&letter| letter == '\n');
+        } else if letters.next() == Some('=') {
+            let value = read_value(&mut letters);
+            if assignment(&format!("{name}=")).is_some() {
+                variables.insert(name.to_owned(), value);
+            }
+        }
+    }
+    variables
+}
+
+/// Reads a value up to the end of its line. Quotes count only before its first plain letter.
+fn read_value(letters: &mut Peekable<Chars<'_>>) -> String {
+    let mut value = String::new();
+    loop {
+        while letters
+            .next_if(|&letter| letter == ' ' || letter == '\t')
+            .is_some()
+        {}
+        let Some(quote) = letters.next_if(|&letter| letter == '"' || letter == '\'') else {
+            break;
+        };
+        while let Some(letter) = letters.next().filter(|&letter| letter != quote) {
+            let is_escape = letter == '\\' && quote == '"';
+            match letters.next_if(|&next| is_escape && "\"\\`$\n".contains(next)) {
+                Some('\n') => {}
+                escaped => value.push(escaped.unwrap_or(letter)),
+            }
+        }
+    }
+
+    let mut plain = String::new();
+    while let Some(letter) = letters.next().filter(|&letter| letter != '\n') {
+        match letter {
+            '\\' => plain.extend(letters.next().filter(|&escaped| escaped != '\n')),
+            _ => plain.push(letter),
+        }
+    }
+    value + plain.trim_end()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn variables_are_read_as_systemd_reads_them() {
+        let text = "# A=comment\n ; B=too\nPLAIN = a b # c  \r\nQUOTED=\"a \\\"b\\\" $c\"\n\
+                    SINGLE='a\\n\nb'\nLONG=a,\\\nb\nINNER=a\"b\"\nexport SHELL=only\nEMPTY=\nLAST=z";
+        let expected = [
+            ("EMPTY", ""),
+            ("INNER", "a\"b\""),
+            ("LAST", "z"),
+            ("LONG", "a,b"),
+            ("PLAIN", "a b # c"),
+            ("QUOTED", "a \"b\" $c"),
+            ("SINGLE", "a\\n\nb"),
+        ];
+        let expected = expected.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        assert_eq!(variables_in(text), BTreeMap::from(expected));
+    }
+
+    #[test]
+    fn a_file_is_told_by_its_contents() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("settings");
+        for text in [
+            "export ETCD_NAME=m1\n",
+            "name: m1\ninitial-cluster: m1=http://a:1\n",
+            "{\"name\": \"m1\"}",
+            "[Service]\nExecStart=/bin/etcd --name m1\n",
+        ] {
+            std::fs::write(&path, text).unwrap();
+            let server = Server::of_command("etcd")
+                .unwrap()
+                .with_file(&path)
+                .unwrap();
+            assert_eq!(server.settings().unwrap().name(), "m1", "{text}");
+        }
+    }
+}

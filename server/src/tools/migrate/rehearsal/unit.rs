@@ -1,0 +1,289 @@
+//! Reads from a systemd unit and its drop-ins how the service's server is started.
+//!
+//! Not here: the unit's limits and its sandbox, such as `ProtectSystem`, which are not rehearsed.
+//!
+//! systemd: systemd.service(5), "Command lines"; systemd.unit(5), "Specifiers".
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail, ensure};
+
+use super::server::assignment;
+use super::server_file::{is_comment_or_empty, read_text, variables_in};
+use super::{Server, User, user};
+
+/// A drop-in hides one of the same name in an earlier folder of this list.
+const UNIT_FOLDERS: [&str; 4] = [
+    "/lib/systemd/system",
+    "/usr/lib/systemd/system",
+    "/run/systemd/system",
+    "/etc/systemd/system",
+];
+const SERVICE_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const ADVICE: &str = "give the server's command line instead";
+
+/// The values of each key in the section `[Service]`, in their order.
+#[derive(Default)]
+struct Service {
+    /// The unit's name, as in `etcd.service`.
+    name: String,
+    values: BTreeMap<String, Vec<String>>,
+}
+
+pub(super) fn read(path: &Path, text: &str) -> Result<Server> {
+    let mut service = Service {
+        name: path.file_name().unwrap_or_default().display().to_string(),
+        ..Service::default()
+    };
+    service.add(text);
+    for drop_in in drop_ins(path, &service.name) {
+        service.add(&read_text(&drop_in)?);
+    }
+
+    let variables = service.variables()?;
+    let mut words = service.command(&variables)?.into_iter();
+    let working_dir = service.last("WorkingDirectory")?.unwrap_or("/".to_owned());
+    Ok(Server {
+        program: words.next().context("ExecStart is empty")?.into(),
+        args: words.collect(),
+        variables,
+        user: Some(service.user()?),
+        working_dir: working_dir.trim_start_matches('-').into(),
+    })
+}
+
+/// The unit's drop-ins in the order in which they apply. Those of systemd's folders belong only to
+/// a unit that is installed there.
+fn drop_ins(path: &Path, name: &str) -> Vec<PathBuf> {
+    let own_folder = path.parent().unwrap_or(Path::new(""));
+    let mut folders = UNIT_FOLDERS.map(Path::new).to_vec();
+    if !folders.contains(&own_folder) {
+        folders = vec![own_folder];
+    }
+
+    let mut by_name = BTreeMap::new();
+    for folder in folders {
+        let entries = fs::read_dir(folder.join(format!("{name}.d")));
+        for entry in entries.into_iter().flatten().flatten() {
+            if entry
+                .path()
+                .extension()
+                .is_some_and(|suffix| suffix == "conf")
+            {
+                by_name.insert(entry.file_name(), entry.path());
+            }
+        }
+    }
+    by_name.into_values().collect()
+}
+
+impl Service {
+    fn add(&mut self, text: &str) {
+        let mut is_in_service = false;
+        let mut line = String::new();
+        // A comment may stand between the parts of a continued line, but an empty line ends it.
+        let parts = text.lines().map(str::trim).chain([""]);
+        for part in parts.filter(|part| part.is_empty() || !is_comment_or_empty(part)) {
+            if let Some(beginning) = part.strip_suffix('\\') {
+                line = line + beginning + " ";
+                continue;
+            }
+            let whole = std::mem::take(&mut line) + part;
+
+            if whole.starts_with('[') {
+                is_in_service = whole == "[Service]";
+            } else if is_in_service && let Some((key, value)) = whole.split_once('=') {
+                // An empty value drops the earlier ones.
+                let values = self.values.entry(key.trim().to_owned()).or_default();
+                match value.trim() {
+                    "" => values.clear(),
+                    value => values.push(value.to_owned()),
+                }
+            }
+        }
+    }
+
+    fn all(&self, key: &str) -> Result<Vec<String>> {
+        let values = self.values.get(key).into_iter().flatten();
+        values
+            .map(|value| self.with_specifiers_expanded(value))
+            .collect()
+    }
+
+    fn last(&self, key: &str) -> Result<Option<String>> {
+        Ok(self.all(key)?.pop())
+    }
+
+    /// The words of all values of a key.
+    fn words(&self, key: &str) -> Result<Vec<String>> {
+        let words = shlex::split(&self.all(key)?.join(" "));
+        words.with_context(|| format!("{key} has an open quote"))
+    }
+
+    fn with_specifiers_expanded(&self, value: &str) -> Result<String> {
+        let system = rustix::system::uname();
+        let host = system.nodename().to_string_lossy();
+        let stem = self.name.trim_end_matches(".service");
+        let (prefix, instance) = stem.split_once('@').unwrap_or((stem, ""));
+
+        let mut expanded = String::new();
+        let mut letters = value.chars();
+        while let Some(letter) = letters.next() {
+            if letter != '%' {
+                expanded.push(letter);
+                continue;
+            }
+            expanded += match letters.next() {
+                Some('%') | None => "%",
+                Some('H') => &host,
+                Some('l') => host.split('.').next().unwrap_or_default(),
+                Some('n') => &self.name,
+                Some('N') => stem,
+                Some('p') => prefix,
+                Some('i') if !instance.is_empty() => instance,
+                Some('E') => "/etc",
+                Some('L') => "/var/log",
+                Some('S') => "/var/lib",
+                Some('t') => "/run",
+                Some(other) => bail!("only systemd knows the specifier %{other}: {ADVICE}"),
+            };
+        }
+        Ok(expanded)
+    }
+
+    /// Files override `Environment`, whatever their order in the unit.
+    fn variables(&self) -> Result<BTreeMap<String, String>> {
+        let mut variables = BTreeMap::from([("PATH".to_owned(), SERVICE_PATH.to_owned())]);
+        for word in self.words("Environment")? {
+            if let Some((name, value)) = assignment(&word) {
+                variables.insert(name.to_owned(), value.to_owned());
+            }
+        }
+
+        for file in self.all("EnvironmentFile")? {
+            ensure!(
+                !file.contains('*'),
+                "EnvironmentFile has a wildcard: {ADVICE}"
+            );
+            let optional = file.strip_prefix('-');
+            let path = Path::new(optional.unwrap_or(&file));
+            if optional.is_none() || path.try_exists().unwrap_or(true) {
+                variables.extend(variables_in(&read_text(path)?));
+            }
+        }
+        Ok(variables)
+    }
+
+    fn command(&self, variables: &BTreeMap<String, String>) -> Result<Vec<String>> {
+        let count = self.all("ExecStart")?.len();
+        ensure!(count == 1, "the unit has {count} of ExecStart: {ADVICE}");
+
+        let mut command = Vec::new();
+        for word in self.words("ExecStart")? {
+            let whole_variable = word.strip_prefix('$');
+            match whole_variable.filter(|name| assignment(&format!("{name}=")).is_some()) {
+                // `$NAME` on its own becomes any number of words.
+                Some(name) => {
+                    let value = variables.get(name).map_or("", String::as_str);
+                    let words = shlex::split(value);
+                    command.extend(words.with_context(|| format!("{name} has an open quote"))?);
+                }
+                None => command.push(with_variables_expanded(&word, variables)),
+            }
+        }
+
+        // A dash only says that a failure is ignored. The other prefixes change what runs.
+        if let Some(program) = command.first_mut() {
+            *program = program.trim_start_matches('-').to_owned();
+            let has_prefix = program.starts_with(['@', ':', '+', '!', '|']);
+            ensure!(!has_prefix, "ExecStart has a prefix: {ADVICE}");
+        }
+        Ok(command)
+    }
+
+    fn user(&self) -> Result<User> {
+        let is_true = |value: String| matches!(value.as_str(), "yes" | "true" | "on" | "1");
+        ensure!(
+            !self.last("DynamicUser")?.is_some_and(is_true),
+            "a DynamicUser exists only while its service runs: {ADVICE}"
+        );
+
+        let name = self.last("User")?.unwrap_or("0".to_owned());
+        let mut user = match self.last("Group")? {
+            Some(group) => User::find(&format!("{name}:{group}"))?,
+            None => User::find(&name)?,
+        };
+        for group in self.words("SupplementaryGroups")? {
+            user.groups.push(user::find_group(&group)?);
+        }
+        Ok(user)
+    }
+}
+
+/// Replaces each `${NAME}` by its value, or by nothing, and each `$$` by a dollar sign.
+fn with_variables_expanded(word: &str, variables: &BTreeMap<String, String>) -> String {
+    let mut expanded = String::new();
+    let mut rest = word;
+    while let Some((before, after)) = rest.split_once('$') {
+        expanded += before;
+        let braced = after
+            .strip_prefix('{')
+            .and_then(|inner| inner.split_once('}'));
+        if let Some((name, behind)) = braced {
+            expanded += variables.get(name).map_or("", String::as_str);
+            rest = behind;
+        } else {
+            expanded.push('$');
+            rest = after.strip_prefix('$').unwrap_or(after);
+        }
+    }
+    expanded + rest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_unit_is_read_with_its_drop_ins_files_specifiers_and_variables() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = dir.path().display();
+        let unit = format!(
+            "[Unit]\nUser=nobody\n[Service]\nUser=4242\nEnvironment=A=unit \"B=b b\"\n\
+             EnvironmentFile=-{folder}/missing\nEnvironmentFile={folder}/%p\nExecStart=/bin/old\n"
+        );
+        let drop_in = "[Service]\nGroup=7\nExecStart=\nExecStart=-/bin/etcd $MORE $UNSET \\\n\
+                       # A note.\n  --name=${A}-${B} --data-dir %S/%N$$\n";
+        fs::write(dir.path().join("etcd"), "A=file\nMORE=\"--x 'y z'\"\n").unwrap();
+        fs::create_dir(dir.path().join("etcd.service.d")).unwrap();
+        fs::write(dir.path().join("etcd.service.d/more.conf"), drop_in).unwrap();
+
+        let server = read(&dir.path().join("etcd.service"), &unit).unwrap();
+        assert_eq!(server.program, Path::new("/bin/etcd"));
+        let args = [
+            "--x",
+            "y z",
+            "--name=file-b b",
+            "--data-dir",
+            "/var/lib/etcd$",
+        ];
+        assert_eq!(server.args, args);
+        let user = server.user.unwrap();
+        assert_eq!((user.uid, user.gid), (4242, 7));
+    }
+
+    #[test]
+    fn what_only_systemd_could_start_is_refused() {
+        for lines in [
+            "ExecStart=/bin/etcd --name=%m",
+            "ExecStart=@/bin/etcd other",
+            "ExecStart=/bin/etcd\nDynamicUser=yes",
+            "User=root",
+        ] {
+            let refusal = read(Path::new("etcd.service"), &format!("[Service]\n{lines}"));
+            assert!(refusal.unwrap_err().to_string().contains(ADVICE), "{lines}");
+        }
+    }
+}
