@@ -1,5 +1,10 @@
 //! Tests cut-overs that run to their end, and those that are killed and then repeated or aborted.
 
+use ballast_api::etcdserverpb::AlarmRequest;
+use ballast_api::etcdserverpb::alarm_request::AlarmAction;
+use ballast_testkit::dynamic::{Session, password};
+use ballast_testkit::wait::eventually;
+
 use super::proxy::{Call, Point, Proxy};
 use super::steps::{Step, end_cutover_at, run_cutover_to};
 use super::world::{DIRECTIONS, Direction, Move, Writes};
@@ -36,6 +41,68 @@ async fn a_cutover_copies_the_last_writes_and_no_later_command_unblocks_the_sour
 
         world.assert_moved().await;
     }
+}
+
+#[tokio::test]
+async fn a_copy_that_its_source_has_moved_past_is_never_recommended() {
+    for direction in DIRECTIONS {
+        let mut world = Move::mirrored(direction).await;
+        world.cut_over().await;
+
+        // The user ends the outage with the old store, as `etcdctl alarm disarm` would.
+        world.restart_source().await;
+        let mut maintenance = world.source.members[0].maintenance();
+        let listed = maintenance.alarm(AlarmRequest::default()).await.unwrap();
+        for alarm in listed.into_inner().alarms {
+            let disarm = AlarmRequest {
+                action: AlarmAction::Deactivate.into(),
+                member_id: alarm.member_id,
+                alarm: alarm.alarm,
+            };
+            maintenance.alarm(disarm).await.unwrap();
+        }
+        assert_eq!(world.source_writes().await, Writes::Accepted);
+
+        let endpoints = world.endpoints();
+        let plan = world.spawn_cutover(&endpoints, &["--dry-run"]);
+        plan.fails_with("is cut over already").await;
+        world
+            .spawn_cutover(&endpoints, &[])
+            .fails_with("out of date")
+            .await;
+        world.stop_source();
+        world
+            .spawn_cutover(&endpoints, &[])
+            .fails_with("out of date")
+            .await;
+    }
+}
+
+#[tokio::test]
+async fn a_learner_that_lets_nobody_log_in_stops_neither_a_mirror_nor_its_cutover() {
+    let mut world = Move::start(Direction::Inward, 1).await;
+    let learner = world.source.members.add_unstarted(true).await.unwrap();
+    world.source.run(learner, "existing");
+    let [voter, learner] = &world.source.members[..] else {
+        panic!("the source has two members");
+    };
+    eventually("the learner", || async { learner.status().await.ok() }).await;
+    let endpoints = format!("{},{}", learner.client_url(), voter.client_url());
+    let session = Session::at(&voter.client_url()).unwrap();
+    session.enable_auth().await.unwrap();
+    let user = format!("--user=root:{}", password("root"));
+
+    let mut mirror = world.spawn(&["run", &user], &[], &endpoints);
+    mirror
+        .until("a comparison", || world.reported("checks") > 0)
+        .await;
+    mirror.interrupt();
+    mirror.succeeds().await;
+
+    let mut cutover = world.spawn_cutover(&endpoints, &[&user]);
+    cutover.asks_for_stop().await;
+    world.stop_source();
+    cutover.succeeds().await;
 }
 
 #[tokio::test]

@@ -13,5 +13,6 @@ mod cutover;
 mod mirror;
 mod proxy;
 mod steps;
+mod successor;
 mod world;
 mod writer;

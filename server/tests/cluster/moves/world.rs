@@ -52,7 +52,7 @@ pub(super) struct Move {
     direction: Direction,
     pub(super) source: Cluster,
     pub(super) writer: Writer,
-    target: Cluster,
+    pub(super) target: Cluster,
 }
 
 impl Move {
@@ -106,7 +106,7 @@ impl Move {
         self.spawn(&words, &self.member_flags(), endpoints)
     }
 
-    fn spawn(&self, words: &[&str], member_flags: &[String], endpoints: &str) -> Tool {
+    pub(super) fn spawn(&self, words: &[&str], member_flags: &[String], endpoints: &str) -> Tool {
         let mut command = ballast();
         command
             .arg("mirror")
@@ -119,7 +119,7 @@ impl Move {
         Tool(ServerProcess::spawn(&mut command).unwrap())
     }
 
-    fn member_flags(&self) -> [String; 4] {
+    pub(super) fn member_flags(&self) -> [String; 4] {
         let member = &self.target.members[0];
         [
             format!("--name={}", member.name),
@@ -130,7 +130,7 @@ impl Move {
     }
 
     /// The `--data-dir` of the mirror and the cut-over.
-    fn copy_dir(&self) -> PathBuf {
+    pub(super) fn copy_dir(&self) -> PathBuf {
         let member = &self.target.members[0];
         match self.direction {
             Direction::Inward => member.data_dir(),
@@ -220,7 +220,7 @@ impl Move {
 
     /// Waits until the cut-over asks the user to stop the source.
     pub(super) async fn wait_until_sealed(&self, cutover: &mut Tool) {
-        cutover.0.wait_for_log(STOP_NOW).await.unwrap();
+        cutover.asks_for_stop().await;
         assert_eq!(self.source_writes().await, Writes::Blocked);
         assert!(!self.is_published(), "the source has not stopped yet");
     }
@@ -331,13 +331,17 @@ pub(super) struct Tool(ServerProcess);
 
 impl Tool {
     /// Waits until `holds` is true. Fails at once if the process exits.
-    async fn until(&mut self, what: &str, holds: impl Fn() -> bool) {
+    pub(super) async fn until(&mut self, what: &str, holds: impl Fn() -> bool) {
         let mut retry = Retry::new(what, TIMEOUT).without_backoff();
         while !holds() {
             let is_running = self.0.try_wait().unwrap().is_none();
             let may_wait = is_running && retry.sleep().await.is_ok();
             assert!(may_wait, "waited in vain for {what}:\n{}", self.0.log());
         }
+    }
+
+    pub(super) async fn asks_for_stop(&mut self) {
+        self.0.wait_for_log(STOP_NOW).await.unwrap();
     }
 
     pub(super) async fn reaches(&mut self, hold: &Hold) {
@@ -363,12 +367,14 @@ impl Tool {
         output
     }
 
-    pub(super) async fn fails_with(mut self, words: &str) {
+    /// Returns the output.
+    pub(super) async fn fails_with(mut self, words: &str) -> String {
         let status = self.0.wait_exit(TIMEOUT).await.unwrap();
         let output = self.0.log();
         assert!(
             status.code() == Some(1) && output.contains(words),
             "expected a failure with {words:?}, but got {status}:\n{output}"
         );
+        output
     }
 }
