@@ -4,6 +4,7 @@ mod adoption;
 mod control_plane;
 mod cutover;
 mod directories;
+mod emergency;
 mod kine;
 mod mirror;
 mod prefix;
