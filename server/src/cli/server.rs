@@ -20,10 +20,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::output::{print_error, with_causes};
 use super::{exit_status, systemd};
 use crate::config::Config;
-use crate::config::data_dir;
 use crate::config::options::MemoryLock;
+use crate::config::{data_dir, nesting};
 use crate::consensus::raft::End;
-use crate::node::{Node, StartError};
+use crate::node::{Node, Resources, StartError};
 use crate::runtime::fatal::{Exit, exit_now};
 use crate::runtime::logging;
 use crate::runtime::threads::Threads;
@@ -87,8 +87,8 @@ fn run_member(mut config: Config) -> ExitCode {
     }
 }
 
-/// Sets up logging and memory, deals with etcd's files, and checks `--initial-cluster`. Reports its
-/// own errors.
+/// Sets up logging and memory, settles an earlier adoption, and checks `--initial-cluster`. Reports
+/// its own errors.
 fn prepare(config: &Config) -> Result<(), ExitCode> {
     let outputs = match logging::Outputs::open(&config.log_outputs, config.log_rotation) {
         Ok(outputs) => outputs,
@@ -123,7 +123,7 @@ fn prepare(config: &Config) -> Result<(), ExitCode> {
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }
-    if let Err(error) = adopt::prepare(config) {
+    if let Err(error) = adopt::settle(config) {
         tracing::error!(error = %with_causes(&error), "failed to start");
         return Err(Exit::Failure.into());
     }
@@ -163,7 +163,7 @@ async fn serve(config: Config) -> anyhow::Result<Option<SignalKind>> {
     }
 
     let mut ports = inherited_ports();
-    let starting = Node::start(config, &mut ports);
+    let starting = start(config, &mut ports);
     let mut node = tokio::select! {
         node = starting => match node {
             Err(StartError::Ended(End::Removed)) => {
@@ -204,6 +204,29 @@ async fn serve(config: Config) -> anyhow::Result<Option<SignalKind>> {
     drop(ports);
     node.stop().await?;
     Ok(Some(received))
+}
+
+/// Starts the member, after adopting etcd's data if it is to. The adoption comes as late as it can,
+/// because etcd does not start on the directory afterwards.
+async fn start(config: Config, ports: &mut Ports) -> Result<Node, StartError> {
+    let dir = &config.data_dir;
+
+    // Acquiring the resources may write certificates, so a wrong directory is refused before it.
+    let is_adopting = adopt::is_due(&config);
+    if !is_adopting {
+        data_dir::check(dir, config.wal_dir.as_deref())?;
+        if config.initial_cluster.is_new {
+            nesting::check_before_founding(dir)?;
+        }
+    }
+    let resources = Resources::acquire(&config, ports)?;
+
+    if is_adopting {
+        let adopted = adopt::adopt(&config, &resources).await;
+        let adopted = adopted.with_context(|| dir.display().to_string());
+        adopted.map_err(|error| StartError::Adoption(with_causes(&error)))?;
+    }
+    Node::start(config, resources).await
 }
 
 /// The ports that [`re_exec`] has handed over, if it has started this program.

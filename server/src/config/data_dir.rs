@@ -111,6 +111,28 @@ pub(crate) enum DataDirError {
     Mirror { path: PathBuf },
     #[error("{path} contains an interrupted move: rename {EXCHANGED} in it to member")]
     InterruptedExchange { path: PathBuf },
+    #[error(
+        "{path} holds no store, but {store} does: to use that data, pass --data-dir={store}. To found an empty store all the same, create the folder {path}/member"
+    )]
+    NestedStore { path: PathBuf, store: PathBuf },
+}
+
+/// Refuses the directories that a server must not open, and changes nothing.
+pub(crate) fn check(dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
+    foreign::check_data_dir(dir)?;
+    wal_dir.map_or(Ok(()), foreign::check_wal_dir)?;
+
+    let path = dir.to_owned();
+    let has_member = dir.join("member").exists();
+    if dir.join(RESTORING).exists() && !has_member {
+        Err(DataDirError::InterruptedRestore { path })
+    } else if dir.join(MIRRORING).exists() {
+        Err(DataDirError::Mirror { path })
+    } else if dir.join(EXCHANGED).exists() && !has_member {
+        Err(DataDirError::InterruptedExchange { path })
+    } else {
+        Ok(())
+    }
 }
 
 /// A locked data directory.
@@ -126,22 +148,8 @@ impl DataDir {
     /// Creates the directory if necessary and locks it.
     pub(crate) fn open(dir: &Path, wal_dir: Option<&Path>) -> Result<Self, DataDirError> {
         let member = dir.join("member");
-        foreign::check_data_dir(dir)?;
-        if dir.join(RESTORING).exists() && !member.exists() {
-            return Err(DataDirError::InterruptedRestore {
-                path: dir.to_owned(),
-            });
-        }
-        if dir.join(MIRRORING).exists() {
-            return Err(DataDirError::Mirror {
-                path: dir.to_owned(),
-            });
-        }
-        if dir.join(EXCHANGED).exists() && !member.exists() {
-            return Err(DataDirError::InterruptedExchange {
-                path: dir.to_owned(),
-            });
-        }
+        check(dir, wal_dir)?;
+
         dirs::make(dir, DIR_MODE)?;
         unreserve(dir)?;
         dirs::make(&member, DIR_MODE)?;
@@ -177,6 +185,12 @@ impl DataDir {
     /// The file that `request/mismatches.rs` keeps.
     pub(crate) fn mismatches(&self) -> PathBuf {
         self.db.with_file_name("mismatches")
+    }
+
+    /// The file in which a snapshot arrives. It is not beside the log, because the folder around a
+    /// `--wal-dir` may be read-only.
+    pub(crate) fn received_snapshot(&self) -> PathBuf {
+        self.db.with_file_name("snapshot.received")
     }
 
     /// The file that `raft/landmarks.rs` keeps.

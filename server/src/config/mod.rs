@@ -18,6 +18,7 @@ pub(crate) mod gates;
 pub mod initial_cluster;
 pub(crate) mod memory;
 pub mod memory_plan;
+pub(crate) mod nesting;
 pub mod options;
 pub mod prefix_quota;
 pub(crate) mod retired;

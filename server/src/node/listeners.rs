@@ -204,11 +204,7 @@ impl Listeners {
         let urls: Vec<&Url> = lists.iter().flat_map(|(urls, _)| *urls).collect();
         ports.keep_only(&urls);
 
-        // Only check that the peer addresses are free. Until this member can answer, peers should
-        // be refused rather than left waiting.
-        for url in &config.listen_peer_urls {
-            Listener::bind(url, config).map_err(cannot_listen(url))?;
-        }
+        Self::check_peer_ports(config)?;
 
         let mut bound: Vec<Bound> = Vec::new();
         for (urls, traffic) in lists {
@@ -217,6 +213,14 @@ impl Listeners {
             })?);
         }
         Ok(Self(bound))
+    }
+
+    /// Only checks that the peer addresses are free. Until this member can answer, peers should be
+    /// refused rather than left waiting.
+    pub(super) fn check_peer_ports(config: &Config) -> Result<(), StartError> {
+        let traffic = Traffic::Http(Endpoints::Peer);
+        let bind = |url: &Url| Listener::bind(url, config);
+        Self::bind_all(&config.listen_peer_urls, traffic, bind).map(drop)
     }
 
     /// Opens one listener for each address in `urls`.

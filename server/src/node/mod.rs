@@ -5,6 +5,8 @@
 mod listeners;
 mod open_store;
 mod publish;
+mod rehearse;
+mod resources;
 mod start_over;
 mod start_raft;
 
@@ -25,21 +27,21 @@ use crate::jobs::corruption_check::mutual::MutualCheck;
 use crate::jobs::membership::{follow_members, probe_peers};
 use crate::jobs::{self, auto_compaction, cluster_version, lease_expiry};
 use crate::request::startup::{Stage, Startup};
-use crate::request::{AuthSettings, Context, Limits, MemberRules};
+use crate::request::{Context, Limits, MemberRules};
 use crate::runtime::logging;
 use crate::runtime::tasks::Group;
-use crate::serve::connections::Ports;
 use crate::state::defrag::{self, Cause};
 use crate::state::lease::Lessor;
 use crate::telemetry::metrics::{self, GateState};
 use crate::telemetry::spans::Exporter;
-use crate::transport::net::connection_limit::{ConnectionLimit, TooFewFiles};
+use crate::transport::net::connection_limit::TooFewFiles;
 use crate::transport::net::url::Url;
 use crate::transport::tls::TlsError;
-use listeners::{Listeners, TlsSides};
 use start_raft::start_raft;
 
 pub(crate) use open_store::open_store;
+pub(crate) use rehearse::{rehearse_data, rehearse_log};
+pub(crate) use resources::Resources;
 
 /// How long client requests may continue once shutdown begins.
 const DRAIN: Duration = Duration::from_secs(2);
@@ -71,6 +73,13 @@ pub(crate) enum StartError {
     Tls(#[from] TlsError),
     #[error(transparent)]
     Replica(#[from] LoadError),
+    /// The cause is only text, so that no fault of etcd's files counts as damage to be discarded.
+    #[error("--adopt-etcd-data: {0}")]
+    Adoption(String),
+    #[error(
+        "the database of {bytes} bytes would take no write under a quota of {quota}: raise --quota-backend-bytes"
+    )]
+    OverQuota { bytes: u64, quota: u64 },
     #[error("checkInitialHashKV failed: {0}")]
     Corrupt(String),
     #[error("stopped while starting: {0}")]
@@ -96,30 +105,32 @@ pub(crate) struct Node {
 
 impl Node {
     /// Opens the data and starts the member. Returns once it serves clients.
-    pub(crate) async fn start(config: Config, ports: &mut Ports) -> Result<Self, StartError> {
+    pub(crate) async fn start(config: Config, resources: Resources) -> Result<Self, StartError> {
         let startup = Startup::new(&config.initial_cluster.advertised);
         tokio::select! {
-            started = Self::start_in_stages(config, ports, &startup) => started,
+            started = Self::start_in_stages(config, resources, &startup) => started,
             never = startup.warn_regularly() => match never {},
         }
     }
 
     async fn start_in_stages(
         config: Config,
-        ports: &mut Ports,
+        resources: Resources,
         startup: &Arc<Startup>,
     ) -> Result<Self, StartError> {
-        let connection_limit = ConnectionLimit::for_clients(config.client_limits.connections_max)?;
-        let (metrics, clients) = Listeners::bind(&config, ports)?.split();
-        let spans = config.tracing.as_ref().map(Exporter::start).transpose();
-        let spans = spans.map_err(StartError::Tracing)?;
+        let Resources {
+            connection_limit,
+            listeners,
+            spans,
+            auth,
+            security,
+        } = resources;
+        let (metrics, clients) = listeners.split();
         let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
-        let auth = AuthSettings::load(&config.auth).map_err(StartError::Auth)?;
         entry::refuse_newer_log(&data_dir.wal)?;
-        let security = TlsSides::load(&config)?;
         let starting = metrics.serve_while_starting(startup, &connection_limit, &security, &config);
 
-        let store = open_store(&config, &data_dir).await?;
+        let store = open_store(&config, &data_dir.db).await?;
         startup.enter(Stage::FindingCluster);
         let identity = bootstrap::identity(&config, &security.peer, &store, &data_dir.db).await?;
         startup.enter(Stage::OpeningData);

@@ -1,5 +1,6 @@
 //! Opens the database as the flags ask, and defragments it first if they ask for that.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use ballast_storage::StorageError;
@@ -7,19 +8,15 @@ use ballast_storage::mvcc::{Pace, Store, StoreOptions};
 
 use super::StartError;
 use crate::config::Config;
-use crate::config::data_dir::DataDir;
 use crate::telemetry::metrics;
 
 /// The engine's page cache; current values have a separate cache. Half of it is for dirty pages,
 /// enough for all but the committer's largest batches. A miss is served by the kernel's cache.
 const ENGINE_CACHE_BYTES: u64 = 8 << 20;
 
-pub(crate) async fn open_store(
-    config: &Config,
-    data_dir: &DataDir,
-) -> Result<Arc<Store>, StartError> {
+pub(crate) async fn open_store(config: &Config, db: &Path) -> Result<Arc<Store>, StartError> {
     let options = StoreOptions {
-        dir: data_dir.db.clone(),
+        dir: db.to_owned(),
         engine: config.storage_engine,
         value_cache_bytes: config.memory.value_cache,
         engine_cache_bytes: ENGINE_CACHE_BYTES,

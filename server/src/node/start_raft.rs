@@ -55,6 +55,7 @@ pub(super) async fn start_raft(
     let options = RaftOptions {
         founders,
         peers,
+        snapshot_path: data_dir.received_snapshot(),
         rolled_back_path: data_dir.rolled_back(),
         landmarks_path: data_dir.landmarks(),
         max_wals: config.wals_max.map(|count| count as usize),

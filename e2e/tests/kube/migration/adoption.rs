@@ -132,6 +132,14 @@ async fn a_single_member_is_adopted_despite_kills_and_its_original_is_kept() -> 
     overwrite(&member.client()?, 4, 1).await?;
     let expected = hash(&member.client()?, 0).await?;
     member.kill()?;
+
+    // The quota is checked only after the whole import, and etcd must serve after that too.
+    let too_small = [&wal_dir, ADOPT, "--quota-backend-bytes=1000"];
+    let refused = change_image(&mut member, &Program::under_test()?, &too_small).await;
+    assert!(refused.is_err() && member.log().contains("etcd can start again"));
+    change_image(&mut member, &Program::etcd()?, &[&wal_dir]).await?;
+    assert_eq!(hash(&member.client()?, 0).await?, expected);
+    member.kill()?;
     let original = (contents(&dir.join("member"))?, contents(&log)?);
 
     let refused = change_image(&mut member, &Program::under_test()?, &[&wal_dir]).await;
@@ -152,7 +160,7 @@ async fn a_single_member_is_adopted_despite_kills_and_its_original_is_kept() -> 
     fs::rename(dir.join("member.etcd"), dir.join("member.adopting"))?;
     member.restart().await?;
     assert_eq!(hash(&member.client()?, 0).await?, expected);
-    let kept = (dir.join("member.etcd"), log.with_extension("etcd"));
+    let kept = (dir.join("member.etcd"), log.join("wal.etcd"));
     assert_eq!((contents(&kept.0)?, contents(&kept.1)?), original);
     Ok(())
 }

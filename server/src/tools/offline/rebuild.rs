@@ -90,7 +90,7 @@ async fn open_and_replace(config: &Config) -> Result<LogPosition, RebuildError> 
     }
     let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
     let tls = Tls::load(config.peer_tls.clone(), &config.data_dir, &[])?;
-    let store = node::open_store(config, &data_dir).await?;
+    let store = node::open_store(config, &data_dir.db).await?;
     let replaced = replace(config, &data_dir, &store, &tls).await;
     let closing = Arc::clone(&store);
     // A failure to close the old database does not affect the result.

@@ -17,6 +17,10 @@ const ADVICE: &str = "this is the data directory of an etcd; ballast does not op
 const ADVICE_FOR_BOTH: &str = "this directory of ballast also holds files that etcd has written. Start ballast on it once: it sets \
                                them aside, or says what to do";
 
+/// The same for a folder that holds only etcd's log.
+const ADVICE_FOR_LOG: &str = "this is the log of an etcd; ballast does not open it. Keep it with etcd's data directory, and give \
+                              ballast another --wal-dir or ETCD_WAL_DIR";
+
 /// Refuses a data directory (the parent of `member/`) that holds an etcd log or database.
 pub fn check_data_dir(data_dir: &Path) -> Result<(), StorageError> {
     let member = data_dir.join("member");
@@ -48,9 +52,9 @@ pub fn has_etcd_log(dir: &Path) -> bool {
 }
 
 /// Refuses a log directory that holds etcd segments.
-pub(crate) fn check_wal_dir(dir: &Path) -> Result<(), StorageError> {
+pub fn check_wal_dir(dir: &Path) -> Result<(), StorageError> {
     if has_etcd_log(dir) {
-        return refuse(dir, ADVICE);
+        return refuse(dir, ADVICE_FOR_LOG);
     }
     Ok(())
 }

@@ -79,6 +79,8 @@ pub fn refuse_newer(
     dir: &Path,
     objection: &dyn Fn(&WalEntry) -> Option<String>,
 ) -> Result<(), StorageError> {
+    // etcd's segments have the same names, and would be taken for damaged ones.
+    super::foreign::check_wal_dir(dir)?;
     sidecar::read(dir)?;
     let segments = open_segments(dir, Access::Read)?;
     if segments.is_empty() {

@@ -1,66 +1,121 @@
 //! Deals with etcd's files in the server's own data directory, before the server opens it.
 //!
-//!     only etcd's        with --adopt-etcd-data: import, then exchange `member` for the result
+//!     only etcd's        with --adopt-etcd-data: import, rehearse, and exchange `member`
 //!     those of both      set etcd's aside if they hold no key, and refuse otherwise
 //!
-//! Promises: nothing of etcd's is deleted or changed: it moves to `member.etcd`. After a kill, the
-//! next start begins the import again or finishes the renames.
+//! Promises: until the exchange, etcd can start again on its files. By then this server holds its
+//! ports and certificates, and has opened the new database and a log. After a kill, the next start
+//! begins the import again or finishes the renames.
+//!
+//! Not here: where etcd's files go (`original.rs`).
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::MemberId;
-use ballast_api::etcdserverpb::{AlarmType, InternalRaftRequest, Member};
+use ballast_api::etcdserverpb::{AlarmType, Member};
 use ballast_storage::bolt::{BoltFile, etcd};
 use ballast_storage::dirs;
 use ballast_storage::mvcc::RestoreOptions;
 use ballast_storage::wal::foreign;
-use prost::Message as _;
 use serde::Deserialize;
 
+use super::original::{self, ADOPTING};
 use super::{EtcdDir, Import, alarms};
 use crate::config::Config;
 use crate::config::data_dir::DIR_MODE;
-use crate::tools::migrate::etcd_db::{consistent_index, open_locked};
-use crate::tools::migrate::etcd_wal::{Logged, Tail};
+use crate::node::{self, Resources};
+use crate::runtime::tasks::blocking;
 use crate::tools::offline::staging::{self, Staging};
 use crate::tools::offline::target::Target;
 
-/// The name under which etcd's folder `member` is kept.
-pub(crate) const ORIGINAL: &str = "member.etcd";
-/// The staging directory, exchanged with etcd's `member` when it is complete.
-const ADOPTING: &str = "member.adopting";
+pub(crate) use super::original::ORIGINAL;
 
-/// Adopts etcd's files or sets them aside, if the data directory has any.
-pub(crate) fn prepare(config: &Config) -> Result<()> {
-    let dir = &config.data_dir;
-    let member = dir.join("member");
+/// The scratch folder of the rehearsal, in the folder of the log.
+const REHEARSED_LOG: &str = "wal.rehearsal";
 
-    // An earlier start may have been killed just after its exchange.
-    keep_original(config)?;
+/// Finishes what an interrupted adoption has left, and sets aside etcd's files if they lie beside a
+/// database of Ballast.
+pub(crate) fn settle(config: &Config) -> Result<()> {
+    original::keep(config)?;
 
-    if !foreign::has_etcd_files(&member) {
-        Ok(())
-    } else if foreign::has_own_database(&member) {
-        set_aside(config)
-    } else if config.adopt_etcd_data {
-        adopt(config).with_context(|| format!("--adopt-etcd-data: {}", dir.display()))?;
-        keep_original(config)
-    } else {
-        // The server refuses the directory when it opens it, and says what to do.
-        Ok(())
+    let member = config.data_dir.join("member");
+    if foreign::has_etcd_files(&member) && foreign::has_own_database(&member) {
+        original::set_aside(config)?;
     }
+    Ok(())
 }
 
-/// Imports etcd's data beside its folder `member`, and then exchanges the two folders.
-fn adopt(config: &Config) -> Result<()> {
+/// Whether the data directory is etcd's, and the server is to adopt it.
+pub(crate) fn is_due(config: &Config) -> bool {
+    config.adopt_etcd_data && foreign::has_etcd_files(&config.data_dir.join("member"))
+}
+
+/// Makes etcd's data directory that of the server which will start with `resources`.
+pub(crate) async fn adopt(config: &Config, resources: &Resources) -> Result<()> {
+    let staged = stage(config, resources).await;
+    let staged = staged.context("etcd's files are unchanged, so etcd can start again")?;
+
+    // etcd's database stays locked until its folder has another name.
+    let Staged { import, .. } = staged;
+    if let Err(error) = import.staging.exchange() {
+        original::clear_failed_exchange(&config.data_dir)?;
+        return Err(error);
+    }
+    original::keep(config)?;
+
+    // The notes are what `ballast import` would print. Only their warnings go to the log.
+    let notes = import.notes.iter();
+    for note in notes.filter_map(|line| line.strip_prefix("warning: ")) {
+        tracing::warn!(note, "the adoption has warned");
+    }
+    tracing::info!(summary = staged.summary, "adopted the data of etcd");
+    Ok(())
+}
+
+/// A complete import that has not replaced etcd's files. It is removed when it is dropped.
+struct Staged {
+    import: Import,
+    summary: String,
+    /// The folder, as it is named now, in which the server will keep its log.
+    log: PathBuf,
+    _etcd: EtcdDir,
+}
+
+/// Imports etcd's data, and rehearses the server's start on the result.
+async fn stage(config: &Config, resources: &Resources) -> Result<Staged> {
+    let own_config = config.clone();
+    let staged = blocking(move || import_beside(&own_config)).await??;
+
+    node::rehearse_data(config, resources, &staged.import.staging.join("db")).await?;
+
+    // The database may have taken the room that the log had before the import.
+    let log = staged.log.clone();
+    blocking(move || rehearse_log(&log)).await??;
+    Ok(staged)
+}
+
+/// Imports etcd's data beside its folder `member`.
+fn import_beside(config: &Config) -> Result<Staged> {
     let dir = &config.data_dir;
-    let etcd = EtcdDir::open(dir, config.wal_dir.as_deref())?;
+    let etcd_log = original::log_dir(config);
+    original::check_movable(dir)?;
+    ensure!(
+        foreign::has_etcd_log(&etcd_log),
+        "found no log of etcd in {}: give this server the user and the --wal-dir that etcd had",
+        etcd_log.display()
+    );
+    let etcd = EtcdDir::open(dir, Some(&etcd_log))?;
     let target = target(config, &etcd)?;
+
+    // The store is down during the import, so a log that cannot be written is found before it.
+    let staging = Staging::beside(dir, ADOPTING)?;
+    let log = make_log_dir(&etcd_log, &dir.join("member"), &staging)?;
+    rehearse_log(&log)?;
 
     tracing::info!(data_dir = %dir.display(), "adopting the data of etcd");
     let mut import = Import {
-        staging: Staging::beside(dir, ADOPTING)?,
+        staging,
         options: RestoreOptions {
             engine: config.storage_engine,
             ..RestoreOptions::default()
@@ -81,15 +136,34 @@ fn adopt(config: &Config) -> Result<()> {
     );
 
     let summary = import.assign(&store, &target)?;
-    import.staging.exchange()?;
+    Ok(Staged {
+        import,
+        summary,
+        log,
+        _etcd: etcd,
+    })
+}
 
-    // The notes are what `ballast import` would print. Only their warnings go to the log.
-    let notes = import.notes.iter();
-    for note in notes.filter_map(|line| line.strip_prefix("warning: ")) {
-        tracing::warn!(note, "the adoption has warned");
-    }
-    tracing::info!(summary, "adopted the data of etcd");
-    Ok(())
+/// Returns the folder that will have the name of `etcd_log` after the exchange. If that is within
+/// `member`, its counterpart is created, because `--wal-dir` may be a link to it.
+fn make_log_dir(etcd_log: &Path, member: &Path, staging: &Staging) -> Result<PathBuf> {
+    let etcd_log = etcd_log.canonicalize()?;
+    let Ok(within) = etcd_log.strip_prefix(member.canonicalize()?) else {
+        return Ok(etcd_log);
+    };
+
+    let log = staging.path().join(within);
+    dirs::make(&log, DIR_MODE)?;
+    Ok(log)
+}
+
+/// Has the server create a log on the disk of the folder `log`, and removes it again.
+fn rehearse_log(log: &Path) -> Result<()> {
+    let scratch = log.join(REHEARSED_LOG);
+    staging::remove(&scratch)?;
+    let rehearsed = node::rehearse_log(&scratch);
+    staging::remove(&scratch)?;
+    Ok(rehearsed?)
 }
 
 /// The member that the adopted data is for, and its cluster. All members keep their IDs.
@@ -161,78 +235,4 @@ fn listed_members(database: &BoltFile) -> Result<Vec<Member>> {
         })
     })
     .collect()
-}
-
-/// Gives etcd's folder its lasting name, if an exchange has left it under that of the staging
-/// directory.
-fn keep_original(config: &Config) -> Result<()> {
-    let exchanged = config.data_dir.join(ADOPTING);
-    if !foreign::has_etcd_files(&exchanged) {
-        return Ok(());
-    }
-
-    // The folder is renamed last, because its name tells the next start that work remains.
-    keep_separate_log(config)?;
-    let kept = staging::unused(&config.data_dir.join(ORIGINAL));
-    staging::rename(&exchanged, &kept)?;
-    tracing::info!(path = %kept.display(), "kept the data of etcd");
-    Ok(())
-}
-
-/// Frees `--wal-dir` for Ballast's log, if etcd's is there.
-fn keep_separate_log(config: &Config) -> Result<()> {
-    match config.wal_dir.as_deref() {
-        Some(dir) if foreign::has_etcd_log(dir) => {
-            staging::rename(dir, &staging::unused(&dir.with_added_extension("etcd")))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Moves etcd's files out of a folder `member` that also holds Ballast's database. That happens if
-/// etcd was started on the directory of an earlier release, which did not keep it out.
-fn set_aside(config: &Config) -> Result<()> {
-    let dir = &config.data_dir;
-    let member = dir.join("member");
-    let database = open_locked(dir)?;
-    let log = config.wal_dir.clone().unwrap_or(member.join("wal"));
-
-    // That etcd began empty. If clients have written to it, only a person can choose a store.
-    ensure!(
-        !holds_keys(&database, &log)?,
-        "etcd was started on {0}, and clients have written to it, so it holds the data of two \
-         stores. Copy the directory first. To go on with ballast's data, move {0}/member/snap and \
-         {1} elsewhere; to go on with etcd's, move {0}/member/db elsewhere and run `ballast import`",
-        dir.display(),
-        log.display()
-    );
-
-    // The database in `snap` moves last, because a start after a kill needs it to get here again.
-    let kept = staging::unused(&dir.join(ORIGINAL));
-    dirs::make(&kept, DIR_MODE)?;
-    keep_separate_log(config)?;
-    if foreign::has_etcd_log(&member.join("wal")) {
-        staging::rename(&member.join("wal"), &kept.join("wal"))?;
-    }
-    staging::rename(&member.join("snap"), &kept.join("snap"))?;
-    tracing::warn!(
-        path = %kept.display(),
-        "etcd was started on this directory; set its files aside, which hold no key"
-    );
-    Ok(())
-}
-
-/// Whether etcd's database has a key, or its log a later command that could have written one.
-fn holds_keys(database: &BoltFile, log: &Path) -> Result<bool> {
-    let mut found = database.scan(etcd::KEY)?.next().transpose()?.is_some();
-    if foreign::has_etcd_log(log) {
-        Tail::read(log, consistent_index(database)?)?.replay(|_, logged| {
-            if let Logged::V3(command) = logged {
-                let request = InternalRaftRequest::decode(command)?;
-                found |= request.put.is_some() || request.txn.is_some();
-            }
-            Ok(())
-        })?;
-    }
-    Ok(found)
 }

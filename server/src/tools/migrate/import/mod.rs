@@ -9,6 +9,7 @@ pub(crate) mod adopt;
 mod etcd;
 mod kine;
 mod old_state;
+mod original;
 
 use std::path::Path;
 use std::sync::Arc;
