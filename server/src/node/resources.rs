@@ -29,10 +29,10 @@ impl Resources {
         let listeners = Listeners::bind(config, ports)?;
         let spans = config.tracing.as_ref().map(Exporter::start).transpose();
         let spans = spans.map_err(StartError::Tracing)?;
-        let auth = AuthSettings::load(&config.auth).map_err(StartError::Auth)?;
 
-        // Automatic certificates are kept in the data directory, which must get its own mode first.
+        // The audit log and automatic certificates may be written in the data directory.
         dirs::make(&config.data_dir, DIR_MODE)?;
+        let auth = AuthSettings::load(&config.auth).map_err(StartError::Auth)?;
         let security = TlsSides::load(config)?;
 
         Ok(Self {
