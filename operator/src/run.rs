@@ -121,7 +121,10 @@ fn random_identity() -> String {
 
 /// Runs until a signal, or until leadership is lost.
 pub async fn run(args: RunArgs) -> anyhow::Result<()> {
-    let client = Client::try_default().await?;
+    let mut config = kube::Config::infer().await?;
+    let client = Client::try_from(config.clone())?;
+    config.default_retry = false;
+    let step_client = Client::try_from(config)?;
     let version = client.apiserver_version().await?;
     tracing::info!(kubernetes = %version.git_version, identity = %args.identity, "starting operator");
     // Before /readyz is served, so that a failed rollout leaves the previous operator running.
@@ -129,7 +132,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     if let Some(binding) = &args.cluster_role_binding {
         install::check_sole_release(&client, binding).await?;
     }
-    let ctx = Arc::new(context(client, &args));
+    let ctx = Arc::new(context(client, step_client, &args));
     let server = tokio::spawn(http::serve(args.listen_address, ctx.clone()));
     let stop = CancellationToken::new();
     tokio::spawn(stop_on_signal(stop.clone())?);
@@ -167,7 +170,7 @@ async fn lead(ctx: &Arc<Context>, args: &RunArgs, stop: &CancellationToken) -> a
     Ok(())
 }
 
-fn context(client: Client, args: &RunArgs) -> Context {
+fn context(client: Client, step_client: Client, args: &RunArgs) -> Context {
     let pull_secrets = names(&args.store_pull_secrets);
     Context {
         store: Arc::new(GrpcStoreClient::default()),
@@ -183,6 +186,7 @@ fn context(client: Client, args: &RunArgs) -> Context {
         resync: Duration::from_secs(args.resync_seconds.max(1)),
         memory: Memory::new(args.max_concurrent_maintenance),
         client,
+        step_client,
     }
 }
 

@@ -143,6 +143,10 @@ affinity:
   resources: ["storageclasses"]
   verbs: ["get"]
 {{- end }}
+# Only its events say why a pod does not start, or why a claim gets no volume.
+- apiGroups: [""]
+  resources: ["events"]
+  verbs: ["list"]
 - apiGroups: ["events.k8s.io"]
   resources: ["events"]
   verbs: ["create", "patch"]

@@ -7,7 +7,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Event, Pod};
 use kube::api::{
     ApiResource, DeleteParams, DynamicObject, EvictParams, ListParams, LogParams, ObjectMeta,
     Patch, PatchParams, PostParams, Preconditions,
@@ -22,8 +22,6 @@ use serde_json::{Value, json};
 pub const MANAGER: &str = "ballast-operator";
 /// Slightly above the API server's longest timeout for an admission webhook.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(35);
-/// A budget refuses an eviction with the status 429, which kube's client would retry for minutes.
-const EVICTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A namespaced Kubernetes resource.
 pub trait Kind:
@@ -50,19 +48,41 @@ pub struct RequestError {
 }
 
 impl RequestError {
-    /// Whether the API server rejected the request itself, so that a quick retry will not help.
+    /// Whether the request was rejected, or a webhook that must see it fails. A quick retry will
+    /// not help.
     pub fn is_refusal(&self) -> bool {
-        matches!(self.code(), 400 | 403 | 405 | 422)
+        matches!(self.code(), 400 | 403 | 405 | 422) || self.is_from_webhook()
+    }
+
+    /// Whether an admission webhook could not be called. That says nothing about the object.
+    pub fn is_webhook_failure(&self) -> bool {
+        self.why.contains("failed calling webhook")
     }
 
     /// Whether the object was created, changed or deleted since it was read.
     pub fn is_stale(&self) -> bool {
-        matches!(self.code(), 404 | 409)
+        matches!(self.code(), 404 | 409) && !self.is_from_webhook()
     }
 
     /// Whether the object was changed since it was read.
     pub fn is_conflict(&self) -> bool {
-        self.code() == 409
+        self.code() == 409 && !self.is_from_webhook()
+    }
+
+    /// The API server's own words, or why there is no response.
+    pub fn why(&self) -> &str {
+        &self.why
+    }
+
+    /// Only the message tells this. A call that fails has the code 500, like any internal error,
+    /// and a webhook that denies a request chooses the code itself.
+    fn is_from_webhook(&self) -> bool {
+        self.is_webhook_failure() || self.why.contains("admission webhook")
+    }
+
+    fn is_name_taken(&self) -> bool {
+        let status = self.status.as_ref();
+        self.is_conflict() && status.is_some_and(|status| status.reason == "AlreadyExists")
     }
 
     /// Whether the namespace is being deleted and accepts no new objects.
@@ -157,6 +177,14 @@ impl Objects<'_> {
         Ok(list.into_iter().filter_map(|guard| guard.0.ok()).collect())
     }
 
+    /// Lists the events about the object with this UID.
+    pub async fn events(&self, uid: &str) -> Result<Vec<Event>, RequestError> {
+        let api = self.api::<Event>();
+        let params = ListParams::default().fields(&format!("involvedObject.uid={uid}"));
+        let list = request::<Event, _>("list", uid, api.list(&params)).await?;
+        Ok(list.items)
+    }
+
     /// Writes the operator's fields by server-side apply, and preserves all others.
     pub async fn apply<K: Kind + Serialize>(&self, object: &K) -> Result<(), RequestError> {
         let (api, name) = (self.untyped::<K>(), object.name_any());
@@ -170,13 +198,10 @@ impl Objects<'_> {
         self.post(object, false).await
     }
 
-    /// Checks by a dry run whether `object` would be admitted in place of the existing object of
-    /// its name. An exceeded ResourceQuota is ignored, because the dry run counts both objects.
-    pub async fn admit<K: Kind + Serialize>(&self, object: &K) -> Result<(), RequestError> {
-        match self.post(object, true).await {
-            Err(error) if error.why.contains("exceeded quota") => Ok(()),
-            other => other,
-        }
+    /// Asks whether `object` would be admitted. The API server looks at the name only after all
+    /// admission, so a name that is taken means yes.
+    pub async fn dry_run<K: Kind + Serialize>(&self, object: &K) -> Result<(), RequestError> {
+        self.post(object, true).await
     }
 
     async fn post<K: Kind + Serialize>(
@@ -190,7 +215,7 @@ impl Objects<'_> {
         };
         let (api, name) = (self.api(), object.name_any());
         match request::<K, _>("create", &name, api.create(&params, object)).await {
-            Err(error) if error.code() != 409 => Err(error),
+            Err(error) if !error.is_name_taken() => Err(error),
             _ => Ok(()),
         }
     }
@@ -209,27 +234,21 @@ impl Objects<'_> {
             .await
     }
 
-    /// Deletes the pod with this UID if its disruption budget allows that.
+    /// Deletes the pod with this UID if its disruption budget allows that. A budget refuses with
+    /// the code 429, so only a client that does not repeat requests learns the reason.
     pub async fn evict(&self, pod: &Pod) -> Result<(), RequestError> {
         let (api, name) = (self.api::<Pod>(), pod.name_any());
         let params = EvictParams {
             delete_options: Some(DeleteParams::default().preconditions(same_uid(pod))),
             ..EvictParams::default()
         };
-        let call = api.evict(&name, &params);
-        let request = request::<Pod, _>("evict", &name, call);
-        match tokio::time::timeout(EVICTION_TIMEOUT, request).await {
+        match request::<Pod, _>("evict", &name, api.evict(&name, &params)).await {
             // Kubernetes evicts no pod that a second budget selects too.
-            Ok(Err(error)) if error.why.contains("more than one PodDisruptionBudget") => {
+            Err(error) if error.why.contains("more than one PodDisruptionBudget") => {
                 self.delete(pod).await
             }
-            Ok(Err(error)) if !error.is_stale() => Err(error),
-            Ok(_) => Ok(()),
-            Err(_) => Err(RequestError {
-                what: format!("evict Pod {name}"),
-                why: "the disruption budget does not allow it yet".to_owned(),
-                status: None,
-            }),
+            Err(error) if !error.is_stale() => Err(error),
+            _ => Ok(()),
         }
     }
 

@@ -110,6 +110,24 @@ pub fn started_at(pod: &Pod, name: &str) -> Option<i64> {
     (status.started == Some(true) && !is_stale).then_some(time)
 }
 
+/// Since when the pod has been waiting for Kubernetes to start a container. None while one runs: a
+/// pod is also Pending while an init container works.
+pub fn unstarted_since(pod: &Pod) -> Option<i64> {
+    let states = || statuses(pod).filter_map(|status| status.state.as_ref());
+    if phase(pod) != "Pending" || states().any(|state| state.running.is_some()) {
+        return None;
+    }
+
+    let finished = states().filter_map(|state| state.terminated.as_ref()?.finished_at.as_ref());
+    let times = finished.chain(&pod.metadata.creation_timestamp);
+    times.map(|time| time.0.as_second()).max()
+}
+
+/// The kubelet's word for what a container waits for, such as `ContainerCreating`.
+pub fn waiting_reason(pod: &Pod) -> Option<&str> {
+    statuses(pod).find_map(|status| status.state.as_ref()?.waiting.as_ref()?.reason.as_deref())
+}
+
 /// The claim behind the pod's volume of that name.
 pub fn claim<'a>(pod: &'a Pod, volume: &str) -> Option<&'a str> {
     let volume = pod

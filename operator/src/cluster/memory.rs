@@ -23,7 +23,8 @@ use crate::store::AlarmType;
 const BACKOFF_SECS: u64 = 5;
 /// Longest backoff before a step is retried.
 const STEP_BACKOFF_SECS_MAX: u64 = 300;
-/// Longest backoff after a failed pass, and for a step without which the store is down.
+/// Longest backoff after a failed pass, and for a step without which the store is down or an update
+/// stands still.
 const URGENT_BACKOFF_SECS_MAX: u64 = 30;
 /// How often a change of members or leader is retried after only a second.
 pub const QUICK_RETRIES: u32 = 15;
@@ -156,7 +157,14 @@ impl StoreMemory {
     }
 
     /// Records an attempt at `step`. The backoff grows for as long as the step stays pending.
-    pub fn record_attempt(&mut self, step: &Step, failed: bool, refusal: Option<String>, now: i64) {
+    pub fn record_attempt(
+        &mut self,
+        step: &Step,
+        failure: Option<String>,
+        refusal: Option<String>,
+        now: i64,
+    ) {
+        let failed = failure.is_some();
         let before = self.attempts.iter().position(|a| a.step == *step);
         let before = before.map(|at| self.attempts.swap_remove(at));
         let count = before.as_ref().map_or(1, |a| a.count.saturating_add(1));
@@ -164,7 +172,11 @@ impl StoreMemory {
             // The store refuses these for seconds after any change, and then accepts them.
             _ if step.changes_group() && count <= QUICK_RETRIES => 1,
             _ if step.changes_group() => URGENT_BACKOFF_SECS_MAX,
-            Step::CreatePod { .. } | Step::LabelPod(..) | Step::Apply(_) => URGENT_BACKOFF_SECS_MAX,
+            Step::CreatePod { .. }
+            | Step::LabelPod(..)
+            | Step::DeletePod(..)
+            | Step::CheckUpdate(_)
+            | Step::Apply(_) => URGENT_BACKOFF_SECS_MAX,
             _ => STEP_BACKOFF_SECS_MAX,
         };
         let free = if failed { 0 } else { REPEATS_WITHOUT_BACKOFF };
@@ -174,6 +186,7 @@ impl StoreMemory {
             not_before: now + backoff_secs(count.saturating_sub(free), longest) as i64,
             // A transient failure, such as a timeout, does not clear an earlier refusal.
             refusal: refusal.or(before.and_then(|a| a.refusal).filter(|_| failed)),
+            failure,
         });
     }
 }
@@ -200,7 +213,12 @@ mod tests {
     fn the_backoff_doubles_up_to_its_limit() {
         let mut store = StoreMemory::default();
         for least in [5, 10, 20, 40, 80, 160, 300, 300] {
-            store.record_attempt(&Step::UpdateVolume(Ordinal::FIRST), true, None, 0);
+            store.record_attempt(
+                &Step::UpdateVolume(Ordinal::FIRST),
+                Some(String::new()),
+                None,
+                0,
+            );
             let backoff = store.attempts[0].not_before;
             assert!((least..=least + least / 4).contains(&backoff), "{backoff}");
         }
@@ -210,7 +228,7 @@ mod tests {
     fn a_step_that_succeeds_without_effect_is_slowed_down() {
         let mut store = StoreMemory::default();
         for delayed in [false, false, true] {
-            store.record_attempt(&Step::DisarmNoSpace, false, None, 0);
+            store.record_attempt(&Step::DisarmNoSpace, None, None, 0);
             assert_eq!(store.attempts[0].not_before > 0, delayed);
         }
     }

@@ -131,7 +131,10 @@ async fn pass(
         .attempts
         .retain(|a| decision.pending.contains(&a.step));
     let applier = Applier {
-        objects,
+        objects: &Objects {
+            client: &ctx.step_client,
+            namespace,
+        },
         store,
         view,
         live,
@@ -191,7 +194,7 @@ async fn apply_step(
     let refusal = result.as_ref().err().filter(|error| error.is_refusal());
     memory.record_attempt(
         step,
-        result.is_err(),
+        result.as_ref().err().map(ToString::to_string),
         refusal.map(ToString::to_string),
         applier.view.now,
     );

@@ -14,6 +14,9 @@ use crate::store::StoreClient;
 /// The context of both controllers.
 pub struct Context {
     pub client: Client,
+    /// Sends each request once. `client` repeats one that gets 429, 503 or 504 until it times out,
+    /// which hides the reason. A step has a backoff of its own, and its failure is reported.
+    pub step_client: Client,
     pub store: Arc<dyn StoreClient>,
     pub settings: Settings,
     pub events: Events,

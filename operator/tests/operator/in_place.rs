@@ -126,6 +126,19 @@ async fn a_rollback_switches_by_one_claim_and_leaves_secrets_and_services_alone(
 }
 
 #[tokio::test]
+async fn the_members_serve_on_while_the_restored_store_would_get_no_pod() {
+    let world = World::running(json!({})).await;
+    let pod = world.pod("sample-0");
+    world.ask_for(from_bucket()).await;
+    world.kube.refuse("/pods", 500);
+
+    let found = inspection(&json!("e1"), 0, 0, START);
+    world.job_ends(FILL, Some((0, "42")), Some(&found)).await;
+    assert_eq!(world.pod("sample-0"), pod);
+    assert!(world.request()["message"].to_string().contains("dry run"));
+}
+
+#[tokio::test]
 async fn a_source_that_fails_or_fails_its_check_ends_the_restore_and_restarts_nothing() {
     let damaged = json!({ "problems": ["record 7 has a wrong checksum"] });
     for (restore, survey, words) in [

@@ -18,6 +18,7 @@ mod limits;
 mod members;
 mod mismatch;
 mod neighbours;
+mod obstacles;
 mod placement;
 mod plan;
 mod plugin;

@@ -39,6 +39,17 @@ async fn a_majority_on_one_node_or_in_one_of_several_zones_is_reported() {
 }
 
 #[tokio::test]
+async fn another_zone_is_found_behind_a_page_without_a_match() {
+    let names: Vec<String> = (4..80).map(|number| format!("a{number}")).collect();
+    let others: Vec<&str> = names.iter().map(String::as_str).chain(["b1"]).collect();
+    let world = placed(["a1", "a2", "a3"], &others).await;
+    assert_eq!(
+        world.status_and_reason("Concentrated"),
+        "True MajorityInOneZone"
+    );
+}
+
+#[tokio::test]
 async fn spread_turns_the_preference_into_a_requirement() {
     for (spread, constraints) in [("Nodes", json!(null)), ("Zones", json!(ZONE))] {
         let spec = &World::running(json!({ "spread": spread }))

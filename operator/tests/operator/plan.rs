@@ -312,6 +312,7 @@ fn a_step_in_backoff_does_not_block_other_steps() {
         count: 5,
         not_before: NOW + 80,
         refusal: Some("cannot expand".to_owned()),
+        failure: Some("cannot expand".to_owned()),
     }];
     for (later, want) in [(0, "Idle"), (30, "CreateBackup"), (80, "UpdateVolume")] {
         view.now = NOW + later;

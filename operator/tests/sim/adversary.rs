@@ -386,5 +386,6 @@ impl World {
             self.operator.cut_off,
             self.nodes_full,
         ) = (None, false, false);
+        (self.webhook_is_down, self.sandboxes_fail) = (false, false);
     }
 }

@@ -8,14 +8,16 @@ use ballast_operator::cluster::build::backup::{
 use ballast_operator::cluster::build::helper::{Helper, build_restore_pod};
 use ballast_operator::cluster::build::pod::Start;
 use ballast_operator::cluster::desired::names::{Ordinal, parse_volume_name};
-use ballast_operator::cluster::plan::{DefragCause, Singleton, Step, StopCause};
+use ballast_operator::cluster::plan::{
+    DefragCause, InPlaceStep, Singleton, Step, StopCause, comeback,
+};
 use ballast_operator::cluster::view::{MemberPod, PodMarks, Presence, View, Volume, VolumeMarks};
 use ballast_operator::crd::{StoreBackup, WhenDeleted};
 use ballast_operator::store::{Alarm, AlarmType, Change, Member};
 use kube::ResourceExt;
 
 use crate::model::World;
-use crate::model::kubelet::{CheckPod, Claim, Pod};
+use crate::model::kubelet::{CheckPod, Claim, Pod, Sandbox, WEBHOOK_FAILS};
 use crate::model::restore::RestorePod;
 use crate::model::secrets::Files;
 use crate::observe::wanted_budget;
@@ -28,6 +30,23 @@ fn volume(view: &View, ordinal: Ordinal) -> &Volume {
     view.slots[&ordinal].volume.as_ref().unwrap()
 }
 
+fn creates_pod(step: &Step) -> bool {
+    match step {
+        Step::InPlace(step) => matches!(
+            **step,
+            InPlaceStep::FillVolume(_) | InPlaceStep::SurveyVolume { .. }
+        ),
+        _ => matches!(
+            step,
+            Step::CreatePod { .. }
+                | Step::CheckUpdate(_)
+                | Step::RestorePod(_)
+                | Step::StartMirror(_)
+                | Step::StartArchiver
+        ),
+    }
+}
+
 impl World {
     // Long because it is the table from steps to writes.
     pub(crate) fn apply(&mut self, view: &View, step: &Step) -> Applied {
@@ -35,6 +54,10 @@ impl World {
         let id = |n: &Ordinal| view.slots[n].member.as_ref().unwrap().id;
         let claim = |n: &Ordinal| &volume(view, *n).name;
         self.call()?;
+        if self.webhook_is_down && (creates_pod(step) || comeback(view, step).is_some()) {
+            return Err(WEBHOOK_FAILS);
+        }
+
         match step {
             Step::Apply(Singleton::Budget) => self.budget = Some(wanted_budget(view)),
             Step::Apply(service) => self.services.push(*service),
@@ -75,6 +98,8 @@ impl World {
                     ordinal: *n,
                     inputs,
                     tls,
+                    created: now,
+                    sandbox: Sandbox::NotTried,
                     ends_at: self.soon(),
                 });
             }
@@ -242,6 +267,7 @@ impl World {
             refresh_at: None,
             acts_at: self.soon(),
             unready_at: None,
+            sandbox: Sandbox::NotTried,
         };
         self.pods.entry(ordinal).or_insert(pod);
     }

@@ -20,7 +20,7 @@ use serde_json::json;
 use crate::adversary::FAULTS;
 use crate::model::World;
 use crate::model::restore::bootstrap;
-use crate::{in_place, moves};
+use crate::{in_place, moves, obstacles};
 
 const HISTORIES: u64 = 300;
 /// A run of this many, as by `make histories`, must reach every kind of step.
@@ -260,6 +260,12 @@ fn random_histories_with_restores_in_place_keep_the_invariants_and_converge() {
 #[test]
 fn random_histories_with_lost_writes_give_up_the_higher_side_only_on_request() {
     run_histories(play_with_lost_writes, &[], 2);
+}
+
+/// Most passes write the status, so there are fewer of these.
+#[test]
+fn random_histories_with_obstacles_stop_nothing_in_vain_and_name_the_cause() {
+    run_histories(obstacles::play, obstacles::KINDS, 3);
 }
 
 /// Each pass builds the archiver's pod, so there are fewer of these.

@@ -23,7 +23,7 @@ impl World {
         self.violation = self.violation.or(verdict.err());
     }
 
-    fn works(&self, peer: &Peer) -> bool {
+    pub(crate) fn works(&self, peer: &Peer) -> bool {
         self.process(peer).is_some_and(Process::is_working)
     }
 
@@ -42,7 +42,7 @@ impl World {
     }
 
     /// The claim from which the member can start again.
-    fn intact_claim(&self, peer: &Peer) -> Option<&Claim> {
+    pub(crate) fn intact_claim(&self, peer: &Peer) -> Option<&Claim> {
         self.claims.iter().find(|claim| {
             claim.disk.id == Some(peer.entry.id)
                 && claim.disk.defect != Some(Defect::Damaged)
@@ -253,6 +253,12 @@ impl World {
             ensure(
                 !self.works(peer) || working == voters || is_urgent,
                 "a working voter is removed while another is down",
+            )?;
+            ensure(
+                claim.facts.replace_requested
+                    || !self.desired.fenced.contains(&peer.ordinal)
+                    || !peer.ordinal.is_below(self.desired.replicas),
+                "a fenced member is replaced unasked",
             )?;
             let replicas = self.desired.replicas;
             let wanted = self

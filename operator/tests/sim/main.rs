@@ -19,5 +19,6 @@ mod invariants;
 mod model;
 mod moves;
 mod observe;
+mod obstacles;
 mod operator;
 mod user;

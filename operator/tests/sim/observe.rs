@@ -3,18 +3,19 @@
 use std::mem::take;
 use std::sync::Arc;
 
+use ballast_operator::cluster::build::helper::Helper;
 use ballast_operator::cluster::build::inputs::PodInputs;
 use ballast_operator::cluster::desired::names::Holder;
 use ballast_operator::cluster::effective;
 use ballast_operator::cluster::plan::Singleton;
 use ballast_operator::cluster::quorum::min_available;
 use ballast_operator::cluster::view::{
-    Authority, Cause, Certificates, Check, CheckState, Leaf, PodState, Presence, Response, Supply,
-    View,
+    Account, Authority, Awaited, Cause, Certificates, Check, CheckState, Holdup, Leaf, PodState,
+    Presence, Response, Supply, View,
 };
 use ballast_operator::store::{Group, MemberReport, Progress};
 
-use crate::model::kubelet::{MISSING_CLASS, Node, Pod};
+use crate::model::kubelet::{MISSING_CLASS, NO_SANDBOX, Node, Pod, Sandbox};
 use crate::model::{Inputs, World, image};
 
 /// `is_current` is None for an absent object.
@@ -69,7 +70,8 @@ impl World {
         view.inputs.clone_from(&self.inputs.hash);
         for (ordinal, pod) in &self.pods {
             let slot = view.slot_mut(*ordinal);
-            slot.pod.insert(pod.facts.clone()).needs_check = pod.inputs.image != self.inputs.image;
+            slot.pod.insert(pod.facts.clone()).needs_check =
+                pod.inputs.checked_hash != self.inputs.checked_hash;
             slot.response = self.ask(pod);
         }
         let group = view.group_sources().first().map(|_| Group {
@@ -90,6 +92,7 @@ impl World {
         self.observe_archiver(&mut view);
         self.observe_mirror(&mut view);
         view.check = self.observe_check(&view);
+        view.holdups = self.holdups();
         view.certificates = self.observe_secrets(&view);
         let service = |which| presence(self.services.contains(&which).then_some(true));
         view.peer_service = service(Singleton::PeerService);
@@ -109,7 +112,9 @@ impl World {
                 && match pod.facts.state {
                     PodState::Failing { exit_status, .. } => exit_status.is_some(),
                     PodState::Ready => true,
-                    PodState::NotReady => pod.acts_at <= self.clock.now,
+                    PodState::NotReady => {
+                        pod.acts_at <= self.clock.now && pod.sandbox != Sandbox::Failing
+                    }
                     PodState::Unschedulable(_) | PodState::Terminated => false,
                 };
             return if has_address {
@@ -158,11 +163,41 @@ impl World {
         })
     }
 
+    /// The pods that get no node or no sandbox.
+    pub(crate) fn holdups(&self) -> Vec<Holdup> {
+        let holdup = |name, since, words: &str| Holdup {
+            name,
+            awaited: Awaited::PodStart,
+            since,
+            account: Account::Complaint(words.to_owned()),
+            is_for_backups: false,
+        };
+
+        let mut all = Vec::new();
+        for (ordinal, pod) in &self.pods {
+            let words = match &pod.facts.state {
+                _ if pod.facts.deadline.is_some() => continue,
+                PodState::Unschedulable(why) => why,
+                _ if pod.sandbox == Sandbox::Failing => NO_SANDBOX,
+                _ => continue,
+            };
+            let name = self.desired.member_name(*ordinal);
+            all.push(holdup(name, pod.facts.created, words));
+        }
+        if let Some(check) = &self.check
+            && check.sandbox == Sandbox::Failing
+        {
+            let name = Helper::Check.pod_name(&self.desired);
+            all.push(holdup(name, check.created, NO_SANDBOX));
+        }
+        all
+    }
+
     fn observe_check(&self, view: &View) -> Option<Check> {
         let check = self.check.as_ref()?;
-        let is_current =
-            check.inputs.image == self.inputs.image && check.tls == view.transport.has_tls();
-        let state = if view.now < check.ends_at {
+        let is_current = check.inputs.checked_hash == self.inputs.checked_hash
+            && check.tls == view.transport.has_tls();
+        let state = if view.now < check.ends_at || check.sandbox != Sandbox::Created {
             CheckState::Running
         } else if check.inputs.image == image::MISSING {
             CheckState::Failed("ErrImagePull".into())

@@ -13,6 +13,7 @@ use ballast_operator::cluster::wait::Reason;
 use ballast_operator::crd::LastDefragmentation;
 use rand::prelude::*;
 
+use crate::model::kubelet::WEBHOOK_FAILS;
 use crate::model::{Inputs, World};
 
 /// A store without a step for this long is stuck. It exceeds every deadline of the planner.
@@ -138,7 +139,11 @@ impl World {
         } else if self.operator.refused == Some(step.name()) {
             result = Err(REFUSED);
         } else {
+            let verdict = self.check_comeback(step);
             result = self.apply(view, step);
+            if result.is_ok() {
+                self.record(verdict);
+            }
         }
         if result.is_ok() {
             self.steps.push((view.now, step.clone()));
@@ -173,7 +178,10 @@ impl World {
             step: step.clone(),
             count,
             not_before: self.clock.now + secs,
-            refusal: error.filter(|why| *why == REFUSED).map(str::to_owned),
+            refusal: error
+                .filter(|why| [REFUSED, WEBHOOK_FAILS].contains(why))
+                .map(str::to_owned),
+            failure: error.map(str::to_owned),
         });
     }
 

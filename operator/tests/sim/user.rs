@@ -6,7 +6,7 @@ use ballast_operator::cluster::plan::Step;
 use ballast_operator::cluster::wait::Reason;
 use serde_json::json;
 
-use crate::model::kubelet::{Defect, MISSING_CLASS, Node};
+use crate::model::kubelet::{Defect, MISSING_CLASS, Node, SANDBOX_BYTES};
 use crate::model::{World, image};
 
 /// One remedy may uncover the next problem.
@@ -31,7 +31,10 @@ impl World {
         if self.desired.storage.storage_class_name.as_deref() == Some(MISSING_CLASS) {
             self.edit(json!({ "storage": { "storageClassName": "fast" } }));
         }
-        if self.inputs.memory < self.memory_needed {
+        if self.inputs.spreads {
+            self.edit(json!({ "spread": null }));
+        }
+        if self.inputs.memory < self.memory_needed.max(SANDBOX_BYTES) {
             self.edit(json!({ "resources": { "limits": { "memory": "2Gi" } } }));
         }
         let mut defects = self.claims.iter().map(|claim| claim.disk.defect);

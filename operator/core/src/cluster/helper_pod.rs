@@ -7,6 +7,11 @@ use crate::objects::{Objects, RequestError};
 
 /// Creates a pod other than a member's, with the resources that its namespace demands.
 pub async fn create_helper(objects: &Objects<'_>, pod: &Pod) -> Result<(), RequestError> {
+    objects.create(&fit_helper(objects, pod).await?).await
+}
+
+/// The pod with the resources that its namespace demands.
+pub async fn fit_helper(objects: &Objects<'_>, pod: &Pod) -> Result<Pod, RequestError> {
     let ranges: Vec<LimitRange> = match objects.list("").await {
         // A role that was written for an earlier release does not allow this list.
         Err(error) if error.is_refusal() => Vec::new(),
@@ -14,5 +19,5 @@ pub async fn create_helper(objects: &Objects<'_>, pod: &Pod) -> Result<(), Reque
     };
     let mut pod = pod.clone();
     limits::fit(&mut pod, &ranges);
-    objects.create(&pod).await
+    Ok(pod)
 }

@@ -1,5 +1,12 @@
 //! The reasons why a procedure cannot act. Their names are part of the API.
 
+/// How long a step or a wait may last before the status calls it overdue.
+pub const DEADLINE_SECS: i64 = 300;
+/// The same for a storage driver, which may have to move a volume in order to expand it.
+const RESIZE_DEADLINE_SECS: i64 = 3600;
+/// The same for work whose duration grows with the data.
+const COPY_DEADLINE_SECS: i64 = 6 * 3600;
+
 /// How a wait ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ends {
@@ -67,6 +74,22 @@ pub struct Wait {
 }
 
 impl Reason {
+    /// How long a wait for this reason may last before the status calls it overdue. None if the
+    /// spec sets the wait's end, or if the wait is not expected to end by itself.
+    pub fn deadline_secs(self) -> Option<i64> {
+        match self {
+            Self::Soaking | Self::RotatingAuthority => None,
+            Self::VolumeResizing => Some(RESIZE_DEADLINE_SECS),
+            Self::Restoring
+            | Self::RestoringInPlace
+            | Self::Copying
+            | Self::LearnerCatchingUp
+            | Self::WaitingForBackup
+            | Self::WaitingForDefragmentation => Some(COPY_DEADLINE_SECS),
+            _ => matches!(self.ends(), Ends::Soon | Ends::Eventually).then_some(DEADLINE_SECS),
+        }
+    }
+
     pub fn because(self, message: impl Into<String>) -> Wait {
         Wait {
             reason: self,

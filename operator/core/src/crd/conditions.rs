@@ -55,6 +55,7 @@ pub mod reason {
     pub const TRUSTS_WHOLE_ROOT: &str = "TrustsWholeRoot";
     pub const UP_TO_DATE: &str = "UpToDate";
     pub const AS_EXPECTED: &str = "AsExpected";
+    pub const OVERDUE: &str = "Overdue";
     pub const INVALID_SPEC: &str = "InvalidSpec";
     pub const INVALID_SCHEDULE: &str = "InvalidSchedule";
     pub const ALARM_RAISED: &str = "AlarmRaised";

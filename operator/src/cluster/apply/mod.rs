@@ -3,6 +3,7 @@
 //! No step waits for long work: it starts the work, and a later pass observes the result.
 
 mod claims;
+mod dry_run;
 mod in_place;
 mod members;
 mod pods;
@@ -26,7 +27,7 @@ use super::build::volume::build_data_volume;
 use super::desired::names::Ordinal;
 use super::memory::StoreMemory;
 use super::observe::Live;
-use super::plan::{Singleton, Step};
+use super::plan::{Singleton, Step, comeback};
 use super::view::{Slot, View, Volume};
 use crate::crd::labels::{DELETE_FILE_REQUEST, LEAD_REQUEST};
 use crate::objects::{Kind, Objects, RequestError};
@@ -37,6 +38,12 @@ use crate::store::{Alarm, AlarmType, Change, StoreClient, StoreError};
 pub(crate) enum ApplyError {
     #[error(transparent)]
     Request(#[from] RequestError),
+    /// A dry run without an answer counts too, because a webhook that hangs may be the cause.
+    #[error(
+        "nothing is stopped, because the new pod fails its dry run: {0}; remove that cause, or \
+         take the change back"
+    )]
+    NotAdmitted(RequestError),
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error("cannot issue a certificate: {0}")]
@@ -52,9 +59,10 @@ impl ApplyError {
     pub(crate) fn is_refusal(&self) -> bool {
         match self {
             Self::Request(error) => error.is_refusal(),
-            Self::Store(StoreError::Refused(_)) | Self::Certificate(_) | Self::NoCertManager => {
-                true
-            }
+            Self::NotAdmitted(_)
+            | Self::Store(StoreError::Refused(_))
+            | Self::Certificate(_)
+            | Self::NoCertManager => true,
             Self::Store(_) | Self::NotObserved => false,
         }
     }
@@ -74,6 +82,10 @@ impl Applier<'_> {
     // Long because it is the table from steps to calls.
     pub(crate) async fn apply(&self, step: &Step, memory: &mut StoreMemory) -> Applied {
         let (view, desired) = (self.view, &self.view.desired);
+        if let Some(comeback) = comeback(view, step) {
+            self.admit(comeback).await?;
+        }
+
         match step {
             Step::Idle | Step::Wait(_) => Ok(()),
             Step::Apply(object) => Ok(self.apply_singleton(*object).await?),

@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde_json::json;
 
-use super::{Applied, Applier, required};
+use super::{Applied, Applier, ApplyError, required};
 use crate::cluster::build::helper::{Helper, build_check_pod};
 use crate::cluster::build::inputs::PodInputs;
 use crate::cluster::build::neighbours::eviction_changes;
@@ -25,7 +25,9 @@ impl Applier<'_> {
         if let Some(inputs) = PodInputs::stable(&view.last_status).filter(|_| stable) {
             match self.create(&build_pod(view, volume, &inputs, start)).await {
                 // The spec may have changed because Kubernetes no longer admits the earlier pod.
-                Err(error) if error.is_refusal() => {}
+                // A webhook that fails for a moment is no reason to spread an unchecked spec.
+                Err(ApplyError::Request(error))
+                    if error.is_refusal() && !error.is_webhook_failure() => {}
                 result => return result,
             }
         }
@@ -97,9 +99,8 @@ impl Applier<'_> {
 
     pub(super) async fn check_update(&self, ordinal: Ordinal) -> Applied {
         let (view, volume) = (self.view, self.volume(ordinal)?);
-        let inputs = PodInputs::of(&view.desired);
-        self.objects
-            .admit(&build_pod(view, volume, &inputs, Start::Existing))
+        // The restart asks again. Asking now spares the check pod, and the backup of an upgrade.
+        self.admit_member(ordinal, &PodInputs::of(&view.desired))
             .await?;
         self.create_helper(&build_check_pod(view, volume, self.pod(ordinal)?))
             .await

@@ -9,6 +9,7 @@
 mod archive;
 mod backups;
 mod claims;
+mod holdups;
 mod in_place;
 mod members;
 mod mirror;
@@ -101,6 +102,7 @@ pub(crate) async fn observe(
     network::observe(objects, &mut view, &mut live).await?;
     archive::observe(objects, store, &mut view, &mut live).await?;
     mirror::observe(objects, store, &mut view, &mut live).await?;
+    holdups::observe(objects, &mut view, &live).await;
     Ok((view, live))
 }
 

@@ -12,6 +12,8 @@ use crate::objects::{Objects, RequestError, request};
 
 /// A smaller store survives no failure, wherever it runs.
 const MEMBERS_MIN: usize = 3;
+/// One node is enough, but with pages of one a search could take a request for each node.
+const PAGE_NODES: u32 = 50;
 
 /// Reads the zones again whenever a member runs on a node that the status does not know.
 pub(super) async fn observe(objects: &Objects<'_>, view: &mut View) {
@@ -63,13 +65,20 @@ async fn first_zone(
     params: ListParams,
 ) -> Result<Option<String>, RequestError> {
     let nodes = Api::<Node>::all(objects.client.clone());
-    let only_first = params.limit(1);
-    match request::<Node, _>("list", "", nodes.list_metadata(&only_first)).await {
-        Ok(found) => {
-            let first = found.items.first();
-            Ok(first.and_then(|node| node.labels().get(ZONE_LABEL).cloned()))
+    let mut params = params.limit(PAGE_NODES);
+    loop {
+        let page = match request::<Node, _>("list", "", nodes.list_metadata(&params)).await {
+            Err(error) if error.is_refusal() => return Ok(None),
+            listed => listed?,
+        };
+        if let Some(node) = page.items.first() {
+            return Ok(node.labels().get(ZONE_LABEL).cloned());
         }
-        Err(error) if error.is_refusal() => Ok(None),
-        Err(error) => Err(error),
+
+        // A page may be filtered after it was cut, so only the lack of a token ends the list.
+        params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+        if params.continue_token.is_none() {
+            return Ok(None);
+        }
     }
 }

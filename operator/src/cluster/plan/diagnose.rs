@@ -5,8 +5,9 @@ use ballast_api::supervision::exit;
 use super::pods::DOWN_AFTER_SECS;
 use super::questions::evidence_of_loss;
 use super::{ReasonExt, Step, backups, blocker, grow};
+use crate::cluster::build::inputs::PodInputs;
 use crate::cluster::desired::names::{Ordinal, ordinal_of};
-use crate::cluster::view::{MemberPod, PodState, Presence, Response, Slot, View};
+use crate::cluster::view::{Awaited, MemberPod, PodState, Presence, Response, Slot, View};
 use crate::cluster::wait::Reason;
 use crate::crd::labels::OTHER_CLUSTER_ANNOTATION;
 use crate::crd::{MemberStatus, Standing};
@@ -193,7 +194,7 @@ fn pod_problem(view: &View, slot: &Slot, pod: &MemberPod) -> Option<Step> {
         return None;
     }
 
-    if pod.presence == Presence::Terminating && counts_as_down(view, pod) {
+    if view.is_replicated() && is_stop_unconfirmed(view, slot, pod) {
         let symptom = "does not terminate, so its node may be lost";
         return Some(down(view, slot, pod, symptom));
     }
@@ -211,6 +212,13 @@ fn pod_problem(view: &View, slot: &Slot, pod: &MemberPod) -> Option<Step> {
         PodState::Unschedulable(why) => Some(unschedulable(view, slot, pod, why)),
         PodState::Ready | PodState::NotReady => not_serving(view, slot, pod),
     }
+}
+
+/// Whether the pod's node should long have confirmed its stop. The end of the grace period alone
+/// says nothing: the kubelet kills the container only then, and an eviction may have shortened it.
+fn is_stop_unconfirmed(view: &View, slot: &Slot, pod: &MemberPod) -> bool {
+    let is_late = (pod.deadline).is_some_and(|deadline| view.now - deadline >= DOWN_AFTER_SECS);
+    is_late && view.holdup(&view.name(slot), Awaited::PodRemoval).is_none()
 }
 
 /// The wait for a pod that the scheduler cannot place, for the reason `why`.
@@ -235,10 +243,57 @@ fn unschedulable(view: &View, slot: &Slot, pod: &MemberPod, why: &str) -> Step {
         ));
     }
 
-    if is_down {
-        return down(view, slot, pod, &format!("is pending: {why}"));
+    if is_overdue(view, pod)
+        && let Some(wait) = never_started(view, slot, pod, why)
+    {
+        return wait;
     }
     Reason::PodStarting.wait(format!("{name}: {why}; see `kubectl describe pod {name}`"))
+}
+
+/// The problem of a pod that Kubernetes has not placed or started in time, for the reason `why`.
+/// None for a single member that no update explains, which the status reports as overdue.
+fn never_started(view: &View, slot: &Slot, pod: &MemberPod, why: &str) -> Option<Step> {
+    let name = view.name(slot);
+    let store = &view.desired.name;
+
+    // A replacement would discard a good volume, and its pod would get the same settings.
+    if has_untried_pod_settings(view, pod) {
+        return Some(Reason::RollStopped.wait(format!(
+            "the update stopped because {name} is pending: revert it with \
+             `kubectl edit stc {store}`, or see `kubectl describe pod {name}`; {why}"
+        )));
+    }
+    if !view.is_replicated() {
+        return None;
+    }
+
+    // The advice for a lost quorum is given once, for the store.
+    let mut message = format!("{name} is pending: {why}");
+    if view.group.is_some() {
+        message += &format!(
+            "; see `kubectl describe pod {name}`, and remove that cause or change the spec with \
+             `kubectl edit stc {store}`"
+        );
+        // Only a volume that exists can tie the member to a node.
+        if slot.volume.as_ref().is_some_and(|volume| !volume.pending) {
+            let advice = replace_advice(view, slot);
+            message += &format!("; if its volume or its node will not return, {advice}");
+        }
+    }
+    Some(Reason::MemberDown.wait(message))
+}
+
+/// Whether an update has given the pod a placement, resources or a user that not all members have
+/// run with. Other inputs cannot keep Kubernetes from placing a pod or creating its sandbox.
+fn has_untried_pod_settings(view: &View, pod: &MemberPod) -> bool {
+    if pod.inputs != view.inputs {
+        return false;
+    }
+    match PodInputs::stable(&view.last_status) {
+        Some(stable) => stable.pod != PodInputs::of(&view.desired).pod,
+        None => view.pods().any(|other| other.inputs != view.inputs),
+    }
 }
 
 /// The wait for a pod that starts or runs without a failure, but whose member does not serve.
@@ -253,6 +308,13 @@ fn not_serving(view: &View, slot: &Slot, pod: &MemberPod) -> Option<Step> {
     // `learner.rs` follows a learner that shows any sign of life.
     if slot.is_learner() && (slot.report().is_some() || slot.progress.is_some()) {
         return None;
+    }
+
+    if let Some(holdup) = view.holdup(&name, Awaited::PodStart)
+        && (holdup.is_overdue(view.now) || counts_as_down(view, pod))
+        && let Some(wait) = never_started(view, slot, pod, holdup.words())
+    {
+        return Some(wait);
     }
 
     if pod.state == PodState::NotReady && counts_as_down(view, pod) {
@@ -318,8 +380,15 @@ fn failing(view: &View, slot: &Slot, exit_status: Option<u8>, message: &str) -> 
             "the data of {name} is damaged or gone: {advice}; {message}"
         ));
     }
+
+    // No other member is left to compare with if the update has reached the last or the only one.
+    let or_revert = if is_updated && view.is_updating() {
+        format!(", or revert the update with `kubectl edit stc {store}`")
+    } else {
+        String::new()
+    };
     Reason::PodFailing.wait(format!(
-        "{name} fails: see `kubectl describe pod {name}`; {message}"
+        "{name} fails: see `kubectl describe pod {name}`{or_revert}; {message}"
     ))
 }
 

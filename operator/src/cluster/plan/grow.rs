@@ -4,7 +4,7 @@
 //! create the claim -> add the learner -> (marks.rs, pods.rs: start it) -> (learner.rs: promote it)
 //! ```
 
-use super::questions::{has_certificates, is_outdated, is_unsuitable};
+use super::questions::{has_certificates, is_outdated, needs_other_volume};
 use super::{Next, Step, blocker, leader, marks};
 use crate::cluster::desired::names::Ordinal;
 use crate::cluster::quorum::{self, FAULT_TOLERANT_SIZE};
@@ -24,10 +24,7 @@ pub(super) fn size(view: &View) -> u32 {
     let desired = &view.desired;
     let replicas = desired.replicas;
     let mut permanent_voters = view.voters().filter(|slot| slot.ordinal.is_below(replicas));
-    let has_unsuitable_volume = |slot: &Slot| {
-        slot.usable_volume()
-            .is_some_and(|volume| is_unsuitable(view, volume))
-    };
+    let has_unsuitable_volume = |slot: &Slot| needs_other_volume(view, slot);
 
     // A store that can spare a member gets only one more, which keeps it at its size while its
     // volumes are exchanged. Under a required anti-affinity there may be no node for that member.

@@ -13,6 +13,7 @@ mod backups;
 mod bootstrap;
 mod bucket;
 mod certificates;
+mod comeback;
 mod defrag;
 mod diagnose;
 mod grow;
@@ -46,6 +47,7 @@ pub use certificates::{
     authority_lost, awaits_lost_authority, clients_after_trust, expiry_message, secrets_went_back,
     switch_time,
 };
+pub use comeback::{Comeback, comeback};
 pub use defrag::{is_defragmenting, may_retry_defragmentation};
 pub use headroom::{has_headroom, has_too_much_data};
 pub use in_place_step::InPlaceStep;
@@ -145,6 +147,8 @@ pub struct Attempt {
     pub not_before: i64,
     /// The message of the API server or the store, if it refused the step.
     pub refusal: Option<String>,
+    /// Why the last attempt failed, whether or not that was a refusal.
+    pub failure: Option<String>,
 }
 
 /// The step for this pass, and the delay until the next pass.

@@ -100,7 +100,7 @@ fn create(view: &View, slot: &Slot, volume: &Volume) -> Option<Step> {
 /// An eviction must not spread a spec that has not been checked, or that has failed elsewhere. When
 /// the operator itself deletes a pod as out of date, it first writes the spec's inputs on the
 /// claim. So a claim that still has the stable inputs is one that the update has not reached.
-fn keeps_stable_inputs(view: &View, volume: &Volume) -> bool {
+pub(super) fn keeps_stable_inputs(view: &View, volume: &Volume) -> bool {
     let Some(stable) = &view.stable_inputs else {
         return false;
     };

@@ -31,15 +31,18 @@ pub(super) fn plan(view: &View, slot: &Slot) -> Next {
         return Ok(Some(wait.unwrap_or(Step::DeleteHelper(Helper::Check))));
     }
 
+    let check_pod = Helper::Check.pod_name(&view.desired);
     let new_release = match &check.state {
         CheckState::Passed { release } => release.as_deref(),
         CheckState::Failed(why) => {
-            return Err(refusal(view, &format!("the new spec cannot run: {why}")));
+            let why = format!("the new spec cannot run in pod {check_pod}: {why}");
+            return Err(refusal(view, &why));
         }
         CheckState::Running => {
             let name = view.name(slot);
-            return Err(Reason::CheckingUpdate
-                .because(format!("checking the new spec before restarting {name}")));
+            return Err(Reason::CheckingUpdate.because(format!(
+                "checking the new spec in pod {check_pod} before restarting {name}"
+            )));
         }
     };
 

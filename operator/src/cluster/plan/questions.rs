@@ -78,6 +78,13 @@ pub(super) fn is_unsuitable(view: &View, volume: &Volume) -> bool {
     size_was_lowered || class_was_changed
 }
 
+/// Whether the member is due to be replaced for the sake of `spec.storage`. A fence keeps the
+/// member's volume and its place, so that replacement waits until the fence is lifted.
+pub(super) fn needs_other_volume(view: &View, slot: &Slot) -> bool {
+    let volume = slot.usable_volume();
+    volume.is_some_and(|volume| is_unsuitable(view, volume)) && !view.is_fenced(slot)
+}
+
 /// Whether the member's file system will grow only when a new pod mounts it.
 pub(super) fn needs_remount(view: &View, slot: &Slot) -> bool {
     let (Some(pod), Some(volume)) = (slot.usable_pod(), &slot.volume) else {

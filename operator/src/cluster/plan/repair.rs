@@ -10,7 +10,7 @@
 //! While revisions differ, only a request removes a member: even a damaged volume may hold the only
 //! copy of some writes. The last voter is never removed, since no member could fill its successor.
 
-use super::questions::{evidence_of_loss, is_unsuitable};
+use super::questions::{evidence_of_loss, needs_other_volume};
 use super::{Next, Step, backups, grow, leader};
 use crate::cluster::quorum;
 use crate::cluster::view::{Slot, View};
@@ -105,5 +105,5 @@ fn why_volume_must_go(view: &View, slot: &Slot) -> Option<&'static str> {
         let is_automatic = view.desired.repair.automatic;
         return is_automatic.then_some("its volume is being deleted");
     }
-    is_unsuitable(view, slot.usable_volume()?).then_some("its volume does not match spec.storage")
+    needs_other_volume(view, slot).then_some("its volume does not match spec.storage")
 }

@@ -142,7 +142,10 @@ fn track_pod(view: &View, claim: &str, pod: &Pod, start: &Step) -> Step {
         }
         Outcome::Unschedulable(why) => Reason::Restoring.wait(why),
         _ if let Some(why) = pod_state::failure(pod) => Reason::PodFailing.wait(why),
-        _ => Reason::Restoring.wait("restoring the backup to the data volume"),
+        _ => Reason::Restoring.wait(format!(
+            "restoring the backup to the data volume in pod {}",
+            pod.name_any()
+        )),
     }
 }
 

@@ -5,7 +5,7 @@ use ballast_archive::report::{Role, State};
 use crate::cluster::archive_status::update;
 use crate::cluster::build::archive::ARCHIVE_CONTAINER;
 use crate::cluster::ownership::is_ours;
-use crate::cluster::view::View;
+use crate::cluster::view::{Awaited, View};
 use crate::cluster::wait::Reason;
 use crate::crd::conditions::{ConditionState, Status, reason};
 use crate::crd::{ArchiveStatus, StoreClusterStatus};
@@ -41,7 +41,11 @@ pub(super) fn archiving(view: &View) -> Option<ConditionState> {
     }
     let pod = view.archiver.pod.as_deref();
     let pod = pod.filter(|pod| is_ours(&view.desired, *pod));
-    if let Some(why) = pod.and_then(pod_state::problem) {
+    let holdup = view.holdup(&name, Awaited::PodStart);
+    let never_started = holdup
+        .filter(|holdup| holdup.is_overdue(view.now))
+        .map(|holdup| holdup.words().to_owned());
+    if let Some(why) = pod.and_then(pod_state::problem).or(never_started) {
         let message =
             format!("the archiver does not run: {why}; see `kubectl describe pod {name}`");
         let reason = reason::ARCHIVER_FAILING;

@@ -4,7 +4,7 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::backups::backup_ready;
-use super::{archive, certificates, memory, mirror, proofs, slow, space};
+use super::{archive, certificates, memory, mirror, overdue, proofs, slow, space};
 use crate::clock;
 use crate::cluster::desired::names::Holder;
 use crate::cluster::plan::{
@@ -50,7 +50,7 @@ pub(super) fn record(
     attempts: &[Attempt],
 ) {
     let (generation, now) = (view.desired.generation, clock::at(view.now));
-    let ready = ready(status, view, decision);
+    let ready = ready(status, view, decision, attempts);
     let degraded = degraded(status, view, decision, attempts);
     let progressing = progressing(view, decision, attempts);
     let no_space = no_space(view, &space::largest(status, view));
@@ -124,7 +124,12 @@ fn members_match_spec(view: &View) -> bool {
 
 /// The Ready condition: the recorded cluster has a quorum, and the Service routes to a member. A
 /// new store first becomes Ready with all of its members and its client Secret.
-fn ready(status: &StoreClusterStatus, view: &View, decision: &Decision) -> ConditionState {
+fn ready(
+    status: &StoreClusterStatus,
+    view: &View,
+    decision: &Decision,
+    attempts: &[Attempt],
+) -> ConditionState {
     let client = view.certificates.leaves.get(&Holder::Client);
     let lacks_secret = client.is_some_and(|leaf| leaf.presence == Presence::Absent);
     let is_forming = !conditions::is_true(&status.conditions, conditions::READY)
@@ -141,8 +146,8 @@ fn ready(status: &StoreClusterStatus, view: &View, decision: &Decision) -> Condi
     }
     let step = most_notable(decision).unwrap_or(&decision.step);
     match step.as_wait().map(|wait| wait.reason) {
-        Some(Reason::StoreUnreachable) => from_step(Status::Unknown, view, step),
-        _ => from_step(Status::False, view, step),
+        Some(Reason::StoreUnreachable) => from_step(Status::Unknown, view, step, attempts),
+        _ => from_step(Status::False, view, step, attempts),
     }
 }
 
@@ -175,14 +180,16 @@ fn progressing(view: &View, decision: &Decision, attempts: &[Attempt]) -> Condit
         );
     };
     match step.as_wait().map(|wait| wait.reason.ends()) {
-        Some(Ends::WithSpec | Ends::ByIntervention) => from_step(Status::False, view, step),
+        Some(Ends::WithSpec | Ends::ByIntervention) => {
+            from_step(Status::False, view, step, attempts)
+        }
         _ => refused(Status::False, step, attempts)
-            .unwrap_or_else(|| from_step(Status::True, view, step)),
+            .unwrap_or_else(|| from_step(Status::True, view, step, attempts)),
     }
 }
 
-fn from_step(status: Status, view: &View, step: &Step) -> ConditionState {
-    ConditionState::new(status, step.name(), step.message(&view.desired))
+fn from_step(status: Status, view: &View, step: &Step, attempts: &[Attempt]) -> ConditionState {
+    ConditionState::new(status, step.name(), overdue::describe(view, step, attempts))
 }
 
 fn refused(status: Status, step: &Step, attempts: &[Attempt]) -> Option<ConditionState> {
@@ -252,7 +259,8 @@ fn no_space(view: &View, largest: &str) -> ConditionState {
 }
 
 /// The Degraded condition. Its reason is that of the first problem, and its message lists the
-/// others. Failing defragmentations are reported only when there is no other problem.
+/// others, and last what is overdue. Failing defragmentations are reported only when there is no
+/// other problem.
 fn degraded(
     status: &StoreClusterStatus,
     view: &View,
@@ -261,19 +269,27 @@ fn degraded(
 ) -> ConditionState {
     let problems = decision.pending.iter().filter_map(|step| match step {
         Step::Wait(wait) => (wait.reason.ends() == Ends::ByIntervention)
-            .then(|| from_step(Status::True, view, step)),
+            .then(|| from_step(Status::True, view, step, attempts)),
         _ => refused(Status::True, step, attempts),
     });
     // It is pending only while it holds back a change, because the spec may be fully applied.
     let mut waits = decision.pending.iter().filter_map(Step::as_wait);
     let is_pending = waits.any(|wait| wait.reason == Reason::AuthorityLost);
-    let mut problems = problems.chain(certificates::lost(view).filter(|_| !is_pending));
-    if let Some(mut first) = problems.next() {
-        first
-            .message
-            .extend(problems.map(|next| format!("; {}", next.message)));
-        return first;
+    let problems: Vec<ConditionState> = problems
+        .chain(certificates::lost(view).filter(|_| !is_pending))
+        .collect();
+
+    let mut messages: Vec<&str> = (problems.iter())
+        .map(|problem| problem.message.as_str())
+        .collect();
+    let overdue = overdue::message(status, view, decision, attempts, &messages.join("; "));
+    messages.extend(overdue.as_deref());
+    if !messages.is_empty() {
+        let first = problems.first();
+        let reason = first.map_or(reason::OVERDUE, |problem| problem.reason.as_str());
+        return ConditionState::new(Status::True, reason, messages.join("; "));
     }
+
     if status.defragmentation_failures >= DEFRAGMENTATION_FAILURES_DEGRADED {
         let message = format!(
             "{} consecutive defragmentations failed: see the DefragmentFailed events",

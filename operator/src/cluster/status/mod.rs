@@ -13,6 +13,7 @@ mod conditions;
 mod members;
 mod memory;
 mod mirror;
+mod overdue;
 mod placement;
 mod proofs;
 mod restore;

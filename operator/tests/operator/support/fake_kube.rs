@@ -29,7 +29,14 @@ struct State {
     version: u64,
     writes: Vec<String>,
     listed: usize,
-    refuse: Vec<(String, u16)>,
+    refuse: Vec<Refusal>,
+}
+
+struct Refusal {
+    path_end: String,
+    code: u16,
+    message: String,
+    only_dry_runs: bool,
 }
 
 /// The server; clones share its objects.
@@ -99,11 +106,27 @@ impl FakeKube {
 
     /// Fails all later writes, and reads of `/version`, whose path ends in `path_end`.
     pub(crate) fn refuse(&self, path_end: &str, code: u16) {
-        self.state
-            .lock()
-            .unwrap()
-            .refuse
-            .push((path_end.to_owned(), code));
+        self.refuse_with(path_end, code, "the test refuses this");
+    }
+
+    /// Like `refuse`, in these words.
+    pub(crate) fn refuse_with(&self, path_end: &str, code: u16, message: &str) {
+        self.state.lock().unwrap().refuse.push(Refusal {
+            path_end: path_end.to_owned(),
+            code,
+            message: message.to_owned(),
+            only_dry_runs: false,
+        });
+    }
+
+    /// Refuses a pod in these words while its predecessor exists, as a full ResourceQuota does.
+    pub(crate) fn refuse_second_pod(&self, message: &str) {
+        self.state.lock().unwrap().refuse.push(Refusal {
+            path_end: "/pods".to_owned(),
+            code: 403,
+            message: message.to_owned(),
+            only_dry_runs: true,
+        });
     }
 
     /// Ends all refusals.
@@ -139,12 +162,12 @@ impl FakeKube {
             state.writes.push(format!("{} {path}", parts.method));
         }
         if write || path == "/version" {
-            let refusal = state
-                .refuse
-                .iter()
-                .find(|(end, _)| path.ends_with(end.as_str()));
-            if let Some((_, code)) = refusal {
-                return failure(*code, "the test refuses this");
+            let applies = |refusal: &&Refusal| {
+                path.ends_with(&refusal.path_end)
+                    && (!refusal.only_dry_runs || query.contains("dryRun"))
+            };
+            if let Some(refusal) = state.refuse.iter().find(applies) {
+                return failure(refusal.code, &refusal.message);
             }
         }
         let target = Target::parse(&path);
@@ -264,24 +287,32 @@ impl State {
                 _ => rule.is_empty() || !labels[rule].is_null(),
             };
             let name = given("fieldSelector=metadata.name=");
+            let about = given("fieldSelector=involvedObject.uid=");
             given("labelSelector=")
                 .unwrap_or_default()
                 .split(',')
                 .all(holds)
                 && name.is_none_or(|name| object["metadata"]["name"] == name)
+                && about.is_none_or(|uid| object["involvedObject"]["uid"] == uid)
         };
-        let items: Vec<&Value> = self
-            .objects
-            .iter()
-            .filter(|((c, _), object)| c == collection && matches(object))
+
+        // A page is cut before it is filtered, so it may be empty although more follows.
+        let number = |name| given(name).and_then(|text| text.parse::<usize>().ok());
+        let all: Vec<&Value> = (self.objects.iter())
+            .filter(|((path, _), _)| path == collection)
             .map(|(_, object)| object)
             .collect();
+        let start = number("continue=").unwrap_or(0);
+        let end = number("limit=").map_or(all.len(), |limit| all.len().min(start + limit));
+        let token = (end < all.len()).then(|| end.to_string());
+        let page = all[start..end].iter().copied();
+        let items: Vec<&Value> = page.filter(|object| matches(object)).collect();
         self.listed += items.len();
         let version = self.version.to_string();
         success(json!({
             "apiVersion": "v1",
             "kind": "List",
-            "metadata": { "resourceVersion": version },
+            "metadata": { "resourceVersion": version, "continue": token },
             "items": items,
         }))
     }

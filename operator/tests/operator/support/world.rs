@@ -34,6 +34,7 @@ impl World {
         let store = Arc::new(FakeStore::default());
         let ctx = Arc::new(Context {
             client: kube.client(),
+            step_client: kube.client(),
             store: store.clone(),
             settings: settings(),
             events: Events::new(kube.client(), Some("test".to_owned())),

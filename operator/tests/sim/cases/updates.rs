@@ -6,7 +6,7 @@ use serde_json::json;
 use super::{created, running, store};
 use crate::adversary::Fault;
 use crate::model::image;
-use crate::model::kubelet::{Defect, Node};
+use crate::model::kubelet::{Defect, NO_NODE_LEFT, NO_SANDBOX, Node};
 
 /// Reported in etcd#21694.
 #[test]
@@ -165,5 +165,48 @@ fn an_upgrade_does_not_keep_a_damaged_member_from_being_replaced() {
     world.inject(1, Fault::Disk(Defect::Damaged));
     world.tick(10);
     world.edit(json!({ "image": image::PATCHED }));
+    world.converge_without_outage();
+}
+
+#[test]
+fn an_update_that_finds_no_node_advises_the_revert_and_no_replacement() {
+    // The leader is updated last, when no member is left with the old settings.
+    for leader in [0, 2] {
+        let mut world = store(3);
+        world.inject(leader, Fault::RequestLead);
+        world.converge();
+        world.edit(json!({ "spread": "Nodes" }));
+        world.degrade("RollStopped");
+        let message = world.status.message.clone().unwrap();
+        world.assert(message.contains(NO_NODE_LEFT) && message.contains("revert"));
+        world.assert(!message.contains("replace") && world.census() == (2, 3));
+        world.edit(json!({ "spread": null }));
+        world.converge_without_outage();
+    }
+}
+
+#[test]
+fn a_member_that_does_not_start_is_not_blamed_on_a_new_quota() {
+    for (replicas, reason) in [(1, "Overdue"), (3, "MemberDown")] {
+        let mut world = store(replicas);
+        world.sandboxes_fail = true;
+        world.edit(json!({ "quota": "3Gi" }));
+        world.degrade(reason);
+        world.assert(world.status.message.as_ref().unwrap().contains(NO_SANDBOX));
+        world.end_outages();
+        world.converge();
+    }
+}
+
+#[test]
+fn a_fenced_member_keeps_its_volume_until_the_fence_is_lifted() {
+    // A smaller store could not add the temporary member that precedes any replacement.
+    let mut world = store(5);
+    world.edit(json!({ "fenced": ["s-1"] }));
+    world.run_to("DeletePod");
+    world.edit(json!({ "storage": { "storageClassName": "fast" } }));
+    world.degrade("Overdue");
+    world.assert(world.times("RemoveMember").is_empty());
+    world.edit(json!({ "fenced": [] }));
     world.converge_without_outage();
 }

@@ -18,6 +18,14 @@ use super::{Inputs, World, image};
 
 /// No StorageClass has this name.
 pub(crate) const MISSING_CLASS: &str = "missing";
+/// A pod with a lower memory limit gets no sandbox.
+pub(crate) const SANDBOX_BYTES: i64 = 4096;
+/// Under `spread`, a member with this ordinal or a higher one finds no node.
+const SPREAD_NODES: u32 = 2;
+/// What Kubernetes says when a webhook, a placement or a sandbox fails.
+pub(crate) const WEBHOOK_FAILS: &str = "failed calling webhook";
+pub(crate) const NO_NODE_LEFT: &str = "didn't match pod anti-affinity rules";
+pub(crate) const NO_SANDBOX: &str = "FailedCreatePodSandBox";
 const GRACE_SECS: i64 = 30;
 /// The exit status of a container that exceeds its memory limit.
 const KILLED: u8 = 137;
@@ -95,6 +103,7 @@ pub(crate) struct Pod {
     /// When the kubelet starts the container, or finishes the deletion.
     pub acts_at: i64,
     pub unready_at: Option<i64>,
+    pub sandbox: Sandbox,
 }
 
 #[derive(Clone)]
@@ -102,7 +111,17 @@ pub(crate) struct CheckPod {
     pub ordinal: Ordinal,
     pub inputs: Arc<Inputs>,
     pub tls: bool,
+    pub created: i64,
     pub ends_at: i64,
+    pub sandbox: Sandbox,
+}
+
+/// What the kubelet has made of a pod's sandbox. Once created, it outlasts its containers.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Sandbox {
+    NotTried,
+    Failing,
+    Created,
 }
 
 impl Pod {
@@ -191,7 +210,18 @@ impl World {
             }
         }
         if let Some(check) = &self.check {
+            let sandbox = self.try_sandbox(check.sandbox, &check.inputs);
             self.clock.reached(check.ends_at);
+            self.check.as_mut().unwrap().sandbox = sandbox;
+        }
+    }
+
+    fn try_sandbox(&self, before: Sandbox, inputs: &Inputs) -> Sandbox {
+        let fails = self.sandboxes_fail || inputs.memory < SANDBOX_BYTES;
+        if fails && before != Sandbox::Created {
+            Sandbox::Failing
+        } else {
+            Sandbox::Created
         }
     }
 
@@ -213,6 +243,10 @@ impl World {
     fn run_stopped_pod(&mut self, ordinal: Ordinal, pod: &mut Pod) -> bool {
         let index = self.claim_index(&pod.facts.claim);
         if pod.facts.node.is_none() {
+            if pod.inputs.spreads && !ordinal.is_below(SPREAD_NODES) {
+                pod.facts.state = PodState::Unschedulable(NO_NODE_LEFT.into());
+                return pod.facts.deadline.is_none();
+            }
             if !index.is_some_and(|index| self.schedule(index)) {
                 pod.facts.state = PodState::Unschedulable("no node fits".into());
                 return pod.facts.deadline.is_none();
@@ -243,6 +277,10 @@ impl World {
     }
 
     fn start_container(&mut self, ordinal: Ordinal, pod: &mut Pod, index: usize) {
+        pod.sandbox = self.try_sandbox(pod.sandbox, &pod.inputs);
+        if pod.sandbox == Sandbox::Failing {
+            return;
+        }
         if pod.facts.transport.has_tls() {
             let Some(files) = self.secrets.leaves.get(&Holder::Member(ordinal)) else {
                 return;

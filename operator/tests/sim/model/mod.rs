@@ -58,6 +58,10 @@ pub(crate) struct Inputs {
     pub quota: i64,
     /// The memory limit in bytes.
     pub memory: i64,
+    /// The hash of what a check pod must try.
+    pub checked_hash: String,
+    /// Each member demands a node of its own.
+    pub spreads: bool,
 }
 
 impl Inputs {
@@ -69,6 +73,8 @@ impl Inputs {
             .and_then(|r| r.limits.as_ref());
         Arc::new(Self {
             hash: inputs.hash(),
+            checked_hash: inputs.checked_hash(),
+            spreads: inputs.pod.spread.is_some(),
             memory: limits.map_or(i64::MAX, |all| quantity::bytes(&all["memory"]).unwrap()),
             image: inputs.image,
             quota: inputs.quota_bytes,
@@ -125,6 +131,10 @@ pub(crate) struct World {
     pub backups_fail: bool,
     /// No node has room for another volume.
     pub nodes_full: bool,
+    /// An admission webhook for pods is down, so that none is created, not even in a dry run.
+    pub webhook_is_down: bool,
+    /// The network plugin fails, so that no new pod of a member or of a check gets its sandbox.
+    pub sandboxes_fail: bool,
     /// A member with a lower memory limit is killed before it has opened its data.
     pub memory_needed: i64,
     pub raft: Raft,
@@ -168,6 +178,8 @@ impl World {
             backups: Vec::new(),
             backups_fail: false,
             nodes_full: false,
+            webhook_is_down: false,
+            sandboxes_fail: false,
             memory_needed: 0,
             raft: Raft::default(),
             operator: Operator::default(),

@@ -8,6 +8,7 @@
 
 mod chores;
 mod facts;
+mod holdup;
 mod in_place;
 mod mismatch;
 mod slot;
@@ -23,6 +24,7 @@ pub use facts::{
     Authority, Cause, Certificates, Check, CheckState, Clients, Expiry, Leaf, MemberPod, PodMarks,
     PodState, Presence, Requests, Supply, Volume, VolumeMarks,
 };
+pub use holdup::{Account, Awaited, Holdup};
 pub use in_place::{Filled, InPlace, Job, JobState, Retention, Survey};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 pub use slot::{Response, Slot};
@@ -72,6 +74,7 @@ pub struct View {
     pub placement: Option<PlacementStatus>,
     pub certificates: Certificates,
     pub check: Option<Check>,
+    pub holdups: Vec<Holdup>,
     pub backups: Backups,
     pub archiver: Archiver,
     pub mirror: Mirror,
@@ -146,6 +149,7 @@ impl View {
             placement: None,
             certificates: Certificates::default(),
             check: None,
+            holdups: Vec::new(),
             backups: Backups::default(),
             archiver: Archiver::default(),
             mirror: Mirror::default(),
@@ -327,6 +331,18 @@ impl View {
 
     pub fn leader(&self) -> Option<&Slot> {
         self.voters().find(|slot| self.is_leader(slot))
+    }
+
+    /// The holdup of the object of this name, if Kubernetes has yet to do `awaited` for it.
+    pub fn holdup(&self, name: &str, awaited: Awaited) -> Option<&Holdup> {
+        let mut holdups = self.holdups.iter();
+        holdups.find(|holdup| holdup.name == name && holdup.awaited == awaited)
+    }
+
+    /// Whether the spec's inputs differ from those that all members last ran.
+    pub fn is_updating(&self) -> bool {
+        let stable = self.stable_inputs.as_ref();
+        stable.is_some_and(|stable| *stable != self.inputs)
     }
 
     pub fn is_fenced(&self, slot: &Slot) -> bool {
