@@ -2,7 +2,9 @@
 //!
 //! The pod is the user's, not the operator's. It is deleted when the command ends.
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use ballast_archive::report::Listing;
 use ballast_operator_core::clock;
 use ballast_operator_core::cluster::build::archive::{ARCHIVE_CONTAINER, Runner};
@@ -24,6 +26,9 @@ use super::bucket::Place;
 use super::deployment;
 use super::output::note;
 use super::session::{POLL_INTERVAL, Session, Store};
+
+/// The kubelet tries a failed pull again after 10, 20 and 40 seconds, so this allows four attempts.
+const PULL_PATIENCE: Duration = Duration::from_secs(90);
 
 /// Whose image, placement and labels a pod gets.
 pub(super) struct Tool {
@@ -132,10 +137,16 @@ impl Tool {
 
 async fn output<T: DeserializeOwned>(session: &Session<'_>, name: &str) -> Result<T> {
     let mut reported = None;
+    let mut pull_fails_since = None;
     let exit = loop {
         let pod: Pod = session.existing(name).await?;
         let pending = match pod_state::outcome(&pod, ARCHIVE_CONTAINER, None) {
             Outcome::Succeeded(exit) | Outcome::Failed(exit) => break exit.clone(),
+            Outcome::Blocked(why) if fails_to_pull(&pod) => {
+                let since = pull_fails_since.get_or_insert_with(clock::monotonic);
+                ensure!(since.elapsed() < PULL_PATIENCE, "pod {name} failed: {why}");
+                Some(why)
+            }
             Outcome::NoResult(why) | Outcome::Blocked(why) => bail!("pod {name} failed: {why}"),
             Outcome::Unschedulable(why) => Some(why),
             Outcome::InProgress => None,
@@ -155,6 +166,26 @@ async fn output<T: DeserializeOwned>(session: &Session<'_>, name: &str) -> Resul
     json_in(&log).with_context(|| {
         let message = pod_state::termination_message(&exit);
         message.lines().last().unwrap_or_default().to_owned()
+    })
+}
+
+/// Whether the kubelet has failed to pull an image of the pod, and is going to try again.
+fn fails_to_pull(pod: &Pod) -> bool {
+    let Some(status) = &pod.status else {
+        return false;
+    };
+    let lists = [&status.init_container_statuses, &status.container_statuses];
+
+    lists.into_iter().flatten().flatten().any(|container| {
+        let waiting = container
+            .state
+            .as_ref()
+            .and_then(|state| state.waiting.as_ref());
+        let reason = waiting.and_then(|waiting| waiting.reason.as_deref());
+        matches!(
+            reason,
+            Some("ErrImagePull" | "ImagePullBackOff" | "RegistryUnavailable")
+        )
     })
 }
 

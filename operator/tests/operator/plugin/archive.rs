@@ -112,6 +112,53 @@ async fn backups_lists_a_bucket_in_a_pod_and_quotes_its_error() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_pod_gets_a_while_to_pull_its_image_again() {
+    let line = format!("backups --from s3://backups {ACCESS}");
+    for (outage_secs, succeeds) in [(35, true), (120, false)] {
+        let world = &World::new();
+        let kubelet = async {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let name = &world.kube.names(PODS)[0];
+            world.image_is_missing(name);
+
+            tokio::time::sleep(Duration::from_secs(outage_secs)).await;
+            if world.kube.get(PODS, name).is_some() {
+                let annotations = json!({ LOG_ANNOTATION: listing(&Value::Null) });
+                world.kube.change(
+                    PODS,
+                    name,
+                    json!({ "metadata": { "annotations": annotations } }),
+                );
+                world.container_ends(name, 0, "");
+            }
+        };
+
+        let (output, ()) = tokio::join!(run(world, &line), kubelet);
+
+        assert_eq!(output.is_ok(), succeeds, "{output:?}");
+        assert_has(
+            &format!("{output:?}"),
+            if succeeds { URI } else { "no such image" },
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_quotas_of_prefixes_come_back_from_the_archive() {
+    let quotas = json!([{ "prefix": "/tenant/", "size": "100Mi" }]);
+    let lost = &archiving(json!({})).await;
+    lost.edit(json!({ "prefixQuotas": quotas }));
+    lost.converge().await;
+    let note = serde_json::from_str(&lost.flag(POD, "--note").unwrap()).unwrap();
+
+    let line = format!("restore new --dry-run --from {URI} --at latest {ACCESS}");
+    let (output, _) = with_pod(&World::new(), &line, &listing(&note), 0).await;
+
+    let restored: Value = serde_yaml_ng::from_str(&output.unwrap()).unwrap();
+    assert_eq!(restored["spec"]["prefixQuotas"], quotas);
+}
+
+#[tokio::test(start_paused = true)]
 async fn verify_proves_the_archive_with_its_key_and_fails_unless_the_proof_passes() {
     let keys = json!({ "encryption": { "identitySecretRef": { "name": "key" } } });
     let world = &archiving(keys).await;

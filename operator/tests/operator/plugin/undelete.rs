@@ -478,6 +478,34 @@ fn finished_work_stays_away_unless_it_is_named() {
 }
 
 #[test]
+fn a_finished_backup_comes_back_with_its_namespace() {
+    let backup = json!({
+        "apiVersion": "ballast.dev/v1alpha1",
+        "kind": "StoreBackup",
+        "metadata": { "name": "b", "namespace": "shop", "uid": "backup" },
+        "status": { "conditions": [{ "type": "Succeeded", "status": "True" }] },
+    });
+    let key = "/registry/ballast.dev/storebackups/shop/b";
+    let backup = Object::parse(key, backup.to_string().as_bytes());
+    let objects = vec![parse(&shop()), backup.unwrap().unwrap()];
+
+    let mut live = Live::default();
+    for (object, plural) in objects.iter().zip(["namespaces", "storebackups"]) {
+        let resource = Resource {
+            plural: plural.to_owned(),
+            is_namespaced: !object.id.namespace.is_empty(),
+            versions: vec![object.version.clone()],
+        };
+        let kind = (object.id.group.clone(), object.id.kind.clone());
+        live.resources.insert(kind, resource);
+    }
+    let root = objects[0].id.clone();
+    let plan = Plan::new(&root, family(&root, objects), &[].into(), live).unwrap();
+
+    assert_eq!(order(&plan), ["Namespace/shop", "backup"]);
+}
+
+#[test]
 fn the_revisions_of_a_held_rollout_come_before_their_owner() {
     let set =
         |name, owner, replicas| stored(name, &[owner], json!({ "spec": { "replicas": replicas } }));

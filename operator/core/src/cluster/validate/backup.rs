@@ -120,14 +120,22 @@ fn archive(
 }
 
 /// The parts of a spec that fit any Kubernetes cluster. They lie in the bucket unencrypted, so
-/// `options` and `metadata`, which may hold credentials, are not among them.
+/// `options` and `metadata`, which may hold credentials, are not among them. Nor are settings of
+/// mere tuning: each change of these parts restarts the archiver, and costs a new base.
 fn portable(store: &StoreClusterSpec) -> Value {
     let mut all = json!(store);
     let mut kept = json!({ "storage": { "size": store.storage.size } });
     if let Some(rule) = &store.storage.auto_grow {
         kept["storage"]["autoGrow"] = json!(rule);
     }
-    for field in ["replicas", "quota", "compaction", "resources", "backup"] {
+    for field in [
+        "replicas",
+        "quota",
+        "prefixQuotas",
+        "compaction",
+        "resources",
+        "backup",
+    ] {
         if let Some(value) = all.get_mut(field) {
             kept[field] = value.take();
         }

@@ -138,6 +138,8 @@ pub(super) fn obstacle(object: &Object, is_named: bool) -> Option<&'static str> 
             "a token is valid only for the old Secret and account; create a new one"
         }
         ("ballast.dev", "StoreRestore") => "a restore never runs unasked; create a new one",
+        // The operator recognizes a backup that is handed back, and lets it stand for its old file.
+        ("ballast.dev", "StoreBackup") => return None,
         JOB if !is_named => RUNS_AGAIN,
         _ if !is_named && has_ended(object) => RUNS_AGAIN,
         VOLUME if object.text(&[SPEC, field("persistentVolumeReclaimPolicy", 5)]) != "Retain" => {
