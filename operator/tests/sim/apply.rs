@@ -92,6 +92,14 @@ impl World {
             }
             Step::DeletePod(n, StopCause::Abandoned) => drop(self.pods.remove(n)),
             Step::DeletePod(n, cause) => self.stop_pod(view, *n, *cause)?,
+            Step::Hibernate(ordinals) => {
+                for (index, ordinal) in ordinals.iter().enumerate() {
+                    if index > 0 {
+                        self.call()?;
+                    }
+                    self.delete_pod(*ordinal);
+                }
+            }
             Step::CheckUpdate(n) => {
                 let (inputs, tls) = (self.inputs.clone(), view.transport.has_tls());
                 self.check = Some(CheckPod {

@@ -189,6 +189,7 @@ fn kind(step: &Step) -> String {
         Step::CreatePod { stable: true, .. } => "CreatePod stable".to_owned(),
         Step::CreatePod { start, .. } => format!("CreatePod {start:?}"),
         Step::DeletePod(_, cause) => format!("DeletePod {cause:?}"),
+        Step::Hibernate(_) => "DeletePod Hibernation".to_owned(),
         Step::Defragment(_, cause) => format!("Defragment {cause:?}"),
         Step::RemoveMember(_, why) => (*why).to_owned(),
         Step::InPlace(step) => in_place::kind(step),

@@ -66,6 +66,10 @@ impl World {
         let claim = |name: &str| &self.claims[self.claim_index(name).unwrap()];
         match step {
             Step::DeletePod(n, cause) => self.check_stop(*n, *cause),
+            // A hibernating store's members are stopped on request, as fenced ones are.
+            Step::Hibernate(ordinals) => ordinals
+                .iter()
+                .try_for_each(|ordinal| self.check_stop(*ordinal, StopCause::Fenced)),
             Step::RemoveMember(n, _) => self.check_removal(self.raft.at(*n).unwrap()),
             Step::PromoteLearner(n) => self.check_promotion(*n),
             Step::AddLearner { ordinal, .. } => {

@@ -118,6 +118,7 @@ impl Applier<'_> {
             } => self.create_pod(*ordinal, *start, *stable).await,
             Step::LabelPod(ordinal, marks) => self.mark_pod(*ordinal, marks).await,
             Step::DeletePod(ordinal, cause) => self.delete_pod(*ordinal, *cause).await,
+            Step::Hibernate(ordinals) => self.hibernate(ordinals).await,
             Step::CheckUpdate(ordinal) => self.check_update(*ordinal).await,
             Step::DeleteHelper(helper) => self.delete_helper(*helper).await,
 

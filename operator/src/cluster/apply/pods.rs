@@ -1,5 +1,6 @@
 //! Applies the steps that create, change and delete pods.
 
+use futures::future::try_join_all;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde_json::json;
@@ -104,6 +105,14 @@ impl Applier<'_> {
             .await?;
         self.create_helper(&build_check_pod(view, volume, self.pod(ordinal)?))
             .await
+    }
+
+    pub(super) async fn hibernate(&self, ordinals: &[Ordinal]) -> Applied {
+        let mut deletions = Vec::new();
+        for ordinal in ordinals {
+            deletions.push(self.delete(Some(self.pod(*ordinal)?)));
+        }
+        try_join_all(deletions).await.map(drop)
     }
 
     pub(super) async fn create_helper(&self, pod: &Pod) -> Applied {

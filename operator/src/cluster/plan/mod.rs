@@ -92,6 +92,8 @@ const PROCEDURES: &[Procedure] = &[
     PerSlot(volumes::owner),
     PerSlot(marks::volume),
     PerSlot(marks::pod),
+    // A move out of this store waits for its stop, so that comes before all other work.
+    Single(pods::hibernate),
     // Members need their Services and certificates in order to start.
     Several(network::plan),
     Several(certificates::plan),

@@ -21,6 +21,25 @@ const STALE_FLAGS_SECS: i64 = 600;
 /// The exit status of a failure that the server does not classify.
 const EXIT_UNCLASSIFIED: u8 = 1;
 
+/// Stops all members of a store that hibernates, in one step.
+///
+/// If they stopped one by one, a later pass would wait for its timeout on the members that have
+/// just lost their quorum. During a move out of this store, the clients' writes pause meanwhile.
+pub(super) fn hibernate(view: &View) -> Option<Step> {
+    // Deleting a pod would let its terminating claim disappear.
+    let may_stop = |slot: &&Slot| slot.usable_pod().is_some() && slot.usable_volume().is_some();
+    let running = view.slots.values().filter(may_stop);
+    let ordinals: Vec<_> = running.map(|slot| slot.ordinal).collect();
+    if view.desired.replicas > 0 || ordinals.is_empty() {
+        return None;
+    }
+
+    Some(match backups::none_running(view) {
+        Ok(()) => Step::Hibernate(ordinals),
+        Err(wait) => Step::Wait(wait),
+    })
+}
+
 /// Creates or deletes the slot's pod. A replacement is a deletion, and a creation in a later pass.
 pub(super) fn plan(view: &View, slot: &Slot) -> Option<Step> {
     // A pod needs its claim, and deleting the pod would let a terminating claim disappear.
@@ -28,14 +47,7 @@ pub(super) fn plan(view: &View, slot: &Slot) -> Option<Step> {
     if slot.pod.is_none() {
         return create(view, slot, volume);
     }
-    let pod = slot.usable_pod()?;
-
-    if view.desired.replicas == 0 {
-        return Some(match backups::none_running(view) {
-            Ok(()) => Step::DeletePod(slot.ordinal, StopCause::Hibernation),
-            Err(wait) => Step::Wait(wait),
-        });
-    }
+    let pod = slot.usable_pod().filter(|_| view.desired.replicas > 0)?;
 
     let cause = cause_to_stop(view, slot, pod, volume)?;
     Some(Step::DeletePod(slot.ordinal, cause))

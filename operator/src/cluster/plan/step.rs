@@ -35,8 +35,6 @@ pub enum StopCause {
     WrongCluster,
     /// `spec.fenced` lists the member.
     Fenced,
-    /// `spec.replicas` is 0.
-    Hibernation,
     /// The member is no longer in the group.
     Removed,
     /// The member is no longer in the group, and its node does not confirm that the pod has
@@ -52,7 +50,6 @@ impl StopCause {
             Self::DiskFull => "its full volume grows only when it is mounted again",
             Self::WrongCluster => "it holds the data of another cluster",
             Self::Fenced => "it is fenced",
-            Self::Hibernation => "the store hibernates",
             Self::Removed => "its member was removed",
             Self::Abandoned => "its member was removed, and its node does not answer",
         }
@@ -122,6 +119,8 @@ pub enum Step {
     /// Updates the labels and annotations of the member's pod.
     LabelPod(Ordinal, PodMarks),
     DeletePod(Ordinal, StopCause),
+    /// Deletes the pods of these members together, because `spec.replicas` is 0.
+    Hibernate(Vec<Ordinal>),
     /// Tries the changed spec in a check pod, before this member is stopped for it.
     CheckUpdate(Ordinal),
     DeleteHelper(Helper),
@@ -238,7 +237,7 @@ impl Step {
                 _,
                 StopCause::Terminated | StopCause::OutOfDate | StopCause::DiskFull,
             ) => "ReplacePod",
-            Self::DeletePod(..) => "DeletePod",
+            Self::DeletePod(..) | Self::Hibernate(_) => "DeletePod",
             Self::CheckUpdate(_) => "CheckUpdate",
             Self::DeleteHelper(_) => "DeleteHelperPod",
             Self::AddLearner { .. } => "AddLearner",
@@ -323,6 +322,7 @@ impl Step {
             Self::DeletePod(ordinal, cause) => {
                 format!("deleting pod {}: {}", member(ordinal), cause.describe())
             }
+            Self::Hibernate(_) => "deleting the members' pods: the store hibernates".into(),
             Self::CheckUpdate(ordinal) => format!("checking the new spec for {}", member(ordinal)),
             Self::DeleteHelper(helper) => format!("deleting pod {}", helper.pod_name(desired)),
             Self::AddLearner { ordinal, .. } => format!("adding {} as a learner", member(ordinal)),
@@ -414,6 +414,7 @@ impl Step {
     pub fn stops(&self, member: Ordinal) -> bool {
         match self {
             Self::DeletePod(ordinal, _) => *ordinal == member,
+            Self::Hibernate(ordinals) => ordinals.contains(&member),
             Self::InPlace(step) => **step == InPlaceStep::StopMembers,
             _ => false,
         }

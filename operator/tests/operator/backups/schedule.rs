@@ -311,7 +311,7 @@ fn retention_keeps_three_of_the_operators_backups_without_a_quorum_and_all_of_a_
 fn hibernation_gives_a_new_backup_a_moment_to_start() {
     let mut view = healthy(&desired_with(json!({ "replicas": 0 })));
     view.backups.all = vec![backup("b", UID, None)];
-    for (age, want) in [(29, "WaitingForBackup"), (30, "Hibernation")] {
+    for (age, want) in [(29, "WaitingForBackup"), (30, "Hibernate(")] {
         view.now = CREATED + 60 + age;
         let pending = format!("{:?}", plan(&view, &[]).pending);
         assert!(pending.contains(want), "{pending}");
