@@ -2215,6 +2215,23 @@ spec:
                     format: int32
                     minimum: 0
                     type: integer
+                  clientEndpoints:
+                    description: |-
+                      The URLs by which the source's clients will reach this store. The rehearsal reads with each
+                      scheme and name, and with the source's Secret. Defaults to reading from `status.endpoint`
+                      with this store's own client Secret.
+                    items:
+                      maxLength: 512
+                      pattern: ^https?://[^ ,$/]+:[0-9]+/?$
+                      type: string
+                    maxItems: 32
+                    minItems: 1
+                    type: array
+                  skipRehearsal:
+                    description: |-
+                      For emergencies: fence the source without having tried the first member and a client.
+                      Defaults to `false`.
+                    type: boolean
                   sourceClusterID:
                     description: Must equal `status.mirror.sourceClusterID`.
                     maxLength: 16
@@ -3239,6 +3256,9 @@ spec:
                     - Switched
                     - Done
                     - Failed
+                    type: string
+                  rehearsal:
+                    description: The result of the cut-over's rehearsal. Absent if the store's image is too old to rehearse.
                     type: string
                   revision:
                     description: The last revision that was copied.

@@ -43,6 +43,7 @@ spec:
 ---
 # Once it is resumed, it makes the store refuse writes, and completes that directory.
 # It is then ready, and waits for the store to stop.
+# It does not rehearse the flags, the certificate or the clients of the Deployment etcd-again.
 apiVersion: batch/v1
 kind: Job
 metadata: {name: way-back-cutover}
@@ -53,6 +54,13 @@ spec:
     spec:
       restartPolicy: Never
       securityContext: {runAsUser: 65532, fsGroup: 65532, fsGroupChangePolicy: OnRootMismatch}
+      # Nothing is fenced unless etcd's image runs, and its Secret exists.
+      initContainers:
+        - name: etcd
+          # Yours: as in etcd-again.
+          image: registry.k8s.io/etcd:3.6.5-0
+          command: [etcd, --version]
+          volumeMounts: [{name: tls, mountPath: /tls}]
       containers:
         - name: mirror
           image: ballast:0.4.0 # Yours: the store's.
@@ -64,6 +72,7 @@ spec:
       volumes:
         - {name: data, persistentVolumeClaim: {claimName: way-back}}
         - {name: store, secret: {secretName: prod-client}}
+        - {name: tls, secret: {secretName: etcd-server}} # Yours: as in etcd-again.
 ---
 # One etcd member on that directory. Scale it up only after the Job has completed.
 apiVersion: apps/v1

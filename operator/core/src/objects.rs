@@ -85,6 +85,11 @@ impl RequestError {
         self.is_conflict() && status.is_some_and(|status| status.reason == "AlreadyExists")
     }
 
+    /// Whether the API server found fault with the object's fields.
+    pub fn is_invalid(&self) -> bool {
+        matches!(self.code(), 400 | 422)
+    }
+
     /// Whether the namespace is being deleted and accepts no new objects.
     pub fn is_namespace_terminating(&self) -> bool {
         let details = self.status.as_ref().and_then(|s| s.details.as_ref());

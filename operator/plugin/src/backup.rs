@@ -1,10 +1,9 @@
 //! The `backup` command.
 
 use anyhow::{Result, bail, ensure};
+use ballast_operator_core::clock;
 use ballast_operator_core::crd::{ClusterRef, StoreBackup, StoreBackupSpec};
-use ballast_operator_core::objects::request;
 use kube::ResourceExt;
-use kube::api::PostParams;
 use serde_json::json;
 
 use super::output::Output;
@@ -27,16 +26,15 @@ pub(super) async fn backup(
     let cluster_ref = ClusterRef {
         name: store.to_owned(),
     };
-    let mut backup = StoreBackup::new("", StoreBackupSpec { cluster_ref });
-    backup.metadata.name = name.map(str::to_owned);
-    backup.metadata.generate_name = name.is_none().then(|| format!("{store}-manual-"));
-    let (api, params) = (session.api(), PostParams::default());
-    let created = request::<StoreBackup, _>(
-        "create",
-        name.unwrap_or(store),
-        api.create(&params, &backup),
-    );
-    let name = &created.await?.name_any();
+
+    // With `generateName`, a request that the client repeats would create a second backup. The
+    // longest name of a store leaves room for these eight digits.
+    let unique = clock::now_micros().as_microsecond() & 0xffff_ffff;
+    let generated = format!("{store}-manual-{unique:08x}");
+    let name = name.unwrap_or(&generated);
+    let backup = StoreBackup::new(name, StoreBackupSpec { cluster_ref });
+    session.create::<StoreBackup>(json!(backup)).await?;
+
     let result = session
         .wait(async || progress(session.existing(name).await?))
         .await?;

@@ -81,12 +81,17 @@ pub(super) async fn open(
 
 /// The command that forwards a local port to one of the pod. Port 0 selects a free one.
 pub(super) fn command(session: &Session<'_>, pod: &str, local: u16, remote: u16) -> Command {
+    command_for(session, &format!("pod/{pod}"), local, remote)
+}
+
+/// The same for any `KIND/NAME` that leads to a pod.
+pub(super) fn command_for(session: &Session<'_>, object: &str, local: u16, remote: u16) -> Command {
     let mut command = Command::new(session.kubectl);
     command
         .args(session.cluster_flags())
         .args(["port-forward", "-n", session.objects.namespace])
         .args(["--address", &LOOPBACK.to_string()])
-        .args([format!("pod/{pod}"), format!("{local}:{remote}")])
+        .args([object, &format!("{local}:{remote}")])
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .kill_on_drop(true);

@@ -173,8 +173,7 @@ async fn set_fenced(
         all.extend(fenced.then(|| member.clone()));
         let change = json!({ "spec": { "fenced": (!all.is_empty()).then_some(all) } });
         match session
-            .objects
-            .patch::<StoreCluster>(&store.object.metadata, change)
+            .patch_unchanged::<StoreCluster>(&store.object, change)
             .await
         {
             Err(error) if error.is_conflict() => {}

@@ -7,8 +7,8 @@ use ballast_operator_core::agent::revision_floor;
 use ballast_operator_core::clock;
 use ballast_operator_core::cluster::wait::Reason;
 use ballast_operator_core::crd::conditions::{
-    self, ARCHIVING, BACKUP_READY, BACKUP_VERIFIED, COMPACTING, DEGRADED, NO_SPACE, READY, SLOW,
-    reason,
+    self, ARCHIVING, BACKUP_READY, BACKUP_VERIFIED, COMPACTING, DEGRADED, MIRRORING, NO_SPACE,
+    READY, SLOW, reason,
 };
 use ballast_operator_core::crd::owner;
 use ballast_operator_core::store::{mismatch, slow};
@@ -42,6 +42,7 @@ pub(super) async fn find(session: &Session<'_>, store: &Store) -> Vec<Problem> {
     let mut problems = Vec::from_iter(outage.or_else(|| unobserved(store)));
     for (type_, bad) in [
         (DEGRADED, "True"),
+        (MIRRORING, "False"),
         (READY, "False"),
         (READY, "Unknown"),
         (NO_SPACE, "True"),
@@ -53,7 +54,7 @@ pub(super) async fn find(session: &Session<'_>, store: &Store) -> Vec<Problem> {
     ] {
         if let Some(condition) = conditions::get(&store.status.conditions, type_)
             && condition.status == bad
-            && ![reason::NOT_CONFIGURED, reason::SUSPENDED].contains(&condition.reason.as_str())
+            && !is_intended(store, condition)
             && !problems
                 .iter()
                 .any(|known| known.message.contains(&condition.message))
@@ -65,6 +66,14 @@ pub(super) async fn find(session: &Session<'_>, store: &Store) -> Vec<Problem> {
         problem.message = session.scoped(&problem.message);
     }
     problems
+}
+
+/// Whether a condition that looks bad says only what the user has asked for.
+fn is_intended(store: &Store, condition: &Condition) -> bool {
+    // A store that is being moved in is not ready until the cut-over.
+    let is_mirroring = conditions::is_true(&store.status.conditions, MIRRORING);
+    let chosen = [reason::NOT_CONFIGURED, reason::SUSPENDED, reason::SWITCHED];
+    (condition.type_ == READY && is_mirroring) || chosen.contains(&condition.reason.as_str())
 }
 
 fn with_command(store: &Store, condition: &Condition) -> Problem {

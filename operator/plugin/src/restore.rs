@@ -11,16 +11,15 @@ use ballast_operator_core::cluster::quorum::FAULT_TOLERANT_SIZE;
 use ballast_operator_core::cluster::wait::Reason;
 use ballast_operator_core::crd::conditions::{self, DEGRADED, READY};
 use ballast_operator_core::crd::{StoreBackup, StoreCluster};
-use ballast_operator_core::objects::{is_terminating, request};
+use ballast_operator_core::objects::is_terminating;
 use clap::Args;
-use kube::Api;
-use kube::api::{ApiResource, DynamicObject, PostParams};
+use kube::api::{ApiResource, DynamicObject};
 use serde_json::{Map, Value, json};
 
 use super::archive::of_all_namesakes;
 use super::bucket::{BucketArgs, KINDS, Place, is_url};
 use super::output::{Output, note};
-use super::session::{Progress, Session, Store};
+use super::session::{Progress, Session, Store, list};
 use super::store_restore::ControlArgs;
 use super::tool::Tool;
 
@@ -107,15 +106,12 @@ pub(super) async fn restore(session: &Session<'_>, args: &RestoreArgs) -> Result
             data: json!(object),
         });
     }
-    let api = Api::namespaced_with(objects.client.clone(), objects.namespace, &resource);
-    match request::<StoreCluster, _>("create", name, api.create(&PostParams::default(), &object))
-        .await
-    {
+    match session.create::<StoreCluster>(json!(object)).await {
         Err(error) if error.is_conflict() => {
             bail!("StoreCluster {name} exists: a restore needs a new name, or --in-place")
         }
         created => created?,
-    };
+    }
     let result = session
         .wait(async || progress(&session.store(name).await?))
         .await?;
@@ -218,7 +214,13 @@ async fn recorded(session: &Session<'_>, args: &RestoreArgs, from: &str) -> Resu
     let recorded = recorded.filter(|note| note.spec["storage"]["size"].is_string());
     let recorded = recorded.context("the archive records no spec: give --size, or --like STORE")?;
     let mut spec = minimal(None);
-    spec.extend(fields(&recorded.spec));
+    let recorded = fields(&recorded.spec);
+    note(&format!(
+        "of the old spec the archive records only {}: if the store had more, such as tls, clients, \
+         options or a placement, add that to what --dry-run prints",
+        list(recorded.keys().cloned())
+    ));
+    spec.extend(recorded);
     // The Secrets have been made anew, and may have other names than the recorded ones.
     if let Some(backup) = spec.get_mut("backup") {
         args.bucket.adapt(backup, &place);

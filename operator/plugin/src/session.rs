@@ -1,17 +1,22 @@
 //! Reads stores, records requests and waits for the operator, for all of the plugin's commands.
+//!
+//! Promises: writes are validated as strictly as kubectl's. By default the API server would drop a
+//! field that it does not know, such as a mistyped one, and accept the rest.
 
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use ballast_operator_core::clock;
+use ballast_operator_core::crd::labels::CREATION_ANNOTATION;
 use ballast_operator_core::crd::{MemberStatus, StoreCluster, StoreClusterStatus};
 use ballast_operator_core::objects::{Kind, Objects, RequestError, is_terminating, request};
+use http::header::CONTENT_TYPE;
 use k8s_openapi::api::core::v1::Event;
-use kube::api::{ListParams, Patch, PatchParams};
+use kube::api::{ListParams, Patch, PatchParams, ValidationDirective};
 use kube::config::Kubeconfig;
 use kube::{Api, ResourceExt};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::output::note;
 use super::{Options, deployment};
@@ -137,9 +142,68 @@ impl Session<'_> {
         annotation: &str,
         value: &str,
     ) -> Result<K> {
-        let patch = Patch::Merge(json!({ "metadata": { "annotations": { annotation: value } } }));
-        let (api, params) = (self.api::<K>(), PatchParams::default());
-        Ok(request::<K, _>("annotate", name, api.patch(name, &params, &patch)).await?)
+        let change = json!({ "metadata": { "annotations": { annotation: value } } });
+        Ok(self.patch(name, change).await?)
+    }
+
+    /// Merges `change` into the object, and returns the result.
+    pub(super) async fn patch<K: Kind>(
+        &self,
+        name: &str,
+        change: Value,
+    ) -> Result<K, RequestError> {
+        let params = PatchParams {
+            field_validation: Some(ValidationDirective::Strict),
+            ..PatchParams::default()
+        };
+        let (api, change) = (self.api::<K>(), Patch::Merge(change));
+        request::<K, _>("patch", name, api.patch(name, &params, &change)).await
+    }
+
+    /// Like `patch`, but fails with a conflict if the object has changed since it was read.
+    pub(super) async fn patch_unchanged<K: Kind>(
+        &self,
+        read: &K,
+        mut change: Value,
+    ) -> Result<(), RequestError> {
+        change["metadata"]["resourceVersion"] = json!(read.resource_version());
+        self.patch::<K>(&read.name_any(), change).await.map(drop)
+    }
+
+    /// Creates the object, which must have a name. Fails with a conflict if that name is taken.
+    pub(super) async fn create<K: Kind>(&self, mut object: Value) -> Result<(), RequestError> {
+        let mark = format!("{}-{}", clock::now_micros(), std::process::id());
+        object["metadata"]["annotations"][CREATION_ANNOTATION] = json!(mark);
+        let conflict = match self.post::<K>(&object, "").await {
+            Err(error) if error.is_conflict() => error,
+            other => return other,
+        };
+
+        // kube's client repeats a request after the status 503 or 504. The first one may have taken
+        // effect all the same, and the second then conflicts with its object.
+        let found = self.objects.get_untyped::<K>(name_of(&object)).await?;
+        let is_own =
+            found.is_some_and(|found| found.annotations().get(CREATION_ANNOTATION) == Some(&mark));
+        if is_own { Ok(()) } else { Err(conflict) }
+    }
+
+    /// Fails if the object could not be created. Nothing is changed.
+    pub(super) async fn try_to_create<K: Kind>(&self, object: &Value) -> Result<(), RequestError> {
+        self.post::<K>(object, "&dryRun=All").await
+    }
+
+    /// kube's `PostParams` cannot ask for strict validation, so the request is made by hand.
+    async fn post<K: Kind>(&self, object: &Value, more_query: &str) -> Result<(), RequestError> {
+        let path = K::url_path(&(), Some(self.objects.namespace));
+        let post = http::Request::post(format!("{path}?fieldValidation=Strict{more_query}"))
+            .header(CONTENT_TYPE, "application/json")
+            .body(object.to_string().into_bytes());
+
+        let call = async {
+            let post = post.map_err(kube::Error::HttpError)?;
+            self.objects.client.request_text(post).await.map(drop)
+        };
+        request::<K, _>("create", name_of(object), call).await
     }
 
     /// The events that match a field selector.
@@ -240,6 +304,10 @@ impl Session<'_> {
             .collect::<Vec<_>>()
             .join("`")
     }
+}
+
+fn name_of(object: &Value) -> &str {
+    object["metadata"]["name"].as_str().unwrap_or_default()
 }
 
 /// Names separated by commas, or `none`.

@@ -7,8 +7,8 @@ use ballast_operator_core::cluster::build::backup_file::BackupFile;
 use ballast_operator_core::crd::conditions::{self, BACKUP_READY, ENCRYPTED, READY};
 use ballast_operator_core::crd::owner;
 use ballast_operator_core::crd::{
-    LastBackup, MemberStatus, PrefixQuotaStatus, StoreBackup, StoreClusterStatus, StoreSizes,
-    UsageStatus,
+    LastBackup, MemberStatus, MirrorStatus, PrefixQuotaStatus, StoreBackup, StoreClusterStatus,
+    StoreSizes, UsageStatus,
 };
 use ballast_operator_core::quantity::human;
 use ballast_operator_core::store::MemberReport;
@@ -53,6 +53,7 @@ pub(super) async fn status(session: &Session<'_>, args: &StatusArgs) -> Result<O
         backup_rows(status, &live, &kept),
         archive.rows(&store),
         restore_rows(status),
+        status.mirror.as_ref().map(move_rows).unwrap_or_default(),
     ];
     let operations = status.operations.iter().filter(|o| {
         !problems
@@ -277,6 +278,30 @@ fn restore_rows(status: &StoreClusterStatus) -> Vec<Row> {
         rows.extend(point.warnings.iter().map(|w| ("Warning:", Some(w.clone()))));
     }
     rows
+}
+
+fn move_rows(mirror: &MirrorStatus) -> Vec<Row> {
+    let MirrorStatus {
+        phase,
+        revision,
+        checks,
+        mismatches,
+        ..
+    } = mirror;
+    let source = mirror.source_cluster_id.as_ref();
+    let source = source.map(|id| format!(", from cluster {id}, at revision {revision}"));
+    let last = mirror.last_check_time.as_ref();
+    let last = last.map(|time| format!(", the last {}", relative(time)));
+    let [source, last] = [source, last].map(Option::unwrap_or_default);
+
+    vec![
+        ("Move:", Some(format!("{phase:?}{source}"))),
+        (
+            "Comparisons:",
+            Some(format!("{checks}, with {mismatches} mismatches{last}")),
+        ),
+        ("Rehearsal:", mirror.rehearsal.clone()),
+    ]
 }
 
 fn member_table(store: &Store, live: &Live) -> String {

@@ -13,7 +13,6 @@ use ballast_operator_core::objects::{is_terminating, request};
 use ballast_operator_core::pod_state;
 use clap::Args;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
 use serde_json::json;
 
@@ -178,23 +177,17 @@ impl Restores {
             let text = comments.collect::<String>() + &manifest;
             return Ok(Output::new(text, json!(restore)));
         }
-        let api = session.api::<StoreRestore>();
-        let create = async |dry_run| {
-            let params = PostParams {
-                dry_run,
-                ..PostParams::default()
-            };
-            request::<StoreRestore, _>("create", &name, api.create(&params, &restore)).await
-        };
         // Missing rights show before the question.
-        create(true).await?;
+        session
+            .try_to_create::<StoreRestore>(&json!(restore))
+            .await?;
         note(&text);
         let question = format!(
             "Replace the data of {}?",
             session.describe(&self.store.name)
         );
         confirm(&question, args.yes)?;
-        create(false).await?;
+        session.create::<StoreRestore>(json!(restore)).await?;
         note(&session.scoped(&format!(
             "created StoreRestore {name}; until it has switched, `{} --abort` ends it",
             command(&restore)
@@ -212,9 +205,8 @@ impl Restores {
             let advice = advice.unwrap_or_default();
             bail!("{store} has switched to the restored data, so it is too late to abort{advice}");
         }
-        let (api, params) = (session.api::<StoreRestore>(), PatchParams::default());
-        let patch = Patch::Merge(json!({ "spec": { "abort": true } }));
-        request::<StoreRestore, _>("abort", name, api.patch(name, &params, &patch)).await?;
+        let change = json!({ "spec": { "abort": true } });
+        session.patch::<StoreRestore>(name, change).await?;
         let progress = async || {
             let restore: StoreRestore = session.existing(name).await?;
             Ok(if restore.is_finished() {
@@ -391,10 +383,8 @@ async fn change(session: &Session<'_>, read: &StoreRestore, spec: serde_json::Va
         "StoreRestore {} has changed meanwhile; run the command again",
         read.name_any()
     );
-    let (objects, change) = (&session.objects, json!({ "spec": spec }));
-    Ok(objects
-        .patch::<StoreRestore>(&current.metadata, change)
-        .await?)
+    let change = json!({ "spec": spec });
+    Ok(session.patch_unchanged(&current, change).await?)
 }
 
 /// The phase and its message, and how to go on if members do not answer.

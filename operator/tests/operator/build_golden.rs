@@ -260,7 +260,8 @@ fn the_pod_of_a_cutover_matches_the_golden_file() {
         "cutover": { "sourceClusterID": "cdf818194e3a8c32", "stoppedMembers": ["etcd-2"] },
     }));
     let claim = "data-sample-0".to_owned();
-    let (view, spec) = (healthy(&desired), desired.mirror.as_ref().unwrap());
+    let (mut view, spec) = (healthy(&desired), desired.mirror.as_ref().unwrap());
+    view.transport = Transport::Tls;
     let pod = build_mirror(&view, spec, &Task::CutOver { claim });
     golden("pod-cutover.yaml", &pod);
 }

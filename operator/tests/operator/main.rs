@@ -17,6 +17,7 @@ mod leader;
 mod limits;
 mod members;
 mod mismatch;
+mod moves;
 mod neighbours;
 mod obstacles;
 mod placement;

@@ -1,7 +1,8 @@
 //! Plays random moves into a store, with people, cron jobs and manifests that are applied again.
 //!
-//! The model checks that one store serves, and that only a person's request fences the source. At
-//! the end an undecided move must have lifted its fence, and a decided one must have gone forward.
+//! The model checks that one store serves, and that the source is fenced only at a person's request
+//! and for a store that can serve. At the end an undecided move must have lifted its fence, and a
+//! decided one must have gone forward.
 
 use ballast_operator::crd::MirrorPhase;
 use ballast_operator::crd::conditions::{self, MIRRORING};
@@ -20,6 +21,7 @@ pub(crate) fn play(world: &mut World) {
     world
         .begin_again(json!({ "replicas": replicas, "tls": { "mode": mode }, "bootstrap": mirror }));
     world.operator.sparse_status = false;
+    world.moving.is_unfit = world.rng.random_bool(0.2);
     world.run_passes(25);
     for _ in 0..world.rng.random_range(2..=12) {
         world.disturb_move();
@@ -40,6 +42,7 @@ pub(crate) fn play(world: &mut World) {
         return world.record(verdict);
     }
     if !world.moving.is_published() {
+        world.moving.is_unfit = false;
         world.request_cutover();
         let is_sealed = world.run_until(|world| world.moving.is_sealed());
         world.record(ensure(is_sealed, "a requested cut-over does not start"));

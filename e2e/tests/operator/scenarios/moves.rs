@@ -1,5 +1,7 @@
 //! Moves an etcd StatefulSet under a tenant's kube-apiserver into a StoreCluster, on into a second,
 //! and back to etcd, by the commands of the page "Moving in and out". It prints each pause.
+//!
+//! Before the first move, rehearsals that must fail are tried against the same etcd.
 
 use std::fs;
 use std::process::Command;
@@ -70,11 +72,27 @@ spec:
         volumeMounts: [{name: data, mountPath: /data}, {name: tls, mountPath: /tls}]
 ";
 
+const NO_FIRST_MEMBER: &str = r#"
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: no-first-member}
+spec:
+  matchConstraints:
+    resourceRules: [{apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods]}]
+  validations: [{expression: "request.name != 'unfit-0'"}]
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: no-first-member}
+spec: {policyName: no-first-member, validationActions: [Deny]}
+"#;
+
 pub(crate) fn in_on_and_back(scenario: &Store<'_>) -> Result<()> {
     // The sample API server runs in the default namespace.
     let store = &Store::new(scenario.world, "default", "prod");
     let result = move_thrice(store).with_context(|| {
         let logs = [
+            "logs unfit-mirror",
             "logs prod-mirror",
             "logs second-mirror",
             "logs job/way-back-cutover",
@@ -171,6 +189,58 @@ fn keep_the_way_back(store: &Store<'_>) -> Result<()> {
     Ok(())
 }
 
+/// A store with an authority of its own is refused before the fence: for the Service's clients, and
+/// for a first member that Kubernetes would not admit.
+fn refuse_unfit_store(store: &Store<'_>) -> Result<()> {
+    let members: Vec<_> = (0..3)
+        .map(|n| format!("https://etcd-{n}.etcd:2379"))
+        .collect();
+    let from = members.join(",");
+    store.plugin(&format!(
+        "move unfit --size 1Gi --secret etcd-client --from {from}"
+    ))?;
+
+    let expect_refusal = |flags: &str, cause: &str| {
+        let line = format!("move unfit --cutover --stop statefulset/etcd{flags}");
+        let error = store
+            .plugin(&line)
+            .err()
+            .context("an unfit store has replaced its source")?;
+        let said = format!("{error:#}");
+        ensure!(
+            said.contains(cause) && !said.contains("refuses writes"),
+            said
+        );
+        Ok(())
+    };
+    let untouched = "get statefulset/etcd service/etcd-client -o jsonpath={.items[*].spec}";
+    let before = store.kubectl(untouched)?;
+
+    // The name can only have come from etcd's certificate.
+    expect_refusal(
+        " --service etcd-client",
+        "clients of https://etcd-client:2379;",
+    )?;
+    expect_refusal(" --client-endpoints http://etcd-client:2379", "rehearsal")?;
+
+    store.apply(NO_FIRST_MEMBER)?;
+    until("the policy is in force", || {
+        let tried = store.kubectl("run unfit-0 --image=none --dry-run=server");
+        ensure!(tried.is_err(), "the pod is admitted");
+        Ok(())
+    })?;
+    expect_refusal("", "no-first-member")?;
+
+    ensure!(
+        store.kubectl(untouched)? == before,
+        "a refused cut-over has changed the source"
+    );
+    store.kubectl(
+        "delete validatingadmissionpolicy,validatingadmissionpolicybinding no-first-member",
+    )?;
+    store.kubectl("delete stc unfit").map(drop)
+}
+
 fn move_thrice(store: &Store<'_>) -> Result<()> {
     let (cluster, runtime) = (&store.world.cluster, &store.world.runtime);
     let folder = tempfile::tempdir()?;
@@ -179,6 +249,7 @@ fn move_thrice(store: &Store<'_>) -> Result<()> {
     operator::import_tool(cluster, "etcd")?;
     store.apply(ETCD)?;
     store.kubectl("rollout status statefulset/etcd --timeout=4m")?;
+    refuse_unfit_store(store)?;
     fill(&Store::new(store.world, "default", "etcd"))?;
     runtime.block_on(sample::start_tenant(cluster, "etcd", &[]))?;
 
@@ -219,6 +290,11 @@ fn move_thrice(store: &Store<'_>) -> Result<()> {
         anyhow::Ok(())
     };
     measure("from etcd", cutover)?;
+    let rehearsal = store.status()?["mirror"]["rehearsal"].to_string();
+    ensure!(
+        rehearsal.contains("https://etcd-client"),
+        "the status has the rehearsal {rehearsal}"
+    );
     ensure!(store.plugin("move prod --abort").is_err());
 
     let members: Vec<_> = (0..3)

@@ -131,5 +131,7 @@ pub const RECORD_ANNOTATION: &str = "ballast.dev/record";
 pub const REQUEST_ANNOTATION: &str = "ballast.dev/request";
 /// On a StoreCluster: the object that `kubectl ballast move` scales down, and its replicas before.
 pub const STOPPED_SOURCE_ANNOTATION: &str = "ballast.dev/stopped-source";
+/// On an object that `kubectl ballast` creates: a unique value, by which it knows its own object.
+pub const CREATION_ANNOTATION: &str = "ballast.dev/creation";
 /// On a CRD: the release that generated it.
 pub const RELEASE_ANNOTATION: &str = "ballast.dev/release";

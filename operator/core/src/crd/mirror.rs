@@ -58,6 +58,27 @@ pub struct CutoverSpec {
         inner(length(max = 253), regex(pattern = "^[^,$]+$"))
     )]
     pub stopped_members: Option<Vec<String>>,
+
+    /// The URLs by which the source's clients will reach this store. The rehearsal reads with each
+    /// scheme and name, and with the source's Secret. Defaults to reading from `status.endpoint`
+    /// with this store's own client Secret.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(
+        length(min = 1, max = 32),
+        inner(length(max = 512), regex(pattern = "^https?://[^ ,$/]+:[0-9]+/?$"))
+    )]
+    pub client_endpoints: Option<Vec<String>>,
+
+    /// For emergencies: fence the source without having tried the first member and a client.
+    /// Defaults to `false`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skip_rehearsal: Option<bool>,
+}
+
+impl CutoverSpec {
+    pub fn is_rehearsed(&self) -> bool {
+        self.skip_rehearsal != Some(true)
+    }
 }
 
 /// How far a move has got.
@@ -105,6 +126,9 @@ pub struct MirrorStatus {
     /// Time of the last comparison.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_check_time: Option<Time>,
+    /// The result of the cut-over's rehearsal. Absent if the store's image is too old to rehearse.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rehearsal: Option<String>,
     /// False if `spec.cutover` was set before the copy was complete, as in a manifest that is
     /// applied again. It then has no effect until it is removed and set again.
     pub accepts_cutover: bool,

@@ -3,6 +3,7 @@
 mod chain;
 mod issue;
 mod read;
+mod served;
 
 use std::fmt;
 
@@ -10,6 +11,7 @@ pub use chain::{Chain, Link};
 pub use issue::{issue, new_authority};
 pub use read::{Validity, has_matching_key, includes, merge, validity, verify};
 use serde::Serialize;
+pub use served::ServedNames;
 use sha2::{Digest, Sha256};
 
 /// Common name of members, the only one that the peer port accepts.

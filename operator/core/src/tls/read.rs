@@ -161,7 +161,7 @@ fn certified_key(credentials: &Credentials) -> anyhow::Result<CertifiedKey> {
 }
 
 #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
-fn provider() -> CryptoProvider {
+pub(super) fn provider() -> CryptoProvider {
     ring::default_provider()
 }
 

@@ -1,30 +1,31 @@
 //! The `move` command: creates a StoreCluster that mirrors a running store, and cuts over to it.
 //!
 //! The operator fences the source and switches. It never edits what it does not own, so this
-//! command stops the source and moves its Service, with the user's rights (`source.rs`).
+//! command stops the source (`source.rs`) and moves its Service (`service.rs`), with the user's
+//! rights.
 //!
 //! Promises: each form can be interrupted and run again. A cut-over that fails is aborted, which
 //! starts the source again.
 
+mod service;
 mod source;
+mod spec;
 
+use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
-use ballast_operator_core::cluster::quorum::FAULT_TOLERANT_SIZE;
+use anyhow::{Result, anyhow, bail, ensure};
 use ballast_operator_core::crd::conditions::{self, MIRRORING};
 use ballast_operator_core::crd::labels::STOPPED_SOURCE_ANNOTATION;
-use ballast_operator_core::crd::{MirrorPhase, MirrorStatus, StoreCluster};
-use ballast_operator_core::objects::request;
+use ballast_operator_core::crd::{CutoverSpec, MirrorPhase, MirrorStatus, StoreCluster};
 use clap::{ArgGroup, Args};
 use k8s_openapi::api::core::v1::Secret;
-use kube::Api;
-use kube::api::{ApiResource, DynamicObject, Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
 
 use super::output::{Output, note};
 use super::session::{Session, Store};
+use service::ClientService;
 use source::Workload;
 
 #[derive(Debug, Args)]
@@ -62,6 +63,13 @@ pub(super) struct MoveArgs {
     /// Make this Service of the old store's clients select the new members after the switch.
     #[arg(long, value_name = "NAME", requires = "cutover")]
     service: Option<String>,
+    /// The URLs by which the source's clients will reach the new store, for the rehearsal. Defaults
+    /// to the names of --service that the source's certificate has.
+    #[arg(long, value_name = "URLS", value_delimiter = ',', requires = "cutover")]
+    client_endpoints: Vec<String>,
+    /// For emergencies: fence the source without having tried the first member and a client.
+    #[arg(long, requires = "cutover", conflicts_with = "client_endpoints")]
+    skip_rehearsal: bool,
     /// Members of the source that do not answer and have stopped for good, separated by commas.
     #[arg(
         long,
@@ -85,22 +93,12 @@ pub(super) async fn run(session: &Session<'_>, args: &MoveArgs) -> Result<Output
     } else if args.abort {
         Box::pin(abort(session, name)).await?
     } else {
-        let resource = ApiResource::erase::<StoreCluster>(&());
-        let object = DynamicObject::new(name, &resource).within(session.objects.namespace);
-        let given = given_spec(args)?;
-        let mut spec = json!({
-            "version": env!("CARGO_PKG_VERSION"),
-            "replicas": FAULT_TOLERANT_SIZE,
-            "storage": { "size": "8Gi" },
-            "quota": "45%",
-        });
-        merge(&mut spec, given.clone());
-        let object = object.data(json!({ "spec": spec }));
+        let given = spec::given(args)?;
+        let manifest = spec::manifest(session, name, given.clone());
         if args.dry_run {
-            let data = json!(object);
-            return Ok(Output { text: None, data });
+            return Box::pin(dry_run(session, args, manifest)).await;
         }
-        Box::pin(start(session, args, &resource, &object, given)).await?
+        Box::pin(start(session, args, manifest, given)).await?
     };
     let store = session.store(name).await?;
     Ok(Output::new(
@@ -109,61 +107,26 @@ pub(super) async fn run(session: &Session<'_>, args: &MoveArgs) -> Result<Output
     ))
 }
 
-/// The fields of the spec that the flags name.
-fn given_spec(args: &MoveArgs) -> Result<Value> {
-    let mut spec = json!({});
-    if let Some(path) = &args.spec {
-        let failed = || format!("--spec {}", path.display());
-        let text = std::fs::read_to_string(path).with_context(failed)?;
-        let mut given: Value = serde_yaml_ng::from_str(&text).with_context(failed)?;
-        // A whole StoreCluster will do too.
-        let given = given.get_mut("spec").map(Value::take).unwrap_or(given);
-        ensure!(given.is_object(), "{} holds no fields", failed());
-        merge(&mut spec, given);
+/// Returns the manifest. A spec file is validated first, if the user may create a StoreCluster.
+async fn dry_run(session: &Session<'_>, args: &MoveArgs, manifest: Value) -> Result<Output> {
+    if args.spec.is_some()
+        && let Err(error) = session.try_to_create::<StoreCluster>(&manifest).await
+        && !error.is_conflict()
+    {
+        ensure!(!error.is_invalid(), error);
+        note(&format!("warning: --spec is not validated: {error}"));
     }
-    if let Some(size) = &args.size {
-        spec["storage"]["size"] = json!(size);
-    }
-    let endpoints = args
-        .from
-        .iter()
-        .map(|url| url.trim())
-        .filter(|url| !url.is_empty());
-    let endpoints: Vec<_> = endpoints.collect();
-    for url in &endpoints {
-        let has_port = url
-            .trim_end_matches('/')
-            .rsplit_once(':')
-            .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-        ensure!(
-            (url.starts_with("http://") || url.starts_with("https://")) && has_port,
-            "--from {url}: write each member's URL in full, as in https://etcd-0.etcd:2379"
-        );
-    }
-    let mut mirror = json!({ "endpoints": endpoints });
-    if let Some(secret) = &args.secret {
-        mirror["secretRef"] = json!({ "name": secret });
-    }
-    merge(&mut spec, json!({ "bootstrap": { "mirror": mirror } }));
-    Ok(spec)
-}
 
-fn merge(target: &mut Value, fields: Value) {
-    match fields {
-        Value::Object(fields) if target.is_object() => {
-            for (key, value) in fields {
-                merge(&mut target[key], value);
-            }
-        }
-        value => *target = value,
-    }
+    Ok(Output {
+        text: None,
+        data: manifest,
+    })
 }
 
 async fn start(
     session: &Session<'_>,
     args: &MoveArgs,
-    resource: &ApiResource,
-    object: &DynamicObject,
+    manifest: Value,
     given: Value,
 ) -> Result<String> {
     let (name, objects) = (&args.name, &session.objects);
@@ -173,10 +136,7 @@ async fn start(
     {
         session.existing::<Secret>(secret).await?;
     }
-    let api = Api::namespaced_with(objects.client.clone(), objects.namespace, resource);
-    match request::<StoreCluster, _>("create", name, api.create(&PostParams::default(), object))
-        .await
-    {
+    match session.create::<StoreCluster>(manifest).await {
         Err(error) if error.is_conflict() => {
             let store = session.store(name).await?;
             ensure!(
@@ -186,15 +146,7 @@ async fn start(
             // The copy knows its source's cluster ID, so this cannot lead it to another store.
             patch(session, name, json!({ "spec": given })).await?;
         }
-        created => {
-            let kept = created?.data;
-            let fields = object.data["spec"].as_object().into_iter().flatten();
-            for (field, _) in fields.filter(|(field, _)| kept["spec"].get(field).is_none()) {
-                note(&format!(
-                    "warning: a StoreCluster has no field spec.{field}"
-                ));
-            }
-        }
+        created => created?,
     }
     let shadows = async || {
         let store = session.store(name).await?;
@@ -217,9 +169,11 @@ async fn cut_over(session: &Session<'_>, args: &MoveArgs) -> Result<String> {
     );
     let store = session.active_store(name).await?;
     let mut workload = Workload::recorded(&store)?;
-    if let Some(service) = &args.service {
-        source::check_service(session, service, &store).await?;
-    }
+    let service = match &args.service {
+        Some(service) => Some(ClientService::find(session, service, name).await?),
+        None => None,
+    };
+
     if !mirror_of(&store)?.phase.has_switched() {
         let place = (args.stop_namespace.clone(), args.stop_context.clone());
         match (&args.stop, &workload) {
@@ -227,25 +181,22 @@ async fn cut_over(session: &Session<'_>, args: &MoveArgs) -> Result<String> {
             (Some(object), Some(recorded)) => recorded.require_same(object, &place)?,
             (None, _) => {}
         }
-        request_cutover(session, args, &store, workload.as_ref()).await?;
-    }
-    let failure = std::cell::RefCell::new(None);
-    let switches = async || {
-        let store = session.store(name).await?;
-        let phase = mirror_of(&store)?.phase;
-        if phase == MirrorPhase::Fenced
-            && let Some(workload) = &workload
-            && let Err(error) = workload.stop(session).await
-        {
-            failure.replace(Some(error));
-        } else if !phase.has_switched() {
-            failure.replace(fail_with_mirror(&store).err());
+        let mut change = json!({});
+        if store.object.spec.cutover.is_none() {
+            change["spec"]["cutover"] =
+                new_request(session, args, &store, service.as_ref()).await?;
         }
-        let has_ended = phase.has_switched() || failure.borrow().is_some();
-        Ok(store.progress(has_ended, String::new()))
-    };
-    session.wait(switches).await?;
-    if let Some(error) = failure.take().filter(|_| session.options.wait) {
+        let recorded = workload
+            .as_ref()
+            .map(|workload| json!(workload).to_string());
+        change["metadata"]["annotations"][STOPPED_SOURCE_ANNOTATION] = json!(recorded);
+        patch(session, name, change).await?;
+    }
+    if let Some(earlier) = &store.object.spec.cutover {
+        warn_of_ignored_flags(args, earlier);
+    }
+
+    if let Some(error) = await_switch(session, name, workload.as_ref()).await? {
         note(&session.scoped(&format!("aborting, because {error:#}")));
         let aborted = abort(session, name).await;
         bail!(
@@ -253,8 +204,13 @@ async fn cut_over(session: &Session<'_>, args: &MoveArgs) -> Result<String> {
             aborted.unwrap_or_else(|why| format!("{why:#}"))
         );
     }
-    if let Some(service) = &args.service {
-        source::move_service(session, service, name).await?;
+
+    if let Some(service) = &service {
+        service.hand_over(session, name).await?;
+    }
+    let rehearsal = mirror_of(&session.store(name).await?)?.rehearsal;
+    if let Some(result) = rehearsal.filter(|_| session.options.wait) {
+        note(&format!("rehearsal: {result}"));
     }
     note("until a second member has joined, new writes are on one disk");
     let is_done = async || {
@@ -269,34 +225,104 @@ async fn cut_over(session: &Session<'_>, args: &MoveArgs) -> Result<String> {
     session.wait(is_done).await
 }
 
-async fn request_cutover(
+/// The section `spec.cutover` for a store that follows its source.
+async fn new_request(
     session: &Session<'_>,
     args: &MoveArgs,
     store: &Store,
-    workload: Option<&Workload>,
-) -> Result<()> {
-    let recorded = workload.map(|it| json!(it).to_string());
-    let mut change =
-        json!({ "metadata": { "annotations": { STOPPED_SOURCE_ANNOTATION: recorded } } });
-    if store.object.spec.cutover.is_none() {
-        fail_with_mirror(store)?;
-        ensure!(
-            is_shadowing(store),
-            "{} does not follow its source yet: {}",
-            store.name,
-            store.status.message.as_deref().unwrap_or_default()
-        );
-        let status = mirror_of(store)?;
-        change["spec"]["cutover"] = json!({
-            "sourceClusterID": status.source_cluster_id,
-            "attempt": status.attempts,
-            "timeoutSeconds": args.fence_timeout.map(|it| it.as_secs()),
-            "stoppedMembers": Some(&args.stopped).filter(|names| !names.is_empty()),
-        });
-    } else if args.fence_timeout.is_some() || !args.stopped.is_empty() {
-        note("a cut-over is under way, and keeps its --stopped and --fence-timeout");
+    service: Option<&ClientService>,
+) -> Result<Value> {
+    fail_with_mirror(store)?;
+    ensure!(
+        is_shadowing(store),
+        "{} does not follow its source yet: {}",
+        store.name,
+        store.status.message.as_deref().unwrap_or_default()
+    );
+
+    let status = mirror_of(store)?;
+    let mut request = json!({
+        "sourceClusterID": status.source_cluster_id,
+        "attempt": status.attempts,
+        "timeoutSeconds": args.fence_timeout.map(|timeout| timeout.as_secs()),
+        "stoppedMembers": Some(&args.stopped).filter(|names| !names.is_empty()),
+    });
+
+    // An older operator's CRD would refuse the fields of the rehearsal.
+    if status.rehearsal.is_none() {
+        note(&format!(
+            "warning: the image or the operator of {} is too old to rehearse. Nothing checks that \
+             its members start, or that the clients' TLS settings, names and authority fit them",
+            store.name
+        ));
+    } else if args.skip_rehearsal {
+        request["skipRehearsal"] = json!(true);
+    } else if !args.client_endpoints.is_empty() {
+        request["clientEndpoints"] =
+            json!(spec::urls("--client-endpoints", &args.client_endpoints)?);
+    } else if let Some(service) = service {
+        let endpoints = service.client_endpoints(session, store).await;
+        note(&format!(
+            "rehearsing with clients of {}; if yours use other URLs, give --client-endpoints",
+            endpoints.join(", ")
+        ));
+        request["clientEndpoints"] = json!(endpoints);
     }
-    patch(session, &store.name, change).await
+    Ok(request)
+}
+
+/// Says what a repeated command cannot change about the request of an earlier one.
+fn warn_of_ignored_flags(args: &MoveArgs, earlier: &CutoverSpec) {
+    let changes_rehearsal = args.skip_rehearsal || !args.client_endpoints.is_empty();
+    if args.fence_timeout.is_some() || !args.stopped.is_empty() || changes_rehearsal {
+        note("a cut-over is under way, and keeps its --stopped, --fence-timeout and rehearsal");
+    }
+    if let Some(service) = args
+        .service
+        .as_ref()
+        .filter(|_| earlier.client_endpoints.is_none())
+    {
+        note(&format!(
+            "warning: the cut-over was requested without rehearsing the clients of Service {service}"
+        ));
+    }
+}
+
+/// Waits for the switch, and stops the source when it is fenced. Returns why the cut-over has
+/// failed, if it must be aborted.
+async fn await_switch(
+    session: &Session<'_>,
+    name: &str,
+    workload: Option<&Workload>,
+) -> Result<Option<anyhow::Error>> {
+    let (failure, was_fenced) = (RefCell::new(None), Cell::new(false));
+    let switches = async || {
+        let store = session.store(name).await?;
+        let phase = mirror_of(&store)?.phase;
+        was_fenced.set(was_fenced.get() || phase == MirrorPhase::Fenced);
+
+        if phase == MirrorPhase::Fenced
+            && let Some(workload) = workload
+            && let Err(error) = workload.stop(session).await
+        {
+            failure.replace(Some(error));
+        } else if !phase.has_switched()
+            && let Err(error) = fail_with_mirror(&store)
+        {
+            // The mirror's message cannot name this command's flag.
+            failure.replace(Some(if was_fenced.get() {
+                anyhow!("{error:#}; the source must stay fenced, and stop within --fence-timeout")
+            } else {
+                error
+            }));
+        }
+
+        let has_ended = phase.has_switched() || failure.borrow().is_some();
+        Ok(store.progress(has_ended, String::new()))
+    };
+
+    session.wait(switches).await?;
+    Ok(failure.take())
 }
 
 async fn abort(session: &Session<'_>, name: &str) -> Result<String> {
@@ -363,8 +389,6 @@ fn fail_with_mirror(store: &Store) -> Result<()> {
 }
 
 async fn patch(session: &Session<'_>, name: &str, change: Value) -> Result<()> {
-    let (api, params) = (session.api::<StoreCluster>(), PatchParams::default());
-    let change = Patch::Merge(change);
-    request::<StoreCluster, _>("patch", name, api.patch(name, &params, &change)).await?;
+    session.patch::<StoreCluster>(name, change).await?;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Stops and starts the workload of a move's source through kubectl, and moves its Service.
+//! Stops and starts the workload of a move's source through kubectl.
 //!
 //! Promises: before anything is fenced, a workload is refused if its data would be lost with its
 //! pods, if an abort could not start it again, or if the user may not scale it.
@@ -6,14 +6,11 @@
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use anyhow::{Context as _, Result, ensure};
-use ballast_operator_core::cluster::build::serving_selector;
-use ballast_operator_core::cluster::desired::names::CLIENT_PORT;
+use anyhow::{Context as _, Result, bail, ensure};
 use ballast_operator_core::crd::labels::STOPPED_SOURCE_ANNOTATION;
-use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::process::Command;
 
 use crate::output::note;
@@ -66,6 +63,16 @@ impl Workload {
             replicas.with_context(|| format!("{object} has no replicas to stop"))?;
         refuse_data_loss(&found)
             .with_context(|| format!("scaling {object} down would delete its data"))?;
+        refuse_one_way_stop(&found).with_context(|| {
+            format!(
+                "an abort may be unable to start {object} again; if you accept that, cut over \
+                 without --stop, and stop it yourself once the source refuses writes"
+            )
+        })?;
+        ensure!(
+            found["kind"] != "StoreCluster" || found["spec"]["paused"] != true,
+            "{object} is paused, so its operator would not stop it: set spec.paused to false first"
+        );
         if found["kind"] == "StatefulSet" {
             ensure!(
                 starts_under_the_fence(&found["spec"]),
@@ -178,6 +185,61 @@ fn refuse_data_loss(object: &Value) -> Result<()> {
     Ok(())
 }
 
+/// Fails if the pods might leave their cluster when they stop, as those of Bitnami's older charts
+/// do. A member that was removed never starts again on its data.
+fn refuse_one_way_stop(object: &Value) -> Result<()> {
+    let pod = &object["spec"]["template"]["spec"];
+    if pod.is_null() {
+        return Ok(());
+    }
+
+    // What a hook does cannot be known, because it is usually a script in the image.
+    for container in items(&pod["containers"]).chain(items(&pod["initContainers"])) {
+        let name = container["name"].as_str().unwrap_or_default();
+        let hook = &container["lifecycle"]["preStop"];
+        if !hook.is_null() && !only_sleeps(hook) {
+            bail!("the preStop hook of container {name} may remove its member: take it out first");
+        }
+
+        let script = [&container["command"], &container["args"]]
+            .map(line)
+            .join(" ");
+        if script.contains("trap ") && script.contains("member remove") {
+            bail!("the script of container {name} traps its stop, and may remove its member");
+        }
+    }
+
+    // Pods of an earlier template may still have a hook, and the present one may never have run.
+    let updated = object["status"]["updatedReplicas"].as_u64().unwrap_or(0);
+    let is_rolled_out = Some(updated) >= object["spec"]["replicas"].as_u64();
+    let reports_updates = object["kind"] == "StatefulSet" || object["kind"] == "Deployment";
+    ensure!(
+        is_rolled_out || !reports_updates,
+        "not all of its pods run its current template: finish its rollout first"
+    );
+    Ok(())
+}
+
+/// Whether the hook is Kubernetes' own sleep, or the command `sleep` with or without a shell.
+fn only_sleeps(hook: &Value) -> bool {
+    let command = line(&hook["exec"]["command"]);
+    let without_folder = |word| str::rsplit(word, '/').next().unwrap_or_default();
+    let words: Vec<_> = command.split_whitespace().map(without_folder).collect();
+
+    match words[..] {
+        ["sleep", time] | ["sh" | "bash", "-c", "sleep", time] => {
+            time.trim_end_matches('s').parse::<f64>().is_ok()
+        }
+        _ => hook["sleep"].is_object(),
+    }
+}
+
+/// A list of words as one line.
+fn line(words: &Value) -> String {
+    let words: Vec<_> = items(words).filter_map(Value::as_str).collect();
+    words.join(" ")
+}
+
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
@@ -205,46 +267,7 @@ fn starts_under_the_fence(spec: &Value) -> bool {
         || probes.all(|it| it.is_null() || it["tcpSocket"].is_object())
 }
 
-/// Fails unless the Service would lead to the new members' client port, and may be changed.
-pub(super) async fn check_service(session: &Session<'_>, name: &str, store: &Store) -> Result<()> {
-    let service = json!(session.existing::<Service>(name).await?);
-    let mut ports = service["spec"]["ports"].as_array().into_iter().flatten();
-    ensure!(
-        ports.any(|port| port["targetPort"] == CLIENT_PORT || port["targetPort"] == "client"),
-        "Service {name} has no targetPort {CLIENT_PORT} or client, where the new members listen"
-    );
-    let tls = store.object.spec.tls.as_ref();
-    if tls.is_none() {
-        note(&format!(
-            "warning: {} has an authority of its own, which the clients of Service {name} must trust",
-            store.name
-        ));
-    }
-    patch_service(session, name, &store.name, &["--dry-run=server"]).await
-}
-
-pub(super) async fn move_service(session: &Session<'_>, name: &str, store: &str) -> Result<()> {
-    patch_service(session, name, store, &[]).await?;
-    note(&format!("Service {name} selects the members of {store}"));
-    Ok(())
-}
-
-async fn patch_service(
-    session: &Session<'_>,
-    name: &str,
-    store: &str,
-    flags: &[&str],
-) -> Result<()> {
-    let selector = serving_selector(store);
-    let patch = json!([{ "op": "add", "path": "/spec/selector", "value": selector }]);
-    let (patch, object) = (format!("--patch={patch}"), format!("service/{name}"));
-    let args = [&["patch", "--type=json", &patch], flags, &["--", &object]].concat();
-    let namespace = format!("--namespace={}", session.objects.namespace);
-    let place = session.cluster_flags().into_iter().chain([namespace]);
-    kubectl(session, place, &args).await.map(drop)
-}
-
-async fn kubectl(
+pub(super) async fn kubectl(
     session: &Session<'_>,
     place: impl Iterator<Item = String>,
     args: &[&str],
@@ -268,6 +291,8 @@ async fn kubectl(
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     /// A claim at /data, and scratch space at /data/tmp.
@@ -305,6 +330,40 @@ mod tests {
         assert!(is_safe(&unknown) && is_safe(&json!({ "storage": {} })));
         unknown["persistentVolumeClaimRetentionPolicy"] = json!({ "whenScaled": "Delete" });
         assert!(!is_safe(&unknown));
+    }
+
+    #[test]
+    fn a_workload_is_not_stopped_if_its_members_may_leave_their_cluster() {
+        let set = |container, updated: u32| {
+            let mut spec = spec(container);
+            spec["replicas"] = json!(3);
+            json!({ "kind": "StatefulSet", "spec": spec, "status": { "updatedReplicas": updated } })
+        };
+        let hook = |handler: Value| json!({ "lifecycle": { "preStop": handler } });
+        let runs = |command: &[&str]| hook(json!({ "exec": { "command": command } }));
+
+        for (container, is_safe) in [
+            (json!({}), true),
+            (hook(json!({ "sleep": { "seconds": 5 } })), true),
+            (runs(&["/bin/sleep", "5"]), true),
+            (runs(&["/bin/sh", "-c", "sleep 5"]), true),
+            (
+                runs(&["sh", "-c", "sleep 5; etcdctl member remove $ID"]),
+                false,
+            ),
+            (runs(&["/opt/bitnami/scripts/etcd/prestop.sh"]), false),
+            (hook(json!({ "httpGet": { "path": "/leave" } })), false),
+            (
+                json!({ "args": ["trap 'etcdctl member remove $ID' TERM"] }),
+                false,
+            ),
+        ] {
+            let verdict = refuse_one_way_stop(&set(container.clone(), 3));
+            assert_eq!(verdict.is_ok(), is_safe, "{container}");
+        }
+
+        assert!(refuse_one_way_stop(&set(json!({}), 2)).is_err());
+        assert!(refuse_one_way_stop(&json!({ "kind": "StoreCluster", "spec": {} })).is_ok());
     }
 
     #[test]

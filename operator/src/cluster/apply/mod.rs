@@ -21,7 +21,6 @@ use super::build::backup::{build_backup, build_scheduled_backup, build_survivor_
 use super::build::budget::build_budget;
 use super::build::helper::{build_bucket_pod, build_restore_pod};
 use super::build::marks::volume_annotations;
-use super::build::mirror::build_mirror;
 use super::build::service::{build_client_service, build_peer_service};
 use super::build::volume::build_data_volume;
 use super::desired::names::Ordinal;
@@ -170,14 +169,7 @@ impl Applier<'_> {
                     .await
             }
             Step::RecordRestore => self.record_restore().await,
-            Step::StartMirror(task) => {
-                self.create_helper(&build_mirror(
-                    view,
-                    required(desired.mirror.as_ref())?,
-                    task,
-                ))
-                .await
-            }
+            Step::StartMirror(task) => self.start_mirror(task).await,
             Step::RecordSwitch => self.record_switch().await,
             Step::CreateBackup { name, due } => {
                 self.create(&build_scheduled_backup(desired, name, *due))

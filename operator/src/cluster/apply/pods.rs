@@ -8,6 +8,7 @@ use serde_json::json;
 use super::{Applied, Applier, ApplyError, required};
 use crate::cluster::build::helper::{Helper, build_check_pod};
 use crate::cluster::build::inputs::PodInputs;
+use crate::cluster::build::mirror::{Task, build_mirror};
 use crate::cluster::build::neighbours::eviction_changes;
 use crate::cluster::build::pod::{Start, build_pod};
 use crate::cluster::build::{marks, store_labels};
@@ -15,6 +16,7 @@ use crate::cluster::desired::names::Ordinal;
 use crate::cluster::helper_pod::create_helper;
 use crate::cluster::plan::StopCause;
 use crate::cluster::view::PodMarks;
+use crate::crd::CutoverSpec;
 use crate::crd::labels::{
     CHECKED_INPUTS_ANNOTATION, CLUSTER_STATE_ANNOTATION, INPUTS_ANNOTATION, SECRET_ANNOTATION,
     SERVING_LABEL,
@@ -113,6 +115,22 @@ impl Applier<'_> {
             deletions.push(self.delete(Some(self.pod(*ordinal)?)));
         }
         try_join_all(deletions).await.map(drop)
+    }
+
+    pub(super) async fn start_mirror(&self, task: &Task) -> Applied {
+        let (view, desired) = (self.view, &self.view.desired);
+
+        // The first member's pod is created only when the source has stopped, which is too late to
+        // learn that Kubernetes refuses it.
+        let cutover = desired.cutover.as_ref();
+        if matches!(task, Task::CutOver { .. }) && cutover.is_some_and(CutoverSpec::is_rehearsed) {
+            let volume = self.volume(Ordinal::FIRST)?;
+            let member = build_pod(view, volume, &PodInputs::of(desired), Start::Joining);
+            self.objects.admit(&member).await?;
+        }
+
+        let pod = build_mirror(view, required(desired.mirror.as_ref())?, task);
+        self.create_helper(&pod).await
     }
 
     pub(super) async fn create_helper(&self, pod: &Pod) -> Applied {

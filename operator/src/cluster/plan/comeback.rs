@@ -50,7 +50,6 @@ fn after_deletion(view: &View, ordinal: Ordinal, cause: StopCause) -> Option<Com
         }
         StopCause::WrongCluster
         | StopCause::Fenced
-        | StopCause::Hibernation
         | StopCause::Removed
         | StopCause::Abandoned => return None,
     };

@@ -1,7 +1,8 @@
 //! Plans the move of a running store into a new one, before its first pod.
 //!
 //! ```text
-//! a pod follows the source -> spec.cutover: another pod blocks its writes and waits for its stop
+//! a pod follows the source
+//!     -> spec.cutover: another pod rehearses, blocks the source's writes and waits for its stop
 //!     -> the claim is annotated -> (bootstrap.rs) -> a third pod watches for the source's return
 //! ```
 //!
@@ -12,7 +13,7 @@
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-use super::questions::may_create;
+use super::questions::{has_certificates, may_create};
 use super::{ReasonExt, Step, blocker};
 use crate::cluster::build::helper::Helper;
 use crate::cluster::build::mirror::{Task, build_mirror, cuts_over};
@@ -20,13 +21,15 @@ use crate::cluster::desired::names::Ordinal;
 use crate::cluster::ownership::presence;
 use crate::cluster::view::{View, Volume};
 use crate::cluster::wait::Reason;
-use crate::crd::CutoverSpec;
 use crate::crd::labels::HASH_ANNOTATION;
+use crate::crd::{CutoverSpec, MirrorPhase};
 use crate::objects::is_owned_by;
 use crate::pod_state;
 use crate::store::{MirrorStage, MirrorState};
 
 const DELETE_POD: Step = Step::DeleteHelper(Helper::Mirror);
+/// A mirror opens its port within this time after its container has started.
+const LISTENS_AFTER_SECS: i64 = 10;
 
 /// Keeps a mirror pod with the task that the move needs now, and records the switch.
 pub(super) fn plan(view: &View) -> Option<Step> {
@@ -181,7 +184,26 @@ fn check_cutover(view: &View, cutover: &CutoverSpec) -> Result<(), String> {
             "spec.cutover.sourceClusterID is {given}, but the source's is {found}"
         ));
     }
-    Ok(())
+    check_first_member(view)
+}
+
+/// Requires that the operator would create the first member's pod once the source has stopped.
+fn check_first_member(view: &View) -> Result<(), String> {
+    let Some(slot) = view.slots.get(&Ordinal::FIRST) else {
+        return Ok(());
+    };
+    let (store, member) = (&view.desired.name, view.name(slot));
+
+    let obstacle = if view.is_fenced(slot) {
+        format!("spec.fenced lists it: run `kubectl ballast unfence {store} {member}`")
+    } else if !has_certificates(view, slot) {
+        format!("a certificate is missing: see `kubectl ballast status {store}`")
+    } else {
+        return Ok(());
+    };
+    Err(format!(
+        "spec.cutover waits, because {member} could not start while {obstacle}"
+    ))
 }
 
 /// The wait that says what a current mirror pod is doing. A pod that watches the old store causes
@@ -217,13 +239,31 @@ fn why_silent(view: &View, pod: &Pod, task: &Task) -> Step {
 
     let name = pod.name_any();
     let message = if let Some(Err(why)) = &view.mirror.response {
-        format!("waiting for pod {name} to answer: {why}")
+        if is_starting_or_ending(view, pod, why) {
+            format!("waiting for pod {name} to report")
+        } else {
+            format!("waiting for pod {name} to answer: {why}")
+        }
     } else if let Some(why) = pod_state::unschedulable(pod) {
         why
     } else {
         format!("waiting for pod {name} to start; if this lasts, see `kubectl describe pod {name}`")
     };
     busy_reason(task).wait(message)
+}
+
+/// Whether the pod's port is closed for a normal reason. The kubelet reports a container as running
+/// before its process listens, and for a moment after a cut-over has succeeded and exited.
+fn is_starting_or_ending(view: &View, pod: &Pod, why_no_answer: &str) -> bool {
+    let started_at = pod_state::started_at(pod, Helper::Mirror.name());
+    let is_starting = started_at.is_none_or(|time| view.now - time < LISTENS_AFTER_SECS);
+
+    let status = view.last_status.mirror.as_ref();
+    let was_fenced = status.is_some_and(|status| status.phase == MirrorPhase::Fenced);
+    let may_have_succeeded = was_fenced && cuts_over(pod);
+
+    let is_closed = why_no_answer.to_lowercase().contains("connection refused");
+    is_closed && (is_starting || may_have_succeeded)
 }
 
 /// The wait for the stage that the mirror pod reports, with the user's next command if one is due.
@@ -246,7 +286,7 @@ fn reported_progress(view: &View, pod: &Pod, task: &Task, state: &MirrorState) -
         (_, Some(why)) => busy.wait(format!("cannot reach the source: {why}")),
         (MirrorStage::Copying, None) => busy.wait("copying the source"),
         (MirrorStage::Shadowing, None) if is_cutover => {
-            busy.wait("comparing the copy with the source")
+            busy.wait("checking the cut-over, and comparing the copy with the source")
         }
         (MirrorStage::Shadowing, None) => Reason::Shadowing.wait(format!(
             "the copy follows its source: cut over with `kubectl ballast move {store} --cutover`"

@@ -92,7 +92,10 @@ pub(super) fn record(
         (conditions::BACKUP_READY, Some(backup_ready(view))),
         (conditions::ARCHIVING, archiving),
         (conditions::BACKUP_VERIFIED, verified),
-        (conditions::MIRRORING, mirror::condition(view, decision)),
+        (
+            conditions::MIRRORING,
+            mirror::condition(view, decision, attempts),
+        ),
         (conditions::NO_SPACE, Some(no_space)),
         (conditions::COMPACTING, compacting),
         (conditions::DEGRADED, Some(degraded)),

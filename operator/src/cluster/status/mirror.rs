@@ -2,7 +2,8 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use crate::cluster::plan::{Decision, Step, has_switched, is_rolled_out};
+use crate::cluster::build::mirror::Task;
+use crate::cluster::plan::{Attempt, Decision, Step, has_switched, is_rolled_out};
 use crate::cluster::view::View;
 use crate::cluster::wait::Reason;
 use crate::crd::conditions::{ConditionState, Status, reason};
@@ -42,6 +43,7 @@ fn update(mirror: &mut MirrorStatus, state: &MirrorState) {
         MirrorStage::Switched => MirrorPhase::Switched,
         MirrorStage::Failed => MirrorPhase::Failed,
     };
+    mirror.rehearsal.clone_from(&state.rehearsal);
     let checks = state.checks.cast_signed();
     // The revision changes all the time, and would make every pass write.
     if (phase, checks) == (mirror.phase, mirror.checks) {
@@ -60,7 +62,11 @@ fn update(mirror: &mut MirrorStatus, state: &MirrorState) {
     };
 }
 
-pub(super) fn condition(view: &View, decision: &Decision) -> Option<ConditionState> {
+pub(super) fn condition(
+    view: &View,
+    decision: &Decision,
+    attempts: &[Attempt],
+) -> Option<ConditionState> {
     view.desired.mirror.as_ref()?;
     let waits = || decision.pending.iter().filter_map(Step::as_wait);
     let find = |reasons: &[Reason]| waits().find(|wait| reasons.contains(&wait.reason));
@@ -76,6 +82,11 @@ pub(super) fn condition(view: &View, decision: &Decision) -> Option<ConditionSta
             wait.reason.name(),
             &wait.message,
         ));
+    }
+    if let Some(why) = refusal_of_cutover(decision, attempts) {
+        let reason = Reason::CutoverRefused.name();
+        let message = format!("Kubernetes refuses a pod that the cut-over needs: {why}");
+        return Some(ConditionState::new(Status::False, reason, message));
     }
     if has_switched(view) {
         let message = "this store has replaced the source";
@@ -97,4 +108,16 @@ pub(super) fn condition(view: &View, decision: &Decision) -> Option<ConditionSta
         Some(_) => ConditionState::new(Status::True, name, message),
         None => ConditionState::new(Status::Unknown, name, message),
     })
+}
+
+/// Why the API server refuses the cut-over's pod, or the first member's in a dry run.
+///
+/// A first refusal does not count, because the plugin aborts on this condition: a ResourceQuota may
+/// still be counting the mirror's previous pod.
+fn refusal_of_cutover<'a>(decision: &Decision, attempts: &'a [Attempt]) -> Option<&'a String> {
+    let attempt = attempts.iter().find(|attempt| {
+        matches!(attempt.step, Step::StartMirror(Task::CutOver { .. }))
+            && decision.pending.contains(&attempt.step)
+    })?;
+    attempt.refusal.as_ref().filter(|_| attempt.count > 1)
 }

@@ -5,6 +5,7 @@ mod fleet;
 mod history;
 mod in_place;
 mod live;
+mod moves;
 mod proxy;
 mod undelete;
 
@@ -198,6 +199,37 @@ async fn restore_copies_the_spec_but_not_what_stops_a_store() {
         &run(world, "restore sample --from b").await.unwrap_err(),
         "needs a new name",
     );
+}
+
+#[tokio::test]
+async fn restore_refuses_a_field_that_the_api_server_would_drop() {
+    let world = &World::new();
+    world.apply(json!({ "future": 1 }));
+    world
+        .kube
+        .put(BACKUPS, json!(backup("b", "uid", Some(true))));
+    world.kube.lack_field("/spec/future");
+
+    let result = run(world, "restore new --from b --wait=false").await;
+
+    assert_has(&result.unwrap_err(), "spec.future");
+}
+
+#[tokio::test]
+async fn a_creation_that_the_client_repeats_makes_one_object_and_succeeds() {
+    let world = &World::running(json!({})).await;
+    world.kube.repeat_creations();
+
+    run(world, "backup sample --wait=false").await.unwrap();
+    let [name] = &world.kube.names(BACKUPS)[..] else {
+        panic!("there is not exactly one backup");
+    };
+    assert_has(name, "sample-manual-");
+
+    let again = run(world, &format!("backup sample --name {name} --wait=false")).await;
+    assert_has(&again.unwrap_err(), "already exists");
+    let restore = format!("restore new --from {name} --wait=false");
+    run(world, &restore).await.unwrap();
 }
 
 /// The spec of the store that `restore` would create.

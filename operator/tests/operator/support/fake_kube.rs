@@ -30,6 +30,9 @@ struct State {
     writes: Vec<String>,
     listed: usize,
     refuse: Vec<Refusal>,
+    forbidden_name: Option<String>,
+    unknown_field: Option<&'static str>,
+    repeats_creations: bool,
 }
 
 struct Refusal {
@@ -129,8 +132,25 @@ impl FakeKube {
         });
     }
 
+    /// Refuses to create an object of this name, also in a dry run, as an admission policy would.
+    pub(crate) fn forbid(&self, name: &str) {
+        self.state.lock().unwrap().forbidden_name = Some(name.to_owned());
+    }
+
+    /// Treats the field at this JSON pointer as one that the CRD lacks: a strict write is refused,
+    /// and any other loses the field's value.
+    pub(crate) fn lack_field(&self, pointer: &'static str) {
+        self.state.lock().unwrap().unknown_field = Some(pointer);
+    }
+
+    /// Makes every creation arrive twice, as when kube's client repeats one after the status 504.
+    pub(crate) fn repeat_creations(&self) {
+        self.state.lock().unwrap().repeats_creations = true;
+    }
+
     /// Ends all refusals.
     pub(crate) fn allow_all(&self) {
+        self.state.lock().unwrap().forbidden_name = None;
         self.state.lock().unwrap().refuse.clear();
     }
 
@@ -147,7 +167,7 @@ impl FakeKube {
     async fn answer(&self, request: Request<Body>) -> Response<Body> {
         let (parts, body) = request.into_parts();
         let body = body.collect_bytes().await.unwrap();
-        let body: Value = serde_json::from_slice(&body).unwrap_or(Value::Null);
+        let mut body: Value = serde_json::from_slice(&body).unwrap_or(Value::Null);
         let path = parts.uri.path().to_owned();
         let query = parts.uri.query().unwrap_or_default().to_owned();
         let patch = parts
@@ -170,6 +190,9 @@ impl FakeKube {
                 return failure(refusal.code, &refusal.message);
             }
         }
+        if let Some(refusal) = state.admit(&mut body, &query) {
+            return refusal;
+        }
         let target = Target::parse(&path);
         match (parts.method, target.name.as_deref()) {
             (Method::GET, Some(name)) if path.ends_with("/log") => {
@@ -190,22 +213,10 @@ impl FakeKube {
                 }
             }
             (Method::POST, None) => {
-                let name = body["metadata"]["name"]
-                    .as_str()
-                    .unwrap_or_default()
-                    .to_owned();
-                if state.object(&target.collection, &name).is_some() {
-                    return failure(409, "already exists");
+                if state.repeats_creations {
+                    state.post(&target.collection, body.clone(), &query);
                 }
-                if query.contains("dryRun") {
-                    return success(body);
-                }
-                let mut body = body;
-                // A pod's age decides whether it is starting or down.
-                if target.collection.ends_with("/pods") {
-                    body["metadata"]["creationTimestamp"] = json!(ballast_operator::clock::now());
-                }
-                success(state.create(&target.collection, &name, body))
+                state.post(&target.collection, body, &query)
             }
             (Method::PATCH, Some(name)) => {
                 state.merge(&target, name, body, patch.contains("apply"))
@@ -273,6 +284,41 @@ impl State {
             }
         }
         self.store(collection, name, object)
+    }
+
+    /// The refusal of a request's body, if there is one.
+    fn admit(&self, body: &mut Value, query: &str) -> Option<Response<Body>> {
+        let name = body["metadata"]["name"].as_str();
+        if let Some(name) = name.filter(|_| name == self.forbidden_name.as_deref()) {
+            return Some(failure(403, &format!("the test forbids {name}")));
+        }
+
+        let pointer = self.unknown_field?;
+        body.pointer_mut(pointer)?.take();
+        let field = pointer[1..].replace('/', ".");
+        let why = format!("strict decoding error: unknown field {field:?}");
+        query
+            .contains("fieldValidation=Strict")
+            .then(|| failure(400, &why))
+    }
+
+    fn post(&mut self, collection: &str, mut body: Value, query: &str) -> Response<Body> {
+        let name = body["metadata"]["name"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned();
+        if self.object(collection, &name).is_some() {
+            return failure(409, "already exists");
+        }
+        if query.contains("dryRun") {
+            return success(body);
+        }
+
+        // A pod's age decides whether it is starting or down.
+        if collection.ends_with("/pods") {
+            body["metadata"]["creationTimestamp"] = json!(ballast_operator::clock::now());
+        }
+        success(self.create(collection, &name, body))
     }
 
     fn list(&mut self, collection: &str, query: &str) -> Response<Body> {

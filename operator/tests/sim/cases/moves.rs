@@ -28,6 +28,23 @@ fn a_request_that_is_applied_again_after_its_abort_fences_nothing() {
 }
 
 #[test]
+fn a_failed_rehearsal_fences_nothing_and_is_not_tried_again_unasked() {
+    let mut world = shadowing();
+    world.moving.is_unfit = true;
+    world.request_cutover();
+    world.run_for(60);
+    world.moving.is_unfit = false;
+    world.kill_mirror();
+    world.run_for(60);
+    assert_eq!(world.mirroring(), Some("MirrorFailed"));
+    assert!(world.moving.source.fenced_by.is_none());
+
+    world.abort_move();
+    world.request_cutover();
+    assert!(world.run_until(|world| world.moving.is_sealed()));
+}
+
+#[test]
 fn a_new_move_does_not_start_the_claims_of_an_earlier_store() {
     let mut world = shadowing();
     world.request_cutover();

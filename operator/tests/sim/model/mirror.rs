@@ -5,6 +5,7 @@
 use ballast_operator::clock;
 use ballast_operator::cluster::build::mirror::{Task, build_mirror};
 use ballast_operator::cluster::view::View;
+use ballast_operator::pod_state;
 use ballast_operator::store::{MirrorStage, MirrorState, Scheme};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
@@ -20,6 +21,8 @@ pub(crate) struct Move {
     pub source: Source,
     /// How often a person has added `spec.cutover` without a fence for it.
     pub requests: u32,
+    /// Whether the first member would fail to start, or would refuse the source's clients.
+    pub is_unfit: bool,
     copy: Option<Copy>,
     process: Option<Process>,
 }
@@ -61,6 +64,14 @@ struct Process {
     /// None until it has started.
     stage: Option<MirrorStage>,
     deadline: i64,
+}
+
+impl Process {
+    fn rehearses(&self) -> bool {
+        let container = pod_state::container(&self.pod, "mirror").unwrap();
+        let mut variables = container.env.iter().flatten();
+        variables.any(|variable| variable.name == "BALLAST_SERVER_COMMAND")
+    }
 }
 
 impl Move {
@@ -124,14 +135,16 @@ impl Move {
         }
     }
 
-    /// One step of the cut-over, by a process that is at `stage`.
-    fn cut_over(&mut self, stage: Option<MirrorStage>, is_late: bool) -> MirrorStage {
+    /// One step of the cut-over.
+    fn cut_over(&mut self, process: &Process, is_late: bool) -> MirrorStage {
+        let fails_rehearsal = self.is_unfit && process.rehearses();
         let (source, is_abandoned) = (self.source, self.is_abandoned());
         let Some(copy) = &mut self.copy else {
             return MirrorStage::Failed;
         };
-        match (stage, copy.journal) {
+        match (process.stage, copy.journal) {
             (None, Journal::Empty) => return MirrorStage::Shadowing,
+            (Some(MirrorStage::Shadowing), _) if fails_rehearsal => copy.journal = Journal::Failed,
             (Some(MirrorStage::Shadowing), _) if !source.is_stopped && !is_abandoned => {
                 (copy.revision, copy.journal) = (source.revision, Journal::Sealed);
                 self.source.fenced_by = Some(copy.number);
@@ -256,13 +269,17 @@ impl World {
         }
         let is_fenced = process.stage == Some(MirrorStage::Fenced);
         let is_late = is_fenced && self.clock.reached(process.deadline);
-        let stage = self.moving.cut_over(process.stage, is_late);
+        let stage = self.moving.cut_over(process, is_late);
         if stage == MirrorStage::Fenced && !is_fenced {
             let is_requested = self.moving.requests > 0;
             self.moving.requests = self.moving.requests.saturating_sub(1);
             self.record(ensure(
                 is_requested,
                 "the source is fenced without a person's request",
+            ));
+            self.record(ensure(
+                !self.moving.is_unfit,
+                "the source is fenced for a store that cannot serve",
             ));
         } else if stage == MirrorStage::Switched {
             let copied = self.moving.copy.map(|it| it.revision);

@@ -8,7 +8,7 @@ use super::neighbours::keep_undisturbed;
 use super::pod::{
     DATA_DIR, DATA_MOUNT, STORE_BINARY, claim_volume, mount, port, probe, secret_volume,
 };
-use super::{hash, set_hash};
+use super::{hash, rehearsal, set_hash};
 use crate::agent::TERMINATION_LOG;
 use crate::cluster::desired::names::{METRICS_PORT, Ordinal};
 use crate::cluster::view::View;
@@ -104,14 +104,15 @@ pub fn build_mirror(view: &View, spec: &MirrorSpec, task: &Task) -> Pod {
         volume_mounts: Some(mounts),
         ..in_store_image(Helper::Mirror.name(), desired, &settings)
     };
-    let spec = PodSpec {
+    let pod_spec = PodSpec {
         containers: vec![container],
         volumes: Some(volumes),
         ..settings.spec("OnFailure", GRACE_SECS)
     };
-    let mut pod = helper_pod(desired, Helper::Mirror, String::new(), spec);
+    let mut pod = helper_pod(desired, Helper::Mirror, String::new(), pod_spec);
     if matches!(task, Task::CutOver { .. }) {
         keep_undisturbed(&mut pod.metadata);
+        rehearsal::add_to(&mut pod, view, spec);
     }
     set_hash(&mut pod.metadata, hash(&pod.spec));
     pod

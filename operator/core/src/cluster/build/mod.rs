@@ -16,6 +16,7 @@ pub mod marks;
 pub mod mirror;
 pub mod neighbours;
 pub mod pod;
+mod rehearsal;
 pub mod scratch;
 pub mod secret;
 pub mod service;

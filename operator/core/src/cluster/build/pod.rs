@@ -34,6 +34,7 @@ pub const TLS_MOUNT: &str = "/etc/ballast/tls";
 pub const DATA_MOUNT: &str = "/var/lib/ballast";
 pub(super) const DATA_DIR: &str = "/var/lib/ballast/data";
 const PROBE_TIMEOUT_SECS: i32 = 5;
+const CLUSTER_STATE_VARIABLE: &str = "ETCD_INITIAL_CLUSTER_STATE";
 
 /// How a member's pod starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,7 +145,7 @@ fn environment() -> Vec<EnvVar> {
         // The kubelet reads the annotation at every start of the container. Once the store has
         // clients, its first member can no longer begin again on a volume that came back empty.
         EnvVar {
-            name: "ETCD_INITIAL_CLUSTER_STATE".to_owned(),
+            name: CLUSTER_STATE_VARIABLE.to_owned(),
             value: None,
             value_from: Some(EnvVarSource {
                 field_ref: Some(annotation),
@@ -158,6 +159,20 @@ fn environment() -> Vec<EnvVar> {
             value_from: None,
         },
     ]
+}
+
+/// The variables, the program and the flags of a member that starts on its data, as a shell's line.
+pub(super) fn member_command_line(view: &View, ordinal: Ordinal, inputs: &PodInputs) -> String {
+    let quoted = |word: &str| format!("'{}'", word.replace('\'', r"'\''"));
+
+    let mut words = vec![format!("{CLUSTER_STATE_VARIABLE}=existing")];
+    for EnvVar { name, value, .. } in environment() {
+        words.extend(value.map(|value| format!("{name}={}", quoted(&value))));
+    }
+    words.push(STORE_BINARY.to_owned());
+    let flags = member_args(view, ordinal, inputs);
+    words.extend(flags.iter().map(|flag| quoted(flag)));
+    words.join(" ")
 }
 
 /// A volume with the files of a Secret, which the kubelet keeps up to date.

@@ -1,0 +1,92 @@
+//! Tests how `kubectl ballast move` reads a spec, what it requests, and what `status` says of it.
+
+use serde_json::json;
+use tempfile::NamedTempFile;
+
+use super::{assert_has, run};
+use crate::moves::shadowing;
+use crate::support::world::{CLUSTERS, World};
+
+async fn move_with_spec(world: &World, text: &str, flags: &str) -> Result<String, String> {
+    let file = NamedTempFile::new().unwrap();
+    std::fs::write(&file, text).unwrap();
+    let path = file.path().display();
+    run(
+        world,
+        &format!("move {flags} --from http://etcd:2379 --wait=false --spec {path}"),
+    )
+    .await
+}
+
+#[tokio::test]
+async fn an_unknown_field_of_a_spec_file_is_refused() {
+    let world = &shadowing(json!({})).await;
+    world.kube.lack_field("/spec/tls/enabled");
+
+    for flags in ["new", "new --dry-run", "sample"] {
+        let result = move_with_spec(world, "tls: {enabled: false}", flags).await;
+        assert_has(&result.unwrap_err(), "unknown field \"spec.tls.enabled\"");
+    }
+    for text in [
+        "{spec: {replicas: 1}, tls: {mode: Disabled}}",
+        "{tls: {mode: Disabled}, tls: {}}",
+        "{kind: StatefulSet, spec: {replicas: 1}}",
+    ] {
+        assert!(move_with_spec(world, text, "new").await.is_err(), "{text}");
+    }
+    assert_eq!(world.kube.names(CLUSTERS), ["sample"]);
+
+    let whole = "{kind: StoreCluster, spec: {tls: {mode: Disabled}}}";
+    move_with_spec(world, whole, "new").await.unwrap();
+    let created = world.kube.get(CLUSTERS, "new").unwrap();
+    assert_eq!(created["spec"]["tls"]["mode"], "Disabled");
+}
+
+#[tokio::test]
+async fn the_flags_of_the_rehearsal_go_only_to_a_store_that_can_rehearse() {
+    for (flag, field, value) in [
+        ("--skip-rehearsal", "skipRehearsal", json!(true)),
+        (
+            "--client-endpoints http://a:1",
+            "clientEndpoints",
+            json!(["http://a:1"]),
+        ),
+    ] {
+        for can_rehearse in [true, false] {
+            let world = &shadowing(json!({})).await;
+            if !can_rehearse {
+                world.store.state().mirror.as_mut().unwrap().rehearsal = None;
+                world.settle().await;
+            }
+
+            let line = format!("move sample --cutover --wait=false {flag}");
+            run(world, &line).await.unwrap();
+
+            let expected = json!(can_rehearse.then_some(&value));
+            assert_eq!(world.cluster()["spec"]["cutover"][field], expected);
+        }
+    }
+}
+
+#[tokio::test]
+async fn status_shows_the_comparisons_and_takes_only_a_failing_mirror_for_a_problem() {
+    let world = &shadowing(json!({})).await;
+    let problems = async || {
+        let printed = run(world, "status sample -o json").await.unwrap();
+        serde_json::from_str::<serde_json::Value>(&printed).unwrap()["problems"].to_string()
+    };
+
+    let status = run(world, "status sample").await.unwrap();
+    for fragment in [
+        "Shadowing, from cluster 50c",
+        "7, with 0 mismatches",
+        "not run yet",
+    ] {
+        assert_has(&status, fragment);
+    }
+    assert!(!problems().await.contains("Shadowing"));
+
+    world.store.state().mirror.as_mut().unwrap().problem = Some("no route".to_owned());
+    world.settle().await;
+    assert_has(&problems().await, "SourceUnreachable");
+}
