@@ -46,7 +46,8 @@ pub struct State {
     /// The source answers after the switch.
     pub source_answers: bool,
     pub problem: Option<String>,
-    /// What the cut-over's rehearsal has shown, or why there was none.
+    /// What the cut-over's rehearsal has shown, or why there was none. The operator's pod always
+    /// has this, unless its release cannot rehearse.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rehearsal: Option<String>,
 }

@@ -217,11 +217,12 @@ fn refuse_unfit_store(store: &Store<'_>) -> Result<()> {
     let before = store.kubectl(untouched)?;
 
     // The name can only have come from etcd's certificate.
+    let locked_out = "etcd-client:2379 would be locked out";
+    expect_refusal(" --service etcd-client", &format!("https://{locked_out}"))?;
     expect_refusal(
-        " --service etcd-client",
-        "clients of https://etcd-client:2379;",
+        " --client-endpoints http://etcd-client:2379",
+        &format!("http://{locked_out}"),
     )?;
-    expect_refusal(" --client-endpoints http://etcd-client:2379", "rehearsal")?;
 
     store.apply(NO_FIRST_MEMBER)?;
     until("the policy is in force", || {
@@ -277,7 +278,7 @@ fn move_thrice(store: &Store<'_>) -> Result<()> {
         failed.context("a cut-over succeeded beside its source")?
     );
     ensure!(
-        failed.contains("has expired") && failed.contains("accepts writes"),
+        failed.contains("--fence-timeout allows") && failed.contains("accepts writes"),
         failed
     );
 

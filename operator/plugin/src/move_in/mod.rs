@@ -11,7 +11,7 @@ mod service;
 mod source;
 mod spec;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -63,13 +63,8 @@ pub(super) struct MoveArgs {
     /// Make this Service of the old store's clients select the new members after the switch.
     #[arg(long, value_name = "NAME", requires = "cutover")]
     service: Option<String>,
-    /// The URLs by which the source's clients will reach the new store, for the rehearsal. Defaults
-    /// to the names of --service that the source's certificate has.
-    #[arg(long, value_name = "URLS", value_delimiter = ',', requires = "cutover")]
-    client_endpoints: Vec<String>,
-    /// For emergencies: fence the source without having tried the first member and a client.
-    #[arg(long, requires = "cutover", conflicts_with = "client_endpoints")]
-    skip_rehearsal: bool,
+    #[command(flatten)]
+    rehearsal: RehearsalArgs,
     /// Members of the source that do not answer and have stopped for good, separated by commas.
     #[arg(
         long,
@@ -84,6 +79,17 @@ pub(super) struct MoveArgs {
     /// End a cut-over that has not switched: the source accepts writes again, and is mirrored.
     #[arg(long)]
     abort: bool,
+}
+
+#[derive(Debug, Args)]
+struct RehearsalArgs {
+    /// The URLs by which the source's clients will reach the new store, for the rehearsal. Defaults
+    /// to the names of --service that the source's certificate has.
+    #[arg(long, value_name = "URLS", value_delimiter = ',', requires = "cutover")]
+    client_endpoints: Vec<String>,
+    /// For emergencies: fence the source without having tried the first member and a client.
+    #[arg(long, requires = "cutover", conflicts_with = "client_endpoints")]
+    skip_rehearsal: bool,
 }
 
 pub(super) async fn run(session: &Session<'_>, args: &MoveArgs) -> Result<Output> {
@@ -255,11 +261,13 @@ async fn new_request(
              its members start, or that the clients' TLS settings, names and authority fit them",
             store.name
         ));
-    } else if args.skip_rehearsal {
+    } else if args.rehearsal.skip_rehearsal {
         request["skipRehearsal"] = json!(true);
-    } else if !args.client_endpoints.is_empty() {
-        request["clientEndpoints"] =
-            json!(spec::urls("--client-endpoints", &args.client_endpoints)?);
+    } else if !args.rehearsal.client_endpoints.is_empty() {
+        request["clientEndpoints"] = json!(spec::urls(
+            "--client-endpoints",
+            &args.rehearsal.client_endpoints
+        )?);
     } else if let Some(service) = service {
         let endpoints = service.client_endpoints(session, store).await;
         note(&format!(
@@ -273,7 +281,8 @@ async fn new_request(
 
 /// Says what a repeated command cannot change about the request of an earlier one.
 fn warn_of_ignored_flags(args: &MoveArgs, earlier: &CutoverSpec) {
-    let changes_rehearsal = args.skip_rehearsal || !args.client_endpoints.is_empty();
+    let changes_rehearsal =
+        args.rehearsal.skip_rehearsal || !args.rehearsal.client_endpoints.is_empty();
     if args.fence_timeout.is_some() || !args.stopped.is_empty() || changes_rehearsal {
         note("a cut-over is under way, and keeps its --stopped, --fence-timeout and rehearsal");
     }
@@ -295,26 +304,18 @@ async fn await_switch(
     name: &str,
     workload: Option<&Workload>,
 ) -> Result<Option<anyhow::Error>> {
-    let (failure, was_fenced) = (RefCell::new(None), Cell::new(false));
+    let failure = RefCell::new(None);
     let switches = async || {
         let store = session.store(name).await?;
         let phase = mirror_of(&store)?.phase;
-        was_fenced.set(was_fenced.get() || phase == MirrorPhase::Fenced);
 
         if phase == MirrorPhase::Fenced
             && let Some(workload) = workload
             && let Err(error) = workload.stop(session).await
         {
             failure.replace(Some(error));
-        } else if !phase.has_switched()
-            && let Err(error) = fail_with_mirror(&store)
-        {
-            // The mirror's message cannot name this command's flag.
-            failure.replace(Some(if was_fenced.get() {
-                anyhow!("{error:#}; the source must stay fenced, and stop within --fence-timeout")
-            } else {
-                error
-            }));
+        } else if !phase.has_switched() {
+            failure.replace(fail_with_mirror(&store).err().map(with_flag));
         }
 
         let has_ended = phase.has_switched() || failure.borrow().is_some();
@@ -323,6 +324,14 @@ async fn await_switch(
 
     session.wait(switches).await?;
     Ok(failure.take())
+}
+
+/// Adds this command's flag to the mirror's report of its timeout.
+fn with_flag(error: anyhow::Error) -> anyhow::Error {
+    if error.to_string().contains("timeout has expired") {
+        return anyhow!("{error}; --fence-timeout allows more time");
+    }
+    error
 }
 
 async fn abort(session: &Session<'_>, name: &str) -> Result<String> {

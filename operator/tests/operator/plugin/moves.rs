@@ -80,7 +80,7 @@ async fn status_shows_the_comparisons_and_takes_only_a_failing_mirror_for_a_prob
     for fragment in [
         "Shadowing, from cluster 50c",
         "7, with 0 mismatches",
-        "not run yet",
+        "not passed yet",
     ] {
         assert_has(&status, fragment);
     }

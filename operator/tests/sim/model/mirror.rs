@@ -69,8 +69,14 @@ struct Process {
 impl Process {
     fn rehearses(&self) -> bool {
         let container = pod_state::container(&self.pod, "mirror").unwrap();
-        let mut variables = container.env.iter().flatten();
-        variables.any(|variable| variable.name == "BALLAST_SERVER_COMMAND")
+        let has = |name| {
+            container
+                .env
+                .iter()
+                .flatten()
+                .any(|variable| variable.name == name)
+        };
+        has("BALLAST_SERVER_COMMAND") && !has("BALLAST_SKIP_REHEARSAL")
     }
 }
 

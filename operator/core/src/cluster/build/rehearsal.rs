@@ -13,7 +13,6 @@ use crate::cluster::desired::Source;
 use crate::cluster::desired::names::{Holder, Ordinal};
 use crate::cluster::view::View;
 use crate::crd::MirrorSpec;
-use crate::store::Scheme;
 
 const CLIENT_MOUNT: &str = "/etc/ballast/client";
 
@@ -25,17 +24,19 @@ pub(super) fn add_to(pod: &mut Pod, view: &View, source: &MirrorSpec) {
     };
     let container = &mut spec.containers[0];
     let variables = container.env.get_or_insert_default();
+    let mounts = container.volume_mounts.get_or_insert_default();
+    let volumes = spec.volumes.get_or_insert_default();
+
+    // The kubelet treats `$` in a variable as it does in an argument, so the flags arrive alike in
+    // both pods.
+    let line = member_command_line(view, Ordinal::FIRST, &PodInputs::of(desired));
+    variables.push(variable("BALLAST_SERVER_COMMAND", line));
     if !cutover.is_rehearsed() {
         variables.push(variable("BALLAST_SKIP_REHEARSAL", "true".to_owned()));
         return;
     }
-    let mounts = container.volume_mounts.get_or_insert_default();
-    let volumes = spec.volumes.get_or_insert_default();
 
-    // The member finds its certificate where its flags say. The kubelet treats `$` in a variable as
-    // it does in an argument, so the flags arrive alike in both pods.
-    let line = member_command_line(view, Ordinal::FIRST, &PodInputs::of(desired));
-    variables.push(variable("BALLAST_SERVER_COMMAND", line));
+    // The member finds its certificate where its flags say.
     if view.transport.has_tls() {
         let secret = desired.secret(&Holder::Member(Ordinal::FIRST));
         volumes.push(secret_volume("tls", secret));
@@ -50,7 +51,7 @@ pub(super) fn add_to(pod: &mut Pod, view: &View, source: &MirrorSpec) {
 
     let own_endpoint = desired.endpoint(view.client_scheme());
     variables.push(variable("BALLAST_CLIENT_ENDPOINTS", own_endpoint));
-    if let Some(holder) = own_client(view, source) {
+    if let Some(holder) = own_client(view) {
         volumes.push(client_volume(desired.secret(&holder), source));
         mounts.push(mount("client", CLIENT_MOUNT, true));
         let folder = CLIENT_MOUNT.to_owned();
@@ -58,23 +59,15 @@ pub(super) fn add_to(pod: &mut Pod, view: &View, source: &MirrorSpec) {
     }
 }
 
-/// Whose certificate the store's own clients use. None if the source's credentials serve them.
-fn own_client(view: &View, source: &MirrorSpec) -> Option<Holder> {
-    if !view.transport.has_tls() {
-        return None;
-    }
-
-    let supplies_none_for_clients =
-        matches!(&view.desired.tls.source, Source::Secrets(names) if names.client.is_none());
-    if !supplies_none_for_clients {
-        return Some(Holder::Client);
-    }
-
-    // The clients then have certificates that the operator does not know. The source's is the best
-    // guess, and without one the member's own is the only one that is sure to be of its authority.
-    let is_plain = |url: &String| Scheme::of(url) == Scheme::Http;
-    let source_is_plain = source.endpoints.iter().all(is_plain);
-    source_is_plain.then_some(Holder::Member(Ordinal::FIRST))
+/// Whose certificate stands for the store's own clients. None in plain text, where they need only
+/// the source's password.
+fn own_client(view: &View) -> Option<Holder> {
+    let holder = match &view.desired.tls.source {
+        // The client Secret has no certificate then. The member's own is of the right authority.
+        Source::Secrets(names) if names.client.is_none() => Holder::Member(Ordinal::FIRST),
+        _ => Holder::Client,
+    };
+    view.transport.has_tls().then_some(holder)
 }
 
 /// The certificate in `secret`, with the source's password if it has one: users move with the data.

@@ -39,6 +39,7 @@ impl Inward<'_> {
             return Ok(());
         }
 
+        self.announce_rehearsal();
         let signal = signals::stop_signal()?;
         let mut mirror = Mirror::open(data_dir, self)?;
         // Following the source lifts a write block that is left, but only once there is a quorum.
@@ -76,6 +77,8 @@ impl Inward<'_> {
         if self.show_if_switched(&target.data_dir)? {
             return Ok(());
         }
+
+        self.announce_rehearsal();
 
         // Signals are caught from before the cut-over, so that one which interrupts the cut-over
         // also ends the wait after its failure.
@@ -128,6 +131,13 @@ impl Inward<'_> {
         self.monitor.enter(Phase::Switched);
         self.monitor.update(|state| state.revision = seal.revision);
         Ok(true)
+    }
+
+    /// Lets the operator and its plugin tell this release from those that ignore the rehearsal's
+    /// variables, before anybody asks for a cut-over.
+    fn announce_rehearsal(self) {
+        let pending = "not passed yet".to_owned();
+        self.monitor.update(|state| state.rehearsal = Some(pending));
     }
 
     fn report_failure(self, error: &anyhow::Error) {
