@@ -25,11 +25,17 @@ const ETCDCTL: &str = "etcdctl --cacert=/etc/kubernetes/pki/etcd/ca.crt \
     --cert=/etc/kubernetes/pki/etcd/peer.crt --key=/etc/kubernetes/pki/etcd/peer.key";
 
 fn init(machine: &Machine) -> Result<String> {
-    init_with(machine, REGISTRY, &etcd_image::tag())
+    init_with(machine, REGISTRY, &etcd_image::tag(), &json!({}))
 }
 
-/// Creates a control plane whose store runs the image `REPOSITORY/etcd:TAG`.
-pub(crate) fn init_with(machine: &Machine, repository: &str, tag: &str) -> Result<String> {
+/// Creates a control plane whose store runs the image `REPOSITORY/etcd:TAG`. `gates` are
+/// kubeadm's feature gates.
+pub(crate) fn init_with(
+    machine: &Machine,
+    repository: &str,
+    tag: &str,
+    gates: &Value,
+) -> Result<String> {
     let init = json!({
         "apiVersion": API_VERSION,
         "kind": "InitConfiguration",
@@ -42,6 +48,7 @@ pub(crate) fn init_with(machine: &Machine, repository: &str, tag: &str) -> Resul
         "apiVersion": API_VERSION,
         "kind": "ClusterConfiguration",
         "etcd": { "local": { "imageRepository": repository, "imageTag": tag } },
+        "featureGates": gates,
         "kubernetesVersion": machine.version,
         "imageRepository": REGISTRY,
         "controlPlaneEndpoint": format!("{}:6443", machine.address),

@@ -1,5 +1,6 @@
 //! Moves kubeadm machines from real etcd to Ballast, upgrades them, and moves them back, by the
-//! commands of docs/server/migration.md. It prints how long writes paused.
+//! commands of docs/server/migration.md. It prints how long writes paused. The members run as a
+//! user who is not root.
 //!
 //! `BALLAST_ROUNDS` is the number of machines.
 
@@ -24,6 +25,9 @@ use crate::kubeadm::{init_with, join, kubectl};
 
 const REPOSITORY: &str = "ballast.dev/e2e";
 const TAG: &str = "3.7.5-0";
+/// With this tag, etcd gets the flags of release 3.5, which it does not know.
+const BROKEN_TAG: &str = "3.5.0-0";
+const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
 const MOVE: &str = "/etc/kubernetes/ballast-archive/ballast move";
 const TIMEOUT: std::time::Duration = std::time::Duration::from_mins(6);
 
@@ -34,13 +38,14 @@ fn shell(machine: &Machine, script: &str) -> Result<String> {
         .run(&["env", "-i", path, "sh", "-eu", "-c", script])
 }
 
-/// Starts a command that waits, and returns once it has printed that it is ready.
+/// Starts a command that waits, and returns once it has rehearsed and is ready.
 fn start(machine: &Machine, verb: &str) -> Result<()> {
     shell(
         machine,
         &format!("{MOVE} {verb} >/etc/move.log 2>&1 </dev/null &"),
     )?;
-    prints(machine, "ready: ")
+    prints(machine, "ready: ")?;
+    prints(machine, "kube-apiserver at https://127.0.0.1:2379")
 }
 
 fn prints(machine: &Machine, text: &str) -> Result<()> {
@@ -81,6 +86,34 @@ fn all_run(machines: &[Machine], part: &str) -> Result<()> {
         ensure!(configuration.contains(part), configuration);
         Ok(Some(()))
     })
+}
+
+/// Fails unless each member's data belongs to the user of its manifest, who is not root.
+fn none_runs_as_root(machines: &[Machine]) -> Result<()> {
+    for machine in machines {
+        let user = shell(machine, &format!("sed -n 's/^ *runAsUser: //p' {MANIFEST}"))?;
+        let owners = shell(
+            machine,
+            "find /var/lib/etcd/member -printf '%U\\n' | sort -u",
+        )?;
+        ensure!(user.trim() != "0" && owners == user, "{user:?}, {owners:?}");
+    }
+    Ok(())
+}
+
+/// Goes back to an image whose etcd is newer than its tag says, and expects that etcd's own words.
+fn refuses_an_image_that_does_not_start(machine: &Machine) -> Result<()> {
+    let image = format!("{REPOSITORY}/etcd:{BROKEN_TAG}");
+    let real_image = format!("{REPOSITORY}/etcd:{TAG}");
+    machine.node.ctr(&["images", "tag", &real_image, &image])?;
+
+    let refusal = shell(
+        machine,
+        &format!("{MOVE} back --image={image} 2>&1 || true"),
+    )?;
+    ensure!(refusal.contains("the rehearsal has failed"), refusal);
+    ensure!(refusal.contains("flag provided but not defined"), refusal);
+    Ok(())
 }
 
 /// The container IDs of a pod on each machine, which a restart would change.
@@ -146,7 +179,7 @@ fn upgrade(first: &Machine) -> Result<()> {
         skipped,
     ];
     first.kubeadm(&upgrade)?;
-    let manifest = shell(first, "cat /etc/kubernetes/manifests/etcd.yaml")?;
+    let manifest = shell(first, &format!("cat {MANIFEST}"))?;
     ensure!(
         !manifest.contains("uid:"),
         "kubeadm has not written the manifest again: {manifest}"
@@ -167,7 +200,12 @@ fn control_plane_machines_move_in_stay_through_an_upgrade_and_move_back() -> Res
         machine.node.import(&etcd)?;
         machine.node.import(&images::etcd()?)?;
         match machines.first() {
-            None => init_with(&machine, REPOSITORY, TAG)?,
+            None => init_with(
+                &machine,
+                REPOSITORY,
+                TAG,
+                &json!({"RootlessControlPlane": true}),
+            )?,
             Some(first) => join(&machine, first)?,
         };
         shell(&machine, markdown::commands(&page, "images mount")?)?;
@@ -203,6 +241,7 @@ fn control_plane_machines_move_in_stay_through_an_upgrade_and_move_back() -> Res
 
     move_all(&machines, "prepare", &runtime, &client)?;
     all_run(&machines, "-ballast.")?;
+    none_runs_as_root(&machines)?;
     let way_back = format!(
         "wait --for=condition=Ready -n kube-system pod/ballast-way-back-{}",
         first.node.name
@@ -215,8 +254,10 @@ fn control_plane_machines_move_in_stay_through_an_upgrade_and_move_back() -> Res
     all_run(&machines, "-ballast.")?;
     say("kubeadm upgrade has kept Ballast");
 
+    refuses_an_image_that_does_not_start(first)?;
     move_all(&machines, "back", &runtime, &client)?;
     all_run(&machines, TAG)?;
+    none_runs_as_root(&machines)?;
     assert_eq!(workloads(first, machines.len())?, before);
     for machine in &machines {
         let kept = shell(machine, "ls /var/lib/etcd")?;

@@ -164,7 +164,7 @@ flags! {
     FORCE_NEW_CLUSTER = flag("force-new-cluster", "false", Bool, Used);
     UNSAFE_NO_FSYNC = flag("unsafe-no-fsync", "false", Bool, Used);
 
-    // Ballast only.
+    // Ballast only. `is_own` knows these flags by the first of them.
     MAINTENANCE_CLIENT_CN = flag("maintenance-client-cn", "", Text, Used);
     BACKUP_CLIENT_CN = flag("backup-client-cn", "", Text, Used);
     AUDIT_LOG_FILE = flag("audit-log-file", "", Text, Used);
@@ -306,4 +306,11 @@ pub fn env_name(flag_name: &str) -> String {
 /// Looks up a name from the user's input.
 pub fn find(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().copied().find(|flag| flag.name == name)
+}
+
+/// Whether only Ballast has the flag of this name.
+pub(crate) fn is_own(name: &str) -> bool {
+    let is_of_etcd = |flag: &&&Flag| **flag != MAINTENANCE_CLIENT_CN;
+    let mut own = FLAGS.iter().skip_while(is_of_etcd);
+    own.any(|flag| flag.name == name)
 }

@@ -19,8 +19,7 @@ use super::flags::{self, FEATURE_GATES, Form};
 use super::gates;
 use super::syntax::parse_bool;
 use super::values::{self, Values};
-pub(crate) use table::Retired;
-use table::{Fate, RETIRED};
+pub(crate) use table::{Fate, RETIRED, Retired};
 
 /// Where a setting was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Stands in for kube-apiserver during a move: it has the ConfigMap `kubeadm-config`, and no pod.
+//! Stands in for kube-apiserver during a move: it has `kubeadm-config` and the member's pod.
 
 use std::convert::Infallible;
 use std::fs;
@@ -22,6 +22,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::authority::Authority;
 
 const CONFIG_MAP: &str = "/api/v1/namespaces/kube-system/configmaps/kubeadm-config";
+const POD: &str = "/api/v1/namespaces/kube-system/pods/etcd-cp1";
 
 /// It serves until the test's runtime ends.
 pub(super) struct ApiServer {
@@ -96,6 +97,10 @@ async fn answer(
     request: Request<Incoming>,
     config_map: Arc<Mutex<Value>>,
 ) -> Result<Response<String>, Infallible> {
+    if request.uri().path() == POD {
+        let pod = json!({"metadata": {"annotations": {"kubernetes.io/config.hash": "0123abcd"}}});
+        return Ok(Response::new(pod.to_string()));
+    }
     if request.uri().path() != CONFIG_MAP {
         let missing = Response::builder().status(StatusCode::NOT_FOUND);
         return Ok(missing.body(String::new()).unwrap());

@@ -1,13 +1,14 @@
 //! Checks that `ballast move` completes a move that a release has decided and left unfinished.
 //!
-//! The command uses kubeadm's own paths and ports. So the test runs itself again in namespaces of
+//! The command uses kubeadm's own paths and ports. So each test runs itself again in namespaces of
 //! its own, where the fixture is `/etc` and `/var/lib`. There it plays the kubelet.
 
 mod api_server;
+mod rehearsal;
 
 use std::path::Path;
 use std::process::Command;
-use std::{env, fs};
+use std::{env, fs, thread};
 
 use ballast_testkit::process::ServerProcess;
 use ballast_testkit::wait::{TIMEOUT, eventually};
@@ -19,7 +20,6 @@ use crate::fixture::{Fixture, V0_3};
 use crate::member::Member;
 use api_server::ApiServer;
 
-const TEST: &str = "kubeadm::a_move_that_was_killed_after_its_decision_is_completed";
 /// This variable is set in the namespaces only.
 const ON_MACHINE: &str = "BALLAST_TEST_ON_KUBEADM_MACHINE";
 /// The recorded move leads to the image of its own release, whichever release completes it.
@@ -32,10 +32,29 @@ const WAY_BACK_POD: &str = "/etc/kubernetes/manifests/ballast-way-back.yaml";
 const OLD_DATA: &str = "/var/lib/etcd/member.etcd";
 
 #[tokio::test]
-#[expect(clippy::print_stderr, reason = "says why the test is skipped")]
 async fn a_move_that_was_killed_after_its_decision_is_completed() {
+    let left_behind = run_on_machine(async {
+        let api = set_up_machine().await;
+        let _member = complete_the_move(&api).await;
+        finish_the_move().await;
+    });
+    let Some(fixture) = left_behind.await else {
+        return;
+    };
+
+    // The fixture's responses are those that etcd gave before the move.
+    let member = Member::start(&fixture.path("var/lib/etcd"), &[]).await;
+    fixture.assert_served_by(&member).await;
+    member.put().await.unwrap();
+}
+
+/// Runs the calling test again on the fixture's machine, where this function runs `steps`. Outside,
+/// it returns the fixture as those have left it.
+#[expect(clippy::print_stderr, reason = "says why the test is skipped")]
+async fn run_on_machine(steps: impl Future<Output = ()>) -> Option<Fixture> {
     if env::var_os(ON_MACHINE).is_some() {
-        return complete_the_move().await;
+        steps.await;
+        return None;
     }
 
     let fixture = Fixture::unpack(V0_3, "kubeadm");
@@ -46,21 +65,20 @@ async fn a_move_that_was_killed_after_its_decision_is_completed() {
         .output();
     if !probe.is_ok_and(|output| output.status.success()) {
         eprintln!("skipped: cannot run in namespaces that unshare, mount and ip have made");
-        return;
+        return None;
     }
+
+    // A test's thread has the test's name.
+    let test = thread::current().name().unwrap().to_owned();
     let mut again = on_machine(&fixture);
-    again.arg(&this_program).args(["--exact", TEST]);
+    again.arg(&this_program).args(["--exact", &test]);
     let output = again.output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout);
     assert!(
         output.status.success() && printed.contains("1 passed"),
         "{printed}"
     );
-
-    // The fixture's responses are those that etcd gave before the move.
-    let member = Member::start(&fixture.path("var/lib/etcd"), &[]).await;
-    fixture.assert_served_by(&member).await;
-    member.put().await.unwrap();
+    Some(fixture)
 }
 
 /// A command that runs its further arguments on the fixture's machine.
@@ -80,13 +98,17 @@ fn on_machine(fixture: &Fixture) -> Command {
     command
 }
 
-async fn complete_the_move() {
+async fn set_up_machine() -> ApiServer {
     // A real machine has more than the fixture's one folder, and must not be touched.
     assert_eq!(fs::read_dir("/etc").unwrap().count(), 1);
     let api = ApiServer::start().await;
     fs::write("/etc/kubernetes/admin.conf", api.kubeconfig.to_string()).unwrap();
     write_certificates();
+    api
+}
 
+/// Returns the new member.
+async fn complete_the_move(api: &ApiServer) -> ServerProcess {
     for (command, reason) in [
         ("prepare", "the move is decided"),
         ("back", "a move is under way"),
@@ -102,7 +124,7 @@ async fn complete_the_move() {
         std::future::ready(Path::new(OLD_DATA).exists().then_some(()))
     })
     .await;
-    let _member = start_static_pod();
+    let member = start_pod(MANIFEST, &[]);
     let (has_succeeded, printed) = outcome(cutover).await;
     assert!(has_succeeded, "{printed}");
     // The command would say so if it had distrusted the recorded copy, and had made another.
@@ -118,7 +140,10 @@ async fn complete_the_move() {
         "imageTag": IMAGE_TAG,
     });
     assert_eq!(api.local_etcd(), local_etcd);
+    member
+}
 
+async fn finish_the_move() {
     let (has_succeeded, printed) = outcome(start_move("finish")).await;
     assert!(has_succeeded, "{printed}");
     for left in [OLD_DATA, WAY_BACK_POD, "/etc/kubernetes/ballast-move"] {
@@ -141,7 +166,7 @@ fn write_certificates() {
 }
 
 fn start_move(command: &str) -> ServerProcess {
-    ServerProcess::spawn(ballast().args(["move", command])).unwrap()
+    ServerProcess::spawn(ballast().arg("move").args(command.split(' '))).unwrap()
 }
 
 /// Whether the command succeeds, and what it prints.
@@ -155,9 +180,9 @@ fn container(manifest: &str) -> Value {
     pod["spec"]["containers"][0].take()
 }
 
-/// Starts the server with the flags of the member's manifest.
-fn start_static_pod() -> ServerProcess {
-    let words = container(MANIFEST)["command"].take();
+/// Starts the server with the flags of a manifest, and then those that override them.
+fn start_pod(manifest: &str, overrides: &[&str]) -> ServerProcess {
+    let words = container(manifest)["command"].take();
     let words: Vec<String> = serde_json::from_value(words).unwrap();
-    ServerProcess::spawn(ballast().args(&words[1..])).unwrap()
+    ServerProcess::spawn(ballast().args(&words[1..]).args(overrides)).unwrap()
 }

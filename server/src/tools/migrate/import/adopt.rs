@@ -20,7 +20,7 @@ use ballast_storage::mvcc::RestoreOptions;
 use ballast_storage::wal::foreign;
 use serde::Deserialize;
 
-use super::original::{self, ADOPTING};
+use super::original;
 use super::{EtcdDir, Import, alarms};
 use crate::config::Config;
 use crate::config::data_dir::DIR_MODE;
@@ -29,7 +29,7 @@ use crate::runtime::tasks::blocking;
 use crate::tools::offline::staging::{self, Staging};
 use crate::tools::offline::target::Target;
 
-pub(crate) use super::original::ORIGINAL;
+pub(crate) use super::original::{ADOPTING, ORIGINAL};
 
 /// The scratch folder of the rehearsal, in the folder of the log.
 const REHEARSED_LOG: &str = "wal.rehearsal";

@@ -28,7 +28,7 @@ use crate::tools::offline::staging;
 /// The name under which etcd's folder `member` is kept.
 pub(crate) const ORIGINAL: &str = "member.etcd";
 /// The staging directory, exchanged with etcd's `member` when it is complete.
-pub(super) const ADOPTING: &str = "member.adopting";
+pub(crate) const ADOPTING: &str = "member.adopting";
 
 /// The folder in `--wal-dir` that keeps etcd's log, and its name while it is being filled.
 const ORIGINAL_LOG: &str = "wal.etcd";

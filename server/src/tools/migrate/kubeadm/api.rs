@@ -90,6 +90,12 @@ impl Api {
         Ok(uid.to_owned())
     }
 
+    /// The status of the first container of a pod, or null until the kubelet has published it.
+    pub(super) async fn container_status(&self, pod: &str) -> Result<Value> {
+        let pod = self.call(Method::GET, &format!("pods/{pod}"), None).await?;
+        Ok(pod["status"]["containerStatuses"][0].clone())
+    }
+
     /// Deletes the API server's mirror pod, so that the kubelet publishes the static pod again. The
     /// kubelet does not do so by itself while the pod keeps its UID.
     pub(super) async fn refresh_pod(&self, name: &str) -> Result<()> {

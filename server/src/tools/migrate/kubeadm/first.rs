@@ -9,7 +9,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use ballast_api::MemberId;
 use ballast_api::etcdserverpb::MoveLeaderRequest;
 use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -18,21 +18,23 @@ use tokio::time::{sleep, timeout};
 
 use super::api::Api;
 use super::machine::{DECIDED, MANIFEST, Machine, Peer, STATE, WAY_BACK_POD};
-use super::manifest::Manifest;
-use super::{POLL_INTERVAL, Store, persist, way_back_pod};
+use super::{POLL_INTERVAL, Store, in_time, joiner, old_log, persist, rehearse, way_back_pod};
 use crate::config::flags::INITIAL_CLUSTER_TOKEN;
 use crate::consensus::client::Endpoints;
 use crate::runtime::clock;
 use crate::runtime::signals;
 use crate::state::cluster;
 use crate::tools::migrate::export::export;
-use crate::tools::migrate::import::import;
+use crate::tools::migrate::import::{adopt, import};
 use crate::tools::migrate::mirror::back::{self, WayBack};
 use crate::tools::migrate::mirror::inward::{self, Inward};
 use crate::tools::migrate::mirror::survey::{self, Answer, Survey};
 use crate::tools::migrate::mirror::write_block::{self, WriteBlock};
-use crate::tools::migrate::mirror::{Monitor, Options, Report, Seal, Stop, Successor, read_header};
-use crate::tools::offline::staging;
+use crate::tools::migrate::mirror::{
+    Monitor, Options, Plan, Report, Seal, Stop, Successor, read_header,
+};
+use crate::tools::migrate::rehearsal::User;
+use crate::tools::offline::staging::{self, Staging};
 use crate::tools::offline::target::Target;
 use crate::transport::net::url::Url;
 
@@ -41,6 +43,8 @@ const CHECK_INTERVAL: Duration = Duration::from_mins(5);
 /// The limit for a request that needs a quorum. After the decision, the old store may lose its
 /// quorum at any moment.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often the last old member is asked to confirm the copy, before its own data is used instead.
+const LAST_LOOKS: usize = 5;
 
 /// The file by which `move cutover` asks the mirror of `move prepare` to end.
 fn request_path() -> PathBuf {
@@ -109,7 +113,11 @@ pub(super) async fn mirror(machine: &Machine, monitor: &Monitor) -> Result<Strin
 }
 
 /// Decides the move, unless an earlier run has, and replaces the store on this machine.
-pub(crate) async fn cut_over(timeout: Duration, monitor: &Monitor) -> Result<String> {
+pub(crate) async fn cut_over(
+    timeout: Duration,
+    skips_rehearsal: bool,
+    monitor: &Monitor,
+) -> Result<String> {
     let mut machine =
         Machine::load()?.context("run `ballast move prepare` on each machine first")?;
     let to = machine.record.to;
@@ -126,7 +134,15 @@ pub(crate) async fn cut_over(timeout: Duration, monitor: &Monitor) -> Result<Str
     // The checks come before the mirror is ended, so that a refusal leaves it running.
     let was_decided = is_decided(&machine)?;
     if !was_decided {
-        check_readiness(&machine).await?;
+        check_readiness(&machine, timeout).await?;
+
+        // Days may have passed since `move prepare`. Under the write block of an interrupted
+        // attempt, which has rehearsed, another rehearsal would only lengthen the pause.
+        if !machine.is_blocked().await? {
+            let is_skipped = skips_rehearsal || machine.record.skips_rehearsal;
+            rehearse::run(&machine, is_skipped, monitor).await?;
+            check_readiness(&machine, timeout).await?;
+        }
     }
     let _lock = take_over().await?;
     if !was_decided {
@@ -155,14 +171,14 @@ fn is_decided(machine: &Machine) -> Result<bool> {
 
 /// Fails unless the record still describes the store, every other machine waits for the decision,
 /// and the mirror has a sound copy.
-async fn check_readiness(machine: &Machine) -> Result<()> {
+async fn check_readiness(machine: &Machine, timeout: Duration) -> Result<()> {
     let record = &machine.record;
     let command = record.to.command();
     let own_member = machine.own_endpoint()?.connect_from(0).await?;
 
     // The new manifest and the new members come from the record, so a later change would be lost.
     ensure!(
-        Manifest::read(Path::new(MANIFEST))? == record.old
+        !machine.has_manifest_changed()
             && Peer::all_of(survey::members(&own_member).await?)? == record.members,
         "the manifest or the members have changed: run {command} on each machine again"
     );
@@ -173,16 +189,42 @@ async fn check_readiness(machine: &Machine) -> Result<()> {
     let lease_ids = others.iter().map(|peer| peer.lease(record.to));
     let leases = own_member.leases(lease_ids).await?;
     for (peer, lease) in others.iter().zip(leases) {
-        ensure!(
-            lease.ttl > 0,
-            "{} is not waiting: run {command} there",
-            peer.name
-        );
+        if lease.ttl > 0 {
+            continue;
+        }
+
+        // A write block may have a NOSPACE alarm of its own.
+        let alarms = survey::status(&own_member).await?.errors;
+        let is_full = alarms.iter().any(|alarm| alarm.contains("NOSPACE"));
+        ensure!(!is_full || machine.is_blocked().await?, joiner::NO_SPACE);
+        bail!("{} is not waiting: run {command} there", peer.name);
     }
 
     Report::find(&machine.work_dir())
         .and_then(|report| report.verdict())
-        .with_context(|| format!("{command} is not ready here"))
+        .with_context(|| format!("{command} is not ready here"))?;
+
+    // A refusal of the plan may name a flag, which `ballast move` itself does not have.
+    let endpoints = machine.all_endpoints()?;
+    let plan = Plan::rehearsed(&target(machine)?, &endpoints, &options(machine, timeout)).await?;
+    plan.verdict().map_err(|why| {
+        anyhow!(
+            "{why:#}. The new member takes its flags from {MANIFEST}; after a change there, run \
+             {command} again"
+        )
+    })
+}
+
+fn options(machine: &Machine, timeout: Duration) -> Options {
+    Options {
+        timeout,
+        // The old members stop only once they see the decision, so the cut-over cannot await that.
+        stop: Stop::ByCaller,
+        stopped: Vec::new(),
+        quota_bytes: machine.quota_bytes(),
+        once: false,
+        successor: Successor::OfCaller,
+    }
 }
 
 /// Ends the mirror of `move prepare`, and returns the lock that it held.
@@ -223,15 +265,7 @@ async fn decide(machine: &Machine, timeout: Duration, monitor: &Monitor) -> Resu
         moved.context("make this machine's member the leader")?;
     }
 
-    // The old members stop only once they see the decision, so the cut-over cannot wait for that.
-    let options = Options {
-        timeout,
-        stop: Stop::ByCaller,
-        stopped: Vec::new(),
-        quota_bytes: machine.quota_bytes(),
-        once: false,
-        successor: Successor::OfCaller,
-    };
+    let options = options(machine, timeout);
     monitor.say("comparing the copy; writes pause from the second comparison on");
     let outcome = match machine.record.to {
         Store::Ballast => {
@@ -264,7 +298,14 @@ async fn go_forward(machine: &mut Machine, monitor: &Monitor) -> Result<()> {
     staging::settle_exchange(&replaced, &machine.member_dir())?;
     if machine.holds_old_data() {
         confirm_copy(machine, &seal, monitor).await?;
-        switch(machine, monitor).await?;
+        machine.keep_changed_manifest(monitor)?;
+        switch(machine, &seal, monitor).await?;
+    }
+
+    // An earlier release, whose move this may be, has left the new data to root.
+    let owner = machine.owner()?;
+    if User::owner_of(&machine.member_dir())?.uid != owner.uid {
+        owner.take_over(&machine.member_dir())?;
     }
 
     // `switch` has written the new manifest only if it could use the mirror's copy.
@@ -299,7 +340,7 @@ async fn record_decision(machine: &mut Machine, monitor: &Monitor) -> Result<()>
         monitor,
         has_reached_seal,
     )
-    .await;
+    .await?;
 
     machine.record.seal = Some(seal);
     machine.record.is_decided = true;
@@ -321,7 +362,8 @@ async fn confirm_copy(machine: &mut Machine, seal: &Seal, monitor: &Monitor) -> 
         "the move is decided at revision {}",
         seal.revision
     ));
-    machine.record.is_confirmed = await_others(machine, seal, monitor).await?;
+    let others_stop = await_others(machine, seal, monitor);
+    machine.record.is_confirmed = in_time("an old member still runs", others_stop).await??;
     machine.save()
 }
 
@@ -361,10 +403,18 @@ async fn await_others(machine: &Machine, seal: &Seal, monitor: &Monitor) -> Resu
     }
 
     // All members were asked at once, so this member may have answered before the others' last
-    // write. It is asked again, and the copy stays unconfirmed if it does not answer.
-    survey.repeat().await;
-    let has_answered = survey.answers().any(|answer| is_own(&answer));
-    Ok(has_answered && survey.check(seal).is_ok())
+    // write. It is asked again. Its revision proves nothing until it has applied what is committed.
+    for _ in 0..LAST_LOOKS {
+        survey.repeat().await;
+        let has_applied_all = |answer: Answer<'_>| {
+            is_own(&answer) && answer.status.raft_applied_index >= answer.status.raft_index
+        };
+        if survey.answers().any(has_applied_all) {
+            return Ok(survey.check(seal).is_ok());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(false)
 }
 
 /// Raises the alarm that tells the other machines of the decision, if the member that gave `answer`
@@ -380,33 +430,47 @@ async fn announce_decision(answer: &Answer<'_>, seal: &Seal) {
 }
 
 /// Stops the old member, and puts the new data in place of its own.
-async fn switch(machine: &Machine, monitor: &Monitor) -> Result<()> {
-    let record = &machine.record;
-    let target = target(machine)?;
+async fn switch(machine: &mut Machine, seal: &Seal, monitor: &Monitor) -> Result<()> {
+    let new_member = machine.work_dir().join("member");
 
-    let _lock = if record.is_confirmed {
+    // A Ballast that starts before the exchange must not adopt the old data meanwhile.
+    let _adoption = Staging::beside(&machine.record.data_dir, adopt::ADOPTING)?;
+
+    if machine.record.is_confirmed {
         // The new manifest makes the kubelet stop the old container and start the new one. The
         // exchange is quicker than that start, and a new member that came first would refuse the
         // old data.
+        machine.owner()?.take_over(&new_member)?;
         start_as_only_member(machine)?;
-        machine.lock_old_data().await?
-    } else {
-        // The mirror's copy may lack writes, so it is made again from the old member. Without a
-        // manifest, the kubelet stops that member and starts nothing meanwhile.
-        monitor.say("the old store may have accepted writes since: copying its stopped member");
-        staging::remove(Path::new(MANIFEST))?;
-        let lock = machine.lock_old_data().await?;
+        let _lock = machine.lock_old_data().await?;
 
-        staging::remove(&target.data_dir)?;
-        let output = match record.to {
-            Store::Ballast => import(&record.data_dir, None, RestoreOptions::default(), &target)?,
-            Store::Etcd => export(&record.data_dir, None, &target)?,
-        };
-        monitor.say(output.lines().last().unwrap_or_default());
-        lock
+        // Of several members, this one has had no quorum since the confirmation. The only member
+        // of a store has had one until now.
+        let had_quorum = machine.record.members.len() == 1;
+        if !had_quorum || old_log::has_write_block_held(machine, seal) {
+            return staging::exchange(&new_member, &machine.member_dir());
+        }
+        machine.record.is_confirmed = false;
+        machine.save()?;
+    }
+
+    // The mirror's copy may lack writes, so it is made again from the old member. Without a
+    // manifest, the kubelet stops that member and starts nothing meanwhile.
+    monitor.say("the old store may have accepted writes since: copying its stopped member");
+    staging::remove(Path::new(MANIFEST))?;
+    let _lock = machine.lock_old_data().await?;
+
+    let record = &machine.record;
+    let target = target(machine)?;
+    staging::remove(&target.data_dir)?;
+    let output = match record.to {
+        Store::Ballast => import(&record.data_dir, None, RestoreOptions::default(), &target)?,
+        Store::Etcd => export(&record.data_dir, None, &target)?,
     };
+    monitor.say(output.lines().last().unwrap_or_default());
 
-    staging::exchange(&target.data_dir.join("member"), &machine.member_dir())
+    machine.owner()?.take_over(&new_member)?;
+    staging::exchange(&new_member, &machine.member_dir())
 }
 
 /// Writes the manifest of a new store that has only this machine's member.
@@ -426,8 +490,7 @@ async fn await_new_member(machine: &Machine, monitor: &Monitor) -> Result<()> {
         );
         Ok(())
     };
-    persist("see the new member serve", monitor, serves).await;
-    Ok(())
+    persist("see the new member serve", monitor, serves).await
 }
 
 /// Starts or stops the pod of the way back, and tells kubeadm and the API server of the new image.
@@ -444,8 +507,7 @@ async fn update_kubernetes(machine: &Machine, monitor: &Monitor) -> Result<()> {
         api.set_image_fields(&record.new_image_fields).await?;
         api.refresh_pod(&record.name).await
     };
-    persist("update kubeadm's configuration", monitor, configure).await;
-    Ok(())
+    persist("update kubeadm's configuration", monitor, configure).await
 }
 
 /// The seal of the copy in the work directory, if that copy is cut over.

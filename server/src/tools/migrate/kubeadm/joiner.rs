@@ -6,7 +6,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use ballast_api::error::Error as EtcdError;
 use ballast_api::etcdserverpb as pb;
 use futures::stream;
 use pb::cluster_client::ClusterClient;
@@ -17,7 +18,7 @@ use super::api::Api;
 use super::machine::{DECIDED, MANIFEST, Machine};
 use super::{POLL_INTERVAL, RETRY_INTERVAL, persist};
 use crate::config::data_dir;
-use crate::consensus::client::{Connection, Endpoints};
+use crate::consensus::client::{ClientError, Connection, Endpoints};
 use crate::tools::migrate::mirror::survey::{self, Answer, Survey};
 use crate::tools::migrate::mirror::{Monitor, read_header, write_block};
 use crate::tools::offline::staging;
@@ -25,15 +26,32 @@ use crate::tools::offline::staging;
 /// The TTL in seconds of the lease that shows this machine to be ready.
 const LEASE_TTL: i64 = 10;
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// A failed renewal is reported after this many in a row. An election causes fewer.
+const FAILURES_TO_REPORT: usize = 5;
+const REVOCATION_ATTEMPTS: usize = 10;
+/// Why a machine cannot show that it is ready, and what to do then.
+pub(super) const NO_SPACE: &str = "the store has a NOSPACE alarm, and grants no lease by which a \
+    machine could show that it is ready. Compact and defragment the store, or raise \
+    --quota-backend-bytes in each manifest, and then run `etcdctl alarm disarm`";
 
 /// Moves this machine's member, from wherever an earlier run has left it.
 pub(super) async fn run(machine: &mut Machine, monitor: &Monitor) -> Result<String> {
     if !machine.record.is_decided {
         let endpoints = machine.all_endpoints()?;
+        let stay_ready = async {
+            tokio::select! {
+                () = show_readiness(machine, &endpoints, monitor) => {}
+                changed = await_changed_manifest(machine) => changed?,
+            }
+            withdraw_readiness(machine, &endpoints).await;
+            let command = machine.record.to.command();
+            bail!("{MANIFEST} has changed, so this machine is not ready: run {command} again")
+        };
         tokio::select! {
             () = await_decision(machine, &endpoints) => {}
-            () = show_readiness(machine, &endpoints, monitor) => {}
+            failed = stay_ready => return failed,
         }
+
         // The decision is saved before the member stops, so that a later run only goes forward.
         machine.record.is_decided = true;
         machine.save()?;
@@ -41,6 +59,7 @@ pub(super) async fn run(machine: &mut Machine, monitor: &Monitor) -> Result<Stri
 
     if machine.holds_old_data() {
         monitor.say("the move is decided: stopping this machine's member");
+        machine.keep_changed_manifest(monitor)?;
         stop_old_member(machine).await?;
     }
 
@@ -48,16 +67,16 @@ pub(super) async fn run(machine: &mut Machine, monitor: &Monitor) -> Result<Stri
     // anew, because the old member may still answer at that machine's URL.
     let first = machine.endpoints([machine.first()])?;
     let join = async || add_learner(machine, &connect_to_new_store(machine, &first).await?).await;
-    let members = persist("join the new store", monitor, join).await;
+    let members = persist("join the new store", monitor, join).await?;
     data_dir::unreserve(&machine.record.data_dir)?;
     machine.start_new_member(&members)?;
 
     // The store refuses the promotion until the learner has caught up.
     let promote = async || promote(machine, &connect_to_new_store(machine, &first).await?).await;
-    persist("promote the new member", monitor, promote).await;
+    persist("promote the new member", monitor, promote).await?;
 
     let refresh = async || Api::open()?.refresh_pod(&machine.own().name).await;
-    persist("publish the new pod", monitor, refresh).await;
+    persist("publish the new pod", monitor, refresh).await?;
 
     machine.record.is_done = true;
     machine.save()?;
@@ -97,12 +116,14 @@ async fn await_decision(machine: &Machine, endpoints: &Endpoints) {
     }
 }
 
-/// Keeps this machine's lease alive, and never returns.
+/// Keeps this machine's lease alive, and never returns. Says whenever the machine becomes ready or
+/// ceases to be, and why.
 async fn show_readiness(machine: &Machine, endpoints: &Endpoints, monitor: &Monitor) {
     let lease_id = machine.own().lease(machine.record.to);
+    let first = &machine.first().name;
     let mut connection = None;
     let mut failures = 0;
-    let mut has_said_ready = false;
+    let mut last_line = String::new();
     loop {
         // A connection is kept while it works. After each failure the next endpoint is tried first.
         let renewal = async {
@@ -112,22 +133,58 @@ async fn show_readiness(machine: &Machine, endpoints: &Endpoints, monitor: &Moni
             };
             renew_or_grant(&member, lease_id).await.map(|()| member)
         };
-        connection = timeout(RENEWAL_TIMEOUT, renewal)
-            .await
-            .ok()
-            .and_then(Result::ok);
+        let renewed = timeout(RENEWAL_TIMEOUT, renewal).await;
 
-        if connection.is_none() {
-            // A failure needs no report: the cut-over names a machine whose lease is missing.
-            failures += 1;
-        } else if !has_said_ready {
-            has_said_ready = true;
-            let first = &machine.first().name;
-            monitor.say(&format!(
-                "ready: waiting for `ballast move cutover` on {first}"
-            ));
+        let line = match renewed.unwrap_or_else(|_| Err(anyhow!("the store does not answer"))) {
+            Ok(member) => {
+                connection = Some(member);
+                failures = 0;
+                format!("ready: waiting for `ballast move cutover` on {first}")
+            }
+            Err(error) => {
+                failures += 1;
+                let is_full = |error: &ClientError| error.is(EtcdError::NoSpace);
+                if error.downcast_ref().is_some_and(is_full) {
+                    format!("not ready yet, because {NO_SPACE}")
+                } else if failures == FAILURES_TO_REPORT {
+                    format!("not ready yet, because its lease cannot be renewed ({error:#})")
+                } else {
+                    last_line.clone()
+                }
+            }
+        };
+        if line != last_line {
+            monitor.say(&line);
+            last_line = line;
         }
         sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Returns when the manifest is no longer the one that was rehearsed. Once a cut-over has blocked
+/// writes it counts on this machine, so a change then is passed over.
+async fn await_changed_manifest(machine: &Machine) -> Result<()> {
+    while !machine.has_manifest_changed() || machine.is_blocked().await? {
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Revokes this machine's lease, so that a cut-over is refused from now on. The changed manifest
+/// restarts a member, which may cost the store its quorum for a while.
+async fn withdraw_readiness(machine: &Machine, endpoints: &Endpoints) {
+    let id = machine.own().lease(machine.record.to);
+    let request = pb::LeaseRevokeRequest { id };
+    let revoke = async |channel| LeaseClient::new(channel).lease_revoke(request).await;
+
+    // A lease that is not revoked in the end expires by itself.
+    for attempt in 0..REVOCATION_ATTEMPTS {
+        let revocation = async { endpoints.connect_from(attempt).await?.call(revoke).await };
+        match timeout(RENEWAL_TIMEOUT, revocation).await {
+            Ok(Ok(_)) => return,
+            Ok(Err(error)) if !error.is_transient() => return,
+            _ => sleep(RETRY_INTERVAL).await,
+        }
     }
 }
 

@@ -1,24 +1,27 @@
 //! Checks a kubeadm machine for a move, and keeps the move's record on it.
 
 use std::fs::{self, File, TryLockError};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb::Member;
 use ballast_storage::dirs;
 use ballast_text::mirror::DECIDED_PREFIX;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::Store;
 use super::api::{Api, ImageFields};
 use super::manifest::Manifest;
+use super::{Request, Store, etcd_flags, in_time};
+use crate::config::QUOTA_BYTES_DEFAULT;
 use crate::config::data_dir::DIR_MODE;
-use crate::config::{Config, QUOTA_BYTES_DEFAULT};
+use crate::config::flags::env_name;
 use crate::consensus::client::{Endpoints, Options};
 use crate::tools::migrate::mirror::survey::{self, Survey};
-use crate::tools::migrate::mirror::{Seal, write_block};
+use crate::tools::migrate::mirror::{Monitor, Seal, write_block};
+use crate::tools::migrate::rehearsal::User;
 use crate::tools::offline::staging;
 use crate::transport::net::url::Url;
 use crate::transport::tls::Tls;
@@ -32,6 +35,8 @@ pub(super) const ETCD_FOLDER: &str = "/var/lib/etcd-standby";
 /// The folder of the record. It also holds the manifest with etcd's image, as `etcd.yaml`, which
 /// the script `packaging/kubeadm/ballast` reads.
 pub(super) const STATE: &str = "/etc/kubernetes/ballast-move";
+/// The place for a manifest that was changed during the cut-over. `move finish` leaves it.
+const CHANGED_MANIFEST: &str = "/etc/kubernetes/etcd.yaml.changed";
 /// The member ID in the alarm that says that the move is decided.
 pub(super) const DECIDED: u64 = DECIDED_PREFIX << 32;
 /// The time between two tries to lock the old data. It is short because writers are waiting.
@@ -44,6 +49,7 @@ pub(super) struct Record {
     pub(super) to: Store,
     /// The name of this machine's member, in both stores.
     pub(super) name: String,
+    /// The data directory by its path on this machine, which the pod may know by another.
     pub(super) data_dir: PathBuf,
     /// The old store's cluster ID. The new store has the same URLs, so only this tells them apart.
     pub(super) cluster_id: u64,
@@ -56,6 +62,9 @@ pub(super) struct Record {
     /// How kubeadm's configuration names the old image and the new one.
     pub(super) old_image_fields: ImageFields,
     pub(super) new_image_fields: ImageFields,
+    /// The user has prepared this machine with `--skip-rehearsal`.
+    #[serde(default)]
+    pub(super) skips_rehearsal: bool,
     /// The move can no longer be given up.
     pub(super) is_decided: bool,
     /// The state of the old store that the copy equals. Only the first machine has it, from the
@@ -133,25 +142,24 @@ impl Machine {
         staging::write(&Path::new(STATE).join("record.json"), &json)
     }
 
-    /// Checks all that can be known in advance, and records the move.
-    pub(super) async fn plan(
-        to: Store,
-        image: Option<String>,
-        earlier: Option<Self>,
-    ) -> Result<Self> {
+    /// Plans a move from today's manifest and members. Nothing is written.
+    pub(super) async fn plan(request: &Request, earlier: Option<&Record>) -> Result<Self> {
+        let to = request.to;
         let old = Manifest::read(Path::new(MANIFEST))?;
+        old.require_plain_settings()
+            .with_context(|| format!("a move cannot read {MANIFEST}"))?;
         let name = old.required("name")?;
         let data_dir = movable_data_dir(&old, to)?;
         let api = Api::open()?;
         let old_image_fields = api.image_fields().await?;
 
-        let earlier = earlier.map(|machine| machine.record);
-        let mut new = NewPod::choose(to, image, &old, earlier.as_ref())?;
+        let mut new = NewPod::choose(request, &old, earlier)?;
         new.manifest.set_uid(&api.pod_uid(&name).await?);
-        check_new_store(to, &new.manifest)?;
+        check_new_store(to, &new.manifest, &data_dir)?;
 
         // The members come from the store. A manifest lists only those of the day it was written.
-        let own_endpoint = endpoints(&old, [old.required("advertise-client-urls")?.as_str()])?;
+        let own_endpoint =
+            ClientFiles::of(&old)?.endpoints([&*old.required("advertise-client-urls")?])?;
         let own_member = own_endpoint.connect_from(0).await?;
         let status = survey::status(&own_member).await?;
         let cluster_id = status.header.unwrap_or_default().cluster_id;
@@ -167,6 +175,7 @@ impl Machine {
             new: new.manifest,
             old_image_fields,
             new_image_fields: new.image_fields,
+            skips_rehearsal: request.skips_rehearsal,
             is_decided: false,
             seal: None,
             is_confirmed: false,
@@ -184,22 +193,22 @@ impl Machine {
         Survey::take(&all_endpoints)
             .await
             .cover(&named_members, &[])?;
-
-        // A copy is of use only to the same unfinished move, whose mirror then resumes.
-        let is_same_move = earlier.is_some_and(|earlier| {
-            !earlier.is_done && earlier.to == to && earlier.cluster_id == cluster_id
-        });
-        if !is_same_move {
-            staging::remove(&machine.work_dir())?;
-        }
-
-        machine.save_plan()?;
         Ok(machine)
     }
 
-    /// Fills [`STATE`]. The record comes last, so that the script finds its file whenever there is
-    /// a move to resume.
-    fn save_plan(&self) -> Result<()> {
+    /// Fills [`STATE`] in place of the `earlier` plan. The record comes last, so that the script
+    /// finds its file whenever there is a move to resume.
+    pub(super) fn save_plan(&self, earlier: Option<&Record>) -> Result<()> {
+        // A copy is of use only to the same unfinished move, whose mirror then resumes.
+        let is_same_move = earlier.is_some_and(|earlier| {
+            !earlier.is_done
+                && earlier.to == self.record.to
+                && earlier.cluster_id == self.record.cluster_id
+        });
+        if !is_same_move {
+            staging::remove(&self.work_dir())?;
+        }
+
         dirs::make(Path::new(STATE), DIR_MODE)?;
         let etcd_manifest = match self.record.to {
             Store::Ballast => &self.record.old,
@@ -217,11 +226,8 @@ impl Machine {
 
         // A cut-over that the record does not show yet shows in the old store, which then has a
         // write block or has lost its quorum.
-        let is_blocked = survey
-            .answers()
-            .any(|answer| write_block::alarms_in(answer.status).count() > 0);
         let has_quorum = survey.quorum(|id| id == old_cluster_id).await.is_some();
-        let shows_cut_over = is_blocked || !has_quorum;
+        let shows_cut_over = shows_write_block(&survey) || !has_quorum;
 
         // Before its decision a move leaves this machine's member alone. Another store in its place
         // has another cause, such as a restore after the move was given up.
@@ -230,6 +236,12 @@ impl Machine {
         });
 
         Ok(self.record.is_decided || (shows_cut_over && !is_replaced))
+    }
+
+    /// Whether a cut-over has blocked the old store's writes.
+    pub(super) async fn is_blocked(&self) -> Result<bool> {
+        let endpoints = self.all_endpoints()?;
+        Ok(shows_write_block(&Survey::take(&endpoints).await))
     }
 
     /// This machine's member of the old store.
@@ -254,7 +266,7 @@ impl Machine {
         peers: impl IntoIterator<Item = &'a Peer>,
     ) -> Result<Endpoints> {
         let urls = peers.into_iter().map(|peer| peer.client_url.as_str());
-        endpoints(&self.record.old, urls)
+        ClientFiles::of(&self.record.old)?.endpoints(urls)
     }
 
     pub(super) fn own_endpoint(&self) -> Result<Endpoints> {
@@ -291,11 +303,40 @@ impl Machine {
 
     /// The new store's quota. As in etcd, 0 means the default and a negative number no limit.
     pub(super) fn quota_bytes(&self) -> u64 {
-        let given = self.record.new.flag("quota-backend-bytes");
+        let given = self.record.new.setting("quota-backend-bytes");
         match given.and_then(|text| text.parse::<i64>().ok()) {
             None | Some(0) => QUOTA_BYTES_DEFAULT.cast_unsigned(),
             Some(bytes) => u64::try_from(bytes).unwrap_or(u64::MAX),
         }
+    }
+
+    /// The user to whom the new member's data must belong. A move cannot see the user that an image
+    /// names, so the data directory's owner stands in if the manifest names none.
+    pub(super) fn owner(&self) -> Result<User> {
+        let named = self.record.new.user();
+        named.map_or_else(|| User::owner_of(&self.record.data_dir), Ok)
+    }
+
+    /// Whether the member's manifest is another than the one from which the move was planned.
+    pub(super) fn has_manifest_changed(&self) -> bool {
+        !Manifest::read(Path::new(MANIFEST)).is_ok_and(|live| live == self.record.old)
+    }
+
+    /// Keeps a copy of a manifest that was changed too late for the move, which replaces it.
+    pub(super) fn keep_changed_manifest(&self, monitor: &Monitor) -> Result<()> {
+        if let Ok(live) = Manifest::read(Path::new(MANIFEST))
+            && live != self.record.old
+            && live.image() != self.record.new.image()
+        {
+            let kept = staging::unused(Path::new(CHANGED_MANIFEST));
+            live.write(&kept)?;
+            monitor.say(&format!(
+                "warning: {MANIFEST} has changed during the cut-over, and the new member lacks \
+                 that change: make it again afterwards, from {}",
+                kept.display()
+            ));
+        }
+        Ok(())
     }
 
     /// Writes the new store's manifest, unless an earlier run has. `members` are `name=URL`.
@@ -308,8 +349,8 @@ impl Machine {
 
         // The first machine founds the new cluster, which is the default, and the others join it.
         let cluster_state = (!self.is_first()).then_some("existing");
-        new.set_flag("initial-cluster", Some(&members.join(",")));
-        new.set_flag("initial-cluster-state", cluster_state);
+        new.set("initial-cluster", Some(&members.join(",")));
+        new.set("initial-cluster-state", cluster_state);
         new.write(path)
     }
 
@@ -324,37 +365,63 @@ impl Machine {
         let file = File::open(&path).with_context(failed)?;
 
         // The lock is shared, so that an import or an export of the old data can take it too.
-        loop {
-            match file.try_lock_shared() {
-                Err(TryLockError::WouldBlock) => tokio::time::sleep(LOCK_INTERVAL).await,
-                locked => return locked.with_context(failed).map(|()| file),
+        let lock = async {
+            loop {
+                match file.try_lock_shared() {
+                    Err(TryLockError::WouldBlock) => tokio::time::sleep(LOCK_INTERVAL).await,
+                    locked => return locked.with_context(failed),
+                }
             }
-        }
+        };
+        in_time("the kubelet has not stopped the old member", lock).await??;
+        Ok(file)
     }
 }
 
-/// The old member's data directory. Fails unless that is a folder of this machine with all of the
+fn shows_write_block(survey: &Survey<'_>) -> bool {
+    let mut answers = survey.answers();
+    answers.any(|answer| write_block::alarms_in(answer.status).count() > 0)
+}
+
+/// The old member's data directory on this machine. Fails unless that one folder has all of the
 /// member's data, because a move replaces nothing else.
 fn movable_data_dir(manifest: &Manifest, to: Store) -> Result<PathBuf> {
-    let dir = manifest.required("data-dir")?;
-    for flag in ["wal-dir", "config-file"] {
+    const OTHER_WAY: &str = "move this store with `ballast mirror`";
+    for name in ["wal-dir", "config-file"] {
         ensure!(
-            manifest.flag(flag).is_none(),
-            "{MANIFEST} has --{flag}: move this store with `ballast mirror`"
+            manifest.setting(name).is_none(),
+            "{MANIFEST} sets --{name} or {}: {OTHER_WAY}",
+            env_name(name)
         );
     }
-    ensure!(
-        manifest.mounts(&dir),
-        "{MANIFEST} does not mount {dir} from this machine"
-    );
 
+    let inside = PathBuf::from(manifest.required("data-dir")?);
+    let dir = manifest.host_path(&inside).with_context(|| {
+        let inside = inside.display();
+        format!("{MANIFEST} has no hostPath for {inside}, so a move cannot reach it: {OTHER_WAY}")
+    })?;
     let from = to.other();
     ensure!(
-        from.owns(&Path::new(&dir).join("member")),
-        "{dir} holds no data of {}",
+        from.owns(&dir.join("member")),
+        "{} holds no data of {}",
+        dir.display(),
         from.name()
     );
-    Ok(dir.into())
+
+    // A move renames `member`. That would fail for a folder on another disk, or leave that disk.
+    let mounts = manifest.mounts();
+    let disk = fs::metadata(&dir)?.dev();
+    for part in ["member", "member/wal", "member/snap"] {
+        let is_volume = mounts.iter().any(|mount| mount.inside == inside.join(part));
+        let found = fs::symlink_metadata(dir.join(part));
+        let is_elsewhere = found.is_ok_and(|found| found.is_symlink() || found.dev() != disk);
+        ensure!(
+            !is_volume && !is_elsewhere,
+            "{} is a link or a volume of its own: {OTHER_WAY}",
+            dir.join(part).display()
+        );
+    }
+    Ok(dir)
 }
 
 /// The static pod that a move leads to.
@@ -364,72 +431,73 @@ struct NewPod {
 }
 
 impl NewPod {
-    /// Takes the image that the user has named, or else a pod from the record of the last move.
-    fn choose(
-        to: Store,
-        image: Option<String>,
-        old: &Manifest,
-        earlier: Option<&Record>,
-    ) -> Result<Self> {
-        let new = match (image, earlier) {
-            (Some(image), _) => Self::with_image(old, &image)?,
+    /// Today's pod with another image: the one that the user has named, or else one from the record
+    /// of the last move. Nothing else comes from that record, because the pod may have changed.
+    fn choose(request: &Request, old: &Manifest, earlier: Option<&Record>) -> Result<Self> {
+        let (image, image_fields) = match (&request.image, earlier) {
+            (Some(image), _) => (image.as_str(), fields_of(image)?),
             // The same move is planned again.
-            (None, Some(earlier)) if earlier.to == to => Self {
-                manifest: earlier.new.clone(),
-                image_fields: earlier.new_image_fields.clone(),
-            },
+            (None, Some(earlier)) if earlier.to == request.to => {
+                (earlier.new.image(), earlier.new_image_fields.clone())
+            }
             // This move returns to what the machine ran before the last one.
-            (None, Some(earlier)) => Self {
-                manifest: earlier.old.clone(),
-                image_fields: earlier.old_image_fields.clone(),
-            },
+            (None, Some(earlier)) => (earlier.old.image(), earlier.old_image_fields.clone()),
             (None, None) => anyhow::bail!("no etcd is recorded on this machine: give --image"),
         };
 
         // Later steps tell the new manifest from the old one by its image.
-        ensure!(
-            new.manifest.image() != old.image(),
-            "the member runs {} already",
-            old.image()
-        );
-        Ok(new)
-    }
+        ensure!(image != old.image(), "the member runs {image} already");
 
-    /// The old pod with another image, which must be one that kubeadm's configuration can name.
-    fn with_image(old: &Manifest, image: &str) -> Result<Self> {
-        let (repository, tag) = image.rsplit_once("/etcd:").with_context(|| {
-            format!("kubeadm cannot name the image {image}: it must be REPOSITORY/etcd:TAG")
-        })?;
         let mut manifest = old.clone();
         manifest.set_image(image);
+        if request.to == Store::Etcd {
+            etcd_flags::rename_for_release(&mut manifest);
+        }
         Ok(Self {
             manifest,
-            image_fields: [json!(repository), json!(tag)],
+            image_fields,
         })
     }
 }
 
-/// Fails if the new member or its way back would not start, which would otherwise show only after
-/// the decision.
-fn check_new_store(to: Store, new: &Manifest) -> Result<()> {
-    match to {
-        Store::Ballast => {
-            Config::load(&new.flags(), &[])
-                .map_err(|why| anyhow!("Ballast would refuse the flags in {MANIFEST}: {why}"))?;
-            let leftovers = fs::read_dir(ETCD_FOLDER).into_iter().flatten();
-            ensure!(
-                leftovers.count() == 0,
-                "{ETCD_FOLDER} holds the way back of an earlier move: run `ballast move finish` first"
-            );
-            Ok(())
-        }
-        Store::Etcd => new
-            .check_flags_for_etcd()
-            .map_err(|why| anyhow!("etcd would refuse the flags in {MANIFEST}: {why}")),
-    }
+/// Fails for an image that kubeadm's configuration cannot name.
+fn fields_of(image: &str) -> Result<ImageFields> {
+    let (repository, tag) = image.rsplit_once("/etcd:").with_context(|| {
+        format!("kubeadm cannot name the image {image}: it must be REPOSITORY/etcd:TAG")
+    })?;
+    Ok([json!(repository), json!(tag)])
 }
 
-/// The files with which a move and its way back connect to the members.
+/// Refuses what no rehearsal would show, or would show without a remedy.
+fn check_new_store(to: Store, new: &Manifest, data_dir: &Path) -> Result<()> {
+    if to == Store::Etcd {
+        return etcd_flags::check(new)
+            .with_context(|| format!("etcd would refuse the flags in {MANIFEST}"));
+    }
+
+    // Ballast is rehearsed outside a pod, so the rehearsal does not meet the image itself.
+    let program = new.program();
+    ensure!(
+        ["etcd", "ballast"].contains(&program.trim_start_matches("/usr/local/bin/")),
+        "{MANIFEST} starts {program}, which Ballast's image lacks: make it start `etcd`"
+    );
+    let owner = User::owner_of(data_dir)?.uid;
+    let forbids_root = *new.security("runAsNonRoot") == true || (new.confines_root() && owner != 0);
+    ensure!(
+        !forbids_root || new.user().is_some(),
+        "Ballast's image runs as root, which the securityContext in {MANIFEST} does not suit: add \
+         `runAsUser: {owner}`"
+    );
+
+    let leftovers = fs::read_dir(ETCD_FOLDER).into_iter().flatten();
+    ensure!(
+        leftovers.count() == 0,
+        "{ETCD_FOLDER} holds the way back of an earlier move: run `ballast move finish` first"
+    );
+    Ok(())
+}
+
+/// The files on this machine with which a client connects to the members.
 pub(super) struct ClientFiles {
     pub(super) authority: PathBuf,
     pub(super) certificate: PathBuf,
@@ -437,45 +505,42 @@ pub(super) struct ClientFiles {
 }
 
 impl ClientFiles {
-    /// The member's authority, and the client that kubeadm puts beside it for health checks.
+    /// The member's authority, and the client that kubeadm puts beside it for health checks. A move
+    /// and its way back connect as that client.
     pub(super) fn of(manifest: &Manifest) -> Result<Self> {
-        let authority = PathBuf::from(manifest.required("trusted-ca-file")?);
+        let authority = manifest.host_file("trusted-ca-file");
+        let authority = authority.context("etcd's manifest has no --trusted-ca-file")?;
         Ok(Self {
             certificate: authority.with_file_name("healthcheck-client.crt"),
             key: authority.with_file_name("healthcheck-client.key"),
             authority,
         })
     }
-}
 
-/// The settings for calls to these members, with the certificate of kubeadm's health checks.
-///
-/// Each of `url_lists` is one URL or several with commas between them, as in a flag.
-fn endpoints<'a>(
-    manifest: &Manifest,
-    url_lists: impl IntoIterator<Item = &'a str>,
-) -> Result<Endpoints> {
-    let files = ClientFiles::of(manifest)?;
-    let tls = TlsOptions::for_tool(
-        Some(files.authority),
-        Some(files.certificate),
-        Some(files.key),
-    )
-    .map_err(anyhow::Error::msg)?;
+    /// The settings for calls to these members. Each of `url_lists` is one URL or several with
+    /// commas between them, as in a flag.
+    pub(super) fn endpoints<'a>(
+        self,
+        url_lists: impl IntoIterator<Item = &'a str>,
+    ) -> Result<Endpoints> {
+        let tls =
+            TlsOptions::for_tool(Some(self.authority), Some(self.certificate), Some(self.key))
+                .map_err(anyhow::Error::msg)?;
 
-    let urls = url_lists
-        .into_iter()
-        .flat_map(|list| list.split(','))
-        .map(Url::parse);
-    Ok(Endpoints {
-        urls: urls.collect::<Result<_, _>>().map_err(anyhow::Error::msg)?,
-        // A data directory and host names matter only to a member that generates its certificate.
-        tls: Some(Tls::load(tls, Path::new(""), &[])?),
-        options: Options {
-            dial_timeout: Duration::from_secs(5),
-            ping_interval: Duration::from_secs(10),
-            ping_timeout: Duration::from_secs(30),
-            ..Options::default()
-        },
-    })
+        let urls = url_lists
+            .into_iter()
+            .flat_map(|list| list.split(','))
+            .map(Url::parse);
+        Ok(Endpoints {
+            urls: urls.collect::<Result<_, _>>().map_err(anyhow::Error::msg)?,
+            // A data directory and host names matter only to a member that makes its certificate.
+            tls: Some(Tls::load(tls, Path::new(""), &[])?),
+            options: Options {
+                dial_timeout: Duration::from_secs(5),
+                ping_interval: Duration::from_secs(10),
+                ping_timeout: Duration::from_secs(30),
+                ..Options::default()
+            },
+        })
+    }
 }

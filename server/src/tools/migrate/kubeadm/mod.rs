@@ -1,7 +1,7 @@
 //! Moves the store of kubeadm's control-plane machines from etcd to Ballast, or back.
 //!
-//!     the first machine   mirror --> lead, block writes, compare --> decide --> wait --> switch
-//!     each other          say that it is ready --> see the decision --> stop --> join
+//!     the first machine   rehearse --> mirror --> block writes, compare --> decide --> switch
+//!     each other          rehearse --> say that it is ready --> see the decision --> stop --> join
 //!
 //! The first machine is the one whose member's name sorts first. Its decision is on its disk before
 //! a second alarm tells the others. It stops its own member last, so that member has every write.
@@ -10,10 +10,13 @@
 //! decided. The old data stays in the data directory until `finish`.
 
 mod api;
+mod etcd_flags;
 mod first;
 mod joiner;
 mod machine;
 mod manifest;
+mod old_log;
+mod rehearse;
 mod way_back_pod;
 
 use std::path::Path;
@@ -22,7 +25,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use ballast_storage::wal::foreign;
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::import::adopt;
 use super::mirror::Monitor;
@@ -34,6 +37,17 @@ use machine::{ETCD_FOLDER, Machine, STATE, WAY_BACK_POD};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The limit for each wait after the decision. In that time a learner gets a large store, behind
+/// those of the other machines.
+const PATIENCE: Duration = Duration::from_mins(20);
+
+/// What `move prepare` or `move back` is asked to do.
+pub(crate) struct Request {
+    pub(crate) to: Store,
+    /// The new member's image. Without one, the record of the last move names it.
+    pub(crate) image: Option<String>,
+    pub(crate) skips_rehearsal: bool,
+}
 
 /// One of the two programs between which a move goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,17 +97,18 @@ impl Store {
 }
 
 /// Checks this machine, and plays its part until that is done or `move cutover` takes over.
-pub(crate) async fn prepare(to: Store, image: Option<String>, monitor: &Monitor) -> Result<String> {
+pub(crate) async fn prepare(request: &Request, monitor: &Monitor) -> Result<String> {
     signals::survive_hangup()?;
     let stop = signals::stop_signal()?;
     tokio::select! {
-        done = Box::pin(play_part(to, image, monitor)) => done,
+        done = Box::pin(play_part(request, monitor)) => done,
         () = stop => Err(anyhow::anyhow!("interrupted: run the command again to go on")),
     }
 }
 
 /// Resumes the move that is under way on this machine, or else plans a new one.
-async fn play_part(to: Store, image: Option<String>, monitor: &Monitor) -> Result<String> {
+async fn play_part(request: &Request, monitor: &Monitor) -> Result<String> {
+    let to = request.to;
     let mut machine = match Machine::load()? {
         Some(earlier) if earlier.record.is_done && earlier.record.to == to => {
             return Ok(format!("this machine runs {} already\n", to.name()));
@@ -108,7 +123,14 @@ async fn play_part(to: Store, image: Option<String>, monitor: &Monitor) -> Resul
             earlier
         }
         // Nothing is under way, so the record is made again from today's manifest and members.
-        earlier => Machine::plan(to, image, earlier).await?,
+        // A machine whose rehearsal fails keeps the record that it had.
+        earlier => {
+            let earlier = earlier.map(|machine| machine.record);
+            let machine = Machine::plan(request, earlier.as_ref()).await?;
+            rehearse::run(&machine, request.skips_rehearsal, monitor).await?;
+            machine.save_plan(earlier.as_ref())?;
+            machine
+        }
     };
 
     if machine.is_first() {
@@ -142,6 +164,7 @@ pub(crate) async fn finish() -> Result<String> {
     let _lock = first::lock()?;
     staging::remove(&machine.work_dir())?;
     staging::remove(Path::new(WAY_BACK_POD))?;
+    rehearse::remove_leftovers(&machine)?;
     let deleted = delete_old_data(&record.data_dir)?;
     empty_etcd_folder().await?;
 
@@ -176,30 +199,51 @@ async fn empty_etcd_folder() -> Result<()> {
     };
 
     // The pod of the way back holds this lock until the kubelet has stopped it.
-    while etcd_folder.try_lock().is_err() {
-        sleep(POLL_INTERVAL).await;
-    }
+    let lock = async {
+        while etcd_folder.try_lock().is_err() {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    in_time("the kubelet has not stopped the pod of the way back", lock).await?;
+
     for entry in std::fs::read_dir(ETCD_FOLDER)? {
         staging::remove(&entry?.path())?;
     }
     Ok(())
 }
 
+/// Gives up a wait after the decision, and says that the move can be resumed. `problem` is what is
+/// wrong if the wait does not end.
+async fn in_time<T>(problem: &str, wait: impl Future<Output = T>) -> Result<T> {
+    let minutes = PATIENCE.as_secs() / 60;
+    timeout(PATIENCE, wait).await.ok().with_context(|| {
+        format!("after {minutes} minutes, {problem}: see to that, and run this command again")
+    })
+}
+
 /// Repeats an attempt until it succeeds, and prints each new reason why it has not. It serves the
 /// steps after the decision, when the move can no longer be given up.
-async fn persist<T>(what: &str, monitor: &Monitor, attempt: impl AsyncFn() -> Result<T>) -> T {
+async fn persist<T>(
+    what: &str,
+    monitor: &Monitor,
+    attempt: impl AsyncFn() -> Result<T>,
+) -> Result<T> {
     const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
     let mut last_why = String::new();
-    loop {
-        let why = match tokio::time::timeout(ATTEMPT_TIMEOUT, attempt()).await {
-            Ok(Ok(done)) => return done,
-            Ok(Err(error)) => format!("{error:#}"),
-            Err(_) => "no answer".to_owned(),
-        };
-        if why != last_why {
-            monitor.say(&format!("waiting to {what}: {why}"));
-            last_why = why;
+    let attempts = async {
+        loop {
+            let why = match timeout(ATTEMPT_TIMEOUT, attempt()).await {
+                Ok(Ok(done)) => return done,
+                Ok(Err(error)) => format!("{error:#}"),
+                Err(_) => "no answer".to_owned(),
+            };
+            if why != last_why {
+                monitor.say(&format!("waiting to {what}: {why}"));
+                last_why = why;
+            }
+            sleep(RETRY_INTERVAL).await;
         }
-        sleep(RETRY_INTERVAL).await;
-    }
+    };
+    let done = in_time(&format!("this machine still waits to {what}"), attempts).await;
+    done.context(last_why)
 }
