@@ -218,6 +218,11 @@ administrator: packages build-mixed ## play 500 histories of an administrator's 
 	BALLAST_TEST_SERVER=$(CARGO_TARGET_DIR)/mixed/ballast \
 		cargo test --workspace --locked --test cluster administrator:: -- --ignored --nocapture
 
+.PHONY: moves
+moves: needs-root needs-go ## move 100 seeded installations of etcd into Ballast, and half of them back
+	$(BUILD_DEV) --bin ballast --bin ballast-e2e
+	BALLAST_BIN=$(or $(BALLAST_BIN),$(DEV)/ballast) $(E2E) test --suite seeded_moves_long
+
 .PHONY: stalls test-one-cpu
 stalls: needs-test build-mixed ## stall or overload what real members wait for, in 200 seeded runs
 	BALLAST_TEST_SERVER=$(CARGO_TARGET_DIR)/mixed/ballast \

@@ -10,4 +10,5 @@ mod log_tail;
 mod one_member;
 mod overload;
 mod power_cut;
+mod seeded_moves;
 mod slow;
