@@ -126,7 +126,8 @@ impl Applier<'_> {
         if matches!(task, Task::CutOver { .. }) && cutover.is_some_and(CutoverSpec::is_rehearsed) {
             let volume = self.volume(Ordinal::FIRST)?;
             let member = build_pod(view, volume, &PodInputs::of(desired), Start::Joining);
-            self.objects.admit(&member).await?;
+            let admitted = self.objects.dry_run(&member).await;
+            admitted.map_err(ApplyError::NotAdmitted)?;
         }
 
         let pod = build_mirror(view, required(desired.mirror.as_ref())?, task);

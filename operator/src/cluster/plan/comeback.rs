@@ -48,10 +48,9 @@ fn after_deletion(view: &View, ordinal: Ordinal, cause: StopCause) -> Option<Com
         StopCause::Terminated | StopCause::DiskFull => {
             keeps_stable_inputs(view, slot.usable_volume()?)
         }
-        StopCause::WrongCluster
-        | StopCause::Fenced
-        | StopCause::Removed
-        | StopCause::Abandoned => return None,
+        StopCause::WrongCluster | StopCause::Fenced | StopCause::Removed | StopCause::Abandoned => {
+            return None;
+        }
     };
 
     // A pod that crashes is worth keeping too, because the kubelet goes on restarting it.

@@ -57,7 +57,7 @@ pub(super) async fn end_cutover_at(world: &Move, step: Step) {
     let proxy = Proxy::open(&world.source.members[0]).await;
     let cutover = run_cutover_to(world, &proxy, step).await;
     match step {
-        Step::Withdrawn => cutover.fails_with("on the source is disarmed").await,
+        Step::Withdrawn => drop(cutover.fails_with("on the source is disarmed").await),
         _ => cutover.kill(),
     }
 
