@@ -104,6 +104,7 @@ impl Clock {
 }
 
 #[derive(Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "independent faults")]
 pub(crate) struct World {
     pub clock: Clock,
     pub rng: SmallRng,
