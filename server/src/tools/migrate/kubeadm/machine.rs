@@ -45,6 +45,7 @@ const LOCK_INTERVAL: Duration = Duration::from_millis(5);
 /// The plan of a move, and how far this machine has got. A later release may have to complete the
 /// move, so the fields' names are a format.
 #[derive(Debug, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "the fields are a format")]
 pub(super) struct Record {
     pub(super) to: Store,
     /// The name of this machine's member, in both stores.
