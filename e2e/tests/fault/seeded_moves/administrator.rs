@@ -263,9 +263,9 @@ impl<'a> Administrator<'a> {
             return self.source.restart_member(index).await;
         }
         if let Some(signal) = by.signal() {
-            run.process.signal(signal)?;
+            run.end_by(signal).await?;
         }
-        run.wait().await.map(drop)
+        Ok(())
     }
 
     /// Takes the time that a person takes to stop a fenced source, in which the clients go on.
@@ -487,8 +487,7 @@ impl<'a> Administrator<'a> {
 }
 
 async fn stop_mirror(mut mirror: Mirror<'_>) -> Result<()> {
-    mirror.run.process.signal(Signal::INT)?;
-    let status = mirror.run.wait().await?;
+    let status = mirror.run.end_by(Signal::INT).await?;
     ensure!(status.success(), "Ctrl-C ends the mirror with {status}");
     Ok(())
 }

@@ -32,7 +32,7 @@ use self::site::{Programs, Site};
 use self::story::Story;
 
 /// The seeds of CI. A test below says what they must cover.
-const SHORT_SEEDS: [u64; 4] = [21, 37, 83, 97];
+const SHORT_SEEDS: [u64; 4] = [21, 37, 61, 83];
 const LONG_SEEDS: u64 = 100;
 /// In a long run, at least this many stories must end with all their moves made.
 const COMPLETED_MIN: usize = 70;

@@ -14,8 +14,9 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use ballast_e2e::host::pki::Pki;
 use ballast_e2e::servers::store_server::{Program, free_port};
-use ballast_e2e::wait::wait_for;
+use ballast_e2e::wait::{Retry, wait_for};
 use ballast_testkit::process::{ServerProcess, read_log};
+use rustix::process::Signal;
 use tempfile::TempDir;
 
 use super::clients::{APP, Account, CLIENTS_NAME, Client, ROOT};
@@ -294,6 +295,29 @@ impl Run<'_> {
     /// All that the command has printed so far.
     pub(super) fn words(&self) -> String {
         read_log(&self.log)
+    }
+
+    /// Sends the signal, unless the command has ended, and waits for that end.
+    pub(super) async fn end_by(&mut self, signal: Signal) -> Result<ExitStatus> {
+        // What a shell starts in the background ignores SIGINT, and so does each descendant until
+        // it installs a handler. At a terminal, no Ctrl-C would be lost in that way.
+        let mut retry = Retry::new("the command heeds the signal", PATIENCE).without_backoff();
+        while self.process.try_wait()?.is_none() {
+            if !self.ignores(signal) {
+                self.process.signal(signal)?;
+                break;
+            }
+            retry.sleep().await?;
+        }
+        self.wait().await
+    }
+
+    fn ignores(&self, signal: Signal) -> bool {
+        let path = format!("/proc/{}/status", self.process.id());
+        let status = fs::read_to_string(path).unwrap_or_default();
+        let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+        let mask = mask.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok());
+        mask.is_some_and(|mask| mask & (1 << (signal.as_raw() - 1)) != 0)
     }
 
     pub(super) async fn wait(&mut self) -> Result<ExitStatus> {
