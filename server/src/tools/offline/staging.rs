@@ -138,7 +138,8 @@ impl Staging {
         exchange(&self.path, &self.data_dir.join("member"))
     }
 
-    fn complete(&self) -> Result<()> {
+    /// Makes the last changes to the directory's contents. Publishing it does that too.
+    pub(crate) fn complete(&self) -> Result<()> {
         self.remove_scratch()?;
         data_dir::keep_etcd_out(&self.path)?;
         Ok(dirs::sync(&self.path)?)

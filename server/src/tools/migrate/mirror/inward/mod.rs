@@ -234,6 +234,10 @@ impl Mirrored for FutureMember<'_> {
         let mut session = Session::start(&mut self.mirror, source).await?;
         let hash = session.check().await?;
         self.summary = database::assign(&session.store, hash, self.target)?;
+        drop(session);
+
+        // The copy is given to the new server's user next, and must gain no file of root's later.
+        self.mirror.staging.complete()?;
         Ok(hash.hash_revision)
     }
 
@@ -242,6 +246,7 @@ impl Mirrored for FutureMember<'_> {
         let store = store.context("the copy has no database")?;
         let hash = database::current_hash(store)?;
         self.summary = database::assign(store, hash, self.target)?;
+        self.mirror.staging.complete()?;
         Ok(hash.hash_revision)
     }
 }
