@@ -42,6 +42,10 @@ async fn a_server_that_would_not_replace_the_source_is_refused_before_writes_are
         (format!("--log-outputs={path}/no/log"), "cannot write to"),
         (format!("--data-dir={path}"), "but the copy is in"),
         (format!("--wal-dir={path}"), "holds another store's log"),
+        (
+            format!("--advertise-client-urls={taken_url}"),
+            "lacks that address",
+        ),
         ("--name=other".to_owned(), "the server's name is other"),
         (format!("--listen-peer-urls={taken_url}"), "which is in use"),
         ("--quota-backend-bytes=1".to_owned(), "leaves no room"),

@@ -26,14 +26,12 @@ use crate::config::data_dir::DIR_MODE;
 use crate::consensus::client::Endpoints;
 use crate::tools::migrate::mirror::Monitor;
 use crate::tools::migrate::mirror::survey::{self, Survey};
-use crate::tools::migrate::rehearsal::{self, Clients, Server, Stage, child};
+use crate::tools::migrate::rehearsal::{self, Clients, SCRATCH_PREFIX, Server, Stage, child};
 use crate::tools::offline::staging;
 
 const API_SERVER_MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
 const POD_MANIFEST: &str = "/etc/kubernetes/manifests/ballast-rehearsal.yaml";
 const OWN_PROGRAM: &str = "/proc/self/exe";
-/// A scratch folder in the data directory has this before a random part.
-const SCRATCH_PREFIX: &str = "rehearsal.";
 /// The time in which the kubelet must pull etcd's image and start it.
 const POD_PATIENCE: Duration = Duration::from_mins(2);
 
@@ -168,6 +166,7 @@ fn server_of(manifest: &Manifest) -> Server {
         variables: variables.collect(),
         user: manifest.user(),
         working_dir: "/".into(),
+        provided_folders: Vec::new(),
     }
 }
 

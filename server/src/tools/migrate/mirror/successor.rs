@@ -5,10 +5,8 @@
 //!
 //! Promises: a rehearsal leaves every folder and its owner as they were.
 
-use std::fs;
 use std::io::ErrorKind;
-use std::net::{SocketAddr, TcpListener};
-use std::os::unix::fs::chown;
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -224,15 +222,17 @@ impl NewServer {
             has_auth: survey::has_auth(source).await?,
         };
 
-        // Root gives these folders to the server's user during the cut-over. They are lent for now,
-        // so that the server meets them as it will find them then.
-        let folders = [Some(data_dir.clone()), self.wal_dir()]
-            .into_iter()
-            .flatten();
-        let loans = folders.map(|folder| Loan::of(folder, self.server.user.as_ref()));
-        let _loans = loans.collect::<Result<Vec<_>>>()?;
+        // Root gives the copy to the server's user only during the cut-over. Until then that user
+        // may not be able to enter it, and so the scratch folder lies elsewhere.
+        let mut server = self.server.clone();
+        let mut scratch_parent = data_dir.clone();
+        if server.user.is_some() && geteuid().is_root() {
+            server.provided_folders.push(self.settings.data_dir());
+            server.provided_folders.extend(self.wal_dir());
+            scratch_parent = std::env::temp_dir();
+        }
 
-        let outcome = rehearsal::rehearse(&self.server, &clients, data_dir).await?;
+        let outcome = rehearsal::rehearse(&server, &clients, &scratch_parent).await?;
         let kind = if handover.report.way_back {
             "etcd"
         } else {
@@ -281,19 +281,37 @@ impl NewServer {
     /// clients. Any other gets them under the names that it advertises, with their old scheme.
     async fn client_urls(&self) -> Result<Vec<Url>> {
         let listeners = self.settings.addresses(flags::LISTEN_CLIENT_URLS)?;
-        let mut urls = Vec::new();
-        for url in self.clients.urls.iter().filter(|url| url.host().is_some()) {
-            let mut addresses = lookup_host(&url.address).await.into_iter().flatten();
-            let is_served = |address| listeners.iter().any(|&bound| accepts(bound, address));
-            if addresses.any(is_served) {
-                urls.push(url.clone());
+        let advertised = self.settings.urls(flags::ADVERTISE_CLIENT_URLS)?;
+        if self
+            .settings
+            .get(flags::ADVERTISE_CLIENT_URLS.name)
+            .is_some()
+        {
+            for url in &advertised {
+                require_listener(url, &listeners).await?;
             }
         }
-        if !urls.is_empty() {
-            return Ok(urls);
+
+        let mut taken_over = Vec::new();
+        for url in &self.clients.urls {
+            if is_served(&addresses_of(url).await, &listeners) {
+                taken_over.push(url.clone());
+            }
+        }
+        if !taken_over.is_empty() {
+            return Ok(taken_over);
         }
 
-        let advertised = self.settings.urls(flags::ADVERTISE_CLIENT_URLS)?;
+        // A server that takes the source's port on this machine is meant to get its clients.
+        for url in &self.clients.urls {
+            if listeners
+                .iter()
+                .any(|bound| Some(bound.port()) == url.port())
+            {
+                require_listener(url, &listeners).await?;
+            }
+        }
+
         let is_secure = self.clients.urls.iter().any(Url::is_secure);
         let (fitting, others): (Vec<_>, Vec<_>) = advertised
             .into_iter()
@@ -309,11 +327,49 @@ impl NewServer {
     }
 }
 
-/// Whether a listener at `bound` gets the connections to `address`.
-fn accepts(bound: SocketAddr, address: SocketAddr) -> bool {
-    let is_of_this_machine = || TcpListener::bind((address.ip(), 0)).is_ok();
-    bound == address
-        || (bound.port() == address.port() && bound.ip().is_unspecified() && is_of_this_machine())
+/// Fails if `url` leads to this machine, but to none of the server's listeners.
+async fn require_listener(url: &Url, listeners: &[SocketAddr]) -> Result<()> {
+    // Debian resolves a machine's own name to loopback, which other machines do not.
+    let host = url.host().unwrap_or_default();
+    let is_name = host != "localhost" && host.parse::<IpAddr>().is_err();
+    let addresses = addresses_of(url).await;
+    let is_here = |address: &SocketAddr| {
+        is_of_this_machine(address.ip()) && !(is_name && address.ip().is_loopback())
+    };
+
+    ensure!(
+        is_served(&addresses, listeners) || !addresses.iter().any(is_here),
+        "a client of {url} would be locked out: the server's --listen-client-urls lacks that \
+         address. If a proxy stands between them, or the clients will change, name their URLs with \
+         --client-endpoints"
+    );
+    Ok(())
+}
+
+/// There are none for a socket, or for a name that does not resolve here.
+async fn addresses_of(url: &Url) -> Vec<SocketAddr> {
+    if url.host().is_none() {
+        return Vec::new();
+    }
+    lookup_host(&url.address)
+        .await
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+/// Whether one of `listeners` gets the connections to one of `addresses`.
+fn is_served(addresses: &[SocketAddr], listeners: &[SocketAddr]) -> bool {
+    addresses.iter().any(|address| {
+        listeners.iter().any(|bound| {
+            let has_every_ip = bound.ip().is_unspecified() && bound.port() == address.port();
+            bound == address || (has_every_ip && is_of_this_machine(address.ip()))
+        })
+    })
+}
+
+fn is_of_this_machine(ip: IpAddr) -> bool {
+    TcpListener::bind((ip, 0)).is_ok()
 }
 
 /// Resolves the links in as much of `path` as exists.
@@ -331,50 +387,4 @@ fn make_folder(folder: &Path) -> Result<()> {
         dirs::make(parent, PARENT_MODE)?;
     }
     Ok(dirs::make(folder, DIR_MODE)?)
-}
-
-/// A folder that belongs to the server's user until the loan is dropped.
-struct Loan {
-    folder: PathBuf,
-    /// The owner to which the folder returns. None if it was not lent.
-    owner: Option<User>,
-    /// The folders that were missing, from the innermost on.
-    created: Vec<PathBuf>,
-}
-
-impl Loan {
-    fn of(folder: PathBuf, borrower: Option<&User>) -> Result<Self> {
-        let mut loan = Self {
-            folder,
-            owner: None,
-            created: Vec::new(),
-        };
-        let Some(borrower) = borrower.filter(|_| geteuid().is_root()) else {
-            return Ok(loan);
-        };
-
-        let missing = loan
-            .folder
-            .ancestors()
-            .take_while(|folder| !folder.exists());
-        loan.created = missing.map(Path::to_owned).collect();
-        make_folder(&loan.folder)?;
-
-        loan.owner = Some(User::owner_of(&loan.folder)?);
-        chown(&loan.folder, Some(borrower.uid), Some(borrower.gid))
-            .with_context(|| format!("change the owner of {}", loan.folder.display()))?;
-        Ok(loan)
-    }
-}
-
-impl Drop for Loan {
-    fn drop(&mut self) {
-        // A failure leaves only what the cut-over would do anyway.
-        if let Some(owner) = &self.owner {
-            let _ = chown(&self.folder, Some(owner.uid), Some(owner.gid));
-        }
-        for folder in &self.created {
-            let _ = fs::remove_dir(folder);
-        }
-    }
 }

@@ -6,7 +6,8 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io::Write as _;
+use std::io::{self, Write as _};
+use std::os::unix::fs::fchown;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -37,6 +38,7 @@ pub(crate) struct RealPaths {
 struct Prelude {
     user: Option<User>,
     paths: RealPaths,
+    provided_folders: Vec<PathBuf>,
 }
 
 /// Starts `server` with its output in the file `log`. Dropping the child kills it.
@@ -51,6 +53,7 @@ pub(super) fn command(server: &Server, paths: &RealPaths) -> Result<Command> {
     let prelude = serde_json::to_string(&Prelude {
         user: server.user.clone(),
         paths: paths.clone(),
+        provided_folders: server.provided_folders.clone(),
     })?;
 
     let mut command = Command::new("/proc/self/exe");
@@ -70,52 +73,115 @@ pub(super) fn command(server: &Server, paths: &RealPaths) -> Result<Command> {
 pub(crate) fn execute(prelude: Option<&str>, words: &[OsString]) -> Result<String> {
     let (program, args) = words.split_first().context("no program is named")?;
     let prelude = prelude.map(serde_json::from_str::<Prelude>).transpose()?;
-    let Prelude { user, paths } = prelude.unwrap_or_default();
+    let prelude = prelude.unwrap_or_default();
+    let lent_files = prelude.lend_files()?;
 
     // A change of user clears the signal, so the signal is set afterwards.
-    if let Some(user) = user {
+    if let Some(user) = &prelude.user {
         user.assume()?;
     }
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    paths.probe()?;
+    prelude.probe(lent_files)?;
 
     let error = std::process::Command::new(program).args(args).exec();
     Err(error).with_context(|| format!("start {}", program.display()))
 }
 
-impl RealPaths {
-    /// Fails unless this process can use the paths as the server will. Nothing is left behind.
-    fn probe(&self) -> Result<()> {
-        let refusal = |action: &str, path: &Path, error: std::io::Error| {
-            let user = user::name_of(geteuid().as_raw());
-            anyhow!("{user} cannot {action} {}: {error}", path.display())
+/// A temporary file of the server's user, in a folder that this user does not own yet.
+struct LentFile<'a> {
+    folder: &'a Path,
+    file: File,
+}
+
+impl Prelude {
+    /// Creates a file for the user in each provided folder, if this process is still root's. The
+    /// folder itself keeps its owner, because a mirror of another user may be running in it.
+    fn lend_files(&self) -> Result<Vec<LentFile<'_>>> {
+        let Some(user) = self.user.as_ref().filter(|_| geteuid().is_root()) else {
+            return Ok(Vec::new());
         };
 
-        for folder in &self.folders {
-            write_temporary_file(folder).map_err(|error| refusal("write to", folder, error))?;
+        let mut lent = Vec::new();
+        for folder in self
+            .paths
+            .folders
+            .iter()
+            .filter(|path| self.is_provided(path))
+        {
+            let file = temporary_file(folder).and_then(|file| {
+                fchown(&file, Some(user.uid), Some(user.gid))?;
+                Ok(file)
+            });
+            let file = file.map_err(|error| refusal("write to", folder, &error))?;
+            lent.push(LentFile { folder, file });
         }
-        for log in &self.logs {
+        Ok(lent)
+    }
+
+    fn is_provided(&self, path: &Path) -> bool {
+        self.provided_folders
+            .iter()
+            .any(|folder| path.starts_with(folder))
+    }
+
+    /// Fails unless this process can use the real paths as the server will. Nothing is left behind.
+    fn probe(&self, lent_files: Vec<LentFile<'_>>) -> Result<()> {
+        for LentFile { folder, file } in lent_files {
+            write_and_sync(file).map_err(|error| refusal("write to", folder, &error))?;
+        }
+        for folder in &self.provided_folders {
+            // Nobody changes the folders above, so the user must be able to pass them already.
+            if !folder
+                .parent()
+                .is_some_and(|parent| self.is_provided(parent))
+            {
+                let reached = folder.try_exists();
+                reached.map_err(|error| refusal("reach", folder, &error))?;
+            }
+        }
+
+        for folder in self
+            .paths
+            .folders
+            .iter()
+            .filter(|path| !self.is_provided(path))
+        {
+            let written = temporary_file(folder).and_then(write_and_sync);
+            written.map_err(|error| refusal("write to", folder, &error))?;
+        }
+        for log in self
+            .paths
+            .logs
+            .iter()
+            .filter(|path| !self.is_provided(path))
+        {
             let appended = match log.parent() {
                 // The server creates the file, but not its folder.
                 Some(folder) if !log.exists() => tempfile::tempfile_in(folder).map(drop),
                 _ => File::options().append(true).open(log).map(drop),
             };
-            appended.map_err(|error| refusal("write to", log, error))?;
+            appended.map_err(|error| refusal("write to", log, &error))?;
         }
-        if let Some(file) = &self.config_file {
-            File::open(file).map_err(|error| refusal("read", file, error))?;
+        if let Some(file) = &self.paths.config_file {
+            File::open(file).map_err(|error| refusal("read", file, &error))?;
         }
         Ok(())
     }
 }
 
-/// Writes and syncs a file in `folder`, or in the folder in which `folder` would be created.
-fn write_temporary_file(folder: &Path) -> std::io::Result<()> {
-    // A folder that cannot be examined counts as present, so that the write reports the reason.
-    let is_present = |path: &&Path| path.try_exists().unwrap_or(true) || path.is_symlink();
-    let nearest = folder.ancestors().find(is_present).unwrap_or(folder);
+fn refusal(action: &str, path: &Path, error: &io::Error) -> anyhow::Error {
+    let user = user::name_of(geteuid().as_raw());
+    anyhow!("{user} cannot {action} {}: {error}", path.display())
+}
 
-    let mut file = tempfile::tempfile_in(nearest)?;
+/// Creates a nameless file in `folder`, or in the folder in which `folder` would be created.
+fn temporary_file(folder: &Path) -> io::Result<File> {
+    // A folder that cannot be examined counts as present, so that the attempt reports the reason.
+    let is_present = |path: &&Path| path.try_exists().unwrap_or(true) || path.is_symlink();
+    tempfile::tempfile_in(folder.ancestors().find(is_present).unwrap_or(folder))
+}
+
+fn write_and_sync(mut file: File) -> io::Result<()> {
     file.write_all(b"rehearsal")?;
     file.sync_data()
 }

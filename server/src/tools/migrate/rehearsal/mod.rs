@@ -38,7 +38,10 @@ pub(crate) use user::User;
 const PATIENCE: Duration = Duration::from_mins(1);
 /// Another process can take a free port before the server binds it, so a start is repeated.
 const STARTS_MAX: usize = 3;
-const SCRATCH_PREFIX: &str = "rehearsal.";
+/// The name of every scratch folder begins with this.
+pub(crate) const SCRATCH_PREFIX: &str = "ballast-rehearsal.";
+/// The server's output, in its scratch folder.
+const OUTPUT: &str = "output.log";
 
 /// What a rehearsal has shown to work. It prints as a line of a plan.
 #[derive(Debug)]
@@ -76,7 +79,7 @@ pub(crate) async fn rehearse(server: &Server, clients: &Clients, folder: &Path) 
 async fn start_and_read(server: &Server, clients: &Clients, folder: &Path) -> Result<()> {
     let scratch = Scratch::within(folder)?;
     let stage = Stage::new(server, scratch.path())?;
-    let log = scratch.path().join("output.log");
+    let log = scratch.path().join(OUTPUT);
     if let Some(user) = &server.user {
         user.take_over(scratch.path())?;
     }
@@ -112,15 +115,17 @@ impl Scratch {
         // The server runs in a working directory of its own.
         let folder = std::path::absolute(folder)?;
 
-        // A folder that nobody has locked was left by a rehearsal that was killed.
+        // A folder that has been used, and that nobody has locked, was left by a rehearsal that was
+        // killed. It may be another user's, and then stays.
         for entry in fs::read_dir(&folder).with_context(failed)?.flatten() {
+            let path = entry.path();
             let is_scratch = entry
                 .file_name()
                 .to_string_lossy()
                 .starts_with(SCRATCH_PREFIX);
-            let is_abandoned = || File::open(entry.path()).is_ok_and(|dir| dir.try_lock().is_ok());
-            if is_scratch && is_abandoned() {
-                fs::remove_dir_all(entry.path()).with_context(failed)?;
+            let is_unlocked = || File::open(&path).is_ok_and(|dir| dir.try_lock().is_ok());
+            if is_scratch && path.join(OUTPUT).exists() && is_unlocked() {
+                let _ = fs::remove_dir_all(&path);
             }
         }
 

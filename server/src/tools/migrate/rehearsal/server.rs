@@ -24,6 +24,9 @@ pub(crate) struct Server {
     /// None stands for the user of this process.
     pub(crate) user: Option<User>,
     pub(crate) working_dir: PathBuf,
+    /// These folders will be created and given to the server's user before it starts, by systemd or
+    /// by a cut-over. Until then they may be missing, or somebody else's.
+    pub(crate) provided_folders: Vec<PathBuf>,
 }
 
 /// What a program says about itself.
@@ -45,12 +48,15 @@ impl Server {
             variables: variables.collect(),
             user: None,
             working_dir: std::env::current_dir().context("find the working directory")?,
+            provided_folders: Vec::new(),
         })
     }
 
     /// Reads a command line in the words of a shell, which may begin with `NAME=value`.
     pub(crate) fn of_command(line: &str) -> Result<Self> {
-        let words = shlex::split(line).context("the server's command line has an open quote")?;
+        // shlex would make an empty word of a line's continuation between two blanks.
+        let line = line.replace("\\\n", "");
+        let words = shlex::split(&line).context("the server's command line has an open quote")?;
         let mut words = words.into_iter();
 
         let mut assigned = BTreeMap::new();

@@ -28,8 +28,10 @@ impl Server {
         if lines().any(|line| line == "[Service]") {
             return unit::read(path, &text).with_context(|| path.display().to_string());
         }
-        // The file of a package has only comments until somebody edits it.
-        if lines().any(sets_variable) || lines().all(is_comment_or_empty) {
+        // Only the first setting tells, because a value in YAML may look like a variable. The file
+        // of a package has no setting until somebody edits it.
+        let first_setting = lines().find(|line| !is_comment_or_empty(line));
+        if first_setting.is_none_or(sets_variable) {
             // A file that no unit names may be one that a shell reads.
             let plain = text.lines().map(|line| line.trim_start_matches("export "));
             self.variables
@@ -143,6 +145,7 @@ mod tests {
         for text in [
             "export ETCD_NAME=m1\n",
             "name: m1\ninitial-cluster: m1=http://a:1\n",
+            "# Mine.\nname: m1\ninitial-cluster: >-\n  m1=http://a:1\n",
             "{\"name\": \"m1\"}",
             "[Service]\nExecStart=/bin/etcd --name m1\n",
         ] {

@@ -13,13 +13,21 @@ use anyhow::{Context as _, Result, bail, ensure};
 use super::server::assignment;
 use super::server_file::{is_comment_or_empty, read_text, variables_in};
 use super::{Server, User, user};
+use crate::tools::offline::staging;
 
-/// A drop-in hides one of the same name in an earlier folder of this list.
+/// A unit or a drop-in hides one of the same name in an earlier folder of this list.
 const UNIT_FOLDERS: [&str; 4] = [
     "/lib/systemd/system",
     "/usr/lib/systemd/system",
     "/run/systemd/system",
     "/etc/systemd/system",
+];
+/// The keys whose folders systemd creates for the service's user, and where it creates them.
+const PROVIDED_FOLDERS: [(&str, &str); 4] = [
+    ("StateDirectory", "/var/lib"),
+    ("LogsDirectory", "/var/log"),
+    ("CacheDirectory", "/var/cache"),
+    ("RuntimeDirectory", "/run"),
 ];
 const SERVICE_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const ADVICE: &str = "give the server's command line instead";
@@ -33,12 +41,35 @@ struct Service {
 }
 
 pub(super) fn read(path: &Path, text: &str) -> Result<Server> {
+    read_among(path, text, &UNIT_FOLDERS.map(Path::new))
+}
+
+/// Reads the unit that systemd would start by the name of the file at `path`.
+fn read_among(path: &Path, text: &str, unit_folders: &[&Path]) -> Result<Server> {
+    let name = path.file_name().unwrap_or_default().display().to_string();
+
+    // Only a unit that is installed has anything to do with systemd's other folders.
+    let own_folder = staging::parent(path);
+    let is_own = |folder: &&Path| {
+        let resolved = folder.canonicalize();
+        resolved.is_ok_and(|folder| own_folder.canonicalize().is_ok_and(|own| own == folder))
+    };
+    let folders = if unit_folders.iter().any(is_own) {
+        unit_folders
+    } else {
+        &[own_folder]
+    };
+
     let mut service = Service {
-        name: path.file_name().unwrap_or_default().display().to_string(),
+        name: name.clone(),
         ..Service::default()
     };
-    service.add(text);
-    for drop_in in drop_ins(path, &service.name) {
+    let namesakes = folders.iter().map(|folder| folder.join(&name));
+    match namesakes.rev().find(|unit| unit.is_file()) {
+        Some(effective) => service.add(&read_text(&effective)?),
+        None => service.add(text),
+    }
+    for drop_in in drop_ins(folders, &name) {
         service.add(&read_text(&drop_in)?);
     }
 
@@ -51,18 +82,12 @@ pub(super) fn read(path: &Path, text: &str) -> Result<Server> {
         variables,
         user: Some(service.user()?),
         working_dir: working_dir.trim_start_matches('-').into(),
+        provided_folders: service.provided_folders()?,
     })
 }
 
-/// The unit's drop-ins in the order in which they apply. Those of systemd's folders belong only to
-/// a unit that is installed there.
-fn drop_ins(path: &Path, name: &str) -> Vec<PathBuf> {
-    let own_folder = path.parent().unwrap_or(Path::new(""));
-    let mut folders = UNIT_FOLDERS.map(Path::new).to_vec();
-    if !folders.contains(&own_folder) {
-        folders = vec![own_folder];
-    }
-
+/// The unit's drop-ins in the order in which they apply.
+fn drop_ins(folders: &[&Path], name: &str) -> Vec<PathBuf> {
     let mut by_name = BTreeMap::new();
     for folder in folders {
         let entries = fs::read_dir(folder.join(format!("{name}.d")));
@@ -203,6 +228,17 @@ impl Service {
         Ok(command)
     }
 
+    fn provided_folders(&self) -> Result<Vec<PathBuf>> {
+        let mut folders = Vec::new();
+        for (key, parent) in PROVIDED_FOLDERS {
+            // A colon begins the name of a link to the folder.
+            for word in self.words(key)? {
+                folders.push(Path::new(parent).join(word.split(':').next().unwrap_or_default()));
+            }
+        }
+        Ok(folders)
+    }
+
     fn user(&self) -> Result<User> {
         let is_true = |value: String| matches!(value.as_str(), "yes" | "true" | "on" | "1");
         ensure!(
@@ -272,6 +308,24 @@ mod tests {
         assert_eq!(server.args, args);
         let user = server.user.unwrap();
         assert_eq!((user.uid, user.gid), (4242, 7));
+    }
+
+    #[test]
+    fn an_administrators_unit_hides_that_of_the_package() {
+        let root = tempfile::tempdir().unwrap();
+        let packages = root.path().join("lib");
+        let own = root.path().join("etc");
+        let packaged = "[Service]\nExecStart=/bin/etcd";
+        let edited = "[Service]\nExecStart=/bin/etcd --wal-dir=/log\nLogsDirectory=etcd";
+        for (folder, text) in [(&packages, packaged), (&own, edited)] {
+            fs::create_dir(folder).unwrap();
+            fs::write(folder.join("etcd.service"), text).unwrap();
+        }
+
+        let path = own.join("../lib/etcd.service");
+        let server = read_among(&path, packaged, &[&packages, &own]).unwrap();
+        assert_eq!(server.args, ["--wal-dir=/log"]);
+        assert_eq!(server.provided_folders, [Path::new("/var/log/etcd")]);
     }
 
     #[test]
