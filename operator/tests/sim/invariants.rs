@@ -2,7 +2,7 @@
 
 use ballast_api::MemberId;
 use ballast_operator::cluster::desired::names::{Holder, Ordinal};
-use ballast_operator::cluster::plan::{Step, StopCause};
+use ballast_operator::cluster::plan::{InPlaceStep, Step, StopCause};
 use ballast_operator::cluster::view::{Transport, View};
 use ballast_operator::crd::WhenScaled;
 use ballast_operator::crd::conditions::{self, DEGRADED, READY};
@@ -19,6 +19,26 @@ pub(crate) fn ensure(holds: bool, violation: &'static str) -> Verdict {
 }
 
 impl World {
+    /// The verdict on a step, should it succeed: it stops nothing that could not come back.
+    pub(crate) fn check_comeback(&self, step: &Step) -> Verdict {
+        let stops_for_a_while = match step {
+            Step::DeletePod(
+                ordinal,
+                StopCause::OutOfDate | StopCause::DiskFull | StopCause::Terminated,
+            ) => self.pods[ordinal].process.is_some(),
+            Step::RemoveMember(ordinal, _) => self.raft.at(*ordinal).is_some_and(|peer| {
+                let is_sound = self.works(peer) && self.intact_claim(peer).is_some();
+                is_sound && !peer.entry.learner && ordinal.is_below(self.desired.replicas)
+            }),
+            Step::InPlace(step) => **step == InPlaceStep::StopMembers,
+            _ => false,
+        };
+        ensure(
+            !(stops_for_a_while && self.webhook_is_down),
+            "a member is stopped while its successor would be refused",
+        )
+    }
+
     pub(crate) fn record(&mut self, verdict: Verdict) {
         self.violation = self.violation.or(verdict.err());
     }

@@ -4,7 +4,7 @@
 //! its spec, or its status names the true cause.
 
 use ballast_operator::cluster::desired::names::Ordinal;
-use ballast_operator::cluster::plan::{InPlaceStep, Step, StopCause};
+use ballast_operator::cluster::plan::Step;
 use ballast_operator::cluster::wait::{Ends, Reason};
 use ballast_operator::crd::conditions::{self, DEGRADED};
 use rand::prelude::*;
@@ -95,26 +95,6 @@ impl World {
                 self.edit(patch);
             }
         }
-    }
-
-    /// The verdict on a step, should it succeed: it stops nothing that could not come back.
-    pub(crate) fn check_comeback(&self, step: &Step) -> Verdict {
-        let stops_for_a_while = match step {
-            Step::DeletePod(
-                ordinal,
-                StopCause::OutOfDate | StopCause::DiskFull | StopCause::Terminated,
-            ) => self.pods[ordinal].process.is_some(),
-            Step::RemoveMember(ordinal, _) => self.raft.at(*ordinal).is_some_and(|peer| {
-                let is_sound = self.works(peer) && self.intact_claim(peer).is_some();
-                is_sound && !peer.entry.learner && ordinal.is_below(self.desired.replicas)
-            }),
-            Step::InPlace(step) => **step == InPlaceStep::StopMembers,
-            _ => false,
-        };
-        ensure(
-            !(stops_for_a_while && self.webhook_is_down),
-            "a member is stopped while its successor would be refused",
-        )
     }
 
     /// Requires that the store has its spec, or is Degraded and names all that is in its way.
