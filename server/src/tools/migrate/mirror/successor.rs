@@ -5,11 +5,14 @@
 //!
 //! Promises: a rehearsal leaves every folder and its owner as they were.
 
+use std::fs::{self, Permissions};
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use ballast_api::etcdserverpb::Member;
 use ballast_storage::{dirs, space};
 use rustix::process::geteuid;
 use tokio::net::lookup_host;
@@ -211,11 +214,12 @@ impl NewServer {
 
     async fn rehearse(&self, handover: Handover<'_>, source: &Connection) -> Result<String> {
         let data_dir = &handover.target.data_dir;
-        self.require_free_ports(handover.endpoints, source).await?;
+        let members = survey::members(source).await?;
+        self.require_free_ports(handover.endpoints, &members)?;
 
         let mut endpoints = self.clients.clone();
         if self.has_source_urls {
-            endpoints.urls = self.client_urls().await?;
+            endpoints.urls = self.client_urls(&members).await?;
         }
         let clients = Clients {
             endpoints,
@@ -229,7 +233,7 @@ impl NewServer {
         if server.user.is_some() && geteuid().is_root() {
             server.provided_folders.push(self.settings.data_dir());
             server.provided_folders.extend(self.wal_dir());
-            scratch_parent = std::env::temp_dir();
+            scratch_parent = public_temp_dir();
         }
 
         let outcome = rehearsal::rehearse(&server, &clients, &scratch_parent).await?;
@@ -249,9 +253,9 @@ impl NewServer {
 
     /// Fails if something other than the source holds a port for clients or peers. A source does
     /// not tell its other ports, such as that of its metrics.
-    async fn require_free_ports(&self, endpoints: &Endpoints, source: &Connection) -> Result<()> {
+    fn require_free_ports(&self, endpoints: &Endpoints, members: &[Member]) -> Result<()> {
         let mut source_urls = endpoints.urls.clone();
-        for member in survey::members(source).await? {
+        for member in members {
             let urls = member.client_ur_ls.iter().chain(&member.peer_ur_ls);
             source_urls.extend(urls.filter_map(|url| Url::parse(url).ok()));
         }
@@ -279,7 +283,7 @@ impl NewServer {
 
     /// The URLs that clients will use. A server that takes over endpoints of the source gets their
     /// clients. Any other gets them under the names that it advertises, with their old scheme.
-    async fn client_urls(&self) -> Result<Vec<Url>> {
+    async fn client_urls(&self, members: &[Member]) -> Result<Vec<Url>> {
         let listeners = self.settings.addresses(flags::LISTEN_CLIENT_URLS)?;
         let advertised = self.settings.urls(flags::ADVERTISE_CLIENT_URLS)?;
         if self
@@ -296,6 +300,18 @@ impl NewServer {
         for url in &self.clients.urls {
             if is_served(&addresses_of(url).await, &listeners) {
                 taken_over.push(url.clone());
+            }
+        }
+
+        // This command may come through loopback, and the applications by an advertised URL. One
+        // that the source itself does not serve with these credentials can have no such clients.
+        let listed = members.iter().flat_map(|member| &member.client_ur_ls);
+        for url in listed.filter_map(|url| Url::parse(url).ok()) {
+            if !taken_over.contains(&url)
+                && is_served(&addresses_of(&url).await, &listeners)
+                && self.clients.connect_to(&url).await.is_ok()
+            {
+                taken_over.push(url);
             }
         }
         if !taken_over.is_empty() {
@@ -383,8 +399,25 @@ fn without_links(path: &Path) -> PathBuf {
 }
 
 fn make_folder(folder: &Path) -> Result<()> {
-    if let Some(parent) = folder.parent() {
-        dirs::make(parent, PARENT_MODE)?;
+    let parents = folder.ancestors().skip(1);
+    let missing: Vec<_> = parents.take_while(|parent| !parent.exists()).collect();
+    dirs::make(folder, DIR_MODE)?;
+
+    // The mode is set afterwards, because root's umask would narrow it.
+    for parent in missing {
+        fs::set_permissions(parent, Permissions::from_mode(PARENT_MODE))
+            .with_context(|| format!("set the mode of {}", parent.display()))?;
     }
-    Ok(dirs::make(folder, DIR_MODE)?)
+    Ok(())
+}
+
+/// A folder for temporary files that every user can reach. Root may have one of its own.
+fn public_temp_dir() -> PathBuf {
+    let is_passable = |folder: &Path| folder.metadata().is_ok_and(|found| found.mode() & 1 != 0);
+    let preferred = std::env::temp_dir();
+    if preferred.ancestors().all(is_passable) {
+        preferred
+    } else {
+        PathBuf::from("/tmp")
+    }
 }

@@ -63,9 +63,13 @@ pub(super) fn command(server: &Server, paths: &RealPaths) -> Result<Command> {
         .args(&server.args)
         .env_clear()
         .envs(&server.variables)
-        .current_dir(&server.working_dir)
         .stdin(Stdio::null())
         .kill_on_drop(true);
+
+    // After `sudo -u`, a process may stand in a folder that it could not enter again.
+    if !std::env::current_dir().is_ok_and(|own| own == server.working_dir) {
+        command.current_dir(&server.working_dir);
+    }
     Ok(command)
 }
 

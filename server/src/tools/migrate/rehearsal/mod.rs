@@ -79,7 +79,10 @@ pub(crate) async fn rehearse(server: &Server, clients: &Clients, folder: &Path) 
 async fn start_and_read(server: &Server, clients: &Clients, folder: &Path) -> Result<()> {
     let scratch = Scratch::within(folder)?;
     let stage = Stage::new(server, scratch.path())?;
+
+    // The output belongs to the server's user too, who may open it again as /dev/stdout.
     let log = scratch.path().join(OUTPUT);
+    File::create(&log).with_context(|| format!("create {}", log.display()))?;
     if let Some(user) = &server.user {
         user.take_over(scratch.path())?;
     }

@@ -9,7 +9,7 @@ use std::iter::Peekable;
 use std::path::Path;
 use std::str::Chars;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use ballast_archive::text_file;
 
 use super::server::assignment;
@@ -34,8 +34,17 @@ impl Server {
         if first_setting.is_none_or(sets_variable) {
             // A file that no unit names may be one that a shell reads.
             let plain = text.lines().map(|line| line.trim_start_matches("export "));
-            self.variables
-                .extend(variables_in(&plain.collect::<Vec<_>>().join("\n")));
+            let variables = variables_in(&plain.collect::<Vec<_>>().join("\n"));
+
+            // Only a unit says where such flags go, as Debian's does for DAEMON_ARGS.
+            let with_flags = variables.iter().find(|(_, value)| value.starts_with("--"));
+            if let Some((name, _)) = with_flags.filter(|_| self.args.is_empty()) {
+                bail!(
+                    "{name} in {} holds flags for the server: give the unit that uses it instead",
+                    path.display()
+                );
+            }
+            self.variables.extend(variables);
         } else {
             let path = std::path::absolute(path)?;
             self.args.push(format!("--config-file={}", path.display()));
@@ -136,6 +145,14 @@ mod tests {
         ];
         let expected = expected.map(|(name, value)| (name.to_owned(), value.to_owned()));
         assert_eq!(variables_in(text), BTreeMap::from(expected));
+    }
+
+    #[test]
+    fn flags_in_a_file_of_variables_are_not_passed_over() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "DAEMON_ARGS=\"--wal-dir=/log\"\n").unwrap();
+        let refusal = Server::of_command("etcd").unwrap().with_file(file.path());
+        assert!(refusal.unwrap_err().to_string().contains("give the unit"));
     }
 
     #[test]

@@ -48,8 +48,13 @@ pub(super) fn read(path: &Path, text: &str) -> Result<Server> {
 fn read_among(path: &Path, text: &str, unit_folders: &[&Path]) -> Result<Server> {
     let name = path.file_name().unwrap_or_default().display().to_string();
 
-    // Only a unit that is installed has anything to do with systemd's other folders.
-    let own_folder = staging::parent(path);
+    // Only a unit that is installed has anything to do with systemd's other folders. An instance of
+    // a template may have no file but the link that enables it.
+    let mut own_folder = staging::parent(path);
+    let suffix = own_folder.extension().unwrap_or_default();
+    if suffix == "wants" || suffix == "requires" {
+        own_folder = staging::parent(own_folder);
+    }
     let is_own = |folder: &&Path| {
         let resolved = folder.canonicalize();
         resolved.is_ok_and(|folder| own_folder.canonicalize().is_ok_and(|own| own == folder))
@@ -64,12 +69,22 @@ fn read_among(path: &Path, text: &str, unit_folders: &[&Path]) -> Result<Server>
         name: name.clone(),
         ..Service::default()
     };
-    let namesakes = folders.iter().map(|folder| folder.join(&name));
+    let template = name
+        .split_once('@')
+        .map(|(prefix, _)| format!("{prefix}@.service"));
+    let names: Vec<&str> = template
+        .as_deref()
+        .into_iter()
+        .chain([name.as_str()])
+        .collect();
+    let namesakes = names
+        .iter()
+        .flat_map(|name| folders.iter().map(move |folder| folder.join(name)));
     match namesakes.rev().find(|unit| unit.is_file()) {
         Some(effective) => service.add(&read_text(&effective)?),
         None => service.add(text),
     }
-    for drop_in in drop_ins(folders, &name) {
+    for drop_in in drop_ins(folders, &names) {
         service.add(&read_text(&drop_in)?);
     }
 
@@ -86,11 +101,20 @@ fn read_among(path: &Path, text: &str, unit_folders: &[&Path]) -> Result<Server>
     })
 }
 
-/// The unit's drop-ins in the order in which they apply.
-fn drop_ins(folders: &[&Path], name: &str) -> Vec<PathBuf> {
+/// The drop-ins for all services and for `names`, in the order in which they apply.
+fn drop_ins(folders: &[&Path], names: &[&str]) -> Vec<PathBuf> {
+    let mut places = Vec::new();
+    for name in ["service"].iter().chain(names) {
+        places.extend(
+            folders
+                .iter()
+                .map(|folder| folder.join(format!("{name}.d"))),
+        );
+    }
+
     let mut by_name = BTreeMap::new();
-    for folder in folders {
-        let entries = fs::read_dir(folder.join(format!("{name}.d")));
+    for place in places {
+        let entries = fs::read_dir(place);
         for entry in entries.into_iter().flatten().flatten() {
             if entry
                 .path()
@@ -326,6 +350,24 @@ mod tests {
         let server = read_among(&path, packaged, &[&packages, &own]).unwrap();
         assert_eq!(server.args, ["--wal-dir=/log"]);
         assert_eq!(server.provided_folders, [Path::new("/var/log/etcd")]);
+    }
+
+    #[test]
+    fn an_instance_gets_its_own_drop_ins_and_those_of_its_template() {
+        let root = tempfile::tempdir().unwrap();
+        for (folder, variable) in [("etcd@.service.d", "A"), ("etcd@main.service.d", "B")] {
+            let folder = root.path().join(folder);
+            fs::create_dir(&folder).unwrap();
+            let text = format!("[Service]\nEnvironment={variable}=%i");
+            fs::write(folder.join(format!("{variable}.conf")), text).unwrap();
+        }
+
+        let link = root
+            .path()
+            .join("multi-user.target.wants/etcd@main.service");
+        let template = "[Service]\nExecStart=/bin/etcd ${A} ${B}";
+        let server = read_among(&link, template, &[root.path()]).unwrap();
+        assert_eq!(server.args, ["main", "main"]);
     }
 
     #[test]
