@@ -185,7 +185,10 @@ async fn start_rehearsal_pod() -> ServerProcess {
     let words: Vec<String> = serde_json::from_value(words).unwrap();
     let scratch = words.iter().rfind(|word| word.starts_with("--data-dir="));
     let scratch = scratch.unwrap().replace("/var/lib/etcd", RESTORED);
-    assert!(scratch.contains("/restored/rehearsal."), "{scratch}");
+    assert!(
+        scratch.contains("/restored/ballast-rehearsal."),
+        "{scratch}"
+    );
     start_pod(REHEARSAL_POD, &[&scratch])
 }
 
