@@ -112,7 +112,8 @@ pub(crate) fn in_on_and_back(scenario: &Store<'_>) -> Result<()> {
 
 /// Runs shell commands in a folder, with kubectl and the plugin on the PATH.
 fn shell(store: &Store<'_>, folder: &std::path::Path, script: &str) -> Result<String> {
-    let folders = [tools::path("kubectl")?, paths::plugin_binary()];
+    // The plugin under test comes first, because `make up` leaves another beside kubectl.
+    let folders = [paths::plugin_binary(), tools::path("kubectl")?];
     let folders = folders.map(|program| program.with_file_name("").display().to_string());
     let mut bash = Command::new("timeout");
     bash.args(["400", "bash", "-eu", "-c", &format!("exec 2>&1; {script}")]);
