@@ -76,8 +76,8 @@ impl<'a> WriteBlock<'a> {
             return Ok(());
         }
 
-        // An earlier release has left its alarm without a guard, and the block may be open. It is
-        // closed again only by an alarm that is raised anew.
+        // An earlier release has left its alarm without a guard, and the block may be open. Only a
+        // CORRUPT alarm that is raised anew closes the block again.
         self.send(AlarmAction::Deactivate, AlarmType::Corrupt)
             .await?;
 

@@ -185,7 +185,7 @@ mod tests {
 
     fn settings(line: &str) -> Settings {
         let mut server = Server::of_command(line).unwrap();
-        server.working_dir = "/work".into();
+        server.working_dir = "/srv".into();
         server.settings().unwrap()
     }
 
@@ -194,8 +194,8 @@ mod tests {
         let line = "ETCD_WAL_DIR=log etcd --enable-v2 -name a --pre-vote --proxy off \
                     --quota-backend-bytes -1 --name=b";
         let settings = settings(line);
-        assert_eq!(settings.data_dir(), Path::new("/work/b.etcd"));
-        assert_eq!(settings.wal_dir().unwrap(), Path::new("/work/log"));
+        assert_eq!(settings.data_dir(), Path::new("/srv/b.etcd"));
+        assert_eq!(settings.wal_dir().unwrap(), Path::new("/srv/log"));
         assert_eq!(settings.get("proxy"), Some("off"));
         assert_eq!(settings.quota_bytes(), u64::MAX);
     }
