@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read as _;
+use std::path::Path;
 
 use ballast_archive::text_file;
 
@@ -34,10 +35,7 @@ const EMPTY_IS_A_VALUE: [&Flag; 3] = [
 ];
 
 pub(super) fn read(path: &str) -> Result<Values, Stop> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-        .map_err(|error| Stop::BadConfig(format!("open {path}: {error}")))?;
+    let bytes = read_bounded(Path::new(path)).map_err(Stop::BadConfig)?;
     let mut values = parse(&bytes).map_err(|why| Stop::BadFlag(format!("{path}: {why}")))?;
     for warning in &mut values.warnings {
         *warning = format!("{path}: {warning}");
@@ -46,13 +44,31 @@ pub(super) fn read(path: &str) -> Result<Values, Stop> {
     Ok(values)
 }
 
-pub(super) fn parse(bytes: &[u8]) -> Result<Values, String> {
+/// Reads any file of settings as text, however an editor has encoded it.
+pub(crate) fn read_text(path: &Path) -> Result<String, String> {
+    decode(&read_bounded(path)?).map_err(|why| format!("{}: {why}", path.display()))
+}
+
+/// Reads at most one byte more than [`decode`] accepts.
+fn read_bounded(path: &Path) -> Result<Vec<u8>, String> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .map_err(|error| format!("open {}: {error}", path.display()))?;
+    Ok(bytes)
+}
+
+fn decode(bytes: &[u8]) -> Result<String, String> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(format!(
             "more than {FILE_BYTES_MAX} bytes: not a configuration file"
         ));
     }
-    let text = text_file::decode(bytes);
+    Ok(text_file::decode(bytes))
+}
+
+pub(super) fn parse(bytes: &[u8]) -> Result<Values, String> {
+    let text = decode(bytes)?;
     if text
         .lines()
         .any(|line| line.trim_start_matches("export ").starts_with("ETCD_") && line.contains('='))

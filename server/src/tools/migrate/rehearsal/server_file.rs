@@ -3,20 +3,15 @@
 //! systemd: src/basic/env-file.c.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Read as _;
 use std::iter::Peekable;
 use std::path::Path;
 use std::str::Chars;
 
-use anyhow::{Context as _, Result, bail, ensure};
-use ballast_archive::text_file;
+use anyhow::{Context as _, Result, bail};
 
 use super::server::assignment;
 use super::{Server, unit};
-
-/// A larger file is something else, such as a database.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+use crate::config::file;
 
 impl Server {
     /// Adds what the file at `path` says. A unit replaces everything.
@@ -54,16 +49,7 @@ impl Server {
 }
 
 pub(super) fn read_text(path: &Path) -> Result<String> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-        .with_context(|| format!("open {}", path.display()))?;
-    ensure!(
-        bytes.len() as u64 <= FILE_BYTES_MAX,
-        "{} has more than {FILE_BYTES_MAX} bytes, so it holds no settings",
-        path.display()
-    );
-    Ok(text_file::decode(&bytes))
+    file::read_text(path).map_err(anyhow::Error::msg)
 }
 
 pub(super) fn is_comment_or_empty(line: &str) -> bool {
