@@ -9,6 +9,7 @@
 //!
 //! `docs/internals/moves.md` describes the design.
 
+mod addresses;
 pub(crate) mod back;
 mod cutover;
 mod decided;

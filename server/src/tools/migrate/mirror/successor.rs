@@ -1,22 +1,19 @@
 //! Rehearses the server that will run on a copy, and readies the copy's folders for it.
 //!
-//! A server that starts is not enough: it must also open the copy and no other data, find its ports
-//! free once the source has stopped, and be where the source's clients will look for it.
+//! A server that starts is not enough: it must also open the copy and no other data, and be where
+//! the source's clients will look for it (`addresses.rs`).
 //!
 //! Promises: a rehearsal leaves every folder and its owner as they were.
 
 use std::fs::{self, Permissions};
-use std::io::ErrorKind;
-use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use ballast_api::etcdserverpb::Member;
 use ballast_storage::{dirs, space};
 use rustix::process::geteuid;
-use tokio::net::lookup_host;
 
+use super::addresses::{self, SourceUrls};
 use super::back::log_folder;
 use super::plan::LOG_BYTES;
 use super::{Report, survey};
@@ -214,12 +211,13 @@ impl NewServer {
 
     async fn rehearse(&self, handover: Handover<'_>, source: &Connection) -> Result<String> {
         let data_dir = &handover.target.data_dir;
-        let members = survey::members(source).await?;
-        self.require_free_ports(handover.endpoints, &members)?;
+        let source_urls = SourceUrls::of(&survey::members(source).await?);
+        addresses::require_free_ports(&self.settings, &source_urls, handover.endpoints)?;
 
         let mut endpoints = self.clients.clone();
         if self.has_source_urls {
-            endpoints.urls = self.client_urls(&members).await?;
+            endpoints.urls =
+                addresses::client_urls(&self.settings, &source_urls, &self.clients).await?;
         }
         let clients = Clients {
             endpoints,
@@ -250,142 +248,6 @@ impl NewServer {
         );
         Ok(outcome.to_string())
     }
-
-    /// Fails if something other than the source holds a port for clients or peers. A source does
-    /// not tell its other ports, such as that of its metrics.
-    fn require_free_ports(&self, endpoints: &Endpoints, members: &[Member]) -> Result<()> {
-        let mut source_urls = endpoints.urls.clone();
-        for member in members {
-            let urls = member.client_ur_ls.iter().chain(&member.peer_ur_ls);
-            source_urls.extend(urls.filter_map(|url| Url::parse(url).ok()));
-        }
-
-        for flag in [flags::LISTEN_CLIENT_URLS, flags::LISTEN_PEER_URLS] {
-            for address in self.settings.addresses(flag)? {
-                let is_of_source = source_urls
-                    .iter()
-                    .any(|url| url.port() == Some(address.port()));
-                let is_taken = || {
-                    let bound = TcpListener::bind(address);
-                    bound.is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
-                };
-                if !is_of_source && is_taken() {
-                    bail!(
-                        "the server's --{} has {address}, which is in use, and is no port of the \
-                         source",
-                        flag.name
-                    );
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// The URLs that clients will use. A server that takes over endpoints of the source gets their
-    /// clients. Any other gets them under the names that it advertises, with their old scheme.
-    async fn client_urls(&self, members: &[Member]) -> Result<Vec<Url>> {
-        let listeners = self.settings.addresses(flags::LISTEN_CLIENT_URLS)?;
-        let advertised = self.settings.urls(flags::ADVERTISE_CLIENT_URLS)?;
-        if self
-            .settings
-            .get(flags::ADVERTISE_CLIENT_URLS.name)
-            .is_some()
-        {
-            for url in &advertised {
-                require_listener(url, &listeners).await?;
-            }
-        }
-
-        let mut taken_over = Vec::new();
-        for url in &self.clients.urls {
-            if is_served(&addresses_of(url).await, &listeners) {
-                taken_over.push(url.clone());
-            }
-        }
-
-        // This command may come through loopback, and the applications by an advertised URL. One
-        // that the source itself does not serve with these credentials can have no such clients.
-        let listed = members.iter().flat_map(|member| &member.client_ur_ls);
-        for url in listed.filter_map(|url| Url::parse(url).ok()) {
-            if !taken_over.contains(&url)
-                && is_served(&addresses_of(&url).await, &listeners)
-                && self.clients.connect_to(&url).await.is_ok()
-            {
-                taken_over.push(url);
-            }
-        }
-        if !taken_over.is_empty() {
-            return Ok(taken_over);
-        }
-
-        // A server that takes the source's port on this machine is meant to get its clients.
-        for url in &self.clients.urls {
-            if listeners
-                .iter()
-                .any(|bound| Some(bound.port()) == url.port())
-            {
-                require_listener(url, &listeners).await?;
-            }
-        }
-
-        let is_secure = self.clients.urls.iter().any(Url::is_secure);
-        let (fitting, others): (Vec<_>, Vec<_>) = advertised
-            .into_iter()
-            .partition(|url| url.is_secure() == is_secure);
-        match others.first() {
-            Some(url) if fitting.is_empty() => bail!(
-                "the source's clients speak {}, but the server advertises {url}. If they will \
-                 change, say how with --client-endpoints and --client-credentials-dir",
-                if is_secure { "TLS" } else { "plain text" }
-            ),
-            _ => Ok(fitting),
-        }
-    }
-}
-
-/// Fails if `url` leads to this machine, but to none of the server's listeners.
-async fn require_listener(url: &Url, listeners: &[SocketAddr]) -> Result<()> {
-    // Debian resolves a machine's own name to loopback, which other machines do not.
-    let host = url.host().unwrap_or_default();
-    let is_name = host != "localhost" && host.parse::<IpAddr>().is_err();
-    let addresses = addresses_of(url).await;
-    let is_here = |address: &SocketAddr| {
-        is_of_this_machine(address.ip()) && !(is_name && address.ip().is_loopback())
-    };
-
-    ensure!(
-        is_served(&addresses, listeners) || !addresses.iter().any(is_here),
-        "a client of {url} would be locked out: the server's --listen-client-urls lacks that \
-         address. If a proxy stands between them, or the clients will change, name their URLs with \
-         --client-endpoints"
-    );
-    Ok(())
-}
-
-/// There are none for a socket, or for a name that does not resolve here.
-async fn addresses_of(url: &Url) -> Vec<SocketAddr> {
-    if url.host().is_none() {
-        return Vec::new();
-    }
-    lookup_host(&url.address)
-        .await
-        .into_iter()
-        .flatten()
-        .collect()
-}
-
-/// Whether one of `listeners` gets the connections to one of `addresses`.
-fn is_served(addresses: &[SocketAddr], listeners: &[SocketAddr]) -> bool {
-    addresses.iter().any(|address| {
-        listeners.iter().any(|bound| {
-            let has_every_ip = bound.ip().is_unspecified() && bound.port() == address.port();
-            bound == address || (has_every_ip && is_of_this_machine(address.ip()))
-        })
-    })
-}
-
-fn is_of_this_machine(ip: IpAddr) -> bool {
-    TcpListener::bind((ip, 0)).is_ok()
 }
 
 /// Resolves the links in as much of `path` as exists.
