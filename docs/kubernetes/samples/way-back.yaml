@@ -18,6 +18,19 @@ data:
     https://prod-1.prod.default.svc:2379,
     https://prod-2.prod.default.svc:2379
 ---
+# All of etcd's settings. The rehearsal and the real etcd both get them.
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: etcd-again}
+data:
+  ETCD_DATA_DIR: /data/etcd
+  ETCD_LISTEN_CLIENT_URLS: https://0.0.0.0:2379
+  ETCD_ADVERTISE_CLIENT_URLS: https://etcd-client:2379
+  ETCD_CERT_FILE: /tls/tls.crt
+  ETCD_KEY_FILE: /tls/tls.key
+  ETCD_TRUSTED_CA_FILE: /tls/ca.crt
+  ETCD_CLIENT_CERT_AUTH: "true"
+---
 # Keeps a directory for etcd seconds behind the store. It is ready while that is so.
 apiVersion: apps/v1
 kind: Deployment
@@ -41,9 +54,8 @@ spec:
         - {name: data, persistentVolumeClaim: {claimName: way-back}}
         - {name: store, secret: {secretName: prod-client}}
 ---
-# Once it is resumed, it makes the store refuse writes, and completes that directory.
+# Once it is resumed, it rehearses etcd, makes the store refuse writes, and completes that directory.
 # It is then ready, and waits for the store to stop.
-# It does not rehearse the flags, the certificate or the clients of the Deployment etcd-again.
 apiVersion: batch/v1
 kind: Job
 metadata: {name: way-back-cutover}
@@ -54,13 +66,25 @@ spec:
     spec:
       restartPolicy: Never
       securityContext: {runAsUser: 65532, fsGroup: 65532, fsGroupChangePolicy: OnRootMismatch}
-      # Nothing is fenced unless etcd's image runs, and its Secret exists.
+      # Yours: the host in the clients' URL. In this pod it leads to the rehearsed etcd.
+      hostAliases: [{ip: 127.0.0.1, hostnames: [etcd-client]}]
+      # Nothing is fenced unless etcd starts on an empty folder, and serves a client.
       initContainers:
         - name: etcd
-          # Yours: as in etcd-again.
-          image: registry.k8s.io/etcd:3.6.5-0
-          command: [etcd, --version]
-          volumeMounts: [{name: tls, mountPath: /tls}]
+          restartPolicy: Always
+          image: registry.k8s.io/etcd:3.6.5-0 # Yours: as in etcd-again.
+          command: [etcd]
+          envFrom: [{configMapRef: {name: etcd-again}}]
+          volumeMounts: [{name: scratch, mountPath: /data}, {name: tls, mountPath: /tls}]
+        - name: client
+          image: registry.k8s.io/etcd:3.6.5-0 # Any image with etcdctl.
+          command: [etcdctl, get, rehearsal, --dial-timeout=30s, --command-timeout=30s]
+          args:
+            - --endpoints=https://etcd-client:2379 # Yours: the clients' URL.
+            - --cacert=/client/ca.crt
+            - --cert=/client/tls.crt
+            - --key=/client/tls.key
+          volumeMounts: [{name: client, mountPath: /client}]
       containers:
         - name: mirror
           image: ballast:0.4.0 # Yours: the store's.
@@ -73,6 +97,8 @@ spec:
         - {name: data, persistentVolumeClaim: {claimName: way-back}}
         - {name: store, secret: {secretName: prod-client}}
         - {name: tls, secret: {secretName: etcd-server}} # Yours: as in etcd-again.
+        - {name: client, secret: {secretName: etcd-client}} # Yours: the clients' credentials.
+        - {name: scratch, emptyDir: {}}
 ---
 # One etcd member on that directory. Scale it up only after the Job has completed.
 apiVersion: apps/v1
@@ -90,15 +116,8 @@ spec:
         - name: etcd
           # Yours: any release from 3.5 on.
           image: registry.k8s.io/etcd:3.6.5-0
-          command:
-            - etcd
-            - --data-dir=/data/etcd
-            - --listen-client-urls=https://0.0.0.0:2379
-            - --advertise-client-urls=https://etcd-client:2379
-            - --cert-file=/tls/tls.crt
-            - --key-file=/tls/tls.key
-            - --trusted-ca-file=/tls/ca.crt
-            - --client-cert-auth
+          command: [etcd]
+          envFrom: [{configMapRef: {name: etcd-again}}]
           volumeMounts: [{name: data, mountPath: /data}, {name: tls, mountPath: /tls}]
       volumes:
         - {name: data, persistentVolumeClaim: {claimName: way-back}}

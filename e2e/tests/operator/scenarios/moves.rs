@@ -21,6 +21,7 @@ use super::world::{is, until};
 const PAGE: &str = include_str!("../../../../docs/server/migration.md");
 const WAY_BACK: &str = include_str!("../../../../docs/kubernetes/samples/way-back.yaml");
 const ETCD_IMAGE: &str = "ballast.dev/e2e/etcd:1";
+const ETCDCTL_IMAGE: &str = "ballast.dev/e2e/etcdctl:1";
 const MEGABYTES: usize = 105;
 
 /// As charts make it: under the fence its pods are not ready, and the Service has no endpoints.
@@ -72,6 +73,21 @@ spec:
         volumeMounts: [{name: data, mountPath: /data}, {name: tls, mountPath: /tls}]
 ";
 
+/// A workload that is not the source. Its pod is never scheduled.
+const BYSTANDER: &str = r"
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: bystander}
+spec:
+  selector: {matchLabels: {app: bystander}}
+  template:
+    metadata: {labels: {app: bystander}}
+    spec:
+      schedulingGates: [{name: example.com/never}]
+      volumes: [{name: data, hostPath: {path: /data}}]
+      containers: [{name: main, image: none, volumeMounts: [{name: data, mountPath: /data}]}]
+";
+
 const NO_FIRST_MEMBER: &str = r#"
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -95,7 +111,7 @@ pub(crate) fn in_on_and_back(scenario: &Store<'_>) -> Result<()> {
             "logs unfit-mirror",
             "logs prod-mirror",
             "logs second-mirror",
-            "logs job/way-back-cutover",
+            "logs job/way-back-cutover --all-containers --ignore-errors",
         ];
         let logs = logs.map(|line| {
             store
@@ -171,16 +187,15 @@ fn fill(etcd: &Store<'_>) -> Result<()> {
 
 /// Applies the sample for the second store.
 fn keep_the_way_back(store: &Store<'_>) -> Result<()> {
-    let image = WAY_BACK
-        .lines()
-        .find_map(|line| line.split_once("image: registry.k8s.io"));
-    let image = format!(
-        "registry.k8s.io{}",
-        image.context("the sample names no etcd")?.1
-    );
-    let sample = WAY_BACK
-        .replace(&image, ETCD_IMAGE)
-        .replace("prod", "second");
+    // The official image has both programs, but the harness has an image for each.
+    operator::import_tool(&store.world.cluster, "etcdctl")?;
+    let with_our_image = |line: &str| match line.split_once("registry.k8s.io") {
+        Some((key, rest)) if rest.contains("etcdctl") => format!("{key}{ETCDCTL_IMAGE}\n"),
+        Some((key, _)) => format!("{key}{ETCD_IMAGE}\n"),
+        None => format!("{line}\n"),
+    };
+    let sample: String = WAY_BACK.lines().map(with_our_image).collect();
+    let sample = sample.replace("prod", "second");
     store.apply(
         &sample
             .replace("etcd-server", "ballast-member")
@@ -243,6 +258,37 @@ fn refuse_unfit_store(store: &Store<'_>) -> Result<()> {
     store.kubectl("delete stc unfit").map(drop)
 }
 
+/// `--stop` names the wrong object, so the command gives up. The source must accept writes again,
+/// and its clients must reach it again.
+fn give_up_beside_the_source(store: &Store<'_>) -> Result<()> {
+    let selector = "get service/etcd-client -o jsonpath={.spec.selector}";
+    let before = store.kubectl(selector)?;
+    store.apply(BYSTANDER)?;
+    store.kubectl("wait statefulset/bystander --for=jsonpath={.status.updatedReplicas}=1")?;
+
+    let line = "move prod --cutover --fence-timeout 5s --stop statefulset/bystander \
+                --service etcd-client";
+    let failed = store.plugin(line).err();
+    let failed = format!(
+        "{:#}",
+        failed.context("a cut-over succeeded beside its source")?
+    );
+    let outcomes = [
+        "--fence-timeout allows",
+        "selects the source again",
+        "accepts writes",
+    ];
+    ensure!(outcomes.iter().all(|words| failed.contains(words)), failed);
+    ensure!(
+        store.kubectl(selector)? == before,
+        "the Service is still closed"
+    );
+
+    store
+        .kubectl("delete statefulset/bystander --wait=false")
+        .map(drop)
+}
+
 fn move_thrice(store: &Store<'_>) -> Result<()> {
     let (cluster, runtime) = (&store.world.cluster, &store.world.runtime);
     let folder = tempfile::tempdir()?;
@@ -257,9 +303,9 @@ fn move_thrice(store: &Store<'_>) -> Result<()> {
 
     let spec = PAGE
         .split("```yaml\n")
-        .find(|it| it.starts_with("# prod.yaml"));
+        .find(|block| block.starts_with("# prod.yaml"));
     let spec = spec
-        .and_then(|it| it.split_once("```"))
+        .and_then(|block| block.split_once("```"))
         .context("the page has no prod.yaml")?
         .0;
     let requests = "resources: {requests: {cpu: 50m}}\nstorage: {size: 1Gi}\n";
@@ -272,16 +318,7 @@ fn move_thrice(store: &Store<'_>) -> Result<()> {
     until("the Secret for clients exists", || {
         store.credentials("client")
     })?;
-    // Nobody stops the source, so the command gives up, and the source accepts writes again.
-    let failed = store.plugin("move prod --cutover --fence-timeout 5s").err();
-    let failed = format!(
-        "{:#}",
-        failed.context("a cut-over succeeded beside its source")?
-    );
-    ensure!(
-        failed.contains("--fence-timeout allows") && failed.contains("accepts writes"),
-        failed
-    );
+    give_up_beside_the_source(store)?;
 
     let client = runtime.block_on(cluster.client(sample::API_SERVER))?;
     let traffic = runtime.block_on(Traffic::start(client, 100))?;

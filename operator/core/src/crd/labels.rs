@@ -15,6 +15,8 @@ pub const SERVING_LABEL: &str = "ballast.dev/serving";
 pub const ARCHIVER_LABEL: &str = "ballast.dev/archiver";
 /// On a scheduled StoreBackup. Retention counts these.
 pub const SCHEDULED_LABEL: &str = "ballast.dev/scheduled";
+/// On no object. `kubectl ballast move` adds it to a Service's selector, so that it selects no pod.
+pub const CLOSED_LABEL: &str = "ballast.dev/closed";
 
 // Finalizers.
 

@@ -187,6 +187,10 @@ async fn cut_over(session: &Session<'_>, args: &MoveArgs) -> Result<String> {
             (Some(object), Some(recorded)) => recorded.require_same(object, &place)?,
             (None, _) => {}
         }
+        if let (Some(workload), Some(service)) = (&mut workload, &service) {
+            workload.close_with_it(service);
+        }
+
         let mut change = json!({});
         if store.object.spec.cutover.is_none() {
             change["spec"]["cutover"] =
@@ -377,7 +381,7 @@ async fn abort(session: &Session<'_>, name: &str) -> Result<String> {
 fn mirror_of(store: &Store) -> Result<MirrorStatus> {
     let bootstrap = store.object.spec.bootstrap.as_ref();
     ensure!(
-        bootstrap.is_some_and(|it| it.mirror.is_some()),
+        bootstrap.is_some_and(|bootstrap| bootstrap.mirror.is_some()),
         "{} mirrors no store: a move begins with --from",
         store.name
     );
@@ -386,13 +390,15 @@ fn mirror_of(store: &Store) -> Result<MirrorStatus> {
 
 fn is_shadowing(store: &Store) -> bool {
     let condition = conditions::get(&store.status.conditions, MIRRORING);
-    store.is_observed() && condition.is_some_and(|it| it.reason == "Shadowing")
+    store.is_observed() && condition.is_some_and(|mirroring| mirroring.reason == "Shadowing")
 }
 
 /// Fails if the mirror cannot go on by itself, or cannot reach its source at all.
 fn fail_with_mirror(store: &Store) -> Result<()> {
     match conditions::get(&store.status.conditions, MIRRORING) {
-        Some(it) if it.status == "False" && store.is_observed() => bail!("{}", it.message),
+        Some(mirroring) if mirroring.status == "False" && store.is_observed() => {
+            bail!("{}", mirroring.message)
+        }
         _ => Ok(()),
     }
 }

@@ -2,6 +2,10 @@
 //!
 //! Nothing says which of a Service's names its clients use. They cannot use one that the source's
 //! certificate lacks, so the new members must have all the others, unless the user names fewer.
+//!
+//! The Service is closed before the source stops. Otherwise it leads a client that reconnects to
+//! the address of a deleted pod, where nothing answers, and gRPC waits 20 seconds for that attempt.
+//! A Service without endpoints refuses the attempt at once.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -10,6 +14,7 @@ use std::process::Stdio;
 use anyhow::{Context as _, Result};
 use ballast_operator_core::cluster::build::serving_selector;
 use ballast_operator_core::cluster::desired::names::CLIENT_PORT;
+use ballast_operator_core::crd::labels::CLOSED_LABEL;
 use ballast_operator_core::store::Scheme;
 use ballast_operator_core::tls::ServedNames;
 use k8s_openapi::api::core::v1::{Service, ServicePort};
@@ -49,11 +54,7 @@ impl ClientService {
             )
         })?;
 
-        let address = object
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.cluster_ip.as_deref());
-        if address == Some("None") {
+        if is_headless(&object) {
             note(&format!(
                 "warning: Service {name} is headless, and the names of the source's single pods \
                  will not lead to the new members"
@@ -69,7 +70,18 @@ impl ClientService {
         Ok(service)
     }
 
-    /// Makes the Service select the members of `store`.
+    /// Its name, if closing it helps and can be undone. A headless Service forwards nothing, and
+    /// one without a selector would lose the endpoints that somebody has written for it.
+    pub(super) fn name_to_close(&self) -> Option<&str> {
+        let spec = self.object.spec.as_ref()?;
+        let has_selector = spec
+            .selector
+            .as_ref()
+            .is_some_and(|labels| !labels.is_empty());
+        (has_selector && !is_headless(&self.object)).then_some(&self.name)
+    }
+
+    /// Makes the Service select the members of `store`. This also opens a closed Service.
     pub(super) async fn hand_over(&self, session: &Session<'_>, store: &str) -> Result<()> {
         self.patch(session, store, &[]).await?;
         note(&format!(
@@ -144,6 +156,30 @@ impl ClientService {
         tokio::task::spawn_blocking(move || ServedNames::ask(address, &host, CONNECT_TIMEOUT))
             .await?
     }
+}
+
+/// Makes a Service select no pod, and keeps its selector for [`reopen`]. Open connections stay.
+pub(super) async fn close(session: &Session<'_>, name: &str) -> Result<()> {
+    let change = json!({ "spec": { "selector": { CLOSED_LABEL: "true" } } });
+    session.patch::<Service>(name, change).await?;
+    Ok(())
+}
+
+/// Undoes [`close`]. A Service that is not closed, or is gone, is left alone.
+pub(super) async fn reopen(session: &Session<'_>, name: &str) -> Result<()> {
+    let service = session.objects.get::<Service>(name).await?;
+    let selector = service.and_then(|service| service.spec?.selector);
+    if selector.is_some_and(|labels| labels.contains_key(CLOSED_LABEL)) {
+        let change = json!({ "spec": { "selector": { CLOSED_LABEL: null } } });
+        session.patch::<Service>(name, change).await?;
+        note(&format!("Service {name} selects the source again"));
+    }
+    Ok(())
+}
+
+fn is_headless(service: &Service) -> bool {
+    let spec = service.spec.as_ref();
+    spec.is_some_and(|spec| spec.cluster_ip.as_deref() == Some("None"))
 }
 
 /// The Service's DNS names and addresses that a certificate covers, as the hosts of URLs.

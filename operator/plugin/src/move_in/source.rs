@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::process::Command;
 
+use super::service::{self, ClientService};
 use crate::output::note;
 use crate::session::{Session, Store};
 
@@ -26,6 +27,9 @@ pub(super) struct Workload {
     replicas: u64,
     /// Of a StatefulSet, the names of its pods.
     pods: Vec<String>,
+    /// Its clients' Service in the new store's namespace, which is closed before the stop.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    service: Option<String>,
 }
 
 impl Workload {
@@ -51,6 +55,7 @@ impl Workload {
             context,
             replicas: 0,
             pods: Vec::new(),
+            service: None,
         };
         let found = workload
             .kubectl(session, &["get", "-ojson", "--", object])
@@ -104,7 +109,17 @@ impl Workload {
         Ok(())
     }
 
+    /// A Service that an earlier command has named is kept, because it may be closed already.
+    pub(super) fn close_with_it(&mut self, service: &ClientService) {
+        if self.service.is_none() {
+            self.service = service.name_to_close().map(str::to_owned);
+        }
+    }
+
     pub(super) async fn stop(&self, session: &Session<'_>) -> Result<()> {
+        if let Some(name) = &self.service {
+            service::close(session, name).await?;
+        }
         self.scale_down(session, &[]).await
     }
 
@@ -133,6 +148,10 @@ impl Workload {
             "{} has its {} replicas",
             self.object, self.replicas
         ));
+
+        if let Some(name) = &self.service {
+            service::reopen(session, name).await?;
+        }
         Ok(())
     }
 
@@ -162,19 +181,23 @@ fn refuse_data_loss(object: &Value) -> Result<()> {
     let lasts = |mount: &Value| {
         let is_named = |name: &Value| *name == mount["name"];
         let mut claims = items(&spec["volumeClaimTemplates"]);
-        let mut volumes = items(&pod["volumes"]).filter(|it| is_named(&it["name"]));
-        claims.any(|it| is_named(&it["metadata"]["name"]))
-            || volumes
-                .any(|it| it["persistentVolumeClaim"].is_object() || it["hostPath"].is_object())
+        let mut volumes = items(&pod["volumes"]).filter(|volume| is_named(&volume["name"]));
+        claims.any(|claim| is_named(&claim["metadata"]["name"]))
+            || volumes.any(|volume| {
+                volume["persistentVolumeClaim"].is_object() || volume["hostPath"].is_object()
+            })
     };
-    let named = items(&pod["containers"]).find_map(|it| Some((it, data_dir(it)?)));
+    let named =
+        items(&pod["containers"]).find_map(|container| Some((container, data_dir(container)?)));
     let is_kept = if let Some((container, dir)) = named {
         let path = |mount: &Value| PathBuf::from(mount["mountPath"].as_str().unwrap_or("?"));
-        let covering = items(&container["volumeMounts"]).filter(|it| dir.starts_with(path(it)));
-        covering.max_by_key(|it| path(it)).is_some_and(lasts)
+        let covering =
+            items(&container["volumeMounts"]).filter(|mount| dir.starts_with(path(mount)));
+        covering.max_by_key(|mount| path(mount)).is_some_and(lasts)
     } else {
-        let has_scratch = items(&pod["volumes"]).any(|it| it["emptyDir"].is_object());
-        let mut mounts = items(&pod["containers"]).flat_map(|it| items(&it["volumeMounts"]));
+        let has_scratch = items(&pod["volumes"]).any(|volume| volume["emptyDir"].is_object());
+        let mut mounts =
+            items(&pod["containers"]).flat_map(|container| items(&container["volumeMounts"]));
         !has_scratch && mounts.any(lasts)
     };
     ensure!(
@@ -249,22 +272,23 @@ fn data_dir(container: &Value) -> Option<PathBuf> {
     let line = items(&container["command"]).chain(items(&container["args"]));
     let words = line
         .filter_map(Value::as_str)
-        .flat_map(|it| it.split([' ', '\n', '=', '"', '\'']));
+        .flat_map(|argument| argument.split([' ', '\n', '=', '"', '\'']));
     let flag = words
-        .skip_while(|it| *it != "--data-dir")
+        .skip_while(|word| *word != "--data-dir")
         .skip(1)
-        .find(|it| !it.is_empty());
-    let variable = items(&container["env"]).find(|it| it["name"] == "ETCD_DATA_DIR");
+        .find(|word| !word.is_empty());
+    let variable = items(&container["env"]).find(|variable| variable["name"] == "ETCD_DATA_DIR");
     let dir = flag.or_else(|| variable?["value"].as_str())?;
     dir.starts_with('/').then(|| dir.into())
 }
 
 /// An ordered StatefulSet creates its second pod only when the first is ready.
 fn starts_under_the_fence(spec: &Value) -> bool {
-    let mut probes = items(&spec["template"]["spec"]["containers"]).map(|it| &it["readinessProbe"]);
+    let mut probes = items(&spec["template"]["spec"]["containers"])
+        .map(|container| &container["readinessProbe"]);
     spec["replicas"] == 1
         || spec["podManagementPolicy"] == "Parallel"
-        || probes.all(|it| it.is_null() || it["tcpSocket"].is_object())
+        || probes.all(|probe| probe.is_null() || probe["tcpSocket"].is_object())
 }
 
 pub(super) async fn kubectl(
