@@ -9,6 +9,7 @@
 //! Not here: real etcd as the source or on the way back (`e2e/tests/kube/migration`). The source is
 //! always Ballast, and `ballast import` reads the directory for etcd.
 
+mod another_user;
 mod cutover;
 mod mirror;
 mod proxy;

@@ -7,10 +7,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use super::world::{Direction, Journal, Move, Writes};
 use crate::authority::Authority;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_ballast");
+pub(super) const PROGRAM: &str = env!("CARGO_BIN_EXE_ballast");
 
 /// The flag that names a server which takes over the source's client URL. `flags` come last.
-fn server(world: &Move, program: &str, flags: &str) -> String {
+pub(super) fn server(world: &Move, program: &str, flags: &str) -> String {
     let member = world.member_flags().join(" ");
     let data_dir = world.copy_dir().display().to_string();
     let client_url = world.endpoints();
@@ -150,4 +150,17 @@ async fn the_way_back_puts_its_log_where_etcd_looks_for_it() {
     );
     assert_eq!(fs::read_dir(&wal_dir).unwrap().count(), 1);
     world.assert_moved().await;
+}
+
+#[tokio::test]
+async fn clients_of_a_url_that_the_source_advertises_are_rehearsed_too() {
+    let world = Move::mirrored(Direction::Inward).await;
+    let advertised = world.endpoints();
+    let by_name = advertised.replace("127.0.0.1", "localhost");
+
+    let flags = [&server(&world, PROGRAM, ""), "--dry-run"];
+    let plan = world.spawn_cutover(&by_name, &flags).succeeds().await;
+
+    let served = format!("served a client of {by_name}, {advertised}");
+    assert!(plan.contains(&served), "{plan}");
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use ballast_api::error::Error as EtcdError;
 use ballast_api::etcdserverpb as pb;
@@ -98,15 +99,23 @@ impl Move {
     }
 
     pub(super) fn spawn_cutover(&self, endpoints: &str, flags: &[&str]) -> Tool {
+        Tool::spawn(&mut self.cutover_command(endpoints, flags))
+    }
+
+    pub(super) fn cutover_command(&self, endpoints: &str, flags: &[&str]) -> Command {
         let command: &[&str] = match self.direction {
             Direction::Inward => &["cutover"],
             Direction::Back => &["back", "--cutover"],
         };
         let words = [command, &["--await-stop", "--timeout=10m"], flags].concat();
-        self.spawn(&words, &self.member_flags(), endpoints)
+        self.command(&words, &self.member_flags(), endpoints)
     }
 
     pub(super) fn spawn(&self, words: &[&str], member_flags: &[String], endpoints: &str) -> Tool {
+        Tool::spawn(&mut self.command(words, member_flags, endpoints))
+    }
+
+    fn command(&self, words: &[&str], member_flags: &[String], endpoints: &str) -> Command {
         let mut command = ballast();
         command
             .arg("mirror")
@@ -116,7 +125,7 @@ impl Move {
             .arg(format!("--endpoints={endpoints}"))
             // On a busy machine these two timeouts could end a command that is only slow.
             .args(["--dial-timeout=0", "--keepalive-time=0"]);
-        Tool(ServerProcess::spawn(&mut command).unwrap())
+        command
     }
 
     pub(super) fn member_flags(&self) -> [String; 4] {
@@ -330,6 +339,10 @@ impl Contents {
 pub(super) struct Tool(ServerProcess);
 
 impl Tool {
+    pub(super) fn spawn(command: &mut Command) -> Self {
+        Self(ServerProcess::spawn(command).unwrap())
+    }
+
     /// Waits until `holds` is true. Fails at once if the process exits.
     pub(super) async fn until(&mut self, what: &str, holds: impl Fn() -> bool) {
         let mut retry = Retry::new(what, TIMEOUT).without_backoff();
