@@ -161,7 +161,7 @@ struct SourceArgs {
 }
 
 impl CutoverArgs {
-    fn options(&self, once: bool, successor: Successor) -> Options {
+    fn options(&self, for_operator: bool, successor: Successor) -> Options {
         let quota_bytes = match &successor {
             Successor::Known(new) => new.settings.quota_bytes(),
             Successor::Unknown | Successor::OfCaller => self.quota_backend_bytes,
@@ -176,7 +176,7 @@ impl CutoverArgs {
             },
             stopped: stopped.filter(|name| !name.is_empty()).collect(),
             quota_bytes,
-            once,
+            for_operator,
             successor,
         }
     }

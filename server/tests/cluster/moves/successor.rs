@@ -4,6 +4,8 @@ use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 
+use ballast_testkit::dynamic::{Session, password};
+
 use super::world::{Direction, Journal, Move, Writes};
 use crate::authority::Authority;
 
@@ -163,4 +165,31 @@ async fn clients_of_a_url_that_the_source_advertises_are_rehearsed_too() {
 
     let served = format!("served a client of {by_name}, {advertised}");
     assert!(plan.contains(&served), "{plan}");
+}
+
+#[tokio::test]
+async fn the_operator_takes_over_no_store_with_authentication_in_plain_text() {
+    let world = Move::mirrored(Direction::Inward).await;
+    let session = Session::at(&world.endpoints()).unwrap();
+    session.enable_auth().await.unwrap();
+
+    let user = format!("--user=root:{}", password("root"));
+    let result_file = format!(
+        "--result-file={}",
+        world.copy_dir().with_file_name("result").display()
+    );
+    let flags = [
+        &server(&world, PROGRAM, ""),
+        &user,
+        "--owner=default/new/uid",
+        &result_file,
+    ];
+    let mut cutover = world.spawn_cutover(&world.endpoints(), &flags);
+
+    // The operator's pod stays up after a failure, to report it.
+    let has_failed = || world.journal() == Journal::Failed;
+    cutover.until("the refusal", has_failed).await;
+    cutover.interrupt();
+    let output = cutover.fails_with("the operator cannot log in").await;
+    assert!(!output.contains("refuses writes"), "{output}");
 }

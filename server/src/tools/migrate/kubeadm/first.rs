@@ -222,7 +222,7 @@ fn options(machine: &Machine, timeout: Duration) -> Options {
         stop: Stop::ByCaller,
         stopped: Vec::new(),
         quota_bytes: machine.quota_bytes(),
-        once: false,
+        for_operator: false,
         successor: Successor::OfCaller,
     }
 }

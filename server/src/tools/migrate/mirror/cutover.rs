@@ -46,9 +46,9 @@ pub(crate) struct Options {
     pub(crate) stopped: Vec<String>,
     /// The new store's quota.
     pub(crate) quota_bytes: u64,
-    /// Whether an earlier attempt in the journal forbids a new one. The operator's pod sets this:
-    /// the kubelet restarts its command, and one request must not block writes twice.
-    pub(crate) once: bool,
+    /// Whether the operator's pod runs the command. An earlier attempt in the journal then forbids
+    /// a new one: the kubelet restarts the command, and one request must not block writes twice.
+    pub(crate) for_operator: bool,
     pub(crate) successor: Successor,
 }
 
@@ -219,7 +219,7 @@ impl<'a> Cutover<'a> {
         match earlier_attempt {
             // The earlier attempt has asked for the source's stop, and the quorum is gone. No new
             // comparison is possible, so only the earlier seal can finish the move. That raises no
-            // new write block, and so is allowed even with `once`.
+            // new write block, and so is allowed even for the operator.
             Some(Step::Sealed(seal)) if awaits_stop && !source_has_quorum => {
                 self.resume(&survey, &seal, copy)?;
                 return Ok(Prepared::Resumed { seal, survey });
@@ -227,8 +227,8 @@ impl<'a> Cutover<'a> {
 
             // A restarted pod must not block writes a second time. It repeats the reason of the
             // first failure, and `run` lifts any write block that is left.
-            Some(Step::Failed(why)) if self.options.once => bail!(why),
-            Some(_) if self.options.once => bail!("the cut-over was interrupted"),
+            Some(Step::Failed(why)) if self.options.for_operator => bail!(why),
+            Some(_) if self.options.for_operator => bail!("the cut-over was interrupted"),
 
             // The source may have accepted writes while no cut-over watched it. It can be compared
             // again, so the earlier seal is not relied on.
@@ -296,6 +296,9 @@ impl<'a> Cutover<'a> {
     /// Fails unless the new server would replace the source, and says what was tried.
     async fn rehearse(&self, source: &Connection, copy: &impl Mirrored) -> Result<()> {
         let successor = &self.options.successor;
+        if self.options.for_operator {
+            successor.require_operator_access(source).await?;
+        }
         if let Some(result) = successor.rehearse(self.handover(copy), source).await? {
             self.monitor.say(&format!("rehearsal: {result}"));
             self.monitor.update(|state| state.rehearsal = Some(result));

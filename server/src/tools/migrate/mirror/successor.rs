@@ -79,6 +79,22 @@ impl Successor {
         outcome.map(Some).context("the rehearsal has failed")
     }
 
+    /// Fails if the operator could not ask the new store for its status, and so would never send
+    /// clients to it. The operator has no password, and is known only by its certificate.
+    pub(super) async fn require_operator_access(&self, source: &Connection) -> Result<()> {
+        let Self::Known(new) = self else {
+            return Ok(());
+        };
+        let listeners = new.settings.urls(flags::LISTEN_CLIENT_URLS)?;
+        ensure!(
+            listeners.iter().any(Url::is_secure) || !survey::has_auth(source).await?,
+            "the source has authentication enabled, and the operator cannot log in to a store \
+             without TLS: set spec.tls to {{mode: Enabled, plaintext: Allowed}}, which also serves \
+             clients in plain text"
+        );
+        Ok(())
+    }
+
     /// Gives the copy to the server's user, and puts etcd's log where the server will look for it.
     /// It can be repeated, and leaves a copy that a mirror can go on with.
     pub(super) fn equip(&self, handover: Handover<'_>) -> Result<()> {
