@@ -116,9 +116,10 @@ affinity:
 - apiGroups: [""]
   resources: ["persistentvolumeclaims"]
   verbs: ["get", "list", "watch", "create", "patch", "delete"]
-# Helper pods get the resources that their namespace demands.
+# Helper pods get the resources that their namespace demands, and no pod is stopped for one that
+# would exceed a quota.
 - apiGroups: [""]
-  resources: ["limitranges"]
+  resources: ["limitranges", "resourcequotas"]
   verbs: ["list"]
 # Secrets are read by name, and never listed or watched.
 - apiGroups: [""]

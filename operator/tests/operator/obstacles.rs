@@ -140,6 +140,102 @@ async fn a_full_resource_quota_allows_a_restart_only_if_the_old_pod_makes_enough
 }
 
 #[tokio::test]
+async fn a_quota_that_the_dry_run_does_not_name_must_have_room_too() {
+    let of_class = json!({ "scopeName": "PriorityClass", "operator": "In", "values": ["high"] });
+    for (limit, spec, fits) in [
+        ("1Gi", json!({}), true),
+        ("1023Mi", json!({}), false),
+        ("1023Mi", json!({ "scopes": ["NotBestEffort"] }), false),
+        ("1023Mi", json!({ "scopes": ["Terminating"] }), true),
+        (
+            "1023Mi",
+            json!({ "scopeSelector": { "matchExpressions": [of_class] } }),
+            true,
+        ),
+    ] {
+        let resources = json!({ "requests": { "memory": "1Gi" } });
+        let world = World::running(json!({ "resources": resources })).await;
+        let pods = world.pod_uids();
+        world.kube.refuse_second_pod(
+            "exceeded quota: first, requested: pods=1, used: pods=1, limited: pods=1",
+        );
+        let status = json!({ "hard": { "memory": limit }, "used": { "memory": "1Gi" } });
+        let quota = json!({ "metadata": { "name": "second" }, "spec": spec, "status": status });
+        world
+            .kube
+            .put("api/v1/namespaces/default/resourcequotas", quota);
+
+        world.edit(json!({ "quota": "600Mi" }));
+        world.settle().await;
+        assert_eq!(world.pod_uids() != pods, fits, "{limit} {spec}");
+        assert_eq!(world.message().contains("the quota second"), !fits);
+    }
+}
+
+#[tokio::test]
+async fn a_quota_counts_what_a_limit_range_would_give_to_the_new_pod() {
+    let world = World::running(json!({})).await;
+    let pods = world.pod_uids();
+    world.kube.refuse_second_pod(
+        "exceeded quota: first, requested: pods=1, used: pods=1, limited: pods=1",
+    );
+    let status = json!({ "hard": { "limits.cpu": "1500m" }, "used": { "limits.cpu": "0" } });
+    let quota = json!({ "metadata": { "name": "second" }, "status": status });
+    world
+        .kube
+        .put("api/v1/namespaces/default/resourcequotas", quota);
+    let rule = json!({ "type": "Container", "default": { "cpu": "2" } });
+    let range = json!({ "metadata": { "name": "raised" }, "spec": { "limits": [rule] } });
+    world
+        .kube
+        .put("api/v1/namespaces/default/limitranges", range);
+
+    world.edit(json!({ "quota": "600Mi" }));
+    world.settle().await;
+    assert_eq!(world.pod_uids(), pods);
+}
+
+#[tokio::test]
+async fn a_member_whose_volume_is_on_a_cordoned_node_is_not_restarted() {
+    let world = World::running(json!({})).await;
+    let pods = world.pod_uids();
+
+    let (scheduled, bound) = (
+        json!({ "nodeName": "node" }),
+        json!({ "volumeName": "local" }),
+    );
+    world
+        .kube
+        .change(PODS, "sample-0", json!({ "spec": scheduled }));
+    world
+        .kube
+        .change(CLAIMS, "data-sample-0", json!({ "spec": bound }));
+    let rule = json!({ "key": "metadata.name", "operator": "In", "values": ["node"] });
+    let affinity = json!({ "required": { "nodeSelectorTerms": [{ "matchFields": [rule] }] } });
+    let volume = json!({ "metadata": { "name": "local" }, "spec": { "nodeAffinity": affinity } });
+    world.kube.put("api/v1/persistentvolumes", volume);
+    let set_cordon = |is_cordoned: bool| {
+        let spec = json!({ "unschedulable": is_cordoned });
+        let node = json!({ "metadata": { "name": "node" }, "spec": spec });
+        world.kube.put("api/v1/nodes", node);
+    };
+
+    set_cordon(true);
+    world.edit(json!({ "quota": "600Mi" }));
+    world.settle().await;
+    assert_eq!(world.pod_uids(), pods);
+    assert!(
+        world.message().contains("kubectl uncordon node"),
+        "{}",
+        world.message()
+    );
+
+    set_cordon(false);
+    world.settle().await;
+    assert_ne!(world.pod_uids(), pods);
+}
+
+#[tokio::test]
 async fn an_eviction_that_fails_is_reported_in_the_words_of_kubernetes() {
     let world = World::replicated(json!({})).await;
     let words = "Too many requests, please try again later.";

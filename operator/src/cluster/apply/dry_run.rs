@@ -1,27 +1,33 @@
 //! Asks the API server whether it would admit a pod in place of those that a step is about to stop.
 
-use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::api::core::v1::{LimitRange, Pod, ResourceQuota};
 
 use super::{Applied, Applier, ApplyError, required};
 use crate::cluster::build::archive::build_archiver;
 use crate::cluster::build::inputs::PodInputs;
 use crate::cluster::build::pod::{Start, build_pod};
 use crate::cluster::desired::names::Ordinal;
-use crate::cluster::desired::pod_settings::{limit, request};
 use crate::cluster::helper_pod::fit_helper;
+use crate::cluster::node_fit;
+use crate::cluster::observe::nodes_of;
 use crate::cluster::plan::Comeback;
+use crate::cluster::quota::Exchange;
 use crate::cluster::view::Volume;
-use crate::quantity;
-
-/// Amounts are in thousandths, also those that count pods.
-const ONE_POD: i64 = 1000;
+use crate::objects::{Kind, RequestError};
 
 impl Applier<'_> {
     pub(super) async fn admit(&self, comeback: Comeback) -> Applied {
         let view = self.view;
         match comeback {
-            Comeback::Member { ordinal, stable } => {
+            Comeback::Member {
+                ordinal,
+                stable,
+                keeps_volume,
+            } => {
+                if keeps_volume {
+                    self.require_node(ordinal).await?;
+                }
+
                 // `create_pod` takes whichever of the two inputs is admitted.
                 if let Some(inputs) = PodInputs::stable(&view.last_status).filter(|_| stable)
                     && self.admit_member(ordinal, &inputs).await.is_ok()
@@ -60,76 +66,52 @@ impl Applier<'_> {
     }
 
     async fn admit_in_place_of(&self, pod: &Pod, stopped: &[&Pod]) -> Applied {
-        match self.objects.dry_run(pod).await {
-            // A ResourceQuota is the last stage of admission, so all others have agreed.
-            Err(error) if fits_quota_without(error.why(), stopped) == Some(true) => Ok(()),
-            result => result.map_err(ApplyError::NotAdmitted),
+        let Err(error) = self.objects.dry_run(pod).await else {
+            return Ok(());
+        };
+
+        // The quotas are the last stage of admission, so if one has refused, all others have
+        // agreed.
+        let exchange = Exchange { new: pod, stopped };
+        if exchange.fits_refusal(error.why()) != Some(true) {
+            return Err(ApplyError::NotAdmitted(error.to_string()));
+        }
+
+        let quotas: Vec<ResourceQuota> = self.list_if_allowed().await?;
+        let ranges: Vec<LimitRange> = self.list_if_allowed().await?;
+        let objection = quotas
+            .iter()
+            .find_map(|quota| exchange.objection(quota, &ranges));
+        objection.map_or(Ok(()), |why| Err(ApplyError::NotAdmitted(why)))
+    }
+
+    /// A role that was written for an earlier release may not allow the list.
+    async fn list_if_allowed<K: Kind>(&self) -> Result<Vec<K>, RequestError> {
+        match self.objects.list("").await {
+            Err(error) if error.is_refusal() => Ok(Vec::new()),
+            listed => listed,
         }
     }
-}
 
-/// Whether a pod that a ResourceQuota has refused with `message` fits once `stopped` are gone,
-/// which the dry run still counts. None if the message is not that of an exceeded quota:
-///
-/// ```text
-/// exceeded quota: q, requested: limits.cpu=1,pods=1, used: limits.cpu=3,pods=3, limited: ...
-/// ```
-fn fits_quota_without(message: &str, stopped: &[&Pod]) -> Option<bool> {
-    let (_, rest) = message.split_once("exceeded quota: ")?;
-    let (_, rest) = rest.split_once(", requested: ")?;
-    let (requested, rest) = rest.split_once(", used: ")?;
-    let (used, limited) = rest.split_once(", limited: ")?;
-
-    for entry in requested.split(',') {
-        let (resource, _) = entry.split_once('=')?;
-        let freed: i64 = stopped.iter().map(|pod| usage(pod, resource)).sum();
-        let remaining = (amount(used, resource)? - freed).max(0);
-        if remaining.saturating_add(amount(requested, resource)?) > amount(limited, resource)? {
-            return Some(false);
+    /// Fails if the member has a node, but no node that can reach its volume would take its next
+    /// pod.
+    async fn require_node(&self, ordinal: Ordinal) -> Applied {
+        let spec = self.pod(ordinal)?.spec.as_ref();
+        if spec.is_none_or(|spec| spec.node_name.is_none()) {
+            return Ok(());
         }
+
+        let inputs = PodInputs::of(&self.view.desired);
+        let next = build_pod(self.view, self.volume(ordinal)?, &inputs, Start::Existing);
+        let nodes = nodes_of(self.objects, self.claim(ordinal)?)
+            .await
+            .unwrap_or_default();
+        let obstacles: Option<Vec<String>> = nodes
+            .iter()
+            .map(|node| node_fit::obstacle(node, &next))
+            .collect();
+
+        let first = obstacles.and_then(|obstacles| obstacles.into_iter().next());
+        first.map_or(Ok(()), |why| Err(ApplyError::NoNode(why)))
     }
-    Some(true)
-}
-
-/// The amount of `resource` in a list such as `limits.cpu=1,pods=1`.
-fn amount(list: &str, resource: &str) -> Option<i64> {
-    let mut entries = list.split(',');
-    let text = entries.find_map(|entry| entry.strip_prefix(resource)?.strip_prefix('='))?;
-    quantity::millis(&Quantity(text.to_owned()))
-}
-
-/// What the pod counts against a quota's `resource`, with all that admission has added to it.
-fn usage(pod: &Pod, resource: &str) -> i64 {
-    if matches!(resource, "pods" | "count/pods") {
-        return ONE_POD;
-    }
-    let Some(spec) = &pod.spec else { return 0 };
-
-    // A quota's bare name, such as `cpu`, means the request.
-    let limited_name = resource.strip_prefix("limits.");
-    let name = (limited_name.or(resource.strip_prefix("requests."))).unwrap_or(resource);
-    let read = if limited_name.is_some() {
-        limit
-    } else {
-        request
-    };
-
-    // Sidecars run beside the containers. The other init containers run before them, one by one.
-    let (mut together, mut alone) = (0, 0);
-    for container in spec.init_containers.iter().flatten() {
-        let own = container.resources.as_ref().and_then(|all| read(all, name));
-        if container.restart_policy.as_deref() == Some("Always") {
-            together += own.unwrap_or(0);
-        } else {
-            alone = alone.max(together + own.unwrap_or(0));
-        }
-    }
-    let containers = spec.containers.iter();
-    together += containers
-        .filter_map(|container| read(container.resources.as_ref()?, name))
-        .sum::<i64>();
-
-    let of_whole_pod = spec.resources.as_ref().and_then(|all| read(all, name));
-    let overhead = spec.overhead.as_ref().and_then(|all| all.get(name));
-    of_whole_pod.unwrap_or(together.max(alone)) + overhead.and_then(quantity::millis).unwrap_or(0)
 }

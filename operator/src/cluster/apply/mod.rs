@@ -42,7 +42,12 @@ pub(crate) enum ApplyError {
         "nothing is stopped, because the new pod fails its dry run: {0}; remove that cause, or \
          take the change back"
     )]
-    NotAdmitted(RequestError),
+    NotAdmitted(String),
+    #[error(
+        "nothing is stopped, because the new pod could not get to its volume: {0}; remove that \
+         cause, or replace the member"
+    )]
+    NoNode(String),
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error("cannot issue a certificate: {0}")]
@@ -59,6 +64,7 @@ impl ApplyError {
         match self {
             Self::Request(error) => error.is_refusal(),
             Self::NotAdmitted(_)
+            | Self::NoNode(_)
             | Self::Store(StoreError::Refused(_))
             | Self::Certificate(_)
             | Self::NoCertManager => true,

@@ -127,7 +127,7 @@ impl Applier<'_> {
             let volume = self.volume(Ordinal::FIRST)?;
             let member = build_pod(view, volume, &PodInputs::of(desired), Start::Joining);
             let admitted = self.objects.dry_run(&member).await;
-            admitted.map_err(ApplyError::NotAdmitted)?;
+            admitted.map_err(|error| ApplyError::NotAdmitted(error.to_string()))?;
         }
 
         let pod = build_mirror(view, required(desired.mirror.as_ref())?, task);

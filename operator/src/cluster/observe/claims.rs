@@ -184,16 +184,21 @@ pub(super) async fn find_stranded(objects: &Objects<'_>, view: &mut View, live: 
             .usable_pod()
             .is_some_and(|pod| matches!(pod.state, PodState::Unschedulable(_)));
         if is_unschedulable && let Some(volume) = &mut slot.volume {
-            let stranded = is_stranded(objects, &live.claims[&volume.name]).await == Some(true);
+            let stranded = nodes_of(objects, &live.claims[&volume.name])
+                .await
+                .is_some_and(|nodes| nodes.is_empty());
             // `StrandedVolumes::backdate` replaces this time by that of the first such pass.
             volume.stranded_since = stranded.then_some(view.now);
         }
     }
 }
 
-/// Whether the claim's volume is tied to nodes of which none exists. None if the volume is not tied
-/// to nodes, or if that cannot be established, as in an install without cluster-wide permissions.
-async fn is_stranded(objects: &Objects<'_>, claim: &PersistentVolumeClaim) -> Option<bool> {
+/// The nodes that can reach the claim's volume. None if the volume is not tied to nodes, or if that
+/// cannot be established, as in an install without cluster-wide permissions.
+pub(crate) async fn nodes_of(
+    objects: &Objects<'_>,
+    claim: &PersistentVolumeClaim,
+) -> Option<Vec<Node>> {
     let name = claim.spec.as_ref()?.volume_name.as_deref()?;
     let volumes = Api::<PersistentVolume>::all(objects.client.clone());
     let volume = request::<PersistentVolume, _>("read", name, volumes.get(name))
@@ -202,16 +207,15 @@ async fn is_stranded(objects: &Objects<'_>, claim: &PersistentVolumeClaim) -> Op
 
     // The terms are alternatives: a node that matches any one of them can reach the volume.
     let nodes = Api::<Node>::all(objects.client.clone());
+    let mut reaching = Vec::new();
     for term in volume.spec?.node_affinity?.required?.node_selector_terms {
         let params = node_selector(&term)?;
-        let found = request::<Node, _>("list", "", nodes.list_metadata(&params))
+        let found = request::<Node, _>("list", "", nodes.list(&params))
             .await
             .ok()?;
-        if !found.items.is_empty() {
-            return Some(false);
-        }
+        reaching.extend(found.items);
     }
-    Some(true)
+    Some(reaching)
 }
 
 /// Selects the nodes that match a term. None unless the term uses only `In`, as provisioners do.

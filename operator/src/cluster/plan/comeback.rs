@@ -18,6 +18,7 @@ pub enum Comeback {
     Member {
         ordinal: Ordinal,
         stable: bool,
+        keeps_volume: bool,
     },
     /// The first pod of a store that is restored in place.
     RestoredStore,
@@ -55,7 +56,11 @@ fn after_deletion(view: &View, ordinal: Ordinal, cause: StopCause) -> Option<Com
 
     // A pod that crashes is worth keeping too, because the kubelet goes on restarting it.
     let has_ended = slot.usable_pod()?.state == PodState::Terminated;
-    (!has_ended).then_some(Comeback::Member { ordinal, stable })
+    (!has_ended).then_some(Comeback::Member {
+        ordinal,
+        stable,
+        keeps_volume: true,
+    })
 }
 
 /// A sound voter is removed only to get another volume, and that can wait. The removal of a member
@@ -70,5 +75,6 @@ fn after_removal(view: &View, ordinal: Ordinal) -> Option<Comeback> {
     (is_sound && is_replaced).then_some(Comeback::Member {
         ordinal,
         stable: false,
+        keeps_volume: false,
     })
 }
