@@ -54,8 +54,8 @@ spec:
         - {name: data, persistentVolumeClaim: {claimName: way-back}}
         - {name: store, secret: {secretName: prod-client}}
 ---
-# Once it is resumed, it rehearses etcd, makes the store refuse writes, and completes that directory.
-# It is then ready, and waits for the store to stop.
+# Once it is resumed, it rehearses etcd, makes the store refuse writes, and completes that
+# directory. It is then ready, and waits for the store to stop.
 apiVersion: batch/v1
 kind: Job
 metadata: {name: way-back-cutover}
@@ -89,9 +89,10 @@ spec:
         - name: mirror
           image: ballast:0.4.0 # Yours: the store's.
           command: [/usr/local/bin/ballast, mirror, back, --cutover, --await-stop]
-          args: [--data-dir=/data/etcd, --credentials-dir=/store, "--listen=0.0.0.0:2381"]
+          # etcd's metrics often have the port 2381.
+          args: [--data-dir=/data/etcd, --credentials-dir=/store, "--listen=0.0.0.0:9381"]
           envFrom: [{configMapRef: {name: way-back}}]
-          readinessProbe: {httpGet: {port: 2381, path: /fenced}, periodSeconds: 1}
+          readinessProbe: {httpGet: {port: 9381, path: /fenced}, periodSeconds: 1}
           volumeMounts: [{name: data, mountPath: /data}, {name: store, mountPath: /store}]
       volumes:
         - {name: data, persistentVolumeClaim: {claimName: way-back}}

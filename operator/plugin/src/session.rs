@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use ballast_operator_core::clock;
+use ballast_operator_core::crd::conditions::{self, reason};
 use ballast_operator_core::crd::labels::CREATION_ANNOTATION;
 use ballast_operator_core::crd::{MemberStatus, StoreCluster, StoreClusterStatus};
 use ballast_operator_core::objects::{Kind, Objects, RequestError, is_terminating, request};
@@ -78,11 +79,18 @@ impl Store {
         if done && self.is_observed() {
             return Progress::Done(result);
         }
+
+        // Only this condition has Kubernetes' own reason for a wait that has lasted too long.
+        let degraded = conditions::get(&self.status.conditions, conditions::DEGRADED);
+        if let Some(overdue) = degraded.filter(|degraded| degraded.reason == reason::OVERDUE) {
+            return Progress::Waiting(overdue.message.clone());
+        }
+
         let steps: Vec<_> = self
             .status
             .operations
             .iter()
-            .map(|o| o.message.as_str())
+            .map(|operation| operation.message.as_str())
             .collect();
         Progress::Waiting(if steps.is_empty() {
             "waiting for the operator".to_owned()

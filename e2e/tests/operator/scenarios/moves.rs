@@ -88,19 +88,20 @@ spec:
       containers: [{name: main, image: none, volumeMounts: [{name: data, mountPath: /data}]}]
 ";
 
-const NO_FIRST_MEMBER: &str = r#"
+/// Refuses the pods whose names begin with NAME.
+const NO_PODS: &str = r#"
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
-metadata: {name: no-first-member}
+metadata: {name: no-pods}
 spec:
   matchConstraints:
     resourceRules: [{apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods]}]
-  validations: [{expression: "request.name != 'unfit-0'"}]
+  validations: [{expression: "!object.metadata.name.startsWith('NAME')"}]
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
-metadata: {name: no-first-member}
-spec: {policyName: no-first-member, validationActions: [Deny]}
+metadata: {name: no-pods}
+spec: {policyName: no-pods, validationActions: [Deny]}
 "#;
 
 pub(crate) fn in_on_and_back(scenario: &Store<'_>) -> Result<()> {
@@ -206,7 +207,7 @@ fn keep_the_way_back(store: &Store<'_>) -> Result<()> {
 }
 
 /// A store with an authority of its own is refused before the fence: for the Service's clients, and
-/// for a first member that Kubernetes would not admit.
+/// for a source or a first member whose pods Kubernetes would not admit.
 fn refuse_unfit_store(store: &Store<'_>) -> Result<()> {
     let members: Vec<_> = (0..3)
         .map(|n| format!("https://etcd-{n}.etcd:2379"))
@@ -240,21 +241,24 @@ fn refuse_unfit_store(store: &Store<'_>) -> Result<()> {
         &format!("http://{locked_out}"),
     )?;
 
-    store.apply(NO_FIRST_MEMBER)?;
-    until("the policy is in force", || {
-        let tried = store.kubectl("run unfit-0 --image=none --dry-run=server");
-        ensure!(tried.is_err(), "the pod is admitted");
-        Ok(())
-    })?;
-    expect_refusal("", "no-first-member")?;
+    for (name, cause) in [
+        ("etcd-", "unable to start statefulset/etcd again"),
+        ("unfit-0", "no-pods"),
+    ] {
+        store.apply(&NO_PODS.replace("NAME", name))?;
+        until("the policy is in force", || {
+            let tried = store.kubectl(&format!("run {name}x --image=none --dry-run=server"));
+            ensure!(tried.is_err(), "the pod is admitted");
+            Ok(())
+        })?;
+        expect_refusal("", cause)?;
+    }
 
     ensure!(
         store.kubectl(untouched)? == before,
         "a refused cut-over has changed the source"
     );
-    store.kubectl(
-        "delete validatingadmissionpolicy,validatingadmissionpolicybinding no-first-member",
-    )?;
+    store.kubectl("delete validatingadmissionpolicy,validatingadmissionpolicybinding no-pods")?;
     store.kubectl("delete stc unfit").map(drop)
 }
 

@@ -7,6 +7,7 @@
 //! Promises: each form can be interrupted and run again. A cut-over that fails is aborted, which
 //! starts the source again.
 
+mod comeback;
 mod service;
 mod source;
 mod spec;
@@ -169,13 +170,25 @@ async fn start(
 
 async fn cut_over(session: &Session<'_>, args: &MoveArgs) -> Result<String> {
     let name = &args.name;
-    ensure!(
-        session.options.wait || (args.stop.is_none() && args.service.is_none()),
-        "--stop and --service act later, and need --wait"
-    );
     let store = session.active_store(name).await?;
     let mut workload = Workload::recorded(&store)?;
-    let service = match &args.service {
+    let acts_later = args.stop.is_some() || args.service.is_some() || workload.is_some();
+    ensure!(
+        session.options.wait || !acts_later,
+        "--stop and --service act later, and need --wait"
+    );
+
+    // A Service that an interrupted command has closed must be handed over, or it would stay
+    // closed.
+    let recorded_service = workload.as_ref().and_then(Workload::service);
+    if let (Some(given), Some(recorded)) = (&args.service, recorded_service) {
+        ensure!(
+            given == recorded,
+            "the cut-over under way moves Service {recorded}: repeat its flags, or end it with \
+             --abort first"
+        );
+    }
+    let service = match args.service.as_deref().or(recorded_service) {
         Some(service) => Some(ClientService::find(session, service, name).await?),
         None => None,
     };
@@ -209,10 +222,8 @@ async fn cut_over(session: &Session<'_>, args: &MoveArgs) -> Result<String> {
     if let Some(error) = await_switch(session, name, workload.as_ref()).await? {
         note(&session.scoped(&format!("aborting, because {error:#}")));
         let aborted = abort(session, name).await;
-        bail!(
-            "the cut-over failed: {error:#}\n{}",
-            aborted.unwrap_or_else(|why| format!("{why:#}"))
-        );
+        let outcome = aborted.unwrap_or_else(|why| format!("{why:#}"));
+        bail!("{}\n{outcome}", describe_failure(&error));
     }
 
     if let Some(service) = &service {
@@ -328,6 +339,22 @@ async fn await_switch(
 
     session.wait(switches).await?;
     Ok(failure.take())
+}
+
+/// Says once that the cut-over has failed, and leaves out the status's advice to abort it.
+fn describe_failure(error: &anyhow::Error) -> String {
+    const FAILED: &str = "the cut-over failed";
+
+    let words = format!("{error:#}");
+    let clauses = words
+        .split("; ")
+        .filter(|clause| !clause.starts_with("go on shadowing"));
+    let why = clauses.collect::<Vec<_>>().join("; ");
+    if why.starts_with(FAILED) {
+        why
+    } else {
+        format!("{FAILED}: {why}")
+    }
 }
 
 /// Adds this command's flag to the mirror's report of its timeout.

@@ -61,6 +61,13 @@ impl ClientService {
             ));
         }
 
+        if !has_selector(&object) {
+            note(&format!(
+                "warning: Service {name} has no selector. It gets one after the switch, and you \
+                 must then delete the EndpointSlices that lead to the source"
+            ));
+        }
+
         let service = Self {
             name: name.to_owned(),
             port: port.port.try_into()?,
@@ -73,12 +80,7 @@ impl ClientService {
     /// Its name, if closing it helps and can be undone. A headless Service forwards nothing, and
     /// one without a selector would lose the endpoints that somebody has written for it.
     pub(super) fn name_to_close(&self) -> Option<&str> {
-        let spec = self.object.spec.as_ref()?;
-        let has_selector = spec
-            .selector
-            .as_ref()
-            .is_some_and(|labels| !labels.is_empty());
-        (has_selector && !is_headless(&self.object)).then_some(&self.name)
+        (has_selector(&self.object) && !is_headless(&self.object)).then_some(&self.name)
     }
 
     /// Makes the Service select the members of `store`. This also opens a closed Service.
@@ -175,6 +177,14 @@ pub(super) async fn reopen(session: &Session<'_>, name: &str) -> Result<()> {
         note(&format!("Service {name} selects the source again"));
     }
     Ok(())
+}
+
+fn has_selector(service: &Service) -> bool {
+    let selector = service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.selector.as_ref());
+    selector.is_some_and(|labels| !labels.is_empty())
 }
 
 fn is_headless(service: &Service) -> bool {

@@ -13,9 +13,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::process::Command;
 
+use super::comeback;
 use super::service::{self, ClientService};
 use crate::output::note;
-use crate::session::{Session, Store};
+use crate::session::{Progress, Session, Store};
 
 /// The object that runs the source. It is recorded on the StoreCluster, for an abort.
 #[derive(Debug, Serialize, Deserialize)]
@@ -57,10 +58,7 @@ impl Workload {
             pods: Vec::new(),
             service: None,
         };
-        let found = workload
-            .kubectl(session, &["get", "-ojson", "--", object])
-            .await?;
-        let found: Value = serde_json::from_str(&found)?;
+        let found = workload.read(session, object).await?;
         let replicas = found["spec"]["replicas"]
             .as_u64()
             .filter(|count| *count > 0);
@@ -68,12 +66,13 @@ impl Workload {
             replicas.with_context(|| format!("{object} has no replicas to stop"))?;
         refuse_data_loss(&found)
             .with_context(|| format!("scaling {object} down would delete its data"))?;
-        refuse_one_way_stop(&found).with_context(|| {
+        let one_way = || {
             format!(
                 "an abort may be unable to start {object} again; if you accept that, cut over \
                  without --stop, and stop it yourself once the source refuses writes"
             )
-        })?;
+        };
+        refuse_one_way_stop(&found).with_context(one_way)?;
         ensure!(
             found["kind"] != "StoreCluster" || found["spec"]["paused"] != true,
             "{object} is paused, so its operator would not stop it: set spec.paused to false first"
@@ -92,7 +91,10 @@ impl Workload {
                 .map(|ordinal| format!("pod/{name}-{ordinal}"))
                 .collect();
         }
+
         workload.scale_down(session, &["--dry-run=server"]).await?;
+        let would_return = comeback::require(session, &workload, &found).await;
+        would_return.with_context(one_way)?;
         Ok(workload)
     }
 
@@ -109,11 +111,12 @@ impl Workload {
         Ok(())
     }
 
-    /// A Service that an earlier command has named is kept, because it may be closed already.
+    pub(super) fn service(&self) -> Option<&str> {
+        self.service.as_deref()
+    }
+
     pub(super) fn close_with_it(&mut self, service: &ClientService) {
-        if self.service.is_none() {
-            self.service = service.name_to_close().map(str::to_owned);
-        }
+        self.service = service.name_to_close().map(str::to_owned);
     }
 
     pub(super) async fn stop(&self, session: &Session<'_>) -> Result<()> {
@@ -144,18 +147,35 @@ impl Workload {
         let replicas = format!("--replicas={}", self.replicas);
         self.kubectl(session, &["scale", &replicas, "--", &self.object])
             .await?;
-        note(&format!(
-            "{} has its {} replicas",
-            self.object, self.replicas
-        ));
-
         if let Some(name) = &self.service {
             service::reopen(session, name).await?;
         }
+
+        // A pod that is still stopping answers for a while, and would pass for a source that is
+        // back.
+        let has_new_pods = async || {
+            let (object, replicas) = (&self.object, self.replicas);
+            let found = self.read(session, object).await?;
+            Ok(if is_rolled_out(&found) {
+                Progress::Done(format!("{object} has its {replicas} pods again"))
+            } else {
+                Progress::Waiting(format!(
+                    "waiting for the pods of {object}; if this lasts, see `kubectl describe {object}`"
+                ))
+            })
+        };
+        note(&session.wait(has_new_pods).await?);
         Ok(())
     }
 
-    async fn kubectl(&self, session: &Session<'_>, args: &[&str]) -> Result<String> {
+    pub(super) async fn read(&self, session: &Session<'_>, object: &str) -> Result<Value> {
+        let json = self
+            .kubectl(session, &["get", "-ojson", "--", object])
+            .await?;
+        Ok(serde_json::from_str(&json)?)
+    }
+
+    pub(super) async fn kubectl(&self, session: &Session<'_>, args: &[&str]) -> Result<String> {
         let namespace = self
             .namespace
             .as_deref()
@@ -233,14 +253,21 @@ fn refuse_one_way_stop(object: &Value) -> Result<()> {
     }
 
     // Pods of an earlier template may still have a hook, and the present one may never have run.
-    let updated = object["status"]["updatedReplicas"].as_u64().unwrap_or(0);
-    let is_rolled_out = Some(updated) >= object["spec"]["replicas"].as_u64();
-    let reports_updates = object["kind"] == "StatefulSet" || object["kind"] == "Deployment";
     ensure!(
-        is_rolled_out || !reports_updates,
+        is_rolled_out(object),
         "not all of its pods run its current template: finish its rollout first"
     );
     Ok(())
+}
+
+/// Whether all pods exist with the current template, as far as the object's kind reports that. Pods
+/// that are being deleted do not count.
+fn is_rolled_out(object: &Value) -> bool {
+    let reports_updates = object["kind"] == "StatefulSet" || object["kind"] == "Deployment";
+    let status = &object["status"];
+    let is_current = status["observedGeneration"] == object["metadata"]["generation"];
+    let updated = status["updatedReplicas"].as_u64().unwrap_or(0);
+    !reports_updates || (is_current && Some(updated) >= object["spec"]["replicas"].as_u64())
 }
 
 /// Whether the hook is Kubernetes' own sleep, or the command `sleep` with or without a shell.
@@ -263,7 +290,7 @@ fn line(words: &Value) -> String {
     words.join(" ")
 }
 
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
+pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 

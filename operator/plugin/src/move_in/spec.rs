@@ -7,6 +7,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, bail, ensure};
 use ballast_operator_core::cluster::quorum::FAULT_TOLERANT_SIZE;
 use ballast_operator_core::crd::StoreCluster;
+use kube::Resource as _;
 use kube::api::{ApiResource, DynamicObject};
 use serde_json::{Value, json};
 
@@ -81,7 +82,11 @@ fn read(path: &Path) -> Result<Value> {
     ensure!(spec.is_object(), "its spec holds no fields");
     for (key, value) in &fields {
         match key.as_str() {
-            "apiVersion" | "status" => {}
+            "status" => {}
+            "apiVersion" => {
+                let known = StoreCluster::api_version(&());
+                ensure!(*value == *known, "its apiVersion is not {known}");
+            }
             "kind" => ensure!(value == "StoreCluster", "its kind is not StoreCluster"),
             "metadata" => note("--spec: only the file's spec is used, and not its metadata"),
             _ => bail!("unknown field {key:?} beside spec"),

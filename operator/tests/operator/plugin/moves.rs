@@ -30,6 +30,7 @@ async fn an_unknown_field_of_a_spec_file_is_refused() {
     for text in [
         "{spec: {replicas: 1}, tls: {mode: Disabled}}",
         "{tls: {mode: Disabled}, tls: {}}",
+        "{apiVersion: ballast.dev/v2, spec: {replicas: 1}}",
         "{kind: StatefulSet, spec: {replicas: 1}}",
     ] {
         assert!(move_with_spec(world, text, "new").await.is_err(), "{text}");
