@@ -13,6 +13,7 @@ mod machine;
 mod nodes;
 mod page;
 mod page_cache;
+mod pods;
 mod shares;
 mod slow;
 mod table;

@@ -9,6 +9,7 @@
 mod disk;
 mod kube;
 mod learner;
+mod long_operations;
 mod members;
 mod objects;
 mod open_loop;
@@ -160,6 +161,7 @@ fn select_rows(args: &Args) -> Result<Vec<Row>> {
             row(tool::MEMORY_ROW, tool::MEMORY_METHOD),
             row("objects", objects::METHOD),
             row("kube", kube::METHOD),
+            row(long_operations::ROW, long_operations::METHOD),
             row("apiserver-list", apiserver::METHOD),
             row("disk-values", disk::VALUES_METHOD),
             row("disk-objects", disk::OBJECTS_METHOD),
@@ -276,6 +278,7 @@ async fn measure_single(
         tool::MEMORY_ROW => tool::memory_row(program, flags, divide).await,
         "objects" => objects::run(program, flags, divide).await,
         "kube" => Box::pin(kube::run(program, flags, divide)).await,
+        long_operations::ROW => Box::pin(long_operations::run(program, flags, divide)).await,
         "apiserver-list" => Box::pin(apiserver::quiet_list(program, divide)).await,
         "disk-values" => disk::values(program, flags, divide).await,
         "disk-objects" => disk::objects(program, flags, divide).await,

@@ -1,0 +1,242 @@
+//! Times what an administrator waits for, on a member that has nothing else to do.
+//!
+//! Promises: each result is checked, so a server cannot win by doing less.
+//!
+//! Not here: what these operations cost other clients (`kube.rs`, `learner.rs`, `latency.rs`).
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use ballast_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use ballast_e2e::diff::prefix_end;
+use ballast_e2e::load::closed_loop;
+use ballast_e2e::load::requests::{compact, current_revision, defragment, snapshot};
+use ballast_e2e::servers::members::{Members, Setup};
+use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
+use ballast_e2e::wait;
+use tokio_stream::StreamExt as _;
+
+use crate::cost::{Cost, MIB, database_mib, settle};
+use crate::page_cache;
+use crate::pods::{PREFIX, Pods};
+use crate::table::{Metric, Results, Samples};
+
+pub(crate) const ROW: &str = "long-operations";
+
+/// Describes the row on the results page.
+pub(crate) const METHOD: &str = "\
+One member holds 100,000 pods of 4 KB, and does one thing at a time.
+
+- `long-fill`: every pod is written three times, in an order that is not that of the keys.
+- `long-restart`: from SIGKILL until the server is ready.
+- `long-list-500`: all pods in pages of 500, right after the restart. `long-list-10000` follows it.
+- `long-watch`: a watcher gets the last third of the history, with `prev_kv`.
+- `long-compaction`: a physical compaction removes two thirds of the records.
+- `long-defragment`, `long-hash`, `long-snapshot`: Defragment, HashKV and Snapshot, after that.
+- `long-learner`: a new learner starts, beside a few puts, until it serves all pods.";
+
+const PODS: u64 = 100_000;
+const WRITES_PER_POD: u64 = 3;
+/// A prime, so that its multiples visit every pod once.
+const STRIDE: u64 = 104_729;
+const CONNECTIONS: usize = 8;
+const QUOTA: &str = "--quota-backend-bytes=8589934592";
+const STEP_TIMEOUT: Duration = Duration::from_mins(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Runs all steps on one member.
+pub(crate) async fn run(program: &Program, flags: &[&str], divide: u64) -> Result<Results> {
+    let setup = Setup::new(program.clone(), &[flags, &[QUOTA]].concat());
+    let mut members = Members::start(setup, 1).await?;
+    let pods = (PODS / divide).max(1_000);
+    let mut results = Results::new();
+
+    let server = &mut members.all[0].server;
+    results.push(("long-fill", timed(server, fill(server, pods)).await?));
+    settle(server).await?;
+
+    let cached = page_cache::lock(&[server.data_dir()]).await;
+    results.push(("long-restart", restart(server).await?));
+
+    let client = server.client()?;
+    for (name, limit) in [("long-list-500", 500), ("long-list-10000", 10_000)] {
+        results.push((name, timed(server, list(&client, pods, limit)).await?));
+    }
+    let revision = current_revision(&client).await?;
+    let watched = timed(server, watch(&client, revision, pods)).await?;
+    results.push(("long-watch", watched));
+
+    settle(server).await?;
+    let compacted = timed(server, compact(client.clone(), revision)).await?;
+    results.push(("long-compaction", compacted));
+
+    // A defragmentation replaces the file, and the lock would hold on to the old one.
+    settle(server).await?;
+    drop(cached);
+    let mut defragmented = timed(server, defragment(client.clone())).await?;
+    defragmented.set(Metric::File, database_mib(server)?);
+    results.push(("long-defragment", defragmented));
+
+    let _cached = page_cache::lock(&[server.data_dir()]).await;
+    results.push(("long-hash", timed(server, hash(&client)).await?));
+    results.push(("long-snapshot", download(server, &client).await?));
+    results.push(("long-learner", add_learner(&mut members, pods).await?));
+    Ok(results)
+}
+
+/// The time that `work` takes, and the CPU time of the server meanwhile.
+async fn timed(server: &StoreServer, work: impl Future<Output = Result<()>>) -> Result<Samples> {
+    let (before, started) = (Cost::of(server.pid()?)?, wait::now());
+    tokio::time::timeout(STEP_TIMEOUT, work).await??;
+
+    let mut samples = Samples::of(Metric::Seconds, started.elapsed().as_secs_f64());
+    let cpu = Cost::of(server.pid()?)?.cpu.saturating_sub(before.cpu);
+    samples.set(Metric::CpuTotal, cpu.as_secs_f64());
+    Ok(samples)
+}
+
+async fn fill(server: &StoreServer, count: u64) -> Result<()> {
+    let pods = Pods::new(count);
+    let clients: Vec<Client> = (0..CONNECTIONS)
+        .map(|_| server.client())
+        .collect::<Result<_>>()?;
+
+    let write = |mut client: Client, write: u64| {
+        let number = write * STRIDE % count;
+        let request = pb::PutRequest {
+            key: Pods::key(number),
+            value: pods.value(number, write / count),
+            ..Default::default()
+        };
+        async move { Ok(client.kv.put(request).await.map(drop)?) }
+    };
+    closed_loop(&clients, WRITES_PER_POD * count, write).await?;
+    Ok(())
+}
+
+async fn restart(server: &mut StoreServer) -> Result<Samples> {
+    server.kill()?;
+    let started = wait::now();
+    server.spawn()?;
+    server.wait_ready(STEP_TIMEOUT).await?;
+    Ok(Samples::of(
+        Metric::Seconds,
+        started.elapsed().as_secs_f64(),
+    ))
+}
+
+fn all_pods() -> pb::RangeRequest {
+    pb::RangeRequest {
+        key: PREFIX.into(),
+        range_end: prefix_end(PREFIX.as_bytes()),
+        ..Default::default()
+    }
+}
+
+/// Lists as kube-apiserver does: each page is at the revision of the first.
+async fn list(client: &Client, pods: u64, limit: i64) -> Result<()> {
+    let mut request = pb::RangeRequest {
+        limit,
+        ..all_pods()
+    };
+    let mut listed = 0;
+    loop {
+        let page = client.kv.clone().range(request.clone()).await?.into_inner();
+        listed += page.kvs.len() as u64;
+        if !page.more {
+            ensure!(listed == pods, "the list holds {listed} pods of {pods}");
+            return Ok(());
+        }
+
+        let last = page.kvs.last().context("a page is empty")?;
+        request.key = [&last.key[..], b"\0"].concat().into();
+        request.revision = page.header.context("no response header")?.revision;
+    }
+}
+
+/// Receives the last `events` events, which end at `revision`.
+async fn watch(client: &Client, revision: i64, events: u64) -> Result<()> {
+    let mut next = revision - i64::try_from(events)? + 1;
+    let create = pb::WatchCreateRequest {
+        key: PREFIX.into(),
+        range_end: prefix_end(PREFIX.as_bytes()),
+        start_revision: next,
+        prev_kv: true,
+        ..Default::default()
+    };
+    let request = pb::WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(create)),
+    };
+    let requests = tokio_stream::once(request).chain(tokio_stream::pending());
+    let mut responses = client.watch.clone().watch(requests).await?.into_inner();
+
+    while next <= revision {
+        let response = responses.next().await.context("the watch has ended")??;
+        for event in response.events {
+            let is_next = event.kv.is_some_and(|kv| kv.mod_revision == next);
+            ensure!(
+                is_next && event.prev_kv.is_some(),
+                "the event of revision {next} is missing, or has no prev_kv"
+            );
+            next += 1;
+        }
+    }
+    Ok(())
+}
+
+async fn hash(client: &Client) -> Result<()> {
+    let request = pb::HashKvRequest::default();
+    client.maintenance.clone().hash_kv(request).await?;
+    Ok(())
+}
+
+async fn download(server: &StoreServer, client: &Client) -> Result<Samples> {
+    let mut bytes = 0;
+    let downloading = async {
+        bytes = snapshot(client).await?;
+        Ok(())
+    };
+    let mut samples = timed(server, downloading).await?;
+    samples.set(Metric::File, bytes as f64 / MIB);
+    Ok(samples)
+}
+
+async fn add_learner(members: &mut Members, pods: u64) -> Result<Samples> {
+    let mut leader = members.client(0)?;
+    let index = members.add_unstarted(true).await?;
+    let counting = pb::RangeRequest {
+        serializable: true,
+        count_only: true,
+        ..all_pods()
+    };
+
+    let started = wait::now();
+    members.all[index].server.spawn()?;
+    loop {
+        // After a snapshot, etcd's learner refuses to publish itself until it has applied an entry.
+        let tick = pb::PutRequest {
+            key: "tick".into(),
+            ..Default::default()
+        };
+        leader.kv.put(tick).await?;
+
+        // The count alone is not enough, because the first third of the history has all pods too.
+        let response = members.client(index)?.kv.range(counting.clone()).await;
+        let has_all = response.is_ok_and(|response| {
+            let pb::RangeResponse { header, count, .. } = response.into_inner();
+            let revision = header.unwrap_or_default().revision;
+            count as u64 == pods && revision as u64 > WRITES_PER_POD * pods
+        });
+        if has_all {
+            return Ok(Samples::of(
+                Metric::Seconds,
+                started.elapsed().as_secs_f64(),
+            ));
+        }
+        ensure!(
+            started.elapsed() < STEP_TIMEOUT,
+            "the learner does not catch up"
+        );
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
