@@ -8,8 +8,9 @@
 //! cannot disagree. A writer without a plan returns the meta pages last, for a receiver that can
 //! seek.
 //!
-//! Promises: memory use is one page per tree level, plus one entry if that is larger. Every branch
-//! has at least two children, because bbolt panics when it deletes below a branch with one.
+//! Promises: memory use is one page per level of branches, and a leaf of at most 32 KiB and one
+//! entry. Every branch has at least two children, because bbolt panics when it deletes below a
+//! branch with one.
 //!
 //! Not here: modifying a file in place.
 //!
@@ -24,6 +25,9 @@ use super::{
 
 /// As in bbolt, a single-leaf bucket up to this size is stored inline in its parent.
 const INLINE_MAX: usize = PAGE_SIZE / 4;
+/// A leaf ends when its unused bytes are at most this fraction of its used ones. So a leaf grows
+/// only until it has this many pages.
+const UNUSED_DIVISOR: usize = 8;
 /// The number of meta pages at the start of a file.
 pub const META_PAGES: u64 = 2;
 const FREELIST_PAGE: u64 = META_PAGES;
@@ -490,12 +494,20 @@ impl<T: Piece> Tree<T> {
 
     fn add(&mut self, leaf: Leaf<T>, out: &mut impl Pages<T>) -> Result<(), WriteError> {
         let bytes = ELEMENT + leaf.key.len() + leaf.value.len();
-        if !self.leaf.is_empty() && self.leaf_bytes + bytes > PAGE_SIZE {
+        if !self.leaf.is_empty() && self.ends_before(bytes) {
             self.flush_leaf(out)?;
         }
         self.leaf.push(leaf);
         self.leaf_bytes += bytes;
         Ok(())
+    }
+
+    /// Whether the leaf should end, rather than take an element of this size. A leaf that would
+    /// waste much of its last page grows by overflow pages: a value of 4.1 KiB alone takes 8 KiB.
+    fn ends_before(&self, element_bytes: usize) -> bool {
+        let unused = self.leaf_bytes.next_multiple_of(PAGE_SIZE) - self.leaf_bytes;
+        let is_full_enough = unused <= self.leaf_bytes / UNUSED_DIVISOR;
+        element_bytes > unused && is_full_enough
     }
 
     /// The first flush happens only when another entry follows, so level 0 gets at least two
