@@ -61,6 +61,7 @@ impl Replica {
         let table = Table::Alarm;
         let alarms = Alarms::load(&store.table(table)?)
             .map_err(|error| LoadError::Unreadable { table, error })?;
+        alarms.set_pace_of(&store);
         let (users, roles) = (
             decode(&store, Table::AuthUser)?,
             decode(&store, Table::AuthRole)?,

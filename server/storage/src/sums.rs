@@ -10,6 +10,7 @@
 
 use crc32c::crc32c_append;
 
+use crate::backend::Digest;
 use crate::record::Entry;
 use crate::revision::Revision;
 
@@ -26,6 +27,17 @@ pub(crate) struct Sum {
 }
 
 impl Sum {
+    /// The sum of one record, without another pass over its value.
+    pub(crate) fn of_digest(key: &[u8], value: Digest) -> Self {
+        let mut sum = Self::default();
+        sum.add(key, &[]);
+        sum.append(Self {
+            crc: value.crc,
+            bytes: value.len as u32,
+        });
+        sum
+    }
+
     pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) {
         self.crc = crc32c_append(crc32c_append(self.crc, key), value);
         self.bytes += (key.len() + value.len()) as u32;
@@ -144,6 +156,7 @@ mod tests {
         let mut both = of(b"a", b"b");
         both.append(of(b"c", b"d"));
         assert_eq!(both, of(b"ab", b"cd"));
+        assert_eq!(both, Sum::of_digest(b"a", Digest::of(b"bcd")));
         for bytes in [1, 255, 256, 257, 70_000, 20_000_000, u32::MAX] {
             let expected = crc32c::crc32c_combine(0xdead_beef, 7, bytes as usize);
             assert_eq!(Sum { crc: 7, bytes }.extend_crc(0xdead_beef), expected);

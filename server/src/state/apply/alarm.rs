@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ballast_api::etcdserverpb as pb;
-use ballast_storage::mvcc::WriteTxn;
+use ballast_storage::mvcc::{Hurry, Store, WriteTxn};
 use ballast_storage::schema::Table;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -19,6 +19,8 @@ pub struct Alarms {
     raised: Mutex<BTreeSet<(i32, u64)>>,
     no_space: AtomicBool,
     corrupt: AtomicBool,
+    /// Held under NOSPACE.
+    hurry: Mutex<Option<Hurry>>,
 }
 
 impl Alarms {
@@ -41,6 +43,12 @@ impl Alarms {
 
     pub fn corrupt(&self) -> bool {
         self.corrupt.load(Ordering::Acquire)
+    }
+
+    /// Lets the store's maintenance run at full speed for as long as NOSPACE refuses writes. To be
+    /// called after each change of the alarms.
+    pub fn set_pace_of(&self, store: &Store) {
+        *self.hurry.lock() = self.no_space().then(|| store.hurry());
     }
 
     /// The alarms of one type, or all of them for [`pb::AlarmType::None`].

@@ -295,7 +295,11 @@ impl Applier {
                 lease::checkpoint(txn, &self.lessor, checkpoint);
                 Answer::LeaseCheckpoint(pb::LeaseCheckpointResponse::default())
             }
-            Command::Alarm(alarm) => Answer::Alarm(self.alarms.apply(txn, alarm)),
+            Command::Alarm(alarm) => {
+                let response = self.alarms.apply(txn, alarm);
+                self.alarms.set_pace_of(&self.store);
+                Answer::Alarm(response)
+            }
             Command::MemberAttributes(attributes) => {
                 cluster::set_attributes(txn, &self.cluster, attributes);
                 Answer::Nothing

@@ -241,6 +241,8 @@ impl Defragmenter {
     /// again.
     pub async fn make_room(self: &Arc<Self>, quota: u64, cost: u64) {
         while self.store.sizes().allocated + cost >= quota {
+            let _hurry = self.store.hurry();
+
             // Read before the sizes, so that a compaction which ends in between is not missed.
             let is_freeing = self.is_freeing();
             if self.fits(quota, cost) {
@@ -262,6 +264,7 @@ impl Defragmenter {
     /// Waits while a running compaction may still bring the uncompressed data below `bytes`.
     pub async fn wait_for_less_data(&self, bytes: u64) {
         while self.is_freeing() && self.store.data_bytes() >= bytes {
+            let _hurry = self.store.hurry();
             tokio::time::sleep(COMPACTION_POLL).await;
         }
     }

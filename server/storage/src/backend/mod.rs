@@ -37,6 +37,15 @@ pub const RESERVED_PREFIX: u8 = u8::MAX;
 pub struct Batch {
     /// Engine keys (with table prefix) and their new value; None deletes.
     pub ops: Vec<(Bytes, Option<Bytes>)>,
+    /// The digests of deleted values that the caller has just read, by ascending key.
+    known: Vec<(Bytes, Digest)>,
+}
+
+impl From<Vec<(Bytes, Option<Bytes>)>> for Batch {
+    fn from(ops: Vec<(Bytes, Option<Bytes>)>) -> Self {
+        let known = Vec::new();
+        Self { ops, known }
+    }
 }
 
 impl Batch {
@@ -47,18 +56,30 @@ impl Batch {
     pub fn delete(&mut self, key: impl Into<Bytes>) {
         self.ops.push((key.into(), None));
     }
+
+    /// Deletes a revision record whose digest is known, so that the engine need not unpack it for
+    /// its tally. The keys of such deletes must ascend.
+    pub(crate) fn delete_known(&mut self, key: Bytes, digest: Digest) {
+        self.known.push((key.clone(), digest));
+        self.delete(key);
+    }
+
+    fn known_digest(&self, key: &[u8]) -> Option<Digest> {
+        let found = self
+            .known
+            .binary_search_by_key(&key, |(known, _)| &known[..]);
+        found.ok().map(|index| self.known[index].1)
+    }
 }
 
 /// A batch from text keys.
 #[cfg(test)]
 fn batch(ops: &[(&str, Option<&[u8]>)]) -> Batch {
     let own = |bytes: &[u8]| Bytes::copy_from_slice(bytes);
-    Batch {
-        ops: ops
-            .iter()
-            .map(|(key, value)| (own(key.as_bytes()), value.map(own)))
-            .collect(),
-    }
+    let ops = ops
+        .iter()
+        .map(|(key, value)| (own(key.as_bytes()), value.map(own)));
+    Batch::from(ops.collect::<Vec<_>>())
 }
 
 /// The unit of `st_blocks`, regardless of the file system's block size.
@@ -82,7 +103,7 @@ pub type Pairs = Vec<(Bytes, Bytes)>;
 
 /// The most that [`Engine::scan_contiguous`] preallocates, plus slack for the last pair, which
 /// exceeds the requested size. Growing the buffer would copy it.
-const CONTIGUOUS_BYTES_MAX: usize = 1 << 20;
+const CONTIGUOUS_BYTES_MAX: usize = 2 << 20;
 const LAST_PAIR_BYTES: usize = 16 << 10;
 
 /// See [`Engine::begin_long_read`].

@@ -55,9 +55,7 @@ mod tests {
 
     #[test]
     fn the_change_tracker_reports_an_overflow() {
-        let batch = |count: usize| Batch {
-            ops: vec![(Bytes::from_static(b"key"), None); count],
-        };
+        let batch = |count: usize| Batch::from(vec![(Bytes::from_static(b"key"), None); count]);
         let mut tracker = ChangeTracker::default();
         tracker.track(&batch(TRACKED_KEYS_MAX));
         assert_eq!(tracker.take().unwrap().len(), TRACKED_KEYS_MAX);

@@ -45,10 +45,10 @@ use crate::space;
 const COPY_BYTES: usize = 128 << 10;
 /// Only one in this many batches syncs: the copy need not be durable until it is complete.
 const BATCHES_PER_SYNC: usize = 4;
-/// Bytes copied per batch in an offline command.
-const COPY_BYTES_OFFLINE: usize = 4 << 20;
-/// After each batch the copy pauses for as long as the batch took, up to this limit. That leaves
-/// requests half of the disk and half of a core.
+/// Bytes copied per batch while no client could be delayed.
+const FAST_COPY_BYTES: usize = 2 << 20;
+/// Beside clients, the copy pauses after each batch for as long as the batch took, up to this
+/// limit. That leaves them half of the disk and half of a core.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// How long the swap waits for reads that began before it to end.
 const READERS_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -94,7 +94,7 @@ impl CatchUpMode {
 /// How a defragmentation shares CPU and disk with requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pace {
-    /// Runs at low priority and pauses half of the time.
+    /// Runs at low priority, and beside clients pauses half of the time.
     Background,
     /// Runs at full speed, because requests are waiting for the space.
     Urgent,
@@ -175,7 +175,7 @@ impl Store {
         *shared.database.lock() = next;
         let removed = if is_released {
             current::remove_slowly(dir, old, |time| {
-                shared.pauses() && shared.compact_queue.pause(time)
+                shared.serves_clients() && shared.yield_to_clients(time)
             })
         } else {
             current::remove_database(dir, old)
@@ -268,15 +268,10 @@ impl Shared {
         }
     }
 
-    /// False for offline commands, which have no requests to yield to.
-    pub(super) const fn pauses(&self) -> bool {
-        !self.options.compaction_sleep.is_zero()
-    }
-
     fn pause_copy(&self, worked: Duration, pace: Pace) {
-        if self.pauses() && pace == Pace::Background {
+        if pace == Pace::Background {
             // A close cuts the pause short; the next step then fails.
-            self.compact_queue.pause(worked.min(PAUSE_MAX));
+            self.yield_to_clients(worked.min(PAUSE_MAX));
         }
     }
 
@@ -322,13 +317,13 @@ impl Shared {
         end: &[u8],
         pace: Pace,
     ) -> Result<bool, StorageError> {
-        let chunk_bytes = if self.pauses() {
-            COPY_BYTES
-        } else {
-            COPY_BYTES_OFFLINE
-        };
         for batches in 1.. {
             self.check_can_continue()?;
+            let chunk_bytes = if self.must_yield() {
+                COPY_BYTES
+            } else {
+                FAST_COPY_BYTES
+            };
             let started = crate::clock::now();
             let pairs = old.scan_contiguous(next, end, chunk_bytes);
             // Failing to read the live database is fatal for the store, not just for the copy.
@@ -340,14 +335,14 @@ impl Shared {
             next.extend_from_slice(last);
             next.push(0);
             self.count_copied(&pairs);
-            let ops = pairs
+            let ops: Vec<_> = pairs
                 .into_iter()
                 .map(|(key, value)| (key, Some(value)))
                 .collect();
             if batches % BATCHES_PER_SYNC == 0 {
-                fresh.write_unpublished(&Batch { ops })?;
+                fresh.write_unpublished(&Batch::from(ops))?;
             } else {
-                fresh.write_lazily(&Batch { ops })?;
+                fresh.write_lazily(&Batch::from(ops))?;
             }
             self.pause_copy(started.elapsed(), pace);
             if batches % BATCHES_PER_BACKLOG_CHECK == 0 {
@@ -416,9 +411,8 @@ impl Shared {
             let values = old
                 .get_many(&keys)
                 .map_err(|error| self.committer.stop(error))?;
-            fresh.write_unpublished(&Batch {
-                ops: keys.into_iter().zip(values).collect(),
-            })?;
+            let ops: Vec<_> = keys.into_iter().zip(values).collect();
+            fresh.write_unpublished(&Batch::from(ops))?;
             self.pause_copy(started.elapsed(), pace);
         }
         Ok(())

@@ -36,7 +36,7 @@ const TABLE_NAME: &[u8] = b"key";
 pub(super) const STORED_MAX: usize = 10;
 /// Record bytes hashed per step: a few milliseconds.
 const STEP_BYTES: usize = 1 << 20;
-/// After each step, a hash in the background pauses this many times as long as the step took.
+/// Beside clients, a hash in the background pauses this many times as long as each step took.
 const PAUSE_PER_WORK: u32 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,11 +67,21 @@ impl Hasher {
 
     /// Adds a record, unless its revision excludes it. `key` has no table prefix.
     pub(super) fn write(&mut self, revision: Revision, tombstone: bool, key: &[u8], value: &[u8]) {
-        if revision.main > self.revision || (tombstone && revision.main == self.compact_revision) {
-            return;
+        if self.includes(revision, tombstone) {
+            self.crc = crc32c::crc32c_append(self.crc, key);
+            self.crc = crc32c::crc32c_append(self.crc, value);
         }
-        self.crc = crc32c::crc32c_append(self.crc, key);
-        self.crc = crc32c::crc32c_append(self.crc, value);
+    }
+
+    /// Like [`Self::write`], for a record whose sum is known.
+    pub(super) fn write_sum(&mut self, revision: Revision, tombstone: bool, sum: Sum) {
+        if self.includes(revision, tombstone) {
+            self.append(sum);
+        }
+    }
+
+    fn includes(&self, revision: Revision, tombstone: bool) -> bool {
+        revision.main <= self.revision && !(tombstone && revision.main == self.compact_revision)
     }
 
     /// Adds consecutive records by their precomputed sum.
@@ -212,9 +222,9 @@ impl Store {
         Ok(scan.finish())
     }
 
-    /// Like [`Self::hash_kv`], but always reads the records, on at most a quarter of a core. It
-    /// delays nothing: it returns None as soon as a compaction or a defragmentation runs, the store
-    /// closes, or `is_wanted` says no. Blocking.
+    /// Like [`Self::hash_kv`], but always reads the records, and beside clients takes at most a
+    /// quarter of a core. It delays nothing: it returns None as soon as a compaction or a
+    /// defragmentation runs, the store closes, or `is_wanted` says no. Blocking.
     pub fn hash_kv_in_background(
         &self,
         revision: i64,
@@ -249,7 +259,7 @@ impl Store {
                     return Ok(Some(scan.finish()));
                 }
                 let pause = started.elapsed() * PAUSE_PER_WORK;
-                if !shared.compact_queue.pause(pause) {
+                if !shared.yield_to_clients(pause) {
                     return Ok(None);
                 }
                 started = crate::clock::now();

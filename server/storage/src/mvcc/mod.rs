@@ -14,6 +14,7 @@ mod hash;
 mod hold;
 mod install;
 pub mod key_index;
+mod pacing;
 mod pages;
 mod read;
 mod rebuild;
@@ -34,6 +35,7 @@ mod write;
 
 pub use crate::schema::FORMAT_VERSION;
 pub use cursor::{Cursor, DATA_TABLES, Pin, Row};
+pub use pacing::Hurry;
 pub use pages::{PageStream, Pages};
 pub use restore::{RestoreOptions, RestoreReport, restore, restore_with_progress};
 pub use snapshot::SnapshotStream;

@@ -151,6 +151,7 @@ impl View {
         end: &[u8],
         options: &RangeOptions,
     ) -> Result<RangeResult, ReadError> {
+        self.shared.demand.note_request();
         let mut keyspace = Arc::clone(&self.keyspace);
         loop {
             let (record, at) = match range(&keyspace, &self.shared, &[], key, end, options) {
@@ -189,6 +190,7 @@ impl View {
         at: i64,
         keep: bool,
     ) -> Result<Vec<KeyValue>, ReadError> {
+        self.shared.demand.note_request();
         let found = self
             .shared
             .fetch(&[], records, keep && at == self.revision())?;
@@ -235,6 +237,7 @@ impl View {
     /// count too. Fails with `Compacted` if `start` is below the compact revision; equal is allowed
     /// (etcd#18089).
     pub fn events(&self, start: i64, bytes_max: usize) -> Result<(Vec<Event>, i64), ReadError> {
+        self.shared.demand.note_request();
         let start = start.max(0);
         let compacted = |keyspace: &Keyspace| {
             let compact_revision = keyspace.compact_revision;

@@ -28,6 +28,7 @@ use crate::index_file::IndexFile;
 use crate::mvcc::compact::{CompactJob, CompactQueue};
 use crate::mvcc::cursor::Cursors;
 use crate::mvcc::hash::StoredHashes;
+use crate::mvcc::pacing::Demand;
 use crate::mvcc::rebuild::{Rebuilt, SCAN_CHUNK_BYTES, rebuild};
 use crate::mvcc::scrub::{CHECKED_AT_OPEN_BYTES_MAX, Scrub};
 use crate::mvcc::small::SmallTables;
@@ -106,6 +107,7 @@ impl Store {
             holds: Arc::default(),
             cursors: Cursors::new(compact_revision),
             compact_queue: CompactQueue::default(),
+            demand: Demand::new(),
             sorter: Sorter::default(),
             hashes: StoredHashes::new(found.finished),
             defragmenting: Mutex::default(),
@@ -121,7 +123,7 @@ impl Store {
             shared.resume_compaction(found.scheduled);
         }
         // An offline command checks what it reads, and ends soon.
-        let scrub = scrub.filter(|_| shared.pauses());
+        let scrub = scrub.filter(|_| shared.serves_clients());
         Self::start_threads(shared, runner, records.sums, scrub)
     }
 

@@ -86,14 +86,14 @@ pub(super) fn changed_record(path: &Path, from: Revision, end: Revision) -> Stor
 }
 
 impl Shared {
-    /// Checks records half of the time, until a compaction is due. Returns what is left to check.
-    /// Damage stops the store.
+    /// Checks records until a compaction is due, and beside clients half of the time. Returns what
+    /// is left to check. Damage stops the store.
     pub(super) fn scrub(&self, mut scrub: Scrub, sums: &Sums) -> Option<Scrub> {
         background::run("scrub", Priority::Lowest, || {
             while self.compact_queue.busy_for().is_none() {
                 let started = crate::clock::now();
                 match scrub.step(&*self.committer.engine(), sums, &self.options.dir) {
-                    Ok(true) if self.compact_queue.pause(started.elapsed()) => {}
+                    Ok(true) if self.yield_to_clients(started.elapsed()) => {}
                     Ok(true) | Err(StorageError::Stopped { .. }) => return None,
                     Ok(false) => {
                         tracing::info!(took = ?scrub.started.elapsed(), "checked all records");

@@ -37,6 +37,7 @@ use crate::mvcc::cursor::Cursors;
 use crate::mvcc::hash::StoredHashes;
 use crate::mvcc::hold::Holds;
 use crate::mvcc::key_index::{KeyIndex, Record};
+use crate::mvcc::pacing::Demand;
 use crate::mvcc::small::SmallTables;
 use crate::mvcc::sorted::Sorter;
 use crate::mvcc::tree::Tree;
@@ -69,7 +70,8 @@ pub struct StoreOptions {
     /// Bytes of the engine's own page cache.
     pub engine_cache_bytes: u64,
     /// Records deleted per step of a compaction, and the pause between steps (etcd:
-    /// compaction-batch-limit, -sleep-interval).
+    /// compaction-batch-limit, -sleep-interval). A pause of zero turns off all pauses of
+    /// maintenance, for a store without clients.
     pub compaction_batch_limit: usize,
     pub compaction_sleep: std::time::Duration,
     /// The time and the number of writes after which a batch is committed (etcd:
@@ -160,6 +162,7 @@ pub(super) struct Shared {
     pub(super) holds: Arc<Holds>,
     pub(super) cursors: Cursors,
     pub(super) compact_queue: CompactQueue,
+    pub(super) demand: Demand,
     pub(super) sorter: Sorter,
     pub(super) hashes: StoredHashes,
     /// Held during a defragmentation or a snapshot installation.
@@ -235,6 +238,7 @@ impl Store {
     /// Use exactly one transaction per entry: a batch can end between transactions, and must not
     /// end inside an entry.
     pub fn begin(&self, at: LogPosition) -> WriteTxn<'_> {
+        self.shared.demand.note_request();
         self.shared.committer.wait_for_room();
         WriteTxn::new(&self.shared, at)
     }

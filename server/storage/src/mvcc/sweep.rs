@@ -13,6 +13,7 @@ use std::iter::Peekable;
 
 use bytes::Bytes;
 
+use crate::backend::Digest;
 use crate::error::StorageError;
 use crate::mvcc::fetch::record_key;
 use crate::mvcc::hash::{Hasher, StoredHash};
@@ -56,21 +57,15 @@ struct Hashing {
 }
 
 impl Hashing {
-    fn record(
-        &mut self,
-        (at, tombstone): (Revision, bool),
-        is_dropped: bool,
-        key: &[u8],
-        value: &[u8],
-    ) {
+    fn record(&mut self, (at, tombstone): (Revision, bool), is_dropped: bool, sum: Sum) {
         if !is_dropped && at.main <= self.revision {
             self.with_old_garbage = None;
         }
         if let Some(with_old_garbage) = &mut self.with_old_garbage {
-            with_old_garbage.write(at, tombstone, key, value);
+            with_old_garbage.write_sum(at, tombstone, sum);
         }
         if !is_dropped || at.main > self.previous {
-            self.without_old_garbage.write(at, tombstone, key, value);
+            self.without_old_garbage.write_sum(at, tombstone, sum);
         }
     }
 
@@ -89,8 +84,8 @@ pub(super) struct Sweep<'a> {
     from: Revision,
     garbage: Peekable<std::vec::IntoIter<Garbage>>,
     hashes: Vec<Hashing>,
-    /// Engine keys to delete, ascending, each with the bytes of its pair.
-    pub(super) found: VecDeque<(Bytes, usize)>,
+    /// Engine keys to delete, ascending, each with the digest of its value.
+    pub(super) found: VecDeque<(Bytes, Digest)>,
 }
 
 impl<'a> Sweep<'a> {
@@ -131,7 +126,10 @@ impl<'a> Sweep<'a> {
         {
             let last = extent.last;
             let end = last.next();
-            let has_garbage = self.garbage.peek().is_some_and(|it| it.revision() < end);
+            let has_garbage = self
+                .garbage
+                .peek()
+                .is_some_and(|garbage| garbage.revision() < end);
             let ends_here = |hash: &Hashing| (self.from.main..last.main).contains(&hash.revision);
             if has_garbage || self.hashes.iter().any(ends_here) {
                 read += extent.sum.bytes as usize;
@@ -150,23 +148,27 @@ impl<'a> Sweep<'a> {
     fn read(&mut self, shared: &Shared, end: Revision, written: Sum) -> Result<Sum, StorageError> {
         let (mut all, mut kept) = (Sum::default(), Sum::default());
         let mut each = |engine_key: &[u8], value: &[u8]| {
-            let key = &engine_key[1..];
-            all.add(key, value);
+            // The value is checksummed once. Every sum and hash follows from that.
+            let (key, digest) = (&engine_key[1..], Digest::of(value));
+            let sum = Sum::of_digest(key, digest);
+            all.append(sum);
+
             // An invalid key is caught by the checksum comparison below.
             let Some(record) = Revision::from_bytes(key) else {
                 return;
             };
-            let garbage = self.garbage.next_if(|it| it.revision() == record.0);
-            let dropped_by = garbage.map_or(u32::MAX, |it| it.job);
+            let garbage = self
+                .garbage
+                .next_if(|garbage| garbage.revision() == record.0);
+            let dropped_by = garbage.map_or(u32::MAX, |garbage| garbage.job);
             for (job, hash) in (0..=dropped_by).zip(&mut self.hashes) {
-                hash.record(record, job == dropped_by, key, value);
+                hash.record(record, job == dropped_by, sum);
             }
             if garbage.is_some() {
-                let bytes = engine_key.len() + value.len();
                 self.found
-                    .push_back((Bytes::copy_from_slice(engine_key), bytes));
+                    .push_back((Bytes::copy_from_slice(engine_key), digest));
             } else {
-                kept.add(key, value);
+                kept.append(sum);
             }
         };
         let engine = shared.committer.engine();

@@ -307,7 +307,7 @@ impl Redb {
             .map(|(key, value)| (&key[..], value.as_ref()));
         let (packed, plain): (Vec<_>, Vec<_>) = ops.partition(|(key, _)| self.is_packed(key));
         if let Some(records) = &self.records {
-            records.write(&txn, packed, written)?;
+            records.write(&txn, packed, |key| batch.known_digest(key), written)?;
         }
         let mut tree = txn.open_table(TABLE)?;
         for run in plain.chunk_by(|a, b| a.1.is_some() && b.1.is_some() && a.0 < b.0) {

@@ -66,6 +66,7 @@ impl Records {
         &self,
         txn: &WriteTransaction,
         mut ops: Vec<(&[u8], Option<&Bytes>)>,
+        known_digest: impl Fn(&[u8]) -> Option<Digest>,
         written: &mut Totals,
     ) -> Result<(), Fault> {
         if ops.is_empty() {
@@ -81,9 +82,12 @@ impl Records {
         let mut table = txn.open_table(blocks::TABLE)?;
         blocks::change(&mut table, &ops, |&(key, record), old, stored| {
             if let Some(old) = old {
-                let record = self.unpack(key, old, &mut buffer)?;
-                written.tally.remove(key, Digest::of(record));
-                written.saved = written.saved.saturating_sub(saved(record, old));
+                let digest = match known_digest(key) {
+                    Some(digest) => digest,
+                    None => Digest::of(self.unpack(key, old, &mut buffer)?),
+                };
+                written.tally.remove(key, digest);
+                written.saved = written.saved.saturating_sub(saved(digest, old));
             }
             let Some(record) = record else { return Ok(()) };
             if let Some((number, mut dictionary)) = compressor.train() {
@@ -100,7 +104,7 @@ impl Records {
                 add_checksum(key, UNCOMPRESSED, digest.crc, stored);
             }
             written.tally.add(key, digest);
-            written.saved += saved(record, stored);
+            written.saved += saved(digest, stored);
             Ok(())
         })
     }
@@ -164,8 +168,8 @@ impl Records {
     }
 }
 
-fn saved(record: &[u8], stored: &[u8]) -> u64 {
-    record.len().saturating_sub(stored.len()) as u64
+fn saved(record: Digest, stored: &[u8]) -> u64 {
+    record.len.saturating_sub(stored.len() as u64)
 }
 
 fn checksum(key: &[u8], form: u8, body_crc: u32) -> [u8; CHECKSUM_BYTES] {

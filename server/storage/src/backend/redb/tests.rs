@@ -35,9 +35,7 @@ fn the_tally_matches_the_contents_after_overwrites_deletes_and_reopens() {
     let engine = Redb::open(&path, CACHE).unwrap();
     assert_eq!(engine.tally().unwrap(), Some(tally));
     assert_eq!(summed(&engine), tally);
-    let own = Batch {
-        ops: vec![(Bytes::from_static(&TALLY_KEY), None)],
-    };
+    let own = Batch::from(vec![(Bytes::from_static(&TALLY_KEY), None)]);
     engine.write(&own).unwrap_err();
 }
 

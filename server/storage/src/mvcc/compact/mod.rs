@@ -41,11 +41,16 @@ use crate::sums::Sums;
 const KEYS_PER_STEP: usize = 64;
 /// Keys examined per step, with or without garbage.
 const KEYS_SCANNED_PER_STEP: usize = 1024;
-/// After this many steps the index walk pauses for as long as they took: a million keys take
-/// seconds of CPU.
+/// Beside clients, the index walk pauses after this many steps for as long as they took: a million
+/// keys take seconds of CPU.
 const STEPS_PER_PAUSE: usize = 16;
 /// Record bytes read per step: a few milliseconds of hashing and disk time.
 const STEP_BYTES_MAX: usize = 512 << 10;
+/// The same at full speed, where fewer transactions and syncs matter more than short steps.
+const FAST_STEP_BYTES_MAX: usize = 4 << 20;
+/// etcd's pause between two steps. A longer one is somebody's wish, and is kept on an idle store
+/// too.
+const DEFAULT_SLEEP: Duration = Duration::from_millis(10);
 /// At most one in this many steps syncs. Deletes that a power cut undoes are repeated after the
 /// next open.
 const STEPS_PER_SYNC_MIN: u64 = 8;
@@ -97,6 +102,11 @@ fn stopped(first: &str) -> StorageError {
     StorageError::Stopped {
         first: first.to_owned(),
     }
+}
+
+/// Takes what a pause has returned, and ends the compaction if the store is closing.
+fn require_open(is_open: bool) -> Result<(), StorageError> {
+    is_open.then_some(()).ok_or_else(|| stopped(INTERRUPTED))
 }
 
 #[derive(Debug, Default)]
@@ -311,7 +321,7 @@ impl Shared {
             let hashes = sweep.hashes().collect();
             sums.merge_small();
             index_file::rewrite_if_stale(self.committer.index_file(), &|worked| {
-                !self.pauses() || self.compact_queue.pause(worked)
+                self.yield_to_clients(worked)
             });
             self.committer.index_file().lock().sync();
             Ok::<_, StorageError>(hashes)
@@ -336,14 +346,9 @@ impl Shared {
     fn wait_for_cursors(&self, revision: i64) -> Result<(), StorageError> {
         let until = crate::clock::now() + cursor::WAIT_MAX;
         while !self.cursors.release(revision, crate::clock::now() >= until) {
-            self.pause_compaction(CURSOR_POLL_INTERVAL)?;
+            require_open(self.compact_queue.pause(CURSOR_POLL_INTERVAL))?;
         }
         Ok(())
-    }
-
-    fn pause_compaction(&self, pause: Duration) -> Result<(), StorageError> {
-        let is_running = self.compact_queue.pause(pause);
-        is_running.then_some(()).ok_or_else(|| stopped(INTERRUPTED))
     }
 
     /// Prunes the history of every key, and calls `gone` for each dropped record.
@@ -369,7 +374,7 @@ impl Shared {
             let Some((next, _)) = walk.next() else { break };
             next.clone_into(&mut from);
             if steps % STEPS_PER_PAUSE == 0 {
-                self.pause_compaction(started.elapsed())?;
+                require_open(self.yield_to_clients(started.elapsed()))?;
                 started = crate::clock::now();
             }
         }
@@ -403,17 +408,27 @@ impl Shared {
         let finished = Bytes::copy_from_slice(&revision.to_be_bytes());
         let per_sync = READ_BYTES_PER_OVERHEAD_BYTE * self.committer.size().write_overhead;
         let steps_per_sync = STEPS_PER_SYNC_MIN.max(per_sync / STEP_BYTES_MAX as u64);
+        let sleep = self.options.compaction_sleep;
+
         for steps in 1.. {
+            let is_paced = sleep > DEFAULT_SLEEP || self.must_yield();
+            let step_bytes = if is_paced {
+                STEP_BYTES_MAX
+            } else {
+                FAST_STEP_BYTES_MAX
+            };
             let step = self.holds.step().ok_or_else(|| stopped(INTERRUPTED))?;
             let step_started = crate::clock::now();
-            sweep.advance(self, limit, STEP_BYTES_MAX)?;
+            sweep.advance(self, limit, step_bytes)?;
+
             let mut batch = Batch::default();
             let mut freed = 0;
-            for (key, bytes) in sweep.found.drain(..limit.min(sweep.found.len())) {
-                freed += bytes as i64;
-                batch.delete(key);
+            for (key, digest) in sweep.found.drain(..limit.min(sweep.found.len())) {
+                freed += (key.len() as u64 + digest.len) as i64;
+                batch.delete_known(key, digest);
             }
             self.live_bytes.fetch_sub(freed, Ordering::Relaxed);
+
             if sweep.is_done() {
                 batch.put(finished_key.clone(), finished.clone());
                 self.committer.write_now(&batch, false)?;
@@ -424,13 +439,15 @@ impl Shared {
                     .write_now(&batch, steps % steps_per_sync != 0)?;
             }
             drop(step);
+
             self.committer
                 .observer()
                 .compaction_stepped(step_started.elapsed());
             if sweep.is_done() {
                 break;
             }
-            self.pause_compaction(self.options.compaction_sleep)?;
+            let pause = if is_paced { sleep } else { Duration::ZERO };
+            require_open(self.compact_queue.pause(pause))?;
         }
         Ok(())
     }

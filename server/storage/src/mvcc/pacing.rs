@@ -1,0 +1,152 @@
+//! Decides when maintenance pauses between its steps: only while it could delay a client.
+//!
+//! Compaction, defragmentation, background hashes and the scrub all ask here. They run at full
+//! speed on a store that no request has reached for a moment, and on one whose writes are refused
+//! or held until they are done. Their threads have a low priority in either case.
+//!
+//! etcd: a compaction always pauses, and a defragmentation blocks all requests.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use crate::clock;
+use crate::mvcc::store::{Shared, Store};
+
+/// A store is idle after this long without a request. At 20 requests a second, fewer than one in a
+/// hundred comes after so long a gap, and so meets maintenance at full speed.
+const IDLE_AFTER: Duration = Duration::from_millis(250);
+
+/// What clients want from a store.
+#[derive(Debug)]
+pub(super) struct Demand {
+    opened: Instant,
+    /// The time of the last request, in milliseconds since `opened`.
+    last_request: AtomicU64,
+    /// Each [`Hurry`] holds a reference.
+    hurries: Arc<()>,
+}
+
+/// Maintenance does not pause for as long as this exists.
+#[derive(Debug)]
+#[must_use]
+pub struct Hurry {
+    _counted: Arc<()>,
+}
+
+impl Demand {
+    /// A new store is not idle yet, because its clients are about to return.
+    pub(super) fn new() -> Self {
+        Self {
+            opened: clock::now(),
+            last_request: AtomicU64::new(0),
+            hurries: Arc::default(),
+        }
+    }
+
+    /// To be called for each read and each write.
+    pub(super) fn note_request(&self) {
+        self.last_request
+            .store(self.millis_at(clock::now()), Relaxed);
+    }
+
+    fn must_yield_at(&self, now: Instant) -> bool {
+        let silence = self
+            .millis_at(now)
+            .saturating_sub(self.last_request.load(Relaxed));
+        let is_hurried = Arc::strong_count(&self.hurries) > 1;
+        Duration::from_millis(silence) < IDLE_AFTER && !is_hurried
+    }
+
+    fn millis_at(&self, time: Instant) -> u64 {
+        time.saturating_duration_since(self.opened).as_millis() as u64
+    }
+}
+
+impl Store {
+    /// Says that clients wait for the space that maintenance will free.
+    pub fn hurry(&self) -> Hurry {
+        Hurry {
+            _counted: Arc::clone(&self.shared.demand.hurries),
+        }
+    }
+}
+
+impl Shared {
+    /// False for an offline command, which asks for no pauses.
+    pub(super) const fn serves_clients(&self) -> bool {
+        !self.options.compaction_sleep.is_zero()
+    }
+
+    /// Whether maintenance should now take small steps, and pause between them.
+    pub(super) fn must_yield(&self) -> bool {
+        self.serves_clients() && self.demand.must_yield_at(clock::now())
+    }
+
+    /// Ends a step of maintenance, with `pause` if that is due. Returns false, and returns early,
+    /// if the store is closing.
+    pub(super) fn yield_to_clients(&self, pause: Duration) -> bool {
+        let pause = if self.must_yield() {
+            pause
+        } else {
+            Duration::ZERO
+        };
+        self.compact_queue.pause(pause)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::RangeOptions;
+    use crate::mvcc::testing::{open, put};
+
+    #[test]
+    fn maintenance_yields_only_soon_after_a_request_and_never_in_a_hurry() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        let demand = &store.shared.demand;
+        let last_request =
+            || demand.opened + Duration::from_millis(demand.last_request.load(Relaxed));
+
+        put(&store, "key", "value");
+        let soon = last_request() + IDLE_AFTER / 2;
+        assert!(demand.must_yield_at(soon));
+        assert!(!demand.must_yield_at(last_request() + IDLE_AFTER));
+
+        let (first, second) = (store.hurry(), store.hurry());
+        drop(first);
+        assert!(!demand.must_yield_at(soon));
+        drop(second);
+        assert!(demand.must_yield_at(soon));
+    }
+
+    #[test]
+    fn reads_writes_and_events_are_requests_but_maintenance_is_none() {
+        const NEVER: u64 = u64::MAX;
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        let is_request = |work: &dyn Fn()| {
+            let last_request = &store.shared.demand.last_request;
+            last_request.store(NEVER, Relaxed);
+            work();
+            last_request.load(Relaxed) != NEVER
+        };
+
+        assert!(is_request(&|| put(&store, "key", "value")));
+        assert!(is_request(&|| drop(store.view().range(
+            b"key",
+            b"",
+            &RangeOptions::default()
+        ))));
+        assert!(is_request(&|| drop(store.view().values(&[], 2, false))));
+        assert!(is_request(&|| drop(store.view().events(2, 1))));
+
+        assert!(!is_request(&|| drop(
+            store.hash_kv_in_background(0, &|| true)
+        )));
+        assert!(!is_request(&|| drop(
+            store.defragment(crate::mvcc::Pace::Background)
+        )));
+    }
+}
