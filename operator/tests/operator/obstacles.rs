@@ -231,6 +231,7 @@ async fn a_member_whose_volume_is_on_a_cordoned_node_is_not_restarted() {
     );
 
     set_cordon(false);
+    world.edit(json!({ "quota": "700Mi" }));
     world.settle().await;
     assert_ne!(world.pod_uids(), pods);
 }

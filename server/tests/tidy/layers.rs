@@ -106,6 +106,7 @@ const CORE_CLUSTER: Layers = Layers {
     modules: "
         helper_pod build archive_status
         quorum view validate
+        quota node_fit
         desired version wait",
 };
 

@@ -242,13 +242,15 @@ struct Target {
 }
 
 impl Target {
-    /// `.../namespaces/NS/PLURAL[/NAME[/status]]`; the collection is everything up to PLURAL.
+    /// `.../namespaces/NS/PLURAL[/NAME[/status]]`; the collection is everything up to PLURAL. The
+    /// core group also has `api/v1/PLURAL[/NAME]`.
     fn parse(path: &str) -> Self {
         let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
+        let without_namespace = if parts[0] == "api" { 3 } else { parts.len() };
         let plural = parts
             .iter()
             .position(|p| *p == "namespaces")
-            .map_or(parts.len(), |at| at + 3);
+            .map_or(without_namespace, |at| at + 3);
         Self {
             collection: parts[..plural.min(parts.len())].join("/"),
             name: parts.get(plural).map(|n| (*n).to_owned()),
