@@ -1,6 +1,6 @@
 //! Makes up pods of about 4 KB as JSON, without a kube-apiserver and so without root.
 //!
-//! They compress as real ones do: all pods share the field names, the thirty of an application
+//! Like real ones they compress well: all pods share the field names, the thirty of an application
 //! share its settings, and each has its own identifiers.
 
 use std::fmt::Write as _;
@@ -93,7 +93,7 @@ fn pod_of(application: u64) -> String {
     let mut random = StdRng::seed_from_u64(!application);
     let name = format!("app-{application:06}");
     let image = format!("images.invalid/{name}@sha256:{}", hex(&mut random, 64));
-    let variables: Vec<Value> = (0..random.random_range(4..16))
+    let variables: Vec<Value> = (0..random.random_range(6..18))
         .map(|_| {
             let name = format!("SETTING_{}", hex(&mut random, 8));
             json!({"name": name, "value": hex(&mut random, 20)})

@@ -33,7 +33,8 @@ One member holds 100,000 pods of 4 KB, and does one thing at a time.
 - `long-watch`: a watcher gets the last third of the history, with `prev_kv`.
 - `long-compaction`: a physical compaction removes two thirds of the records.
 - `long-defragment`, `long-hash`, `long-snapshot`: Defragment, HashKV and Snapshot, after that.
-- `long-learner`: a new learner starts, beside a few puts, until it serves all pods.";
+- `long-learner`: a new learner starts, beside a few puts, until it serves all pods. etcd's
+  may wait 7 s for a request to time out, which makes the ratio better than the transfer is.";
 
 const PODS: u64 = 100_000;
 const WRITES_PER_POD: u64 = 3;
@@ -41,7 +42,7 @@ const WRITES_PER_POD: u64 = 3;
 const STRIDE: u64 = 104_729;
 const CONNECTIONS: usize = 8;
 const QUOTA: &str = "--quota-backend-bytes=8589934592";
-const STEP_TIMEOUT: Duration = Duration::from_mins(10);
+const STEP_TIMEOUT: Duration = Duration::from_mins(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs all steps on one member.
@@ -202,41 +203,52 @@ async fn download(server: &StoreServer, client: &Client) -> Result<Samples> {
 }
 
 async fn add_learner(members: &mut Members, pods: u64) -> Result<Samples> {
-    let mut leader = members.client(0)?;
     let index = members.add_unstarted(true).await?;
+    let started = wait::now();
+    members.all[index].server.spawn()?;
+
+    let (leader, learner) = (members.client(0)?, members.client(index)?);
+    let caught_up = tokio::time::timeout(STEP_TIMEOUT, wait_for_pods(learner, pods));
+    tokio::select! {
+        failed = keep_writing(leader) => failed?,
+        in_time = caught_up => in_time.context("the learner does not catch up")?,
+    }
+    Ok(Samples::of(
+        Metric::Seconds,
+        started.elapsed().as_secs_f64(),
+    ))
+}
+
+/// Returns only with an error. After a snapshot, etcd's learner refuses to publish itself, and so
+/// does not serve, until it has applied a further entry.
+async fn keep_writing(mut leader: Client) -> Result<()> {
+    let request = pb::PutRequest {
+        key: "tick".into(),
+        ..Default::default()
+    };
+    loop {
+        leader.kv.put(request.clone()).await?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn wait_for_pods(mut learner: Client, pods: u64) {
     let counting = pb::RangeRequest {
         serializable: true,
         count_only: true,
         ..all_pods()
     };
+    // The count alone is not enough, because the first third of the history has all pods too.
+    let has_all = |response: pb::RangeResponse| {
+        let revision = response.header.unwrap_or_default().revision;
+        response.count as u64 == pods && revision as u64 > WRITES_PER_POD * pods
+    };
 
-    let started = wait::now();
-    members.all[index].server.spawn()?;
     loop {
-        // After a snapshot, etcd's learner refuses to publish itself until it has applied an entry.
-        let tick = pb::PutRequest {
-            key: "tick".into(),
-            ..Default::default()
-        };
-        leader.kv.put(tick).await?;
-
-        // The count alone is not enough, because the first third of the history has all pods too.
-        let response = members.client(index)?.kv.range(counting.clone()).await;
-        let has_all = response.is_ok_and(|response| {
-            let pb::RangeResponse { header, count, .. } = response.into_inner();
-            let revision = header.unwrap_or_default().revision;
-            count as u64 == pods && revision as u64 > WRITES_PER_POD * pods
-        });
-        if has_all {
-            return Ok(Samples::of(
-                Metric::Seconds,
-                started.elapsed().as_secs_f64(),
-            ));
+        let response = learner.kv.range(counting.clone()).await;
+        if response.is_ok_and(|response| has_all(response.into_inner())) {
+            return;
         }
-        ensure!(
-            started.elapsed() < STEP_TIMEOUT,
-            "the learner does not catch up"
-        );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
