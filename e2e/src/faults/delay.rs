@@ -83,6 +83,9 @@ fn hold(mut queue: Queue, time: Duration, stop: &AtomicBool) -> std::io::Result<
         let is_last = stop.load(Ordering::Relaxed);
         match queue.recv() {
             Ok(packet) => held.push_back((wait::now(), packet)),
+            // The kernel drops the held packets of a link that goes down, and refuses their
+            // verdicts.
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
             // A child process may have inherited the socket, so closing it is not enough.
             Err(_) if is_last && held.is_empty() => return queue.unbind(QUEUE),
