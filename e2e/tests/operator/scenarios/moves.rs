@@ -225,7 +225,7 @@ fn refuse_unfit_store(store: &Store<'_>) -> Result<()> {
             .context("an unfit store has replaced its source")?;
         let said = format!("{error:#}");
         ensure!(
-            said.contains(cause) && !said.contains("refuses writes"),
+            said.contains(cause) && !said.contains("equals the copy"),
             said
         );
         Ok(())
