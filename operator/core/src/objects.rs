@@ -182,6 +182,15 @@ impl Objects<'_> {
         Ok(list.into_iter().filter_map(|guard| guard.0.ok()).collect())
     }
 
+    /// Lists all objects of a kind, or none if that is refused. A role that was written for an
+    /// earlier release does not allow every list.
+    pub async fn list_if_allowed<K: Kind>(&self) -> Result<Vec<K>, RequestError> {
+        match self.list("").await {
+            Err(error) if error.is_refusal() => Ok(Vec::new()),
+            listed => listed,
+        }
+    }
+
     /// Lists the events about the object with this UID.
     pub async fn events(&self, uid: &str) -> Result<Vec<Event>, RequestError> {
         let api = self.api::<Event>();

@@ -1,7 +1,7 @@
 //! Says whether the scheduler would put a pod on a node, as far as the node alone decides that.
 //!
-//! A pod keeps running on a node that has been cordoned, tainted or labelled anew, but its
-//! successor does not get there. A dry run shows none of this.
+//! A pod keeps running on a node that has been cordoned, tainted or labelled anew, but the
+//! scheduler puts no new pod there. A dry run shows none of this.
 //!
 //! Not here: the room on the node, and affinities.
 

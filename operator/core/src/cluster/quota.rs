@@ -45,8 +45,14 @@ impl Exchange<'_> {
         Some(true)
     }
 
-    /// Says why `quota` would refuse the new pod, if it would. `ranges` are those of its namespace.
-    pub fn objection(&self, quota: &ResourceQuota, ranges: &[LimitRange]) -> Option<String> {
+    /// Says why one of the namespace's quotas would refuse the new pod, if any would.
+    pub fn objection(&self, quotas: &[ResourceQuota], ranges: &[LimitRange]) -> Option<String> {
+        quotas
+            .iter()
+            .find_map(|quota| self.objection_of(quota, ranges))
+    }
+
+    fn objection_of(&self, quota: &ResourceQuota, ranges: &[LimitRange]) -> Option<String> {
         let status = quota.status.as_ref().filter(|_| counts(quota, self.new))?;
         let (limits, used) = (status.hard.as_ref()?, status.used.as_ref()?);
 

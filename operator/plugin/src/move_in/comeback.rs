@@ -70,10 +70,7 @@ impl Source<'_> {
 
         let quotas: Vec<ResourceQuota> = self.list(&["resourcequotas"]).await?;
         let ranges: Vec<LimitRange> = self.list(&["limitranges"]).await?;
-        match quotas
-            .iter()
-            .find_map(|quota| exchange.objection(quota, &ranges))
-        {
+        match exchange.objection(&quotas, &ranges) {
             Some(why) => bail!("its next pod would be refused: {why}"),
             None => Ok(()),
         }

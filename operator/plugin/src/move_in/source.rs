@@ -168,7 +168,7 @@ impl Workload {
         Ok(())
     }
 
-    pub(super) async fn read(&self, session: &Session<'_>, object: &str) -> Result<Value> {
+    async fn read(&self, session: &Session<'_>, object: &str) -> Result<Value> {
         let json = self
             .kubectl(session, &["get", "-ojson", "--", object])
             .await?;

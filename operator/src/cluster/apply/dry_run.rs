@@ -13,7 +13,6 @@ use crate::cluster::observe::nodes_of;
 use crate::cluster::plan::Comeback;
 use crate::cluster::quota::Exchange;
 use crate::cluster::view::Volume;
-use crate::objects::{Kind, RequestError};
 
 impl Applier<'_> {
     pub(super) async fn admit(&self, comeback: Comeback) -> Applied {
@@ -77,20 +76,10 @@ impl Applier<'_> {
             return Err(ApplyError::NotAdmitted(error.to_string()));
         }
 
-        let quotas: Vec<ResourceQuota> = self.list_if_allowed().await?;
-        let ranges: Vec<LimitRange> = self.list_if_allowed().await?;
-        let objection = quotas
-            .iter()
-            .find_map(|quota| exchange.objection(quota, &ranges));
+        let quotas: Vec<ResourceQuota> = self.objects.list_if_allowed().await?;
+        let ranges: Vec<LimitRange> = self.objects.list_if_allowed().await?;
+        let objection = exchange.objection(&quotas, &ranges);
         objection.map_or(Ok(()), |why| Err(ApplyError::NotAdmitted(why)))
-    }
-
-    /// A role that was written for an earlier release may not allow the list.
-    async fn list_if_allowed<K: Kind>(&self) -> Result<Vec<K>, RequestError> {
-        match self.objects.list("").await {
-            Err(error) if error.is_refusal() => Ok(Vec::new()),
-            listed => listed,
-        }
     }
 
     /// Fails if the member has a node, but no node that can reach its volume would take its next
