@@ -4,6 +4,9 @@
 //! 4 MiB, one or more for each size and thread, which a single block keeps resident. With large
 //! values either can hold 100 MiB. In the frugal mode such a block is enlarged until it gets a page
 //! of its own. The added bytes are never touched, and so take address space but no memory.
+//!
+//! `ulimit -d` and `-v` count address space, of which the shared pages would waste even more. Under
+//! those limits the block is aligned until it gets a mapping of its own, which costs system calls.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::{c_int, c_long};
@@ -16,10 +19,13 @@ use rustix::process::{Resource, getrlimit};
 /// The sizes that share large pages, by mimalloc's `MI_MEDIUM_MAX_OBJ_SIZE` and
 /// `MI_LARGE_MAX_OBJ_SIZE`. The first is rounded down to a size class.
 const SHARING_SIZES: RangeInclusive<usize> = (80 << 10) + 1..=512 << 10;
+/// Above `MI_PAGE_MAX_OVERALLOC_ALIGN`, mimalloc maps a block directly.
+const MAPPED_ALIGN: usize = 128 << 10;
 /// `mi_option_purge_delay`, which the bindings do not name.
 const PURGE_DELAY: c_int = 15;
 
-static ENLARGES: AtomicBool = AtomicBool::new(false);
+static IS_FRUGAL: AtomicBool = AtomicBool::new(false);
+static HAS_ULIMIT: AtomicBool = AtomicBool::new(false);
 
 unsafe extern "C" {
     fn mi_option_set(option: c_int, value: c_long);
@@ -32,12 +38,13 @@ pub fn be_frugal() {
         // SAFETY: it stores a number in mimalloc's table of options, after a check of the index.
         unsafe { mi_option_set(PURGE_DELAY, 0) };
     }
-    // These limits count address space.
-    let is_unlimited = |resource| getrlimit(resource).current.is_none();
-    ENLARGES.store(
-        is_unlimited(Resource::Data) && is_unlimited(Resource::As),
+
+    let is_limited = |resource| getrlimit(resource).current.is_some();
+    HAS_ULIMIT.store(
+        is_limited(Resource::Data) || is_limited(Resource::As),
         Relaxed,
     );
+    IS_FRUGAL.store(true, Relaxed);
 }
 
 /// Returns what C libraries have freed. glibc would keep 10 MiB of zstd's training.
@@ -49,24 +56,27 @@ pub fn trim() {
     }
 }
 
-/// None if the block is allocated as it is.
+/// The layout with which a block shares no page. None if the block is allocated as it is.
 #[inline]
-fn enlarged(size: usize, align: usize) -> Option<Layout> {
-    if SHARING_SIZES.contains(&size) && ENLARGES.load(Relaxed) {
-        return Layout::from_size_align(SHARING_SIZES.end() + 1, align).ok();
+fn isolated(size: usize, align: usize) -> Option<Layout> {
+    if !SHARING_SIZES.contains(&size) || !IS_FRUGAL.load(Relaxed) {
+        None
+    } else if HAS_ULIMIT.load(Relaxed) {
+        Layout::from_size_align(size, align.max(MAPPED_ALIGN)).ok()
+    } else {
+        Layout::from_size_align(SHARING_SIZES.end() + 1, align).ok()
     }
-    None
 }
 
 #[derive(Debug)]
 pub struct Allocator;
 
-// SAFETY: every block comes from mimalloc, with its alignment and at least its size. mimalloc frees
-// and resizes a block by its address alone, so it does not matter whether that one was enlarged.
+// SAFETY: every block comes from mimalloc, with at least its alignment and its size. mimalloc frees
+// and resizes a block by its address alone, so it does not matter whether that one was isolated.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        let layout = enlarged(layout.size(), layout.align()).unwrap_or(layout);
+        let layout = isolated(layout.size(), layout.align()).unwrap_or(layout);
         // SAFETY: the size is the caller's or larger, so it is not zero.
         unsafe { MiMalloc.alloc(layout) }
     }
@@ -75,10 +85,10 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as in `alloc`. Only the caller's bytes are written, and only to a block.
         unsafe {
-            let Some(enlarged) = enlarged(layout.size(), layout.align()) else {
+            let Some(isolated) = isolated(layout.size(), layout.align()) else {
                 return MiMalloc.alloc_zeroed(layout);
             };
-            let block = MiMalloc.alloc(enlarged);
+            let block = MiMalloc.alloc(isolated);
             if !block.is_null() {
                 block.write_bytes(0, layout.size());
             }
@@ -96,11 +106,11 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         // SAFETY: as above. The copy is between two blocks, and fits the smaller one.
         unsafe {
-            let Some(enlarged) = enlarged(size, layout.align()) else {
+            let Some(isolated) = isolated(size, layout.align()) else {
                 return MiMalloc.realloc(block, layout, size);
             };
             // mimalloc would copy the old block's added bytes too, which makes them resident.
-            let moved = MiMalloc.alloc(enlarged);
+            let moved = MiMalloc.alloc(isolated);
             if !moved.is_null() {
                 moved.copy_from_nonoverlapping(block, layout.size().min(size));
                 MiMalloc.dealloc(block, layout);
