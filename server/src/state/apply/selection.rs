@@ -12,16 +12,13 @@ use ballast_api::etcdserverpb as pb;
 use ballast_api::mvccpb::KeyValue;
 use ballast_storage::ReadError;
 use ballast_storage::mvcc::key_index::Record;
-use ballast_storage::mvcc::{Span, View};
+use ballast_storage::mvcc::{Span, View, is_worth_caching};
 use bytes::Bytes;
 use pb::range_request::{SortOrder, SortTarget};
 use prost::Message;
 use prost::encoding::encoded_len_varint;
 
 use super::range;
-
-/// A larger range would only push other values out of the cache, also if it is read in pages.
-const CACHED_BYTES_MAX: u64 = 16 << 20;
 
 /// The keys of one range response that have yet to be read.
 #[derive(Debug)]
@@ -136,9 +133,7 @@ pub(crate) fn select(
         selection.keys = Keys::Sorted(records.into_iter());
     }
 
-    // The keys beyond the limit are taken to be as large as those within it.
-    let mean_bytes = selection.bytes / selection.count.max(1) as u64;
-    selection.is_cached = mean_bytes * response.count.unsigned_abs() <= CACHED_BYTES_MAX;
+    selection.is_cached = is_worth_caching(selection.bytes, selection.count, response.count);
     Ok((response, selection))
 }
 

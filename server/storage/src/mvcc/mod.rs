@@ -37,6 +37,7 @@ pub use crate::schema::FORMAT_VERSION;
 pub use cursor::{Cursor, DATA_TABLES, Pin, Row};
 pub use pacing::Hurry;
 pub use pages::{PageStream, Pages};
+pub use read::is_worth_caching;
 pub use restore::{RestoreOptions, RestoreReport, restore, restore_with_progress};
 pub use snapshot::SnapshotStream;
 pub use store::{

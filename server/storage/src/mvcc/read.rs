@@ -27,6 +27,8 @@ use crate::revision::Revision;
 
 /// What a key of a result counts towards [`RangeOptions::bytes_max`] besides its content.
 const KEY_OVERHEAD_BYTES: u64 = 64;
+/// A larger range would only push other values out of the cache.
+const CACHED_RANGE_BYTES_MAX: u64 = 16 << 20;
 
 /// An immutable view of the key space at one revision. Cheap to clone; hold it only briefly.
 #[derive(Clone, Debug)]
@@ -432,9 +434,9 @@ pub(super) fn range(
         count(keyspace, recent, &span, at)
     };
     if !options.keys_only {
-        let current = at == keyspace.revision;
+        let keep = at == keyspace.revision && is_worth_caching(bytes, seen, count);
         kvs.reserve_exact(found.len());
-        for (&record, kv) in found.iter().zip(shared.fetch(local, &found, current)?) {
+        for (&record, kv) in found.iter().zip(shared.fetch(local, &found, keep)?) {
             let kv = kv.ok_or(ReadStop::Missing { record, at })?;
             kvs.push(KeyValue::clone(&kv));
         }
@@ -444,6 +446,13 @@ pub(super) fn range(
         count,
         revision,
     })
+}
+
+/// Whether to cache the values of a page, which is the start of a range of `range_keys` keys. The
+/// keys beyond the page are taken to be as large as those within it.
+pub fn is_worth_caching(page_bytes: u64, page_keys: usize, range_keys: i64) -> bool {
+    let mean_bytes = page_bytes / page_keys.max(1) as u64;
+    mean_bytes * range_keys.unsigned_abs() <= CACHED_RANGE_BYTES_MAX
 }
 
 /// Calls `visit` for each key of the span that exists at `at`, ascending, until it returns false.
@@ -518,6 +527,34 @@ fn count_now(keyspace: &Keyspace, span: &Span<'_>) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mvcc::testing::{next, open};
+
+    #[test]
+    fn a_small_page_is_cached_only_if_its_whole_range_is_small() {
+        const VALUE_BYTES: u64 = 2_000;
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        let mut txn = store.begin(next(&store));
+        for number in 0..=CACHED_RANGE_BYTES_MAX / VALUE_BYTES {
+            let (key, value) = (format!("{number:05}"), vec![7; VALUE_BYTES as usize]);
+            txn.put(key.into(), value.into(), 0).unwrap();
+        }
+        txn.commit();
+        store.close().unwrap();
+
+        // The store is reopened, so that its cache is empty.
+        let store = open(dir.path());
+        let cached_after_page_until = |end: &[u8]| {
+            let options = RangeOptions {
+                limit: 10,
+                ..RangeOptions::default()
+            };
+            store.view().range(b"0", end, &options).unwrap();
+            store.value_cache_bytes()
+        };
+        assert_eq!(cached_after_page_until(b"1"), 0);
+        assert!(cached_after_page_until(b"001") >= 10 * VALUE_BYTES);
+    }
 
     #[test]
     fn a_hole_in_the_records_is_seen_and_named() {
