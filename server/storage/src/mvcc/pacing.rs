@@ -1,7 +1,7 @@
 //! Decides when maintenance pauses between its steps: only while it could delay a client.
 //!
-//! Compaction, defragmentation, background hashes, the scrub and the transfer of a snapshot all ask
-//! here. They run at full speed on a store that no request has reached for a moment, and on one
+//! Compaction, defragmentation, background hashes, the scrub and a snapshot between members all
+//! ask here. They run at full speed on a store that no request has reached for a moment, and on one
 //! whose writes are refused or held until they are done. Their threads have a low priority in
 //! either case.
 //!
