@@ -55,16 +55,20 @@ impl Machine {
     }
 
     fn build(&self, flags: &str, trains: bool) -> Output {
+        self.command(flags, trains).output().unwrap()
+    }
+
+    fn command(&self, flags: &str, trains: bool) -> Command {
         // Cargo runs tests in the package's directory.
-        Command::new("./guided")
+        let mut command = Command::new("./guided");
+        command
             .args(flags.split_whitespace())
             .args(["--bin", "ballast", "--bin", "ballast-operator"])
             .env_clear()
             .env("PATH", format!("{}:/usr/bin:/bin", self.path().display()))
             .env("CARGO_TARGET_DIR", self.path())
-            .env("TRAINS", trains.to_string())
-            .output()
-            .unwrap()
+            .env("TRAINS", trains.to_string());
+        command
     }
 
     fn fastest_is_guided(&self) -> bool {
@@ -105,6 +109,19 @@ fn the_default_falls_back_to_dist_and_says_why_but_an_explicit_profile_fails() {
     fs::remove_file(&counts).unwrap();
     assert_says(&suitable.build("--or-dist", true), true, "");
     assert!(counts.exists());
+
+    let mut with_flags = suitable.command("", true);
+    with_flags.env("CARGO_ENCODED_RUSTFLAGS", "-L\x1fmy libraries");
+    assert_says(&with_flags.output().unwrap(), true, "");
+    let server = fs::read_to_string(suitable.path().join("guided/ballast")).unwrap();
+    assert!(server.contains("-L\x1fmy libraries\x1f-Cprofile-use"));
+
+    // A wrong tool that the user has named is reported, although the PATH has a right one.
+    let mut with_typo = suitable.command("", true);
+    with_typo.env("LLVM_PROFDATA", "/usr/bin/llvm-profdat");
+    let output = with_typo.output().unwrap();
+    assert_says(&output, false, "LLVM_PROFDATA names /usr/bin/llvm-profdat");
+    assert!(!suitable.path().join("installed").exists());
 
     let too_old = Machine::new(14);
     assert_says(
