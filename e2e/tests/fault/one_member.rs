@@ -136,3 +136,25 @@ fn a_learner_on_a_slow_link_catches_up_by_snapshot_and_by_log() -> Result<()> {
         Ok(())
     })
 }
+
+/// The entry takes 20 seconds, and a connection that shows no progress is closed after six.
+#[test]
+fn a_large_entry_crosses_a_thin_link() -> Result<()> {
+    Network::run(|network| async move {
+        let mut setup = Setup::new(Program::under_test()?, &[]);
+        setup.network = Some(network);
+        let mut members = Members::start(setup, 1).await?;
+        let learner = members.add(true).await?;
+        let caught_up = || async {
+            let last = members.status(0).await?.raft_applied_index;
+            Ok((members.status(learner).await?.raft_applied_index >= last).then_some(()))
+        };
+        wait::wait_for("the learner catches up", TIMEOUT, caught_up).await?;
+
+        let mut links = Links::default();
+        links.kilobits.insert(members.all[0].number()?, 256);
+        members.setup.network()?.set(&links)?;
+        put(&members.client(0)?, 0, 600_000).await?;
+        wait::wait_for("the entry arrives", TIMEOUT, caught_up).await
+    })
+}

@@ -52,8 +52,9 @@ const HTTP1_HEAD_BYTES_MAX: usize = 1024 * 1024 + 4096;
 /// large requests that may wait, whose unread bytes would otherwise hold up all other streams.
 const CLIENT_STREAM_WINDOWS: u32 = 512;
 const PEER_STREAM_WINDOWS: u32 = 4;
-/// Fits a snapshot chunk, because each frame costs a system call on both sides.
-const PEER_FRAME_BYTES: u32 = 512 * 1024;
+/// A peer sees its bytes arrive only in whole frames (`consensus/peer/flow.rs`). On a thin link, a
+/// larger frame would look like a stall, and its connection would be closed again and again.
+const FRAME_BYTES: u32 = 16 * 1024;
 /// The limit of one stream's send buffer.
 const SEND_BUFFER_BYTES: usize = 1024 * 1024;
 /// How many stream resets count as an attack. High, because ordinary clients reset a stream
@@ -170,15 +171,14 @@ fn http_builder(
         .auto_date_header(false)
         .initial_stream_window_size(window)
         .initial_connection_window_size(window * windows)
+        .max_frame_size(FRAME_BYTES)
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .max_concurrent_streams(streams_max)
         .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
         .max_local_error_reset_streams(PENDING_RESETS_MAX)
         .keep_alive_interval(settings.keepalive_interval)
         .keep_alive_timeout(settings.keepalive_timeout);
-    if is_peer {
-        builder.http2().max_frame_size(PEER_FRAME_BYTES);
-    } else {
+    if !is_peer {
         builder.http2().max_header_list_size(METADATA_BYTES_MAX);
     }
     builder
