@@ -106,6 +106,15 @@ async fn a_leader_whose_log_disk_fills_and_later_hangs_hands_over_and_no_write_f
     wait_for_readyz(&members, 200, "[+]disk ok").await
 }
 
+/// Waits until `learner` has applied as much as the first member.
+async fn wait_for_catch_up(what: &str, members: &Members, learner: usize) -> Result<()> {
+    let caught_up = || async {
+        let last = members.status(0).await?.raft_applied_index;
+        Ok((members.status(learner).await?.raft_applied_index >= last).then_some(()))
+    };
+    wait::wait_for(what, TIMEOUT, caught_up).await
+}
+
 /// On this link, HTTP/2 pings queue behind the data for longer than an election timeout.
 #[test]
 fn a_learner_on_a_slow_link_catches_up_by_snapshot_and_by_log() -> Result<()> {
@@ -122,15 +131,11 @@ fn a_learner_on_a_slow_link_catches_up_by_snapshot_and_by_log() -> Result<()> {
         links.kilobits.insert(members.all[0].number()?, 4_000);
         members.setup.network()?.set(&links)?;
         let learner = members.add(true).await?;
-        let caught_up = || async {
-            let last = members.status(0).await?.raft_applied_index;
-            Ok((members.status(learner).await?.raft_applied_index >= last).then_some(()))
-        };
-        wait::wait_for("the snapshot arrives", TIMEOUT, caught_up).await?;
+        wait_for_catch_up("the snapshot arrives", &members, learner).await?;
         for key in 0..2 {
             put(&client, key, 1_400_000).await?;
         }
-        wait::wait_for("large entries arrive", TIMEOUT, caught_up).await?;
+        wait_for_catch_up("large entries arrive", &members, learner).await?;
         let log = members.all[0].server.log();
         ensure!(log.matches("sending merged snapshot").count() == 1, "{log}");
         Ok(())
@@ -145,16 +150,12 @@ fn a_large_entry_crosses_a_thin_link() -> Result<()> {
         setup.network = Some(network);
         let mut members = Members::start(setup, 1).await?;
         let learner = members.add(true).await?;
-        let caught_up = || async {
-            let last = members.status(0).await?.raft_applied_index;
-            Ok((members.status(learner).await?.raft_applied_index >= last).then_some(()))
-        };
-        wait::wait_for("the learner catches up", TIMEOUT, caught_up).await?;
+        wait_for_catch_up("the learner catches up", &members, learner).await?;
 
         let mut links = Links::default();
         links.kilobits.insert(members.all[0].number()?, 256);
         members.setup.network()?.set(&links)?;
         put(&members.client(0)?, 0, 600_000).await?;
-        wait::wait_for("the entry arrives", TIMEOUT, caught_up).await
+        wait_for_catch_up("the entry arrives", &members, learner).await
     })
 }
