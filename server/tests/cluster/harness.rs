@@ -231,6 +231,14 @@ impl Member {
         copy_dir(&self.data_dir(), to);
     }
 
+    /// Deletes a folder of the member. The member is paused meanwhile, because a file that it
+    /// creates, as it does in each new term, would make the deletion fail.
+    pub(crate) fn delete_while_running(&self, folder: &Path) {
+        self.pause();
+        std::fs::remove_dir_all(folder).unwrap();
+        self.resume();
+    }
+
     /// Switches to an empty data directory, as if the disk had been replaced.
     pub(crate) fn lose_data(&mut self) {
         self.server

@@ -194,7 +194,7 @@ async fn members_whose_files_are_deleted_say_so_take_no_writes_and_give_a_snapsh
 
         // One member alone loses only its log, and hands over.
         let first = &mut cluster.members[leader];
-        std::fs::remove_dir_all(first.data_dir().join("member/wal")).unwrap();
+        first.delete_while_running(&first.data_dir().join("member/wal"));
         first
             .wait_for_log("do not stop or restart this member")
             .await;
@@ -208,8 +208,8 @@ async fn members_whose_files_are_deleted_say_so_take_no_writes_and_give_a_snapsh
         .await;
 
         // The new leader has its files, but no majority does.
-        let second = 3 - leader - successor;
-        std::fs::remove_dir_all(cluster.members[second].data_dir()).unwrap();
+        let second = &cluster.members[3 - leader - successor];
+        second.delete_while_running(&second.data_dir());
         eventually("a refusal that names the files", || async {
             let refusal = cluster.members[0].put("k", "v").await.err()?;
             refusal
@@ -219,8 +219,11 @@ async fn members_whose_files_are_deleted_say_so_take_no_writes_and_give_a_snapsh
         })
         .await;
 
+        for index in [leader, successor] {
+            let member = &cluster.members[index];
+            member.delete_while_running(&member.data_dir());
+        }
         for member in &mut cluster.members.all {
-            let _ = std::fs::remove_dir_all(member.data_dir());
             member.wait_for_log("files were deleted or replaced").await;
             assert_eq!(member.page("/health").await.0, 503);
         }
