@@ -125,7 +125,7 @@ pub(super) const SUITES: &[Suite] = {
     &[
     suite(Ci, "lints", Sources, 3_000, Make("lint lint-scripts")),
     suite(Ci, "harness", Sources, 900, Make("test-harness")),
-    suite(Ci, "operator_histories", Sources, 1_200, Make("histories")),
+    suite(Ci, "operator_histories", Sources, 600, Make("histories BALLAST_HISTORIES=2000")),
     suite(Ci, "slow_simulation", Sources, 1_200, Make("sim-slow")),
     Suite {
         environment: &[("BALLAST_STEPS", "samples,first-release,uninstall")],
@@ -179,6 +179,7 @@ pub(super) const SUITES: &[Suite] = {
     suite(Ci, "wire_metrics", Wire, 120, Tests("wire/metrics")),
     suite(Ci, "storage_stall", Sources, 600, Make("test-one T=stall::a_compaction")),
 
+    suite(Long, "operator_histories_long", Sources, 1_200, Make("histories")),
     suite(Long, "kube_fields", Kube, 600, Tests("kube/fields")),
     suite(Long, "wire_pprof", Wire, 600, Tests("wire/pprof")),
     suite(Long, "clients", Wire, 1_800, Tests("wire/clients")),
