@@ -1,4 +1,4 @@
-# The way back from the StoreCluster `prod` to etcd: see docs/setups/migration.md.
+# The way back from the StoreCluster `prod` to etcd: see docs/server/migration.md.
 # Adapt the store's name, and the lines marked "Yours".
 apiVersion: v1
 kind: PersistentVolumeClaim

@@ -1,5 +1,5 @@
 //! Moves kubeadm machines from real etcd to Ballast, upgrades them, and moves them back, by the
-//! commands of docs/setups/migration.md. It prints how long writes paused. The members run as a
+//! commands of docs/server/migration.md. It prints how long writes paused. The members run as a
 //! user who is not root.
 //!
 //! `BALLAST_ROUNDS` is the number of machines.
@@ -193,7 +193,7 @@ fn control_plane_machines_move_in_stay_through_an_upgrade_and_move_back() -> Res
     let reference = format!("{REPOSITORY}/etcd:{TAG}");
     let etcd =
         images::cached(&Image::of_program(&reference, &tools::path("etcd")?, &[])?.user("0:0"))?;
-    let page = std::fs::read_to_string(paths::repository().join("docs/setups/migration.md"))?;
+    let page = std::fs::read_to_string(paths::repository().join("docs/server/migration.md"))?;
     let mut machines = Vec::new();
     for number in 1..=rounds(3, 3) as u8 {
         let machine = Machine::start(&guard.0, number)?;

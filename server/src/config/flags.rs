@@ -323,7 +323,7 @@ flags! {
     SNAP_DB_PLACEHOLDER = flag("snap-db-placeholder", "false", Bool, Used);
     /// Import the data directory in place, if it is that of a single etcd member.
     ADOPT_ETCD_DATA = flag("adopt-etcd-data", "false", Bool, Used)
-        .see("../setups/migration.md#a-single-member");
+        .see("../server/migration.md#a-single-member");
     /// The member's memory budget. 0 disables it.
     MEMORY_BYTES = flag("memory-bytes", AUTO, AutoUint, Used)
         .default_means("from the memory limit")

@@ -1,4 +1,4 @@
-//! Plays the administrator of "On machines" in docs/setups/migration.md, through a whole story.
+//! Plays the administrator of "On machines" in docs/server/migration.md, through a whole story.
 //!
 //! The administrator knows the manual and reads what the commands say, and knows nothing else.
 //!

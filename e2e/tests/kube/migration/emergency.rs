@@ -19,7 +19,7 @@ use super::support::{ROOT, ballast, creating, ctl, enable_auth, endpoints, start
 
 /// The page's commands, with the directories and the member of this test.
 fn recipe(standby: &StoreServer, new: &StoreServer) -> Result<String> {
-    let page = fs::read_to_string(paths::repository().join("docs/setups/migration.md"))?;
+    let page = fs::read_to_string(paths::repository().join("docs/server/migration.md"))?;
     let (_, section) = page
         .split_once("**If Ballast is dead**")
         .context("the page has no such section")?;

@@ -18,7 +18,7 @@ use rand::Rng as _;
 use super::store::Store;
 use super::world::{is, until};
 
-const PAGE: &str = include_str!("../../../../docs/setups/migration.md");
+const PAGE: &str = include_str!("../../../../docs/server/migration.md");
 const WAY_BACK: &str = include_str!("../../../../docs/kubernetes/samples/way-back.yaml");
 const ETCD_IMAGE: &str = "ballast.dev/e2e/etcd:1";
 const ETCDCTL_IMAGE: &str = "ballast.dev/e2e/etcdctl:1";
