@@ -30,8 +30,9 @@ use crate::{cluster, http, install};
 
 /// Number of objects that a controller reconciles concurrently.
 const CONCURRENCY: u16 = 16;
-/// Coalesces the burst of watch events that one change causes.
-const DEBOUNCE: Duration = Duration::from_millis(200);
+/// Coalesces the burst of watch events that one change causes. Every pass is delayed by this time,
+/// also each of the steps that a store without a serving member is waiting for.
+const DEBOUNCE: Duration = Duration::from_millis(50);
 
 /// The namespaces that the operator watches.
 #[derive(Args, Clone, Debug)]
