@@ -7,6 +7,8 @@
 //! Each pass reads all of its input again. Only the status and the backoffs in `cluster/memory.rs`
 //! outlive it. A pass over a store that needs no change writes nothing.
 
+use std::time::Duration;
+
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::DynamicObject;
 use kube::runtime::controller::Action;
@@ -17,7 +19,7 @@ use crate::clock;
 use crate::cluster::apply::{Applier, ApplyError};
 use crate::cluster::desired::Desired;
 use crate::cluster::memory::{QUICK_RETRIES, StoreMemory};
-use crate::cluster::plan::{IDLE_SECS, Step};
+use crate::cluster::plan::{IDLE_SECS, Step, is_about_to_fence};
 use crate::cluster::validate::validate;
 use crate::cluster::view::Defragmentation;
 use crate::cluster::wait::Reason;
@@ -33,6 +35,9 @@ use crate::quantity::human;
 use crate::store::{MemberReport, StoreError};
 
 const KIND: &str = "StoreCluster";
+/// No event announces that a cut-over has fenced its source, and writes are paused from then on.
+/// The source is stopped only once the status reports the fence.
+const FENCE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Reconcile for StoreCluster {
     async fn reconcile(
@@ -166,7 +171,14 @@ async fn pass(
         memory.defragmentation = None;
         ctx.memory.save(namespace, name, memory);
     }
-    Ok(ctx.requeue(if done { 0 } else { decision.requeue_secs }))
+
+    Ok(if done {
+        ctx.requeue(0)
+    } else if is_about_to_fence(view) {
+        Action::requeue(FENCE_POLL_INTERVAL)
+    } else {
+        ctx.requeue(decision.requeue_secs)
+    })
 }
 
 /// Applies the step, records the attempt and publishes an event. Returns whether it succeeded.

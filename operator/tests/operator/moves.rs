@@ -1,7 +1,13 @@
-//! Tests what the operator tries before a move's fence, and how it stops the source of a move.
+//! Tests what the operator tries before a move's fence, and how it keeps the pause after it short.
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use ballast_operator::clock;
+use ballast_operator::controller::reconcile;
+use ballast_operator::crd::StoreCluster;
 use ballast_operator::store::{MirrorStage, MirrorState};
+use kube::runtime::controller::Action;
 use serde_json::{Value, json};
 
 use crate::support::merge;
@@ -31,9 +37,16 @@ pub(crate) async fn shadowing(change: Value) -> World {
     world
 }
 
-async fn request_cutover(world: &World, mut request: Value) {
+pub(crate) async fn request_cutover(world: &World, mut request: Value) {
     request["sourceClusterID"] = json!("50c");
     world.edit(json!({ "cutover": request }));
+    world.settle().await;
+}
+
+/// Lets the mirror's pod report this stage.
+pub(crate) async fn report_stage(world: &World, stage: MirrorStage) {
+    world.store.state().mirror.as_mut().unwrap().phase = stage;
+    world.make_ready(MIRROR);
     world.settle().await;
 }
 
@@ -137,7 +150,7 @@ async fn no_cutover_begins_if_kubernetes_would_refuse_the_first_member() {
     assert_eq!(variable(&pod, "BALLAST_SKIP_REHEARSAL").unwrap(), "true");
 }
 
-fn stored(world: &World) -> ballast_operator::crd::StoreCluster {
+fn stored(world: &World) -> StoreCluster {
     serde_json::from_value(world.cluster()).unwrap()
 }
 
@@ -182,6 +195,49 @@ async fn a_closed_port_is_reported_only_if_the_mirror_is_neither_starting_nor_do
     world.settle().await;
     world.store.state().mirror = None;
     assert!(!is_reported_after(60).await);
+}
+
+#[tokio::test]
+async fn passes_come_quickly_only_while_a_cutover_is_about_to_fence() {
+    let world = &shadowing(json!({})).await;
+    let next_pass = async || {
+        let store = Arc::new(serde_json::from_value(world.cluster()).unwrap());
+        let next = reconcile::<StoreCluster>(store, world.ctx.clone()).await;
+        next.unwrap()
+    };
+    let after_ms = |milliseconds| Action::requeue(Duration::from_millis(milliseconds));
+    assert_eq!(next_pass().await, after_ms(30_000));
+
+    request_cutover(world, json!({})).await;
+    for (stage, milliseconds) in [
+        (MirrorStage::Shadowing, 200),
+        (MirrorStage::Fenced, 1_000),
+        (MirrorStage::Failed, 30_000),
+    ] {
+        report_stage(world, stage).await;
+        assert_eq!(next_pass().await, after_ms(milliseconds), "{stage:?}");
+    }
+}
+
+#[tokio::test]
+async fn only_a_mirror_that_has_succeeded_is_deleted_without_its_grace_period() {
+    let world = &shadowing(json!({})).await;
+
+    // An aborted cut-over needs its grace period to lift the fence.
+    request_cutover(world, json!({})).await;
+    report_stage(world, MirrorStage::Fenced).await;
+    world.edit(json!({ "cutover": null }));
+    world.settle().await;
+    assert_eq!(world.pod(MIRROR)["spec"]["containers"][0]["args"][1], "run");
+    report_stage(world, MirrorStage::Shadowing).await;
+
+    request_cutover(world, json!({ "attempt": 1 })).await;
+    assert_eq!(world.kube.deleted_without_grace(), [""; 0]);
+
+    world.container_ends(MIRROR, 0, "{}");
+    world.settle().await;
+    assert_eq!(world.kube.deleted_without_grace(), [MIRROR]);
+    assert_eq!(world.kube.names(PODS), ["sample-0"]);
 }
 
 #[tokio::test]

@@ -21,6 +21,7 @@ use crate::crd::labels::{
     CHECKED_INPUTS_ANNOTATION, CLUSTER_STATE_ANNOTATION, INPUTS_ANNOTATION, SECRET_ANNOTATION,
     SERVING_LABEL,
 };
+use crate::pod_state;
 
 impl Applier<'_> {
     pub(super) async fn create_pod(&self, ordinal: Ordinal, start: Start, stable: bool) -> Applied {
@@ -142,9 +143,22 @@ impl Applier<'_> {
         let pod = match helper {
             Helper::Restore => self.view.backups.restore_pod.as_deref(),
             Helper::Bucket => self.view.backups.bucket_pod.as_deref(),
-            Helper::Mirror => self.view.mirror.pod.as_deref(),
+            Helper::Mirror => return self.delete_mirror().await,
             Helper::Check => self.live.pods.get(&helper.pod_name(&self.view.desired)),
         };
         self.delete(pod).await
+    }
+
+    async fn delete_mirror(&self) -> Applied {
+        let pod = required(self.view.mirror.pod.as_deref())?;
+
+        // After a cut-over, writes are paused until the first member runs, and that member waits
+        // for this deletion. The mirror has exited and is not restarted, so nothing is gained by
+        // waiting for the kubelet to tear the pod down. Any other mirror needs its grace period to
+        // lift the write block.
+        if pod_state::outcome(pod, Helper::Mirror.name(), None).has_succeeded() {
+            return Ok(self.objects.force_delete(pod).await?);
+        }
+        self.delete(Some(pod)).await
     }
 }

@@ -100,6 +100,12 @@ pub fn has_switched(view: &View) -> bool {
     view.has_run() || (is_filled && claim_of_earlier_store(view).is_none())
 }
 
+/// Whether a cut-over is at work, and has not yet reported its source as fenced.
+pub fn is_about_to_fence(view: &View) -> bool {
+    let stage = view.mirror.state().map(|state| state.phase);
+    view.mirror.pod.as_deref().is_some_and(cuts_over) && stage == Some(MirrorStage::Shadowing)
+}
+
 /// A claim of a store that has run under this name before, which a move must not overwrite.
 fn claim_of_earlier_store(view: &View) -> Option<&Volume> {
     if view.desired.mirror.is_none() || view.has_run() {

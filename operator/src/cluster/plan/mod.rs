@@ -51,7 +51,7 @@ pub use comeback::{Comeback, comeback};
 pub use defrag::{is_defragmenting, may_retry_defragmentation};
 pub use headroom::{has_headroom, has_too_much_data};
 pub use in_place_step::InPlaceStep;
-pub use mirror::has_switched;
+pub use mirror::{has_switched, is_about_to_fence};
 pub use questions::{is_outdated, is_rolled_out};
 pub use step::{DefragCause, Singleton, Step, StopCause};
 

@@ -28,6 +28,7 @@ struct State {
     objects: BTreeMap<(String, String), Value>,
     version: u64,
     writes: Vec<String>,
+    deleted_without_grace: Vec<String>,
     listed: usize,
     refuse: Vec<Refusal>,
     forbidden_name: Option<String>,
@@ -157,6 +158,11 @@ impl FakeKube {
     /// The writes since the last call, as `METHOD path`.
     pub(crate) fn writes(&self) -> Vec<String> {
         std::mem::take(&mut self.state.lock().unwrap().writes)
+    }
+
+    /// The names of the objects that were deleted with a grace period of zero.
+    pub(crate) fn deleted_without_grace(&self) -> Vec<String> {
+        self.state.lock().unwrap().deleted_without_grace.clone()
     }
 
     /// The number of objects that lists have returned since the last call.
@@ -403,6 +409,9 @@ impl State {
         let wanted = &options["preconditions"]["uid"];
         if wanted.is_string() && *wanted != live["metadata"]["uid"] {
             return failure(409, "UID precondition failed");
+        }
+        if options["gracePeriodSeconds"] == 0 {
+            self.deleted_without_grace.push(name.to_owned());
         }
         self.delete(collection, name);
         success(live)

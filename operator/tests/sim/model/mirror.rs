@@ -185,8 +185,11 @@ impl World {
         });
     }
 
-    /// The process gets its signal only when the kubelet has seen the deletion.
+    /// A pod that has succeeded is gone at once. Any other process gets its signal only when the
+    /// kubelet has seen the deletion.
     pub(crate) fn delete_mirror(&mut self) {
+        (self.moving.process).take_if(|process| pod_state::has_terminated(&process.pod));
+
         let (soon, deadline) = (self.soon(), clock::at(self.clock.now + 30));
         if let Some(process) = &mut self.moving.process {
             process
