@@ -234,6 +234,15 @@ impl Session<'_> {
     /// Polls until the request is done, and prints each new state. An API server that is briefly
     /// unavailable does not end the wait.
     pub(super) async fn wait(&self, poll: impl AsyncFn() -> Result<Progress>) -> Result<String> {
+        self.wait_every(POLL_INTERVAL, poll).await
+    }
+
+    /// Like [`Self::wait`], with this time between two polls.
+    pub(super) async fn wait_every(
+        &self,
+        interval: Duration,
+        poll: impl AsyncFn() -> Result<Progress>,
+    ) -> Result<String> {
         self.warn_of_operator().await;
         if !self.options.wait {
             return Ok("requested".to_owned());
@@ -256,7 +265,7 @@ impl Session<'_> {
                 note(&self.scoped(&state));
                 last = state;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(interval).await;
         }
         bail!(
             "timed out after {:?}, and the request stays in effect: {last}",

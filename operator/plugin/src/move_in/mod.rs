@@ -12,11 +12,12 @@ mod service;
 mod source;
 mod spec;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail, ensure};
+use ballast_operator_core::clock;
 use ballast_operator_core::crd::conditions::{self, MIRRORING};
 use ballast_operator_core::crd::labels::STOPPED_SOURCE_ANNOTATION;
 use ballast_operator_core::crd::{CutoverSpec, MirrorPhase, MirrorStatus, StoreCluster};
@@ -28,6 +29,12 @@ use super::output::{Output, note};
 use super::session::{Session, Store};
 use service::ClientService;
 use source::Workload;
+
+/// Writes are paused while this command has not noticed the fence, so it looks often.
+const SWITCH_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A source that still runs after this time is stopped again. Its controller may have replaced a
+/// deleted pod before it saw the new number of replicas.
+const STOP_INTERVAL: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("step").required(true).args(["from", "cutover", "abort"])))]
@@ -321,16 +328,19 @@ async fn await_switch(
     workload: Option<&Workload>,
 ) -> Result<Option<anyhow::Error>> {
     let failure = RefCell::new(None);
+    let next_stop = Cell::new(clock::monotonic());
     let switches = async || {
         let store = session.store(name).await?;
         let phase = mirror_of(&store)?.phase;
 
         if phase == MirrorPhase::Fenced
             && let Some(workload) = workload
-            && let Err(error) = workload.stop(session).await
+            && clock::monotonic() >= next_stop.get()
         {
-            failure.replace(Some(error));
-        } else if !phase.has_switched() {
+            failure.replace(workload.stop(session).await.err());
+            next_stop.set(clock::monotonic() + STOP_INTERVAL);
+        }
+        if !phase.has_switched() && failure.borrow().is_none() {
             failure.replace(fail_with_mirror(&store).err().map(with_flag));
         }
 
@@ -338,7 +348,7 @@ async fn await_switch(
         Ok(store.progress(has_ended, String::new()))
     };
 
-    session.wait(switches).await?;
+    session.wait_every(SWITCH_POLL_INTERVAL, switches).await?;
     Ok(failure.take())
 }
 

@@ -3,7 +3,6 @@
 //! The suite `kube_history` runs both with the real programs, and compares every built-in kind.
 
 use std::fs;
-use std::process::Command;
 
 use ballast_plugin::objects::stored::Stored;
 use ballast_plugin::objects::target::Address;
@@ -12,7 +11,7 @@ use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{assert_has, run_with};
+use super::{assert_has, folder_with_kubectl, run_with};
 use crate::archive::{POD, archiving};
 use crate::support::world::{PODS, World};
 
@@ -43,12 +42,7 @@ impl Store {
     }
 
     fn of(world: World) -> Self {
-        let folder = TempDir::new().unwrap();
-        fs::write(folder.path().join("script"), KUBECTL).unwrap();
-        // A file that this process had open for writing could be "busy" when it is run.
-        let mut install = Command::new("install");
-        let install = install.args(["script", "kubectl"]).current_dir(&folder);
-        assert!(install.status().unwrap().success());
+        let folder = folder_with_kubectl(KUBECTL);
         let lines = Vec::new();
         let store = Self {
             world,

@@ -1,7 +1,6 @@
 //! Tests the commands that ask members, with a script for kubectl and gRPC servers on loopback.
 
 use std::fs;
-use std::process::Command;
 
 use axum::extract::Request;
 use axum::response::IntoResponse;
@@ -19,7 +18,7 @@ use tokio::net::TcpListener;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic_prost::ProstCodec;
 
-use super::{assert_has, run, run_with};
+use super::{assert_has, folder_with_kubectl, run, run_with};
 use crate::mismatch::lower;
 use crate::slow::slowness;
 use crate::support::backup;
@@ -44,15 +43,7 @@ struct Store {
 
 impl Store {
     async fn new() -> Self {
-        let folder = TempDir::new().unwrap();
-        fs::write(folder.path().join("script"), KUBECTL).unwrap();
-        // A file that this process had open for writing could be "busy" when it is run.
-        let mut install = Command::new("install");
-        let installed = install
-            .args(["script", "kubectl"])
-            .current_dir(&folder)
-            .status();
-        assert!(installed.unwrap().success());
+        let folder = folder_with_kubectl(KUBECTL);
         let world = World::replicated(json!({ "tls": { "mode": "Disabled" } })).await;
         Self { world, folder }
     }

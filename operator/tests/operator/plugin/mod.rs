@@ -10,11 +10,13 @@ mod proxy;
 mod undelete;
 
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use ballast_plugin::Cli;
 use clap::Parser;
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
 use crate::support::backup;
 use crate::support::world::{BACKUPS, CLUSTERS, PODS, World};
@@ -36,6 +38,18 @@ async fn run_with(world: &World, kubectl: &Path, line: &str) -> Result<String, S
         .await
         .map_err(|error| error.to_string())?;
     Ok(String::from_utf8(out).unwrap())
+}
+
+/// A new folder in which this script is the program `kubectl`.
+fn folder_with_kubectl(script: &str) -> TempDir {
+    let folder = TempDir::new().unwrap();
+    std::fs::write(folder.path().join("script"), script).unwrap();
+
+    // A file that this process had open for writing could be "busy" when it is run.
+    let mut install = Command::new("install");
+    let install = install.args(["script", "kubectl"]).current_dir(&folder);
+    assert!(install.status().unwrap().success());
+    folder
 }
 
 /// The command's output. The operator starts late, so a command that does not wait has no effect.

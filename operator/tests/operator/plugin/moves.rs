@@ -1,10 +1,15 @@
 //! Tests how `kubectl ballast move` reads a spec, what it requests, and what `status` says of it.
 
+use std::time::Duration;
+
+use ballast_operator::clock;
+use ballast_operator::crd::labels::STOPPED_SOURCE_ANNOTATION;
+use ballast_operator::store::MirrorStage;
 use serde_json::json;
 use tempfile::NamedTempFile;
 
-use super::{assert_has, run};
-use crate::moves::shadowing;
+use super::{assert_has, folder_with_kubectl, run, run_with};
+use crate::moves::{report_stage, request_cutover, shadowing};
 use crate::support::world::{CLUSTERS, World};
 
 async fn move_with_spec(world: &World, text: &str, flags: &str) -> Result<String, String> {
@@ -66,6 +71,38 @@ async fn the_flags_of_the_rehearsal_go_only_to_a_store_that_can_rehearse() {
             let expected = json!(can_rehearse.then_some(&value));
             assert_eq!(world.cluster()["spec"]["cutover"][field], expected);
         }
+    }
+}
+
+#[tokio::test]
+async fn a_fenced_source_that_keeps_running_is_stopped_again_after_some_seconds() {
+    let world = &shadowing(json!({})).await;
+    request_cutover(world, json!({})).await;
+    report_stage(world, MirrorStage::Fenced).await;
+    let source = json!({ "object": "deployment/etcd", "replicas": 1, "pods": [] });
+    let annotations = json!({ STOPPED_SOURCE_ANNOTATION: source.to_string() });
+    let change = json!({ "metadata": { "annotations": annotations } });
+    world.kube.change(CLUSTERS, "sample", change);
+
+    let folder = folder_with_kubectl("#!/bin/sh\necho \"$*\" >>\"$0.calls\"\n");
+    let kubectl = folder.path().join("kubectl");
+    let is_stopped_twice = || {
+        let calls = std::fs::read_to_string(kubectl.with_extension("calls")).unwrap_or_default();
+        let stops = calls.matches("scale --replicas=0 -- deployment/etcd");
+        stops.count() > 1
+    };
+    let second_stop = async {
+        while !is_stopped_twice() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+
+    let started = clock::monotonic();
+    tokio::select! {
+        ended = run_with(world, &kubectl, "move sample --cutover --timeout=1m") => {
+            panic!("the command has ended with {ended:?}");
+        }
+        () = second_stop => assert!(started.elapsed() >= Duration::from_secs(3)),
     }
 }
 
