@@ -5,7 +5,7 @@
 //!
 //! The Service is closed before the source stops. Otherwise it leads a client that reconnects to
 //! the address of a deleted pod, where nothing answers, and gRPC waits 20 seconds for that attempt.
-//! A Service without endpoints refuses the attempt at once.
+//! A Service without endpoints refuses the attempt, or drops its SYN until it has endpoints again.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
