@@ -73,7 +73,14 @@ async fn permissions_are_in_force_after_all_members_restart() {
 
 #[tokio::test]
 async fn a_member_that_caught_up_by_snapshot_knows_the_users_and_their_tokens() {
-    let flags = [FAST, "--snapshot-count=5", "--snapshot-catchup-entries=1"];
+    let flags = [
+        FAST,
+        "--snapshot-count=100",
+        "--snapshot-catchup-entries=10",
+        // The test follows one leader's log.
+        "--log-level=debug",
+        "--election-timeout=5000",
+    ];
     let mut cluster = Cluster::start(3, &flags).await;
     let leader = cluster.leader().await;
     let late = (leader + 1) % 3;
@@ -86,6 +93,10 @@ async fn a_member_that_caught_up_by_snapshot_knows_the_users_and_their_tokens() 
     for _ in 0..200 {
         call(&ann, "KV/Put", json!({"key": "a"})).await.unwrap();
     }
+
+    // The leader purges in the background. Until then, the member could catch up from the log.
+    let leading = &mut cluster.members[leader];
+    leading.wait_for_log("no snapshot for a member").await;
     cluster.run(late, "existing");
     cluster.members[late]
         .wait_for_log("receiving database snapshot")
