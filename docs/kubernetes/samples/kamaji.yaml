@@ -36,7 +36,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
-  version: 0.4.0
+  version: 0.5.0
   replicas: 3
   storage:
     size: 16Gi
@@ -82,7 +82,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: etcdctl
-          image: ballast.dev/etcd:3.7.5-ballast.0.4.0-shell # Yours: any image with sh and etcdctl.
+          image: ballast.dev/etcd:3.7.5-ballast.0.5.0-shell # Yours: any image with sh and etcdctl.
           command:
             - sh
             - -ec

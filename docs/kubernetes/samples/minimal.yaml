@@ -2,4 +2,4 @@
 apiVersion: ballast.dev/v1alpha1
 kind: StoreCluster
 metadata: {name: store}
-spec: {version: 0.4.0, replicas: 3, storage: {size: 4Gi}}
+spec: {version: 0.5.0, replicas: 3, storage: {size: 4Gi}}

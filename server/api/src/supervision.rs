@@ -17,7 +17,7 @@ pub mod exit {
 
 /// Metadata of the response to Maintenance.Status.
 pub mod status {
-    /// The Ballast release, such as `0.4.0`. Releases 7e08721 and cc67d14 both report `0.2.0`.
+    /// The Ballast release, such as `0.5.0`. Releases 7e08721 and cc67d14 both report `0.2.0`.
     pub const RELEASE: &str = "ballast-release";
     /// `true` while a defragmentation runs, otherwise `false`.
     pub const DEFRAGMENTING: &str = "ballast-defragmenting";
