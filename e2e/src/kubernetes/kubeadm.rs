@@ -111,7 +111,7 @@ impl Machine {
     /// Writes a configuration file, and returns the flag that names it.
     pub fn config(&self, documents: &[Value]) -> Result<String> {
         let file = self.folder.join("kubeadm.yaml");
-        let documents = documents.iter().map(serde_yaml_ng::to_string);
+        let documents = documents.iter().map(yaml_serde::to_string);
         fs::write(
             &file,
             documents.collect::<Result<Vec<_>, _>>()?.join("---\n"),

@@ -120,7 +120,7 @@ fn the_indexes_describe_the_files(folder: &Path, arch: &str) -> Result<()> {
         expected
     );
 
-    let krew: Value = serde_yaml_ng::from_slice(&fs::read(folder.join("ballast.krew.yaml"))?)?;
+    let krew: Value = yaml_serde::from_slice(&fs::read(folder.join("ballast.krew.yaml"))?)?;
     let platform = &krew["spec"]["platforms"][0];
     assert_eq!(platform["uri"], format!("{DOWNLOADS}/{plugin}"));
     let checksum = shell(folder, &format!("sha256sum {plugin} | cut -c -64"))?;
@@ -130,7 +130,7 @@ fn the_indexes_describe_the_files(folder: &Path, arch: &str) -> Result<()> {
         folder,
         &format!("tar -xOf {chart} ballast-operator-chart/values.yaml"),
     )?;
-    let values: Value = serde_yaml_ng::from_str(&values)?;
+    let values: Value = yaml_serde::from_str(&values)?;
     assert_eq!(values["metrics"]["rules"]["runbookUrl"], RUNBOOKS);
 
     let libraries = shell(folder, &format!("jq -r '.components[].name' {materials}"))?;
@@ -150,7 +150,7 @@ fn the_indexes_describe_the_files(folder: &Path, arch: &str) -> Result<()> {
         folder,
         &format!("{package} | tar -xO ./usr/share/ballast/archive-alerts.yaml"),
     )?;
-    let alerts: Value = serde_yaml_ng::from_str(&alerts)?;
+    let alerts: Value = yaml_serde::from_str(&alerts)?;
     assert_eq!(
         alerts["groups"][0]["rules"][0]["annotations"]["runbook_url"],
         format!("{RUNBOOKS}#ballastarchiverdown")

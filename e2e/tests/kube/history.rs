@@ -64,7 +64,7 @@ impl Tenant {
     fn create_samples(&self) -> Result<()> {
         let served = self.discover()?;
         let (mut built_in, mut custom) = (String::new(), String::new());
-        for document in serde_yaml_ng::Deserializer::from_str(SAMPLES) {
+        for document in yaml_serde::Deserializer::from_str(SAMPLES) {
             let mut sample = Value::deserialize(document)?;
             sample["metadata"]["labels"]["sample"] = "true".into();
             if text(&sample["apiVersion"]).starts_with("example.com/") {

@@ -109,7 +109,7 @@ impl Server {
     fn datastore(&self) -> Result<Datastore> {
         let file = "etc/rancher/k3s/config.yaml.d/ballast.yaml";
         let settings = fs::read(self.root.path().join(file))?;
-        Ok(Datastore(serde_yaml_ng::from_slice(&settings)?))
+        Ok(Datastore(yaml_serde::from_slice(&settings)?))
     }
 }
 

@@ -173,7 +173,7 @@ impl Restores {
         let text = session.scoped(&self.describe(session, plan, &restore).await);
         if args.dry_run {
             let comments = text.lines().map(|line| format!("# {line}\n"));
-            let manifest = serde_yaml_ng::to_string(&json!(restore))?;
+            let manifest = yaml_serde::to_string(&json!(restore))?;
             let text = comments.collect::<String>() + &manifest;
             return Ok(Output::new(text, json!(restore)));
         }

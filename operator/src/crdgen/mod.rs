@@ -47,7 +47,7 @@ pub fn write(root: &Path) -> io::Result<()> {
 pub fn all() -> Vec<(String, String)> {
     let file = |crd: &Value| {
         let plural = crd["spec"]["names"]["plural"].as_str().unwrap_or_default();
-        let yaml = serde_yaml_ng::to_string(crd).expect("a CRD is plain data");
+        let yaml = yaml_serde::to_string(crd).expect("a CRD is plain data");
         (format!("{plural}.yaml"), yaml)
     };
     definitions().iter().map(file).collect()

@@ -31,7 +31,7 @@ use serde_json::json;
 fn golden(name: &str, object: &impl Serialize) {
     // Cargo runs tests in the package directory.
     let path = Path::new("tests/golden").join(name);
-    let built = serde_yaml_ng::to_string(object).unwrap();
+    let built = yaml_serde::to_string(object).unwrap();
     if std::env::var_os("UPDATE").is_some() {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(&path, &built).unwrap();

@@ -184,7 +184,7 @@ fn an_invalid_value_can_be_kept_or_corrected_but_not_introduced() {
 fn the_store_of_the_readme_is_valid_and_of_this_release() {
     let page = std::fs::read_to_string("../README.md").unwrap();
     let yaml = page.split("```").find_map(|it| it.strip_prefix("yaml"));
-    let mut cluster: StoreCluster = serde_yaml_ng::from_str(yaml.unwrap()).unwrap();
+    let mut cluster: StoreCluster = yaml_serde::from_str(yaml.unwrap()).unwrap();
     assert_eq!(refusal(&cluster), None);
     // The API server fills in the metadata.
     cluster.metadata = cluster_with(json!({})).metadata;

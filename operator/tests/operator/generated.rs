@@ -156,7 +156,7 @@ fn follow(
 #[test]
 fn crds_hold_to_the_api_conventions() {
     for (name, yaml) in crdgen::all() {
-        let crd: serde_json::Value = serde_yaml_ng::from_str(&yaml).unwrap();
+        let crd: serde_json::Value = yaml_serde::from_str(&yaml).unwrap();
         let version = &crd["spec"]["versions"][0];
         assert!(
             version["subresources"]["status"].is_object(),

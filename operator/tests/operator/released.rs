@@ -33,7 +33,7 @@ const KEPT_UNTIL: &str = "1798540819";
 
 /// The objects of one kind in a dump, which has a list for each namespace.
 fn dumped(dump: &str, kind: &str) -> Vec<Value> {
-    let mut items: Vec<Value> = serde_yaml_ng::Deserializer::from_str(dump)
+    let mut items: Vec<Value> = yaml_serde::Deserializer::from_str(dump)
         .map(|list| Value::deserialize(list).unwrap())
         .flat_map(|list| list["items"].as_array().unwrap().clone())
         .collect();

@@ -19,8 +19,8 @@ const HARMLESS: &str = "
     WaitingForFirstProof Pending Running Completed Failed";
 
 fn alerts() -> Vec<Value> {
-    let mut alerts: Vec<Value> = serde_yaml_ng::from_str(CHART_ALERTS).unwrap();
-    let of_archiver: Value = serde_yaml_ng::from_str(ARCHIVER_ALERTS).unwrap();
+    let mut alerts: Vec<Value> = yaml_serde::from_str(CHART_ALERTS).unwrap();
+    let of_archiver: Value = yaml_serde::from_str(ARCHIVER_ALERTS).unwrap();
     alerts.extend_from_slice(of_archiver["groups"][0]["rules"].as_array().unwrap());
     alerts
 }

@@ -22,8 +22,8 @@ pub(super) enum Node {
 }
 
 /// The first document, and whether another one with content follows.
-pub(super) fn parse(text: &str) -> Result<(Node, bool), serde_yaml_ng::Error> {
-    let documents = || serde_yaml_ng::Deserializer::from_str(text);
+pub(super) fn parse(text: &str) -> Result<(Node, bool), yaml_serde::Error> {
+    let documents = || yaml_serde::Deserializer::from_str(text);
     let mut shapes = documents().map(Node::deserialize);
     let mut root = shapes.next().unwrap_or(Ok(Node::Null))?;
     if let Some(document) = documents().next() {

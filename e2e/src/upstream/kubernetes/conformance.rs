@@ -96,7 +96,7 @@ pub fn run(args: &Args) -> Result<()> {
 
 fn list_tests(kubernetes: &Path) -> Result<Vec<Test>> {
     let list = fs::read(kubernetes.join("test/conformance/testdata/conformance.yaml"))?;
-    let list: Vec<Listed> = serde_yaml_ng::from_slice(&list)?;
+    let list: Vec<Listed> = yaml_serde::from_slice(&list)?;
     let tests = list.iter().filter_map(|listed| {
         Some(Test {
             package: listed.file.file_stem()?.to_str()?.to_owned(),

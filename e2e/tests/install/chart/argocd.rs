@@ -11,7 +11,7 @@ use super::harness::{chart, text};
 /// The health of an object of generation 2. `fields` is the content of a Lua table.
 fn health(kind: &str, fields: &str) -> Result<String> {
     let patch = std::fs::read(chart().join("files/argocd-health.yaml"))?;
-    let patch: Value = serde_yaml_ng::from_slice(&patch)?;
+    let patch: Value = yaml_serde::from_slice(&patch)?;
     let script = text(&patch["data"][format!("resource.customizations.health.ballast.dev_{kind}")]);
     let program = format!(
         "obj = {{ metadata = {{ generation = 2 }}, {fields} }}

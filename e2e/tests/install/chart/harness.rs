@@ -30,7 +30,7 @@ pub(crate) fn helm(arguments: &str) -> Result<Command> {
 /// The objects that `helm template` prints.
 pub(crate) fn render(arguments: &str) -> Result<Vec<Value>> {
     let yaml = stdout(&mut helm(&format!("template . {arguments}"))?)?;
-    let documents = serde_yaml_ng::Deserializer::from_str(&yaml);
+    let documents = yaml_serde::Deserializer::from_str(&yaml);
     Ok(documents
         .map(Value::deserialize)
         .collect::<Result<_, _>>()?)

@@ -33,7 +33,7 @@ const DEFINITIONS: [&str; 2] = [
 /// Runs a promtool test, with `rules` as the rule file that it names.
 fn promtool(test: &str, rules: &Value) -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let parsed: Value = serde_yaml_ng::from_str(test)?;
+    let parsed: Value = yaml_serde::from_str(test)?;
     let file = dir.path().join(text(&parsed["rule_files"][0]));
     fs::create_dir_all(file.parent().context("no rule file")?)?;
     fs::write(file, rules.to_string())?;

@@ -20,7 +20,7 @@ fn read(path: &str) -> Result<Vec<Value>> {
     // The samples call their store `store`, and the golden pods call theirs `sample`.
     let yaml = yaml.replace("ballast.dev/cluster: store", "ballast.dev/cluster: sample");
     let yaml = yaml.replace("io/instance: store", "io/instance: sample");
-    let documents = serde_yaml_ng::Deserializer::from_str(&yaml);
+    let documents = yaml_serde::Deserializer::from_str(&yaml);
     Ok(documents
         .map(Value::deserialize)
         .collect::<Result<_, _>>()?)

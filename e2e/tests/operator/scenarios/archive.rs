@@ -101,7 +101,7 @@ pub(crate) fn history(store: &Store<'_>) -> Result<()> {
         ))?;
     }
     let cluster = &store.world.cluster;
-    let mut config: Value = serde_yaml_ng::from_slice(&fs::read(cluster.kubeconfig(0))?)?;
+    let mut config: Value = yaml_serde::from_slice(&fs::read(cluster.kubeconfig(0))?)?;
     config["users"][0]["user"]["as"] = "ada".into();
     let path = cluster.state().join("kubeconfig-ada");
     fs::write(&path, config.to_string())?;

@@ -62,7 +62,7 @@ pub(crate) fn create(store: &Store<'_>) -> Result<()> {
     let flag = flag.context("the sample names no flag")?;
     let flag = flag.replace(".default.", &format!(".{}.", store.namespace));
     let mut tenant: serde_json::Value =
-        serde_yaml_ng::from_str(API_SERVER.split("---").next().context("it is empty")?)?;
+        yaml_serde::from_str(API_SERVER.split("---").next().context("it is empty")?)?;
     let container = &mut tenant["spec"]["template"]["spec"]["containers"][0];
     container["image"] = json!("ballast.dev/e2e/kube-apiserver:1");
     let arguments = container["args"].as_array_mut().context("no arguments")?;

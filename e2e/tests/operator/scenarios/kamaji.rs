@@ -175,7 +175,7 @@ fn start_api_server(store: &Store<'_>) -> Result<()> {
     let pki = events::prepare_api_server(store)?;
 
     let (deployment, service) = API_SERVER.split_once("---").context("no Service")?;
-    let mut deployment: Value = serde_yaml_ng::from_str(deployment)?;
+    let mut deployment: Value = yaml_serde::from_str(deployment)?;
     let container = &mut deployment["spec"]["template"]["spec"]["containers"][0];
     container["image"] = json!("ballast.dev/e2e/kube-apiserver:1");
     let arguments = container["args"].as_array_mut().context("no arguments")?;

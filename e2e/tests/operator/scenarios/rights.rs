@@ -141,7 +141,7 @@ pub(crate) fn operator_kubeconfig(store: &Store<'_>, server: Option<String>) -> 
         &format!("-n {} create token ballast-operator", operator::NAMESPACE),
         "",
     )?;
-    let mut config: Value = serde_yaml_ng::from_slice(&fs::read(cluster.kubeconfig(0))?)?;
+    let mut config: Value = yaml_serde::from_slice(&fs::read(cluster.kubeconfig(0))?)?;
     config["users"][0]["user"] = json!({ "token": token.trim() });
     if let Some(server) = server {
         config["clusters"][0]["cluster"]["server"] = server.into();

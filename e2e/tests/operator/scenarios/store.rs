@@ -94,7 +94,7 @@ impl<'a> Store<'a> {
             "storage": { "size": "1Gi" },
         });
         let fields: serde_json::Map<String, Value> =
-            serde_yaml_ng::from_str(&format!("{{{fields}}}"))?;
+            yaml_serde::from_str(&format!("{{{fields}}}"))?;
         for (field, value) in fields {
             spec[field] = value;
         }

@@ -167,7 +167,7 @@ fn render(world: &World) -> Result<Vec<Value>> {
         "--set=metrics.dashboards.enabled=true",
     ];
     let yaml = addons::helm(&world.cluster.kubeconfig(0), &arguments)?;
-    let documents = serde_yaml_ng::Deserializer::from_str(&yaml);
+    let documents = yaml_serde::Deserializer::from_str(&yaml);
     Ok(documents
         .map(Value::deserialize)
         .collect::<Result<_, _>>()?)

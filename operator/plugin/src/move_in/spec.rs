@@ -70,7 +70,7 @@ pub(super) fn urls<'a>(flag: &str, values: &'a [String]) -> Result<Vec<&'a str>>
 fn read(path: &Path) -> Result<Value> {
     // YAML's own type refuses a key that comes twice, of which JSON's would keep the last.
     let text = std::fs::read_to_string(path)?;
-    let mut yaml: serde_yaml_ng::Value = serde_yaml_ng::from_str(&text)?;
+    let mut yaml: yaml_serde::Value = yaml_serde::from_str(&text)?;
     yaml.apply_merge()?;
     let Value::Object(mut fields) = serde_json::to_value(yaml)? else {
         bail!("it holds no fields");

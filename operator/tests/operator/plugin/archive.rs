@@ -154,7 +154,7 @@ async fn the_quotas_of_prefixes_come_back_from_the_archive() {
     let line = format!("restore new --dry-run --from {URI} --at latest {ACCESS}");
     let (output, _) = with_pod(&World::new(), &line, &listing(&note), 0).await;
 
-    let restored: Value = serde_yaml_ng::from_str(&output.unwrap()).unwrap();
+    let restored: Value = yaml_serde::from_str(&output.unwrap()).unwrap();
     assert_eq!(restored["spec"]["prefixQuotas"], quotas);
 }
 
@@ -231,7 +231,7 @@ async fn with_only_the_bucket_left_the_spec_comes_from_the_archive() {
     let line = format!("restore new --dry-run --from {URI} --at latest {ACCESS}");
     let note = json!({ "spec": { "replicas": 5, "storage": { "size": "9Gi" } } });
     let (output, _) = with_pod(world, &line, &listing(&note), 0).await;
-    let spec = serde_yaml_ng::from_str::<Value>(&output.unwrap()).unwrap()["spec"].take();
+    let spec = yaml_serde::from_str::<Value>(&output.unwrap()).unwrap()["spec"].take();
     assert_eq!(
         (&spec["replicas"], &spec["storage"]["size"]),
         (&json!(5), &json!("9Gi"))
@@ -253,7 +253,7 @@ async fn a_recorded_spec_backs_up_with_the_secrets_that_the_flags_name() {
     let flags = "--with-backups --identity-secret new";
     let line = format!("restore new --dry-run --from {URI} --at latest {ACCESS} {flags}");
     let (output, _) = with_pod(&World::new(), &line, &listing(&note), 0).await;
-    let spec = serde_yaml_ng::from_str::<Value>(&output.unwrap()).unwrap()["spec"].take();
+    let spec = yaml_serde::from_str::<Value>(&output.unwrap()).unwrap()["spec"].take();
     let (backup, source) = (&spec["backup"], &spec["bootstrap"]["restore"]["archive"]);
     assert_eq!(backup["archive"]["storage"], source["storage"]);
     assert_ne!(backup["archive"]["storage"], s3("backups"));

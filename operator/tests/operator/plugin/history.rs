@@ -234,7 +234,7 @@ async fn the_text_of_an_object_cannot_control_the_terminal_or_change_its_type() 
                 "{shown:?}"
             );
             if command.contains("--at") {
-                let read: Value = serde_yaml_ng::from_str(&shown).unwrap();
+                let read: Value = yaml_serde::from_str(&shown).unwrap();
                 assert_eq!(read["data"], data);
             }
         }

@@ -68,7 +68,7 @@ async fn the_plan_fixes_an_age_and_says_what_is_lost() {
     let world = &archiving(json!({})).await;
     let earliest = ago(600);
     let printed = run(world, &format!("{ROLL_BACK} --dry-run")).await.unwrap();
-    let spec = serde_yaml_ng::from_str::<Value>(&printed).unwrap()["spec"].take();
+    let spec = yaml_serde::from_str::<Value>(&printed).unwrap()["spec"].take();
     let time = spec["source"]["archive"]["time"].as_str().unwrap();
     assert!((earliest..ago(599)).contains(&time.parse().unwrap()));
     assert_eq!(spec["source"]["archive"]["folder"], URI);
@@ -115,7 +115,7 @@ async fn a_backup_a_file_and_an_old_volume_are_sources() {
         let line = format!("restore sample --in-place --dry-run {flags}");
         let printed = run(world, &line).await.unwrap();
         assert_has(&printed, warning);
-        let manifest: Value = serde_yaml_ng::from_str(&printed).unwrap();
+        let manifest: Value = yaml_serde::from_str(&printed).unwrap();
         assert_eq!(manifest["spec"]["source"].pointer(field).unwrap(), value);
     }
 }

@@ -203,7 +203,7 @@ async fn restore_copies_the_spec_but_not_what_stops_a_store() {
         .unwrap();
     let spec = &world.kube.get(CLUSTERS, "new").unwrap()["spec"];
     assert_eq!(
-        serde_yaml_ng::from_str::<Value>(&printed).unwrap()["spec"],
+        yaml_serde::from_str::<Value>(&printed).unwrap()["spec"],
         *spec
     );
     assert_eq!(spec["bootstrap"]["restore"]["backupRef"]["name"], "b");
@@ -249,7 +249,7 @@ async fn a_creation_that_the_client_repeats_makes_one_object_and_succeeds() {
 /// The spec of the store that `restore` would create.
 async fn restored_spec(world: &World, flags: &str) -> Value {
     let printed = run(world, &format!("restore new --dry-run {flags}")).await;
-    serde_yaml_ng::from_str::<Value>(&printed.unwrap()).unwrap()["spec"].take()
+    yaml_serde::from_str::<Value>(&printed.unwrap()).unwrap()["spec"].take()
 }
 
 fn bucket(secret: &str) -> Value {

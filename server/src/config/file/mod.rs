@@ -113,7 +113,7 @@ pub(crate) fn top_level_options(text: &str) -> Result<BTreeMap<String, String>, 
 }
 
 /// The parser's message, plus the likely cause if that is an invisible character.
-fn syntax_error(text: &str, error: &serde_yaml_ng::Error) -> String {
+fn syntax_error(text: &str, error: &yaml_serde::Error) -> String {
     let stopped_at = error.location().map_or(0, |at| at.line());
     let suspects = text
         .lines()

@@ -65,7 +65,7 @@ impl ApiServer {
     pub(super) fn local_etcd(&self) -> Value {
         let config_map = self.config_map.lock();
         let text = config_map["data"]["ClusterConfiguration"].as_str().unwrap();
-        serde_yaml_ng::from_str::<Value>(text).unwrap()["etcd"]["local"].take()
+        yaml_serde::from_str::<Value>(text).unwrap()["etcd"]["local"].take()
     }
 }
 

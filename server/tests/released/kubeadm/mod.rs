@@ -176,7 +176,7 @@ async fn outcome(mut command: ServerProcess) -> (bool, String) {
 }
 
 fn container(manifest: &str) -> Value {
-    let mut pod: Value = serde_yaml_ng::from_slice(&fs::read(manifest).unwrap()).unwrap();
+    let mut pod: Value = yaml_serde::from_slice(&fs::read(manifest).unwrap()).unwrap();
     pod["spec"]["containers"][0].take()
 }
 

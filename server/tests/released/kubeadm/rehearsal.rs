@@ -111,7 +111,7 @@ async fn assert_refused(command: &str, reason: &str) {
 }
 
 fn edit_manifest(edit: impl FnOnce(&mut Value)) {
-    let mut pod: Value = serde_yaml_ng::from_slice(&fs::read(MANIFEST).unwrap()).unwrap();
+    let mut pod: Value = yaml_serde::from_slice(&fs::read(MANIFEST).unwrap()).unwrap();
     edit(&mut pod["spec"]);
     fs::write(MANIFEST, pod.to_string()).unwrap();
 }

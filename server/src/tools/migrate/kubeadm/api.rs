@@ -48,7 +48,7 @@ impl Api {
     }
 
     fn of_kubeconfig() -> Result<Self> {
-        let config: Value = serde_yaml_ng::from_slice(&std::fs::read(KUBECONFIG)?)?;
+        let config: Value = yaml_serde::from_slice(&std::fs::read(KUBECONFIG)?)?;
         let cluster = &config["clusters"][0]["cluster"];
         let user = &config["users"][0]["user"];
 
@@ -132,7 +132,7 @@ impl Api {
     async fn configuration(&self) -> Result<Configuration> {
         let config_map = self.call(Method::GET, CONFIGURATION, None).await?;
         let text = config_map["data"]["ClusterConfiguration"].as_str();
-        let cluster: Value = serde_yaml_ng::from_str(text.unwrap_or_default())?;
+        let cluster: Value = yaml_serde::from_str(text.unwrap_or_default())?;
         ensure!(
             cluster["etcd"]["local"].is_object(),
             "the ConfigMap kubeadm-config has no etcd.local: move an external etcd with `ballast mirror`"

@@ -44,7 +44,7 @@ impl Manifest {
     pub(super) fn read(path: &Path) -> Result<Self> {
         let failed = || format!("read {}", path.display());
         let text = std::fs::read_to_string(path).with_context(failed)?;
-        let pod = serde_yaml_ng::from_str(&text).with_context(failed)?;
+        let pod = yaml_serde::from_str(&text).with_context(failed)?;
         Ok(Self { pod })
     }
 
@@ -276,7 +276,7 @@ mod tests {
     use super::*;
 
     fn pod(spec: &str) -> Manifest {
-        let spec: Value = serde_yaml_ng::from_str(spec).unwrap();
+        let spec: Value = yaml_serde::from_str(spec).unwrap();
         let pod = json!({"spec": spec});
         Manifest { pod }
     }

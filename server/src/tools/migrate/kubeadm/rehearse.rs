@@ -413,7 +413,7 @@ mod tests {
           volumes: [{name: keys, hostPath: {path: /host}}]";
 
     fn member() -> Manifest {
-        serde_yaml_ng::from_str(MEMBER).unwrap()
+        yaml_serde::from_str(MEMBER).unwrap()
     }
 
     #[test]
@@ -453,7 +453,7 @@ mod tests {
 
     #[test]
     fn only_a_container_that_has_ended_or_cannot_start_is_a_failure() {
-        let failure = |state| failure_in(&serde_yaml_ng::from_str(state).unwrap());
+        let failure = |state| failure_in(&yaml_serde::from_str(state).unwrap());
         for state in [
             "null",
             "running: {}",
