@@ -1,9 +1,11 @@
 //! Chooses how the server is linked, so that OpenSSL costs a member without TLS little memory.
 //!
 //! As a shared library OpenSSL keeps 1.6 MiB resident even when unused, mostly symbol and
-//! relocation tables. Static linking and packed relocations avoid that. Each is used only if the
-//! build machine supports it. `OPENSSL_STATIC=0` keeps the shared library, for packages that follow
-//! a distribution's updates.
+//! relocation tables. Static linking avoids that, if the build machine has OpenSSL's archives.
+//! `OPENSSL_STATIC=0` keeps the shared library, for packages that follow a distribution's updates.
+//!
+//! Relocations are deliberately not packed. Only glibc 2.36 and later can load packed relocations,
+//! and the server must start with glibc 2.34.
 
 use std::env;
 use std::path::Path;
@@ -11,8 +13,6 @@ use std::process::Command;
 
 /// If one of these variables is set, the crate openssl-sys decides how to link.
 const OVERRIDES: [&str; 3] = ["OPENSSL_STATIC", "OPENSSL_DIR", "OPENSSL_LIB_DIR"];
-/// The first release of glibc 2 that loads packed relocations.
-const GLIBC_MINOR_MIN: u32 = 36;
 
 fn main() {
     for name in OVERRIDES {
@@ -21,9 +21,7 @@ fn main() {
     if env::var("HOST") != env::var("TARGET") {
         return;
     }
-    if glibc_minor().is_some_and(|minor| minor >= GLIBC_MINOR_MIN) {
-        println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
-    }
+
     if OVERRIDES.iter().all(|name| env::var_os(name).is_none())
         && let Some(folder) = static_openssl()
     {
@@ -34,11 +32,6 @@ fn main() {
             println!("cargo::rerun-if-changed={folder}/lib{library}.a");
         }
     }
-}
-
-fn glibc_minor() -> Option<u32> {
-    let version = output("getconf", &["GNU_LIBC_VERSION"])?;
-    version.strip_prefix("glibc 2.")?.parse().ok()
 }
 
 /// The folder of OpenSSL's archives, if they are installed and need nothing but the C library.
