@@ -381,21 +381,31 @@ async fn the_archivers_of_three_releases_continue_each_others_timeline() -> Resu
 
 #[tokio::test]
 async fn with_authentication_a_member_joins_by_snapshot_only_if_it_can_enforce_it() -> Result<()> {
+    // The test follows one leader's log, so a busy machine must not cause an election.
+    const FLAGS: [&str; 3] = [SHORT_LOG[0], SHORT_LOG[1], "--election-timeout=3000"];
     let (first, second) = (released::server(FIRST)?, released::server(SECOND)?);
     let tree = Program::under_test()?;
     for (leader, joiner) in [(0, &second), (1, &tree)] {
-        let mut cluster = Mixed::start(&[&tree, &second], &SHORT_LOG).await?;
+        let mut cluster = Mixed::start(&[&tree, &second], &FLAGS).await?;
         cluster.enable_auth().await?;
         cluster.make_leader(leader).await?;
         cluster.write(leader).await?;
+
+        // With so short a log, the other voter may have needed a snapshot too.
         let (index, id) = cluster.add_learner(&first).await?;
+        let has_sent_snapshot = |sender: &StoreServer| {
+            let (log, learner) = (sender.log(), format!("{id:x}"));
+            log.lines()
+                .any(|line| line.contains(SENT_SNAPSHOT) && line.contains(&learner))
+        };
         let refused = "cannot enforce authentication";
         cluster.wait_for_log(leader, refused, 2).await?;
         cluster.assert_never_served(index);
-        assert!(!cluster.members[leader].log().contains(SENT_SNAPSHOT));
+        assert!(!cluster.members.iter().any(has_sent_snapshot));
 
         cluster.restart_as(index, joiner)?;
-        cluster.wait_for_log(leader, SENT_SNAPSHOT, 1).await?;
+        let sent = || async { Ok(has_sent_snapshot(&cluster.members[leader]).then_some(())) };
+        wait_for("a snapshot for the learner", TIMEOUT, sent).await?;
         cluster.wait_for_log(index, READY, 1).await?;
         let promote = json!({"ID": id});
         cluster.call(0, "Cluster/MemberPromote", promote).await?;
