@@ -10,5 +10,7 @@ pub mod http;
 pub mod members;
 pub mod ports;
 pub mod process;
+pub mod seed;
 pub mod server;
+pub mod skip;
 pub mod wait;
