@@ -5,6 +5,7 @@ use std::io::Write as _;
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::error::StorageError;
@@ -213,7 +214,10 @@ fn any_buckets() -> impl Strategy<Value = Buckets> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(ProptestConfig {
+        rng_seed: RngSeed::Fixed(ballast_testkit::seed::one()),
+        ..ProptestConfig::with_cases(48)
+    })]
 
     #[test]
     fn arbitrary_buckets_round_trip(buckets in any_buckets()) {

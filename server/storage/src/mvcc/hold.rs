@@ -75,17 +75,37 @@ impl Drop for Hold {
 
 #[cfg(test)]
 mod tests {
+    use std::thread::JoinHandle;
+
+    use ballast_testkit::wait::{TIMEOUT, wait_for_blocking};
+
     use super::*;
+
+    /// Starts a thread that asks for a step, and returns once the kernel reports that the thread
+    /// sleeps. The thread's result says whether it got the step.
+    fn waiting_step(holds: &Arc<Holds>) -> JoinHandle<bool> {
+        let (holds, (sender, receiver)) = (Arc::clone(holds), std::sync::mpsc::channel());
+        let thread = std::thread::spawn(move || {
+            let status = std::fs::canonicalize("/proc/thread-self/status");
+            sender.send(status.unwrap()).unwrap();
+            holds.step().is_some()
+        });
+
+        let status = receiver.recv().unwrap();
+        let sleeps = wait_for_blocking("the step waits", TIMEOUT, || {
+            assert!(!thread.is_finished(), "the step has not waited");
+            let status = std::fs::read_to_string(&status)?;
+            Ok(status.contains("S (sleeping)").then_some(()))
+        });
+        sleeps.unwrap();
+        thread
+    }
 
     #[test]
     fn a_waiting_step_lets_new_holders_in_and_starts_after_the_last() {
         let holds = Arc::new(Holds::default());
         let first = holds.hold();
-        let stepped = std::thread::spawn({
-            let holds = Arc::clone(&holds);
-            move || holds.step().is_some()
-        });
-        // A second hold succeeds whether or not the step is already waiting.
+        let stepped = waiting_step(&holds);
         let second = holds.hold();
         drop(first);
         assert!(!stepped.is_finished());
@@ -97,10 +117,7 @@ mod tests {
     fn a_stop_ends_the_wait() {
         let holds = Arc::new(Holds::default());
         let _hold = holds.hold();
-        let stepped = std::thread::spawn({
-            let holds = Arc::clone(&holds);
-            move || holds.step().is_some()
-        });
+        let stepped = waiting_step(&holds);
         holds.stop();
         assert!(!stepped.join().unwrap());
     }

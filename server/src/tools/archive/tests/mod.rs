@@ -152,11 +152,9 @@ fn a_standby_is_healthy_only_once_the_timeline_has_a_base() {
 }
 
 fn seeds(default_count: u64) -> std::ops::Range<u64> {
-    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    let (first, count) = (
-        number("BALLAST_ARCHIVE_SEED", 1),
-        number("BALLAST_ARCHIVE_SEEDS", default_count),
-    );
+    let number = |name| std::env::var(name).ok().map(|text| text.parse().unwrap());
+    let first = number("BALLAST_ARCHIVE_SEED").unwrap_or_else(ballast_testkit::seed::one);
+    let count = number("BALLAST_ARCHIVE_SEEDS").unwrap_or(default_count);
     assert!(count > 0);
     first..first + count
 }

@@ -7,6 +7,7 @@ use openssl::hash::MessageDigest;
 use openssl::nid::Nid;
 use openssl::pkey::{Id, PKey, Private};
 use openssl::rsa::Rsa;
+use openssl::sign::Signer;
 use openssl::symm::Cipher;
 use openssl::x509::{X509, X509Extension, X509Name};
 
@@ -318,9 +319,23 @@ fn every_kind_of_key_serves_hosts_and_authorities() {
     refused(&[&host().by(&weak)], &[&weak], "too weak");
 }
 
+/// The weak digests with which this system signs. The OpenSSL of Fedora and RHEL refuses SHA-1.
+fn weak_digests() -> Vec<MessageDigest> {
+    let key = ec_key(Nid::X9_62_PRIME256V1);
+    let signature = Signer::new(MessageDigest::sha1(), &key)
+        .and_then(|mut signer| signer.sign_oneshot_to_vec(b"a probe"));
+    if signature.is_err() {
+        ballast_testkit::skip::report(
+            "only SHA-224 was tested: OpenSSL refuses to sign with SHA-1",
+        );
+        return vec![MessageDigest::sha224()];
+    }
+    vec![MessageDigest::sha1(), MessageDigest::sha224()]
+}
+
 #[test]
 fn weak_digests_are_refused_except_in_the_signature_of_a_root() {
-    for digest in [MessageDigest::sha1(), MessageDigest::sha224()] {
+    for digest in weak_digests() {
         let mut requests = [request("ca", CA), host()];
         for request in &mut requests {
             request.digest = digest;

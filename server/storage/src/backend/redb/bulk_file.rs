@@ -314,7 +314,7 @@ mod tests {
     /// buffer.
     #[test]
     fn the_last_of_overlapping_writes_wins() {
-        let seed = rand::rng().random();
+        let seed = ballast_testkit::seed::one();
         let mut rng = StdRng::seed_from_u64(seed);
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x");

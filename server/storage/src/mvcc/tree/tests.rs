@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use super::*;
 
@@ -167,7 +168,10 @@ fn run(ops: &[Op]) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        rng_seed: RngSeed::Fixed(ballast_testkit::seed::one()),
+        ..ProptestConfig::with_cases(96)
+    })]
     #[test]
     fn the_tree_is_an_ordered_map_with_snapshots(ops in proptest::collection::vec(op(), 1..300)) {
         run(&ops);

@@ -116,7 +116,7 @@ fn install(from: &Store, dir: &Path) -> Arc<Store> {
 
 #[test]
 fn usage_matches_a_model_after_compaction_restart_defragmentation_and_snapshot_install() {
-    let seed = std::env::var("BALLAST_SEED").map_or(1, |seed| seed.parse().unwrap());
+    let seed = ballast_testkit::seed::one();
     let mut random = StdRng::seed_from_u64(seed);
     let root = tempfile::tempdir().unwrap();
     let mut dir = root.path().join("first");

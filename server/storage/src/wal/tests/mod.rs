@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use super::record::RecordType;
 use super::*;
@@ -534,7 +535,10 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        rng_seed: RngSeed::Fixed(ballast_testkit::seed::one()),
+        ..ProptestConfig::with_cases(48)
+    })]
 
     #[test]
     fn any_history_is_read_back(ops in ops()) {
