@@ -1,6 +1,6 @@
 //! Lists the suites: what each needs, how it is started, and the tier that it belongs to.
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 
 use crate::host::{debian, packages, tools};
 use crate::progress::Progress;
@@ -59,10 +59,6 @@ impl Group {
             }
         }
     }
-
-    pub(super) fn starts_kubernetes(self) -> bool {
-        matches!(self, Group::Kube | Group::Install)
-    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -76,12 +72,52 @@ pub(super) struct Suite {
     pub environment: &'static [(&'static str, &'static str)],
 }
 
+/// What a suite takes of the machine. CI starts the suites in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Load {
+    /// A test Kubernetes, of which only one runs at a time.
+    Cluster,
+    /// Every core that it can get, as a compiler or a simulation does.
+    Processor,
+    /// Little, because the suite mostly waits for its servers.
+    Light,
+    WholeMachine,
+}
+
+/// These need the tools of their group, but start at most an API server on loopback.
+const WITHOUT_CLUSTER: [&str; 7] = [
+    "guide_k3s",
+    "guide_outgrowing",
+    "install_needs",
+    "install_packages",
+    "kube_prefix_quota",
+    "kube_undelete",
+    "migration",
+];
+
 impl Suite {
-    /// The long suites have tight bounds. The scenarios fill two cores with stores of their own,
-    /// whose members lose their leaders beside a compiler.
-    pub(super) fn runs_alone(&self) -> bool {
-        self.tier == Tier::Long || self.name == "operator_scenarios"
+    pub(super) fn load(&self) -> Load {
+        // The long suites have tight bounds. The scenarios fill two cores with stores of their own,
+        // whose members lose their leaders beside a compiler.
+        if self.tier == Tier::Long || self.name == "operator_scenarios" {
+            Load::WholeMachine
+        } else if self.starts_cluster() {
+            Load::Cluster
+        } else if self.group == Group::Sources {
+            Load::Processor
+        } else {
+            Load::Light
+        }
     }
+
+    pub(super) fn starts_cluster(&self) -> bool {
+        matches!(self.group, Group::Kube | Group::Install) && !WITHOUT_CLUSTER.contains(&self.name)
+    }
+}
+
+pub(super) fn named(name: &str) -> Result<Suite> {
+    let suite = SUITES.iter().copied().find(|suite| suite.name == name);
+    suite.with_context(|| format!("no suite is named {name}"))
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -179,6 +215,7 @@ pub(super) const SUITES: &[Suite] = {
     suite(Ci, "wire_metrics", Wire, 120, Tests("wire/metrics")),
     suite(Ci, "storage_stall", Sources, 600, Make("test-one T=stall::a_compaction")),
 
+    suite(Long, "own_tests", Sources, 3_000, Make("test")),
     suite(Long, "operator_histories_long", Sources, 1_200, Make("histories")),
     suite(Long, "kube_fields", Kube, 600, Tests("kube/fields")),
     suite(Long, "wire_pprof", Wire, 600, Tests("wire/pprof")),

@@ -1,41 +1,39 @@
-//! Runs the tests of a tier, two suites at a time, and prints where the time went.
+//! Selects the suites of a run, builds what they need, and prints where the time went.
 //!
-//! Promises: at most one suite has a Kubernetes at a time, and those that need the whole
-//! machine run alone. At its timeout or at Ctrl-C, a suite is killed with its process group and
-//! counts as failed. With `--full`, a suite that passed on the same working tree is skipped, so an
-//! interrupted run resumes.
+//! Promises: with `--full`, the suites that passed longest ago run first, and those that passed on
+//! the same working tree are left out. So several short runs add up to a whole one.
 //!
 //! Not here: the suites themselves (`e2e/tests`, `upstream`).
 
+mod history;
 mod interrupt;
 mod list;
 mod phases;
 mod programs;
+mod queue;
 mod record;
+mod runner;
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::num::NonZeroUsize;
-use std::os::unix::process::CommandExt as _;
+use std::fs;
+use std::num::{NonZeroU32, NonZeroUsize};
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
-use std::sync::Mutex;
+use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 
+use self::history::History;
 use self::list::{Group, ROUNDS_VARIABLE, SUITES, Suite, Tier};
 use self::phases::Phases;
 use self::programs::Programs;
+use self::queue::Queue;
+use self::record::Record;
 pub use self::record::tree_id;
-use self::record::{Outcome, Record};
+use self::runner::Runner;
 use crate::host::paths;
-use crate::kubernetes::cluster::Cluster;
 use crate::progress::{Progress, say};
 use crate::wait;
-
-/// How much of a failed suite's output is repeated at the end of the run.
-const REPEATED_LINES: usize = 40;
 
 /// Whether the suite runs in its long form, as in `make test-full`.
 pub fn is_long() -> bool {
@@ -68,11 +66,15 @@ pub struct Args {
     /// Only the suite of exactly this name, of any tier.
     #[arg(long, conflicts_with_all = ["tier", "only", "name"])]
     suite: Option<String>,
-    /// Include the long suites, and skip suites that already passed on this working tree.
+    /// Include the long suites. Those that passed longest ago run first, and those that passed on
+    /// this working tree are left out.
     #[arg(long)]
     full: bool,
-    /// How many suites run at a time. With 1, their output appears as it is written.
-    #[arg(long, default_value = "2")]
+    /// Start only suites that are expected to end within so many minutes after the build.
+    #[arg(long, requires = "full")]
+    minutes: Option<NonZeroU32>,
+    /// How many suites may run at a time. With 1, their output appears as it is written.
+    #[arg(long, default_value = "3")]
     jobs: NonZeroUsize,
     /// Write the results to this file, as Markdown.
     #[arg(long)]
@@ -101,21 +103,28 @@ impl Args {
 pub fn run(args: &Args) -> Result<()> {
     let started = (args.started).map(|secs| SystemTime::UNIX_EPOCH + Duration::from_secs(secs));
     let phases = Phases::new(started.and_then(|time| time.elapsed().ok()));
-    let mut suites: Vec<Suite> = SUITES.iter().filter(|s| args.selects(s)).copied().collect();
-    ensure!(!suites.is_empty(), "no suite matches");
+    let mut selected = SUITES.to_vec();
+    selected.retain(|suite| args.selects(suite));
+    ensure!(!selected.is_empty(), "no suite matches");
+    selected.sort_by_key(Suite::load);
+
     let logs = paths::cache()?.join("logs");
     fs::create_dir_all(&logs).with_context(|| format!("create {}", logs.display()))?;
     let (record, tree) = (Record::open()?, tree_id(&paths::repository())?);
-    let mut outcomes = record.read()?;
-    outcomes.retain(|o| {
-        args.full && o.passed && o.tree == tree && suites.iter().any(|s| s.name == o.suite)
-    });
-    for outcome in &outcomes {
-        say(&format!("== {}: passed before on this tree", outcome.suite));
-        suites.retain(|suite| suite.name != outcome.suite);
-    }
+    let history = record.read()?;
+    let mut suites = if args.full {
+        history.due(&selected, &tree)
+    } else {
+        selected.clone()
+    };
 
+    let has_time = |suite: &Suite, elapsed: Duration| {
+        let end = elapsed + history.expected_time(suite);
+        (args.minutes).is_none_or(|minutes| end.as_secs() <= u64::from(minutes.get()) * 60)
+    };
+    suites.retain(|suite| has_time(suite, Duration::ZERO));
     let programs = prepare(&suites, &phases).inspect_err(|_| say(&phases.table()))?;
+
     interrupt::catch()?;
     let jobs = args.jobs.get().min(suites.len());
     let runner = Runner {
@@ -125,17 +134,40 @@ pub fn run(args: &Args) -> Result<()> {
         record,
         tree,
     };
-    let (alone, together) = suites.iter().partition(|suite| suite.runs_alone());
-    outcomes.extend(runner.run_all(together, jobs)?);
-    outcomes.extend(runner.run_all(alone, 1)?);
-    ensure!(!interrupt::has_come(), "interrupted");
+    let start = wait::now();
+    let queue = Queue::new(suites, jobs);
+    let outcomes = runner.run_all(queue, |suite| has_time(suite, start.elapsed()))?;
 
+    report(args, &runner.record.read()?, &selected, &runner.tree)?;
+    ensure!(!interrupt::has_come(), "interrupted");
+    runner.summarize(&outcomes)
+}
+
+/// Shows where each suite last passed, and what is left for another run.
+fn report(args: &Args, history: &History, selected: &[Suite], tree: &str) -> Result<()> {
+    let table = history.report(selected, tree);
     if let Some(path) = &args.report {
-        fs::write(path, record::report(&runner.tree, &outcomes))
-            .with_context(|| format!("write {}", path.display()))?;
+        fs::write(path, &table).with_context(|| format!("write {}", path.display()))?;
         say(&format!("report: {}", path.display()));
     }
-    runner.summarize(&outcomes)
+    if !args.full {
+        return Ok(());
+    }
+
+    say(&table);
+    let due = history.due(selected, tree);
+    match due.iter().max_by_key(|suite| history.expected_time(suite)) {
+        Some(longest) => say(&format!(
+            "{} of {} suites have yet to pass on this tree, and the next run goes on with them. \
+             The longest is {}, which needs MINUTES={} or no limit.\n",
+            due.len(),
+            selected.len(),
+            longest.name,
+            history.expected_time(longest).as_secs().div_ceil(60).max(1),
+        )),
+        None => say("All of these suites have passed on this tree.\n"),
+    }
+    Ok(())
 }
 
 /// Compiles the Rust programs while the tools are downloaded and built.
@@ -162,147 +194,10 @@ fn prepare(suites: &[Suite], phases: &Phases) -> Result<Programs> {
     Ok(programs)
 }
 
-struct Runner {
-    programs: Programs,
-    phases: Phases,
-    record: Record,
-    tree: String,
-    /// Where output is held until its suite ends, so that two suites do not mix their lines.
-    logs: Option<PathBuf>,
-}
-
-impl Runner {
-    fn run_all(&self, suites: Vec<&Suite>, jobs: usize) -> Result<Vec<Outcome>> {
-        let queue = Mutex::new(suites);
-        let work = |job: usize| -> Result<Vec<Outcome>> {
-            let next = || take_next(&mut queue.lock().expect("no holder panics"), job);
-            let suites = std::iter::from_fn(next).take_while(|_| !interrupt::has_come());
-            suites.map(|suite| self.run_one(suite)).collect()
-        };
-        std::thread::scope(|scope| {
-            let jobs: Vec<_> = (0..jobs).map(|n| scope.spawn(move || work(n))).collect();
-            let done = jobs
-                .into_iter()
-                .map(|job| job.join().expect("no job panics"));
-            Ok(done.collect::<Result<Vec<_>>>()?.concat())
-        })
-    }
-
-    fn log_of(&self, suite: &str) -> Option<PathBuf> {
-        Some(self.logs.as_ref()?.join(format!("{suite}.log")))
-    }
-
-    fn run_one(&self, suite: &Suite) -> Result<Outcome> {
-        let (name, log) = (suite.name, self.log_of(suite.name));
-        let output = log.as_ref().map(File::create).transpose()?;
-        match &log {
-            Some(path) => say(&format!("== {name} has started: {}", path.display())),
-            None => say(&format!("== {name}")),
-        }
-        let start = wait::now();
-        let result = self.phases.time(name, || {
-            let mut command = self.programs.command(suite)?;
-            if let Some(file) = output {
-                command.stdout(file.try_clone()?).stderr(file);
-            }
-            run_to_end(suite, command)
-        });
-        let secs = start.elapsed().as_secs();
-        let verdict = match &result {
-            Ok(()) => "passed".to_owned(),
-            Err(error) => format!("FAILED ({error:#})"),
-        };
-        let output = log.map(fs::read).transpose()?.unwrap_or_default();
-        let output = String::from_utf8_lossy(&output);
-        say(&format!("{output}== {name} {verdict} in {secs} s"));
-        let outcome = Outcome {
-            suite: name.to_owned(),
-            passed: result.is_ok(),
-            secs,
-            tree: self.tree.clone(),
-        };
-        self.record.add(&outcome)?;
-        Ok(outcome)
-    }
-
-    fn summarize(&self, outcomes: &[Outcome]) -> Result<()> {
-        let failed = outcomes.iter().filter(|outcome| !outcome.passed);
-        let failed: Vec<&str> = failed.map(|outcome| outcome.suite.as_str()).collect();
-        say(&self.phases.table());
-        for path in failed.iter().filter_map(|name| self.log_of(name)) {
-            let output = String::from_utf8_lossy(&fs::read(&path)?).into_owned();
-            let lines: Vec<&str> = output.lines().collect();
-            let end = lines[lines.len().saturating_sub(REPEATED_LINES)..].join("\n");
-            say(&format!("== the end of {}\n{end}", path.display()));
-        }
-        let passed = outcomes.len() - failed.len();
-        say(&format!("suites: {passed} passed, {} failed", failed.len()));
-        ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
-        Ok(())
-    }
-}
-
-/// Only the first job takes the suites that start a Kubernetes, and it takes them first.
-fn take_next<'a>(queue: &mut Vec<&'a Suite>, job: usize) -> Option<&'a Suite> {
-    let find = |wanted| (queue.iter()).position(|suite| suite.group.starts_kubernetes() == wanted);
-    let index = find(job == 0).or_else(|| find(false))?;
-    Some(queue.remove(index))
-}
-
-fn run_to_end(suite: &Suite, mut command: Command) -> Result<()> {
-    let mut child = command.stdin(Stdio::null()).process_group(0).spawn()?;
-    let deadline = wait::now() + Duration::from_secs(suite.timeout_secs);
-    while wait::now() < deadline && !interrupt::has_come() {
-        if let Some(status) = child.try_wait()? {
-            ensure!(status.success(), "{status}");
-            return Ok(());
-        }
-        std::thread::sleep(Duration::from_millis(100));
-    }
-    let group = rustix::process::Pid::from_child(&child);
-    rustix::process::kill_process_group(group, rustix::process::Signal::KILL)?;
-    child.wait()?;
-    if suite.group.starts_kubernetes() {
-        remove_clusters();
-    }
-    ensure!(!interrupt::has_come(), "interrupted");
-    bail!("timed out")
-}
-
-/// Removes the cluster of a killed suite, which would otherwise slow down the following suites.
-fn remove_clusters() {
-    let names = "objects history compaction members pods operator scenarios tutorial conformance";
-    for name in names.split(' ') {
-        if let Err(error) = Cluster::down_by_name(name) {
-            say(&format!("failed to remove cluster {name}: {error:#}"));
-        }
-    }
-}
-
 /// Builds the named suite, and returns the command that runs it.
 pub fn command(name: &str) -> Result<Command> {
-    let suite = SUITES.iter().find(|suite| suite.name == name);
-    let suite = suite.with_context(|| format!("no suite is named {name}"))?;
+    let suite = list::named(name)?;
     let mut programs = Programs::new()?;
-    programs.build_tests(&[*suite])?;
-    programs.command(suite)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_first_job_gets_a_kubernetes_and_then_helps_with_the_rest() {
-        let suite = |name| SUITES.iter().find(|suite| suite.name == name).unwrap();
-        let mut queue = ["wire_tls", "chart", "kube_pods", "diff_kv"]
-            .map(suite)
-            .to_vec();
-        let mut take = |job| take_next(&mut queue, job).map(|suite| suite.name);
-        assert_eq!(take(0), Some("chart"));
-        assert_eq!(take(1), Some("wire_tls"));
-        assert_eq!(take(0), Some("kube_pods"));
-        assert_eq!(take(0), Some("diff_kv"));
-        assert!(take_next(&mut vec![suite("chart")], 1).is_none());
-    }
+    programs.build_tests(&[suite])?;
+    programs.command(&suite)
 }

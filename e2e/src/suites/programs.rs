@@ -11,6 +11,8 @@ use serde_json::Value;
 use super::list::{Start, Suite, Tier};
 use crate::host::{command, paths};
 
+const SEED_VARIABLE: &str = "BALLAST_SEED";
+
 /// The programs of one run.
 pub(super) struct Programs {
     harness: PathBuf,
@@ -86,6 +88,9 @@ impl Programs {
         command.env("RUST_LIB_BACKTRACE", "0");
         command.envs(self.server.iter().map(|server| ("BALLAST_BIN", server)));
         command.envs(suite.environment.iter().copied());
+        if suite.tier == Tier::Long && std::env::var_os(SEED_VARIABLE).is_none() {
+            command.env(SEED_VARIABLE, "random");
+        }
         Ok(command)
     }
 

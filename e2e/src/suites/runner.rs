@@ -1,0 +1,158 @@
+//! Runs suites as processes, records their outcomes, and prints their output.
+//!
+//! Promises: at its timeout or at Ctrl-C, a suite is killed with its process group.
+
+use std::fs::{self, File};
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::sync::mpsc;
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+
+use super::history::Outcome;
+use super::interrupt;
+use super::list::Suite;
+use super::phases::Phases;
+use super::programs::Programs;
+use super::queue::Queue;
+use super::record::Record;
+use crate::kubernetes::cluster::Cluster;
+use crate::progress::say;
+use crate::wait;
+
+/// How much of a failed suite's output is repeated at the end of the run.
+const REPEATED_LINES: usize = 40;
+/// After so long without a result, the run says what it is waiting for.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
+
+pub(super) struct Runner {
+    pub programs: Programs,
+    pub phases: Phases,
+    pub record: Record,
+    pub tree: String,
+    /// Where output is held until its suite ends, so that two suites do not mix their lines.
+    pub logs: Option<PathBuf>,
+}
+
+impl Runner {
+    /// Runs the queue's suites, except those for which `has_time` is false when their turn comes.
+    pub(super) fn run_all(
+        &self,
+        mut queue: Queue,
+        has_time: impl Fn(&Suite) -> bool,
+    ) -> Result<Vec<Outcome>> {
+        let (sender, results) = mpsc::channel();
+        let mut outcomes = Vec::new();
+        std::thread::scope(|scope| {
+            loop {
+                queue.retain(|suite| has_time(suite) && !interrupt::has_come());
+                while let Some(suite) = queue.start_next() {
+                    let sender = sender.clone();
+                    scope.spawn(move || sender.send(self.run_one(&suite)));
+                }
+                if queue.is_idle() {
+                    return Ok(outcomes);
+                }
+
+                let Ok(result) = results.recv_timeout(REMINDER_INTERVAL) else {
+                    say(&format!("== {}", queue.describe()));
+                    continue;
+                };
+                let outcome = result?;
+                queue.finish(&outcome.suite);
+                outcomes.push(outcome);
+            }
+        })
+    }
+
+    fn log_of(&self, suite: &str) -> Option<PathBuf> {
+        Some(self.logs.as_ref()?.join(format!("{suite}.log")))
+    }
+
+    fn run_one(&self, suite: &Suite) -> Result<Outcome> {
+        let (name, log) = (suite.name, self.log_of(suite.name));
+        let output = log.as_ref().map(File::create).transpose()?;
+        match &log {
+            Some(path) => say(&format!("== {name} has started: {}", path.display())),
+            None => say(&format!("== {name}")),
+        }
+
+        let start = wait::now();
+        let result = self.phases.time(name, || {
+            let mut command = self.programs.command(suite)?;
+            if let Some(file) = output {
+                command.stdout(file.try_clone()?).stderr(file);
+            }
+            run_to_end(suite, command)
+        });
+        let secs = start.elapsed().as_secs();
+
+        let verdict = match &result {
+            Ok(()) => "passed".to_owned(),
+            Err(error) => format!("FAILED ({error:#})"),
+        };
+        let output = log.map(fs::read).transpose()?.unwrap_or_default();
+        let output = String::from_utf8_lossy(&output);
+        say(&format!("{output}== {name} {verdict} in {secs} s"));
+
+        let outcome = Outcome {
+            suite: name.to_owned(),
+            passed: result.is_ok(),
+            secs,
+            tree: self.tree.clone(),
+        };
+        // An interrupted suite has shown nothing about these sources.
+        if outcome.passed || !interrupt::has_come() {
+            self.record.add(&outcome)?;
+        }
+        Ok(outcome)
+    }
+
+    pub(super) fn summarize(&self, outcomes: &[Outcome]) -> Result<()> {
+        let failed = outcomes.iter().filter(|outcome| !outcome.passed);
+        let failed: Vec<&str> = failed.map(|outcome| outcome.suite.as_str()).collect();
+        say(&self.phases.table());
+        for path in failed.iter().filter_map(|name| self.log_of(name)) {
+            let output = String::from_utf8_lossy(&fs::read(&path)?).into_owned();
+            let lines: Vec<&str> = output.lines().collect();
+            let end = lines[lines.len().saturating_sub(REPEATED_LINES)..].join("\n");
+            say(&format!("== the end of {}\n{end}", path.display()));
+        }
+        let passed = outcomes.len() - failed.len();
+        say(&format!("suites: {passed} passed, {} failed", failed.len()));
+        ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
+        Ok(())
+    }
+}
+
+fn run_to_end(suite: &Suite, mut command: Command) -> Result<()> {
+    let mut child = command.stdin(Stdio::null()).process_group(0).spawn()?;
+    let deadline = wait::now() + Duration::from_secs(suite.timeout_secs);
+    while wait::now() < deadline && !interrupt::has_come() {
+        if let Some(status) = child.try_wait()? {
+            ensure!(status.success(), "{status}");
+            return Ok(());
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    let group = rustix::process::Pid::from_child(&child);
+    rustix::process::kill_process_group(group, rustix::process::Signal::KILL)?;
+    child.wait()?;
+    if suite.starts_cluster() {
+        remove_clusters();
+    }
+    ensure!(!interrupt::has_come(), "interrupted");
+    bail!("timed out")
+}
+
+/// Removes the cluster of a killed suite, which would otherwise slow down the following suites.
+fn remove_clusters() {
+    let names = "objects history compaction members pods operator scenarios tutorial conformance";
+    for name in names.split(' ') {
+        if let Err(error) = Cluster::down_by_name(name) {
+            say(&format!("failed to remove cluster {name}: {error:#}"));
+        }
+    }
+}
