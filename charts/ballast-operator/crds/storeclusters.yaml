@@ -2409,12 +2409,13 @@ spec:
                       - message: must be a prefix such as /registry/events/ or /*/, with * only as a whole segment, and without commas, quotes, spaces or =
                         rule: self.matches(r'^(([*]|[^*,=/[:space:]\x22\x27]*)/)*[^*,=/[:space:]\x22\x27]*$')
                     size:
-                      description: Size of the current keys and values. Their history may take three times as much.
+                      description: |-
+                        Size of the current keys and values, such as `512Mi` or `1G`. Their history may take three
+                        times as much.
                       maxLength: 32
+                      minimum: 1
+                      pattern: ^\+?0*([1-9][0-9]*\.?|\.0*[1-9])[0-9]*([numkMGTPE]|[KMGTPE]i|[eE][-+]?[0-9]+)?$
                       x-kubernetes-int-or-string: true
-                      x-kubernetes-validations:
-                      - message: must be a positive size such as 8Gi, 0.5Gi or 500M, without a B or a space
-                        rule: isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('0')) > 0
                   required:
                   - prefix
                   - size

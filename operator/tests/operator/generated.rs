@@ -50,6 +50,34 @@ fn the_crd_files_and_their_page_match_the_rust_types() {
     }
 }
 
+/// Before 1.34, Kubernetes estimates a rule on an int-or-string as if the value had 3 MiB, and
+/// multiplies that by the size of each list or map around it. It refuses a CRD that costs too much.
+#[test]
+fn no_list_or_map_has_a_rule_on_an_int_or_string() {
+    fn check(path: &str, schema: &serde_json::Value) {
+        let is_costly = schema["x-kubernetes-int-or-string"] == true
+            && schema["x-kubernetes-validations"].is_array();
+        assert!(!(is_costly && path.contains("[]")), "{path} has a rule");
+
+        for (name, field) in schema["properties"].as_object().into_iter().flatten() {
+            check(&format!("{path}.{name}"), field);
+        }
+        for keyword in ["items", "additionalProperties"] {
+            if let Some(element) = schema.get(keyword) {
+                check(&format!("{path}[]"), element);
+            }
+        }
+    }
+
+    for crd in crdgen::definitions() {
+        let kind = crd["spec"]["names"]["kind"].as_str().unwrap();
+        check(
+            kind,
+            &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"],
+        );
+    }
+}
+
 /// A field as the page lists it. The path has no `[]`.
 struct Item {
     path: String,

@@ -345,7 +345,7 @@ pub(crate) fn refused_specs(store: &Store<'_>) -> Result<()> {
             "prefixQuotas: [{prefix: /a/*, size: 1Gi}]",
             "a whole segment",
         ),
-        ("prefixQuotas: [{prefix: /*/, size: 1GB}]", "such as 8Gi"),
+        ("prefixQuotas: [{prefix: /*/, size: 1GB}]", "should match"),
         ("security: {runAsUser: 7}", "must not change"),
         (
             "compaction: {mode: Revision, retention: 1h}",

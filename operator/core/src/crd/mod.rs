@@ -60,6 +60,9 @@ fn is_zero(n: &i32) -> bool {
     *n == 0
 }
 
+/// Matches the unit or the exponent with which a Kubernetes quantity may end.
+const QUANTITY_SUFFIX: &str = "([numkMGTPE]|[KMGTPE]i|[eE][-+]?[0-9]+)?";
+
 /// The schema of a map of quantities, without Kubernetes' long description of the type.
 pub(crate) fn quantities_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
     schemars::json_schema!({
@@ -67,7 +70,7 @@ pub(crate) fn quantities_schema(_: &mut schemars::SchemaGenerator) -> schemars::
         "maxProperties": 8,
         "additionalProperties": {
             "x-kubernetes-int-or-string": true,
-            "pattern": r"^\+?([0-9]+\.?[0-9]*|\.[0-9]+)([numkMGTPE]|[KMGTPE]i|[eE][-+]?[0-9]+)?$",
+            "pattern": format!(r"^\+?([0-9]+\.?[0-9]*|\.[0-9]+){QUANTITY_SUFFIX}$"),
         },
     })
 }
@@ -83,6 +86,22 @@ pub(crate) fn size_rule(relation: &str) -> kube::core::Rule {
     let sign = "quantity(string(self)).compareTo(quantity('0'))";
     kube::core::Rule::new(format!("isQuantity(string(self)) && {sign} {relation} 0"))
         .message("must be a positive size such as 8Gi, 0.5Gi or 500M, without a B or a space")
+}
+
+/// The schema of a positive size in an item of a list. It accepts what `size_rule(">")` accepts.
+///
+/// A list cannot afford that rule. Before 1.34, Kubernetes ignores the `maxLength` of an
+/// int-or-string when it estimates a rule's cost, assumes 3 MiB for each item, and refuses the CRD.
+pub(crate) fn listed_size_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+    let positive_number = r"\+?0*([1-9][0-9]*\.?|\.0*[1-9])[0-9]*";
+
+    // The minimum applies only to an integer, and the pattern only to a string.
+    schemars::json_schema!({
+        "x-kubernetes-int-or-string": true,
+        "minimum": 1,
+        "maxLength": 32,
+        "pattern": format!("^{positive_number}{QUANTITY_SUFFIX}$"),
+    })
 }
 
 /// The schema of a record that only the operator reads.

@@ -10,7 +10,7 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{size_rule, size_schema};
+use super::{listed_size_schema, size_rule, size_schema};
 
 /// Limits of the automatic expansion of the data volumes.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -50,9 +50,9 @@ pub struct PrefixQuotaSpec {
     #[x_kube(validation = prefix_rule())]
     pub prefix: String,
 
-    /// Size of the current keys and values. Their history may take three times as much.
-    #[schemars(schema_with = "size_schema")]
-    #[x_kube(validation = size_rule(">"))]
+    /// Size of the current keys and values, such as `512Mi` or `1G`. Their history may take three
+    /// times as much.
+    #[schemars(schema_with = "listed_size_schema")]
     pub size: Quantity,
 }
 
