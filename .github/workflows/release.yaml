@@ -1,9 +1,13 @@
-# Publishes a tag such as v0.4.0: its files, its images, its chart and the site. The make targets do
+# Publishes a tag such as v0.5.0: its files, its images, its chart and the site. The make targets do
 # the work; docs/internals/releasing.md describes them.
+#
+# A run that is started by hand is a trial, even on a tag. It builds everything, and skips the only
+# two jobs that have the permission to publish.
 name: release
 on:
   push:
     tags: ['v*']
+  workflow_dispatch:
 permissions:
   contents: read
 env:
@@ -12,6 +16,9 @@ defaults:
   run:
     shell: bash
 jobs:
+  advisories:
+    uses: ./.github/workflows/advisories.yaml
+
   # The guided build runs the server, so each architecture has a machine of its own.
   linux:
     strategy:
@@ -24,12 +31,17 @@ jobs:
     steps:
     - uses: actions/checkout@v5
     - name: Check that the tag is the version, and that there is a registry
+      if: github.event_name == 'push'
       run: |
         grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
         : "${REGISTRY_HOST:?set this variable of the repository}"
+    - name: Install Debian's security updates, because OpenSSL and the C library are shipped
+      run: apt-get update && DEBIAN_FRONTEND=noninteractive apt-get upgrade -y
     - uses: actions/setup-go@v6
       with:
-        go-version-file: e2e/go/etcd/go.mod
+        # etcdctl gets the newest patch release. Its go.mod only names the oldest that builds it.
+        go-version: 1.26.x
+        check-latest: true
         cache: false
     - run: make release-programs PROFILE=guided STAND_INS=true RELEASE=dist
     - uses: actions/upload-artifact@v4
@@ -52,18 +64,15 @@ jobs:
     - run: rustup toolchain install && rustup target add "$TARGET"
     - run: cargo build --locked --release --target "$TARGET" -p ballast-operator --bin kubectl-ballast
     - run: packaging/release dist plugin darwin ${{ matrix.arch }} "target/$TARGET/release/kubectl-ballast"
+      env:
+        CARGO_BUILD_TARGET: ${{ matrix.target }}
     - uses: actions/upload-artifact@v4
       with:
         name: release-macos-${{ matrix.arch }}
         path: dist
 
-  site:
-    needs: [linux, macos]
+  docs:
     runs-on: ubuntu-24.04
-    permissions: {contents: read, pages: write, id-token: write}
-    environment: github-pages
-    outputs:
-      url: ${{ steps.deploy.outputs.page_url }}
     steps:
     - uses: actions/checkout@v5
     - run: cargo install --locked mdbook --version 0.5.2
@@ -71,10 +80,46 @@ jobs:
     - uses: actions/upload-pages-artifact@v4
       with:
         path: site
+
+  # Does what `publish` does, without signatures, and with a registry that ends with the job.
+  trial:
+    if: github.event_name == 'workflow_dispatch'
+    needs: [linux, macos]
+    runs-on: ubuntu-24.04
+    services:
+      registry:
+        image: registry:2
+        ports: ['5000:5000']
+    steps:
+    - uses: actions/checkout@v5
+    - uses: actions/download-artifact@v5
+      with:
+        pattern: release-*
+        merge-multiple: true
+        path: dist
+    - uses: azure/setup-helm@v4
+    - run: rustup toolchain install
+    - run: make release-index release-push RELEASE=dist REGISTRY=localhost:5000 PLAIN_HTTP=true
+    - uses: actions/upload-artifact@v4
+      with:
+        name: trial
+        path: dist
+        retention-days: 7
+
+  site:
+    if: github.event_name == 'push'
+    needs: [advisories, linux, macos, docs]
+    runs-on: ubuntu-24.04
+    permissions: {contents: read, pages: write, id-token: write}
+    environment: github-pages
+    outputs:
+      url: ${{ steps.deploy.outputs.page_url }}
+    steps:
     - id: deploy
       uses: actions/deploy-pages@v4
 
   publish:
+    if: github.event_name == 'push'
     needs: site
     runs-on: ubuntu-24.04
     permissions: {contents: write, packages: write, id-token: write}
