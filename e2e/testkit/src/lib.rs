@@ -7,6 +7,7 @@ pub mod client;
 pub mod compressed;
 pub mod dynamic;
 pub mod http;
+pub mod machine;
 pub mod members;
 pub mod ports;
 pub mod process;

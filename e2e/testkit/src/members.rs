@@ -401,6 +401,18 @@ impl<S: Setup> Members<S> {
         Ok(())
     }
 
+    /// Transfers the leadership until member `to` leads, whichever elections come between.
+    pub async fn make_leader(&self, to: usize) -> Result<()> {
+        wait::wait_for("the chosen member leads", wait::TIMEOUT, || async {
+            if self.leader().await? == to {
+                return Ok(Some(()));
+            }
+            self.move_leader(to).await?;
+            Ok(None)
+        })
+        .await
+    }
+
     /// Copies the logs of all members to `folder`, for debugging a failure.
     pub fn keep_logs(&self, folder: &Path) -> Result<()> {
         std::fs::create_dir_all(folder)?;

@@ -3,8 +3,12 @@
 //! Promises: dropping a [`ServerProcess`] kills it. No signal goes to a process id that may have
 //! been reused. A line that the server logged before it responded or exited is in its log when
 //! that is read here.
+//!
+//! A test that panics prints the end of each of its processes' logs. A test that returns an error
+//! has dropped its processes by then, so the ends also go to the file that [`LOG_TAILS`] names.
 
 use std::fs::{self, File};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
@@ -17,7 +21,11 @@ use crate::wait::{Retry, TIMEOUT, now};
 
 /// The line that etcd and Ballast log when they start to serve.
 pub const READY: &str = "ready to serve client requests";
+/// The variable that names a file, to which each dropped process appends the end of its log.
+pub const LOG_TAILS: &str = "BALLAST_LOG_TAILS";
 const TAIL_LINES: usize = 20;
+/// How much of each log a failed test shows.
+const REPORT_BYTES: u64 = 12 << 10;
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The flags that make a member listen on these URLs and advertise its client URL.
@@ -33,6 +41,8 @@ pub fn listen_flags(client_url: &str, peer_url: &str) -> [String; 3] {
 #[derive(Debug)]
 pub struct ServerProcess {
     child: Child,
+    /// The program and its first argument, which is usually a member's name or a subcommand.
+    title: String,
     /// Set once the child is reaped.
     status: Option<ExitStatus>,
     log: PathBuf,
@@ -54,7 +64,14 @@ impl ServerProcess {
     /// Starts the command with its output appended to `log`.
     pub fn spawn_with_log(command: &mut Command, log: &Path) -> Result<Self> {
         let log_start = fs::metadata(log).map_or(0, |file| file.len() as usize);
+        let program = Path::new(command.get_program())
+            .file_name()
+            .unwrap_or_default();
+        let argument = command.get_args().next().unwrap_or_default();
+        let title = format!("{} {}", program.display(), argument.display());
+
         Ok(Self {
+            title,
             child: spawn_unmanaged(command, log)?,
             status: None,
             log: log.to_owned(),
@@ -173,11 +190,37 @@ impl ServerProcess {
     fn describe(&self) -> String {
         format!("the server's log ends with:\n{}", log_tail(&self.log))
     }
+
+    /// The end of the log under a heading. It may reach back into earlier runs.
+    fn report(&self) -> io::Result<String> {
+        let (mut file, mut end) = (File::open(&self.log)?, Vec::new());
+        let start = file.metadata()?.len().saturating_sub(REPORT_BYTES);
+        file.seek(SeekFrom::Start(start))?;
+        file.take(REPORT_BYTES).read_to_end(&mut end)?;
+
+        let (title, end) = (&self.title, String::from_utf8_lossy(&end));
+        Ok(format!("-- the log of `{title}` ends with:\n{end}\n"))
+    }
+
+    #[expect(
+        clippy::print_stderr,
+        reason = "the test runner shows it with the failure"
+    )]
+    fn leave_report(&self) -> io::Result<()> {
+        if std::thread::panicking() {
+            eprint!("{}", self.report()?);
+        } else if let Some(path) = std::env::var_os(LOG_TAILS) {
+            let mut file = File::options().create(true).append(true).open(path)?;
+            file.write_all(self.report()?.as_bytes())?;
+        }
+        Ok(())
+    }
 }
 
 impl Drop for ServerProcess {
     fn drop(&mut self) {
         let _ = self.kill();
+        let _ = self.leave_report();
     }
 }
 
@@ -231,6 +274,31 @@ mod tests {
                 .to_string()
                 .contains("already exited")
         );
+    }
+
+    #[tokio::test]
+    async fn a_failed_test_prints_its_seed_and_the_log_of_its_member() {
+        const MUST_FAIL: &str = "BALLAST_MUST_FAIL";
+        if std::env::var_os(MUST_FAIL).is_some() {
+            crate::seed::one();
+            let mut member = crate::server::Server::prepare(&"echo", &["last words"]).unwrap();
+            member.spawn().unwrap();
+            member.wait_exit(TIMEOUT).await.unwrap();
+            panic!("the test fails on purpose");
+        }
+
+        let output = Command::new(std::env::current_exe().unwrap())
+            .args([
+                "--exact",
+                "--nocapture",
+                std::thread::current().name().unwrap(),
+            ])
+            .envs([(MUST_FAIL, "1"), ("BALLAST_SEED", "42")])
+            .output();
+        let printed = String::from_utf8(output.unwrap().stderr).unwrap();
+        for expected in ["BALLAST_SEED=42", "`echo --name=default`", "last words"] {
+            assert!(printed.contains(expected), "{printed}");
+        }
     }
 
     #[test]

@@ -21,7 +21,12 @@ static REQUESTED: LazyLock<Option<u64>> =
 
 /// The seed of a test that needs one.
 pub fn one() -> u64 {
-    several(FIXED..FIXED + 1).start
+    or(FIXED)
+}
+
+/// Like [`one`], with the caller's fixed seed.
+pub fn or(fixed: u64) -> u64 {
+    several(fixed..fixed + 1).start
 }
 
 /// The seeds of a test that needs several: `fixed`, or as many from the requested seed on.
@@ -34,11 +39,6 @@ pub fn several(fixed: Range<u64>) -> Range<u64> {
     eprintln!("{VARIABLE}={first}");
     let end = first.checked_add(fixed.end - fixed.start);
     first..end.expect("the seed is too large")
-}
-
-/// The seed that was given or drawn, for a test whose fixed seeds are not consecutive.
-pub fn requested() -> Option<u64> {
-    REQUESTED.is_some().then(one)
 }
 
 fn interpret(value: &str, draw: fn() -> u64) -> Option<u64> {

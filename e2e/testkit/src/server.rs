@@ -16,6 +16,7 @@ use tempfile::TempDir;
 use tonic::transport::Channel;
 
 use crate::client::Client;
+use crate::machine::data_folder;
 use crate::ports::free_port;
 use crate::process::{ServerProcess, listen_flags, log_tail, read_log};
 use crate::wait::Retry;
@@ -86,11 +87,12 @@ pub struct Server<P> {
     inherits_environment: bool,
     /// What precedes the program on its command line.
     wrappers: Vec<String>,
-    folder: TempDir,
     data_dir: PathBuf,
     config: MemberConfig,
     /// The latest run, which may have exited.
     process: Option<ServerProcess>,
+    /// Dropped after the process, which prints its log if the test has failed.
+    folder: TempDir,
     started: bool,
     paused: AtomicBool,
 }
@@ -111,9 +113,7 @@ impl<P: AsRef<Path> + Clone> Server<P> {
 
     /// Like [`Self::prepare`], with the caller's addresses.
     pub fn prepare_at(program: &P, flags: &[&str], config: MemberConfig) -> Result<Self> {
-        let folder = tempfile::Builder::new()
-            .prefix("ballast-store-")
-            .tempdir()?;
+        let folder = data_folder()?;
         Ok(Self {
             program: program.clone(),
             flags: flags.iter().map(|&flag| flag.to_owned()).collect(),
