@@ -11,7 +11,7 @@ use futures::{StreamExt, stream};
 use prost::Message;
 use serde_json::{Value, json};
 
-use crate::harness::Cluster;
+use crate::harness::{Cluster, QUICK_ELECTIONS};
 
 const FAST: &str = "--bcrypt-cost=4";
 
@@ -52,6 +52,7 @@ async fn permissions_are_in_force_after_all_members_restart() {
         .members
         .iter_mut()
         .for_each(crate::harness::Member::kill);
+    cluster.add_flag(QUICK_ELECTIONS);
     (0..3).for_each(|index| cluster.run(index, "existing"));
     for index in 0..3 {
         cluster.members[index].wait_for_log(READY).await;
@@ -79,7 +80,6 @@ async fn a_member_that_caught_up_by_snapshot_knows_the_users_and_their_tokens() 
         "--snapshot-catchup-entries=10",
         // The test follows one leader's log.
         "--log-level=debug",
-        "--election-timeout=5000",
     ];
     let mut cluster = Cluster::start(3, &flags).await;
     let leader = cluster.leader().await;
@@ -134,8 +134,7 @@ async fn a_member_that_applies_a_login_late_does_not_revive_its_expired_token() 
 
 #[tokio::test]
 async fn a_change_holds_at_once_on_other_members_and_fails_no_other_user() {
-    // An auth command that an election interrupts cannot be repeated.
-    let cluster = Cluster::start(3, &[FAST, "--election-timeout=5000"]).await;
+    let cluster = Cluster::start(3, &[FAST]).await;
     let leader = cluster.leader().await;
     let root = anonymous(&cluster, leader).enable_auth().await.unwrap();
     let bystander = moved(&root, &cluster, (leader + 1) % 3);
@@ -217,7 +216,7 @@ async fn apply_refuses_what_a_lagging_member_has_admitted() {
 
 #[tokio::test]
 async fn the_first_auth_command_waits_for_a_member_whose_release_is_unknown() {
-    let mut cluster = Cluster::start(3, &[FAST]).await;
+    let mut cluster = Cluster::start(3, &[FAST, QUICK_ELECTIONS]).await;
     cluster.members[2].kill();
     cluster.members[0].kill();
     cluster.run(0, "existing");
@@ -232,7 +231,7 @@ async fn the_first_auth_command_waits_for_a_member_whose_release_is_unknown() {
 
 #[tokio::test]
 async fn enabling_authentication_waits_for_a_member_whose_release_is_unknown() {
-    let mut cluster = Cluster::start(3, &[FAST]).await;
+    let mut cluster = Cluster::start(3, &[FAST, QUICK_ELECTIONS]).await;
     anonymous(&cluster, 0).add_user("root", &[]).await.unwrap();
     cluster.stop(2).await;
     cluster.stop(0).await;
@@ -250,7 +249,8 @@ async fn enabling_authentication_waits_for_a_member_whose_release_is_unknown() {
 
 #[tokio::test]
 async fn a_lease_expires_although_the_server_has_no_user() {
-    let cluster = Cluster::start(1, &[FAST]).await;
+    // The shortest TTL grows with the election timeout.
+    let cluster = Cluster::start(1, &[FAST, QUICK_ELECTIONS]).await;
     let root = anonymous(&cluster, 0).enable_auth().await.unwrap();
     eventually("a leased key", || async {
         let lease = root.call("Lease/LeaseGrant", json!({})).await.unwrap();

@@ -167,19 +167,7 @@ async fn altered_data_is_found_at_a_compaction_also_when_the_leader_has_it() {
     let (mut cluster, altered_id) = cluster_with_altered_member(&flags).await;
     cluster.run(ALTERED, "new");
     cluster.members[ALTERED].wait_for_log(READY).await;
-    eventually("the altered member leads", || async {
-        let leader = cluster.leader().await;
-        if leader == ALTERED {
-            return Some(());
-        }
-        let moving = pb::MoveLeaderRequest {
-            target_id: altered_id,
-        };
-        let mut maintenance = cluster.members[leader].maintenance();
-        let _ = maintenance.move_leader(moving).await;
-        None
-    })
-    .await;
+    cluster.make_leader(ALTERED).await;
     cluster.members[0].compact(15).await;
     assert_eq!(wait_for_alarm(&cluster).await, [altered_id]);
     // A rebuild is refused if the majority disagrees with the leader.

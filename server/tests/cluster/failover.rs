@@ -8,14 +8,14 @@ use ballast_testkit::wait::eventually;
 use futures::StreamExt;
 use rustix::process::Signal;
 
-use crate::harness::{Cluster, Member};
+use crate::harness::{Cluster, Member, QUICK_ELECTIONS};
 
 const LEASE_READS: &str = "--leader-lease-reads";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_go_on_after_the_leader_was_killed_and_it_comes_back() {
-    let mut cluster = Cluster::start(3, &[]).await;
-    cluster.members[0].put("before", "1").await.unwrap();
+    let mut cluster = Cluster::start(3, &[QUICK_ELECTIONS]).await;
+    cluster.members[0].put_eventually("before", "1").await;
     let leader = cluster.leader().await;
     cluster.members[leader].kill();
     let next = (leader + 1) % 3;
@@ -23,8 +23,8 @@ async fn writes_go_on_after_the_leader_was_killed_and_it_comes_back() {
     cluster.run(leader, "new");
     cluster.ready().await;
     let back = &cluster.members[leader];
-    assert_eq!(back.get("before").await.unwrap().as_deref(), Some("1"));
-    assert_eq!(back.get("after").await.unwrap().as_deref(), Some("2"));
+    assert_eq!(back.get_eventually("before").await.as_deref(), Some("1"));
+    assert_eq!(back.get_eventually("after").await.as_deref(), Some("2"));
     cluster.wait_for_equal_hashes().await;
 }
 
@@ -40,21 +40,13 @@ async fn a_paused_leader_with_lease_reads_serves_no_stale_read() {
 }
 
 async fn pause_and_resume_leader(flags: &[&str]) {
-    let cluster = Cluster::start(3, flags).await;
-    let leader = cluster.leader().await;
-    let next = (leader + 1) % 3;
-    let paused = &cluster.members[leader];
-    let running = &cluster.members[next];
-    paused.put("k", "old").await.unwrap();
-    let request = pb::LeaseGrantRequest { ttl: 4, id: 9 };
-    paused.lease().lease_grant(request).await.unwrap();
-    let put = pb::PutRequest {
-        key: "leased".into(),
-        lease: 9,
-        ..Default::default()
-    };
-    running.kv().put(put).await.unwrap();
+    let cluster = Cluster::start(3, &[flags, &[QUICK_ELECTIONS]].concat()).await;
+    cluster.members[0].put_eventually("k", "old").await;
+    put_leased_key(&cluster.members[0], 9).await;
 
+    let leader = cluster.leader().await;
+    let paused = &cluster.members[leader];
+    let running = &cluster.members[(leader + 1) % 3];
     paused.pause();
     // This read is sent while the leader is paused.
     let read = tokio::spawn({
@@ -67,7 +59,7 @@ async fn pause_and_resume_leader(flags: &[&str]) {
     });
     eventually("another leader", || async {
         let status = running.status().await.ok()?;
-        let old = status.leader == 0 || status.leader == id_from_log(&cluster, leader);
+        let old = status.leader == 0 || status.leader == paused.logged_id("local-member-id");
         (!old).then_some(())
     })
     .await;
@@ -89,7 +81,8 @@ async fn pause_and_resume_leader(flags: &[&str]) {
         })
         .await;
         let request = pb::LeaseTimeToLiveRequest { id: 9, keys: true };
-        let response = paused.lease().lease_time_to_live(request).await.unwrap();
+        let ask = || async { paused.lease().lease_time_to_live(request).await.ok() };
+        let response = eventually("the lease's keys", ask).await;
         assert_eq!(response.into_inner().keys, ["leased"]);
     };
     tokio::select! {
@@ -99,22 +92,38 @@ async fn pause_and_resume_leader(flags: &[&str]) {
     cluster.wait_for_equal_hashes().await;
 }
 
+/// Puts the key `leased` under a lease of four seconds. On a busy machine the lease may expire
+/// before the put, and is then granted again.
+async fn put_leased_key(member: &Member, id: i64) {
+    eventually("a leased key", || async {
+        let grant = pb::LeaseGrantRequest { ttl: 4, id };
+        let _ = member.lease().lease_grant(grant).await;
+
+        let put = pb::PutRequest {
+            key: "leased".into(),
+            lease: id,
+            ..Default::default()
+        };
+        member.kv().put(put).await.ok()?;
+        renew(member, id).await.filter(|ttl| *ttl > 0)
+    })
+    .await;
+}
+
+/// Returns the lease's TTL, or None if the request has failed, as it may during an election.
+async fn renew(member: &Member, id: i64) -> Option<i64> {
+    let once = futures::stream::iter([pb::LeaseKeepAliveRequest { id }]);
+    let responses = member.lease().lease_keep_alive(once).await.ok()?;
+    Some(responses.into_inner().next().await?.ok()?.ttl)
+}
+
 /// Renews a lease in an endless loop, and panics if the lease has expired.
 async fn keep_alive(member: &Member, id: i64) {
     loop {
-        let once = futures::stream::iter([pb::LeaseKeepAliveRequest { id }]);
-        let responses = member.lease().lease_keep_alive(once).await.unwrap();
-        let response = responses.into_inner().next().await.unwrap().unwrap();
-        assert!(response.ttl > 0, "the lease has expired");
+        let ttl = eventually("a renewal", || renew(member, id)).await;
+        assert!(ttl > 0, "the lease has expired");
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
-}
-
-/// Reads a member's id from its log, since a paused member does not respond.
-fn id_from_log(cluster: &Cluster, index: usize) -> u64 {
-    let log = cluster.members[index].log();
-    let (_, id) = log.split_once("\"local-member-id\":\"").unwrap();
-    u64::from_str_radix(id.split('"').next().unwrap(), 16).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -156,37 +165,45 @@ async fn the_leadership_moves_to_voters_only_and_from_the_leader_only() {
 async fn last_read_without_quorum(flags: &[&str]) -> Option<Duration> {
     const READ_TIMEOUT: Duration = Duration::from_millis(200);
     let cluster = Cluster::start(3, flags).await;
-    let leader = cluster.leader().await;
-    let member = &cluster.members[leader];
-    member.put("k", "v").await.unwrap();
-    // Connect before the followers are paused.
-    let mut kv = member.kv();
-    let request = pb::RangeRequest {
-        key: "k".into(),
-        ..Default::default()
+    let (leader, followers) = cluster.members.split_first().unwrap();
+    leader.put("k", "v").await.unwrap();
+    let kv = leader.kv();
+    let is_answered = async || {
+        let request = pb::RangeRequest {
+            key: "k".into(),
+            ..Default::default()
+        };
+        let response = tokio::time::timeout(READ_TIMEOUT, kv.clone().range(request)).await;
+        matches!(response, Ok(Ok(_)))
     };
-    kv.range(request.clone()).await.unwrap();
-    for index in (0..3).filter(|index| *index != leader) {
-        cluster.members[index].pause();
-    }
-    let stopped = tokio::time::Instant::now();
-    let mut last = None;
+
+    // On a busy machine a lease can end before both followers have stopped. Such a pause shows
+    // nothing, so the measurement begins with one that the lease has outlasted.
+    let (stopped, mut last) = eventually("a pause within the lease, if any", || async {
+        followers.iter().for_each(Member::resume);
+        is_answered().await.then_some(())?;
+        followers.iter().for_each(Member::pause);
+
+        let stopped = tokio::time::Instant::now();
+        let first = is_answered().await.then_some(Duration::ZERO);
+        (first.is_some() || !flags.contains(&LEASE_READS)).then_some((stopped, first))
+    })
+    .await;
+
     while stopped.elapsed() < 3 * LEASE {
         let sent = stopped.elapsed();
-        let response = tokio::time::timeout(READ_TIMEOUT, kv.range(request.clone())).await;
-        if matches!(response, Ok(Ok(_))) {
+        if is_answered().await {
             last = Some(sent);
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    for index in (0..3).filter(|index| *index != leader) {
-        cluster.members[index].resume();
-    }
+
+    followers.iter().for_each(Member::resume);
     cluster.wait_for_equal_hashes().await;
     last
 }
 
-/// The leader's lease: 0.3 of an election timeout of five seconds.
+/// The leader's lease is at most 0.3 of an election timeout of five seconds.
 const LEASE: Duration = Duration::from_millis(1500);
 
 /// A lease read needs no quorum round while no other leader can have been elected.
@@ -267,7 +284,7 @@ async fn a_stopping_leader_does_not_wait_for_peer_streams() {
 /// Requests that are in flight when openraft shuts down are not logged as errors.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_that_stop_under_writes_log_no_error() {
-    let mut cluster = Cluster::start(3, &[]).await;
+    let mut cluster = Cluster::start(3, &[QUICK_ELECTIONS]).await;
     let writers: Vec<_> = (cluster.members.iter())
         .flat_map(|member| std::iter::repeat_with(|| member.kv()).take(8))
         .map(|mut kv| {

@@ -3,12 +3,12 @@
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::wait::eventually;
 
-use crate::harness::{Cluster, Member};
+use crate::harness::{Cluster, Member, QUICK_ELECTIONS};
 
 async fn member_ids(cluster: &Cluster) -> Vec<u64> {
     let request = pb::MemberListRequest { linearizable: true };
-    let list = cluster.members[0].cluster().member_list(request).await;
-    let list = list.unwrap().into_inner();
+    let ask = || async { cluster.members[0].cluster().member_list(request).await.ok() };
+    let list = eventually("the list of members", ask).await.into_inner();
     list.members.iter().map(|member| member.id).collect()
 }
 
@@ -32,6 +32,7 @@ async fn a_forced_member_continues_alone_rejects_the_others_and_grows_again() {
     }
     let mut others = cluster.members.split_off(1);
 
+    cluster.add_flag(QUICK_ELECTIONS);
     cluster.add_flag(FORCE);
     cluster.run(0, "new");
     cluster.ready().await;
@@ -89,7 +90,7 @@ async fn a_forced_member_continues_alone_rejects_the_others_and_grows_again() {
     cluster.run(leader, "existing");
     cluster.ready().await;
     for member in &cluster.members.all {
-        assert_eq!(member.get("alone").await.unwrap().as_deref(), Some("2"));
+        assert_eq!(member.get_eventually("alone").await.as_deref(), Some("2"));
     }
     cluster.wait_for_equal_hashes().await;
 }
@@ -124,6 +125,8 @@ async fn installing_a_snapshot_does_not_force_a_new_cluster_again() {
     const FORCE: &str = "--force-new-cluster";
     let flags = [
         FORCE,
+        // The leader gives up on a paused member after a few election timeouts.
+        QUICK_ELECTIONS,
         "--snapshot-count=100",
         "--snapshot-catchup-entries=10",
         "--log-level=debug",
@@ -134,12 +137,7 @@ async fn installing_a_snapshot_does_not_force_a_new_cluster_again() {
         cluster.grow().await;
     }
     let behind = cluster.members[0].id().await;
-    let next = cluster.members[1].id().await;
-    if cluster.leader().await == 0 {
-        let request = pb::MoveLeaderRequest { target_id: next };
-        let moved = cluster.members[0].maintenance().move_leader(request).await;
-        moved.unwrap();
-    }
+    cluster.make_leader(1).await;
     cluster.members[0].pause();
     // A paused member's socket still takes entries, up to the stream's window of 2 MiB.
     let (writer, large) = (&cluster.members[1], "x".repeat(1 << 20));
@@ -160,6 +158,6 @@ async fn installing_a_snapshot_does_not_force_a_new_cluster_again() {
     cluster.ready().await;
     assert!(member_ids(&cluster).await.contains(&behind));
     for member in &cluster.members.all {
-        assert_eq!(member.get("k").await.unwrap().as_deref(), Some("last"));
+        assert_eq!(member.get_eventually("k").await.as_deref(), Some("last"));
     }
 }

@@ -1,4 +1,7 @@
 //! Runs the testkit's cluster on the binary that cargo built, with calls that panic on failure.
+//!
+//! Promises: after [`Cluster::start`], member 0 leads, and a busy machine causes no election. A
+//! test that waits for an election, or for a request to time out, passes [`QUICK_ELECTIONS`].
 
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
@@ -6,8 +9,8 @@ use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use ballast_api::ballastpeerpb::peer_client::PeerClient;
-use ballast_api::etcdserverpb as pb;
-use ballast_testkit::client::Client;
+use ballast_api::{ballastpeerpb as peerpb, etcdserverpb as pb};
+use ballast_testkit::client::{Client, peer_request};
 use ballast_testkit::http::get;
 use ballast_testkit::members::{Members, Setup};
 use ballast_testkit::server::{MemberConfig, Server};
@@ -22,8 +25,14 @@ use tonic::transport::Channel;
 
 use crate::binary::ballast;
 
-/// Longer than the server's default request timeout of 7 s, so that tests see the server's error.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// The server's default. With it, the leader may change at any time on a busy machine, so a test
+/// must expect that any single request fails.
+pub(crate) const QUICK_ELECTIONS: &str = "--election-timeout=1000";
+/// The default of [`Cluster::start`].
+const STEADY_LEADER: &str = "--election-timeout=5000";
+/// Longer than the server's 15 s under [`STEADY_LEADER`], so that tests see the server's error.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const SERVES_PEERS: &str = "serving peer traffic";
 
 /// One member, running or not.
 pub(crate) struct Member {
@@ -151,6 +160,13 @@ impl Member {
         status.header.unwrap().member_id
     }
 
+    /// Reads an id from the log, for a member that is paused or does not serve yet.
+    pub(crate) fn logged_id(&self, field: &str) -> u64 {
+        let log = self.log();
+        let (_, id) = log.split_once(&format!(r#""{field}":""#)).unwrap();
+        u64::from_str_radix(id.split('"').next().unwrap(), 16).unwrap()
+    }
+
     /// The body of `/metrics`.
     pub(crate) async fn metrics(&self) -> String {
         let (_, text) = get(&format!("{}/metrics", self.client_url()))
@@ -174,6 +190,11 @@ impl Member {
     /// Retries a put until it succeeds.
     pub(crate) async fn put_eventually(&self, key: &str, value: &str) {
         eventually("a write", || async { self.put(key, value).await.ok() }).await;
+    }
+
+    /// Returns the first answer to a linearizable read. Only a read that fails is repeated.
+    pub(crate) async fn get_eventually(&self, key: &str) -> Option<String> {
+        eventually("a read", || async { self.get(key).await.ok() }).await
     }
 
     pub(crate) fn pid(&self) -> u32 {
@@ -296,7 +317,8 @@ impl Cluster {
         (!is_sound).then_some(printed)
     }
 
-    /// Configures `count` initial members without starting them.
+    /// Configures `count` initial members without starting them. A test that starts them one by
+    /// one stages their first election, so they have [`QUICK_ELECTIONS`] by default.
     pub(crate) fn prepare(count: usize, flags: &[&str]) -> Self {
         Self::prepare_at(count, flags, false)
     }
@@ -330,12 +352,54 @@ impl Cluster {
         Self::prepare_at(count, flags, true).start_all().await
     }
 
-    async fn start_all(mut self) -> Self {
+    /// The second half of [`Self::start`], for a test that has more to prepare.
+    pub(crate) async fn start_all(mut self) -> Self {
+        // Of two equal flags, the server takes the later.
+        self.flags.insert(0, STEADY_LEADER.to_owned());
         for index in 0..self.members.len() {
             self.run(index, "new");
         }
+
+        let has_quick_elections = self.flags.iter().any(|flag| flag == QUICK_ELECTIONS);
+        if self.members.len() > 1 && !has_quick_elections {
+            self.prompt_first_election().await;
+            self.make_leader(0).await;
+        }
         self.ready().await;
         self
+    }
+
+    /// Spares a new cluster the wait for its first election, which grows with the election timeout.
+    /// Member 0 gets the message with which a leader hands over, and so stands at once. The member
+    /// ignores the message if an election has already begun.
+    async fn prompt_first_election(&mut self) {
+        for member in &mut self.members.all {
+            member.wait_for_log(SERVES_PEERS).await;
+        }
+        let first = &self.members[0];
+        if first.config().peer_scheme != "http" {
+            return;
+        }
+
+        let receiver = pb::ResponseHeader {
+            cluster_id: first.logged_id("cluster-id"),
+            member_id: first.logged_id("local-member-id"),
+            ..Default::default()
+        };
+        let initial_vote = peerpb::Vote {
+            term: 0,
+            voted_for: receiver.member_id,
+            committed: false,
+        };
+        let transfer = peerpb::TransferLeaderRequest {
+            from: Some(initial_vote),
+            to: receiver.member_id,
+            last: None,
+        };
+
+        let sender = self.members[1].logged_id("local-member-id");
+        let request = peer_request(transfer, sender, &receiver);
+        first.peer().transfer_leader(request).await.unwrap();
     }
 
     /// Waits until all members agree on the leader and answer a linearizable read.
@@ -413,6 +477,10 @@ impl Cluster {
         self.members.leader().await.unwrap()
     }
 
+    pub(crate) async fn make_leader(&self, index: usize) {
+        self.members.make_leader(index).await.unwrap();
+    }
+
     pub(crate) async fn wait_for_equal_hashes(&self) {
         eventually("equal hashes", || async {
             let mut first = None;
@@ -426,4 +494,12 @@ impl Cluster {
         })
         .await;
     }
+}
+
+#[tokio::test]
+async fn the_first_member_wins_the_first_election() {
+    let cluster = Cluster::start(3, &["--election-timeout=50000"]).await;
+    let first = &cluster.members[0];
+    let status = first.status().await.unwrap();
+    assert_eq!((status.leader, status.raft_term), (first.id().await, 1));
 }

@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use ballast_api::etcdserverpb as pb;
-use ballast_testkit::client::refused;
+use ballast_testkit::client::{Client, refused};
 use pb::request_op::Request;
 use tonic::Code;
 
 use crate::harness::{Cluster, Member};
+
+/// The server's timeouts, for a request and for a paused peer, grow with the election timeout.
+const LONG_TIMEOUTS: &str = "--election-timeout=30000";
 
 fn peak_mib(member: &Member) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", member.pid())).unwrap();
@@ -45,6 +48,7 @@ async fn other_members_and_a_replay_check_the_ranges_of_a_write_but_do_not_build
     let flags = [
         "--backend-batch-interval=10m",
         "--response-memory-bytes=1073741824",
+        LONG_TIMEOUTS,
     ];
     let mut cluster = Cluster::start(3, &flags).await;
     let leader = cluster.leader().await;
@@ -54,9 +58,8 @@ async fn other_members_and_a_replay_check_the_ranges_of_a_write_but_do_not_build
     cluster.wait_for_equal_hashes().await;
     let before = peak_mib(&cluster.members[leader]);
 
-    let mut kv = cluster.members[asked]
-        .kv()
-        .max_decoding_message_size(1 << 20);
+    let without_timeout = Client::at(&cluster.members[asked].endpoint()).unwrap();
+    let mut kv = without_timeout.kv.max_decoding_message_size(1 << 20);
     // The client does not take the 120 MiB.
     let built = kv.txn(write_and_list(0)).await.map(drop).unwrap_err();
     assert_eq!(built.code(), Code::OutOfRange, "{built}");
@@ -76,7 +79,7 @@ async fn other_members_and_a_replay_check_the_ranges_of_a_write_but_do_not_build
 
 #[tokio::test]
 async fn a_follower_that_lags_refuses_a_delete_of_too_many_keys() {
-    let cluster = Cluster::start(3, &["--write-memory-bytes=2097152"]).await;
+    let cluster = Cluster::start(3, &["--write-memory-bytes=2097152", LONG_TIMEOUTS]).await;
     let leader = cluster.leader().await;
     let [leader, follower] = [leader, (leader + 1) % 3].map(|index| &cluster.members[index]);
     let count = pb::RangeRequest {
@@ -110,7 +113,7 @@ async fn a_follower_that_lags_refuses_a_delete_of_too_many_keys() {
         prev_kv: false,
     };
     let (deleted, ()) = tokio::join!(kv.delete_range(delete), async {
-        // Lets the request reach the follower's socket.
+        // Lets the request reach the follower's socket. A later one must be refused too.
         tokio::time::sleep(Duration::from_millis(200)).await;
         follower.resume();
     });

@@ -6,7 +6,7 @@ use ballast_api::etcdserverpb as pb;
 use ballast_api::supervision::exit;
 use ballast_testkit::wait::eventually;
 
-use crate::harness::{Cluster, Member, copy_dir, run_tool};
+use crate::harness::{Cluster, Member, QUICK_ELECTIONS, copy_dir, run_tool};
 
 const WIPED: usize = 0;
 const LAGS: usize = 1;
@@ -38,7 +38,7 @@ async fn write_while_one_is_down(cluster: &mut Cluster) {
 
 /// Three members, each of which knows that the others have run.
 async fn bootstrapped_cluster() -> Cluster {
-    let cluster = Cluster::start(3, &["--detailed-exit-status"]).await;
+    let cluster = Cluster::start(3, &["--detailed-exit-status", QUICK_ELECTIONS]).await;
     for _ in 0..2 {
         cluster.members[LAGS].put_eventually("k", "first").await;
     }
@@ -53,7 +53,7 @@ async fn assert_fails_with(member: &mut Member, (text, status): (&str, u8)) {
 async fn assert_nothing_is_lost(cluster: &Cluster) {
     let member = &cluster.members[LAGS];
     member.put_eventually("after", "v").await;
-    assert_eq!(member.get("k").await.unwrap().as_deref(), Some("19"));
+    assert_eq!(member.get_eventually("k").await.as_deref(), Some("19"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -79,7 +79,8 @@ async fn an_initial_member_with_an_empty_disk_does_not_elect_a_member_that_lags(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_order_of_restarts_beside_an_empty_disk_loses_a_write() {
-    let rounds = std::env::var("BALLAST_ROUNDS").map_or(2, |rounds| rounds.parse().unwrap());
+    let rounds = std::env::var("BALLAST_ROUNDS");
+    let rounds = rounds.map_or(ORDERS.len(), |rounds| rounds.parse().unwrap());
     for order in ORDERS.into_iter().cycle().take(rounds) {
         let mut cluster = bootstrapped_cluster().await;
         write_while_one_is_down(&mut cluster).await;
@@ -102,7 +103,7 @@ async fn an_initial_member_whose_first_start_is_late_completes_a_quorum() {
     cluster.run(2, "new");
     let late = &cluster.members[2];
     late.put_eventually("after", "v").await;
-    assert_eq!(late.get("k").await.unwrap().as_deref(), Some("v"));
+    assert_eq!(late.get_eventually("k").await.as_deref(), Some("v"));
 }
 
 /// A member cannot distinguish a disk restored from an old copy from one that was merely offline.
@@ -259,6 +260,8 @@ async fn no_snapshot_of_a_restored_majority_overwrites_the_member_that_has_later
         cluster.members[index].lose_data();
         cluster.create_data(index, &["snapshot", "restore", file]);
     }
+    cluster.add_flag(QUICK_ELECTIONS);
+
     // After the purge and a restart, neither their logs nor their memory show where they began.
     for _ in 0..2 {
         for index in [WIPED, LAGS] {

@@ -6,12 +6,12 @@ use ballast_testkit::ports::{free_port, local_url};
 use ballast_testkit::wait::eventually;
 use tonic::Code;
 
-use crate::harness::{Cluster, Member};
+use crate::harness::{Cluster, Member, QUICK_ELECTIONS};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_grows_from_one_to_five_through_learners_and_shrinks_to_three() {
-    let mut cluster = Cluster::start(1, &[]).await;
-    cluster.members[0].put("first", "1").await.unwrap();
+    let mut cluster = Cluster::start(1, &[QUICK_ELECTIONS]).await;
+    cluster.members[0].put_eventually("first", "1").await;
     for count in 2..=5 {
         let index = cluster.grow().await;
         let member = &cluster.members[index];
@@ -19,7 +19,7 @@ async fn a_cluster_grows_from_one_to_five_through_learners_and_shrinks_to_three(
             member.get("first").await.ok().flatten()
         })
         .await;
-        member.put(&format!("by{count}"), "x").await.unwrap();
+        member.put_eventually(&format!("by{count}"), "x").await;
     }
     cluster.wait_for_equal_hashes().await;
     for _ in 0..2 {
@@ -48,8 +48,9 @@ async fn a_cluster_grows_from_one_to_five_through_learners_and_shrinks_to_three(
         cluster.members[0].put_eventually("after", "x").await;
     }
     let request = pb::MemberListRequest { linearizable: true };
-    let listed = cluster.members[0].cluster().member_list(request).await;
-    assert_eq!(listed.unwrap().into_inner().members.len(), 3);
+    let ask = || async { cluster.members[0].cluster().member_list(request).await.ok() };
+    let listed = eventually("the list of members", ask).await;
+    assert_eq!(listed.into_inner().members.len(), 3);
     cluster.wait_for_equal_hashes().await;
 }
 
@@ -277,6 +278,5 @@ async fn a_member_of_another_cluster_is_refused_on_both_sides() {
             .then_some(())
     })
     .await;
-    // Retry: the killed member may have been the leader, and a write forwarded to it fails.
-    cluster.members[0].put_eventually("k", "v").await;
+    cluster.members[0].put("k", "v").await.unwrap();
 }

@@ -8,7 +8,7 @@ use futures::StreamExt;
 use pb::cluster_client::ClusterClient;
 use tonic::{Code, Request};
 
-use crate::harness::Cluster;
+use crate::harness::{Cluster, QUICK_ELECTIONS};
 
 const NO_LEADER: &str = "etcdserver: no leader";
 
@@ -30,7 +30,7 @@ fn a_learner() -> pb::MemberAddRequest {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_call_ends_as_it_does_in_etcd() {
-    let mut cluster = Cluster::start(3, &[]).await;
+    let mut cluster = Cluster::start(3, &[QUICK_ELECTIONS]).await;
     let mut lease = cluster.members[0].lease();
     let grant = |id| pb::LeaseGrantRequest { ttl: 600, id };
     lease.lease_grant(grant(9)).await.unwrap();
@@ -68,7 +68,7 @@ async fn each_call_ends_as_it_does_in_etcd() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_of_members_waits_for_a_leader_as_long_as_its_client_does() {
-    let mut cluster = Cluster::start(3, &["--strict-reconfig-check=false"]).await;
+    let mut cluster = Cluster::start(3, &["--strict-reconfig-check=false", QUICK_ELECTIONS]).await;
     kill_all_but_the_first(&mut cluster).await;
     let endpoint = tonic::transport::Endpoint::from_shared(cluster.members[0].client_url());
     let mut patient = ClusterClient::new(endpoint.unwrap().connect().await.unwrap());
@@ -96,7 +96,7 @@ async fn the_last_member_is_not_removed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cancelled_write_is_not_counted_as_pending() {
-    let mut cluster = Cluster::start(3, &[]).await;
+    let mut cluster = Cluster::start(3, &[QUICK_ELECTIONS]).await;
     kill_all_but_the_first(&mut cluster).await;
     let member = &cluster.members[0];
     let wait_for_pending = async |count: u32| {

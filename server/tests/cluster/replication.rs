@@ -7,7 +7,7 @@ use ballast_testkit::wait::eventually;
 use futures::StreamExt;
 use rustix::process::Signal;
 
-use crate::harness::Cluster;
+use crate::harness::{Cluster, QUICK_ELECTIONS};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_of_three_members_serves_and_they_agree() {
@@ -88,8 +88,6 @@ async fn a_member_that_is_far_behind_gets_a_snapshot() {
         "--snapshot-count=100",
         "--snapshot-catchup-entries=10",
         "--log-level=debug",
-        // The test follows one leader's log.
-        "--election-timeout=5000",
     ];
     let mut cluster = Cluster::start(3, &flags).await;
     let leader = cluster.leader().await;
@@ -156,8 +154,8 @@ async fn a_few_large_values_do_not_fill_the_disk_with_log() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_majority_only_serializable_reads_are_answered() {
-    let mut cluster = Cluster::start(3, &[]).await;
-    cluster.members[0].put("k", "v").await.unwrap();
+    let mut cluster = Cluster::start(3, &[QUICK_ELECTIONS]).await;
+    cluster.members[0].put_eventually("k", "v").await;
     cluster.wait_for_equal_hashes().await;
     cluster.members[1].kill();
     cluster.members[2].kill();
@@ -190,11 +188,11 @@ async fn without_a_majority_only_serializable_reads_are_answered() {
 #[tokio::test(flavor = "multi_thread")]
 async fn peers_connect_over_unix_sockets() {
     for flags in [&[][..], &["--peer-auto-tls"]] {
-        let mut cluster = Cluster::start_on_sockets(3, flags).await;
+        let mut cluster = Cluster::start_on_sockets(3, &[flags, &[QUICK_ELECTIONS]].concat()).await;
         for writer in &cluster.members.all {
             writer.put_eventually("k", &writer.name).await;
             for reader in &cluster.members.all {
-                let read = reader.get("k").await.unwrap();
+                let read = reader.get_eventually("k").await;
                 assert_eq!(read.as_ref(), Some(&writer.name));
             }
         }

@@ -1,11 +1,8 @@
 //! Tests that a member which joins a restored cluster gets the data that no log entry wrote.
 
-use ballast_api::etcdserverpb as pb;
 use ballast_testkit::process::READY;
 
-use crate::harness::{Cluster, run_tool};
-
-pub(crate) const SERVES_PEERS: &str = "serving peer traffic";
+use crate::harness::{Cluster, SERVES_PEERS, run_tool};
 
 /// The first keeps the cluster ID that the founders' flags give, and the second makes another.
 pub(crate) const RESTORE: &[&str] = &["snapshot", "restore"];
@@ -103,16 +100,8 @@ async fn a_member_added_to_a_restored_store_has_the_restored_keys() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_leader_also_sends_the_restored_keys() {
     let mut cluster = restored(3).await;
-    let (leader, new) = (cluster.leader().await, cluster.add_member());
-    let request = pb::MemberAddRequest {
-        peer_ur_ls: vec![cluster.members[new].peer_url()],
-        is_learner: true,
-    };
-    cluster.members[leader]
-        .cluster()
-        .member_add(request)
-        .await
-        .unwrap();
+    let new = cluster.members.add_unstarted(true).await.unwrap();
+    let leader = cluster.leader().await;
     cluster.members[leader].kill();
     cluster.members[(leader + 1) % 3]
         .put_eventually("new", "v")

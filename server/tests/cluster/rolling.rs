@@ -97,10 +97,7 @@ async fn assert_only_3_6_is_a_valid_target(member: &Member) {
 async fn releases_are_changed_one_member_at_a_time() {
     let mut cluster = Cluster::prepare(3, &["--downgrade-check-time=1s"]);
     cluster.set_version(Some("3.6.9"));
-    for index in 0..3 {
-        cluster.run(index, "new");
-    }
-    cluster.ready().await;
+    let mut cluster = cluster.start_all().await;
     wait_for_version(&cluster, "3.6.0").await;
 
     // Upgrade: the oldest member determines the cluster version.

@@ -1,7 +1,7 @@
 //! A cluster with TLS between its peers.
 
 use crate::authority::Authority;
-use crate::harness::Cluster;
+use crate::harness::{Cluster, QUICK_ELECTIONS};
 
 #[tokio::test]
 async fn three_members_speak_over_tls() {
@@ -16,11 +16,11 @@ async fn three_members_speak_over_tls() {
     ];
     let files: Vec<&str> = files.iter().map(String::as_str).collect();
     for flags in [&files[..], &["--peer-auto-tls"]] {
-        let mut cluster = Cluster::start(3, flags).await;
+        let mut cluster = Cluster::start(3, &[flags, &[QUICK_ELECTIONS]].concat()).await;
         for writer in &cluster.members.all {
             writer.put_eventually("k", &writer.name).await;
             for reader in &cluster.members.all {
-                let read = reader.get("k").await.unwrap();
+                let read = reader.get_eventually("k").await;
                 assert_eq!(read.as_ref(), Some(&writer.name));
             }
         }

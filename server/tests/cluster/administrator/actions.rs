@@ -13,8 +13,8 @@ use super::oracle::{
     State,
 };
 use super::world::World;
-use crate::harness::{copy_dir, run_tool, tool};
-use crate::restored::{IMPORT, RESTORE, SERVES_PEERS};
+use crate::harness::{SERVES_PEERS, copy_dir, run_tool, tool};
+use crate::restored::{IMPORT, RESTORE};
 
 /// What is done to one member of a healthy cluster.
 #[derive(Clone, Copy, Debug)]

@@ -14,19 +14,36 @@ use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
+use ballast_testkit::seed;
 use ballast_testkit::wait::TIMEOUT;
 use futures::{FutureExt, StreamExt};
 
 use world::World;
 
+/// The times that histories can rely on.
+#[derive(Clone, Copy)]
+struct Pace {
+    /// Each start of a member draws one of these, in milliseconds.
+    election_timeouts: [u32; 3],
+    difference_max: Duration,
+}
+
 /// The promise for a machine that is not overloaded.
-const DIFFERENCE_ENDS_WITHIN: Duration = Duration::from_secs(10);
+const IDLE_MACHINE: Pace = Pace {
+    election_timeouts: [500, 1000, 1500],
+    difference_max: Duration::from_secs(10),
+};
+/// Beside other tests, one sync may take longer than half a second.
+const BUSY_MACHINE: Pace = Pace {
+    election_timeouts: [1000, 1000, 1500],
+    difference_max: TIMEOUT,
+};
 /// A history mostly waits, so several share a core.
 const HISTORIES_PER_CORE: usize = 3;
 
 /// Returns for how long the members' answers differed at the most. None if the history has failed.
-async fn play(seed: u64) -> Option<Duration> {
-    let mut world = World::new(seed);
+async fn play(seed: u64, pace: Pace) -> Option<Duration> {
+    let mut world = World::new(seed, pace.election_timeouts);
     let outcome = AssertUnwindSafe(world.play()).catch_unwind().await;
     if outcome.is_err() {
         eprintln!("BALLAST_ADMIN_SEED={seed} has failed:\n{}", world.story());
@@ -34,13 +51,13 @@ async fn play(seed: u64) -> Option<Duration> {
     outcome.ok().map(|()| world.longest_difference)
 }
 
-async fn play_all(seeds: Range<u64>, at_once: usize, difference_max: Duration) {
+async fn play_all(seeds: Range<u64>, at_once: usize, pace: Pace) {
     let seeds = number("BALLAST_ADMIN_SEED").map_or(seeds, |seed| seed..seed + 1);
     let runtime = tokio::runtime::Handle::current();
     // A history blocks while it runs a command, so each has a thread.
     let histories = futures::stream::iter(seeds).map(|seed| {
         let runtime = runtime.clone();
-        tokio::task::spawn_blocking(move || (seed, runtime.block_on(play(seed))))
+        tokio::task::spawn_blocking(move || (seed, runtime.block_on(play(seed, pace))))
     });
     let played = histories.buffer_unordered(at_once).map(Result::unwrap);
     let played: Vec<(u64, Option<Duration>)> = played.collect().await;
@@ -52,7 +69,7 @@ async fn play_all(seeds: Range<u64>, at_once: usize, difference_max: Duration) {
     );
     let failed = played
         .iter()
-        .filter(|(_, took)| took.is_none_or(|took| took > difference_max));
+        .filter(|(_, took)| took.is_none_or(|took| took > pace.difference_max));
     assert_eq!(
         failed.collect::<Vec<_>>(),
         Vec::<&(u64, Option<Duration>)>::new()
@@ -65,14 +82,14 @@ fn number(variable: &str) -> Option<u64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_few_histories_give_one_answer_and_lose_nothing() {
-    play_all(0..6, 2, TIMEOUT).await;
+    play_all(seed::several(0..4), 2, BUSY_MACHINE).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes long; `make administrator` runs it"]
 async fn many_histories_give_one_answer_within_ten_seconds_and_lose_nothing() {
-    let first = number("BALLAST_ADMIN_FIRST").unwrap_or(0);
+    let first = number("BALLAST_ADMIN_FIRST").unwrap_or_else(|| seed::or(0));
     let count = number("BALLAST_ADMIN_HISTORIES").unwrap_or(500);
     let at_once = HISTORIES_PER_CORE * std::thread::available_parallelism().unwrap().get();
-    play_all(first..first + count, at_once, DIFFERENCE_ENDS_WITHIN).await;
+    play_all(first..first + count, at_once, IDLE_MACHINE).await;
 }

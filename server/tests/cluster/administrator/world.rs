@@ -81,6 +81,7 @@ pub(super) struct World {
     /// The keys that must not be lost. Each is written once.
     pub(super) acknowledged: Arc<Mutex<BTreeSet<String>>>,
     pub(super) longest_difference: Duration,
+    election_timeouts: [u32; 3],
     steps: Vec<String>,
     writer: Option<JoinHandle<()>>,
 }
@@ -92,7 +93,7 @@ impl Drop for World {
 }
 
 impl World {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(super) fn new(seed: u64, election_timeouts: [u32; 3]) -> Self {
         let count = if seed % 3 == 2 { 5 } else { 3 };
         let machine = |number| Machine::new(&format!("m{number}"));
         Self {
@@ -102,6 +103,7 @@ impl World {
             folder: tempfile::tempdir().unwrap(),
             acknowledged: Arc::default(),
             longest_difference: Duration::ZERO,
+            election_timeouts,
             steps: Vec::new(),
             writer: None,
         }
@@ -170,12 +172,10 @@ impl World {
 
     /// Starts a member with flags of its own, and does not wait for it.
     pub(super) fn start(&mut self, index: usize, joins: bool) {
+        let flag = |millis| format!("--election-timeout={millis}");
+        let election_timeouts = self.election_timeouts.map(flag);
         let choices: [&[&str]; 4] = [
-            &[
-                "--election-timeout=500",
-                "--election-timeout=1000",
-                "--election-timeout=1500",
-            ],
+            &election_timeouts.each_ref().map(String::as_str),
             &[
                 "--storage-engine=redb",
                 "--storage-engine=redb",

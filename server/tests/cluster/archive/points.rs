@@ -9,6 +9,7 @@ use ballast_archive::clock;
 use ballast_archive::layout::Object;
 use ballast_testkit::client::refused;
 use ballast_testkit::dynamic::{Session, password};
+use ballast_testkit::seed;
 use jiff::Timestamp;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom as _;
@@ -136,7 +137,7 @@ async fn burst(
 #[tokio::test]
 async fn random_revisions_and_times_of_a_burst_restore_to_what_the_store_held() {
     let (cluster, bucket) = (Cluster::start(1, &[FAST]).await, Bucket::new());
-    let (member, mut random) = (&cluster.members[0], StdRng::from_os_rng());
+    let (member, mut random) = (&cluster.members[0], StdRng::seed_from_u64(seed::one()));
     let mut archiver = Archiver::start(&bucket, [member], &[NO_PROOFS, "--base-every=3s"]).await;
     let steps = burst(member, &mut archiver, &mut random, rounds(4, 20)).await;
     archiver.stop().await;

@@ -245,7 +245,8 @@ async fn the_newer_of_survivor_and_archive_is_restored() {
 
 #[tokio::test]
 async fn an_uncommitted_tail_is_restored_unless_the_archive_has_a_later_term() {
-    let flags = ["--election-timeout=2000"];
+    // A leader that has lost its followers appends writes for one more election timeout.
+    let flags = ["--election-timeout=30000"];
     let (mut cluster, bucket) = (Cluster::start(3, &flags).await, Bucket::new());
     let leader = cluster.leader().await;
     cluster.members.swap(0, leader);
@@ -263,10 +264,12 @@ async fn an_uncommitted_tail_is_restored_unless_the_archive_has_a_later_term() {
     assert_eq!(it.revision, committed + 20);
     assert!(copy.members[0].get("tail").await.unwrap().is_some());
 
+    cluster.add_flag("--election-timeout=2000");
     (1..3).for_each(|index| cluster.run(index, "existing"));
     cluster.members[1].put_eventually("later", "v").await;
     let mut archiver = Archiver::start(&bucket, &cluster.members[1..], &[NO_PROOFS]).await;
-    let revision = cluster.members[1].put("last", "v").await.unwrap();
+    let write = || async { cluster.members[1].put("last", "v").await.ok() };
+    let revision = eventually("the last write", write).await;
     archiver.reaches(revision).await;
     let (copy, it) = recover(&bucket, &cluster.members[0], OR_ARCHIVE).await;
     assert_eq!(

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 
 use super::bucket::Bucket;
 use super::{Archiver, NO_PROOFS, all_keys, assert_latest_is, pace, succeeds};
-use crate::harness::{Cluster, Member};
+use crate::harness::{Cluster, Member, QUICK_ELECTIONS};
 
 #[track_caller]
 fn assert_unbroken(bucket: &Bucket) {
@@ -41,7 +41,7 @@ async fn keep_writing(member: &Member) {
 
 #[tokio::test]
 async fn the_loss_of_the_leader_that_it_follows_and_its_own_death_leave_no_gap() {
-    let (mut cluster, bucket) = (Cluster::start(3, &[]).await, Bucket::new());
+    let (mut cluster, bucket) = (Cluster::start(3, &[QUICK_ELECTIONS]).await, Bucket::new());
     let leader = cluster.leader().await;
     let order = [leader, (leader + 1) % 3, (leader + 2) % 3];
     let members = order.map(|index| &cluster.members[index]);

@@ -7,7 +7,7 @@ use ballast_testkit::wait::eventually;
 use futures::stream;
 use tokio::time::sleep;
 
-use super::plan::{FIRST_LEADER, MEMBERS, Plan, Trouble};
+use super::plan::{MEMBERS, Plan, Trouble};
 use super::troubles::{close_gate, compare_cold_values};
 use super::world::World;
 
@@ -21,7 +21,7 @@ async fn a_lease_does_not_expire_while_its_keepalive_waits() {
     (0..MEMBERS).for_each(|index| close_gate(&mut world, index, "reads"));
     let gates = std::mem::take(&mut world.held_files);
 
-    let leader = &world.cluster.members[FIRST_LEADER];
+    let leader = &world.cluster.members[world.cluster.leader().await];
     let (id, ttl) = (2, TTL.as_secs() as i64);
     let grant = pb::LeaseGrantRequest { id, ttl };
     leader.lease().lease_grant(grant).await.unwrap();

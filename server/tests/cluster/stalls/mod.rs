@@ -16,15 +16,43 @@ mod world;
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 
+use ballast_testkit::machine::PauseMeter;
+use ballast_testkit::seed;
 use futures::{FutureExt, StreamExt, stream};
 use rustix::process::Signal;
 
-use plan::{Plan, Stop};
+use plan::{ELECTION_TIMEOUT, Plan, Stop};
 use world::World;
+
+/// A term that only the plan or the machine may end.
+struct SteadyTerm {
+    number: u64,
+    pauses: PauseMeter,
+}
+
+impl SteadyTerm {
+    async fn begin(world: &World) -> Self {
+        let pauses = PauseMeter::start(world.cluster.members[0].folder()).unwrap();
+        let number = oracle::term(world).await;
+        Self { number, pauses }
+    }
+
+    /// The members are right to elect if the machine or its real disk has stood still.
+    async fn assert_lasts(self, world: &World) {
+        let term = oracle::term(world).await;
+        let pause = self.pauses.longest().unwrap();
+        if pause < ELECTION_TIMEOUT * 2 / 3 {
+            assert_eq!(
+                term, self.number,
+                "an election had no cause; the machine paused for {pause:?}"
+            );
+        }
+    }
+}
 
 async fn play(world: &mut World) {
     world.prepare().await;
-    let term = oracle::term(world).await;
+    let term = SteadyTerm::begin(world).await;
     for (trouble, member) in world.plan.troubles.clone() {
         troubles::begin(world, trouble, member).await;
     }
@@ -32,10 +60,10 @@ async fn play(world: &mut World) {
     oracle::expect_service(world, world.plan.time_min()).await;
     oracle::expect_no_wronged_client(world);
     if !world.plan.may_unseat_first_leader() {
-        assert_eq!(oracle::term(world).await, term, "an election had no cause");
+        term.assert_lasts(world).await;
     }
 
-    let (term, leader) = (oracle::term(world).await, oracle::leader(world).await);
+    let (term, leader) = (SteadyTerm::begin(world).await, oracle::leader(world).await);
     let (stopped, stop) = world.plan.stop(leader);
     match stop {
         Stop::Kill => world.cluster.members[stopped].kill(),
@@ -45,7 +73,7 @@ async fn play(world: &mut World) {
 
     oracle::expect_service(world, std::time::Duration::ZERO).await;
     if stopped != leader && world.plan.disabled() != Some(leader) {
-        assert_eq!(oracle::term(world).await, term, "an election had no cause");
+        term.assert_lasts(world).await;
     }
     if stop == Stop::Terminate {
         world.cluster.members[stopped].wait_exit().await;
@@ -82,13 +110,13 @@ fn number(variable: &str) -> Option<u64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_few_troubles_hold_up_no_small_client() {
-    run_all(0..4, 2).await;
+    run_all(seed::several(0..2), 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes long; `make stalls` runs it"]
 async fn many_troubles_hold_up_no_small_client() {
-    let first = number("BALLAST_STALL_FIRST").unwrap_or(0);
+    let first = number("BALLAST_STALL_FIRST").unwrap_or_else(|| seed::or(0));
     let count = number("BALLAST_STALL_RUNS").unwrap_or(200);
     let at_once = 1 + std::thread::available_parallelism().unwrap().get();
     run_all(first..first + count, at_once).await;

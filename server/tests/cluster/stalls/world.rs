@@ -118,12 +118,7 @@ impl World {
         self.ids = join_all(self.cluster.members.iter().map(Member::id)).await;
         self.write_data().await;
 
-        let members = &self.cluster.members;
-        eventually("the first leader", || async {
-            let _ = members.move_leader(FIRST_LEADER).await;
-            (members.leader().await.ok()? == FIRST_LEADER).then_some(())
-        })
-        .await;
+        self.cluster.make_leader(FIRST_LEADER).await;
         self.cluster.ready().await;
     }
 
