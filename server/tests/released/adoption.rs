@@ -10,6 +10,7 @@ use std::process::Command;
 
 use ballast_testkit::ports::{free_port, local_url};
 use ballast_testkit::process::{READY, ServerProcess, listen_flags};
+use ballast_testkit::skip;
 use tempfile::TempDir;
 
 use crate::binary::ballast;
@@ -161,7 +162,11 @@ fn spawn_with_mount(etcd: &Etcd, place: &Path, options: &str) -> Option<ServerPr
         command.args(["--map-root-user", "--mount"]);
         command
     };
-    let is_possible = unshare().arg("true").output().ok()?.status.success();
+    let probe = unshare()
+        .args(["mount", "--bind"])
+        .args([place, place])
+        .output();
+    let is_possible = probe.ok()?.status.success();
 
     let script = format!(r#"mount --bind -o {options} "$0" "$0" && exec "$@""#);
     let mut command = unshare();
@@ -180,7 +185,6 @@ fn spawn_with_mount(etcd: &Etcd, place: &Path, options: &str) -> Option<ServerPr
 }
 
 #[tokio::test]
-#[expect(clippy::print_stderr, reason = "says why the test is skipped")]
 async fn the_log_may_be_a_mount_unless_it_is_read_only_and_the_folder_member_may_not() {
     let etcd = Etcd::new();
     let disk = etcd.move_out("member/wal");
@@ -192,7 +196,7 @@ async fn the_log_may_be_a_mount_unless_it_is_read_only_and_the_folder_member_may
         (&disk, "rw", READY),
     ] {
         let Some(mut server) = spawn_with_mount(&etcd, place, options) else {
-            eprintln!("skipped: no user namespaces");
+            skip::report("it needs user namespaces, `unshare` and `mount`");
             return;
         };
         server.wait_for_log(expected).await.unwrap();

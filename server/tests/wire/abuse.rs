@@ -18,13 +18,12 @@ use hyper_util::rt::TokioExecutor;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 use prost::Message as _;
-use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio_tungstenite::tungstenite;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
 use crate::connection::connect;
-use crate::harness::{Server, WatchStream, get, put};
+use crate::harness::{OpenFiles, Server, WatchStream, get, put};
 use crate::memory::peak_mib;
 
 const SMALL_BUDGET: &str = "--connection-memory-bytes=16777216";
@@ -85,12 +84,16 @@ fn assert_peak_below(server: &Server, mib: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ten_thousand_connections_are_refused_while_earlier_clients_and_probes_are_served() {
-    let mut files = getrlimit(Resource::Nofile);
-    files.current = files.maximum;
-    setrlimit(Resource::Nofile, files).unwrap();
+    // With few files, the test closes most of the refused connections at once.
+    let files = OpenFiles::reserve().await;
+    let (admitted, held) = match files {
+        OpenFiles::Plenty => (1000, 10_000),
+        OpenFiles::Scarce { .. } => (200, 400),
+    };
+
     let metrics = local_url(free_port());
     let server = Server::start_with(&[
-        "--max-client-connections=1000",
+        &format!("--max-client-connections={admitted}"),
         &format!("--listen-metrics-urls={metrics}"),
     ]);
     let mut early = server.kv().await;
@@ -103,7 +106,8 @@ async fn ten_thousand_connections_are_refused_while_earlier_clients_and_probes_a
         let _ = stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
         stream
     };
-    let mut flood: Vec<TcpStream> = (0..10_000).map(open).collect();
+    let mut flood: Vec<TcpStream> = (0..held).map(open).collect();
+    (held..10_000).map(open).for_each(drop);
     early.put(put("k", "v")).await.unwrap();
     let health = ballast_testkit::http::get(&format!("{metrics}/health")).await;
     assert_eq!(health.unwrap().0, 200);
@@ -113,7 +117,7 @@ async fn ten_thousand_connections_are_refused_while_earlier_clients_and_probes_a
         let mut client = ballast_testkit::client::Client::at(&server.url()).unwrap();
         client.kv.put(put("k", "v")).await
     };
-    flood.truncate(2000);
+    flood.truncate(2 * admitted);
     let refusal = eventually("a refusal with its reason", || async {
         late_put()
             .await
@@ -218,6 +222,7 @@ async fn unfinished_requests_of_a_known_length_cannot_fill_the_memory() {
     // Read at once, these would take 180 MB. Timing decides which wait and which are closed.
     let start = b"POST /v3/kv/put HTTP/1.1\r\nContent-Length: 2000000\r\n\r\n{\"key\":\"";
     let unfinished = [start, &vec![b'A'; 900_000][..]].concat();
+    let _files = OpenFiles::reserve().await;
     let mut streams: Vec<_> = (0..200).map(|_| connect(&server)).collect();
     for stream in &mut streams {
         let _ = stream.write_all(&unfinished);

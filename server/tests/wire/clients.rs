@@ -5,6 +5,7 @@
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::client::refused;
 use ballast_testkit::ports::free_port;
+use ballast_testkit::{machine, skip};
 use futures::{StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper_util::client::legacy::Client;
@@ -165,9 +166,11 @@ async fn metadata_may_take_sixteen_mebibytes() {
 #[tokio::test]
 async fn a_wildcard_address_is_reached_by_both_families() {
     let (mut hosts, mut listens) = (vec!["127.0.0.1"], vec![&["0.0.0.0"][..], &["[::]"]]);
-    if std::net::TcpListener::bind("[::1]:0").is_ok() {
+    if machine::has_ipv6() {
         hosts.push("[::1]");
         listens.extend([&["0.0.0.0", "[::1]"][..], &["0.0.0.0", "[::]"]]);
+    } else {
+        skip::report("only IPv4 was tested: the machine has no IPv6");
     }
     for listen in listens {
         let port = free_port();

@@ -12,6 +12,7 @@ use std::time::Duration;
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::ports::{free_port, local_url};
 use ballast_testkit::process::listen_flags;
+use ballast_testkit::{machine, skip};
 use hyper_util::rt::TokioIo;
 use pb::cluster_client::ClusterClient;
 use pb::kv_client::KvClient;
@@ -98,8 +99,13 @@ async fn an_unknown_variable_is_warned_of_and_not_fatal() {
 async fn a_socket_file_and_a_v6_address_are_listened_on_and_advertised() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("s.sock");
-    let v6 = format!("http://[::1]:{}", free_port());
-    let urls = format!("unix://{},{v6}", socket.display());
+    let tcp_url = if machine::has_ipv6() {
+        format!("http://[::1]:{}", free_port())
+    } else {
+        skip::report("only the socket file and IPv4 were tested: the machine has no IPv6");
+        local_url(free_port())
+    };
+    let urls = format!("unix://{},{tcp_url}", socket.display());
     let mut command = ballast();
     command
         .arg("--data-dir")
@@ -111,7 +117,7 @@ async fn a_socket_file_and_a_v6_address_are_listened_on_and_advertised() {
         .put(put("k", "v"))
         .await
         .unwrap();
-    let read = KvClient::connect(v6.clone())
+    let read = KvClient::connect(tcp_url.clone())
         .await
         .unwrap()
         .range(get("k"))
@@ -122,7 +128,7 @@ async fn a_socket_file_and_a_v6_address_are_listened_on_and_advertised() {
         .await
         .unwrap()
         .into_inner();
-    let mut expected = vec![format!("unix://{}", socket.display()), v6];
+    let mut expected = vec![format!("unix://{}", socket.display()), tcp_url];
     expected.sort();
     assert_eq!(listed.members[0].client_ur_ls, expected);
 }
@@ -317,7 +323,6 @@ fn systemd_is_notified_on_a_socket_file_or_an_abstract_socket() {
 }
 
 #[tokio::test]
-#[expect(clippy::print_stderr, reason = "says why the test is skipped")]
 async fn a_member_on_all_addresses_advertises_that_of_the_default_route() {
     let in_own_network = |script: &str| {
         let mut command = Command::new("unshare");
@@ -330,11 +335,11 @@ async fn a_member_on_all_addresses_advertises_that_of_the_default_route() {
         ]);
         command
     };
-    if !in_own_network("true")
-        .status()
-        .is_ok_and(|status| status.success())
+    if !in_own_network("ip link add v0 type veth peer name v1")
+        .output()
+        .is_ok_and(|output| output.status.success())
     {
-        eprintln!("skipped: cannot make a network namespace with unshare and ip");
+        skip::report("it needs user namespaces, veth devices, `unshare` and `ip`");
         return;
     }
     for (route, list, expected) in [

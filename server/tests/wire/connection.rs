@@ -13,7 +13,7 @@ use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use tonic::transport::Channel;
 
 use crate::authority::Authority;
-use crate::harness::{Server, put, spawn_ready};
+use crate::harness::{OpenFiles, Server, put, spawn_ready};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -303,6 +303,7 @@ fn a_client_that_answers_no_ping_is_disconnected() {
 /// If clients could take every file descriptor, the member would stop at its next log segment.
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_cannot_exhaust_the_members_file_descriptors() {
+    let _files = OpenFiles::reserve().await;
     let dir = tempfile::tempdir().unwrap();
     let port = free_port();
     let start = |limit: u32| {

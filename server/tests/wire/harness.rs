@@ -5,6 +5,7 @@ use std::process::{Command, ExitStatus};
 
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::client::Client;
+use ballast_testkit::machine::data_folder;
 use ballast_testkit::ports::{free_port, local_url};
 use ballast_testkit::process::{READY, ServerProcess, listen_flags};
 use ballast_testkit::wait::TIMEOUT;
@@ -14,7 +15,8 @@ use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
-use rustix::process::Signal;
+use rustix::process::{Resource, Signal, getrlimit, setrlimit};
+use tokio::sync::{Mutex, MutexGuard};
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -36,7 +38,7 @@ impl Server {
 
     /// In `args`, `{port}`, `{peer_port}` and `{dir}` stand for this server's own.
     pub(crate) fn start_with(args: &[&str]) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = data_folder().unwrap();
         let (port, peer_port) = (free_port(), free_port());
         let own = |arg: &&str| {
             arg.replace("{port}", &port.to_string())
@@ -136,6 +138,33 @@ impl Server {
 
     pub(crate) async fn cluster(&self) -> ClusterClient<Channel> {
         self.client().await.cluster
+    }
+}
+
+/// Whether this process may hold a test's sockets beside those of all other tests.
+pub(crate) enum OpenFiles {
+    Plenty,
+    /// The tests that hold hundreds of sockets take turns.
+    Scarce {
+        _turn: MutexGuard<'static, ()>,
+    },
+}
+
+impl OpenFiles {
+    /// Raises the limit of open files as far as it goes, and waits for a turn if that is too few.
+    pub(crate) async fn reserve() -> Self {
+        const PLENTY: u64 = 12_000;
+        static TURN: Mutex<()> = Mutex::const_new(());
+
+        let mut limit = getrlimit(Resource::Nofile);
+        limit.current = limit.maximum;
+        setrlimit(Resource::Nofile, limit).unwrap();
+        if limit.maximum.is_none_or(|files| files >= PLENTY) {
+            return Self::Plenty;
+        }
+        Self::Scarce {
+            _turn: TURN.lock().await,
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use std::process::Command;
 use std::{env, fs, thread};
 
 use ballast_testkit::process::ServerProcess;
+use ballast_testkit::skip;
 use ballast_testkit::wait::{TIMEOUT, eventually};
 use serde_json::{Value, json};
 
@@ -50,7 +51,6 @@ async fn a_move_that_was_killed_after_its_decision_is_completed() {
 
 /// Runs the calling test again on the fixture's machine, where this function runs `steps`. Outside,
 /// it returns the fixture as those have left it.
-#[expect(clippy::print_stderr, reason = "says why the test is skipped")]
 async fn run_on_machine(steps: impl Future<Output = ()>) -> Option<Fixture> {
     if env::var_os(ON_MACHINE).is_some() {
         steps.await;
@@ -64,7 +64,7 @@ async fn run_on_machine(steps: impl Future<Output = ()>) -> Option<Fixture> {
         .arg("--list")
         .output();
     if !probe.is_ok_and(|output| output.status.success()) {
-        eprintln!("skipped: cannot run in namespaces that unshare, mount and ip have made");
+        skip::report("it needs user namespaces, `unshare`, `mount` and `ip`");
         return None;
     }
 
