@@ -11,9 +11,10 @@ use ballast_e2e::servers::members::{Members, Setup};
 use ballast_e2e::servers::store_server::{Client, Program};
 use ballast_e2e::wait;
 use ballast_testkit::http;
+use ballast_testkit::machine::PauseMeter;
 
 const TIMEOUT: Duration = Duration::from_mins(2);
-/// Three election timeouts.
+/// Three election timeouts. A pause of the machine or of its real disk does not count.
 const HANDOVER_MAX: Duration = Duration::from_secs(3);
 
 async fn put(client: &Client, key: usize, bytes: usize) -> Result<()> {
@@ -42,9 +43,13 @@ async fn start_on_power_cut_fs() -> Result<(PowerCutFs, Members)> {
     Ok((disk, members))
 }
 
+/// Returns once the election is over: the second member has written through the first.
 async fn make_first_member_leader(members: &Members) -> Result<()> {
     wait::wait_for("the first member leads", TIMEOUT, || async {
-        members.move_leader(0).await.map(Some)
+        members.make_leader(0).await?;
+        put(&members.client(1)?, 0, 1).await?;
+        let leader = members.status(1).await?.leader;
+        Ok((leader == members.id(0).await?).then_some(()))
     })
     .await
 }
@@ -81,10 +86,11 @@ async fn a_leader_whose_log_disk_fills_and_later_hangs_hands_over_and_no_write_f
 {
     let (disk, members) = start_on_power_cut_fs().await?;
     make_first_member_leader(&members).await?;
+    let pauses = PauseMeter::start(members[1].folder())?;
     disk.ask(&format!("full {}", disk.stats()?.used_bytes + (1 << 20)))?;
     let slowest = write_through_the_handover(&members, 256 << 10).await?;
     say(&format!("full disk: the slowest write took {slowest:?}"));
-    ensure!(slowest < HANDOVER_MAX);
+    ensure!(slowest < HANDOVER_MAX + pauses.longest()?);
     wait_for_readyz(&members, 503, "[-]disk failed: no space left").await?;
     put(&members.client(0)?, 0, 1)
         .await
@@ -93,6 +99,7 @@ async fn a_leader_whose_log_disk_fills_and_later_hangs_hands_over_and_no_write_f
     wait_for_readyz(&members, 200, "[+]disk ok").await?;
 
     make_first_member_leader(&members).await?;
+    let pauses = PauseMeter::start(members[1].folder())?;
     disk.ask("slow-sync 8000")?;
     let started = wait::now();
     let slowest = write_through_the_handover(&members, 100).await?;
@@ -100,7 +107,7 @@ async fn a_leader_whose_log_disk_fills_and_later_hangs_hands_over_and_no_write_f
     say(&format!(
         "hanging disk: another leader after {took:?}, the slowest write took {slowest:?}"
     ));
-    ensure!(took < HANDOVER_MAX);
+    ensure!(took < HANDOVER_MAX + pauses.longest()?);
     wait_for_readyz(&members, 503, "[-]disk failed: a sync").await?;
     disk.ask("slow-sync 0")?;
     wait_for_readyz(&members, 200, "[+]disk ok").await

@@ -88,6 +88,16 @@ async fn cancelled_reads() -> Result<()> {
             ..pb::RangeRequest::default()
         })),
     };
+    let large_read = || pb::TxnRequest {
+        success: vec![all(), all()],
+        ..pb::TxnRequest::default()
+    };
+
+    // Reads that have begun may run to their end, so a slow machine gets the time of one round.
+    let started = wait::now();
+    client.kv.clone().txn(large_read()).await?;
+    let wait_max = Duration::from_secs(5).max(10 * started.elapsed());
+
     let mut codes: BTreeMap<String, usize> = BTreeMap::new();
     let pid = Pid::from_raw(i32::try_from(server.pid()?)?).context("invalid process id")?;
     let done = Arc::new(AtomicBool::new(false));
@@ -97,10 +107,7 @@ async fn cancelled_reads() -> Result<()> {
         for _ in 0..10 {
             let mut kv = client.kv.clone();
             let deadline = Duration::from_millis(rand::rng().random_range(1..=5));
-            let mut request = tonic::Request::new(pb::TxnRequest {
-                success: vec![all(), all()],
-                ..pb::TxnRequest::default()
-            });
+            let mut request = tonic::Request::new(large_read());
             request.set_timeout(deadline);
             reading.push(tokio::spawn(async move { kv.txn(request).await.map(drop) }));
         }
@@ -136,10 +143,7 @@ async fn cancelled_reads() -> Result<()> {
     ensure!(counted.count == 50_000, "{}", counted.count);
     // The next read must not queue behind the canceled ones.
     let waited = started.elapsed();
-    ensure!(
-        waited < Duration::from_secs(5),
-        "the next read took {waited:?}"
-    );
+    ensure!(waited < wait_max, "the next read took {waited:?}");
     say(&format!("p06: {codes:?}; the next read took {waited:?}"));
     Ok(())
 }

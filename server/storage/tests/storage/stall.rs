@@ -10,6 +10,7 @@ use ballast_storage::backend::EngineKind;
 use ballast_storage::clock;
 use ballast_storage::mvcc::{Store, StoreOptions};
 use ballast_storage::observer::StoreObserver;
+use rustix::time::{ClockId, clock_gettime};
 
 const KEYS: u64 = 200_000;
 /// Keys per entry while the store is filled.
@@ -30,6 +31,11 @@ impl StoreObserver for IndexTime {
 
 fn key(i: u64) -> bytes::Bytes {
     format!("/registry/things/{i:08}").into()
+}
+
+/// The CPU time of all threads of this process.
+fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap()
 }
 
 struct Writer {
@@ -95,9 +101,12 @@ fn a_compaction_of_many_keys_never_holds_a_put_up_for_long() {
         let at = waits.len() as u64 * 7919 % KEYS;
         // Exclude waits for a slow disk from the measurement.
         store.wait_for_room();
-        let before = clock::now();
+        let (cpu_before, before) = (cpu_time(), clock::now());
         writer.entry(at..at + 1, "third");
-        waits.push(before.elapsed());
+
+        // A compaction that holds a put up computes meanwhile. Time in which no thread of this
+        // process ran went to other processes.
+        waits.push(before.elapsed().min(cpu_time().saturating_sub(cpu_before)));
     }
     waits.sort_unstable();
     let longest = waits[waits.len() - 1];
