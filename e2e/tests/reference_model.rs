@@ -52,8 +52,5 @@ async fn the_server_matches_the_model_on_a_fixed_script() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_server_matches_the_model_on_a_random_script() {
-    assert_matches_model(
-        env_number("BALLAST_SEED").unwrap_or_else(|| rand::random::<u32>().into()),
-    )
-    .await;
+    assert_matches_model(ballast_testkit::seed::one()).await;
 }

@@ -56,6 +56,7 @@ pub async fn crash_rounds(
 ) -> Result<String> {
     let mut witness = Witness::default();
     let counts = Arc::new(Counts::default());
+    let first_seed = ballast_testkit::seed::one();
     let mut number = 0;
     while number < rounds || witness.acknowledged <= writes_min {
         let acknowledged = witness.acknowledged;
@@ -64,7 +65,7 @@ pub async fn crash_rounds(
             "only {acknowledged} writes were acknowledged in {number} rounds"
         );
         number += 1;
-        let seed = rand::random();
+        let seed = first_seed + number as u64;
         let round = async {
             let mixed = MixedLoad::start(server, &format!("r{number}"), witness.checked, &counts)?;
             mixed.run().await;

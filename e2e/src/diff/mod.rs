@@ -55,7 +55,7 @@ pub struct Args {
     /// Operations per random script.
     #[arg(long, default_value_t = 500)]
     ops: usize,
-    /// The first seed; random when absent.
+    /// The first seed; by default `BALLAST_SEED` chooses it.
     #[arg(long)]
     seed: Option<u64>,
     /// Scripts to run concurrently. A single one mostly waits for starts and fsyncs.
@@ -81,7 +81,7 @@ pub struct Args {
 
 /// Runs the scripts that the command line selects.
 pub async fn run(args: &Args) -> Result<()> {
-    let first = args.seed.unwrap_or_else(|| rand::random::<u32>().into());
+    let first = args.seed.unwrap_or_else(ballast_testkit::seed::one);
     let mut flags = args.flag.clone();
     flags.extend(args.engine.iter().map(|e| format!("--storage-engine={e}")));
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();

@@ -52,7 +52,7 @@ pub struct Args {
     /// How long to run.
     #[arg(long, default_value_t = 1.0)]
     pub minutes: f64,
-    /// Determines the faults and their targets; random by default.
+    /// Determines the faults and their targets; by default `BALLAST_SEED` chooses it.
     #[arg(long)]
     pub seed: Option<u64>,
     /// Real etcd instead of the program under test.
@@ -93,7 +93,7 @@ pub fn run(args: &Args) -> Result<()> {
         packages::ensure_named(&["libfaketime"])?;
         Program::under_test()?
     };
-    let seed = args.seed.unwrap_or_else(|| rand::rng().random());
+    let seed = args.seed.unwrap_or_else(ballast_testkit::seed::one);
     say(&format!("{}: seed {seed}", program.name));
     let folder = tempfile::Builder::new()
         .prefix("ballast-nemesis-")

@@ -18,8 +18,10 @@ use ballast_e2e::progress::say;
 use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
 use ballast_e2e::suites::rounds;
 use ballast_e2e::wait;
+use ballast_testkit::seed;
 use bytes::Bytes;
-use rand::Rng as _;
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
 
 const KEYS: usize = 250;
 const LARGE_BYTES: usize = 30_000;
@@ -252,10 +254,10 @@ async fn database_flips(flags: &[&str], count: usize) -> Result<()> {
     server.stop().await?;
     let intact = intact_copy(&server)?;
     let mut seen = Vec::new();
+    let mut random = StdRng::seed_from_u64(seed::one());
     for number in 0..count {
         restore(&server, &intact)?;
         let (path, offset, bit) = {
-            let mut random = rand::rng();
             let files = database_files(&server.data_dir())?;
             let mut at = random.random_range(0..files.iter().map(|(_, used)| used.len()).sum());
             let (path, used) = files
@@ -333,16 +335,12 @@ async fn a_flipped_bit_in_the_log_is_named_and_never_served() -> Result<()> {
     server.kill()?;
     let intact = intact_copy(&server)?;
     let (mut refused, mut harmless) = (0, 0);
+    let mut random = StdRng::seed_from_u64(seed::one());
     for _ in 0..rounds(6, 200) {
         restore(&server, &intact)?;
         let (path, used) = used_log(&server.data_dir())?;
-        let (offset, bit) = {
-            let mut random = rand::rng();
-            (
-                random.random_range(0..used as u64),
-                random.random_range(0..8),
-            )
-        };
+        let offset = random.random_range(0..used as u64);
+        let bit = random.random_range(0..8);
         flip(&path, offset, bit)?;
         let label = || format!("bit {bit} of byte {offset} of {used}");
         let Err(error) = server.restart().await else {
@@ -381,14 +379,10 @@ async fn a_flipped_bit_in_a_snapshot_fails_the_restore_before_it_writes() -> Res
         &["snapshot", "save", text(&file), &endpoints],
     )?;
     let bytes = std::fs::read(&file)?;
+    let mut random = StdRng::seed_from_u64(seed::one());
     for _ in 0..rounds(10, 200) {
-        let (offset, bit) = {
-            let mut random = rand::rng();
-            (
-                random.random_range(0..bytes.len()),
-                random.random_range(0..8),
-            )
-        };
+        let offset = random.random_range(0..bytes.len());
+        let bit = random.random_range(0..8);
         let mut damaged = bytes.clone();
         damaged[offset] ^= 1 << bit;
         std::fs::write(&file, damaged)?;

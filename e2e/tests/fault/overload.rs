@@ -321,10 +321,7 @@ async fn round(members: &mut Members, random: &mut StdRng) -> Result<u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_mix_of_large_calls_exceeds_the_memory_or_stops_a_small_client() -> Result<()> {
-    let given = std::env::var("BALLAST_SEED").ok().map(|seed| seed.parse());
-    let seed: u64 = given
-        .transpose()?
-        .unwrap_or_else(|| rand::random::<u32>().into());
+    let seed = ballast_testkit::seed::one();
     say(&format!("seed {seed}"));
     let mut members = small_members::start().await?;
     let endpoints: Vec<_> = members.iter().map(|member| member.endpoint()).collect();

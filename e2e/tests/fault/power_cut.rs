@@ -11,7 +11,9 @@ use ballast_e2e::faults::power_cut_fs::{Names, PowerCutFs};
 use ballast_e2e::progress::say;
 use ballast_e2e::servers::store_server::{Program, StoreServer};
 use ballast_e2e::suites::rounds;
-use rand::Rng as _;
+use ballast_testkit::seed;
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
 
 const REDB: &str = "--storage-engine=redb";
 const SLED: &str = "--storage-engine=sled";
@@ -100,13 +102,11 @@ async fn sled_with_its_sync_as_published_does_not_survive() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_starts_after_a_power_cut_during_its_first_start() -> Result<()> {
     let program = Program::under_test()?;
+    let mut random = StdRng::seed_from_u64(seed::one());
     for number in 0..rounds(8, 80) {
         let names = [Names::Journal, Names::Strict][number % 2];
         let engine = [REDB, SLED][number / 2 % 2];
-        let (seed, pause) = {
-            let mut random = rand::rng();
-            (random.random(), random.random_range(0..300))
-        };
+        let (seed, pause) = (random.random(), random.random_range(0..300));
         let disk = PowerCutFs::start(names)?;
         let mut server = StoreServer::prepare(&program, &[engine])?;
         server.set_data_dir(disk.path().join("data"));

@@ -12,8 +12,8 @@ const SEEDS: [u64; 2] = [1, 2];
 async fn the_server_matches_etcd_on_edge_cases_and_random_scripts() {
     let program = Program::under_test().expect("the server under test is built");
     // A failure names its seed. Repeat it with `ballast-e2e diff --seeds 1 --seed N --ops 250`.
-    let random_seed = rand::random::<u32>().into();
-    let scripts = SEEDS.into_iter().chain([random_seed]);
+    let chosen_seed = ballast_testkit::seed::or(3);
+    let scripts = SEEDS.into_iter().chain([chosen_seed]);
     let scripts = scripts.map(|seed| diff::run_seed(&program, &[], seed, OPS));
     let outcome = futures::future::try_join(
         futures::future::try_join_all(scripts),

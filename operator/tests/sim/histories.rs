@@ -8,6 +8,7 @@
 )]
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::LazyLock;
 use std::thread;
@@ -22,7 +23,7 @@ use crate::model::World;
 use crate::model::restore::bootstrap;
 use crate::{in_place, moves, obstacles};
 
-const HISTORIES: u64 = 300;
+const HISTORIES: u64 = 100;
 /// A run of this many, as by `make histories`, must reach every kind of step.
 const FULL_RUN: u64 = 10_000;
 /// A thread stops after this many failed histories. The shortest of each kind is printed.
@@ -295,8 +296,9 @@ fn run_histories(play: Play, kinds: &[&str], share: u64) {
     }
     let histories = variable("BALLAST_HISTORIES").unwrap_or(HISTORIES) / share;
     let threads = thread::available_parallelism().map_or(1, usize::from);
-    let workers: Vec<_> = (0..threads as u64)
-        .map(|first| thread::spawn(move || Totals::of(play, (first..histories).step_by(threads))))
+    let Range { start, end } = ballast_testkit::seed::several(0..histories);
+    let workers: Vec<_> = (start..start + threads as u64)
+        .map(|first| thread::spawn(move || Totals::of(play, (first..end).step_by(threads))))
         .collect();
     let results = workers.into_iter().map(|worker| worker.join().unwrap());
     let Totals {

@@ -18,7 +18,7 @@
 //! | variable | effect |
 //! |---|---|
 //! | `BALLAST_SIM_SEED=7` | runs only this seed, and prints its full trace on failure |
-//! | `BALLAST_SIM_SEEDS=500` | runs this many seeds from a random first one, which is printed |
+//! | `BALLAST_SIM_SEEDS=500` | runs this many seeds from the one that `BALLAST_SEED` chooses |
 //! | `BALLAST_SIM_LOG=info` | prints the members' logs on standard error |
 //!
 //! The network, the clock and the timing of disk writes are simulated. `ballast_seeded` seeds all
@@ -48,20 +48,21 @@ mod service;
 mod slow;
 
 use std::num::NonZero;
-use std::ops::RangeInclusive;
+use std::ops::Range;
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use ballast_testkit::seed;
 use run::{Counts, Outcome};
 
 /// How many trace lines are printed for a failed run.
 const LINES_MAX: usize = 60;
 /// The default seeds are fixed, so that `make check` is repeatable.
-const SEEDS: [u64; 3] = [1, 2, 3];
-const SLOW_SEEDS: RangeInclusive<u64> = 1..=2;
-const MORE_SLOW_SEEDS: RangeInclusive<u64> = 3..=24;
+const SEEDS: Range<u64> = 1..4;
+const SLOW_SEEDS: Range<u64> = 1..3;
+const MORE_SLOW_SEEDS: Range<u64> = 3..25;
 /// This many runs are expected to cover every kind of event.
 const FULL_COVERAGE_RUNS: usize = 20;
 /// A run takes seconds. This ends one that hangs.
@@ -152,7 +153,7 @@ fn simulate_all(kind: Kind, seeds: &[u64]) -> Vec<Outcome> {
 
 #[test]
 fn the_cluster_stays_linearizable_under_faults() {
-    let outcomes = simulate_and_judge(Kind::Faults, SEEDS.to_vec());
+    let outcomes = simulate_and_judge(Kind::Faults, SEEDS);
     if from_environment("BALLAST_SIM_SEED").is_none() {
         assert_coverage(&outcomes);
     }
@@ -160,25 +161,22 @@ fn the_cluster_stays_linearizable_under_faults() {
 
 #[test]
 fn a_slow_majority_keeps_its_leader_serves_and_replaces_a_dead_leader() {
-    simulate_and_judge(Kind::Slow, SLOW_SEEDS.collect());
+    simulate_and_judge(Kind::Slow, SLOW_SEEDS);
 }
 
 #[test]
 #[ignore = "takes long; `make sim-slow` runs it"]
 fn more_slow_majorities_serve() {
-    simulate_and_judge(Kind::Slow, MORE_SLOW_SEEDS.collect());
+    simulate_and_judge(Kind::Slow, MORE_SLOW_SEEDS);
 }
 
 /// Runs the seeds that the variables ask for, or else the usual ones. None may have a violation.
-fn simulate_and_judge(kind: Kind, usual: Vec<u64>) -> Vec<Outcome> {
+fn simulate_and_judge(kind: Kind, usual: Range<u64>) -> Vec<Outcome> {
     let one = from_environment("BALLAST_SIM_SEED");
     let seeds = match (one, from_environment("BALLAST_SIM_SEEDS")) {
         (Some(seed), _) => vec![seed],
-        (None, Some(count)) => {
-            let first: u64 = u64::from(rand::random::<u32>());
-            (first..first + count).collect()
-        }
-        (None, None) => usual,
+        (None, Some(count)) => seed::several(usual.start..usual.start + count).collect(),
+        (None, None) => seed::several(usual).collect(),
     };
     println!("seeds {} to {}", seeds[0], seeds[seeds.len() - 1]);
     let outcomes = simulate_all(kind, &seeds);

@@ -89,7 +89,7 @@ fn some_value(rng: &mut StdRng, longest: usize) -> Bytes {
 
 /// Compares batches of all sizes with a map, reopening the database now and then.
 fn random_batches_match_a_map(kind: EngineKind) {
-    let seed = rand::rng().random();
+    let seed = ballast_testkit::seed::one();
     eprintln!("seed {seed}");
     let mut rng = StdRng::seed_from_u64(seed);
     let dir = tempfile::tempdir().unwrap();

@@ -406,14 +406,8 @@ impl Run {
 }
 
 fn random_histories_match_a_naive_map(engines: &'static [EngineKind]) {
-    let number = |name| {
-        std::env::var(name)
-            .ok()
-            .map(|text| text.parse::<u64>().unwrap())
-    };
-    let rounds = number("BALLAST_ROUNDS").unwrap_or(3);
-    for _ in 0..rounds {
-        let seed = number("BALLAST_SEED").unwrap_or_else(|| rand::rng().random());
+    let rounds = std::env::var("BALLAST_ROUNDS").map_or(3, |rounds| rounds.parse().unwrap());
+    for seed in ballast_testkit::seed::several(0..rounds) {
         eprintln!("seed {seed}");
         let dir = tempfile::tempdir().unwrap();
         let mut run = Run::new(seed, dir.path(), engines);

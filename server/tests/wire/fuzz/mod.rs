@@ -24,12 +24,13 @@ const NUMBERS: [i128; 10] = [
     u64::MAX as i128,
 ];
 
-fn setting(name: &str) -> u64 {
-    std::env::var(name).map_or(1, |value| value.parse().expect(name))
+fn setting(name: &str) -> Option<u64> {
+    Some(std::env::var(name).ok()?.parse().expect(name))
 }
 
 /// The source of one target's inputs.
 struct Fuzzer {
+    seed: u64,
     rng: StdRng,
     cases: u64,
     accepted: u64,
@@ -40,9 +41,11 @@ struct Fuzzer {
 
 impl Fuzzer {
     fn new(cases: u64) -> Self {
+        let seed = setting("BALLAST_FUZZ_SEED").unwrap_or_else(ballast_testkit::seed::one);
         Self {
-            rng: StdRng::seed_from_u64(setting("BALLAST_FUZZ_SEED")),
-            cases: cases * setting("BALLAST_FUZZ_SCALE"),
+            seed,
+            rng: StdRng::seed_from_u64(seed),
+            cases: cases * setting("BALLAST_FUZZ_SCALE").unwrap_or(1),
             accepted: 0,
             rejected: 0,
             input: Vec::new(),
@@ -117,8 +120,7 @@ impl Fuzzer {
 impl Drop for Fuzzer {
     #[expect(clippy::print_stderr, reason = "reports how to repeat a run")]
     fn drop(&mut self) {
-        let (seed, accepted, rejected) =
-            (setting("BALLAST_FUZZ_SEED"), self.accepted, self.rejected);
+        let (seed, accepted, rejected) = (self.seed, self.accepted, self.rejected);
         let thread = std::thread::current();
         let target = thread.name().unwrap_or_default();
         eprintln!("{target}: BALLAST_FUZZ_SEED={seed}, {accepted} accepted, {rejected} rejected");
