@@ -32,6 +32,8 @@ pub(crate) const QUICK_ELECTIONS: &str = "--election-timeout=1000";
 const STEADY_LEADER: &str = "--election-timeout=5000";
 /// Longer than the server's 15 s under [`STEADY_LEADER`], so that tests see the server's error.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// Each founder starts with a vote for itself in this term.
+const FOUNDING_TERM: u64 = 1;
 pub(crate) const SERVES_PEERS: &str = "serving peer traffic";
 
 /// One member, running or not.
@@ -387,7 +389,7 @@ impl Cluster {
             ..Default::default()
         };
         let initial_vote = peerpb::Vote {
-            term: 0,
+            term: FOUNDING_TERM,
             voted_for: receiver.member_id,
             committed: false,
         };
@@ -501,5 +503,8 @@ async fn the_first_member_wins_the_first_election() {
     let cluster = Cluster::start(3, &["--election-timeout=50000"]).await;
     let first = &cluster.members[0];
     let status = first.status().await.unwrap();
-    assert_eq!((status.leader, status.raft_term), (first.id().await, 1));
+    assert_eq!(
+        (status.leader, status.raft_term),
+        (first.id().await, FOUNDING_TERM + 1)
+    );
 }
