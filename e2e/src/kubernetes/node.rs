@@ -17,6 +17,7 @@ use super::node_init::{NodeProgram, NodeSpec};
 use super::registry;
 use crate::host::pki::Pki;
 use crate::host::process::{self, Process, Program};
+use crate::host::tools::releases;
 use crate::host::{command, packages, paths, tools};
 use crate::images::PAUSE;
 use crate::wait::wait_for_blocking;
@@ -371,7 +372,7 @@ disabled_plugins = ["io.containerd.snapshotter.v1.btrfs", "io.containerd.snapsho
         self.pki.client(&identity, "system:kube-proxy", &[])?;
         let client = folder.join("kube-proxy.kubeconfig");
         fs::write(&client, self.pki.kubeconfig(&identity, self.server)?)?;
-        let config = json!({
+        let mut config = json!({
             "apiVersion": "kubeproxy.config.k8s.io/v1alpha1",
             "kind": "KubeProxyConfiguration",
             "mode": "nftables",
@@ -382,6 +383,12 @@ disabled_plugins = ["io.containerd.snapshotter.v1.btrfs", "io.containerd.snapsho
             // kube-proxy is not permitted to raise the host's conntrack limits.
             "conntrack": { "maxPerCore": 0, "min": 0, "tcpEstablishedTimeout": "0s", "tcpCloseWaitTimeout": "0s" },
         });
+
+        // Before Kubernetes 1.31, the mode nftables is off by default.
+        if releases::chosen()?.is_some_and(|release| release.name == releases::OLDEST) {
+            config["featureGates"] = json!({ "NFTablesProxyMode": true });
+        }
+
         let path = folder.join("kube-proxy.json");
         fs::write(&path, config.to_string())?;
         Ok(path)

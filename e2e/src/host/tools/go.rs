@@ -55,7 +55,7 @@ impl<'a> Build<'a> {
     pub(super) fn new(tool: &'a Tool) -> Result<Self> {
         let sources = paths::repository().join("e2e/go").join(tool.module);
         let flags = match tool.module {
-            "kubernetes" => LARGE_MODULE_FLAGS,
+            "apiserver" | "kubernetes" => LARGE_MODULE_FLAGS,
             "certmanager" | "gcs" => UNOPTIMISED_FLAGS,
             _ => &[],
         };
@@ -95,16 +95,22 @@ impl<'a> Build<'a> {
         progress.step(&step, || stdout(&mut list).map(drop))
     }
 
-    /// Compiles the tool, unless it is cached, and links its programs.
-    pub(super) fn run(&self, progress: &Progress) -> Result<()> {
+    /// Compiles the tool, unless it is cached, and returns the folder of its programs.
+    pub(super) fn programs(&self, progress: &Progress) -> Result<&Path> {
         if self.is_cached() {
             progress.detail(&format!("{}: cached", self.tool.name));
         } else {
             progress.step(&format!("{}: building", self.tool.name), || self.compile())?;
         }
+        Ok(&self.output)
+    }
+
+    /// Compiles the tool, unless it is cached, and links its programs.
+    pub(super) fn run(&self, progress: &Progress) -> Result<()> {
+        let programs = self.programs(progress)?;
         for (binary, _) in self.tool.binaries {
             for program in std::iter::once(binary).chain(self.tool.aliases) {
-                link(program, &self.output.join(binary))?;
+                link(program, &programs.join(binary))?;
             }
         }
         Ok(())

@@ -7,6 +7,7 @@
 mod conda;
 mod go;
 pub mod prebuilt;
+pub mod releases;
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
@@ -60,6 +61,11 @@ const fn s3() -> Tool {
 
 const ETCD_PACKAGE: &str = "go.etcd.io/etcd/server/v3";
 const ETCDCTL: (&str, &str) = ("etcdctl", "go.etcd.io/etcd/etcdctl/v3");
+const KUBERNETES_PACKAGES: &[&str] = &[
+    "kubernetes-server=1.34.3",
+    "kubernetes-node=1.34.3",
+    "kubernetes-client=1.34.3",
+];
 
 /// In build order: the small tools compile while the sources of the large ones download.
 ///
@@ -95,11 +101,7 @@ const TOOLS: &[Tool] = &[
             "-X k8s.io/component-base/version.gitMajor=1",
             "-X k8s.io/component-base/version.gitMinor=36",
         ],
-        conda_packages: &[
-            "kubernetes-server=1.34.3",
-            "kubernetes-node=1.34.3",
-            "kubernetes-client=1.34.3",
-        ],
+        conda_packages: KUBERNETES_PACKAGES,
         ..tool("kubernetes", "kubernetes", &[("kubernetes", ".")])
     },
     Tool {
@@ -155,6 +157,13 @@ pub fn names() -> Vec<&'static str> {
 
 /// The path of a program that [`ensure`] has provided.
 pub fn path(program: &str) -> Result<PathBuf> {
+    if let Some(release) = releases::chosen()? {
+        let path = release.folder()?.join(program);
+        if path.exists() {
+            return Ok(path);
+        }
+    }
+
     let path = paths::cache()?.join("bin").join(program);
     if !path.exists() {
         bail!("{} is not built: run `ballast-e2e tools`", path.display());
@@ -178,6 +187,14 @@ pub fn ensure(wanted: &[&str], progress: &Progress) -> Result<()> {
     }
     let source = std::env::var_os(SOURCE_VARIABLE).unwrap_or_default();
     let source = Source::parse(&source.to_string_lossy())?;
+
+    if wanted.contains(&"kubernetes")
+        && let Some(release) = releases::chosen()?
+    {
+        let context = || format!("failed to provide Kubernetes {}", release.name);
+        release.provide(progress).with_context(context)?;
+    }
+
     // One thread downloads, while this one compiles what has arrived.
     let (downloaded, to_build) = std::sync::mpsc::channel();
     std::thread::scope(|scope| {
