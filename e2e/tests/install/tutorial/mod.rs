@@ -126,6 +126,7 @@ fn reader(cluster: &Cluster) -> Result<Command> {
     )?;
     let path = [
         &home.join(".cargo/bin"),
+        &tools::path("kubectl")?.with_file_name(""),
         &paths::cache()?.join("bin"),
         Path::new("/usr/bin"),
     ];
@@ -152,9 +153,16 @@ fn reader(cluster: &Cluster) -> Result<Command> {
 
 /// The names of all objects of the kinds that the page creates.
 fn objects(cluster: &Cluster) -> Result<String> {
-    let kinds = "namespaces,crds,deployments,pods,services,secrets,pvc,pv,pdb,\
-                 validatingadmissionpolicies,clusterrolebindings";
-    addons::kubectl(&cluster.kubeconfig(0), &["get", "-A", "-oname", kinds], "")
+    let kubectl = |arguments: &[&str]| addons::kubectl(&cluster.kubeconfig(0), arguments, "");
+    let mut kinds =
+        "namespaces,crds,deployments,pods,services,secrets,pvc,pv,pdb,clusterrolebindings"
+            .to_owned();
+
+    // Kubernetes serves admission policies from 1.30 on.
+    if kubectl(&["api-resources", "-oname"])?.contains("validatingadmissionpolicies") {
+        kinds.push_str(",validatingadmissionpolicies");
+    }
+    kubectl(&["get", "-A", "-oname", &kinds])
 }
 
 /// The pods and the latest events, for the report of a failure.
