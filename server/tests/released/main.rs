@@ -10,10 +10,12 @@ mod authority;
 #[path = "../common/binary.rs"]
 mod binary;
 mod fixture;
+mod guards;
 mod kubeadm;
 mod member;
 mod mirrors;
 mod newer;
 mod old_etcd;
 mod opens;
+mod peers;
 mod restore;

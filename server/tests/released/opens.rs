@@ -2,11 +2,10 @@
 
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::wait::eventually;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
 
-use crate::fixture::{Fixture, V0_1, V0_2_EARLY, V0_2_LATE, V0_3};
+use crate::fixture::{Fixture, V0_1, V0_2_EARLY, V0_2_LATE, V0_3, V0_4, all_keys};
 use crate::member::{Member, restore, run};
+use crate::peers::{PATIENT, PeerPorts};
 
 const ENGINES: [&str; 2] = ["redb", "sled"];
 /// The members of `three` have these peer ports in their data.
@@ -14,7 +13,7 @@ const PEER_PORTS: [u16; 3] = [24_380, 24_480, 24_580];
 
 fn releases_and_engines() -> impl Iterator<Item = (&'static str, &'static str)> {
     let with_engines = |release| ENGINES.map(|engine| (release, engine));
-    [V0_1, V0_2_EARLY, V0_2_LATE, V0_3]
+    [V0_1, V0_2_EARLY, V0_2_LATE, V0_3, V0_4]
         .into_iter()
         .flat_map(with_engines)
 }
@@ -96,27 +95,15 @@ async fn a_log_with_every_command_replays_to_the_same_state() {
     assert_eq!(list.unwrap().into_inner().members.len(), 1);
 }
 
-/// The test holds the fixed ports from start to end and forwards them to the members' free ones. A
-/// second run of the test waits for its turn, and no member ever dials another program.
 #[tokio::test]
 async fn three_members_find_each_other_again() {
-    let mut held = Vec::new();
-    for port in PEER_PORTS {
-        let bind = || async { std::net::TcpListener::bind(("127.0.0.1", port)).ok() };
-        held.push(eventually(&format!("port {port} is free"), bind).await);
-    }
+    let ports = PeerPorts::hold(PEER_PORTS).await;
     for (release, engine) in releases_and_engines() {
         let fixture = Fixture::unpack(release, "three");
-        // A busy machine must not cause an election in the middle of a request.
-        let flags = ["--storage-engine", engine, "--election-timeout=3000"];
+        let flags = ["--storage-engine", engine, PATIENT];
         let mut members = ["m0", "m1", "m2"].map(|name| Member::spawn(&fixture.path(name), &flags));
-        let mut forwarders = JoinSet::new();
-        for (listener, member) in held.iter().zip(&members) {
-            forwarders.spawn(forward(listener.try_clone().unwrap(), member.peer_port));
-        }
-        for member in &mut members {
-            member.ready().await;
-        }
+        let _forwarders = ports.connect(&mut members).await;
+
         for member in &members {
             fixture.assert_served_by(member).await;
             member.defragment().await;
@@ -128,13 +115,25 @@ async fn three_members_find_each_other_again() {
     }
 }
 
-async fn forward(listener: std::net::TcpListener, to: u16) {
-    listener.set_nonblocking(true).unwrap();
-    let listener = TcpListener::from_std(listener).unwrap();
-    while let Ok((mut caller, _)) = listener.accept().await {
-        tokio::spawn(async move {
-            let mut member = TcpStream::connect(("127.0.0.1", to)).await?;
-            tokio::io::copy_bidirectional(&mut caller, &mut member).await
-        });
+#[tokio::test]
+async fn three_members_that_were_restored_but_never_started_form_their_cluster() {
+    let ports = PeerPorts::hold([24_381, 24_481, 24_581]).await;
+    let fixture = Fixture::unpack(V0_4, "restored");
+    let dirs = ["m0", "m1", "m2"].map(|name| fixture.path(name));
+    for dir in &dirs {
+        run(&["check"], dir);
+    }
+
+    let mut members = dirs.map(|dir| Member::spawn(&dir, &[PATIENT]));
+    let _forwarders = ports.connect(&mut members).await;
+    for member in &members {
+        fixture.assert_served_by(member).await;
+    }
+
+    // No flag names the peers, so only the restored membership can carry a write to them.
+    eventually("a write", || async { members[0].put().await.ok() }).await;
+    for member in &members {
+        let records = all_keys(member, 0).await.kvs;
+        assert!(records.iter().any(|record| record.key == "new"));
     }
 }
