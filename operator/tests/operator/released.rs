@@ -28,6 +28,7 @@ const FIRST: &str = include_str!("../released/0.1.0/objects.yaml");
 const SECOND: &str = include_str!("../released/0.2.0/objects.yaml");
 const THIRD: &str = include_str!("../released/0.2.0-cc67d14/objects.yaml");
 const FOURTH: &str = include_str!("../released/0.3.0/objects.yaml");
+const FIFTH: &str = include_str!("../released/0.4.0/objects.yaml");
 /// The second until which `THIRD` keeps the claims that its restore replaced.
 const KEPT_UNTIL: &str = "1798540819";
 
@@ -53,7 +54,8 @@ fn released_objects_round_trip_and_pass_validation() {
             .map(|dump| dumped(dump, kind))
             .concat()
     };
-    for object in [of_all("StoreCluster"), dumped(FOURTH, "StoreCluster")].concat() {
+    let stores = [FIRST, SECOND, THIRD, FOURTH, FIFTH].map(|dump| dumped(dump, "StoreCluster"));
+    for object in stores.concat() {
         let mut cluster: StoreCluster = serde_json::from_value(object.clone()).unwrap();
         assert_eq!(json!(cluster), object);
         validate_cel_update(&cluster, &cluster).unwrap();
@@ -242,6 +244,28 @@ async fn a_moved_store_of_the_fourth_release_is_neither_restarted_nor_cut_over_a
     assert_same_trust(&world, &secrets);
 }
 
+#[tokio::test]
+async fn a_store_of_the_fifth_release_keeps_its_members_and_its_archiver() {
+    let world = World::new();
+    world.store.state().archiver = Some(crate::archive::current());
+    let kinds = [
+        "Pod",
+        "PersistentVolumeClaim",
+        "Service",
+        "PodDisruptionBudget",
+    ];
+    let kept = kinds.map(|kind| dumped(FIFTH, kind)).concat();
+    let store = &dumped(FIFTH, "StoreCluster")[0];
+    for object in kept.iter().chain([store]) {
+        world.kube.put(&collection(object), object.clone());
+    }
+
+    assert_store_adopted(&world, store).await;
+    assert_kept(&world, &kept);
+    assert_eq!(world.cluster()["status"]["columns"]["release"], "0.4.0");
+    assert_eq!(world.status_and_reason("Archiving"), "True ArchiveCurrent");
+}
+
 /// Reconciles the objects of a dump, and checks that no pod, claim or backup is replaced.
 async fn assert_adopted(world: &World, dump: &str) {
     let kinds = [
@@ -264,17 +288,22 @@ async fn assert_adopted(world: &World, dump: &str) {
         assert_eq!(reasons(&after), reasons(backup), "{}", after["status"]);
     }
     for store in &stores {
-        run_members(world, store);
-        let secrets = issue_secrets(world, store);
-        converge::<StoreCluster>(world, store).await;
-        let after = current(world, store);
-        assert_eq!(reasons(&after), reasons(store), "{}", after["status"]);
-        for field in ["clusterID", "endpoint", "restore", "stableInputs"] {
-            assert_eq!(after["status"][field], store["status"][field], "{field}");
-        }
-        assert_same_trust(world, &secrets);
+        assert_store_adopted(world, store).await;
     }
     assert_kept(world, &[pods, claims, backups].concat());
+}
+
+/// Reconciles a store whose members run, and checks that its status and its authority stay.
+async fn assert_store_adopted(world: &World, store: &Value) {
+    run_members(world, store);
+    let secrets = issue_secrets(world, store);
+    converge::<StoreCluster>(world, store).await;
+    let after = current(world, store);
+    assert_eq!(reasons(&after), reasons(store), "{}", after["status"]);
+    for field in ["clusterID", "endpoint", "restore", "stableInputs"] {
+        assert_eq!(after["status"][field], store["status"][field], "{field}");
+    }
+    assert_same_trust(world, &secrets);
 }
 
 /// A running client has loaded its authority, and does not read it again.
