@@ -18,7 +18,7 @@ use ballast_e2e::wait::{TIMEOUT, wait_for};
 use ballast_testkit::client::peer_request;
 use ballast_testkit::dynamic::{Session, password};
 use ballast_testkit::process::READY;
-use released::{FIRST, FOURTH, SECOND, THIRD};
+use released::{FIFTH, FIRST, FOURTH, SECOND, THIRD};
 use serde_json::{Value, json};
 
 /// A member that misses a round of [`Mixed::write`] needs a snapshot.
@@ -262,8 +262,9 @@ impl Mixed {
 async fn every_release_leads_follows_and_catches_up_from_every_other() -> Result<()> {
     let (first, second) = (released::server(FIRST)?, released::server(SECOND)?);
     let (third, fourth) = (released::server(THIRD)?, released::server(FOURTH)?);
-    let tree = Program::under_test()?;
-    let mut cluster = Mixed::start(&[&first, &second, &third, &fourth, &tree], &SHORT_LOG).await?;
+    let (fifth, tree) = (released::server(FIFTH)?, Program::under_test()?);
+    let programs = [&first, &second, &third, &fourth, &fifth, &tree];
+    let mut cluster = Mixed::start(&programs, &SHORT_LOG).await?;
     let size = cluster.members.len();
     let pairs = |distance| (0..size).map(move |leader| (leader, (leader + distance) % size));
     for (leader, late) in (1..size).flat_map(pairs) {
@@ -289,11 +290,11 @@ async fn every_release_leads_follows_and_catches_up_from_every_other() -> Result
 /// Each member is killed, and leads as soon as it runs the other program.
 #[tokio::test]
 async fn the_previous_release_is_upgraded_and_rolled_back_with_its_users() -> Result<()> {
-    let (fourth, tree) = (released::server(FOURTH)?, Program::under_test()?);
-    let mut cluster = Mixed::start(&[&fourth, &fourth, &fourth], &SHORT_LOG).await?;
+    let (fifth, tree) = (released::server(FIFTH)?, Program::under_test()?);
+    let mut cluster = Mixed::start(&[&fifth, &fifth, &fifth], &SHORT_LOG).await?;
     cluster.write(0).await?;
     cluster.enable_auth().await?;
-    for program in [&tree, &fourth] {
+    for program in [&tree, &fifth] {
         for index in 0..3 {
             cluster.restart_as(index, program)?;
             cluster.make_leader(index).await?;
@@ -308,9 +309,9 @@ async fn the_previous_release_is_upgraded_and_rolled_back_with_its_users() -> Re
 /// A rolling upgrade and its rollback, in which each member leads when it is stopped.
 #[tokio::test]
 async fn leaders_that_stop_hand_over_to_and_from_the_previous_release() -> Result<()> {
-    let (fourth, tree) = (released::server(FOURTH)?, Program::under_test()?);
-    let mut cluster = Mixed::start(&[&fourth, &fourth, &fourth], &[]).await?;
-    for program in [&tree, &fourth] {
+    let (fifth, tree) = (released::server(FIFTH)?, Program::under_test()?);
+    let mut cluster = Mixed::start(&[&fifth, &fifth, &fifth], &[]).await?;
+    for program in [&tree, &fifth] {
         for index in 0..3 {
             cluster.make_leader(index).await?;
             cluster.write(index).await?;
@@ -333,8 +334,8 @@ async fn leaders_that_stop_hand_over_to_and_from_the_previous_release() -> Resul
 /// With three members, the release that is alone needs a vote of the other to lead.
 #[tokio::test]
 async fn snapshots_and_leadership_pass_to_and_from_the_previous_release() -> Result<()> {
-    let (fourth, tree) = (released::server(FOURTH)?, Program::under_test()?);
-    for (alone, majority) in [(&tree, &fourth), (&fourth, &tree)] {
+    let (fifth, tree) = (released::server(FIFTH)?, Program::under_test()?);
+    for (alone, majority) in [(&tree, &fifth), (&fifth, &tree)] {
         let mut cluster = Mixed::start(&[alone, majority, majority], &SHORT_LOG).await?;
         for (from, to) in [(0, 1), (1, 0)] {
             cluster.catch_up_by_snapshot(from, to).await?;
@@ -350,12 +351,12 @@ async fn snapshots_and_leadership_pass_to_and_from_the_previous_release() -> Res
 }
 
 #[tokio::test]
-async fn the_archivers_of_three_releases_continue_each_others_timeline() -> Result<()> {
+async fn the_archivers_of_four_releases_continue_each_others_timeline() -> Result<()> {
     let (third, fourth) = (released::server(THIRD)?, released::server(FOURTH)?);
-    let tree = Program::under_test()?;
+    let (fifth, tree) = (released::server(FIFTH)?, Program::under_test()?);
     let (mut cluster, folder) = (Mixed::start(&[&third], &[]).await?, tempfile::tempdir()?);
     let mut archive = Archive::in_directory(folder.path())?;
-    for program in [&third, &fourth, &tree, &fourth, &tree] {
+    for program in [&third, &fourth, &fifth, &tree, &fifth, &tree] {
         cluster.restart_as(0, program)?;
         cluster
             .call(0, "KV/Put", json!({"key": "unwatched"}))
@@ -454,11 +455,11 @@ async fn the_first_release_gets_past_authentication_neither_by_log_nor_by_rebuil
 }
 
 /// Release 0.1.0 restores users without enforcing them, and its members must stay in the quorum.
-/// They go straight to 0.3.0, as the operator allows, and from there to the working tree.
+/// They go straight to 0.3.0, as the operator allows, and from there one release at a time.
 #[tokio::test]
 async fn a_cluster_that_the_first_release_restored_with_users_can_be_upgraded() -> Result<()> {
     let (first, tree) = (released::server(FIRST)?, Program::under_test()?);
-    let fourth = released::server(FOURTH)?;
+    let (fourth, fifth) = (released::server(FOURTH)?, released::server(FIFTH)?);
     let mut source = Mixed::start(&[&tree], &[]).await?;
     source.write(0).await?;
     source.enable_auth().await?;
@@ -499,26 +500,31 @@ async fn a_cluster_that_the_first_release_restored_with_users_can_be_upgraded() 
         cluster.wait_for_log(index, OLD_MEMBER, 2 - index).await?;
     }
 
-    for index in 0..3 {
-        cluster.restart_as(index, &tree)?;
-        cluster.log_in(index).await?;
-        cluster.make_leader(index).await?;
-        cluster.write(index).await?;
-        cluster.assert_enforces_auth(index).await?;
-        cluster.wait_until_equal().await?;
+    for program in [&fifth, &tree] {
+        for index in 0..3 {
+            cluster.restart_as(index, program)?;
+            cluster.log_in(index).await?;
+            cluster.make_leader(index).await?;
+            cluster.write(index).await?;
+            cluster.assert_enforces_auth(index).await?;
+            cluster.wait_until_equal().await?;
+        }
     }
     Ok(())
 }
 
+/// A leader of release 0.3.0 needs one call for each lease, and later ones renew many in one.
 #[tokio::test(flavor = "multi_thread")]
-async fn thousands_of_leases_are_kept_through_a_leader_of_the_previous_release() -> Result<()> {
-    let (fourth, tree) = (released::server(FOURTH)?, Program::under_test()?);
-    let cluster = Mixed::start(&[&fourth, &tree, &tree], &[]).await?;
-    cluster.make_leader(0).await?;
+async fn thousands_of_leases_are_kept_through_a_leader_of_an_earlier_release() -> Result<()> {
+    let tree = Program::under_test()?;
+    for commit in [FOURTH, FIFTH] {
+        let cluster = Mixed::start(&[&released::server(commit)?, &tree, &tree], &[]).await?;
+        cluster.make_leader(0).await?;
 
-    let follower = cluster.members[1].client()?;
-    leases::grant(&follower).await?;
-    let kept = leases::hold(follower, Duration::from_secs(15)).await?;
-    ensure!(kept == leases::LEASES, "{kept} leases are left");
+        let follower = cluster.members[1].client()?;
+        leases::grant(&follower).await?;
+        let kept = leases::hold(follower, Duration::from_secs(15)).await?;
+        ensure!(kept == leases::LEASES, "{commit} has kept {kept} leases");
+    }
     Ok(())
 }

@@ -14,8 +14,10 @@ pub(crate) const FIRST: &str = "118d90e";
 pub(crate) const SECOND: &str = "7e08721";
 /// The late 0.2.0.
 pub(crate) const THIRD: &str = "cc67d14";
-/// Release 0.3.0, the previous one.
+/// Release 0.3.0.
 pub(crate) const FOURTH: &str = "6dd4223a";
+/// Release 0.4.0, the previous one.
+pub(crate) const FIFTH: &str = "fb144e13";
 
 pub(crate) fn server(commit: &str) -> Result<Program> {
     let releases = paths::cache()?.join("releases");
