@@ -24,13 +24,17 @@ RUN --mount=type=cache,id=ballast-crates,target=/usr/local/cargo/registry,sharin
     CARGO_INCREMENTAL=0 CARGO_TARGET_DIR="/target/$(uname -m)" \
     make programs PROFILE="$PROFILE" OUT=/programs && \
     strip --strip-debug /programs/*
-# Each image's file system: the program, its shared libraries, and /tmp.
-RUN set -e; \
+# Each image's file system: the program, its shared libraries, their licence notices, and /tmp.
+RUN --mount=type=cache,id=ballast-crates,target=/usr/local/cargo/registry,sharing=locked \
+    set -e; \
     for name in ballast ballast-operator; do \
         install -D "/programs/$name" "/images/$name/usr/local/bin/$name"; \
-        for library in $(ldd "/programs/$name" | grep -o '/[^ ]*'); do \
+        libraries=$(ldd "/programs/$name" | grep -o '/[^ ]*'); \
+        for library in $libraries; do \
             install -D "$library" "/images/$name$library"; \
         done; \
+        packaging/notices "$name" $libraries >/tmp/NOTICES; \
+        install -D -m 644 /tmp/NOTICES "/images/$name/usr/share/doc/ballast/NOTICES"; \
         install -d -m 1777 "/images/$name/tmp"; \
     done; \
     install -d -o 65532 -g 65532 /images/ballast/var/lib/ballast
@@ -43,6 +47,8 @@ FROM $KUBECTL_IMAGE AS kubectl
 FROM $RUST_IMAGE AS shell
 COPY --from=kubectl /bin/kubectl /usr/local/bin/
 COPY --from=build /programs/kubectl-ballast /usr/local/bin/
+# The plugin is built from the same crates as the operator.
+COPY --from=build /images/ballast-operator/usr/share/doc/ballast /usr/share/doc/ballast
 WORKDIR /ballast
 CMD ["bash"]
 

@@ -103,8 +103,9 @@ RELEASE_IMAGES = $(BALLAST_CACHE)/release-images
 release-programs:
 	@./.ci/packages dpkg-dev jq
 	$(call COMPILE,$(PROGRAMS))
+	./packaging/glibc-floor $(PACKAGED_SERVER) $(addprefix $(PACKAGED_DIR),$(filter-out ballast,$(PROGRAMS)))
 	rm -rf $(RELEASE_IMAGES)
-	@$(MAKE) --no-print-directory images BALLAST_BIN=$(PACKAGED_SERVER) OUT=$(RELEASE_IMAGES)
+	@$(MAKE) --no-print-directory images BALLAST_BIN=$(PACKAGED_SERVER) OUT=$(RELEASE_IMAGES) NOTICES_REQUIRED=true
 	$(CROSS) ./packaging/release $(RELEASE) linux $(ARCH) $(PACKAGED_DIR) \
 		$(RELEASE_IMAGES)$(if $(IS_FOREIGN),/$(ARCH))
 

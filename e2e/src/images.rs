@@ -61,10 +61,12 @@ pub fn etcd() -> Result<PathBuf> {
 
 /// Writes the archives of `make images` from the programs under test, and returns them.
 pub fn export(dir: &Path) -> Result<Vec<PathBuf>> {
-    let server = paths::server_binary();
-    let products = write_products(&Platform::native(), &server, &paths::operator_binary(), dir)?;
+    let (platform, server) = (Platform::native(), paths::server_binary());
+    let notices = paths::repository().join("packaging/notices");
+    let products = write_products(&platform, &server, &paths::operator_binary(), &notices, dir)?;
+
     tools::ensure(&["etcdctl"], &Progress::new())?;
-    let stand_ins = write_stand_ins(&Platform::native(), &server, &tools::path("etcdctl")?, dir)?;
+    let stand_ins = write_stand_ins(&platform, &server, &tools::path("etcdctl")?, &notices, dir)?;
     Ok([products, stand_ins].concat())
 }
 

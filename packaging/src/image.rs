@@ -125,6 +125,11 @@ impl Image {
         self.links.insert(inside.into(), target.into());
     }
 
+    /// The paths that the copied files have inside the image.
+    pub(crate) fn copied_files(&self) -> impl Iterator<Item = &Path> {
+        self.files.keys().map(PathBuf::as_path)
+    }
+
     /// The files that are copied into the image.
     pub fn sources(&self) -> impl Iterator<Item = &Path> {
         self.files.values().map(|source| source.path.as_path())

@@ -1,13 +1,15 @@
 //! Builds Ballast's container images from programs that are already compiled.
 //!
-//! `make images` writes them as archives, and the harness imports the same images into its nodes.
-//! The Containerfile makes equal ones, which the suite `install_containerfile` checks.
+//! `make images` writes them as archives, and the harness imports the same images into its nodes,
+//! without their licence notices. The Containerfile makes equal images, which the suite
+//! `install_containerfile` checks.
 //! Not here: the Debian package (`packaging/deb`), and pushing to a registry (`packaging/push`).
 
 mod blob;
 pub mod etcd_image;
 pub mod image;
 pub mod index;
+mod notices;
 pub mod platform;
 
 use std::fs;
@@ -48,15 +50,14 @@ pub fn write_products(
     platform: &Platform,
     server: &Path,
     operator: &Path,
+    notices_script: &Path,
     dir: &Path,
 ) -> Result<[PathBuf; 2]> {
+    let store = store_image(platform, server)?;
+    let operator = operator_image(platform, operator)?;
     Ok([
-        write(&store_image(platform, server)?, STORE_REPOSITORY, dir)?,
-        write(
-            &operator_image(platform, operator)?,
-            OPERATOR_REPOSITORY,
-            dir,
-        )?,
+        write(store, STORE_REPOSITORY, notices_script, dir)?,
+        write(operator, OPERATOR_REPOSITORY, notices_script, dir)?,
     ])
 }
 
@@ -65,17 +66,20 @@ pub fn write_stand_ins(
     platform: &Platform,
     server: &Path,
     etcdctl: &Path,
+    notices_script: &Path,
     dir: &Path,
 ) -> Result<[PathBuf; 2]> {
     let plain = etcd_image::plain(platform, server, etcdctl)?;
     let with_shell = etcd_image::with_shell(platform, server, etcdctl)?;
     Ok([
-        write(&plain, "ballast-etcd", dir)?,
-        write(&with_shell, "ballast-etcd-shell", dir)?,
+        write(plain, "ballast-etcd", notices_script, dir)?,
+        write(with_shell, "ballast-etcd-shell", notices_script, dir)?,
     ])
 }
 
-fn write(image: &Image, name: &str, dir: &Path) -> Result<PathBuf> {
+fn write(mut image: Image, name: &str, notices_script: &Path, dir: &Path) -> Result<PathBuf> {
+    notices::add(&mut image, notices_script)?;
+
     fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
     let archive = dir.join(format!("{name}-{RELEASE}.tar"));
     image.write(&archive)?;

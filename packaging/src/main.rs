@@ -14,6 +14,9 @@ use clap::{Parser, Subcommand};
 struct Arguments {
     #[command(flatten)]
     platform: Platform,
+    /// The script that prints the licence notices of an image's contents.
+    #[arg(long, default_value = "packaging/notices")]
+    notices: PathBuf,
     #[command(subcommand)]
     command: Command,
 }
@@ -41,18 +44,22 @@ enum Command {
 }
 
 fn main() -> Result<()> {
-    let Arguments { platform, command } = Arguments::parse();
+    let Arguments {
+        platform,
+        notices,
+        command,
+    } = Arguments::parse();
     let archives = match command {
         Command::Products {
             server,
             operator,
             directory,
-        } => write_products(&platform, &server, &operator, &directory)?,
+        } => write_products(&platform, &server, &operator, &notices, &directory)?,
         Command::StandIns {
             server,
             etcdctl,
             directory,
-        } => write_stand_ins(&platform, &server, &etcdctl, &directory)?,
+        } => write_stand_ins(&platform, &server, &etcdctl, &notices, &directory)?,
         Command::Join { layout, archives } => {
             let architectures = index::join(&archives, &layout)?.join(" and ");
             return Ok(writeln!(std::io::stdout(), "{architectures}")?);

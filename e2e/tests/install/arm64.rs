@@ -21,7 +21,7 @@ use ballast_e2e::servers::members::{Members, Setup};
 use ballast_e2e::servers::store_server::Program;
 use ballast_packaging::{RELEASE, etcd_image};
 
-use crate::support::{Registry, Unpacked, make};
+use crate::support::{C_LIBRARY_NOTICES, Registry, Unpacked, assert_notices, make};
 
 const QEMU: &str = "qemu-aarch64-static";
 /// A script beside the programs, which runs the server under QEMU.
@@ -49,6 +49,13 @@ fn cross() -> Command {
     let mut cross = Command::new(paths::repository().join("packaging/cross"));
     cross.arg("arm64");
     cross
+}
+
+#[test]
+fn no_program_needs_a_newer_glibc_than_a_release_promises() -> Result<()> {
+    let programs = ["ballast", "ballast-operator", "kubectl-ballast"];
+    let mut check = Command::new(paths::repository().join("packaging/glibc-floor"));
+    stdout(check.args(programs.map(|name| PROGRAMS.join(name)))).map(drop)
 }
 
 #[test]
@@ -205,6 +212,7 @@ fn after_one_push_each_architecture_pulls_images_that_run() -> Result<()> {
         for architecture in ["amd64", "arm64"] {
             let image = registry.pull(&name, architecture)?;
             assert_eq!(image.config["architecture"], architecture, "{name}");
+            assert_notices(&image.notices()?, &[C_LIBRARY_NOTICES]);
             let printed = run_in(&image, command)?;
             assert!(
                 printed.contains(expected),

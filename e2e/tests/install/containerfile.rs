@@ -15,7 +15,7 @@ use ballast_packaging::platform::Platform;
 use ballast_packaging::{RELEASE, write_products};
 use tempfile::TempDir;
 
-use crate::support::Unpacked;
+use crate::support::{C_LIBRARY_NOTICES, Unpacked, assert_notices};
 use crate::tutorial;
 
 /// What the Containerfile and the tutorial need of the packages in Rust's own image.
@@ -101,9 +101,17 @@ fn the_tutorials_builds_give_the_images_of_make_and_a_plugin() -> Result<()> {
     let built = [shell.unpack("ballast")?, shell.unpack("ballast-operator")?];
     let server = built[0].root().join("usr/local/bin/ballast");
     let operator = built[1].root().join("usr/local/bin/ballast-operator");
-    let archives = write_products(&Platform::native(), &server, &operator, shell.home.path())?;
+    let notices = paths::repository().join("packaging/notices");
+    let archives = write_products(
+        &Platform::native(),
+        &server,
+        &operator,
+        &notices,
+        shell.home.path(),
+    )?;
     for (built, archive) in built.iter().zip(archives) {
         assert_eq!(describe(built)?, describe(&Unpacked::open(&archive)?)?);
+        assert_notices(&built.notices()?, &[C_LIBRARY_NOTICES]);
     }
 
     let etcdctl = tools::path("etcdctl")?;

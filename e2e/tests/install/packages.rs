@@ -1,7 +1,7 @@
 //! Tests the Debian package under systemd, its alert rules, and the image archives with skopeo.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Result, ensure};
@@ -14,7 +14,9 @@ use ballast_e2e::wait::{TIMEOUT, wait_for_blocking};
 use ballast_packaging::{RELEASE, etcd_image};
 use serde_json::Value;
 
-use crate::support::Unpacked;
+use crate::support::{
+    C_LIBRARY_NOTICES, OPERATOR_NOTICES, SERVER_NOTICES, Unpacked, assert_notices,
+};
 
 const ARCHIVE: &str = "/srv/archive";
 const KEY: &str = "/etc/ballast/archive.key";
@@ -168,7 +170,25 @@ fn an_image_archive_is_valid_for_docker_and_as_an_oci_layout_and_runs() -> Resul
             );
         }
     }
+
+    each_image_has_the_notices_of_its_contents(&archives)?;
     a_script_for_etcd_runs_in(&archives[3])
+}
+
+fn each_image_has_the_notices_of_its_contents(archives: &[PathBuf]) -> Result<()> {
+    let etcdctl = ["spf13/cobra", "The Go Authors"];
+    let shell = ["doc/bash/copyright", "doc/coreutils/copyright"];
+    let expected: [&[&[&str]]; 4] = [
+        &[C_LIBRARY_NOTICES, SERVER_NOTICES],
+        &[C_LIBRARY_NOTICES, OPERATOR_NOTICES],
+        &[C_LIBRARY_NOTICES, SERVER_NOTICES, &etcdctl],
+        &[C_LIBRARY_NOTICES, SERVER_NOTICES, &etcdctl, &shell],
+    ];
+
+    for (archive, groups) in archives.iter().zip(expected) {
+        assert_notices(&Unpacked::open(archive)?.notices()?, groups);
+    }
+    Ok(())
 }
 
 /// Runs `etcd_script.sh` in the image's file system, with its own network and processes.

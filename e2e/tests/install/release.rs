@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use ballast_e2e::host::command::stdout;
-use ballast_e2e::host::paths;
+use ballast_e2e::host::{paths, tools};
 use ballast_e2e::kubernetes::cluster::{Cluster, Guard};
 use ballast_e2e::kubernetes::control_plane::StoreKind;
 use ballast_e2e::kubernetes::{addons, operator};
@@ -18,7 +18,7 @@ use ballast_e2e::up::cluster_options;
 use ballast_packaging::RELEASE;
 use serde_json::Value;
 
-use crate::support::make;
+use crate::support::{OPERATOR_NOTICES, SERVER_NOTICES, assert_notices, make, refusal};
 
 const DOWNLOADS: &str = "https://downloads.example.com/v1";
 const RUNBOOKS: &str = "https://docs.example.com/runbooks.html?a=1&b=2";
@@ -40,6 +40,8 @@ async fn the_files_of_a_release_work_without_the_clone() -> Result<()> {
 
     let arch = shell(folder, "dpkg --print-architecture")?;
     the_indexes_describe_the_files(folder, &arch)?;
+    the_archives_and_the_package_have_licence_notices(folder, &arch)?;
+    the_package_accepts_the_oldest_glibc(folder, &arch)?;
     the_archives_hold_working_programs(folder, &arch).await?;
     the_plain_manifest_installs_the_operator(folder, &arch).await
 }
@@ -85,11 +87,23 @@ fn the_site_does_not_replace_files_of_others() -> Result<()> {
     Ok(())
 }
 
-/// The errors of a command that must fail.
-fn refusal(command: &mut Command) -> Result<String> {
-    let output = command.output()?;
-    assert!(!output.status.success(), "{command:?} has succeeded");
-    Ok(String::from_utf8(output.stderr)?)
+#[test]
+fn only_a_release_fails_for_a_file_without_a_licence_notice() -> Result<()> {
+    let library = tempfile::NamedTempFile::new()?;
+    let mut notices = Command::new(paths::repository().join("packaging/notices"));
+    notices.arg(library.path());
+    assert!(stdout(&mut notices)?.contains("were not available to this build"));
+
+    let said = refusal(notices.env("NOTICES_REQUIRED", "true"))?;
+    assert!(said.contains("no package has that file"), "{said}");
+    Ok(())
+}
+
+#[test]
+fn the_workflows_pass_actionlint() -> Result<()> {
+    let actionlint = tools::prebuilt::actionlint(&Progress::new())?;
+    let script = format!("'{}' .github/workflows/* >&2", actionlint.display());
+    shell(&paths::repository(), &script).map(drop)
 }
 
 fn shell(folder: &Path, script: &str) -> Result<String> {
@@ -154,6 +168,30 @@ fn the_indexes_describe_the_files(folder: &Path, arch: &str) -> Result<()> {
     assert_eq!(
         alerts["groups"][0]["rules"][0]["annotations"]["runbook_url"],
         format!("{RUNBOOKS}#ballastarchiverdown")
+    );
+    Ok(())
+}
+
+fn the_archives_and_the_package_have_licence_notices(folder: &Path, arch: &str) -> Result<()> {
+    for (program, passages) in [
+        ("ballast", SERVER_NOTICES),
+        ("kubectl-ballast", OPERATOR_NOTICES),
+    ] {
+        let extract = format!("tar -xOf {program}_{RELEASE}_linux_{arch}.tar.gz NOTICES");
+        assert_notices(&shell(folder, &extract)?, &[passages]);
+    }
+
+    let package = format!("dpkg-deb --fsys-tarfile ballast_{RELEASE}_{arch}.deb");
+    let extract = format!("{package} | tar -xO ./usr/share/doc/ballast/copyright");
+    assert_notices(&shell(folder, &extract)?, &[SERVER_NOTICES]);
+    Ok(())
+}
+
+fn the_package_accepts_the_oldest_glibc(folder: &Path, arch: &str) -> Result<()> {
+    let field = format!("dpkg-deb --field ballast_{RELEASE}_{arch}.deb Depends");
+    assert_eq!(
+        shell(folder, &field)?,
+        "adduser, libc6 (>= 2.34), libgcc-s1 (>= 4.2)"
     );
     Ok(())
 }

@@ -13,6 +13,21 @@ use ballast_testkit::process::ServerProcess;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+/// Passages of the notices of a crate, a bundled C library, the standard library and OpenSSL.
+pub(crate) const SERVER_NOTICES: &[&str] = &[
+    "Tokio Contributors",
+    "zstd/LICENSE",
+    "The Rust Standard Library",
+    "The OpenSSL Project",
+];
+/// The crate kube has no licence file, so its authors are named.
+pub(crate) const OPERATOR_NOTICES: &[&str] = &["Tokio Contributors", "\nkube v", "Author: clux"];
+pub(crate) const C_LIBRARY_NOTICES: &[&str] = &[
+    "source package glibc",
+    "GNU LESSER GENERAL PUBLIC LICENSE",
+    "GCC RUNTIME LIBRARY EXCEPTION",
+];
+
 pub(crate) fn packaging_binary() -> Result<PathBuf> {
     let packaging = paths::harness_binary()?.with_file_name("ballast-packaging");
     ensure!(packaging.exists(), "{} is not built", packaging.display());
@@ -34,6 +49,21 @@ pub(crate) fn make(target: &str, out: &Path) -> Result<Command> {
         .env_remove("BALLAST_BIN")
         .env_remove("MAKEFLAGS");
     Ok(make)
+}
+
+/// The errors of a command that must fail.
+pub(crate) fn refusal(command: &mut Command) -> Result<String> {
+    let output = command.output()?;
+    assert!(!output.status.success(), "{command:?} has succeeded");
+    Ok(String::from_utf8(output.stderr)?)
+}
+
+/// Asserts that the licence notices are complete, and contain each passage of each group.
+pub(crate) fn assert_notices(notices: &str, groups: &[&[&str]]) {
+    assert!(!notices.contains("were not available to this build"));
+    for passage in groups.concat() {
+        assert!(notices.contains(passage), "the notices lack {passage:?}");
+    }
 }
 
 /// An image registry without TLS, on loopback.
@@ -128,6 +158,11 @@ impl Unpacked {
         }
         let config = serde_json::from_slice(&fs::read(path(&manifest[0]["Config"]))?)?;
         Ok(Self { config, dir })
+    }
+
+    pub(crate) fn notices(&self) -> Result<String> {
+        let path = self.root().join("usr/share/doc/ballast/NOTICES");
+        Ok(fs::read_to_string(path)?)
     }
 
     pub(crate) fn root(&self) -> PathBuf {

@@ -69,6 +69,41 @@ pub fn prometheus(progress: &Progress) -> Result<PathBuf> {
     Ok(conda::environment(&prometheus, progress)?.join("bin/prometheus"))
 }
 
+/// Installs glibc 2.34 from conda-forge, and a libgcc that runs with it. Returns the command of its
+/// loader, whose next argument is a program.
+pub fn oldest_loader(progress: &Progress) -> Result<Command> {
+    let cpu = std::env::consts::ARCH;
+    let (conda_packages, loader) = match cpu {
+        "aarch64" => (
+            &["sysroot_linux-aarch64=2.34", "libgcc=14.2"],
+            "ld-linux-aarch64.so.1",
+        ),
+        _ => (
+            &["sysroot_linux-64=2.34", "libgcc=14.2"],
+            "ld-linux-x86-64.so.2",
+        ),
+    };
+    let glibc = Tool {
+        conda_packages,
+        ..tool("glibc", "", &[])
+    };
+    let prefix = conda::environment(&glibc, progress)?;
+
+    let libraries = prefix.join(format!("{cpu}-conda-linux-gnu/sysroot/lib64"));
+    let mut command = Command::new(libraries.join(loader));
+    command.arg("--library-path");
+    command.arg(std::env::join_paths([libraries, prefix.join("lib")])?);
+    Ok(command)
+}
+
+pub fn actionlint(progress: &Progress) -> Result<PathBuf> {
+    let actionlint = Tool {
+        conda_packages: &["actionlint=1.7.12"],
+        ..tool("actionlint", "", &[])
+    };
+    Ok(conda::environment(&actionlint, progress)?.join("bin/actionlint"))
+}
+
 pub fn promtool() -> Result<PathBuf> {
     from_debian("prometheus", "promtool")
 }
