@@ -98,7 +98,13 @@ fn only_file(dir: &Path, ending: &str) -> PathBuf {
 /// Flips a bit in every occurrence of `needle`, since the database may also hold stale copies.
 fn flip_all(path: &Path, needle: &[u8]) {
     let mut bytes = fs::read(path).unwrap();
-    let places: Vec<usize> = bytes
+
+    // A log segment is mostly preallocated zeros, which take seconds to search byte by byte.
+    let block = [0; 4096];
+    let last_used = bytes.chunks(block.len()).rposition(|chunk| chunk != block);
+    let used = bytes.len().min((last_used.unwrap() + 1) * block.len());
+
+    let places: Vec<usize> = bytes[..used]
         .windows(needle.len())
         .enumerate()
         .filter(|(_, window)| *window == needle)

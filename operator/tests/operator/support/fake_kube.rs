@@ -173,7 +173,10 @@ impl FakeKube {
     async fn answer(&self, request: Request<Body>) -> Response<Body> {
         let (parts, body) = request.into_parts();
         let body = body.collect_bytes().await.unwrap();
-        let mut body: Value = serde_json::from_slice(&body).unwrap_or(Value::Null);
+        // `parse` is compiled within serde_json, which is optimised, and `from_slice` would not be.
+        let mut body = String::from_utf8_lossy(&body)
+            .parse()
+            .unwrap_or(Value::Null);
         let path = parts.uri.path().to_owned();
         let query = parts.uri.query().unwrap_or_default().to_owned();
         let patch = parts
@@ -467,6 +470,6 @@ fn respond(code: StatusCode, body: &Value) -> Response<Body> {
     Response::builder()
         .status(code)
         .header("content-type", "application/json")
-        .body(Body::from(serde_json::to_vec(body).unwrap()))
+        .body(Body::from(body.to_string().into_bytes()))
         .unwrap()
 }

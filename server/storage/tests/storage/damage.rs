@@ -1,11 +1,12 @@
 //! Flips bits in database files: every read must return correct data or report the damage.
 //!
-//! `SEED=n` replays a run.
+//! `BALLAST_SEED=n`, or `SEED=n`, replays a run.
 
 #![expect(clippy::print_stderr, reason = "a run is replayed by its seed")]
 
 use std::env;
 use std::fs;
+use std::hash::{Hash as _, Hasher as _};
 use std::os::unix::fs::FileExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
@@ -176,7 +177,16 @@ const DIRECTORY: &str = "BALLAST_DAMAGED";
 const SUM: &str = "BALLAST_SOUND_SUM";
 
 fn sum(contents: &Contents) -> u32 {
-    crc32c::crc32c(format!("{contents:?}").as_bytes())
+    let Contents {
+        ranges,
+        events,
+        hash,
+        leases,
+        snapshot,
+    } = contents;
+    let mut hasher = crc32c::Crc32cHasher::default();
+    (ranges, events, format!("{hash:?}"), leases, snapshot).hash(&mut hasher);
+    hasher.finish() as u32
 }
 
 /// Reads the database in a child process, because redb may abort on damage.
@@ -251,7 +261,7 @@ fn seed() -> u64 {
     let seed = std::env::var("SEED")
         .ok()
         .and_then(|seed| seed.parse().ok());
-    let seed = seed.unwrap_or_else(rand::random);
+    let seed = seed.unwrap_or_else(ballast_testkit::seed::one);
     eprintln!("SEED={seed}");
     seed
 }
@@ -296,8 +306,13 @@ fn flip_bits_in_closed_store(kind: EngineKind) {
 /// The file is damaged while the store is open.
 fn flip_bits_in_open_store(kind: EngineKind) {
     let random = &mut StdRng::seed_from_u64(seed());
-    let mut later = 0;
-    for _ in 0..FLIPS / 8 {
+    let (mut rounds, mut later) = (0, 0);
+
+    // Most flips hit bytes that no read needs, so rounds are added until one was noticed.
+    while rounds < FLIPS / 8 || later == 0 {
+        assert!(rounds < FLIPS, "no read has noticed any damage");
+        rounds += 1;
+
         let dir = tempfile::tempdir().unwrap();
         let store = open(kind, dir.path()).unwrap();
         fill(&store);
@@ -323,7 +338,7 @@ fn flip_bits_in_open_store(kind: EngineKind) {
         // Closing a damaged redb file may abort the process. The other test covers that in a child.
         std::mem::forget(store);
     }
-    eprintln!("{kind}: {later} of {} noticed", FLIPS / 8);
+    eprintln!("{kind}: {later} of {rounds} noticed");
 }
 
 // sled has its own checksums and opens too slowly for this many rounds; `e2e/tests/fault/flip.rs`

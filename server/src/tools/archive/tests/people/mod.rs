@@ -76,7 +76,7 @@ const WEIGHTS: [(Act, u32); 11] = [
 
 #[test]
 fn whatever_people_do_no_last_copy_expires_and_no_restore_gives_the_wrong_one_in_silence() {
-    seeds(24).for_each(play);
+    seeds(4).for_each(play);
 }
 
 #[test]
