@@ -10,6 +10,12 @@ export BALLAST_CACHE ?= $(HOME)/.cache/ballast
 export CARGO_TARGET_DIR ?= $(BALLAST_CACHE)/target
 export CARGO_TERM_COLOR ?= auto
 
+# Cargo follows the cores and their quota, but not the memory.
+JOBS_FOR_MEMORY := $(shell ./.ci/jobs build 2>/dev/null)
+ifneq ($(JOBS_FOR_MEMORY),)
+export CARGO_BUILD_JOBS ?= $(JOBS_FOR_MEMORY)
+endif
+
 # The build that `make run` and `make up` start: dev, release, dist (see Cargo.toml), guided or
 # fastest (see packaging/guided). `quick` is another name of dev.
 PROFILE = dev
@@ -19,14 +25,16 @@ PROFILE_DIR = $(if $(IS_DEV),$(DEV),$(CARGO_TARGET_DIR)/$(PROFILE))
 SERVER = $(or $(BALLAST_BIN),$(PROFILE_DIR)/ballast)
 E2E = $(DEV)/ballast-e2e
 # The other profiles leave out the features that only tests need (see e2e/features).
-BUILD_DEV = cargo build --locked --workspace
-BUILD_PRODUCTS = cargo build --locked -p ballast-server -p ballast-operator
+BUILD_DEV = ./.ci/remind cargo build --locked --workspace
+BUILD_PRODUCTS = ./.ci/remind cargo build --locked -p ballast-server -p ballast-operator
 BUILD_guided = ./packaging/guided
 BUILD_fastest = ./packaging/guided --or-dist
 BUILD_OPTIMISED = $(or $(BUILD_$(PROFILE)),$(BUILD_PRODUCTS) --profile $(PROFILE))
 BUILD = $(if $(IS_DEV),$(BUILD_DEV),$(BUILD_OPTIMISED))
 
 MEMBERS ?= 1
+# The client port of `make run`. A PORT in the environment is meant for some other program.
+PORT = 2379
 # Another build of the server: `make bench` compares with it instead of etcd, and only prints the
 # results; `make nemesis` upgrades to it and back.
 OTHER ?=
@@ -43,10 +51,11 @@ help: ## this list
 # ---- run -----------------------------------------------------------------------------------------
 
 .PHONY: run up down status
-run: packages ## a store on 127.0.0.1:2379 with its data in ./data; MEMBERS=3 for a cluster
+run: packages ## a store on 127.0.0.1:2379 with its data in ./data; takes PORT, and MEMBERS=3 for a cluster
+	@./.ci/run-members --check '$(MEMBERS)' '$(PORT)'
 	$(BUILD) --bin ballast
 	$(if $(IS_DEV),@echo "This build is not optimised. To benchmark: make run PROFILE=release")
-	exec ./.ci/run-members $(SERVER) $(MEMBERS)
+	exec ./.ci/run-members $(SERVER) $(MEMBERS) $(PORT)
 
 up: needs-node ## a Kubernetes stored in Ballast, the operator, and a sample StoreCluster; needs root and Go
 	$(BUILD_DEV) --bin ballast-e2e
@@ -150,9 +159,7 @@ commands: ## regenerate the reference pages of the commands and the flags from t
 
 # ---- test: see docs/internals/testing.md ---------------------------------------------------------
 
-RUNS ?= 10
-
-.PHONY: test test-all test-harness lint-scripts test-busy test-full test-wire test-peers test-kube test-install
+.PHONY: test test-all test-harness lint-scripts flakes test-busy test-full test-wire test-peers test-kube test-install
 test: needs-test ## the products' own tests: real servers, both simulations, the released data
 	./.ci/cargo-test
 
@@ -171,11 +178,20 @@ lint-scripts:
 
 TEST_RELEASE = BALLAST_BIN=$(or $(BALLAST_BIN),$(CARGO_TARGET_DIR)/release/ballast) $(E2E) test
 
-test-busy: needs-node ## all that CI runs, RUNS times, while one core is kept busy; stops at the first failure
-	./.ci/busy $(RUNS) ./.ci/run
+flakes: needs-test ## repeat the tests that a change adds or touches, on one busy CPU; takes BASE, RUNS
+	@./.ci/flakes
 
-test-full: needs-node test build ## all suites, the long ones too, on the release build; resumable; writes test-report.md in the cache
-	$(TEST_RELEASE) --full --report $(BALLAST_CACHE)/test-report.md
+test-busy: needs-node ## all that CI runs, RUNS times, while one core is kept busy; stops at the first failure
+	./.ci/busy $(or $(RUNS),10) ./.ci/run
+
+test-full: valid-minutes needs-node $(if $(BALLAST_BIN),,build-release) ## all suites on the release build, those that passed longest ago first; takes MINUTES
+	$(BUILD_DEV)
+	$(TEST_RELEASE) --full $(if $(MINUTES),--minutes $(MINUTES)) --report $(BALLAST_CACHE)/test-report.md
+
+.PHONY: valid-minutes
+valid-minutes:
+	@[[ $${MINUTES:-1} =~ ^[1-9][0-9]{0,5}$$ ]] || \
+		{ echo "MINUTES is '$$MINUTES', but must be a positive number, as in MINUTES=90" >&2; exit 2; }
 
 test-wire: needs-root needs-go build ## etcdctl, snapshots, kill -9, differential
 	$(TEST_RELEASE) --only wire
@@ -193,13 +209,15 @@ test-install: needs-node build ## the Debian package, the image archives and the
 
 include e2e/bench/bench.mk
 
+# These search for new faults. All other targets take a fixed seed.
+administrator archive-rounds fuzz nemesis sim stalls: export BALLAST_SEED ?= random
+
 .PHONY: diff nemesis planted sim archive-rounds
 diff: needs-go build ## compare etcd and Ballast on SEEDS random scripts of OPS operations
 	$(E2E) diff --seeds $(SEEDS) --ops $(OPS) $(if $(ENGINE),--engine $(ENGINE))
 
-MINUTES ?= 10
 nemesis: needs-root needs-go build ## MINUTES of faults on three members under load; writes nemesis.md in the cache
-	$(E2E) nemesis --minutes $(MINUTES) $(if $(OTHER),--other $(OTHER)) --report $(BALLAST_CACHE)/nemesis.md
+	$(E2E) nemesis --minutes $(or $(MINUTES),10) $(if $(OTHER),--other $(OTHER)) --report $(BALLAST_CACHE)/nemesis.md
 
 .PHONY: soak
 soak: needs-node $(if $(BALLAST_BIN),,build-mixed) ## a tenant's month on three members; takes DAYS, EVENTS=a,b; writes soak.md in the cache
@@ -241,15 +259,16 @@ histories: packages ## simulate the operator with BALLAST_HISTORIES random histo
 	BALLAST_HISTORIES=$(BALLAST_HISTORIES) cargo test --locked -p ballast-features -p ballast-operator \
 		--test sim random_histories -- --test-threads 1 --nocapture
 
-archive-rounds: packages ## restore an archive to 100 random points, and prove 100 bases under load
+archive-rounds: packages ## restore an archive to 100 random points, prove 100 bases under load, and play 24 histories of mistakes
 	BALLAST_TEST_FULL=1 cargo test --workspace --locked $(CHECKED) --test cluster \
 		archive:: -- --include-ignored
+	BALLAST_ARCHIVE_SEEDS=$${BALLAST_ARCHIVE_SEEDS:-24} cargo test --locked $(CHECKED) \
+		-p ballast-features -p ballast-server --lib archive::tests::people
 
 FUZZ_SCALE ?= 50
 .PHONY: fuzz
 fuzz: packages ## fuzz the parsers FUZZ_SCALE times as long as `check` does, with a random seed
-	BALLAST_FUZZ_SCALE=$(FUZZ_SCALE) BALLAST_FUZZ_SEED=$${BALLAST_FUZZ_SEED:-$$RANDOM} \
-		cargo test --workspace --locked --test wire fuzz:: -- --nocapture
+	BALLAST_FUZZ_SCALE=$(FUZZ_SCALE) cargo test --workspace --locked --test wire fuzz:: -- --nocapture
 
 planted: needs-root needs-go build ## check that tests catch each bug in e2e/planted; writes planted.md in the cache
 	$(E2E) planted --report $(BALLAST_CACHE)/planted.md

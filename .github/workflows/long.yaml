@@ -7,7 +7,7 @@ on:
   workflow_dispatch:
     inputs:
       minutes:
-        description: The minutes for the build and the suites, at most 270
+        description: The minutes for the suites, after the build; at most 270
         type: number
         default: 270
 permissions:
