@@ -4,12 +4,13 @@
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use ballast_testkit::process::LOG_TAILS;
 
 use super::history::Outcome;
 use super::interrupt;
@@ -24,6 +25,8 @@ use crate::wait;
 
 /// How much of a failed suite's output is repeated at the end of the run.
 const REPEATED_LINES: usize = 40;
+/// How much a failed suite shows of the logs of its servers. Each log has about fifty lines.
+const SERVER_LOG_LINES: usize = 2_000;
 /// After so long without a result, the run says what it is waiting for.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -79,9 +82,11 @@ impl Runner {
             None => say(&format!("== {name}")),
         }
 
+        let server_logs = tempfile::NamedTempFile::new()?;
         let start = wait::now();
         let result = self.phases.time(name, || {
             let mut command = self.programs.command(suite)?;
+            command.env(LOG_TAILS, server_logs.path());
             if let Some(file) = output {
                 command.stdout(file.try_clone()?).stderr(file);
             }
@@ -89,6 +94,9 @@ impl Runner {
         });
         let secs = start.elapsed().as_secs();
 
+        if result.is_err() {
+            say(&last_lines(server_logs.path(), SERVER_LOG_LINES)?);
+        }
         let verdict = match &result {
             Ok(()) => "passed".to_owned(),
             Err(error) => format!("FAILED ({error:#})"),
@@ -115,9 +123,7 @@ impl Runner {
         let failed: Vec<&str> = failed.map(|outcome| outcome.suite.as_str()).collect();
         say(&self.phases.table());
         for path in failed.iter().filter_map(|name| self.log_of(name)) {
-            let output = String::from_utf8_lossy(&fs::read(&path)?).into_owned();
-            let lines: Vec<&str> = output.lines().collect();
-            let end = lines[lines.len().saturating_sub(REPEATED_LINES)..].join("\n");
+            let end = last_lines(&path, REPEATED_LINES)?;
             say(&format!("== the end of {}\n{end}", path.display()));
         }
         let passed = outcomes.len() - failed.len();
@@ -125,6 +131,12 @@ impl Runner {
         ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
         Ok(())
     }
+}
+
+fn last_lines(file: &Path, count: usize) -> Result<String> {
+    let text = String::from_utf8_lossy(&fs::read(file)?).into_owned();
+    let lines: Vec<&str> = text.lines().collect();
+    Ok(lines[lines.len().saturating_sub(count)..].join("\n"))
 }
 
 fn run_to_end(suite: &Suite, mut command: Command) -> Result<()> {
