@@ -372,10 +372,17 @@ disabled_plugins = ["io.containerd.snapshotter.v1.btrfs", "io.containerd.snapsho
         self.pki.client(&identity, "system:kube-proxy", &[])?;
         let client = folder.join("kube-proxy.kubeconfig");
         fs::write(&client, self.pki.kubeconfig(&identity, self.server)?)?;
-        let mut config = json!({
+
+        // In the oldest release, nftables is experimental, and some kernels refuse its rules.
+        let mode = match releases::chosen()? {
+            Some(release) if release.name == releases::OLDEST => "iptables",
+            _ => "nftables",
+        };
+
+        let config = json!({
             "apiVersion": "kubeproxy.config.k8s.io/v1alpha1",
             "kind": "KubeProxyConfiguration",
-            "mode": "nftables",
+            "mode": mode,
             "clientConnection": { "kubeconfig": client },
             "hostnameOverride": self.id.name(),
             "clusterCIDR": family().pods,
@@ -383,12 +390,6 @@ disabled_plugins = ["io.containerd.snapshotter.v1.btrfs", "io.containerd.snapsho
             // kube-proxy is not permitted to raise the host's conntrack limits.
             "conntrack": { "maxPerCore": 0, "min": 0, "tcpEstablishedTimeout": "0s", "tcpCloseWaitTimeout": "0s" },
         });
-
-        // Before Kubernetes 1.31, the mode nftables is off by default.
-        if releases::chosen()?.is_some_and(|release| release.name == releases::OLDEST) {
-            config["featureGates"] = json!({ "NFTablesProxyMode": true });
-        }
-
         let path = folder.join("kube-proxy.json");
         fs::write(&path, config.to_string())?;
         Ok(path)
