@@ -1,7 +1,7 @@
 //! Tests the Helm chart with real Helm, a bare API server, promtool and Lua.
 
 mod argocd;
-mod harness;
+pub(crate) mod harness;
 mod install;
 mod monitoring;
 mod network;
