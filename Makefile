@@ -210,7 +210,7 @@ test-install: needs-node build ## the Debian package, the image archives and the
 include e2e/bench/bench.mk
 
 # These search for new faults. All other targets take a fixed seed.
-administrator archive-rounds fuzz nemesis sim stalls: export BALLAST_SEED ?= random
+administrator archive-rounds diff fuzz nemesis sim stalls: export BALLAST_SEED ?= random
 
 .PHONY: diff nemesis planted sim archive-rounds
 diff: needs-go build ## compare etcd and Ballast on SEEDS random scripts of OPS operations

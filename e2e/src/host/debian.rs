@@ -163,8 +163,8 @@ impl Debian {
         Ok(output.trim().to_owned())
     }
 
-    /// Runs the README's example against the store on 127.0.0.1:2379.
-    pub fn check_readme_example(&self) -> Result<()> {
+    /// Writes, reads and saves the store on the container's 127.0.0.1:2379.
+    pub fn check_store(&self) -> Result<()> {
         let output = self.shell("etcdctl put greeting hello && etcdctl get greeting")?;
         ensure!(
             output == "OK\ngreeting\nhello",

@@ -85,9 +85,10 @@ pub(super) enum Load {
 }
 
 /// These need the tools of their group, but start at most an API server on loopback.
-const WITHOUT_CLUSTER: [&str; 7] = [
+const WITHOUT_CLUSTER: [&str; 8] = [
     "guide_k3s",
     "guide_outgrowing",
+    "install_glibc",
     "install_needs",
     "install_packages",
     "kube_prefix_quota",
@@ -161,8 +162,8 @@ pub(super) const SUITES: &[Suite] = {
     &[
     suite(Ci, "lints", Sources, 3_000, Make("lint lint-scripts")),
     suite(Ci, "harness", Sources, 900, Make("test-harness")),
-    suite(Ci, "operator_histories", Sources, 600, Make("histories BALLAST_HISTORIES=2000")),
-    suite(Ci, "slow_simulation", Sources, 1_200, Make("sim-slow")),
+    suite(Ci, "operator_histories", Sources, 600, Make("histories BALLAST_HISTORIES=1000")),
+    suite(Ci, "slow_simulation", Sources, 1_200, Make("sim-slow BALLAST_SIM_SEEDS=6")),
     Suite {
         environment: &[("BALLAST_STEPS", "samples,first-release,uninstall")],
         ..suite(Ci, "operator_basics", Kube, 1_200, Tests("operator/scenarios"))
@@ -170,10 +171,19 @@ pub(super) const SUITES: &[Suite] = {
     suite(Ci, "kube_compaction", Kube, 600, Tests("kube/compaction")),
     suite(Ci, "tutorial", Install, 1_200, Tests("install/tutorial")),
     suite(Ci, "chart", Install, 400, Tests("install/chart")),
+    Suite {
+        environment: &[("BALLAST_KUBERNETES", "1.29")],
+        ..suite(Ci, "supported_129", Install, 600, Tests("install/supported"))
+    },
+    Suite {
+        environment: &[("BALLAST_KUBERNETES", "1.34")],
+        ..suite(Ci, "supported_134", Install, 600, Tests("install/supported"))
+    },
     suite(Ci, "migration", Kube, 400, Tests("kube/migration")),
     suite(Ci, "operator_scenarios", Kube, 1_800, Tests("operator/scenarios")),
     suite(Ci, "install_packages", Install, 600, Tests("install/packages")),
     suite(Ci, "install_release", Install, 900, Tests("install/release")),
+    suite(Ci, "install_glibc", Install, 300, Tests("install/glibc")),
     suite(Ci, "install_needs", Install, 120, Tests("install/needs")),
     suite(Ci, "kube_undelete", Kube, 400, Tests("kube/undelete")),
     suite(Ci, "kube_leader_kill", Kube, 400, Tests("kube/leader_kill")),
@@ -211,12 +221,14 @@ pub(super) const SUITES: &[Suite] = {
     suite(Ci, "fault_log_tail", Wire, 240, Tests("fault/log_tail")),
     suite(Ci, "snapshot_hundred", Wire, 240, Tests("wire/snapshot_hundred")),
     suite(Ci, "seeded_moves", Wire, 900, Tests("fault/seeded_moves")),
+    suite(Ci, "install_newcomer", Wire, 240, Tests("install/newcomer")),
     suite(Ci, "wire_gateway", Wire, 120, Tests("wire/gateway")),
     suite(Ci, "wire_metrics", Wire, 120, Tests("wire/metrics")),
     suite(Ci, "storage_stall", Sources, 600, Make("test-one T=stall::a_compaction")),
 
     suite(Long, "own_tests", Sources, 3_000, Make("test")),
     suite(Long, "operator_histories_long", Sources, 1_200, Make("histories")),
+    suite(Long, "slow_simulation_long", Sources, 1_200, Make("sim-slow")),
     suite(Long, "kube_fields", Kube, 600, Tests("kube/fields")),
     suite(Long, "wire_pprof", Wire, 600, Tests("wire/pprof")),
     suite(Long, "clients", Wire, 1_800, Tests("wire/clients")),
@@ -241,6 +253,18 @@ pub(super) const SUITES: &[Suite] = {
     long("fault_flip_long", Wire, 1_800, "fault/flip"),
     long("snapshot_hundred_long", Wire, 1_800, "wire/snapshot_hundred"),
     long("seeded_moves_long", Wire, 2_700, "fault/seeded_moves"),
+    Suite {
+        environment: &[("BALLAST_KUBERNETES", "1.33")],
+        ..suite(Long, "supported_133", Install, 600, Tests("install/supported"))
+    },
+    Suite {
+        environment: &[("BALLAST_KUBERNETES", "1.37")],
+        ..suite(Long, "supported_137", Install, 2_400, Tests("install/supported"))
+    },
+    Suite {
+        environment: &[("BALLAST_KUBERNETES", "1.29")],
+        ..suite(Long, "tutorial_129", Install, 1_200, Tests("install/tutorial"))
+    },
     suite(Long, "install_cargo", Install, 1_800, Tests("install/cargo")),
     suite(Long, "install_containerfile", Install, 3_000, Tests("install/containerfile")),
     suite(Long, "install_arm64", Install, 3_600, Tests("install/arm64")),

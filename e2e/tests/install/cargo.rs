@@ -37,7 +37,7 @@ fn the_programs_from_cargo_install_run_without_the_repository() -> Result<()> {
     }
     assert_eq!(debian.shell("ls /usr/local/bin")?, PROGRAMS.join("\n"));
     debian.shell("systemd-run --service-type=notify --same-dir ballast --data-dir=./data")?;
-    debian.check_readme_example()?;
+    debian.check_store()?;
     assert!(
         debian
             .shell("ballast-operator crds")?

@@ -39,7 +39,7 @@ fn the_debian_package_runs_the_store_and_keeps_its_data_through_upgrade_and_purg
     debian.shell("echo ETCD_NAME=configured >>/etc/default/ballast")?;
     debian.shell("systemctl enable --now ballast")?;
     assert_eq!(unit("Type")?, "notify");
-    debian.check_readme_example()?;
+    debian.check_store()?;
     assert!(debian.shell("etcdctl member list")?.contains("configured"));
     let pid = unit("MainPID")?;
     assert_eq!(debian.shell(&format!("stat -c %U /proc/{pid}"))?, "ballast");
