@@ -41,6 +41,8 @@ fn the_example_of_the_readme_writes_to_its_own_store_and_never_to_the_readers_et
         # The reader types the example while the store is still being compiled.
         {put} --command-timeout=1s --dial-timeout=1s || echo refused
 
+        make run MEMBERS=3 --assume-old=packages BUILD=false 2>&1 | grep -o 'port 2379'
+
         {run} --assume-old=packages BUILD=true BALLAST_BIN=ballast >&2 &
         until {put}; do sleep 0.1; done
         $own_etcd get "" --prefix --count-only --write-out=fields | grep Count
@@ -51,7 +53,7 @@ fn the_example_of_the_readme_writes_to_its_own_store_and_never_to_the_readers_et
     // The servers have a loopback of their own, and end with the first process of their namespace.
     let isolated = "timeout -s KILL 90 unshare --net --pid --mount-proc --kill-child sh -eu steps";
     let printed = command::stdout(&mut shell::command(folder.path(), isolated)?)?;
-    assert_eq!(printed, "refused\nOK\n\"Count\" : 0\n");
+    assert_eq!(printed, "refused\nport 2379\nOK\n\"Count\" : 0\n");
     Ok(())
 }
 
