@@ -82,7 +82,7 @@ status: $(E2E) ## the processes of `make up` and their logs
 
 # ---- what a target needs of the machine, checked before anything is compiled ---------------------
 
-.PHONY: packages needs-test needs-root needs-go needs-node
+.PHONY: packages needs-test needs-root needs-go needs-node needs-clone
 packages: ## check for what the build needs; as root on Debian, install it
 	@./.ci/packages build
 needs-test:
@@ -93,6 +93,8 @@ needs-go:
 	@./.ci/packages build go
 needs-node:
 	@./.ci/packages root build test go node
+needs-clone:
+	@git rev-parse HEAD >/dev/null || { echo "this target needs a clone that git can read" >&2; exit 1; }
 
 # ---- build ---------------------------------------------------------------------------------------
 
@@ -164,7 +166,7 @@ test: needs-test ## the products' own tests: real servers, both simulations, the
 	./.ci/cargo-test
 
 # The harness builds the rest, and prints how long each phase took.
-test-all: needs-node ## what CI runs after `make test`: the lints and the suites; needs root and Go
+test-all: needs-node needs-clone ## what CI runs after `make test`: the lints and the suites; needs root and Go
 	started=$$(date +%s); $(BUILD_DEV) --bin ballast-e2e --bin ballast-packaging; \
 		$(E2E) test --started $$started --tier ci
 
@@ -178,13 +180,13 @@ lint-scripts:
 
 TEST_RELEASE = BALLAST_BIN=$(or $(BALLAST_BIN),$(CARGO_TARGET_DIR)/release/ballast) $(E2E) test
 
-flakes: needs-test ## repeat the tests that a change adds or touches, on one busy CPU; takes BASE, RUNS
+flakes: needs-test needs-clone ## repeat the tests that a change adds or touches, on one busy CPU; takes BASE, RUNS
 	@./.ci/flakes
 
 test-busy: needs-node ## all that CI runs, RUNS times, while one core is kept busy; stops at the first failure
 	./.ci/busy $(or $(RUNS),10) ./.ci/run
 
-test-full: valid-minutes needs-node $(if $(BALLAST_BIN),,build-release) ## all suites on the release build, those that passed longest ago first; takes MINUTES
+test-full: valid-minutes needs-node needs-clone $(if $(BALLAST_BIN),,build-release) ## all suites on the release build, those that passed longest ago first; takes MINUTES
 	$(BUILD_DEV)
 	$(TEST_RELEASE) --full $(if $(MINUTES),--minutes $(MINUTES)) --report $(BALLAST_CACHE)/test-report.md
 
