@@ -28,12 +28,16 @@ impl History {
         self.0.push(new);
     }
 
-    fn position_of_pass(&self, suite: &Suite) -> Option<usize> {
-        (self.0.iter()).position(|outcome| outcome.suite == suite.name && outcome.passed)
+    /// The position of the suite's last pass. A timeout counts too, or a suite that hangs would use
+    /// up the run of every new commit.
+    fn last_turn(&self, suite: &Suite) -> Option<usize> {
+        self.0.iter().rposition(|outcome| {
+            outcome.suite == suite.name && (outcome.passed || outcome.secs >= suite.timeout_secs)
+        })
     }
 
     fn last_pass(&self, suite: &Suite) -> Option<&Outcome> {
-        Some(&self.0[self.position_of_pass(suite)?])
+        (self.0.iter()).find(|outcome| outcome.suite == suite.name && outcome.passed)
     }
 
     fn last_run(&self, suite: &Suite) -> Option<&Outcome> {
@@ -51,7 +55,7 @@ impl History {
         due.sort_by_key(|suite| {
             let has_failed = run_on_tree(suite).is_some();
             let runs_in_ci = suite.tier == Tier::Ci;
-            (has_failed, self.position_of_pass(suite), runs_in_ci)
+            (has_failed, self.last_turn(suite), runs_in_ci)
         });
         due
     }
@@ -152,6 +156,16 @@ mod tests {
 
         history.add(failure("diff", "b"));
         assert_eq!(due(&history, "b"), ["cases", "soak", "diff"]);
+    }
+
+    #[test]
+    fn a_suite_that_hangs_waits_for_the_others_on_new_sources_too() {
+        let mut history = History::default();
+        history.add(Outcome {
+            secs: named("diff").unwrap().timeout_secs,
+            ..failure("diff", "a")
+        });
+        assert_eq!(due(&history, "b"), ["soak", "cases", "diff"]);
     }
 
     #[test]

@@ -122,6 +122,7 @@ pub fn run(args: &Args) -> Result<()> {
         let end = elapsed + history.expected_time(suite);
         (args.minutes).is_none_or(|minutes| end.as_secs() <= u64::from(minutes.get()) * 60)
     };
+    let is_any_due = !suites.is_empty();
     suites.retain(|suite| has_time(suite, Duration::ZERO));
     let programs = prepare(&suites, &phases).inspect_err(|_| say(&phases.table()))?;
 
@@ -140,6 +141,10 @@ pub fn run(args: &Args) -> Result<()> {
 
     report(args, &runner.record.read()?, &selected, &runner.tree)?;
     ensure!(!interrupt::has_come(), "interrupted");
+    ensure!(
+        !(is_any_due && outcomes.is_empty()),
+        "no remaining suite fits into these minutes"
+    );
     runner.summarize(&outcomes)
 }
 

@@ -44,12 +44,23 @@ impl Record {
     }
 }
 
-/// The commit and, if the tree differs from it, a hash of the difference.
+/// The commit and, if the tree differs from it, a hash of the difference and of untracked files.
 pub fn tree_id(root: &Path) -> Result<String> {
     let git =
         |arguments: &[&str]| command::stdout(Command::new("git").args(arguments).current_dir(root));
     let head = git(&["rev-parse", "HEAD"])?.trim().to_owned();
-    let difference = git(&["diff", "HEAD"])?;
+
+    let mut difference = git(&["diff", "--no-ext-diff", "--binary", "HEAD"])?;
+    let untracked = git(&["ls-files", "--others", "--exclude-standard", "-z"])?;
+    for name in untracked.split_terminator('\0') {
+        difference += name;
+        // A log that this very run writes must not make the next run start over.
+        let is_at_the_top = !name.contains('/');
+        if !is_at_the_top && root.join(name).is_file() {
+            difference += &git(&["hash-object", "--", name])?;
+        }
+    }
+
     if difference.is_empty() {
         return Ok(head);
     }
@@ -57,4 +68,35 @@ pub fn tree_id(root: &Path) -> Result<String> {
         "{head}+{}",
         hex::encode(sha2::Sha256::digest(&difference))
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_change_of_the_sources_gives_another_id_and_a_growing_log_does_not() {
+        let clone = tempfile::tempdir().unwrap();
+        let id_after = |script: &str| {
+            let mut shell = Command::new("sh");
+            shell
+                .env_clear()
+                .env("PATH", std::env::var("PATH").unwrap());
+            command::stdout(shell.args(["-ec", script]).current_dir(&clone)).unwrap();
+            tree_id(clone.path()).unwrap()
+        };
+
+        let mut ids = [
+            "git init; git config diff.external true; mkdir src; touch src/old; git add src
+             git -c user.name=test -c user.email=test@example.com commit -m first",
+            "echo edit >src/old",
+            "touch src/new run.log",
+            "echo edit >src/new",
+        ]
+        .map(id_after)
+        .to_vec();
+        ids.dedup();
+        assert_eq!(ids.len(), 4, "{ids:?}");
+        assert_eq!(id_after("echo line >run.log"), ids[3]);
+    }
 }
