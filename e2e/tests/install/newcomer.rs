@@ -16,6 +16,52 @@ fn write_files(root: &Path, files: &[(&str, &str)]) -> Result<()> {
     Ok(())
 }
 
+/// The servers have a loopback of their own, and end with the first process of their namespace.
+fn run_isolated(folder: &Path, steps: &str) -> Result<String> {
+    fs::write(folder.join("steps"), format!("ip link set lo up\n{steps}"))?;
+    let isolated = "timeout -s KILL 90 unshare --net --pid --mount-proc --kill-child sh -eu steps";
+    command::stdout(&mut shell::command(folder, isolated)?)
+}
+
+#[test]
+fn the_example_after_cargo_install_stores_a_key() -> Result<()> {
+    let page = fs::read_to_string(paths::repository().join("docs/install.md"))?;
+    let (_, rest) = page.split_once("--path server\n").context("no example")?;
+    let (start, rest) = rest.split_once("&\n").context("no server")?;
+    let put = rest.lines().next().context("no client")?;
+
+    let steps = format!("{start}&\nuntil {put}; do sleep 0.1; done");
+    assert_eq!(run_isolated(tempfile::tempdir()?.path(), &steps)?, "OK\n");
+    Ok(())
+}
+
+#[test]
+fn members_start_again_only_with_the_count_and_the_port_of_their_data() -> Result<()> {
+    let script = paths::repository().join(".ci/run-members");
+    let steps = format!(
+        r#"
+        members='{}'
+        advice() {{ "$members" --check "$@" 2>&1 | grep -o 'MEMBERS=[^:]*'; }}
+
+        # Members that never started leave nothing that binds the next run.
+        "$members" false 3 6479 || true
+        "$members" ballast 3 5479 &
+        until etcdctl --endpoints=127.0.0.1:5479 put key value; do sleep 0.1; done
+        advice 5 5479
+        advice 3 6479
+
+        rm data-1/made-with
+        advice 3 6479
+        "#,
+        script.display()
+    );
+
+    let printed = run_isolated(tempfile::tempdir()?.path(), &steps)?;
+    let expected = "OK\nMEMBERS=3 PORT=5479\nMEMBERS=3 PORT=5479\nMEMBERS=3 PORT=2379\n";
+    assert_eq!(printed, expected);
+    Ok(())
+}
+
 #[test]
 fn the_example_of_the_readme_writes_to_its_own_store_and_never_to_the_readers_etcd() -> Result<()> {
     let page = fs::read_to_string(paths::repository().join("README.md"))?;
@@ -33,7 +79,6 @@ fn the_example_of_the_readme_writes_to_its_own_store_and_never_to_the_readers_et
     }
     let steps = format!(
         r#"
-        ip link set lo up
         own_etcd="etcdctl --endpoints=127.0.0.1:2379"
         etcd --data-dir=own &
         until $own_etcd endpoint health >&2; do sleep 0.1; done
@@ -48,11 +93,8 @@ fn the_example_of_the_readme_writes_to_its_own_store_and_never_to_the_readers_et
         $own_etcd get "" --prefix --count-only --write-out=fields | grep Count
         "#
     );
-    fs::write(folder.path().join("steps"), steps)?;
 
-    // The servers have a loopback of their own, and end with the first process of their namespace.
-    let isolated = "timeout -s KILL 90 unshare --net --pid --mount-proc --kill-child sh -eu steps";
-    let printed = command::stdout(&mut shell::command(folder.path(), isolated)?)?;
+    let printed = run_isolated(folder.path(), &steps)?;
     assert_eq!(printed, "refused\nport 2379\nOK\n\"Count\" : 0\n");
     Ok(())
 }
