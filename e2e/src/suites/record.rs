@@ -53,10 +53,9 @@ pub fn tree_id(root: &Path) -> Result<String> {
     let mut difference = git(&["diff", "--no-ext-diff", "--binary", "HEAD"])?;
     let untracked = git(&["ls-files", "--others", "--exclude-standard", "-z"])?;
     for name in untracked.split_terminator('\0') {
-        difference += name;
-        // A log that this very run writes must not make the next run start over.
-        let is_at_the_top = !name.contains('/');
-        if !is_at_the_top && root.join(name).is_file() {
+        // The top folder has no sources, but people write the logs of their runs there.
+        if name.contains('/') && root.join(name).is_file() {
+            difference += name;
             difference += &git(&["hash-object", "--", name])?;
         }
     }
