@@ -77,7 +77,8 @@ pub(super) struct Suite {
 pub(super) enum Load {
     /// A test Kubernetes, of which only one runs at a time.
     Cluster,
-    /// Every core that it can get, as a compiler or a simulation does.
+    /// Every core that it can get, as a compiler or a simulation does. Other projects' suites
+    /// compile themselves at their first run.
     Processor,
     /// Little, because the suite mostly waits for its servers.
     Light,
@@ -104,7 +105,7 @@ impl Suite {
             Load::WholeMachine
         } else if self.starts_cluster() {
             Load::Cluster
-        } else if self.group == Group::Sources {
+        } else if matches!(self.group, Group::Sources | Group::Upstream) {
             Load::Processor
         } else {
             Load::Light

@@ -219,7 +219,7 @@ impl Expected {
 }
 
 /// Returns a pattern that matches only this test, with one expression per level of its name.
-fn pattern_of(name: &str) -> String {
+pub(super) fn pattern_of(name: &str) -> String {
     let levels = name.split('/').map(|level| format!("^{}$", literal(level)));
     levels.collect::<Vec<_>>().join("/")
 }

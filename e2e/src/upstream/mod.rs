@@ -33,6 +33,10 @@ use crate::progress::{Progress, say};
 use crate::servers::store_server::Program;
 use crate::wait;
 
+/// etcd skips a test with these words if its check for earlier tests' goroutines does not succeed
+/// within 10 ms, as happens on a busy machine. No server has started by then.
+const NOT_BEGUN: &str = "Found leaked goroutined BEFORE test";
+
 /// Which suite to run, and how.
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -164,7 +168,23 @@ pub fn run(args: &Args) -> Result<()> {
         (None, true) => Extent::Long,
         (None, false) => Extent::Short,
     };
-    let mut run = run_suite(args, &program, extent, &expected.skips(extent))?;
+
+    let skips = expected.skips(extent);
+    let run_matching = |pattern: &str| run_suite(args, &program, extent, pattern, &skips);
+    let mut run = run_matching(args.run.as_deref().unwrap_or("."))?;
+    for name in &run.not_begun {
+        say(&format!(
+            "{name} did not begin, and runs in a process of its own"
+        ));
+        let alone = run_matching(&expected::pattern_of(name))?;
+        run.timed_out |= alone.timed_out;
+
+        // Its parent's outcome stays that of the first run, which may be a failure.
+        let is_within = |test: &str| Path::new(test).starts_with(name);
+        let outcomes = alone.outcomes.into_iter();
+        run.outcomes
+            .extend(outcomes.filter(|(test, _)| is_within(test)));
+    }
     run.outcomes = expected.without_parents(definition.unit.of(run.outcomes));
 
     let expected = if args.write_expected {
@@ -207,8 +227,14 @@ pub fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Builds the suite and runs it with `program` in place of etcd, skipping the pattern `skips`.
-fn run_suite(args: &Args, program: &Program, extent: Extent, skips: &str) -> Result<Run> {
+/// Builds the suite, and runs the tests that match `pattern` but not `skips` against `program`.
+fn run_suite(
+    args: &Args,
+    program: &Program,
+    extent: Extent,
+    pattern: &str,
+    skips: &str,
+) -> Result<Run> {
     let definition = args.suite.definition();
     let built = build(args.suite, &definition)?;
 
@@ -231,7 +257,7 @@ fn run_suite(args: &Args, program: &Program, extent: Extent, skips: &str) -> Res
         .args(["tool", "test2json", "-t", "-p", definition.package])
         .arg(&built.binary)
         .args(["-test.v=test2json", "-test.run"])
-        .arg(args.run.as_deref().unwrap_or("."))
+        .arg(pattern)
         .arg(format!("-test.timeout={}s", budget.as_secs()))
         .current_dir(&built.folder)
         .env("BALLAST_BIN", &program.path);
@@ -424,6 +450,8 @@ fn run_go(toolchain: Option<&str>, folder: &Path, arguments: &[&str]) -> Result<
 
 /// The results of one run of a suite.
 struct Run {
+    /// The tests that were skipped with [`NOT_BEGUN`].
+    not_begun: Vec<String>,
     outcomes: BTreeMap<String, Outcome>,
     timed_out: bool,
 }
@@ -457,8 +485,12 @@ impl Event {
 fn collect_outcomes(command: Command, budget: Duration, verbose: bool) -> Result<Run> {
     let mut outcomes = BTreeMap::new();
     let mut outputs: BTreeMap<String, String> = BTreeMap::new();
+    let mut not_begun = Vec::new();
     let timed_out = follow(command, budget, |event| {
         if event.action == "output" {
+            if event.output.contains(NOT_BEGUN) {
+                not_begun.push(event.test.clone());
+            }
             if verbose || event.test.is_empty() {
                 say(event.output.trim_end());
             } else {
@@ -484,6 +516,7 @@ fn collect_outcomes(command: Command, budget: Duration, verbose: bool) -> Result
         Ok(false)
     })?;
     Ok(Run {
+        not_begun,
         outcomes,
         timed_out,
     })
@@ -566,6 +599,20 @@ impl Unit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_test_that_did_not_begin_is_told_from_other_skips_and_from_a_leak() {
+        let events = r#"
+            {"Action":"output","Test":"A/x","Output":"Found leaked goroutined BEFORE test"}
+            {"Action":"skip","Test":"A/x"}
+            {"Action":"skip","Test":"B"}
+            {"Action":"output","Test":"C","Output":"Test appears to have leaked a Transport"}"#;
+        let mut suite = Command::new("echo");
+        suite.arg(events);
+
+        let run = collect_outcomes(suite, Duration::from_mins(1), false).unwrap();
+        assert_eq!(run.not_begun, ["A/x"]);
+    }
 
     #[test]
     fn the_unit_of_a_list_is_the_subtest_or_the_function() {
