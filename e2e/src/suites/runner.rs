@@ -20,7 +20,7 @@ use super::programs::Programs;
 use super::queue::Queue;
 use super::record::Record;
 use crate::kubernetes::cluster::Cluster;
-use crate::progress::say;
+use crate::progress::{last_lines, say};
 use crate::wait;
 
 /// How much of a failed suite's output is repeated at the end of the run.
@@ -95,7 +95,7 @@ impl Runner {
         let secs = start.elapsed().as_secs();
 
         if result.is_err() {
-            say(&last_lines(server_logs.path(), SERVER_LOG_LINES)?);
+            say(&end_of_log(server_logs.path(), SERVER_LOG_LINES)?);
         }
         let verdict = match &result {
             Ok(()) => "passed".to_owned(),
@@ -123,7 +123,7 @@ impl Runner {
         let failed: Vec<&str> = failed.map(|outcome| outcome.suite.as_str()).collect();
         say(&self.phases.table());
         for path in failed.iter().filter_map(|name| self.log_of(name)) {
-            let end = last_lines(&path, REPEATED_LINES)?;
+            let end = end_of_log(&path, REPEATED_LINES)?;
             say(&format!("== the end of {}\n{end}", path.display()));
         }
         let passed = outcomes.len() - failed.len();
@@ -133,10 +133,9 @@ impl Runner {
     }
 }
 
-fn last_lines(file: &Path, count: usize) -> Result<String> {
-    let text = String::from_utf8_lossy(&fs::read(file)?).into_owned();
-    let lines: Vec<&str> = text.lines().collect();
-    Ok(lines[lines.len().saturating_sub(count)..].join("\n"))
+fn end_of_log(file: &Path, count: usize) -> Result<String> {
+    let log = fs::read(file)?;
+    Ok(last_lines(&String::from_utf8_lossy(&log), count))
 }
 
 fn run_to_end(suite: &Suite, mut command: Command) -> Result<()> {

@@ -29,7 +29,7 @@ use sha2::{Digest as _, Sha256};
 
 use self::expected::{Expected, Extent, Outcome};
 use crate::host::{packages, paths, tools};
-use crate::progress::{Progress, say};
+use crate::progress::{Progress, last_lines, say};
 use crate::servers::store_server::Program;
 use crate::wait;
 
@@ -572,11 +572,6 @@ fn follow(
     watchdog.join().expect("the watchdog does not panic");
     early_end.transpose()?;
     Ok(timed_out.load(Ordering::Acquire))
-}
-
-fn last_lines(text: &str, count: usize) -> String {
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(count)..].join("\n")
 }
 
 impl Unit {
