@@ -2,6 +2,8 @@
 
 #![expect(clippy::print_stdout, reason = "the figures are worth seeing")]
 
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -36,6 +38,39 @@ fn key(i: u64) -> bytes::Bytes {
 /// The CPU time of all threads of this process.
 fn cpu_time() -> Duration {
     clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap()
+}
+
+/// The scheduler's statistics of this process's threads. A kernel may keep none.
+struct RunQueues(Vec<File>);
+
+impl RunQueues {
+    fn open() -> Self {
+        let threads = fs::read_dir("/proc/self/task").unwrap().flatten();
+        let files = threads.flat_map(|thread| File::open(thread.path().join("schedstat")));
+        Self(files.collect())
+    }
+
+    /// How long the threads have waited for a CPU. A wait for a lock is no part of it.
+    fn waited(&self) -> Duration {
+        let nanoseconds = |file: &File| {
+            let mut line = [0; 64];
+            let length = file.read_at(&mut line, 0).ok()?;
+            let mut fields = str::from_utf8(&line[..length]).ok()?.split(' ');
+            fields.nth(1)?.parse::<u64>().ok()
+        };
+        Duration::from_nanos(self.0.iter().filter_map(nanoseconds).sum())
+    }
+
+    /// Times `work` without what a busy machine adds, to this thread or to one that it waits for.
+    fn time(&self, work: impl FnOnce()) -> Duration {
+        let (queued_before, cpu_before, before) = (self.waited(), cpu_time(), clock::now());
+        work();
+        let (took, computed) = (before.elapsed(), cpu_time().saturating_sub(cpu_before));
+        let queued = self.waited().saturating_sub(queued_before);
+
+        // The threads' waits may overlap, and must not excuse time in which this process computed.
+        took.saturating_sub(queued).max(took.min(computed))
+    }
 }
 
 struct Writer {
@@ -95,18 +130,13 @@ fn a_compaction_of_many_keys_never_holds_a_put_up_for_long() {
     let compaction = txn.compact(head).unwrap();
     txn.commit();
     store.set_log_synced(writer.index);
-    let mut waits = Vec::new();
+    let (run_queues, mut waits) = (RunQueues::open(), Vec::new());
     let started = clock::now();
     while index_time.0.get().is_none() {
         let at = waits.len() as u64 * 7919 % KEYS;
         // Exclude waits for a slow disk from the measurement.
         store.wait_for_room();
-        let (cpu_before, before) = (cpu_time(), clock::now());
-        writer.entry(at..at + 1, "third");
-
-        // A compaction that holds a put up computes meanwhile. Time in which no thread of this
-        // process ran went to other processes.
-        waits.push(before.elapsed().min(cpu_time().saturating_sub(cpu_before)));
+        waits.push(run_queues.time(|| writer.entry(at..at + 1, "third")));
     }
     waits.sort_unstable();
     let longest = waits[waits.len() - 1];
