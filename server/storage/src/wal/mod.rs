@@ -33,7 +33,7 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 pub use record::{Identity, WalEntry, WalVote};
-pub use recover::{LogFacts, inspect, refuse_newer};
+pub use recover::{COPY_ADVICE, LogFacts, inspect, inspect_copy, refuse_newer};
 
 use crate::LogPosition;
 use crate::error::StorageError;

@@ -12,6 +12,9 @@
 //! always damage. After a clean stop the sidecar holds the exact end, its checksum and the file
 //! length, and any difference is damage.
 //!
+//! If only the sidecar knows of more records, the log may be a copy that was taken under writes. It
+//! does not open either, but [`inspect_copy`] accepts it.
+//!
 //! A record with a valid checksum that does not parse is neither torn nor damaged: a newer release
 //! wrote it, and the log is refused.
 //!
@@ -35,6 +38,10 @@ use crate::wal::sidecar::{self, Sidecar, Synced};
 use crate::wal::writer::{Beginning, Tail, begin};
 use crate::wal::{EntryRef, Place, State, WalOptions};
 
+/// What to do about a log that is intact, but older than another file of its member.
+pub const COPY_ADVICE: &str = "if the cluster still has a majority, replace this member; if this is \
+    a backup that was copied while the member ran, use it with `ballast restore --from`";
+
 /// Recovers the log in `options.dir`, or creates one.
 pub(crate) fn open(options: &WalOptions) -> Result<(State, Tail), StorageError> {
     let Some(found) = read(options, Access::Write)? else {
@@ -45,7 +52,7 @@ pub(crate) fn open(options: &WalOptions) -> Result<(State, Tail), StorageError> 
         mut replay,
         end,
         ..
-    } = found;
+    } = found.complete()?;
     let newest = Arc::clone(segments.last().expect("there is at least one segment"));
     if end.cut {
         tracing::warn!(
@@ -122,6 +129,10 @@ pub struct LogFacts {
     pub last: LogPosition,
     /// The file and offset of a torn tail, which the next open truncates.
     pub torn: Option<(PathBuf, u64)>,
+    /// Whether the member has stopped cleanly.
+    pub is_closed: bool,
+    /// What the sidecar finds missing at the end. Only [`inspect_copy`] returns such a log.
+    pub shortfall: Option<String>,
     terms: Vec<u64>,
 }
 
@@ -139,6 +150,18 @@ impl LogFacts {
 /// Checks a log as an open would, and its older segments too. Read-only. Returns None if there is
 /// no log.
 pub fn inspect(dir: &Path) -> Result<Option<LogFacts>, StorageError> {
+    inspect_if(dir, Found::complete)
+}
+
+/// Like [`inspect`], but accepts a sidecar that was copied later than the segments.
+pub fn inspect_copy(dir: &Path) -> Result<Option<LogFacts>, StorageError> {
+    inspect_if(dir, Ok)
+}
+
+fn inspect_if(
+    dir: &Path,
+    accept: fn(Found) -> Result<Found, StorageError>,
+) -> Result<Option<LogFacts>, StorageError> {
     let Some((_, oldest)) = segment::list(dir)?.into_iter().next() else {
         // Fail if the sidecar shows that segments are missing.
         read(&WalOptions::new(dir, Identity::default()), Access::Read)?;
@@ -149,6 +172,8 @@ pub fn inspect(dir: &Path) -> Result<Option<LogFacts>, StorageError> {
     let Some(found) = read(&WalOptions::new(dir, identity), Access::Read)? else {
         return Ok(None);
     };
+    let found = accept(found)?;
+
     for pair in found.segments[..=found.start].windows(2) {
         let mut reader = Reader::new(&pair[0].file, &pair[0].path)?;
         let mut sealed = false;
@@ -178,6 +203,8 @@ pub fn inspect(dir: &Path) -> Result<Option<LogFacts>, StorageError> {
         torn: newest
             .filter(|_| found.end.cut)
             .map(|path| (path, found.end.offset)),
+        is_closed: found.is_closed,
+        shortfall: found.shortfall.map(|shortfall| shortfall.what),
         terms: found
             .replay
             .entries
@@ -194,6 +221,52 @@ struct Found {
     start: usize,
     replay: Replay,
     end: End,
+    is_closed: bool,
+    shortfall: Option<Shortfall>,
+}
+
+impl Found {
+    /// Fails unless the log has all that its sidecar says was synced.
+    fn complete(self) -> Result<Self, StorageError> {
+        match &self.shortfall {
+            Some(Shortfall { path, offset, what }) => {
+                Err(damaged(path, *offset, format!("{what}; {COPY_ADVICE}")))
+            }
+            None => Ok(self),
+        }
+    }
+}
+
+/// Records at the log's end of which only the sidecar knows.
+struct Shortfall {
+    path: PathBuf,
+    offset: u64,
+    what: String,
+}
+
+impl Shortfall {
+    /// `end` is the offset after the last good record of the `newest` segment.
+    fn find(dir: &Path, newest: &Segment, end: u64, synced: &Synced) -> Option<Self> {
+        if synced.sequence > newest.metadata.sequence {
+            return Some(Self {
+                path: dir.to_owned(),
+                offset: 0,
+                what: format!(
+                    "segment {:016x} is missing, according to synced.mark",
+                    synced.sequence
+                ),
+            });
+        }
+
+        (synced.nonce == newest.metadata.nonce && synced.offset > end).then(|| Self {
+            path: newest.path.clone(),
+            offset: end,
+            what: format!(
+                "the records end at byte {end}, but the log was synced up to byte {}, according to synced.mark",
+                synced.offset
+            ),
+        })
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -231,11 +304,17 @@ fn read(options: &WalOptions, access: Access) -> Result<Option<Found>, StorageEr
     }
     let end = end.expect("there is at least one segment");
     check_covered(&segments[start], &replay)?;
+
+    let newest = segments.last().expect("there is at least one segment");
+    let shortfall =
+        synced.and_then(|synced| Shortfall::find(&options.dir, newest, end.offset, &synced));
     Ok(Some(Found {
         segments,
         start,
         replay,
         end,
+        is_closed: synced.is_some_and(|synced| synced.clean),
+        shortfall,
     }))
 }
 
@@ -343,7 +422,7 @@ fn check_none_missing(
         }
     }
     let newest = segments.last().map_or(0, |s| s.metadata.sequence);
-    if let Some(synced) = synced.filter(|synced| synced.sequence > newest) {
+    if let Some(synced) = synced.filter(|synced| synced.clean && synced.sequence > newest) {
         let what = format!("segment {:016x} is missing", synced.sequence);
         return Err(damaged(&options.dir, 0, what));
     }
@@ -447,16 +526,8 @@ fn read_segment(
     }
 
     let rest = search_rest(segment, offset, file_bytes)?;
-    let evidence = rest.mark.max(synced.map(|synced| synced.offset));
-    if let Some(evidence) = evidence.filter(|&evidence| evidence > offset) {
-        let mut what = format!("{what}; the log was synced up to byte {evidence}");
-        if rest.mark < Some(evidence) {
-            // The sidecar is the only evidence. That is probably damage, but a copy of a running
-            // member's directory can look the same.
-            what.push_str(
-                " (according to synced.mark; when copying a live log, copy that file first)",
-            );
-        }
+    if let Some(mark) = rest.mark.filter(|&mark| mark > offset) {
+        let what = format!("{what}; the log was synced up to byte {mark}");
         return Err(damaged(path, offset, what));
     }
     if sealed && rest.written {

@@ -227,3 +227,30 @@ fn damage_in_an_earlier_segment_and_a_missing_one_are_reported() {
         assert!(error.to_string().contains("missing"), "{error}");
     }
 }
+
+#[test]
+fn a_copy_with_a_later_sidecar_does_not_open_but_can_be_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut small = options(dir.path());
+    small.segment_bytes = 4096;
+    let wal = Wal::open(small).unwrap();
+    append(&wal, 1..=5, 100);
+    let copy = killed_copy(dir.path());
+    let [sidecar, copied] = [dir.path(), copy.path()].map(|dir| dir.join("synced.mark"));
+
+    for (later, finding) in [(6..=7, "was synced up to"), (8..=60, "is missing")] {
+        append(&wal, later, 100);
+        std::fs::copy(&sidecar, &copied).unwrap();
+
+        let refusal = Wal::open(options(copy.path())).unwrap_err().to_string();
+        assert!(refusal.contains(COPY_ADVICE), "{refusal}");
+        assert!(inspect(copy.path()).is_err());
+        let facts = inspect_copy(copy.path()).unwrap().unwrap();
+        assert_eq!(facts.last.index, 5);
+        assert!(facts.shortfall.unwrap().contains(finding));
+    }
+
+    // The marks in the log are evidence of their own.
+    corrupt(copy.path(), Corruption::FlipAByteOf(Target::EarlierEntry));
+    assert!(inspect_copy(copy.path()).is_err());
+}
