@@ -3019,9 +3019,9 @@ spec:
                 default: []
                 description: |-
                   Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; ClientRestartNeeded,
-                  CertificateWarning, Slow, LowMemory, Concentrated, Reconciling and Stalled while they are
-                  true; Archiving and BackupVerified if the spec asks for an archive or for restore tests;
-                  Compacting once members that report their compactions have answered; Mirroring with
+                  CertificateWarning, Slow, LowMemory, Concentrated, WritesLost, Reconciling and Stalled while
+                  they are true; Archiving and BackupVerified if the spec asks for an archive or for restore
+                  tests; Compacting once members that report their compactions have answered; Mirroring with
                   `bootstrap.mirror`.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
@@ -3143,6 +3143,30 @@ spec:
               leader:
                 description: Name of the leader.
                 type: string
+              lostWrites:
+                description: |-
+                  Writes that the store once had and now lacks, until a restore or `kubectl ballast
+                  accept-loss`.
+                properties:
+                  reported:
+                    description: Whether the members have been told.
+                    type: boolean
+                  seenRevision:
+                    description: The highest revision that the operator or the archiver had seen.
+                    format: int64
+                    type: integer
+                  time:
+                    description: When the operator found the loss.
+                    format: date-time
+                    type: string
+                  timeline:
+                    description: The archive's timeline that holds lost writes.
+                    type: string
+                required:
+                - reported
+                - seenRevision
+                - time
+                type: object
               memberID:
                 description: The leader's ID, hexadecimal.
                 type: string
@@ -3169,7 +3193,7 @@ spec:
                     mismatch:
                       description: |-
                         The member's side while the members' data differs: `Lower` lacks writes that `Higher` has,
-                        and `Outvoted` holds other content than a majority.
+                        and `Outvoted` holds other data than a majority.
                       enum:
                       - Lower
                       - Outvoted
@@ -3182,6 +3206,9 @@ spec:
                     node:
                       description: Node of the member's pod.
                       type: string
+                    onlyCopy:
+                      description: True if the member may hold the only copy of some writes, and no majority agrees with it.
+                      type: boolean
                     ready:
                       description: Whether the member votes, has caught up with the leader and serves clients.
                       type: boolean
@@ -3417,6 +3444,10 @@ spec:
                 - backupRevision
                 - time
                 type: object
+              seenRevision:
+                description: The store's revision when this status last changed. A lower one means that writes are lost.
+                format: int64
+                type: integer
               selector:
                 description: Label selector of the members' pods.
                 type: string

@@ -803,13 +803,22 @@ spec:
                     - message: must set credentialsSecretRef, or serviceAccountName to use the pod's identity
                       rule: has(self.credentialsSecretRef) || has(self.serviceAccountName)
                   survivor:
-                    description: 'After a lost quorum: the newest data on the members'' volumes or in the archive.'
+                    description: |-
+                      After a lost quorum: the newest data on the members' volumes or in the archive. If the
+                      members' data differs: that of an outvoted member, or of the one in `keep`.
                     properties:
                       ignoreArchive:
                         description: |-
                           Uses only the members' volumes, although the archive or a backup may be newer. For a bucket
                           that cannot be reached. Defaults to `false`.
                         type: boolean
+                      keep:
+                        description: |-
+                          The member, such as `sample-1`, whose side is kept. Writes that only other sides or the
+                          archive hold are lost.
+                        maxLength: 63
+                        minLength: 1
+                        type: string
                     type: object
                   volume:
                     description: A volume that an earlier restore in place has left, to undo that restore.
@@ -925,7 +934,7 @@ spec:
                 type: integer
               oldVolumes:
                 description: |-
-                  The PVCs of the old voters, the one with the newest data first. They are kept for
+                  The PVCs of the old voters, the best one to go back to first. They are kept for
                   `spec.keepOldVolumesSeconds`.
                 items:
                   type: string
@@ -987,6 +996,11 @@ spec:
                 description: When the old store was closed, or was found down. It may have stopped earlier.
                 format: date-time
                 type: string
+              sideVolumes:
+                description: The PVCs of the side that a recovery keeps. Absent if it takes the newest of all data.
+                items:
+                  type: string
+                type: array
               survey:
                 description: What a recovery found on the members' volumes.
                 properties:

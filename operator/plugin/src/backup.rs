@@ -2,6 +2,7 @@
 
 use anyhow::{Result, bail, ensure};
 use ballast_operator_core::clock;
+use ballast_operator_core::crd::labels::WITHOUT_QUORUM_REQUEST;
 use ballast_operator_core::crd::{ClusterRef, StoreBackup, StoreBackupSpec};
 use kube::ResourceExt;
 use serde_json::json;
@@ -13,8 +14,11 @@ pub(super) async fn backup(
     session: &Session<'_>,
     store: &str,
     name: Option<&str>,
+    member: Option<&str>,
 ) -> Result<Output> {
-    let spec = session.store(store).await?.object.spec;
+    let found = session.store(store).await?;
+    let member = member.map(|member| found.member(member)).transpose()?;
+    let spec = &found.object.spec;
     ensure!(
         spec.backup.is_some(),
         "{store} has no backup storage: set spec.backup with `kubectl edit stc {store}`"
@@ -32,7 +36,11 @@ pub(super) async fn backup(
     let unique = clock::now_micros().as_microsecond() & 0xffff_ffff;
     let generated = format!("{store}-manual-{unique:08x}");
     let name = name.unwrap_or(&generated);
-    let backup = StoreBackup::new(name, StoreBackupSpec { cluster_ref });
+    let mut backup = StoreBackup::new(name, StoreBackupSpec { cluster_ref });
+    if let Some(member) = member {
+        let annotations = backup.annotations_mut();
+        annotations.insert(WITHOUT_QUORUM_REQUEST.to_owned(), member.name.clone());
+    }
     session.create::<StoreBackup>(json!(backup)).await?;
 
     let result = session

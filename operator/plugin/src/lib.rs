@@ -3,6 +3,7 @@
 //! The plugin never changes a member itself. It records a request on a Kubernetes object
 //! (`crd/labels.rs`), and watches the operator carry it out when that is safe.
 
+mod accept_loss;
 mod archive;
 mod backup;
 mod backups;
@@ -26,6 +27,7 @@ mod restore;
 mod room;
 mod session;
 mod shell;
+mod sides;
 mod status;
 mod store_restore;
 mod tool;
@@ -114,6 +116,9 @@ enum Command {
         /// Name of the StoreBackup. Defaults to the store's name and a random suffix.
         #[arg(long)]
         name: Option<String>,
+        /// Read this member, even if it is outvoted or has no quorum.
+        #[arg(long)]
+        member: Option<String>,
     },
     /// List what can be restored: a store's archive and backups, or all in a bucket.
     Backups(Box<backups::BackupsArgs>),
@@ -123,8 +128,10 @@ enum Command {
     Restore(Box<restore::RestoreArgs>),
     /// Move a running etcd or Ballast into a new store: mirror it, then cut over.
     Move(Box<move_in::MoveArgs>),
-    /// After a lost quorum, restart the store from the newest data that is left.
+    /// Restart the store from what a lost quorum has left, or from one side of members that differ.
     Recover(recover::RecoverArgs),
+    /// Give up the writes that a store has lost, and end the condition WritesLost.
+    AcceptLoss(accept_loss::AcceptLossArgs),
     /// List the versions of a Kubernetes object, print one of them, or list deletions.
     History(Box<history::HistoryArgs>),
     /// Show how a Kubernetes object in a store has changed.
@@ -211,9 +218,11 @@ impl Cli {
             }
             Command::Defrag { store, members } => members::defrag(session, store, members).await,
             Command::Replace { store, member } => members::replace(session, store, member).await,
-            Command::Backup { store, name } => {
-                backup::backup(session, store, name.as_deref()).await
-            }
+            Command::Backup {
+                store,
+                name,
+                member,
+            } => backup::backup(session, store, name.as_deref(), member.as_deref()).await,
             Command::Backups(args) => Box::pin(backups::backups(session, args)).await,
             Command::Verify(args) => Box::pin(verify::verify(session, args)).await,
             Command::Restore(args) if args.in_place => {
@@ -222,6 +231,7 @@ impl Cli {
             Command::Restore(args) => restore::restore(session, args).await,
             Command::Move(args) => Box::pin(move_in::run(session, args)).await,
             Command::Recover(args) => Box::pin(recover::recover(session, args)).await,
+            Command::AcceptLoss(args) => Box::pin(accept_loss::accept_loss(session, args)).await,
             Command::History(args) => {
                 Box::pin(async {
                     history::history(&args.source()?.open(session).await?, args).await

@@ -69,15 +69,18 @@ impl Live {
         slow::findings(reports.filter_map(|(name, it)| Some((name.as_str(), it.as_ref().ok()?))))
     }
 
-    /// The highest revision that a member has.
+    /// The highest revision that a member has. One that serves no keys counts only if none does.
     pub(super) fn revision(&self) -> Option<i64> {
-        self.reports().map(|report| report.revision).max()
+        let best = self
+            .reports()
+            .max_by_key(|report| (!report.stopped, report.revision));
+        best.map(|report| report.revision)
     }
 
     /// How many revisions the member lacks.
     pub(super) fn lag(&self, report: &MemberReport) -> i64 {
         self.revision()
-            .map_or(0, |highest| highest - report.revision)
+            .map_or(0, |highest| (highest - report.revision).max(0))
     }
 
     /// One sentence for each reason why members gave no response.

@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use serde_json::json;
 
-use super::output::Output;
+use super::output::{Output, note};
 use super::session::{Progress, Session, Store, list};
 
 /// How often an edit of the spec is repeated when the operator has written the status meanwhile.
@@ -121,6 +121,12 @@ pub(super) async fn replace(session: &Session<'_>, name: &str, member: &str) -> 
     let claim = old.volume.as_ref().with_context(|| {
         format!("{member} has no volume; it is replaced if spec.repair.mode is Automatic")
     })?;
+    if old.only_copy == Some(true) {
+        note(&format!(
+            "warning: the writes that only {member} holds are given up, and the store's revision \
+             is not raised: restart the clients that may have seen them"
+        ));
+    }
     session
         .annotate::<PersistentVolumeClaim>(claim, REPLACE_REQUEST)
         .await?;

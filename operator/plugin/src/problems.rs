@@ -123,6 +123,7 @@ fn has_advice(name: &str) -> bool {
         reason::LAST_BACKUP_FAILED,
         reason::PROOF_FAILED,
         reason::PROOF_OVERDUE,
+        reason::WRITES_LOST,
     ];
     waits.map(Reason::name).contains(&name) || others.contains(&name)
 }

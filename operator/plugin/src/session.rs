@@ -306,14 +306,18 @@ impl Session<'_> {
     /// Adds this command's namespace and cluster to the kubectl commands that `message` quotes.
     pub(super) fn scoped(&self, message: &str) -> String {
         let complete = |part: &str| {
-            let mut words = vec![part.to_owned()];
-            if part.starts_with("kubectl ") {
-                let has_scope = part.split(' ').any(|word| matches!(word, "-n" | "-A"));
-                let namespace = self.options.namespace.as_ref().filter(|_| !has_scope);
-                words.extend(namespace.map(|name| format!("-n {name}")));
-                words.extend(self.cluster_flags());
+            if !part.starts_with("kubectl ") {
+                return part.to_owned();
             }
-            words.join(" ")
+
+            // Whatever follows `--` belongs to another program.
+            let (own, rest) = part.split_at(part.find(" -- ").unwrap_or(part.len()));
+            let has_scope = own.split(' ').any(|word| matches!(word, "-n" | "-A"));
+            let namespace = self.options.namespace.as_ref().filter(|_| !has_scope);
+            let mut words = vec![own.to_owned()];
+            words.extend(namespace.map(|name| format!("-n {name}")));
+            words.extend(self.cluster_flags());
+            words.join(" ") + rest
         };
         message
             .split('`')

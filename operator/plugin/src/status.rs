@@ -7,8 +7,8 @@ use ballast_operator_core::cluster::build::backup_file::BackupFile;
 use ballast_operator_core::crd::conditions::{self, BACKUP_READY, ENCRYPTED, READY};
 use ballast_operator_core::crd::owner;
 use ballast_operator_core::crd::{
-    LastBackup, MemberStatus, MirrorStatus, PrefixQuotaStatus, StoreBackup, StoreClusterStatus,
-    StoreSizes, UsageStatus,
+    LastBackup, MemberStatus, MirrorStatus, PrefixQuotaStatus, Standing, StoreBackup,
+    StoreClusterStatus, StoreSizes, UsageStatus,
 };
 use ballast_operator_core::quantity::human;
 use ballast_operator_core::store::MemberReport;
@@ -20,7 +20,7 @@ use super::archive::Archive;
 use super::live::Live;
 use super::output::{Output, Row, relative, summary, table};
 use super::session::{Session, Store, list};
-use super::{backups, problems, store_restore};
+use super::{backups, problems, sides, store_restore};
 
 /// Explains the mark on sizes that no member has just reported.
 const RECORDED: &str =
@@ -48,6 +48,8 @@ pub(super) async fn status(session: &Session<'_>, args: &StatusArgs) -> Result<O
     problems.extend(problems::mismatches(&live, &problems));
     problems.extend(problems::slowness(&store, &live));
     problems.extend(problems::ahead_of_clock(&live));
+    let choices = sides::choices(&store, &live);
+    let choices: Vec<String> = choices.iter().map(|line| session.scoped(line)).collect();
     let rows = [
         store_rows(namespace, &store, &live),
         backup_rows(status, &live, &kept),
@@ -79,6 +81,7 @@ pub(super) async fn status(session: &Session<'_>, args: &StatusArgs) -> Result<O
                 .iter()
                 .map(|p| format!("{}: {}", p.reason, p.message)),
         ),
+        section("Choose a side", choices.iter().cloned()),
         Some(summary(rows.concat())),
         section("In progress", restoring.into_iter().chain(operations)),
         (!status.members.is_empty()).then(|| member_table(&store, &live)),
@@ -99,6 +102,7 @@ pub(super) async fn status(session: &Session<'_>, args: &StatusArgs) -> Result<O
         "name": name,
         "namespace": namespace,
         "problems": problems,
+        "choices": choices,
         "status": status,
         "revision": live.revision(),
         "members": member_data(&store, &live),
@@ -310,6 +314,7 @@ fn member_table(store: &Store, live: &Live) -> String {
             (true, true) => "Ready",
             (true, false) => "Outdated",
             _ if store.fenced().contains(&member.name) => "Fenced",
+            _ if member.mismatch == Some(Standing::Outvoted) => "Outvoted",
             _ => "NotReady",
         };
         let report = live.report(&member.name);

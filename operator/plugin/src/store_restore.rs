@@ -67,6 +67,16 @@ pub(super) struct Restores {
 }
 
 impl ControlArgs {
+    /// For a command that has no other of these flags than `--yes`.
+    pub(super) fn only_yes(yes: bool) -> Self {
+        Self {
+            stopped: Vec::new(),
+            abort: false,
+            yes,
+            dry_run: false,
+        }
+    }
+
     /// Whether a flag is set that means nothing for a new store.
     pub(super) fn is_for_in_place(&self) -> bool {
         self.abort || self.yes || !self.stopped.is_empty()
@@ -429,11 +439,18 @@ async fn output(session: &Session<'_>, name: &str, result: &str) -> Result<Outpu
     Ok(Output::new(text, json!(restore)))
 }
 
-/// The quoted command that undoes the restore.
+/// The quoted command that undoes the restore. None if no old volume has better or other data.
 fn way_back(restore: &StoreRestore) -> Option<String> {
     let (store, status) = (&restore.spec.cluster_ref.name, restore.status.as_ref()?);
-    let best = status.survey.as_ref().and_then(|s| s.best_volume.as_ref());
-    let claim = best.or(status.old_volumes.first())?;
+    let source = status.restored.as_ref().map(|data| data.source.as_str());
+    let is_restored = |claim: &String| {
+        status.side_volumes.contains(claim) || source == Some(&format!("pvc://{claim}"))
+    };
+
+    let claim = status
+        .old_volumes
+        .first()
+        .filter(|claim| !is_restored(claim))?;
     Some(format!(
         "`kubectl ballast restore {store} --in-place --from-volume {claim}`"
     ))

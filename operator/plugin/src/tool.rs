@@ -92,18 +92,31 @@ impl Tool {
         &self,
         session: &Session<'_>,
         verb: &str,
-        mut pod: Pod,
+        pod: Pod,
     ) -> Result<T> {
         let timeout = session.options.timeout;
+        let printed = self.run_within(session, verb, pod, timeout).await?;
+        printed.with_context(|| format!("timed out after {timeout:?}; see --timeout"))
+    }
+
+    /// Like [`Self::run`], but returns None if the pod has not ended in that time.
+    pub(super) async fn run_within<T: DeserializeOwned>(
+        &self,
+        session: &Session<'_>,
+        verb: &str,
+        mut pod: Pod,
+        timeout: Duration,
+    ) -> Result<Option<T>> {
         self.set_metadata(&mut pod, verb);
         // Ends the pod even if this process is killed.
-        pod.spec.get_or_insert_default().active_deadline_seconds = Some(timeout.as_secs() as i64);
+        let deadline_secs = session.options.timeout.as_secs() as i64;
+        pod.spec.get_or_insert_default().active_deadline_seconds = Some(deadline_secs);
         let name = pod.name_any();
         create_helper(&session.objects, &pod).await?;
         note(&format!("running `ballast archive {verb}` in pod {name}"));
         let result = tokio::select! {
             ended = tokio::time::timeout(timeout, Box::pin(output(session, &name))) => {
-                ended.unwrap_or_else(|_| Err(anyhow!("timed out after {timeout:?}; see --timeout")))
+                ended.ok().transpose()
             }
             _ = tokio::signal::ctrl_c() => Err(anyhow!("interrupted")),
         };

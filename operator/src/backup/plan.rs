@@ -168,7 +168,7 @@ fn source<'a>(members: &'a [MemberStatus], previous: Option<&String>) -> Option<
 
     members
         .iter()
-        .filter(|member| member.mismatch == higher.flatten())
+        .filter(|member| member.mismatch == higher.flatten() && member.only_copy.is_none())
         .filter(|m| m.ready && m.alarms.iter().all(|alarm| alarm != corrupt))
         .min_by_key(|m| {
             (

@@ -1,13 +1,15 @@
 //! Keeps in-memory state between passes: backoffs, running defragmentations, turns and times.
 //!
-//! This state may delay a step but never chooses one, so losing it in a restart is harmless. There
-//! is at most one entry per object, dropped when the object is deleted.
+//! This state may delay a step but never chooses one, so losing it in a restart is harmless. The
+//! exception is the last revision, which is evidence of lost writes; the status has an older one.
+//! There is at most one entry per object, dropped when the object is deleted.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use ballast_api::ClusterId;
 use kube::api::DynamicObject;
 use kube::runtime::reflector::ObjectRef;
 
@@ -56,6 +58,8 @@ pub struct StoreMemory {
     pub stranded: StrandedVolumes,
     no_space_since: Option<i64>,
     pub short_since: Option<i64>,
+    /// The cluster and the revision of the last linearizable read.
+    pub revision: Option<(ClusterId, i64)>,
 }
 
 /// When each claim was first seen without a node. Kubernetes keeps no time for a deleted Node, and

@@ -26,7 +26,7 @@ use crate::cluster::wait::Reason;
 use crate::cluster::{cleanup, observe, status};
 use crate::crd::conditions::{
     self, ARCHIVING, BACKUP_VERIFIED, CERTIFICATE_WARNING, CLIENT_RESTART_NEEDED, COMPACTING,
-    DEGRADED, LOW_MEMORY, NO_SPACE, READY, SLOW,
+    DEGRADED, LOW_MEMORY, NO_SPACE, READY, SLOW, WRITES_LOST,
 };
 use crate::crd::labels::CLUSTER_FINALIZER;
 use crate::crd::{StoreCluster, StoreClusterStatus};
@@ -161,6 +161,11 @@ async fn pass(
         .map_err(in_stage("status"))?;
     publish_condition_changes(&desired.reference, &view.last_status, &new, ctx).await;
     publish_archive_changes(&desired.reference, &view.last_status, &new, ctx).await;
+
+    // A higher revision may be forgotten only now that the status has recorded the loss.
+    let seen = view.cluster_id().zip(view.current_revision());
+    memory.revision = seen.or(memory.revision);
+
     // Drop the defragmentation's result only after the status has recorded it.
     if let Some(run) = view
         .defragmentation
@@ -169,8 +174,8 @@ async fn pass(
     {
         publish_defragmentation(&desired.reference, run, ctx).await;
         memory.defragmentation = None;
-        ctx.memory.save(namespace, name, memory);
     }
+    ctx.memory.save(namespace, name, memory);
 
     Ok(if done {
         ctx.requeue(0)
@@ -275,6 +280,7 @@ async fn publish_condition_changes(
         (CERTIFICATE_WARNING, true),
         (LOW_MEMORY, true),
         (SLOW, true),
+        (WRITES_LOST, true),
     ] {
         let was = conditions::is_true(&old.conditions, type_);
         let Some(condition) = conditions::get(&new.conditions, type_) else {
@@ -286,7 +292,8 @@ async fn publish_condition_changes(
             && condition.reason == Reason::DataMismatch.name()
             && conditions::get(&old.conditions, type_)
                 .is_none_or(|before| before.reason != condition.reason);
-        if was == is && !is_new_mismatch {
+        let has_own_event = type_ == DEGRADED && condition.reason == WRITES_LOST;
+        if (was == is && !is_new_mismatch) || has_own_event {
             continue;
         }
         let reason = &condition.reason;

@@ -46,7 +46,12 @@ struct Chores<'a> {
 /// A gauge's name, its help, and its value. Without a value the store has no such series.
 type Gauge = (&'static str, &'static str, fn(&Chores<'_>) -> Option<i64>);
 
-const CHORE_GAUGES: [Gauge; 14] = [
+const CHORE_GAUGES: [Gauge; 15] = [
+    (
+        "ballast_operator_cluster_writes_lost",
+        "1 while the store lacks writes that it once had, and nobody has accepted that.",
+        |store| Some(store.status.lost_writes.is_some().into()),
+    ),
     (
         "ballast_operator_cluster_concentrated",
         "1 while one node, or one of several zones, holds a majority of the voters.",

@@ -5,6 +5,7 @@ use kube::core::cel::validate_cel_update;
 use serde_json::{Value, json};
 
 use crate::archive::archiving;
+use crate::mismatch::outvoted;
 use crate::support::world::{BACKUPS, CLAIMS, PODS, RESTORES, SECRETS, SERVICES, World};
 use crate::support::{UID, backup, merge};
 
@@ -380,4 +381,61 @@ fn a_restore_has_one_source_that_never_changes_and_no_abort_after_the_switch() {
     ] {
         assert!(refusal(change, phase).unwrap().contains(words), "{words}");
     }
+}
+
+/// A store with an archive, whose member `sample-2` is outvoted.
+async fn with_outvoted_member() -> World {
+    let world = World::replicated(crate::archive::spec(json!({}))).await;
+    world.store.state().mismatches = vec![outvoted(2, 0), outvoted(2, 1)];
+    world.settle().await;
+    world
+}
+
+#[tokio::test]
+async fn a_recovery_of_one_side_reads_neither_the_other_side_nor_the_archive() {
+    for (keep, side, way_back) in [(None, &[2][..], 0), (Some("sample-1"), &[0, 1], 2)] {
+        let world = with_outvoted_member().await;
+        let id = world.cluster()["status"]["clusterID"].take();
+        world
+            .ask_for(json!({ "source": { "survivor": { "keep": keep } } }))
+            .await;
+
+        let mut surveys = world.kube.names(PODS);
+        surveys.retain(|pod| pod.contains("survey"));
+        assert_eq!(surveys.len(), side.len());
+        for (pod, index) in surveys.iter().zip([9, 8]) {
+            world
+                .job_ends(pod, None, Some(&inspection(&id, 1, index, 5)))
+                .await;
+        }
+
+        let fill = world.pod(FILL).to_string();
+        assert!(
+            fill.contains(&format!("--claim=data-sample-{}", side[0])),
+            "{fill}"
+        );
+        assert!(
+            fill.contains("--above=700") && !fill.contains("--or-archive"),
+            "{fill}"
+        );
+        assert_eq!(
+            world.request()["oldVolumes"][0],
+            format!("data-sample-{way_back}")
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_recovery_stops_no_member_if_its_claim_would_be_refused() {
+    let world = with_outvoted_member().await;
+    let pods = world.pod_uids();
+    world.kube.forbid(STAGED);
+    world.ask_for(json!({ "source": { "survivor": {} } })).await;
+
+    assert!(
+        world.message().contains("the new volume fails its dry run"),
+        "{}",
+        world.message()
+    );
+    assert_eq!(world.pod_uids(), pods);
 }

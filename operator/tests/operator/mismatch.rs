@@ -28,12 +28,23 @@ pub(crate) fn lower(wrong: u32, other: u32) -> Mismatch {
         name: format!("sample-{number}"),
         revision,
         keys,
+        ..Side::default()
     };
     Mismatch {
         log_index: 9,
         wrong: Some(side(wrong, 3, 2)),
         other: Some(side(other, 700, 500)),
         ..Mismatch::default()
+    }
+}
+
+/// A majority with `sample-<other>` has another history than `sample-<wrong>`.
+pub(crate) fn outvoted(wrong: u32, other: u32) -> Mismatch {
+    Mismatch {
+        kind: Kind::History.into(),
+        by_majority: true,
+        evidence: "entry 9 differs".to_owned(),
+        ..lower(wrong, other)
     }
 }
 
@@ -273,6 +284,108 @@ fn other_content_is_repaired_only_if_a_majority_has_decided() {
         assert_eq!(actions(&view), want, "{mismatches:?}");
         assert!(message(&view).contains("`kubectl ballast "));
     }
+}
+
+/// The commands that the waits name.
+fn commands(view: &View) -> Vec<String> {
+    let pending = plan(view, &[]).pending;
+    let text: String = pending
+        .iter()
+        .map(|step| step.message(&view.desired))
+        .collect();
+    let quoted = text
+        .split('`')
+        .filter_map(|part| part.strip_prefix("kubectl ballast "));
+    quoted.map(str::to_owned).collect()
+}
+
+fn exit_with(view: &mut View, number: u32, exit_status: u8, message: &str) {
+    let member = slot(view, number);
+    (member.response, member.healthy) = (Response::Failed("refused".into()), false);
+    let pod = member.pod.as_mut().unwrap();
+    pod.started_at = None;
+    pod.state = PodState::Failing {
+        exit_status: Some(exit_status),
+        message: message.to_owned(),
+    };
+}
+
+#[test]
+fn only_the_commands_that_keep_an_outvoted_members_data_are_advised() {
+    let mut view = store(three(), &[outvoted(0, 1), outvoted(0, 2)]);
+    slot(&mut view, 0).healthy = false;
+    assert_eq!(actions(&view), []);
+    assert_eq!(
+        commands(&view),
+        [
+            "backup sample --member sample-0",
+            "backup sample --member sample-1",
+            "recover sample",
+            "status sample"
+        ]
+    );
+
+    exit_with(&mut view, 0, exit::DAMAGED, "");
+    assert_eq!(actions(&view), []);
+    assert_eq!(
+        commands(&view),
+        ["backup sample --member sample-1", "status sample"]
+    );
+}
+
+#[test]
+fn a_member_of_an_older_release_that_exits_with_a_conflict_is_outvoted() {
+    let mut view = store(three(), &[]);
+    exit_with(&mut view, 0, 1, "conflict with committed entry 9");
+    assert!(message(&view).contains("sample-0 may hold the only copy"));
+    assert!(commands(&view).contains(&"recover sample".to_owned()));
+}
+
+#[test]
+fn no_side_is_preferred_while_no_history_has_a_majority() {
+    let undecided = Mismatch {
+        undecided: true,
+        by_majority: false,
+        ..outvoted(0, 1)
+    };
+    let view = store(json!({ "replicas": 5 }), &[undecided]);
+    assert_eq!(actions(&view), []);
+    assert_eq!(commands(&view), ["status sample"]);
+}
+
+#[test]
+fn an_outvoted_member_is_saved_when_its_claim_is_deleted() {
+    let mut view = store(three(), &[outvoted(0, 2)]);
+    volume(&mut view, 0).presence = Presence::Terminating;
+    let actions = actions(&view);
+    assert!(
+        matches!(
+            actions[..],
+            [Step::SaveSurvivor {
+                ordinal: Ordinal(0),
+                ..
+            }]
+        ),
+        "{actions:?}"
+    );
+}
+
+#[test]
+fn a_rolled_back_member_is_replaced_only_with_proof_and_a_majority_is_recovered() {
+    const WORDS: &str = "this member has lost log entries that it acknowledged";
+    let mut view = store(three(), &[]);
+    let is_removed = |view: &View| actions(view).iter().any(Step::changes_group);
+    exit_with(&mut view, 0, 1, WORDS);
+    assert!(!is_removed(&view));
+    exit_with(&mut view, 0, exit::DATA_LOST, WORDS);
+    assert!(is_removed(&view));
+
+    exit_with(&mut view, 1, exit::DATA_LOST, WORDS);
+    exit_with(&mut view, 2, exit::DAMAGED, "");
+    view.group = None;
+    let mut commands = commands(&view);
+    commands.dedup();
+    assert_eq!(commands, ["recover sample"]);
 }
 
 #[test]

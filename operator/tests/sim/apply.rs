@@ -163,6 +163,11 @@ impl World {
 
             Step::Defragment(n, cause) => self.defragment(*n, *cause)?,
             Step::Compact(revision) => self.change(Change::Compact(*revision))?,
+            Step::ReportLoss(seen_revision) => self.change(Change::ReportLoss {
+                cluster_id: self.raft.cluster_id(),
+                seen_revision: *seen_revision,
+            })?,
+            Step::AcceptLoss => self.change(Change::AcceptLoss)?,
             Step::DisarmNoSpace => self.disarm_no_space(view)?,
             Step::DisarmCorrupt(id) => {
                 self.change(Change::Disarm(Alarm {

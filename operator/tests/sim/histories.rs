@@ -13,6 +13,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::LazyLock;
 use std::thread;
 
+use ballast_api::ballast::v1::mismatch::Kind;
 use ballast_operator::cluster::desired::names::Ordinal;
 use ballast_operator::cluster::plan::Step;
 use rand::prelude::*;
@@ -169,7 +170,13 @@ fn play_with_lost_writes(world: &mut World) {
     let mut lower: Vec<u32> = (0..replicas).collect();
     lower.shuffle(&mut world.rng);
     lower.truncate(world.rng.random_range(1..replicas) as usize);
-    world.lose_writes(&lower);
+    if world.rng.random() {
+        world.lose_writes(&lower);
+    } else {
+        let kind = world.pick(&[Kind::Origin, Kind::History, Kind::Revision]);
+        let ahead = world.pick(&[-5, 0, 5]);
+        world.outvote(lower[0], kind, ahead);
+    }
 
     for _ in 0..world.rng.random_range(2..=7) {
         let ordinal = Ordinal(world.rng.random_range(0..replicas));
@@ -183,6 +190,31 @@ fn play_with_lost_writes(world: &mut World) {
         let end = world.operator.passes + world.rng.random_range(0..=30);
         world.run_until(|world| world.operator.passes >= end);
     }
+}
+
+/// A person chooses a side, and the operator may die at any step of the recovery.
+fn play_with_choice_of_side(world: &mut World) {
+    let replicas = world.pick(&[3, 3, 5]);
+    world.edit(json!({ "replicas": replicas }));
+    world.in_place.write_rate = 200;
+    world.run();
+    if world.census() != (replicas as usize, replicas as usize) {
+        return;
+    }
+
+    let outvoted = world.rng.random_range(0..replicas);
+    let kind = world.pick(&[Kind::Origin, Kind::History, Kind::Revision]);
+    // The last is above the revision at which a restore would start by the clock.
+    let ahead = world.pick(&[-5, 5, 1 << 50]);
+    world.outvote(outvoted, kind, ahead);
+    let end = world.operator.passes + world.rng.random_range(0..=10);
+    world.run_until(|world| world.operator.passes >= end);
+
+    let member = format!("s-{}", world.rng.random_range(0..replicas));
+    let keep = world.rng.random::<bool>().then_some(member);
+    world.restore_in_place(&json!({ "survivor": { "keep": keep } }));
+    world.run();
+    world.check_convergence();
 }
 
 fn kind(step: &Step) -> String {
@@ -260,8 +292,13 @@ fn random_histories_with_restores_in_place_keep_the_invariants_and_converge() {
 }
 
 #[test]
-fn random_histories_with_lost_writes_give_up_the_higher_side_only_on_request() {
+fn random_histories_with_lost_writes_give_up_a_side_only_on_request() {
     run_histories(play_with_lost_writes, &[], 2);
+}
+
+#[test]
+fn random_histories_with_an_outvoted_member_end_with_the_chosen_side() {
+    run_histories(play_with_choice_of_side, &["SwitchVolume"], 5);
 }
 
 /// Most passes write the status, so there are fewer of these.

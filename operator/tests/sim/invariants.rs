@@ -142,10 +142,10 @@ impl World {
         }
     }
 
-    /// While members report that revisions differ, only a person may give up the higher side.
+    /// While members report that writes differ, only a person may give up a side.
     fn check_mismatch_step(&self, step: &Step) -> Verdict {
         let sides = &self.raft.sides;
-        if sides.found.is_empty() {
+        if !sides.differ() {
             return Ok(());
         }
 
@@ -153,7 +153,7 @@ impl World {
             Step::RemoveMember(ordinal, _) => ensure(
                 (self.claims.iter())
                     .any(|claim| claim.facts.ordinal == *ordinal && claim.facts.replace_requested),
-                "a member is removed unasked while revisions differ",
+                "a member is removed unasked while writes differ",
             ),
             Step::DeleteVolume(name) => {
                 let claim = &self.claims[self.claim_index(name).unwrap()];
@@ -273,7 +273,7 @@ impl World {
         )?;
         if let Some(claim) = self.intact_claim(peer) {
             // The lower side never serves, so a request cannot wait for all members.
-            let is_urgent = claim.facts.replace_requested && !self.raft.sides.found.is_empty();
+            let is_urgent = claim.facts.replace_requested && self.raft.sides.differ();
             ensure(
                 !self.works(peer) || working == voters || is_urgent,
                 "a working voter is removed while another is down",
@@ -365,6 +365,13 @@ impl World {
         self.record(ensure(
             !ready || self.raft.leader.is_some(),
             "a store without a quorum is Ready",
+        ));
+
+        // The pass that switches still writes the status of the old store.
+        let is_of_old_epoch = self.status.epoch.unwrap_or(0) < self.raft.epoch;
+        self.record(ensure(
+            self.status.lost_writes.is_none() || self.raft.sides.was_set_back || is_of_old_epoch,
+            "writes are reported as lost in a store that was never set back",
         ));
     }
 

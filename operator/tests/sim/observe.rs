@@ -74,7 +74,10 @@ impl World {
                 pod.inputs.checked_hash != self.inputs.checked_hash;
             slot.response = self.ask(pod);
         }
-        let group = view.group_sources().first().map(|_| Group {
+        let group = view.group_sources().first().map(|source| Group {
+            revision: (view.slots[source].report())
+                .filter(|report| !report.is_in_doubt())
+                .map(|report| report.revision),
             cluster_id: self.raft.cluster_id(),
             leader: self.raft.leader,
             members: self
@@ -139,8 +142,9 @@ impl World {
             leader: process.active_since.and(self.raft.leader),
             learner: process.learner,
             term: 0,
-            applied: process.disk.applied,
-            revision: self.raft.revision,
+            // The log of another history may be far longer.
+            applied: process.disk.applied << u8::from(self.raft.sides.is_isolated(process.id)),
+            revision: self.raft.revision_of(process.id),
             version: String::new(),
             db_size: self.raft.bytes_in_use() + process.disk.free,
             db_size_in_use: self.raft.bytes_in_use(),
@@ -160,6 +164,7 @@ impl World {
             slow: Vec::new(),
             mismatches: self.raft.mismatches_of(process.id),
             stopped: self.raft.sides.is_stopped(process.id),
+            losses: self.raft.sides.losses.clone(),
         })
     }
 

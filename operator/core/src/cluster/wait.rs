@@ -97,3 +97,12 @@ impl Reason {
         }
     }
 }
+
+/// The quoted command that saves one member's data, whether or not that member serves.
+pub fn save_command(store: &str, member: &str, has_backup_storage: bool) -> String {
+    if has_backup_storage {
+        format!("`kubectl ballast backup {store} --member {member}`")
+    } else {
+        format!("`kubectl ballast shell {store} {member} -- etcdctl snapshot save {member}.db`")
+    }
+}

@@ -35,6 +35,8 @@ pub const SLOW: &str = "Slow";
 pub const LOW_MEMORY: &str = "LowMemory";
 /// One node, or one of several zones, holds a majority of the voters. Present only while true.
 pub const CONCENTRATED: &str = "Concentrated";
+/// The store lacks writes that it once had. Present only while true.
+pub const WRITES_LOST: &str = "WritesLost";
 /// Progressing under the name that Flux and kstatus read. Present only while true.
 pub const RECONCILING: &str = "Reconciling";
 /// Degraded under the name that Flux and kstatus read. Present only while true.
@@ -55,6 +57,7 @@ pub mod reason {
     pub const TRUSTS_WHOLE_ROOT: &str = "TrustsWholeRoot";
     pub const UP_TO_DATE: &str = "UpToDate";
     pub const AS_EXPECTED: &str = "AsExpected";
+    pub const WRITES_LOST: &str = "WritesLost";
     pub const OVERDUE: &str = "Overdue";
     pub const INVALID_SPEC: &str = "InvalidSpec";
     pub const INVALID_SCHEDULE: &str = "InvalidSchedule";

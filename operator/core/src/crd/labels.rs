@@ -43,6 +43,8 @@ pub const DELETE_FILE_REQUEST: &str = "ballast.dev/delete-file";
 pub const VERIFY_REQUEST: &str = "ballast.dev/verify";
 /// On a new StoreBackup: read the member that the value names, even if it has no quorum.
 pub const WITHOUT_QUORUM_REQUEST: &str = "ballast.dev/without-quorum";
+/// On a StoreCluster: give up the `status.lostWrites` whose `<time>/<seenRevision>` is the value.
+pub const ACCEPT_LOSS_REQUEST: &str = "ballast.dev/accept-loss";
 
 // Annotations of members' pods and claims.
 

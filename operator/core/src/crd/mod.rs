@@ -43,8 +43,8 @@ pub use store_cluster::{
     StoreClusterSpec, WhenDeleted, WhenScaled, WindowSpec,
 };
 pub use store_cluster_status::{
-    BucketCheck, CertificateStatus, Columns, LastBackup, LastDefragmentation, MemberStatus,
-    Operation, RestoreStatus, Standing, StoreClusterStatus, StoreSizes, role,
+    BucketCheck, CertificateStatus, Columns, LastBackup, LastDefragmentation, LostWrites,
+    MemberStatus, Operation, RestoreStatus, Standing, StoreClusterStatus, StoreSizes, role,
 };
 pub use store_restore::{
     DataSource, Evictions, KEEP_OLD_VOLUMES_SECS, RestorePhase, RestoredData, StoreRestore,

@@ -18,9 +18,9 @@ pub struct StoreClusterStatus {
     pub observed_generation: Option<i64>,
 
     /// Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; ClientRestartNeeded,
-    /// CertificateWarning, Slow, LowMemory, Concentrated, Reconciling and Stalled while they are
-    /// true; Archiving and BackupVerified if the spec asks for an archive or for restore tests;
-    /// Compacting once members that report their compactions have answered; Mirroring with
+    /// CertificateWarning, Slow, LowMemory, Concentrated, WritesLost, Reconciling and Stalled while
+    /// they are true; Archiving and BackupVerified if the spec asks for an archive or for restore
+    /// tests; Compacting once members that report their compactions have answered; Mirroring with
     /// `bootstrap.mirror`.
     #[serde(default)]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
@@ -70,6 +70,15 @@ pub struct StoreClusterStatus {
         skip_serializing_if = "Vec::is_empty"
     )]
     pub replaced_cluster_ids: Vec<String>,
+
+    /// The store's revision when this status last changed. A lower one means that writes are lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seen_revision: Option<i64>,
+
+    /// Writes that the store once had and now lacks, until a restore or `kubectl ballast
+    /// accept-loss`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_writes: Option<LostWrites>,
 
     /// The leader's ID, hexadecimal.
     #[serde(default, rename = "memberID", skip_serializing_if = "Option::is_none")]
@@ -189,6 +198,28 @@ pub struct StoreClusterStatus {
     pub stable_inputs: Option<serde_json::Value>,
 }
 
+/// The store went back, although nobody had restored it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct LostWrites {
+    /// When the operator found the loss.
+    pub time: Time,
+    /// The highest revision that the operator or the archiver had seen.
+    pub seen_revision: i64,
+    /// The archive's timeline that holds lost writes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeline: Option<String>,
+    /// Whether the members have been told.
+    pub reported: bool,
+}
+
+impl LostWrites {
+    /// The value of the request that accepts this loss, and no later one.
+    pub fn id(&self) -> String {
+        format!("{}/{}", self.time.0, self.seen_revision)
+    }
+}
+
 /// Values of [`MemberStatus::role`].
 pub mod role {
     pub const LEADER: &str = "Leader";
@@ -227,9 +258,12 @@ pub struct MemberStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub alarms: Vec<String>,
     /// The member's side while the members' data differs: `Lower` lacks writes that `Higher` has,
-    /// and `Outvoted` holds other content than a majority.
+    /// and `Outvoted` holds other data than a majority.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mismatch: Option<Standing>,
+    /// True if the member may hold the only copy of some writes, and no majority agrees with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub only_copy: Option<bool>,
     /// Sizes of the member's database, refreshed after significant changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sizes: Option<StoreSizes>,

@@ -119,7 +119,8 @@ pub struct DataSource {
     #[schemars(length(min = 1, max = 1024))]
     pub key: Option<String>,
 
-    /// After a lost quorum: the newest data on the members' volumes or in the archive.
+    /// After a lost quorum: the newest data on the members' volumes or in the archive. If the
+    /// members' data differs: that of an outvoted member, or of the one in `keep`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub survivor: Option<SurvivorSource>,
 
@@ -149,7 +150,7 @@ impl DataSource {
     }
 }
 
-/// A recovery from a lost quorum.
+/// A recovery from a lost quorum, or from members whose data differs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SurvivorSource {
@@ -157,6 +158,12 @@ pub struct SurvivorSource {
     /// that cannot be reached. Defaults to `false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignore_archive: Option<bool>,
+
+    /// The member, such as `sample-1`, whose side is kept. Writes that only other sides or the
+    /// archive hold are lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 63))]
+    pub keep: Option<String>,
 }
 
 /// The volume of a former member.
@@ -226,6 +233,10 @@ pub struct StoreRestoreStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub closed_time: Option<Time>,
 
+    /// The PVCs of the side that a recovery keeps. Absent if it takes the newest of all data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub side_volumes: Vec<String>,
+
     /// What a recovery found on the members' volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub survey: Option<SurveyStatus>,
@@ -247,7 +258,7 @@ pub struct StoreRestoreStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub served_until: Option<Time>,
 
-    /// The PVCs of the old voters, the one with the newest data first. They are kept for
+    /// The PVCs of the old voters, the best one to go back to first. They are kept for
     /// `spec.keepOldVolumesSeconds`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub old_volumes: Vec<String>,

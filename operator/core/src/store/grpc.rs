@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use ballast_api::ballast::v1::archive_client::ArchiveClient;
+use ballast_api::ballast::v1::{AcceptLossRequest, Loss, Losses, ReportLossRequest};
 use ballast_api::error::Error;
 use ballast_api::supervision::{self, status as metadata};
 use ballast_api::{ClusterId, MemberId, etcdserverpb as pb};
@@ -62,7 +64,11 @@ impl StoreClient for GrpcStoreClient {
             Change::Promote(_) => Some(Error::MemberNotLearner),
             Change::Remove(_) => Some(Error::MemberNotFound),
             Change::Compact(_) => Some(Error::Compacted),
-            Change::SetPeerUrl { .. } | Change::MoveLeader(_) | Change::Disarm(_) => None,
+            Change::SetPeerUrl { .. }
+            | Change::MoveLeader(_)
+            | Change::Disarm(_)
+            | Change::ReportLoss { .. }
+            | Change::AcceptLoss => None,
         };
         match self
             .call(voter, QUORUM_TIMEOUT, |channel| send(channel, change))
@@ -147,6 +153,7 @@ async fn status(channel: Channel) -> Result<MemberReport, Status> {
     let (extra, status, _) = response.into_parts();
     let timings = supervision::timings(&extra).unwrap_or_default();
     let compared = supervision::mismatches(&extra);
+    let losses = supervision::losses(&extra);
     let extra = |key: &str| Some(extra.get(key)?.to_str().ok()?.to_owned());
     let number = |key: &str| extra(key)?.parse().ok();
     let header = status.header.unwrap_or_default();
@@ -176,6 +183,7 @@ async fn status(channel: Channel) -> Result<MemberReport, Status> {
         slow: timings.slow,
         mismatches: compared.mismatches,
         stopped: compared.stopped,
+        losses,
     })
 }
 
@@ -201,9 +209,13 @@ async fn group(channel: Channel) -> Result<Group, Status> {
         member: MemberId::from_wire(alarm.member_id),
         kind: alarm.alarm(),
     });
+
+    // The linearizable read has made the member apply all that was committed, so it cannot lag.
+    let report = status(channel).await?;
     Ok(Group {
         cluster_id: ClusterId(list.header.unwrap_or_default().cluster_id),
-        leader: status(channel).await?.leader,
+        leader: report.leader,
+        revision: (!report.is_in_doubt()).then_some(report.revision),
         members: members.collect(),
         alarms: alarms.collect(),
     })
@@ -257,8 +269,45 @@ async fn send(channel: Channel, change: Change) -> Result<(), Status> {
             };
             KvClient::new(channel).compact(request).await?;
         }
+        Change::ReportLoss {
+            cluster_id,
+            seen_revision,
+        } => report_loss(channel, cluster_id, seen_revision).await?,
+        Change::AcceptLoss => {
+            // The plugin restores the store instead, if the user wants higher revisions.
+            let request = AcceptLossRequest {
+                keep_revision: true,
+            };
+            ArchiveClient::new(channel).accept_loss(request).await?;
+        }
     }
     Ok(())
+}
+
+async fn report_loss(
+    channel: Channel,
+    cluster_id: ClusterId,
+    seen_revision: i64,
+) -> Result<(), Status> {
+    let loss = Loss {
+        seen_revision,
+        ..Loss::default()
+    };
+    let request = ReportLossRequest {
+        cluster_id: cluster_id.0,
+        news: Some(Losses {
+            losses: vec![loss],
+            ..Losses::default()
+        }),
+    };
+
+    match ArchiveClient::new(channel).report_loss(request).await {
+        // Releases before 0.5.0 keep no such notice, so the status alone has it.
+        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
+            Ok(())
+        }
+        result => result.map(drop),
+    }
 }
 
 /// The innermost error, because tonic's own message is only "transport error".

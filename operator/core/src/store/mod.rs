@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use ballast_api::ballast::v1::{Mismatch, Slowness};
+use ballast_api::ballast::v1::{Loss, Mismatch, Slowness};
 pub use ballast_api::etcdserverpb::AlarmType;
 use ballast_api::{ClusterId, MemberId};
 use ballast_archive::report::State;
@@ -118,11 +118,20 @@ pub struct MemberReport {
     pub slow: Vec<Slowness>,
     /// How the member's data differs from its peers'. Releases before 0.4.0 report nothing.
     pub mismatches: Vec<Mismatch>,
-    /// The member serves no keys because of a mismatch. It still votes.
+    /// The member serves no keys because of a mismatch. It still votes if it has a leader.
     pub stopped: bool,
+    /// The losses of writes that nobody has accepted. Releases before 0.5.0 report nothing.
+    pub losses: Vec<Loss>,
 }
 
 impl MemberReport {
+    /// Whether the member itself says that its data is wrong, or may be.
+    pub fn is_in_doubt(&self) -> bool {
+        let is_against_it =
+            |found: &Mismatch| found.undecided || mismatch::sides(found).0.member_id == self.id.0;
+        self.stopped || self.mismatches.iter().any(is_against_it)
+    }
+
     pub fn sizes(&self) -> StoreSizes {
         StoreSizes {
             db_size: self.db_size,
@@ -167,6 +176,9 @@ pub struct Group {
     pub leader: Option<MemberId>,
     pub members: Vec<Member>,
     pub alarms: Vec<Alarm>,
+    /// At least the revision of every write that was acknowledged before the group was read. None
+    /// if the data of the member that answered is in doubt.
+    pub revision: Option<i64>,
 }
 
 impl Group {
@@ -203,6 +215,12 @@ pub enum Change {
     MoveLeader(MemberId),
     Disarm(Alarm),
     Compact(i64),
+    /// Tells the members that the store lacks writes up to this revision.
+    ReportLoss {
+        cluster_id: ClusterId,
+        seen_revision: i64,
+    },
+    AcceptLoss,
 }
 
 /// A client for the members of any store. A trait, so that tests can use model members.

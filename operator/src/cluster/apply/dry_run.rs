@@ -6,13 +6,14 @@ use super::{Applied, Applier, ApplyError, required};
 use crate::cluster::build::archive::build_archiver;
 use crate::cluster::build::inputs::PodInputs;
 use crate::cluster::build::pod::{Start, build_pod};
+use crate::cluster::build::volume::build_data_volume;
 use crate::cluster::desired::names::Ordinal;
 use crate::cluster::helper_pod::fit_helper;
 use crate::cluster::node_fit;
 use crate::cluster::observe::any_node_of;
 use crate::cluster::plan::Comeback;
 use crate::cluster::quota::Exchange;
-use crate::cluster::view::Volume;
+use crate::cluster::view::{Volume, VolumeMarks};
 
 impl Applier<'_> {
     pub(super) async fn admit(&self, comeback: Comeback) -> Applied {
@@ -30,7 +31,9 @@ impl Applier<'_> {
                 Ok(())
             }
             Comeback::RestoredStore => {
-                // A recovery stages its claim later. Admission does not look the claim up.
+                self.admit_staged_claim().await?;
+
+                // Admission does not look the pod's claim up.
                 let volume = Volume {
                     name: view.next_volume_name(Ordinal::FIRST),
                     ordinal: Ordinal::FIRST,
@@ -50,6 +53,26 @@ impl Applier<'_> {
                 self.admit_in_place_of(&pod, &[stopped]).await
             }
         }
+    }
+
+    /// A recovery stages its claim only after the stop, when a refusal would keep the store closed.
+    async fn admit_staged_claim(&self) -> Applied {
+        let view = self.view;
+        if view.in_place.outside.iter().any(Volume::is_staged) {
+            return Ok(());
+        }
+
+        let name = view.next_volume_name(Ordinal::FIRST);
+        let claim = build_data_volume(
+            &view.desired,
+            name,
+            view.new_volume_bytes(),
+            &VolumeMarks::default(),
+        );
+        self.objects
+            .dry_run(&claim)
+            .await
+            .map_err(|error| ApplyError::NoVolume(error.to_string()))
     }
 
     /// The inputs that `create_pod` will take for the member's next pod.

@@ -35,6 +35,23 @@ impl Applier<'_> {
         Ok(())
     }
 
+    pub(super) async fn report_loss(&self, seen_revision: i64) -> Applied {
+        let cluster_id = required(self.view.cluster_id())?;
+        self.change(Change::ReportLoss {
+            cluster_id,
+            seen_revision,
+        })
+        .await
+    }
+
+    pub(super) async fn accept_loss(&self) -> Applied {
+        // Releases before 0.5.0 have neither a notice nor this call.
+        if self.view.reported_losses().is_empty() {
+            return Ok(());
+        }
+        self.change(Change::AcceptLoss).await
+    }
+
     pub(super) async fn defragment(
         &self,
         ordinal: Ordinal,

@@ -48,6 +48,8 @@ pub(crate) enum ApplyError {
          cause, or replace the member"
     )]
     NoNode(String),
+    #[error("nothing is stopped, because the new volume fails its dry run: {0}")]
+    NoVolume(String),
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error("cannot issue a certificate: {0}")]
@@ -65,6 +67,7 @@ impl ApplyError {
             Self::Request(error) => error.is_refusal(),
             Self::NotAdmitted(_)
             | Self::NoNode(_)
+            | Self::NoVolume(_)
             | Self::Store(StoreError::Refused(_))
             | Self::Certificate(_)
             | Self::NoCertManager => true,
@@ -154,6 +157,8 @@ impl Applier<'_> {
                 let (member, kind) = (Some(*id), AlarmType::Corrupt);
                 self.change(Change::Disarm(Alarm { member, kind })).await
             }
+            Step::ReportLoss(seen_revision) => self.report_loss(*seen_revision).await,
+            Step::AcceptLoss => self.accept_loss().await,
 
             Step::CreateBackupVolume => self.create_backup_volume().await,
             Step::UpdateBackupVolume => self.grow_backup_volume().await,

@@ -64,6 +64,7 @@ pub(crate) async fn observe(
     let last_status = cluster.status.clone().unwrap_or_default();
     let mut view = View::new(Arc::new(desired), last_status, now);
     let mut live = Live::default();
+    view.remembered_revision = memory.revision;
 
     // A defragmentation's result is read before the members are asked, so that the sizes which they
     // report are at least as new as that result.

@@ -40,8 +40,8 @@ pub(super) fn no_space(view: &View) -> Option<Step> {
         return Some(Step::DisarmNoSpace);
     }
 
-    // Where revisions differ, the history may be all that shows which writes a side lacks.
-    let may_compact = view.desired.defragmentation.compact_on_no_space && !view.revisions_differ();
+    // Where writes differ, the history may be all that shows which writes a side lacks.
+    let may_compact = view.desired.defragmentation.compact_on_no_space && !view.writes_differ();
     let is_compacted = view.last_status.compacted_revision >= Some(revision);
     let can_keep_history = (view.reports()).all(|report| will_fit_with_history(view, report));
     if !may_compact || is_compacted || can_keep_history {

@@ -227,9 +227,9 @@ fn is_rolling(view: &View) -> bool {
 
 /// Deletes the first expired backup that no store is restoring.
 pub(super) fn prune(view: &View) -> Option<Step> {
-    // A store that does not serve may need any of its backups. Where revisions differ, the newest
-    // backups may have been read from the lower side before it was found.
-    if serving(view).is_none() || view.revisions_differ() {
+    // A store that does not serve may need any of its backups. Where writes differ or are lost,
+    // the newest backups may lack what the older ones hold.
+    if serving(view).is_none() || view.writes_differ() || view.lost_writes().is_some() {
         return None;
     }
 

@@ -70,7 +70,7 @@ fn after_removal(view: &View, ordinal: Ordinal) -> Option<Comeback> {
     let is_sound = slot.is_voter()
         && slot.healthy
         && evidence_of_loss(view, slot).is_none()
-        && !view.revisions_differ();
+        && !view.writes_differ();
     let is_replaced = ordinal.is_below(view.desired.replicas);
     (is_sound && is_replaced).then_some(Comeback::Member {
         ordinal,

@@ -110,6 +110,10 @@ fn why_missing(view: &View, member: &MemberStatus) -> Option<String> {
         return Some(format!("{name} has lost its volume"));
     };
 
+    if slot.is_rolled_back() {
+        return Some(format!("{name} was set back and lacks writes"));
+    }
+
     // A member that was restarted without a quorum is sound but silent, so its start counts too.
     let is_running = slot.report().is_some() || slot.started_at().is_some();
     let had_time_to_start = slot.pod.as_ref().is_some_and(|pod| is_overdue(view, pod));
@@ -152,7 +156,7 @@ fn data_problem(view: &View, slot: &Slot) -> Option<Step> {
     // A repair fills a new member from the others, so they must exist, run and agree. If it is
     // automatic, `repair.rs` deals with a lost member and the user has nothing to do.
     let is_repairable =
-        view.voters().count() > 1 && view.desired.replicas > 0 && !view.revisions_differ();
+        view.voters().count() > 1 && view.desired.replicas > 0 && !view.writes_differ();
     if is_repairable && view.desired.repair.automatic {
         return None;
     }
@@ -187,10 +191,12 @@ fn pod_problem(view: &View, slot: &Slot, pod: &MemberPod) -> Option<Step> {
         return Some(failing(view, slot, Some(exit::DISK_FULL), why));
     }
 
-    // A learner is never ready. Nor is a member that refuses clients because its data is wrong, and
-    // `mismatch.rs` explains that.
-    let is_unready_by_design = slot.is_learner() || (slot.refuses_clients() && view.is_wrong(slot));
-    if slot.healthy && (pod.state == PodState::Ready || is_unready_by_design) {
+    // A learner is never ready. Nor is a member that refuses clients because of its data, which may
+    // have no leader either; `mismatch.rs` explains that.
+    let is_sound = slot.healthy && (pod.state == PodState::Ready || slot.is_learner());
+    let is_withheld = slot.refuses_clients()
+        && (view.may_hold_only_copy(slot) || (slot.healthy && view.is_wrong(slot)));
+    if is_sound || is_withheld {
         return None;
     }
 
@@ -363,6 +369,16 @@ fn failing(view: &View, slot: &Slot, exit_status: Option<u8>, message: &str) -> 
         ));
     }
 
+    // The member's own message is left out, because its commands are not for a pod.
+    if slot.is_rolled_back() {
+        let advice = replace_advice(view, slot);
+        return Reason::PodFailing.wait(format!(
+            "{name} has lost log entries that it acknowledged, as when a volume is set back, and \
+             may hold writes that the others lack (see `kubectl logs {name}`): put its newest \
+             volume back; or accept the loss, and {advice}"
+        ));
+    }
+
     // A member that fails in the middle of an update, with the new settings, is blamed on those
     // settings. That holds even if it reports damaged data, because a new image may be at fault.
     let is_updated = (slot.usable_pod()).is_some_and(|pod| pod.inputs == view.inputs);
@@ -414,8 +430,8 @@ fn replace_advice(view: &View, slot: &Slot) -> String {
     if view.group.is_none() {
         return restore_advice(view);
     }
-    if view.standing(slot) == Some(Standing::Higher) {
-        return "keep its volume, which holds writes that other members lack".to_owned();
+    if view.standing(slot) == Some(Standing::Higher) || view.may_hold_only_copy(slot) {
+        return "keep its volume, which may hold writes that other members lack".to_owned();
     }
     format!(
         "replace it with `kubectl ballast replace {} {}`",
@@ -429,11 +445,12 @@ fn replace_advice(view: &View, slot: &Slot) -> String {
 fn restore_advice(view: &View) -> String {
     let store = &view.desired.name;
 
-    let may_hold_data = |slot: &Slot| {
-        slot.usable_volume().is_some_and(|volume| !volume.lost)
-            && !matches!(slot.exit_status(), Some(exit::DAMAGED | exit::DATA_LOST))
-            && view.other_cluster(slot).is_none()
-    };
+    if view.only_copies().next().is_some() {
+        return format!("choose a side, as `kubectl ballast status {store}` explains");
+    }
+
+    let may_hold_data =
+        |slot: &Slot| slot.volume_with_data().is_some() && view.other_cluster(slot).is_none();
     if view.slots.values().any(may_hold_data) {
         return format!("go on from the newest data with `kubectl ballast recover {store}`");
     }

@@ -85,7 +85,7 @@ pub(super) fn plan(view: &View, group: &Group) -> Next {
     // The leader fills the learner, so it must be known to have the right data. Otherwise it would
     // pass wrong data on, and might win a majority for it.
     if view.has_undecided_mismatch() {
-        return wait_for("a decision on which member's content is right");
+        return wait_for("a decision on which member's data is right");
     }
     if let Some(untrusted) = view.leader().filter(|slot| !view.is_trusted(slot)) {
         return match leader::successor(view, untrusted) {

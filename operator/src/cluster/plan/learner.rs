@@ -58,8 +58,8 @@ pub(super) fn plan(view: &View, group: &Group) -> Next {
 
 /// Why the learner should be removed from a store that is meant to have `size` members.
 fn reason_to_remove(view: &View, slot: &Slot, size: u32) -> Option<&'static str> {
-    // While revisions differ, a learner may hold the last copy of the higher side's data.
-    if view.revisions_differ() && !slot.replace_requested() {
+    // While writes differ, a learner may hold the only copy of some of them.
+    if view.writes_differ() && !slot.replace_requested() {
         return None;
     }
 

@@ -50,9 +50,9 @@ pub(super) fn volume(view: &View, slot: &Slot) -> Option<Step> {
         return Some(Step::RetainVolume(volume.name.clone()));
     }
 
-    // While revisions differ, the claim may hold the higher side's data. It blocks nothing, because
+    // While writes differ, the claim may hold the only copy of some. It blocks nothing, because
     // a new member gets another claim.
-    if view.revisions_differ() {
+    if view.writes_differ() {
         return None;
     }
     Some(Step::DeleteVolume(volume.name.clone()))

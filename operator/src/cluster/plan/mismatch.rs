@@ -1,12 +1,13 @@
 //! Explains how the members' data differs, and what the user can do. It plans no action.
 //!
 //! ```text
-//! revisions differ   (repair.rs: remove only on request) -> (grow.rs: fill from the higher side)
-//! content differs    (repair.rs: replace the member that a majority contradicts)
+//! a member is outvoted   a person chooses a side -> (in_place/side.rs: recover from that side)
+//! a side lacks writes    (repair.rs: remove only on request) -> (grow.rs: fill from the higher)
+//! only content differs   (repair.rs: replace the member that a majority contradicts)
 //! ```
 //!
-//! The lower side may be a majority, so where revisions differ no count of votes says which data to
-//! keep. Each procedure that could lose the higher side asks `View::revisions_differ` itself.
+//! A majority decides who serves, but not which data is worth keeping. Each procedure that could
+//! lose the only copy of some writes asks `View::writes_differ` itself.
 
 use std::collections::BTreeSet;
 
@@ -15,24 +16,88 @@ use ballast_api::ballast::v1::Mismatch;
 use super::{ReasonExt, Step};
 use crate::cluster::version::compares_no_data;
 use crate::cluster::view::{Slot, View};
-use crate::cluster::wait::Reason;
+use crate::cluster::wait::{Reason, save_command};
 use crate::crd::Standing;
 use crate::store::mismatch::{describe, sides};
+
+const HELD: &str = "until then the operator repairs, removes and updates no member by itself";
 
 /// The wait that describes the mismatches between members, with their remedy.
 pub(super) fn report(view: &View) -> Option<Step> {
     let mismatches = view.mismatches();
-    if mismatches.is_empty() {
+    if mismatches.is_empty() && !view.writes_differ() {
         return None;
     }
 
-    let advice = if view.revisions_differ() {
+    let outvoted: Vec<&Slot> = view
+        .only_copies()
+        .filter(|slot| view.is_wrong(slot))
+        .collect();
+    let advice = if !outvoted.is_empty() {
+        outvoted_advice(view, &outvoted)
+    } else if view.has_lower_side() {
         revision_advice(view)
+    } else if view.writes_differ() {
+        undecided_advice(view)
     } else {
         content_advice(view)
     };
-    let findings = findings(&mismatches);
+
+    let findings = if mismatches.is_empty() {
+        "the members' histories differ".to_owned()
+    } else {
+        findings(&mismatches)
+    };
     Some(Reason::DataMismatch.wait(format!("{findings}; {advice}")))
+}
+
+/// The advice where a majority goes on without these members. Scripts and people in a hurry run
+/// whatever a condition names, so it has only the commands that keep the outvoted data.
+fn outvoted_advice(view: &View, outvoted: &[&Slot]) -> String {
+    let store = &view.desired.name;
+    let names: Vec<String> = outvoted.iter().map(|slot| view.name(slot)).collect();
+    let names = names.join(" and ");
+
+    let answering = outvoted
+        .iter()
+        .copied()
+        .filter(|slot| slot.report().is_some());
+    let of_majority = (view.voters()).find(|slot| slot.healthy && view.is_trusted(slot));
+    let has_storage = view.desired.backup.is_some();
+    let saves: Vec<String> = (answering.chain(of_majority))
+        .map(|slot| save_command(store, &view.name(slot), has_storage))
+        .collect();
+    let save = if saves.is_empty() {
+        String::new()
+    } else {
+        format!("save the data with {}; ", saves.join(" and "))
+    };
+
+    let remedy = if outvoted
+        .iter()
+        .any(|slot| slot.volume_with_data().is_some())
+    {
+        format!(
+            "to go on with the data of {names}, which loses the writes that only the majority \
+             took, run `kubectl ballast recover {store}`"
+        )
+    } else {
+        format!("the volume of {names} is damaged or going, so put it back if you can")
+    };
+    format!(
+        "{names} may hold the only copy of some writes, so delete no claim; {save}{remedy}; \
+         `kubectl ballast status {store}` compares the sides, and says how to keep the majority's; \
+         {HELD}"
+    )
+}
+
+fn undecided_advice(view: &View) -> String {
+    format!(
+        "each side may hold the only copy of some writes, so delete no claim; bring back any \
+         member that is down, so that a majority can decide; if none forms, `kubectl ballast \
+         status {}` says how to save the sides and choose one; {HELD}",
+        view.desired.name
+    )
 }
 
 /// Describes each wrong member once, so that the advice still fits into the note of an event.
@@ -64,7 +129,6 @@ fn uncompared_members(view: &View) -> Vec<&Slot> {
 
 /// The advice where some members lack writes. It begins with the remedy that keeps those writes.
 fn revision_advice(view: &View) -> String {
-    const HELD: &str = "until then the operator repairs, removes and updates no member by itself";
     let store = &view.desired.name;
 
     // A serving member is preferred, because it can be saved and can fill new members.

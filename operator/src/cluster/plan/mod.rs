@@ -23,6 +23,7 @@ mod in_place_step;
 mod leader;
 mod learner;
 mod leftovers;
+mod loss;
 mod marks;
 mod mirror;
 mod mismatch;
@@ -114,6 +115,7 @@ const PROCEDURES: &[Procedure] = &[
     PerSlot(learner::progress),
     Single(archive::plan),
     Single(rescue::plan),
+    Single(loss::plan),
     Single(alarms::corrupt),
     Single(alarms::no_space),
     Single(alarms::low_disk_space),

@@ -101,6 +101,10 @@ pub(super) fn needs_remount(view: &View, slot: &Slot) -> bool {
 /// Why the slot's member cannot return with the right data. None if it still might: a member is
 /// never given up merely for being down.
 pub(super) fn evidence_of_loss(view: &View, slot: &Slot) -> Option<&'static str> {
+    if view.may_hold_only_copy(slot) {
+        return None;
+    }
+
     // Wrong data is the only loss that a healthy member can have.
     if has_corrupt_alarm(view, slot) || view.standing(slot) == Some(Standing::Outvoted) {
         return Some("its data differs from the majority's");
@@ -120,6 +124,8 @@ pub(super) fn evidence_of_loss(view: &View, slot: &Slot) -> Option<&'static str>
     // The claim exists, so only a pod that tries to use it can show that it is of no use.
     let pod = slot.pod.as_ref()?;
     match slot.exit_status() {
+        // A rolled-back member has this status only if the leader holds all that it committed.
+        Some(exit::DATA_LOST) if slot.is_rolled_back() => Some("its volume was set back"),
         Some(exit::DATA_LOST) => Some("its volume came back empty"),
         // Under an image that no healthy voter runs, the image may be at fault instead of the data.
         Some(exit::DAMAGED) => image_is_proven(view, pod).then_some("its data is damaged"),

@@ -7,7 +7,7 @@
 //! A member counts as lost only with evidence that it cannot return. A full disk, a lack of memory,
 //! a missing image and a node that is not ready are no such evidence.
 //!
-//! While revisions differ, only a request removes a member: even a damaged volume may hold the only
+//! While writes differ, only a request removes a member: even a damaged volume may hold the only
 //! copy of some writes. The last voter is never removed, since no member could fill its successor.
 
 use super::questions::{evidence_of_loss, needs_other_volume};
@@ -52,8 +52,8 @@ pub(super) fn lost(view: &View, group: &Group) -> Next {
 
 /// Why the voter should be removed without waiting for all others to serve.
 fn why_lost(view: &View, slot: &Slot) -> Option<&'static str> {
-    // While revisions differ, the lower side never serves, so no request can wait for that.
-    if view.revisions_differ() {
+    // While writes differ, one side never serves, so no request can wait for that.
+    if view.writes_differ() {
         return slot.replace_requested().then_some(REQUESTED);
     }
 
@@ -76,7 +76,7 @@ fn why_lost(view: &View, slot: &Slot) -> Option<&'static str> {
 ///
 /// Growth takes precedence, so each removed member has a successor before the next one goes.
 pub(super) fn volumes(view: &View, group: &Group) -> Next {
-    if view.revisions_differ() || group.voters() <= 1 {
+    if view.writes_differ() || group.voters() <= 1 {
         return Ok(None);
     }
 

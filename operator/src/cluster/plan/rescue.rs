@@ -15,7 +15,23 @@ const RESCUE_PAUSE_SECS: i64 = 30;
 
 /// Backs up a store immediately when its data may be about to go.
 pub(super) fn plan(view: &View) -> Option<Step> {
-    save_from_deleted_claims(view).or_else(|| save_survivor(view))
+    save_from_deleted_claims(view)
+        .or_else(|| save_only_copy(view))
+        .or_else(|| save_survivor(view))
+}
+
+/// Saves a member that no other can stand in for, and whose claim will go with its pod.
+fn save_only_copy(view: &View) -> Option<Step> {
+    let mut endangered = view
+        .only_copies()
+        .filter(|slot| slot.volume_is_terminating());
+    endangered.find_map(|slot| {
+        let data_hash = hash(&(&view.desired.uid, slot.report()?.id.0));
+        Some(Step::SaveSurvivor {
+            name: next_rescue(view, "saved", data_hash)?,
+            ordinal: slot.ordinal,
+        })
+    })
 }
 
 /// Saves a store that still serves, but whose last good claims will go with their pods.

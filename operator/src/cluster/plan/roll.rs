@@ -37,14 +37,14 @@ pub(super) fn unreachable_single(view: &View) -> Option<Step> {
 
 /// The outdated member whose turn it is.
 fn next_member(view: &View) -> Option<&Slot> {
-    let revisions_differ = view.revisions_differ();
+    let writes_differ = view.writes_differ();
     let is_due = |slot: &Slot| {
         // The temporary members of a surge are not updated, because they leave afterwards.
         let stays = slot.ordinal.is_below(view.desired.replicas);
-        // While revisions differ, a member of the higher side that falls behind in a restart
+        // While writes differ, a member of the higher side that falls behind in a restart
         // refuses the lower side's snapshot, and then answers nobody. Only a person may risk that.
         let is_allowed =
-            !revisions_differ || slot.usable_pod().is_some_and(|pod| pod.requests.restart);
+            !writes_differ || slot.usable_pod().is_some_and(|pod| pod.requests.restart);
         // A terminating claim would disappear with its pod.
         let keeps_claim = slot.usable_volume().is_some();
         stays && is_allowed && keeps_claim && is_outdated(view, slot)

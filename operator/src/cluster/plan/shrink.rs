@@ -12,8 +12,8 @@ use crate::cluster::view::View;
 use crate::store::Group;
 
 pub(super) fn plan(view: &View, group: &Group) -> Next {
-    // While revisions differ, a surplus member may hold the only copy of some writes.
-    if view.revisions_differ() {
+    // While writes differ, a surplus member may hold the only copy of some writes.
+    if view.writes_differ() {
         return Ok(None);
     }
 

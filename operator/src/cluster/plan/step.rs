@@ -159,6 +159,10 @@ pub enum Step {
     DisarmNoSpace,
     /// Disarms the alarm of the removed member with this ID.
     DisarmCorrupt(MemberId),
+    /// Tells the members that the store lacks writes up to this revision.
+    ReportLoss(i64),
+    /// Withdraws all notices of lost writes.
+    AcceptLoss,
 
     CreateBackupVolume,
     UpdateBackupVolume,
@@ -256,6 +260,8 @@ impl Step {
             Self::Compact(_) => "Compact",
             Self::DisarmNoSpace => "DisarmNoSpace",
             Self::DisarmCorrupt(_) => "DisarmCorrupt",
+            Self::ReportLoss(_) => "ReportLoss",
+            Self::AcceptLoss => "AcceptLoss",
             Self::CreateBackupVolume => "CreateBackupVolume",
             Self::UpdateBackupVolume => "UpdateBackupVolume",
             Self::CheckBucket => "CheckBucket",
@@ -356,6 +362,8 @@ impl Step {
             Self::Compact(revision) => format!("compacting to revision {revision} to end NOSPACE"),
             Self::DisarmNoSpace => "disarming NOSPACE: all members are below 90% of quota".into(),
             Self::DisarmCorrupt(id) => format!("disarming CORRUPT of removed member {id}"),
+            Self::ReportLoss(_) => "telling the members that writes are lost".into(),
+            Self::AcceptLoss => "giving up the lost writes, as requested".into(),
             Self::CreateBackupVolume => "creating the backup volume".into(),
             Self::UpdateBackupVolume => "requesting a larger backup volume".into(),
             Self::CheckBucket => "testing access to the backup bucket".into(),
@@ -387,6 +395,7 @@ impl Step {
             Self::Defragment(..)
                 | Self::Compact(_)
                 | Self::DisarmNoSpace
+                | Self::ReportLoss(_)
                 | Self::CheckBucket
                 | Self::DeleteHelper(Helper::Bucket)
                 | Self::CreateBackup { .. }

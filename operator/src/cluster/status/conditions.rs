@@ -4,7 +4,7 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::backups::backup_ready;
-use super::{archive, certificates, memory, mirror, overdue, proofs, slow, space};
+use super::{archive, certificates, loss, memory, mirror, overdue, proofs, slow, space};
 use crate::clock;
 use crate::cluster::desired::names::Holder;
 use crate::cluster::plan::{
@@ -55,6 +55,7 @@ pub(super) fn record(
     let progressing = progressing(view, decision, attempts);
     let no_space = no_space(view, &space::largest(status, view));
     let compacting = space::compacting(status, view);
+    let writes_lost = loss::condition(status, view);
     let (archiving, verified) = (archive::archiving(view), proofs::verified(status, view));
     let (short, message) =
         summary(&ready, &progressing, &degraded, &no_space).unwrap_or_else(|| {
@@ -108,6 +109,7 @@ pub(super) fn record(
         (conditions::LOW_MEMORY, memory::condition(view)),
         (conditions::CONCENTRATED, super::placement::condition(view)),
         (conditions::SLOW, slow::condition(view)),
+        (conditions::WRITES_LOST, writes_lost),
         (conditions::RECONCILING, reconciling),
         (conditions::STALLED, stalled),
     ] {
@@ -279,6 +281,7 @@ fn degraded(
     let mut waits = decision.pending.iter().filter_map(Step::as_wait);
     let is_pending = waits.any(|wait| wait.reason == Reason::AuthorityLost);
     let problems: Vec<ConditionState> = problems
+        .chain(loss::condition(status, view))
         .chain(certificates::lost(view).filter(|_| !is_pending))
         .collect();
 

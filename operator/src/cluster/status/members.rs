@@ -96,6 +96,7 @@ fn member(view: &View, slot: &Slot, done: Option<&Step>) -> MemberStatus {
         node: slot.pod.as_ref().and_then(|pod| pod.node.clone()),
         volume: slot.volume.as_ref().map(|volume| volume.name.clone()),
         mismatch: view.standing(slot),
+        only_copy: view.may_hold_only_copy(slot).then_some(true),
         sizes: earlier.sizes.filter(|_| slot.volume.is_some()),
         ..earlier
     };

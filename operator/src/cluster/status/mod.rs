@@ -10,6 +10,7 @@ pub(crate) mod archive;
 mod backups;
 mod certificates;
 mod conditions;
+mod loss;
 mod members;
 mod memory;
 mod mirror;
@@ -57,6 +58,7 @@ pub fn compute(
         status.stable_inputs = Some(json!(PodInputs::of(desired)));
     }
     members::record(&mut status, view, done);
+    loss::record(&mut status, view, done);
     backups::record(&mut status, view);
     archive::record(&mut status, view);
     status.placement.clone_from(&view.placement);
@@ -69,6 +71,7 @@ pub fn compute(
     status.operations = operations(view, decision);
     status.columns = Some(columns(&status, desired.replicas));
     conditions::record(&mut status, view, decision, attempts);
+    loss::record_revision(&mut status, view);
     status
 }
 

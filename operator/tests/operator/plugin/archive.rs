@@ -9,7 +9,7 @@ use super::{assert_has, restored_spec, run};
 use crate::archive::{POD, URI, ago, archiving, bucket, current, proof, report};
 use crate::support::backup;
 use crate::support::fake_kube::LOG_ANNOTATION;
-use crate::support::world::{BACKUPS, PODS, World};
+use crate::support::world::{BACKUPS, PODS, RESTORES, World};
 
 const ACCESS: &str = "--endpoint http://s3.test --credentials-secret s3 --image ballast:1";
 
@@ -293,4 +293,35 @@ async fn a_mistake_about_an_archive_is_named_and_changes_nothing() {
         assert_has(&run(world, line).await.unwrap_err(), error);
     }
     assert!(world.kube.writes().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn recover_reads_the_archive_before_anything_is_stopped() {
+    const RECOVER: &str = "recover sample --yes --wait=false";
+    let world = &archiving(json!({})).await;
+    world.store.set_report(None);
+    world.settle().await;
+
+    let timeline = |name: &str| TimelineSummary {
+        name: name.to_owned(),
+        cluster_id: "abc".to_owned(),
+        ..TimelineSummary::default()
+    };
+    let forked = Summary {
+        timelines: vec![timeline("one"), timeline("two")],
+        ..Summary::default()
+    };
+    let forked = json!({ "archives": [forked], "backups": [] }).to_string();
+    for (log, code, cause) in [
+        ("AccessDenied", 1, "AccessDenied"),
+        (&forked, 0, "(one, two)"),
+    ] {
+        let error = with_pod(world, RECOVER, log, code).await.0.unwrap_err();
+        assert_has(&error, cause);
+        assert_has(&error, "recover sample --ignore-archive`");
+        assert!(world.kube.names(RESTORES).is_empty());
+    }
+
+    let (result, _) = with_pod(world, RECOVER, &listing(&json!({})), 0).await;
+    assert_has(&result.unwrap(), "requested");
 }

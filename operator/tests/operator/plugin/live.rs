@@ -93,6 +93,7 @@ async fn answer(header: ResponseHeader, request: Request) -> axum::response::Res
                 let reported = Mismatches {
                     mismatches: vec![lower(0, 2)],
                     stopped: true,
+                    ..Mismatches::default()
                 };
                 let value = MetadataValue::from_bytes(&reported.encode_to_vec());
                 let mut metadata = MetadataMap::new();

@@ -7,6 +7,7 @@ mod in_place;
 mod live;
 mod moves;
 mod proxy;
+mod sides;
 mod undelete;
 
 use std::path::Path;

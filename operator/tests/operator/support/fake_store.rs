@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard};
 
 use async_trait::async_trait;
-use ballast_api::ballast::v1::{Mismatch, Slowness};
+use ballast_api::ballast::v1::{Loss, Mismatch, Slowness};
 use ballast_api::{ClusterId, MemberId};
 use ballast_archive::report;
 use ballast_operator::clock;
@@ -58,6 +58,7 @@ impl StoreReport {
             slow: Vec::new(),
             mismatches: Vec::new(),
             stopped: false,
+            losses: Vec::new(),
         }
     }
 
@@ -71,6 +72,7 @@ impl StoreReport {
             leader,
             members,
             alarms: alarms.collect(),
+            revision: Some(7),
         }
     }
 }
@@ -102,6 +104,9 @@ pub(crate) struct State {
     pub(crate) mismatches: Vec<Mismatch>,
     /// Members with wrong data go on serving.
     pub(crate) only_warns: bool,
+    /// What a linearizable read reaches, in place of the members' own revision.
+    pub(crate) revision: Option<i64>,
+    pub(crate) losses: Vec<Loss>,
 }
 
 #[derive(Default)]
@@ -206,6 +211,7 @@ impl StoreClient for FakeStore {
         Ok(MemberReport {
             stopped: report.stopped && !state.only_warns,
             learner: member.learner,
+            losses: state.losses.clone(),
             index_memory: state.index_memory,
             slow: state.slow.get(&member.id).cloned().unwrap_or_default(),
             release: state.release.clone(),
@@ -242,11 +248,10 @@ impl StoreClient for FakeStore {
 
     async fn group(&self, _: &Target) -> Result<Group, StoreError> {
         let state = self.state();
-        Ok(state
-            .report
-            .as_ref()
-            .unwrap()
-            .of_group(state.members.clone(), state.leader))
+        let report = state.report.as_ref().unwrap();
+        let mut group = report.of_group(state.members.clone(), state.leader);
+        group.revision = state.revision.or(group.revision);
+        Ok(group)
     }
 
     async fn change(&self, _: &Target, change: Change) -> Result<(), StoreError> {
@@ -257,6 +262,11 @@ impl StoreClient for FakeStore {
             Change::Remove(id) => state.members.retain(|member| member.id != id),
             Change::SetPeerUrl { id, peer_url } => state.member(id).peer_url = peer_url,
             Change::MoveLeader(id) => state.leader = Some(id),
+            Change::ReportLoss { seen_revision, .. } => state.losses.push(Loss {
+                seen_revision,
+                ..Loss::default()
+            }),
+            Change::AcceptLoss => state.losses.clear(),
             Change::Compact(_) => state.calls.push("compact"),
             Change::Disarm(alarm) => {
                 state.calls.push("disarm");

@@ -1,7 +1,10 @@
-//! Scenarios in which a majority of the members lacks writes that one member has.
+//! Scenarios in which a majority of the members lacks writes that one member has, or all had.
 
+use std::sync::Arc;
+
+use ballast_api::ballast::v1::mismatch::Kind;
 use ballast_operator::cluster::desired::names::Ordinal;
-use ballast_operator::crd::RestorePhase;
+use ballast_operator::crd::{RestorePhase, conditions};
 use serde_json::json;
 
 use super::store;
@@ -63,4 +66,83 @@ fn a_recovery_goes_on_from_a_silent_higher_member_although_its_log_is_older() {
     let status = world.in_place.restores[0].status.clone().unwrap();
     world.assert(status.phase == Some(RestorePhase::Done));
     world.assert(status.survey.unwrap().best_volume == Some(claim));
+}
+
+#[test]
+fn an_outvoted_member_is_given_up_only_on_request_and_the_majority_stays_ready() {
+    for kind in [Kind::Origin, Kind::History, Kind::Revision] {
+        let mut world = store(3);
+        world.in_place.write_rate = 200;
+        world.outvote(2, kind, -5);
+        world.degrade("DataMismatch");
+        world.assert(world.condition(conditions::READY).0 == "True");
+
+        // The majority's figures go on changing, and the status does not.
+        let status = world.status.clone();
+        world.run_for(600);
+        world.assert(world.status == status);
+
+        world.inject(2, Fault::Disk(Defect::Damaged));
+        world.degrade("DataMismatch");
+        world.assert_steps("");
+
+        world.inject(2, Fault::RequestReplace);
+        world.converge_without_outage();
+    }
+}
+
+#[test]
+fn no_member_is_stopped_to_recover_from_a_volume_that_cannot_be_used() {
+    for fault in [
+        Fault::Disk(Defect::Damaged),
+        Fault::DeleteClaimAndPod,
+        Fault::Node(Node::Deleted),
+    ] {
+        let mut world = store(3);
+        world.in_place.write_rate = 200;
+        world.outvote(2, Kind::History, 5);
+        world.inject(2, fault);
+        world.degrade("DataMismatch");
+
+        world.restore_in_place(&survivor());
+        world.run_for(600);
+        world.assert(world.times("StopMembers").is_empty());
+    }
+}
+
+/// A store whose volumes were all set back while it hibernated, and that has written on since.
+fn set_back() -> World {
+    let mut world = store(3);
+    world.raft.revision = 500;
+    world.edit(json!({ "replicas": 0 }));
+    world.run_for(60);
+    world.set_back(1);
+    world.edit(json!({ "replicas": 3 }));
+    world.converge();
+
+    world.in_place.write_rate = 200;
+    world.degrade("WritesLost");
+    world.assert(world.condition(conditions::READY).0 == "True");
+    world
+}
+
+#[test]
+fn lost_writes_outlast_the_status_and_end_when_they_are_accepted() {
+    let mut world = set_back();
+    world.lose_status();
+    world.degrade("WritesLost");
+
+    let id = world.status.lost_writes.as_ref().unwrap().id();
+    Arc::make_mut(&mut world.desired).accepted_loss = Some(id);
+    world.run_for(60);
+    world.assert(world.condition(conditions::DEGRADED).0 == "False");
+    world.assert(world.raft.sides.losses.is_empty());
+}
+
+#[test]
+fn lost_writes_end_with_a_restore() {
+    let mut world = set_back();
+    world.restore_in_place(&json!({ "survivor": { "keep": "s-1" } }));
+    world.converge();
+    world.assert(world.raft.epoch == 1 && world.status.lost_writes.is_none());
 }

@@ -3,7 +3,7 @@
 //! 1. Two epochs never both have a quorum.
 //! 2. No revision is served twice.
 //! 3. No old claim is changed or deleted before the switch.
-//! 4. An abort loses no write, and a recovery none that a readable volume holds.
+//! 4. An abort loses no write, and a recovery none that a readable volume of the kept side holds.
 //! 5. Secrets and Services do not change.
 
 use ballast_operator::cluster::build::in_place::FillSource;
@@ -130,6 +130,28 @@ impl World {
             restore.spec.replaces_cluster_id == self.raft.cluster_id().to_string(),
             "a manifest restores twice",
         )?;
+
+        if let Some(fork) = self.raft.sides.fork
+            && let Some(recovery) = &restore.spec.source.survivor
+        {
+            let outvoted = self.raft.member(fork.id).unwrap().ordinal;
+            let is_wanted = (recovery.keep.as_ref())
+                .is_none_or(|name| *name == self.desired.member_name(outvoted));
+            let survey = restore
+                .status
+                .as_ref()
+                .and_then(|status| status.survey.as_ref());
+            let source = survey.and_then(|survey| self.claim_index(survey.best_volume.as_ref()?));
+            let is_kept = source.map(|index| self.claims[index].facts.ordinal == outvoted);
+            ensure(
+                is_kept.is_none_or(|is_kept| is_kept == is_wanted),
+                "a recovery keeps the wrong side",
+            )?;
+            if is_wanted {
+                return Ok(());
+            }
+        }
+
         let readable = self.claims.iter().filter(|claim| {
             self.is_listed(claim)
                 && claim.facts.presence.is_usable()

@@ -2,6 +2,7 @@
 //!
 //! The rules are those of the server's `bootstrap`, and of its handlers for changes of members.
 
+use ballast_api::ballast::v1::Loss;
 use ballast_api::supervision::exit;
 use ballast_api::{ClusterId, MemberId};
 use ballast_operator::cluster::desired::names::Ordinal;
@@ -339,6 +340,9 @@ impl World {
             peer.has_run |= disk.applied > 0;
             (process.learner, process.scheme) = (peer.entry.learner, peer.scheme);
             (process.disk, process.partitioned) = (*disk, matches!(node, Node::Partitioned));
+            if self.raft.sides.is_isolated(process.id) {
+                (process.partitioned, process.answers) = (true, true);
+            }
         }
     }
 
@@ -351,6 +355,7 @@ impl World {
                 && are_connected(own, pod, self.clock.now)
         });
         votes.count() * 2 > self.raft.voters().count()
+            && !self.raft.sides.is_outvoted(peer.entry.id)
     }
 
     fn elect(&mut self) {
@@ -392,6 +397,11 @@ impl World {
             }
             Change::MoveLeader(id) => self.raft.leader = Some(id),
             Change::Disarm(alarm) => self.raft.alarms.retain(|raised| *raised != alarm),
+            Change::ReportLoss { seen_revision, .. } => self.raft.sides.losses.push(Loss {
+                seen_revision,
+                ..Loss::default()
+            }),
+            Change::AcceptLoss => self.raft.sides.losses.clear(),
             Change::Compact(_) => {
                 for claim in &mut self.claims {
                     claim.disk.free += self.raft.history;

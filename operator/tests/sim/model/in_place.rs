@@ -171,7 +171,12 @@ impl World {
         let (.., epoch, scheme) = jobs.find_map(|job| job.fill.clone()).unwrap();
         let index = self.claim_index(claim).unwrap();
         let (disk, had_data) = (self.claims[index].disk, self.raft.has_data);
-        self.in_place.served_before = self.in_place.served_before.max(self.raft.revision);
+        let outvoted = self.raft.sides.fork.map_or(0, |fork| fork.revision);
+        self.in_place.served_before = self
+            .in_place
+            .served_before
+            .max(self.raft.revision)
+            .max(outvoted);
         self.begin_epoch(epoch, index, scheme);
         // The disk may have been emptied since its check.
         self.claims[index].disk = disk;

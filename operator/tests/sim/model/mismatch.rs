@@ -1,10 +1,10 @@
-//! Models members that lack writes, and how they and their peers find and report that.
+//! Models members whose writes differ, how they report that, and a store that is set back.
 //!
 //! Other content at equal revisions is left out: the operator repairs it as it does CORRUPT.
 
 use ballast_api::MemberId;
-use ballast_api::ballast::v1::Mismatch;
-use ballast_api::ballast::v1::mismatch::Side;
+use ballast_api::ballast::v1::mismatch::{Kind, Side};
+use ballast_api::ballast::v1::{Loss, Mismatch};
 use ballast_operator::cluster::desired::names::Ordinal;
 
 use super::World;
@@ -16,20 +16,54 @@ pub(crate) struct Sides {
     pub lower: Vec<MemberId>,
     /// The lower and the higher member of each finding. Both ends report it until one is removed.
     pub found: Vec<(MemberId, MemberId)>,
+    pub fork: Option<Fork>,
+    /// The members' notices of lost writes.
+    pub losses: Vec<Loss>,
+    /// All volumes were set back in this epoch.
+    pub was_set_back: bool,
+}
+
+/// A member that a majority has outvoted. It holds the only copy of some writes.
+#[derive(Clone, Copy)]
+pub(crate) struct Fork {
+    pub id: MemberId,
+    pub kind: Kind,
+    /// Its revision, which may be above or below the majority's.
+    pub revision: i64,
 }
 
 impl Sides {
     pub(crate) fn is_stopped(&self, id: MemberId) -> bool {
-        self.found.iter().any(|(lower, _)| *lower == id)
+        self.is_outvoted(id) || self.found.iter().any(|(lower, _)| *lower == id)
+    }
+
+    pub(crate) fn differ(&self) -> bool {
+        self.fork.is_some() || !self.found.is_empty()
+    }
+
+    pub(crate) fn is_outvoted(&self, id: MemberId) -> bool {
+        self.fork.is_some_and(|fork| fork.id == id)
+    }
+
+    /// Whether the member exchanges no vote or entry. It answers calls without a leader.
+    pub(crate) fn is_isolated(&self, id: MemberId) -> bool {
+        self.fork
+            .is_some_and(|fork| fork.id == id && fork.kind != Kind::Revision)
     }
 
     /// Whether the member may lead: there is no finding, or one has it on the higher side.
     pub(crate) fn is_right(&self, id: MemberId) -> bool {
-        self.found.is_empty() || self.found.iter().any(|(_, higher)| *higher == id)
+        !self.is_outvoted(id)
+            && (self.found.is_empty() || self.found.iter().any(|(_, higher)| *higher == id))
     }
 }
 
 impl Raft {
+    pub(crate) fn revision_of(&self, id: MemberId) -> i64 {
+        let fork = self.sides.fork.filter(|fork| fork.id == id);
+        fork.map_or(self.revision, |fork| fork.revision)
+    }
+
     /// The mismatches that this member reports.
     pub(crate) fn mismatches_of(&self, id: MemberId) -> Vec<Mismatch> {
         let side = |member: MemberId, revision| Side {
@@ -37,7 +71,23 @@ impl Raft {
             name: member.to_string(),
             revision,
             keys: 1,
+            latest_revision: self.revision_of(member),
+            latest_keys: 1,
         };
+
+        if let Some(fork) = self.sides.fork {
+            let others = self.voters().map(|peer| peer.entry.id);
+            let own = others.filter(|other| *other != fork.id && [fork.id, *other].contains(&id));
+            let outvote = |other| Mismatch {
+                kind: fork.kind.into(),
+                wrong: Some(side(fork.id, 1)),
+                other: Some(side(other, 2)),
+                by_majority: true,
+                ..Mismatch::default()
+            };
+            return own.map(outvote).collect();
+        }
+
         let own =
             (self.sides.found.iter()).filter(|(lower, higher)| [*lower, *higher].contains(&id));
         own.map(|(lower, higher)| Mismatch {
@@ -58,7 +108,25 @@ impl World {
         self.tick(0);
     }
 
+    /// Gives the member other data, which is `ahead` by so many revisions.
+    pub(crate) fn outvote(&mut self, number: u32, kind: Kind, ahead: i64) {
+        self.log(format_args!("FAULT s-{number} is outvoted for {kind:?}"));
+        let id = self.raft.at(Ordinal(number)).unwrap().entry.id;
+        let revision = (self.raft.revision + ahead).max(1);
+        self.raft.sides.fork = Some(Fork { id, kind, revision });
+        self.tick(0);
+    }
+
+    /// Sets all volumes back by so many revisions. No member can notice that.
+    pub(crate) fn set_back(&mut self, revisions: i64) {
+        self.log(format_args!("FAULT all volumes are set back"));
+        self.raft.revision -= revisions;
+        self.raft.sides.was_set_back = true;
+    }
+
     pub(super) fn compare_members(&mut self) {
+        let fork = self.raft.sides.fork;
+        self.raft.sides.fork = fork.filter(|fork| self.raft.member(fork.id).is_some());
         if self.raft.sides.lower.is_empty() {
             return;
         }

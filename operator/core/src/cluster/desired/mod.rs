@@ -75,6 +75,8 @@ pub struct Desired {
     pub mirror: Option<MirrorSpec>,
     pub cutover: Option<CutoverSpec>,
     pub paused: bool,
+    /// The ID of the last loss of writes that the user has accepted.
+    pub accepted_loss: Option<String>,
     pub settings: Settings,
     /// The parts of the spec that are not applied, and why.
     pub findings: Vec<Wait>,

@@ -18,6 +18,7 @@ use super::desired::{
     Desired, DesiredDefragmentation, DesiredGrowth, DesiredRepair, DesiredUpdate, Settings,
 };
 use super::wait::Reason;
+use crate::crd::labels::ACCEPT_LOSS_REQUEST;
 use crate::crd::{
     DEFAULT_QUOTA, DefragmentationMode, DefragmentationSpec, PvcTarget, RepairMode, Resources,
     StoreCluster, StoreClusterSpec, UpdateStrategy,
@@ -87,6 +88,7 @@ pub fn validate(cluster: &StoreCluster, settings: &Settings) -> Result<Desired, 
         mirror: spec.bootstrap.as_ref().and_then(|b| b.mirror.clone()),
         cutover: spec.cutover.clone(),
         paused: spec.paused,
+        accepted_loss: cluster.annotations().get(ACCEPT_LOSS_REQUEST).cloned(),
         settings: settings.clone(),
         findings: invalid
             .into_iter()

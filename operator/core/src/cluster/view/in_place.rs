@@ -122,6 +122,8 @@ impl View {
         status.members.clear();
         status.alarms.clear();
         status.compacted_revision = None;
+        status.seen_revision = None;
+        status.lost_writes = None;
         if let Some((recorded, id)) = status.cluster_id.as_mut().zip(id) {
             let old = std::mem::replace(recorded, id.to_string());
             if old != *recorded {
@@ -159,6 +161,9 @@ impl View {
         (reports.map(|report| report.revision))
             .chain(self.archiver.state().map(|state| state.revision))
             .chain(self.last_status.last_backup.iter().map(|it| it.revision))
+            .chain(self.seen_revision())
+            .chain(self.lost_writes().map(|loss| loss.seen_revision))
+            .chain(self.highest_revision_of_sides())
             .chain(statuses.filter_map(|status| status.known_revision))
             .max()
     }

@@ -5,13 +5,23 @@
 use ballast_api::MemberId;
 use ballast_api::ballast::v1::Mismatch;
 use ballast_api::ballast::v1::mismatch::{Kind, Side};
-use ballast_text::mismatch::distinct;
+use ballast_text::mismatch::{distinct, is_outvoted, latest};
 
 use super::{Slot, View};
-use crate::crd::Standing;
+use crate::crd::{MemberStatus, Standing};
 
 fn id_of(side: Option<&Side>) -> Option<MemberId> {
     side.map(|side| MemberId(side.member_id))
+}
+
+/// Whether this side is the slot's member.
+fn is_side(slot: &Slot, side: Option<&Side>) -> bool {
+    member_id(slot).is_some_and(|id| id_of(side) == Some(id))
+}
+
+fn member_id(slot: &Slot) -> Option<MemberId> {
+    let listed = slot.member.as_ref().map(|member| member.id);
+    listed.or(slot.marked_id())
 }
 
 impl View {
@@ -34,46 +44,94 @@ impl View {
         }))
     }
 
-    /// Whether some members lack writes that others have. Those others may hold the only copy, so
-    /// no member may then be removed unless a person asks for it.
-    pub fn revisions_differ(&self) -> bool {
-        (self.mismatches().iter()).any(|mismatch| mismatch.kind() == Kind::Revision)
+    /// The mismatches in which one side may hold writes that the other lacks.
+    fn mismatches_of_writes(&self) -> impl Iterator<Item = &Mismatch> {
+        (self.mismatches().into_iter()).filter(|mismatch| mismatch.kind() != Kind::Content)
     }
 
-    /// Whether two members hold different content, and nothing says that either is wrong.
+    /// Whether some members may lack writes that others have. Those others may hold the only copy,
+    /// so no member may then be removed unless a person asks for it.
+    pub fn writes_differ(&self) -> bool {
+        self.mismatches_of_writes().next().is_some() || self.only_copies().next().is_some()
+    }
+
+    /// Whether some members are known to lack writes, whatever a majority says. Release 0.4.0
+    /// decides so by the revisions, and any release if a founder with data comes late.
+    pub fn has_lower_side(&self) -> bool {
+        (self.mismatches_of_writes()).any(|mismatch| !mismatch.undecided && !mismatch.by_majority)
+    }
+
+    /// Whether two members hold different data, and nothing says that either is wrong.
     pub fn has_undecided_mismatch(&self) -> bool {
         let mismatches = self.mismatches();
         !mismatches.is_empty() && mismatches.iter().all(|mismatch| mismatch.undecided)
     }
 
-    /// The side of a mismatch that the slot's member is on. An undecided mismatch has no sides.
+    /// The side of a mismatch that the slot's member is on. An undecided mismatch has no sides, and
+    /// the members of a majority have no standing.
     pub fn standing(&self, slot: &Slot) -> Option<Standing> {
-        let listed = slot.member.as_ref().map(|member| member.id);
-        let id = listed.or(slot.marked_id())?;
-        let is_own = |side: &Option<Side>| id_of(side.as_ref()) == Some(id);
-
-        let mismatches = self.mismatches().into_iter();
-        let standings = mismatches.filter_map(|mismatch| match mismatch.kind() {
-            Kind::Revision if is_own(&mismatch.wrong) => Some(Standing::Lower),
-            Kind::Revision if is_own(&mismatch.other) => Some(Standing::Higher),
-            Kind::Content if is_own(&mismatch.wrong) && !mismatch.undecided => {
-                Some(Standing::Outvoted)
+        let decided = (self.mismatches().into_iter()).filter(|mismatch| !mismatch.undecided);
+        let standings = decided.filter_map(|mismatch| {
+            let is_wrong = is_side(slot, mismatch.wrong.as_ref());
+            if is_outvoted(mismatch) {
+                is_wrong.then_some(Standing::Outvoted)
+            } else if is_wrong {
+                Some(Standing::Lower)
+            } else {
+                is_side(slot, mismatch.other.as_ref()).then_some(Standing::Higher)
             }
-            Kind::Revision | Kind::Content => None,
         });
-        standings.min().or_else(|| self.recorded_standing(slot, id))
+
+        (standings.min())
+            .or_else(|| slot.exits_with_conflict().then_some(Standing::Outvoted))
+            .or_else(|| self.recorded(slot)?.mismatch)
     }
 
-    /// A recovery chooses among members that are all stopped, so only the status can still tell.
-    fn recorded_standing(&self, slot: &Slot, id: MemberId) -> Option<Standing> {
-        if self.group.is_some() || slot.report().is_some() {
-            return None;
-        }
+    /// Whether the member may hold the only copy of some writes, and no majority agrees with it.
+    /// Its revision says nothing about that.
+    pub fn may_hold_only_copy(&self, slot: &Slot) -> bool {
+        let is_of_majority = || {
+            (self.mismatches_of_writes())
+                .any(|mismatch| is_outvoted(mismatch) && is_side(slot, mismatch.other.as_ref()))
+        };
+        let is_reported = self.mismatches_of_writes().any(|mismatch| {
+            let is_wrong = is_side(slot, mismatch.wrong.as_ref());
+            if mismatch.undecided {
+                (is_wrong || is_side(slot, mismatch.other.as_ref())) && !is_of_majority()
+            } else {
+                is_wrong && mismatch.by_majority
+            }
+        });
 
-        self.last_status
-            .members
-            .iter()
-            .find_map(|member| (member.mismatch).filter(|_| member.id == Some(id.to_string())))
+        is_reported
+            || (slot.exits_with_conflict() && self.has_member(slot))
+            || (self.recorded(slot)).is_some_and(|member| member.only_copy == Some(true))
+    }
+
+    /// The members for which [`Self::may_hold_only_copy`] holds.
+    pub fn only_copies(&self) -> impl Iterator<Item = &Slot> {
+        (self.slots.values()).filter(|slot| self.may_hold_only_copy(slot))
+    }
+
+    /// What the status says of a silent member, if no peer can be relied on to say it: without a
+    /// quorum, or for an outvoted member, whose exits a majority of release 0.4.0 does not report.
+    fn recorded(&self, slot: &Slot) -> Option<&MemberStatus> {
+        let id = member_id(slot).filter(|_| slot.report().is_none())?;
+        let still_counts = |member: &&MemberStatus| {
+            self.group.is_none()
+                || (member.mismatch == Some(Standing::Outvoted) && member.only_copy == Some(true))
+        };
+
+        let mut members = self.last_status.members.iter().filter(still_counts);
+        members.find(|member| member.id == Some(id.to_string()))
+    }
+
+    /// The highest revision that a mismatch names. That side's member may be silent.
+    pub(super) fn highest_revision_of_sides(&self) -> Option<i64> {
+        (self.mismatches().into_iter())
+            .flat_map(|mismatch| mismatch.wrong.iter().chain(&mismatch.other))
+            .map(|side| latest(side).revision)
+            .max()
     }
 
     /// Whether the member is known to hold wrong data.
@@ -82,11 +140,11 @@ impl View {
     }
 
     /// Whether the member's data may be copied: to a backup, or by leading to a new member. Where
-    /// revisions differ, a member that was not compared may be on either side.
+    /// there is a lower side, a member that was not compared may be on it.
     pub fn is_trusted(&self, slot: &Slot) -> bool {
         match self.standing(slot) {
             Some(standing) => !standing.is_wrong(),
-            None => !self.revisions_differ(),
+            None => !self.has_lower_side() && !self.may_hold_only_copy(slot),
         }
     }
 
@@ -100,10 +158,10 @@ impl View {
         }
     }
 
-    /// Whether revisions differ, and no member of the higher side serves. A quorum is then of no
-    /// use, because only the lower side could fill a new member.
+    /// Whether there is a lower side, and no member of the higher one serves. A quorum is then of
+    /// no use, because only the lower side could fill a new member.
     pub fn lacks_higher_side(&self) -> bool {
-        self.revisions_differ()
+        self.has_lower_side()
             && !(self.voters()).any(|slot| slot.is_serving() && self.is_trusted(slot))
     }
 }

@@ -10,6 +10,7 @@ mod chores;
 mod facts;
 mod holdup;
 mod in_place;
+mod loss;
 mod mismatch;
 mod slot;
 mod transport;
@@ -82,6 +83,8 @@ pub struct View {
     pub chores: Chores,
     /// The status that the previous pass wrote.
     pub last_status: StoreClusterStatus,
+    /// The cluster and the revision that an earlier pass of this process last saw.
+    pub remembered_revision: Option<(ClusterId, i64)>,
     pub defragmentation: Option<Defragmentation>,
 }
 
@@ -156,6 +159,7 @@ impl View {
             in_place: InPlace::default(),
             chores: Chores::default(),
             last_status,
+            remembered_revision: None,
             defragmentation: None,
         }
     }
@@ -213,11 +217,14 @@ impl View {
                 self.slot_mut(ordinal).member = Some(member.clone());
             }
         }
+
+        // The log of another history may be longer, and must not make the majority seem to lag.
         let ours = self
             .slots
             .values()
             .filter_map(Slot::report)
-            .filter(|r| r.cluster_id == group.cluster_id);
+            .filter(|report| report.cluster_id == group.cluster_id)
+            .filter(|report| !report.stopped || Some(report.id) == group.leader);
         let newest = ours.map(|report| report.applied).max().unwrap_or(0);
         for slot in self.slots.values_mut() {
             slot.choose_volume(Some(group));
@@ -289,7 +296,10 @@ impl View {
             .filter(|(slot, report)| slot.marked_id().is_none_or(|id| id == report.id))
             .filter(|(_, r)| !r.learner && r.leader.is_some() && self.is_our_cluster(r.cluster_id))
             .collect();
-        voters.sort_by_key(|(_, r)| std::cmp::Reverse((r.term, r.leader == Some(r.id))));
+        voters.sort_by_key(|(_, report)| {
+            let leads = report.leader == Some(report.id);
+            (report.stopped, std::cmp::Reverse((report.term, leads)))
+        });
         voters.iter().map(|(slot, _)| slot.ordinal).collect()
     }
 

@@ -7,6 +7,11 @@ use super::{MemberPod, PodState, Presence, Volume};
 use crate::cluster::desired::names::Ordinal;
 use crate::store::{Group, Member, MemberReport, Progress};
 
+/// The last words of a member of release 0.4.0 or before whose log contradicts its leader's.
+const CONFLICT: &str = "conflict with committed entry";
+/// The last words of a member whose disk was set back.
+const ROLLED_BACK: &str = "has lost log entries";
+
 /// The result of asking a member for its status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "the usual response is a report")]
@@ -101,13 +106,38 @@ impl Slot {
         }
     }
 
+    /// Whether the member keeps exiting because it has committed other entries than its leader.
+    pub fn exits_with_conflict(&self) -> bool {
+        self.fails_with(CONFLICT)
+    }
+
+    /// Whether the member keeps exiting because it lacks entries that it acknowledged. The rest of
+    /// its data is intact.
+    pub fn is_rolled_back(&self) -> bool {
+        self.fails_with(ROLLED_BACK)
+    }
+
+    /// These causes have no exit status of their own.
+    fn fails_with(&self, words: &str) -> bool {
+        let state = self.pod.as_ref().map(|pod| &pod.state);
+        matches!(state, Some(PodState::Failing { message, .. }) if message.contains(words))
+    }
+
+    /// The claim, unless a recovery is known to find no data on it.
+    pub fn volume_with_data(&self) -> Option<&Volume> {
+        let is_unfit = matches!(self.exit_status(), Some(exit::DAMAGED | exit::DATA_LOST))
+            && !self.is_rolled_back();
+        self.usable_volume()
+            .filter(|volume| !volume.lost && !is_unfit)
+    }
+
     pub fn disk_is_full(&self) -> bool {
         self.exit_status() == Some(exit::DISK_FULL)
             || self.report().is_some_and(|report| report.disk_full)
     }
 
-    /// Whether the member refuses clients because its data is wrong. It still votes, so it may
-    /// be healthy.
+    /// Whether the member refuses clients because its data is wrong. If it has the majority's
+    /// origin and history, it still votes and may be healthy.
     pub fn refuses_clients(&self) -> bool {
         self.report().is_some_and(|report| report.stopped)
     }

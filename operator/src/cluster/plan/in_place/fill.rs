@@ -58,7 +58,7 @@ pub(super) fn filled<'a>(restore: &Restore<'a>) -> Result<FilledVolume<'a>, Halt
             }
             Ok(FilledVolume { volume, filled })
         }
-        JobState::Failed(why) => Err(Halt::Failed(in_words_of_store_restore(why))),
+        JobState::Failed(why) => Err(Halt::Failed(in_words_of_store_restore(restore, why))),
         JobState::Evicted { pod_uid, message } => Err(evicted(restore, job, pod_uid, message)),
         JobState::Pending(_) | JobState::Running | JobState::Surveyed(_) => {
             Err(Halt::wait(progress(restore, volume, job)))
@@ -191,9 +191,28 @@ fn check_is_newest(restore: &Restore<'_>, filled: &Filled) -> Result<(), Halt> {
 
 /// Rewords the fill pod's error. Its programs name their own flags and the fields of a new store,
 /// but the user can only set the fields of a StoreRestore.
-fn in_words_of_store_restore(why: &str) -> String {
+fn in_words_of_store_restore(restore: &Restore<'_>, why: &str) -> String {
     let ignore = "recover with --ignore-archive (spec.source.survivor.ignoreArchive)";
-    why.replace("bootstrap.restore.", "spec.source.")
+    let store = &restore.view.desired.name;
+    let from_archive = format!("kubectl ballast restore {store} --in-place --at latest");
+
+    let text = (why.replace("bootstrap.restore.", "spec.source."))
         .replace("leave out --or-archive", ignore)
         .replace("Leave out --or-archive", &format!("Either {ignore}"))
+        .replace("Without --or-archive", &format!("If you {ignore}"))
+        .replace(
+            "give the archive as --from",
+            &format!("run `{from_archive}`"),
+        );
+    if !restore.is_recovery() {
+        return text;
+    }
+
+    // A recovery cannot choose a point of the archive, and a restore can.
+    text.replace("Add one of:", "To take the archive instead, run one of:")
+        .replace("  --timeline=", &format!("  {from_archive} --timeline="))
+        .replace(
+            ": --timeline=",
+            &format!(": kubectl ballast restore {store} --in-place --timeline="),
+        )
 }

@@ -117,7 +117,7 @@ pub(super) fn expired(view: &View) -> Option<Step> {
 
     // The way back stays open while the restored store is unsound, or a restore is unfinished.
     let is_settled =
-        !view.revisions_differ() && is_rolled_out(view) && view.in_place.restores.is_empty();
+        !view.writes_differ() && is_rolled_out(view) && view.in_place.restores.is_empty();
     // A mistyped schedule would look to `is_saved` like a store that takes no backups.
     let is_spec_valid = view.desired.findings.is_empty();
     (is_settled && is_spec_valid).then(|| Step::DeleteVolume(volume.name.clone()))

@@ -21,6 +21,7 @@ mod leftovers;
 mod prepare;
 mod report;
 mod revisions;
+mod side;
 mod source;
 mod stop_old_members;
 mod survey;
@@ -165,9 +166,7 @@ fn objection(restore: &Restore<'_>, active: Option<&Restore<'_>>) -> Option<Stri
         ));
     }
 
-    // Where revisions differ, a quorum of only the lower side is no reason against a recovery.
-    let has_useful_quorum = view.group.is_some() && !view.lacks_higher_side();
-    (restore.is_recovery() && has_useful_quorum)
+    (restore.is_recovery() && view.group.is_some() && !side::is_worth_choosing(restore))
         .then(|| format!("{store} has a quorum, so there is nothing to recover"))
 }
 

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::fill::{self, FilledVolume};
-use super::{Halt, Restore, revisions, source, stop_old_members};
+use super::{Halt, Restore, revisions, side, source, stop_old_members};
 use crate::clock;
 use crate::cluster::plan::Step;
 use crate::cluster::view::{Slot, View};
@@ -29,12 +29,18 @@ pub(super) fn next(restore: &Restore<'_>) -> Result<Step, Halt> {
     if restore.is_recovery() {
         // A recovery fills its claim later, because it reads the volumes of stopped members.
         if let Some(slot) = ready_slot
-            && !view.lacks_higher_side()
+            && !side::is_worth_choosing(restore)
         {
             let name = view.name(slot);
             return Err(Halt::wait(format!(
                 "{name} is still ready, so the store may have a quorum"
             )));
+        }
+        status.side_volumes = side::claims(restore)?;
+
+        // Without a volume there is nothing to survey, so the source is known already.
+        if view.volumes().all(|volume| volume.lost) {
+            source::resolve(restore)?;
         }
     } else if may_serve {
         let staged = fill::filled(restore)?;
@@ -57,7 +63,7 @@ pub(super) fn next(restore: &Restore<'_>) -> Result<Step, Halt> {
     }
     status.served_until = Some(served_until(view));
     status.known_revision = view.known_revision();
-    status.old_volumes = voters_claims_newest_first(view);
+    status.old_volumes = ways_back(view, &status.side_volumes);
     Ok(restore.record(status, RestorePhase::Stopping, "stopping the old members"))
 }
 
@@ -87,12 +93,18 @@ fn served_until(view: &View) -> Time {
 }
 
 /// The voters' claims, with the best one to go back to first. After a mismatch the member's side
-/// counts most. Then comes the leader, which has every acknowledged write, and last a member that
-/// is down and may lag.
-fn voters_claims_newest_first(view: &View) -> Vec<String> {
+/// counts most, and the `kept` side is no way back. Then comes the leader, which has every
+/// acknowledged write, and last a member that is down and may lag.
+fn ways_back(view: &View, kept: &[String]) -> Vec<String> {
+    let is_kept =
+        |slot: &Slot| (slot.volume.as_ref()).is_some_and(|volume| kept.contains(&volume.name));
+    let keeps_majority = !kept.is_empty() && !view.only_copies().any(is_kept);
+
     let mut slots: Vec<&Slot> = view.slots.values().collect();
     slots.sort_by_key(|slot| {
         (
+            is_kept(slot),
+            Reverse(keeps_majority && view.may_hold_only_copy(slot)),
             Reverse(view.data_rank(slot)),
             !view.is_leader(slot),
             !slot.healthy,

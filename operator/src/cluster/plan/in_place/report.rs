@@ -37,10 +37,20 @@ impl<'a> Restore<'a> {
         self.object.spec.source.survivor.is_some()
     }
 
+    /// The member whose side the user has chosen.
+    pub(super) fn kept_member(&self) -> Option<&'a str> {
+        self.object.spec.source.survivor.as_ref()?.keep.as_deref()
+    }
+
+    /// Whether this is a recovery that keeps one side of members that differ.
+    pub(super) fn has_side(&self) -> bool {
+        !self.status.side_volumes.is_empty()
+    }
+
     /// Whether this is a recovery that must look at neither the archive nor the backups.
     pub(super) fn ignores_archive(&self) -> bool {
         let recovery = self.object.spec.source.survivor.as_ref();
-        recovery.is_some_and(|recovery| recovery.ignore_archive == Some(true))
+        self.has_side() || recovery.is_some_and(|recovery| recovery.ignore_archive == Some(true))
     }
 
     /// Whether the restore keeps the store closed, so that the old members must not run.
@@ -156,7 +166,9 @@ impl<'a> Restore<'a> {
             text += &format!("; it served for at most about {later} seconds after that time");
         }
 
-        if self.is_recovery() {
+        if self.has_side() {
+            text += "; writes that only other sides or the archive held are lost";
+        } else if self.is_recovery() {
             text += "; later writes may have been acknowledged, and are lost";
         }
         text

@@ -139,6 +139,13 @@ fn from_survivors(restore: &Restore<'_>) -> Result<FillSource, Halt> {
     if !findings.is_empty() {
         findings = format!(" ({findings})");
     }
+    if restore.has_side() {
+        return Err(Halt::Failed(format!(
+            "no volume of the chosen side can be used{findings}: see `kubectl ballast status {}`",
+            desired.name
+        )));
+    }
+
     let last_backup = view.last_status.last_backup.as_ref();
     Err(Halt::Failed(format!(
         "no member's volume can be used{findings}: restore a backup with \

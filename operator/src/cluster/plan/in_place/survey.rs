@@ -62,6 +62,10 @@ pub(super) fn compare(restore: &Restore<'_>, closed_secs: i64) -> Result<Step, H
             continue;
         };
         let claim = volume.name.as_str();
+        if restore.has_side() && !status.side_volumes.contains(&volume.name) {
+            findings.push(format!("{claim}: not of the side that is kept"));
+            continue;
+        }
 
         match read(restore, slot, closed_secs)? {
             Reading::Awaited => is_awaited = true,
@@ -105,7 +109,7 @@ pub(super) fn compare(restore: &Restore<'_>, closed_secs: i64) -> Result<Step, H
         best_volume: best_claim.map(str::to_owned),
         findings,
     });
-    Ok(restore.record(status, RestorePhase::Stopping, verdict(view, best_claim)))
+    Ok(restore.record(status, RestorePhase::Stopping, verdict(restore, best_claim)))
 }
 
 /// Interprets the state of the pod that reads the slot's volume. Halts to create that pod.
@@ -179,8 +183,12 @@ fn check_none_is_unreadable(unreadable: &[Unreadable]) -> Result<(), Halt> {
     Err(Halt::needs_decision(message, members.collect()))
 }
 
-fn verdict(view: &View, best_claim: Option<&str>) -> String {
+fn verdict(restore: &Restore<'_>, best_claim: Option<&str>) -> String {
+    let view = restore.view;
     match best_claim {
+        Some(claim) if restore.has_side() => {
+            format!("volume {claim} has the newest log of the side that is kept")
+        }
         Some(claim) if view.slots.values().any(|slot| view.is_wrong(slot)) => {
             format!("volume {claim} has the best data of members that differ")
         }

@@ -74,8 +74,12 @@ fn announce(restore: &Restore<'_>, filled: &Filled) -> Step {
     status.known_revision = status.known_revision.max(Some(filled.data.revision));
     status.restored = Some(filled.data.clone());
 
-    // The way back is the first of the old claims, so a survey's winner moves to the front.
-    let survey = restore.status.survey.as_ref();
+    // The way back is the first of the old claims, so the newest of all moves to the front.
+    let survey = restore
+        .status
+        .survey
+        .as_ref()
+        .filter(|_| !restore.has_side());
     let best = survey.and_then(|survey| survey.best_volume.as_ref());
     status.old_volumes.sort_by_key(|claim| Some(claim) != best);
 
