@@ -1,13 +1,19 @@
 //! Plays an administrator who wipes, copies, rolls back, restores and moves members, under writes.
 //!
-//! A history founds three or five real members, makes a few mistakes, and repairs each as the
-//! manual says (`actions.rs`). `oracle.rs` judges the cluster after every step. The seed fixes the
-//! steps, but not their timing. `BALLAST_ADMIN_SEED` repeats one history.
+//! A history founds three or five real members, makes a few mistakes (`history.rs`), and repairs
+//! each as the members advise (`advice.rs`). `oracle.rs` judges the cluster after every step. The
+//! seed fixes the steps, but not their timing. `BALLAST_ADMIN_SEED` repeats one history.
 
 #![expect(clippy::print_stderr, reason = "a failed history tells its steps")]
 
-mod actions;
+mod advice;
+mod history;
+mod members;
+mod minority;
 mod oracle;
+mod printed;
+mod restores;
+mod set_back;
 mod world;
 
 use std::ops::Range;
@@ -25,30 +31,38 @@ use world::World;
 struct Pace {
     /// Each start of a member draws one of these, in milliseconds.
     election_timeouts: [u32; 3],
-    difference_max: Duration,
+    /// For how long answers may differ, or an untouched majority may give none.
+    trouble_max: Duration,
+    /// Ends a step that hangs.
+    patience: Duration,
 }
 
 /// The promise for a machine that is not overloaded.
 const IDLE_MACHINE: Pace = Pace {
     election_timeouts: [500, 1000, 1500],
-    difference_max: Duration::from_secs(10),
+    trouble_max: Duration::from_secs(10),
+    patience: Duration::from_mins(1),
 };
 /// Beside other tests, one sync may take longer than half a second.
 const BUSY_MACHINE: Pace = Pace {
     election_timeouts: [1000, 1000, 1500],
-    difference_max: TIMEOUT,
+    trouble_max: TIMEOUT,
+    patience: TIMEOUT,
 };
 /// A history mostly waits, so several share a core.
 const HISTORIES_PER_CORE: usize = 3;
 
-/// Returns for how long the members' answers differed at the most. None if the history has failed.
+/// Returns for how long answers differed or paused at the most. None if the history has failed.
 async fn play(seed: u64, pace: Pace) -> Option<Duration> {
-    let mut world = World::new(seed, pace.election_timeouts);
+    let mut world = World::new(seed, pace);
     let outcome = AssertUnwindSafe(world.play()).catch_unwind().await;
-    if outcome.is_err() {
+    if outcome.is_err() || world.longest_trouble > pace.trouble_max {
         eprintln!("BALLAST_ADMIN_SEED={seed} has failed:\n{}", world.story());
+        eprintln!("The whole logs are in {}.", world.save_logs().display());
+    } else if number("BALLAST_ADMIN_SEED").is_some() {
+        eprintln!("{}", world.story());
     }
-    outcome.ok().map(|()| world.longest_difference)
+    outcome.ok().map(|()| world.longest_trouble)
 }
 
 async fn play_all(seeds: Range<u64>, at_once: usize, pace: Pace) {
@@ -64,12 +78,12 @@ async fn play_all(seeds: Range<u64>, at_once: usize, pace: Pace) {
 
     let longest = played.iter().filter_map(|(_, took)| *took).max();
     eprintln!(
-        "{} histories; answers differed for at most {longest:?}",
+        "{} histories; answers differed or paused for at most {longest:?}",
         played.len()
     );
     let failed = played
         .iter()
-        .filter(|(_, took)| took.is_none_or(|took| took > pace.difference_max));
+        .filter(|(_, took)| took.is_none_or(|took| took > pace.trouble_max));
     assert_eq!(
         failed.collect::<Vec<_>>(),
         Vec::<&(u64, Option<Duration>)>::new()

@@ -1,17 +1,22 @@
 //! Judges a cluster from outside.
 //!
 //! - The members that serve give the same answers, and have every acknowledged write.
-//! - A member to which nothing was done serves.
+//! - An untouched majority keeps serving: none of its members exits or withholds keys, even for a
+//!   moment. The one exception is a majority that began empty (`restores.rs`).
 //! - A member that does not serve has said why, and its reason fits what was done to it.
+//! - Following the printed advice ends in one healthy store. `advice.rs` gives up only the writes
+//!   whose loss the advice has announced.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use anyhow::ensure;
 use ballast_api::etcdserverpb as pb;
 use ballast_api::mvccpb::KeyValue;
+use ballast_api::supervision;
 use ballast_testkit::client::Client;
 use ballast_testkit::http::get;
-use ballast_testkit::wait::{TIMEOUT, now};
+use ballast_testkit::wait::{now, wait_for};
 use futures::future::join_all;
 
 use super::world::{Machine, World};
@@ -25,14 +30,19 @@ pub(super) const REMOVED: &str = "has been permanently removed";
 pub(super) const COPY: &str = "is a copy of that member's";
 pub(super) const MOVED: &str = "the cluster knows this member as";
 pub(super) const MISMATCH: &str = "serves no keys because of a data mismatch";
-pub(super) const OUTVOTED: &str = "conflict with committed entry";
-pub(super) const NO_MAJORITY: &str = "waits for a majority";
+pub(super) const OTHER_CLUSTER: &str = "ID mismatch";
+pub(super) const NO_LEADER: &str = "waits for a leader";
+/// What a member logs when it begins to withhold keys.
+pub(super) const STOPPED: &str = "data mismatch; this member serves no keys";
 
 /// What may become of a member.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Expect {
     Serves,
+    /// The member may serve until it finds out.
     Says(&'static [&'static str]),
+    NeverServes(&'static [&'static str]),
+    /// The member may also wait, while too few others are left for a majority.
     ServesOrSays(&'static [&'static str]),
 }
 
@@ -43,6 +53,30 @@ pub(super) enum State {
     /// With its last error, or with what its metrics port says.
     Exited(String),
     Runs(String),
+}
+
+impl State {
+    /// Why the member does not serve.
+    pub(super) fn reason(&self) -> Option<&str> {
+        match self {
+            Self::Serves(_) => None,
+            Self::Exited(said) | Self::Runs(said) => Some(said),
+        }
+    }
+
+    pub(super) fn serves(&self) -> bool {
+        self.reason().is_none()
+    }
+
+    pub(super) fn says(&self, reason: &str) -> bool {
+        self.reason().is_some_and(|said| said.contains(reason))
+    }
+}
+
+/// Whether too few members are left to elect a leader.
+pub(super) fn is_majority_out(states: &[State]) -> bool {
+    let is_out = |state: &&State| matches!(state, State::Exited(_)) || state.says(MISMATCH);
+    states.iter().filter(is_out).count() > states.len() / 2
 }
 
 /// The result of a linearizable read of all keys.
@@ -96,19 +130,50 @@ impl Answer {
 }
 
 impl Expect {
-    fn allows(self, state: &State) -> bool {
-        match (self, state) {
-            (Self::Serves | Self::ServesOrSays(_), State::Serves(_)) => true,
-            (
-                Self::Says(reasons) | Self::ServesOrSays(reasons),
-                State::Exited(said) | State::Runs(said),
-            ) => reasons.iter().any(|reason| said.contains(reason)),
-            _ => false,
+    fn allows(self, state: &State, all: &[State]) -> bool {
+        let says_one = |reasons: &[&str]| reasons.iter().any(|reason| state.says(reason));
+        match self {
+            Self::Serves => state.serves(),
+            Self::Says(reasons) | Self::NeverServes(reasons) => says_one(reasons),
+            Self::ServesOrSays(reasons) => {
+                let must_wait = matches!(state, State::Runs(_)) && is_majority_out(all);
+                state.serves() || says_one(reasons) || must_wait
+            }
         }
     }
 }
 
-async fn state_of(machine: &mut Machine) -> State {
+impl Machine {
+    pub(super) fn must_keep_serving(&mut self) {
+        self.expect = Expect::Serves;
+        self.own_data = None;
+        self.untouched_since
+            .get_or_insert_with(|| self.server.latest_log().len());
+    }
+
+    /// Fails on what no waiting can put right.
+    fn assert_no_breach(&self, state: &State, all: &[State]) {
+        let name = &self.server.config().name;
+        if let Some(since) = self.untouched_since {
+            let log = self.server.latest_log();
+            let stop = log[since..].lines().find(|line| line.contains(STOPPED));
+            let stop = stop.or(state.reason().filter(|_| state.says(MISMATCH)));
+            assert_eq!(stop, None, "{name} is untouched, and has stopped serving");
+        }
+
+        let is_final = matches!(
+            (self.expect, state),
+            (_, State::Exited(_)) | (Expect::NeverServes(_), State::Serves(_))
+        );
+        assert!(
+            !is_final || self.expect.allows(state, all),
+            "{name} does not do this: {:?}: {all:#?}",
+            self.expect
+        );
+    }
+}
+
+pub(super) async fn state_of(machine: &mut Machine) -> State {
     let server = &mut machine.server;
     if !server.is_started() || server.ended().unwrap().is_some() {
         let log = server.latest_log();
@@ -154,33 +219,93 @@ fn difference(states: &[State], acknowledged: &BTreeSet<String>) -> Option<Strin
 impl World {
     /// Waits until all members do what is expected of them, and returns what that is.
     pub(super) async fn judge(&mut self) -> Vec<State> {
-        let (began, mut differs_since) = (now(), None);
+        let (began, mut troubled_since) = (now(), None);
         loop {
-            let (looked_at, acknowledged) = (now(), self.acknowledged.lock().clone());
+            let (looked_at, acknowledged) = (now(), self.acknowledged.lock().keys.clone());
             let states = join_all(self.machines.iter_mut().map(state_of)).await;
-
-            let difference = difference(&states, &acknowledged);
-            if difference.is_some() {
-                differs_since.get_or_insert(looked_at);
-            }
-            if let Some(since) = differs_since {
-                self.longest_difference = self.longest_difference.max(looked_at - since);
+            for (machine, state) in self.machines.iter().zip(&states) {
+                machine.assert_no_breach(state, &states);
             }
 
-            let mut pairs = self.machines.iter().zip(&states);
-            let unexpected = pairs.position(|(machine, state)| !machine.expect.allows(state));
-            let unexpected = unexpected.map(|index| {
-                format!(
-                    "m{index} does not do this: {:?}",
-                    self.machines[index].expect
-                )
-            });
-            let Some(problem) = difference.or(unexpected) else {
+            if let Some(since) = troubled_since {
+                self.longest_trouble = self.longest_trouble.max(looked_at - since);
+            }
+            let trouble = difference(&states, &acknowledged).or_else(|| self.outage(&states));
+            troubled_since = trouble
+                .as_ref()
+                .map(|_| troubled_since.unwrap_or(looked_at));
+
+            let Some(problem) = trouble.or_else(|| self.unexpected(&states)) else {
+                for (machine, state) in self.machines.iter_mut().zip(&states) {
+                    if state.serves() {
+                        machine.must_keep_serving();
+                    }
+                }
                 return states;
             };
-            assert!(now() - began < TIMEOUT, "{problem}: {states:#?}");
+            assert!(now() - began < self.pace.patience, "{problem}: {states:#?}");
             tokio::time::sleep(LOOK_INTERVAL).await;
         }
+    }
+
+    /// An untouched majority may pause, but only for an election.
+    fn outage(&self, states: &[State]) -> Option<String> {
+        let is_untouched = |index: &usize| self.machines[*index].untouched_since.is_some();
+        let untouched: Vec<usize> = (0..states.len()).filter(is_untouched).collect();
+        let silent = untouched.iter().find(|index| !states[**index].serves())?;
+        (untouched.len() >= self.majority())
+            .then(|| format!("m{silent} is untouched, and does not serve"))
+    }
+
+    fn unexpected(&self, states: &[State]) -> Option<String> {
+        let mut pairs = self.machines.iter().zip(states);
+        let index = pairs.position(|(machine, state)| !machine.expect.allows(state, states))?;
+        Some(format!(
+            "m{index} does not do this: {:?}",
+            self.machines[index].expect
+        ))
+    }
+
+    /// Waits until all machines, and no others, are members of one store that reports no problem.
+    pub(super) async fn assert_one_healthy_store(&self) {
+        let listed: BTreeSet<u64> = self
+            .members()
+            .await
+            .iter()
+            .map(|member| member.id)
+            .collect();
+        assert_eq!(
+            listed,
+            self.machines.iter().map(|machine| machine.id).collect()
+        );
+
+        let is_healthy = || async {
+            let mut stores = BTreeSet::new();
+            for (index, machine) in self.machines.iter().enumerate() {
+                let status = machine
+                    .client()
+                    .maintenance
+                    .status(pb::StatusRequest {})
+                    .await?;
+                let (metadata, status, _) = status.into_parts();
+                let mismatches = supervision::mismatches(&metadata).mismatches;
+                ensure!(mismatches.is_empty(), "m{index} reports {mismatches:?}");
+                ensure!(
+                    status.errors.is_empty(),
+                    "m{index} reports {:?}",
+                    status.errors
+                );
+                stores.insert((status.header.unwrap().cluster_id, status.leader));
+            }
+            ensure!(
+                stores.len() == 1,
+                "the clusters and their leaders are {stores:x?}"
+            );
+            Ok(Some(()))
+        };
+        wait_for("one healthy store", self.pace.patience, is_healthy)
+            .await
+            .unwrap();
     }
 
     /// Fails if a member has reported a mismatch since its start, although all hold the same data.

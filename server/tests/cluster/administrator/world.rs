@@ -1,30 +1,57 @@
-//! The machines of one history, the client that writes to them, and what an administrator can do.
+//! The machines of one history, the client that writes to them, and their disks and backups.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::client::Client;
 use ballast_testkit::ports::free_port;
 use ballast_testkit::server::{MemberConfig, Server};
-use ballast_testkit::wait::{TIMEOUT, wait_for};
+use ballast_testkit::wait::{eventually, now, wait_for};
+use futures::future::join_all;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom;
+use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
-use super::oracle::Expect;
+use super::Pace;
+use super::oracle::{Answer, Expect};
 use crate::binary::ballast;
-use crate::harness::run_tool;
+use crate::harness::{copy_dir, run_tool};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
 const WRITE_INTERVAL: Duration = Duration::from_millis(40);
+/// With these flags, the log is purged as in a store that has run for hours.
+const SHORT_LOG: [&str; 2] = ["--snapshot-count=20", "--snapshot-catchup-entries=5"];
+/// Enough writes to have a short log purged.
+pub(super) const MANY_WRITES: usize = 30;
+
+/// What clients know a store, a backup or a disk to hold at the least.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Data {
+    /// Each key is written once.
+    pub(super) keys: BTreeSet<String>,
+    pub(super) revision: i64,
+}
+
+impl Data {
+    fn record(&mut self, key: String, revision: i64) {
+        self.keys.insert(key);
+        self.revision = self.revision.max(revision);
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Backup {
+    pub(super) file: PathBuf,
+    pub(super) data: Data,
+}
 
 pub(super) struct Machine {
     pub(super) server: Server<PathBuf>,
@@ -32,6 +59,14 @@ pub(super) struct Machine {
     /// The member's ID, once it has served.
     pub(super) id: u64,
     pub(super) expect: Expect,
+    /// The length of the member's output when it was found to serve, unless it was ended since.
+    pub(super) untouched_since: Option<usize>,
+    /// What the member holds, if that is not the store's data.
+    pub(super) own_data: Option<Data>,
+    /// Flags of a recovery, which stay in the settings until the directory is emptied.
+    pub(super) left_flags: Vec<String>,
+    /// Whether the machine belongs into `--initial-cluster`.
+    pub(super) is_listed: bool,
 }
 
 impl Machine {
@@ -43,6 +78,10 @@ impl Machine {
             metrics_url: format!("http://127.0.0.1:{}", free_port()),
             id: 0,
             expect: Expect::Serves,
+            untouched_since: None,
+            own_data: None,
+            left_flags: Vec::new(),
+            is_listed: true,
         }
     }
 
@@ -50,7 +89,45 @@ impl Machine {
         Client::with_timeout(&self.server.endpoint(), REQUEST_TIMEOUT).unwrap()
     }
 
+    pub(super) fn client_url(&self) -> String {
+        format!("http://{}", self.server.endpoint())
+    }
+
+    /// Reads all keys, so the member has then applied each acknowledged write.
+    pub(super) async fn read(&self) -> Data {
+        let client = self.client();
+        let answer = eventually("an answer", || Answer::of(&client)).await;
+        Data {
+            keys: answer.keys(),
+            revision: answer.revision,
+        }
+    }
+
+    /// Copies the member's directory as a snapshot of its machine would.
+    pub(super) fn copy_disk(&self, name: &str) -> PathBuf {
+        let copy = self.server.folder().join(name);
+        if self.server.is_started() {
+            self.server.pause().unwrap();
+        }
+        copy_dir(&self.server.data_dir(), &copy);
+        self.server.resume().unwrap();
+        copy
+    }
+
+    /// Kills the member, and replaces its directory.
+    pub(super) fn put_disk(&mut self, copy: &Path) {
+        self.kill();
+        copy_dir(copy, &self.server.data_dir());
+    }
+
+    /// Ends the member in order, so that its database holds all that it has applied.
+    pub(super) async fn stop(&mut self) {
+        self.untouched_since = None;
+        self.server.stop().await.unwrap();
+    }
+
     pub(super) fn kill(&mut self) {
+        self.untouched_since = None;
         if self.server.is_started() {
             self.server.kill().unwrap();
         }
@@ -59,6 +136,8 @@ impl Machine {
     /// Kills the member, and empties its data directory.
     pub(super) fn wipe(&mut self) {
         self.kill();
+        self.own_data = None;
+        self.left_flags.clear();
         if self.server.data_dir().exists() {
             std::fs::remove_dir_all(self.server.data_dir()).unwrap();
         }
@@ -78,10 +157,15 @@ pub(super) struct World {
     /// Changes whenever the cluster is founded anew.
     pub(super) token: u32,
     pub(super) folder: TempDir,
-    /// The keys that must not be lost. Each is written once.
-    pub(super) acknowledged: Arc<Mutex<BTreeSet<String>>>,
-    pub(super) longest_difference: Duration,
-    election_timeouts: [u32; 3],
+    /// What must not be lost.
+    pub(super) acknowledged: Arc<Mutex<Data>>,
+    /// For how long answers differed, or an untouched majority gave none.
+    pub(super) longest_trouble: Duration,
+    pub(super) pace: Pace,
+    /// Whether any member was given other data than the store's.
+    pub(super) have_differed: bool,
+    has_short_log: bool,
+    began: Instant,
     steps: Vec<String>,
     writer: Option<JoinHandle<()>>,
 }
@@ -93,7 +177,7 @@ impl Drop for World {
 }
 
 impl World {
-    pub(super) fn new(seed: u64, election_timeouts: [u32; 3]) -> Self {
+    pub(super) fn new(seed: u64, pace: Pace) -> Self {
         let count = if seed % 3 == 2 { 5 } else { 3 };
         let machine = |number| Machine::new(&format!("m{number}"));
         Self {
@@ -102,15 +186,55 @@ impl World {
             token: 0,
             folder: tempfile::tempdir().unwrap(),
             acknowledged: Arc::default(),
-            longest_difference: Duration::ZERO,
-            election_timeouts,
+            longest_trouble: Duration::ZERO,
+            pace,
+            have_differed: false,
+            has_short_log: seed % 2 == 1,
+            began: now(),
             steps: Vec::new(),
             writer: None,
         }
     }
 
-    pub(super) fn note(&mut self, step: String) {
-        self.steps.push(step);
+    pub(super) fn note(&mut self, step: impl Display) {
+        let seconds = (now() - self.began).as_secs_f32();
+        self.steps.push(format!("{seconds:5.1} s  {step}"));
+    }
+
+    pub(super) fn majority(&self) -> usize {
+        self.machines.len() / 2 + 1
+    }
+
+    pub(super) fn shuffled(&mut self) -> Vec<usize> {
+        let mut indexes: Vec<usize> = (0..self.machines.len()).collect();
+        indexes.shuffle(&mut self.random);
+        indexes
+    }
+
+    pub(super) fn expect_of_all(&mut self, expect: Expect) {
+        for machine in &mut self.machines {
+            machine.expect = expect;
+        }
+    }
+
+    /// Records that a member holds other data than the store.
+    pub(super) fn set_apart(&mut self, index: usize, data: Data) {
+        self.machines[index].own_data = Some(data);
+        self.have_differed = true;
+    }
+
+    pub(super) fn kill_all(&mut self) {
+        self.machines.iter_mut().for_each(Machine::kill);
+    }
+
+    /// Keeps the members' whole logs beyond the test, and returns their folder.
+    pub(super) fn save_logs(&self) -> PathBuf {
+        let folder = TempDir::with_prefix("ballast-history-").unwrap().keep();
+        for Machine { server, .. } in &self.machines {
+            let file = folder.join(format!("{}.log", server.config().name));
+            std::fs::write(file, server.log()).unwrap();
+        }
+        folder
     }
 
     /// The steps so far, and each member's warnings.
@@ -140,8 +264,8 @@ impl World {
         self.writer = Some(tokio::spawn(async move {
             for (number, client) in clients.iter().cycle().enumerate() {
                 let key = format!("w/{prefix}/{number}");
-                if put(client, &key).await {
-                    acknowledged.lock().insert(key);
+                if let Some(revision) = put(client, &key).await {
+                    acknowledged.lock().record(key, revision);
                 }
                 tokio::time::sleep(WRITE_INTERVAL).await;
             }
@@ -155,17 +279,33 @@ impl World {
         }
     }
 
-    /// Returns once a write through this member has been acknowledged.
-    pub(super) async fn write_at(&mut self, index: usize) {
-        let key = format!("a/{}", self.random.random::<u64>());
-        let client = self.machines[index].client();
-        let write = || async { Ok(put(&client, &key).await.then_some(())) };
-        wait_for("a write", TIMEOUT, write).await.unwrap();
-        self.acknowledged.lock().insert(key);
+    /// Gives up each write that `data` lacks. The members that took those writes must be down.
+    pub(super) async fn go_back_to(&mut self, data: Data) {
+        self.stop_writes().await;
+        self.note(format!("  go back to {} keys", data.keys.len()));
+        *self.acknowledged.lock() = data;
+        self.start_writes();
+    }
+
+    /// Returns once `count` writes through this member have been acknowledged.
+    pub(super) async fn write_at(&mut self, index: usize, count: usize) {
+        let (client, prefix) = (self.machines[index].client(), self.random.random::<u64>());
+        let what = format!("a write at m{index}");
+        let write = async |number| {
+            let key = format!("a/{prefix}/{number}");
+            let attempt = || async { Ok(put(&client, &key).await) };
+            let revision = wait_for(&what, self.pace.patience, attempt).await.unwrap();
+            self.acknowledged.lock().record(key, revision);
+        };
+
+        // Only the first write polls a member that does not serve yet.
+        write(0).await;
+        join_all((1..count).map(write)).await;
     }
 
     fn initial_cluster(&self) -> String {
-        let configs = self.machines.iter().map(|machine| machine.server.config());
+        let listed = self.machines.iter().filter(|machine| machine.is_listed);
+        let configs = listed.map(|machine| machine.server.config());
         let entries: Vec<String> = configs.map(MemberConfig::initial).collect();
         entries.join(",")
     }
@@ -173,7 +313,7 @@ impl World {
     /// Starts a member with flags of its own, and does not wait for it.
     pub(super) fn start(&mut self, index: usize, joins: bool) {
         let flag = |millis| format!("--election-timeout={millis}");
-        let election_timeouts = self.election_timeouts.map(flag);
+        let election_timeouts = self.pace.election_timeouts.map(flag);
         let choices: [&[&str]; 4] = [
             &election_timeouts.each_ref().map(String::as_str),
             &[
@@ -199,6 +339,7 @@ impl World {
         let Machine {
             server,
             metrics_url,
+            left_flags,
             ..
         } = &mut self.machines[index];
         let metrics = format!("--listen-metrics-urls={metrics_url}");
@@ -208,7 +349,13 @@ impl World {
             "--detailed-exit-status",
             "--strict-reconfig-check=false",
         ];
-        server.set_flags(&[fixed, chosen].concat());
+        let mut flags = [fixed, chosen].concat();
+        if self.has_short_log {
+            flags.extend(SHORT_LOG);
+        }
+        flags.extend(left_flags.iter().map(String::as_str));
+
+        server.set_flags(&flags);
         server.set_config(MemberConfig {
             initial_cluster,
             joins,
@@ -222,6 +369,29 @@ impl World {
     pub(super) fn start_either_way(&mut self, index: usize) {
         let joins = self.random.random();
         self.start(index, joins);
+    }
+
+    pub(super) fn start_all(&mut self) {
+        for index in self.shuffled() {
+            self.start_either_way(index);
+        }
+    }
+
+    /// Starts a majority, which takes writes and then counts as untouched. The others come late.
+    pub(super) async fn start_majority_first(&mut self, order: &[usize], writes: usize) {
+        let (majority, late) = order.split_at(self.majority());
+        for &index in majority {
+            self.start_either_way(index);
+        }
+        self.write_at(majority[0], writes).await;
+        for &index in majority {
+            self.machines[index].read().await;
+            self.machines[index].must_keep_serving();
+        }
+
+        for &index in late {
+            self.start_either_way(index);
+        }
     }
 
     /// Fills a member's empty data directory from a snapshot, by a restore or an import.
@@ -242,46 +412,36 @@ impl World {
     }
 
     pub(super) fn save_snapshot(&self, index: usize, name: &str) -> PathBuf {
-        let file = self.folder.path().join(name);
-        let endpoint = format!(
-            "--endpoints=http://{}",
-            self.machines[index].server.endpoint()
+        let (file, url) = (
+            self.folder.path().join(name),
+            self.machines[index].client_url(),
         );
-        run_tool(&["snapshot", "save", &endpoint, file.to_str().unwrap()]);
+        run_tool(&[
+            "snapshot",
+            "save",
+            "--endpoints",
+            &url,
+            file.to_str().unwrap(),
+        ]);
         file
     }
 
-    /// Sends a request to one member after another, until one accepts it. `done` is part of the
-    /// error which shows that an earlier attempt has taken effect.
-    pub(super) async fn request<T, F>(&self, done: &str, send: impl Fn(Client) -> F)
-    where
-        F: Future<Output = Result<T, tonic::Status>>,
-    {
-        let running = self
-            .machines
-            .iter()
-            .filter(|machine| machine.server.is_started());
-        let mut clients = running.map(Machine::client).cycle();
-        let attempt = || {
-            let call = send(clients.next().unwrap());
-            async {
-                match call.await {
-                    Err(status) if !status.message().contains(done) => Err(status.into()),
-                    _ => Ok(Some(())),
-                }
-            }
-        };
-        wait_for("an accepted request", TIMEOUT, attempt)
-            .await
-            .unwrap();
+    pub(super) async fn back_up(&self, index: usize, name: &str) -> Backup {
+        let data = self.machines[index].read().await;
+        Backup {
+            file: self.save_snapshot(index, name),
+            data,
+        }
     }
 }
 
-async fn put(client: &Client, key: &str) -> bool {
+/// Returns the revision of the write, if it was acknowledged.
+async fn put(client: &Client, key: &str) -> Option<i64> {
     let request = pb::PutRequest {
         key: key.to_owned().into(),
         value: key.to_owned().into(),
         ..Default::default()
     };
-    client.kv.clone().put(request).await.is_ok()
+    let response = client.kv.clone().put(request).await.ok()?;
+    Some(response.into_inner().header?.revision)
 }
