@@ -18,12 +18,14 @@
 //! etcd: server/storage/mvcc/hash.go; Hash in server/storage/backend/backend.go.
 
 use std::iter::Peekable;
+use std::path::Path;
 
 use parking_lot::Mutex;
 
 use crate::background::{self, Priority};
 use crate::error::{MvccError, ReadError, StorageError};
 use crate::mvcc::fetch::StoredRecord;
+use crate::mvcc::rebuild::open_listing;
 use crate::mvcc::sorted::Revisions;
 use crate::mvcc::store::{Keyspace, Shared, Store};
 use crate::revision::Revision;
@@ -202,6 +204,16 @@ impl Store {
             .collect()
     }
 
+    /// HashKV of a database that no log entry has written to. It reads no record if the index file
+    /// listed them all, as it does after a restore. Blocking.
+    pub fn initial_hash(&self) -> Result<HashKv, ReadError> {
+        match self.shared.initial_hash.get() {
+            Some(hash) => Ok(*hash),
+            // Asking for 0 would find the stored hash of a compaction at revision 0.
+            None => self.hash_kv(-1),
+        }
+    }
+
     /// Computes etcd's HashKV. Revision 0 means the current one. Blocking.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
         let shared = &self.shared;
@@ -265,6 +277,34 @@ impl Store {
                 started = crate::clock::now();
             }
         })
+    }
+}
+
+impl Shared {
+    /// Prepares [`Store::initial_hash`] from the checksums in an index file that lists all records.
+    /// Call it before anything can change that file. A failure only means that the records are read.
+    pub(super) fn hash_index_file(&self, database: &Path) {
+        if self.serves_clients()
+            && let Some(hash) = self.hash_listed_records(database)
+        {
+            self.initial_hash.get_or_init(|| hash);
+        }
+    }
+
+    fn hash_listed_records(&self, database: &Path) -> Option<HashKv> {
+        let mut listing = open_listing(&*self.committer.engine(), database)?;
+        let mut scan = HashScan::new(self, &self.newest.load_full(), 0).ok()?;
+
+        while let Some(entries) = listing.next_entries().ok()? {
+            for entry in entries {
+                let (revision, tombstone) = (entry.head.revision(), entry.head.is_tombstone());
+                if scan.covers(revision) {
+                    let sum = entry.stored(|key, value| Sum::of_digest(&key[1..], value));
+                    scan.hasher.write_sum(revision, tombstone, sum);
+                }
+            }
+        }
+        Some(scan.finish())
     }
 }
 

@@ -50,6 +50,7 @@ impl Store {
     }
 
     /// Like [`Self::open`], with `runner` driving the committer.
+    // Long because it wires all parts of the store.
     pub fn open_on(options: StoreOptions, runner: &dyn Runner) -> Result<Arc<Self>, StorageError> {
         let started = crate::clock::now();
         let peeked = Loaded::peek(&options.dir).map_err(|error| diagnose(&options.dir, error))?;
@@ -110,6 +111,7 @@ impl Store {
             demand: Demand::new(),
             sorter: Sorter::default(),
             hashes: StoredHashes::new(found.finished),
+            initial_hash: std::sync::OnceLock::new(),
             defragmenting: Mutex::default(),
             defrag_progress: Mutex::default(),
             superseded: AtomicBool::default(),
@@ -117,6 +119,9 @@ impl Store {
             database: Mutex::new(database),
             options,
         });
+        if found.applied.index <= 1 && records.listed.is_some() && records.unlisted.is_none() {
+            shared.hash_index_file(&path);
+        }
         *shared.committer.index_file().lock() =
             IndexFile::resume(&path, records.usable, records.unlisted);
         if found.scheduled > found.finished {

@@ -165,6 +165,8 @@ pub(super) struct Shared {
     pub(super) demand: Demand,
     pub(super) sorter: Sorter,
     pub(super) hashes: StoredHashes,
+    /// See [`Store::initial_hash`].
+    pub(super) initial_hash: std::sync::OnceLock<crate::mvcc::HashKv>,
     /// Held during a defragmentation or a snapshot installation.
     pub(super) defragmenting: Mutex<()>,
     pub(super) defrag_progress: Mutex<Option<DefragProgress>>,

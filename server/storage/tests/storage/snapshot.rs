@@ -152,6 +152,27 @@ fn hash_at(store: &Store, revision: i64) -> HashKv {
     store.hash_kv(revision).unwrap()
 }
 
+#[test]
+fn the_initial_hash_is_that_of_the_records_on_either_engine() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(EngineKind::Redb, &dir.path().join("a"));
+    fill(&store);
+    let path = dir.path().join("snapshot.db");
+    save(&store, &path, 32 << 10);
+    let file = BoltFile::open(&path).unwrap();
+
+    for bump in [0, 1_000] {
+        let hashes = [EngineKind::Redb, EngineKind::Sled].map(|kind| {
+            let to = dir.path().join(format!("{kind}-{bump}"));
+            restore(&file, &to, &options(kind, bump)).unwrap();
+            let restored = crate::stores::open(kind, &to).unwrap();
+            assert_eq!(restored.initial_hash().unwrap(), hash_at(&restored, -1));
+            hash_at(&restored, -1)
+        });
+        assert_eq!(hashes[0], hashes[1]);
+    }
+}
+
 fn a_snapshot_passes_the_checks_and_restores_to_the_same_hash(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, &dir.path().join("a"));

@@ -79,7 +79,7 @@ pub(super) fn rebuild(
     }
 }
 
-fn open_listing(engine: &dyn Engine, path: &Path) -> Option<Listing> {
+pub(super) fn open_listing(engine: &dyn Engine, path: &Path) -> Option<Listing> {
     // If the engine fails here, the tally or the reading of the records reports it.
     let is_stored = |key: &[u8]| matches!(engine.get(key), Ok(Some(_)));
     let file = File::open(current::index_path(path));
