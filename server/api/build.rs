@@ -16,6 +16,7 @@ const FILES: &[&str] = &[
     "proto/lease.proto",
     "proto/leasepb.proto",
     "proto/lock.proto",
+    "proto/loss.proto",
     "proto/maintenance.proto",
     "proto/membership.proto",
     "proto/mismatch.proto",

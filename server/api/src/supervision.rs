@@ -55,6 +55,8 @@ pub mod status {
     pub const TIMINGS: &str = "ballast-timings-bin";
     /// A `ballast.v1.Mismatches`. Absent if there are none, and before 0.4.0.
     pub const MISMATCHES: &str = "ballast-mismatches-bin";
+    /// A `ballast.v1.Losses` with those that nobody has accepted. Absent if there are none.
+    pub const LOSSES: &str = "ballast-losses-bin";
     /// Hexadecimal SHA-256 of the `--cert-file` that the next handshake will use.
     pub const CERT_SHA256: &str = "ballast-cert-sha256";
     /// Hexadecimal SHA-256 of the `--trusted-ca-file` that the next handshake will use.
@@ -73,4 +75,14 @@ pub fn mismatches(metadata: &tonic::metadata::MetadataMap) -> crate::ballast::v1
     let bytes = metadata.get_bin(status::MISMATCHES);
     let bytes = bytes.and_then(|value| value.to_bytes().ok());
     prost::Message::decode(bytes.unwrap_or_default()).unwrap_or_default()
+}
+
+/// The losses of writes that nobody has accepted, by the metadata of a Status response.
+#[cfg(feature = "grpc")]
+pub fn losses(metadata: &tonic::metadata::MetadataMap) -> Vec<crate::ballast::v1::Loss> {
+    let bytes = metadata.get_bin(status::LOSSES);
+    let bytes = bytes.and_then(|value| value.to_bytes().ok());
+    let known: crate::ballast::v1::Losses =
+        prost::Message::decode(bytes.unwrap_or_default()).unwrap_or_default();
+    known.losses
 }

@@ -198,9 +198,10 @@ impl Catalogue {
 
     /// Whether `--replaces` with this ID has confirmed a succession already.
     pub fn is_spent(&self, cluster: &str) -> bool {
-        self.successions()
-            .iter()
-            .any(|succession| succession.replaced.cluster_id == cluster)
+        // A cluster succeeds itself when a person accepts a loss, which takes no such flag.
+        self.successions().iter().any(|succession| {
+            succession.replaced.cluster_id == cluster && succession.successor.cluster_id != cluster
+        })
     }
 
     /// The records that the archive still lacks if `successor` is given `clusters` as `--replaces`.
@@ -251,6 +252,15 @@ impl Catalogue {
             .filter(|lineage| is_replaced(lineage))
             .cloned()
             .collect()
+    }
+
+    /// The last lineage of `cluster` that has one of the timelines with these names.
+    pub fn last_lineage_among(&self, cluster: &str, names: &[String]) -> Option<Lineage> {
+        let mut named = self.lineages_with(|timeline| {
+            timeline.about.lineage.cluster_id == cluster
+                && names.contains(&timeline.name().to_string())
+        });
+        named.pop_last()
     }
 
     /// The lineage for a store of `cluster` that continues none of the open lineages.

@@ -43,6 +43,9 @@ pub(super) const USAGE: &str = "Usage:
   ballast export SOURCE --data-dir DIR [flags]
     Create a data directory for etcd from a stopped member or a snapshot.
 
+  ballast accept-loss --endpoints URLS | --data-dir DIR
+    Give up writes that a running store or a stopped member has lost.
+
   ballast check DIR
     Verify the data of a stopped member without changing it.
 

@@ -8,6 +8,7 @@
 //!
 //! etcd: server/etcdmain, etcdutl.
 
+mod accept_loss;
 mod archive;
 mod args;
 mod changes;

@@ -13,14 +13,15 @@ use super::output::{
     EXIT_BAD_ARGS, EXIT_FAILURE, EXIT_USAGE, Reported, print, print_error, with_causes,
 };
 use super::{
-    archive, changes, check, completion, defrag, doctor, export, import, kubeadm, mirror, rebuild,
-    snapshot, top, wal,
+    accept_loss, archive, changes, check, completion, defrag, doctor, export, import, kubeadm,
+    mirror, rebuild, snapshot, top, wal,
 };
 use crate::runtime::logging;
 
 // No doc comments, which clap would print in place of each tool's own description.
 #[derive(Debug, Parser)]
 enum Tool {
+    AcceptLoss(accept_loss::Args),
     #[command(subcommand)]
     Archive(archive::Command),
     Changes(changes::Args),
@@ -54,6 +55,7 @@ struct Unparsed {
 impl Tool {
     fn run(&self) -> Result<String> {
         match self {
+            Self::AcceptLoss(args) => accept_loss::run(args),
             Self::Archive(command) => archive::run(command),
             Self::Changes(args) => changes::run(args),
             Self::Check(args) => check::run(args),

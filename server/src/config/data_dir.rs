@@ -30,6 +30,11 @@ pub(crate) const MIRRORING: &str = "member.mirroring";
 /// Where `member` is for a moment, on a file system that cannot exchange two folders in one step.
 pub(crate) const EXCHANGED: &str = "member.exchanged";
 
+// Files in `member` that tools read too.
+pub(crate) const LOSSES: &str = "losses";
+pub(crate) const MISMATCHES: &str = "mismatches";
+pub(crate) const ROLLED_BACK: &str = "rolled-back";
+
 /// The target of the link `member` while the directory is unfinished. It never exists.
 const UNFINISHED: &str = "not-finished-by-ballast";
 const NOTE_FOR_ETCD: &str = "This is a data directory of Ballast. This file keeps etcd from \
@@ -181,7 +186,12 @@ impl DataDir {
 
     /// The file that `request/mismatches.rs` keeps.
     pub(crate) fn mismatches(&self) -> PathBuf {
-        self.db.with_file_name("mismatches")
+        self.db.with_file_name(MISMATCHES)
+    }
+
+    /// The file that `request/losses.rs` keeps.
+    pub(crate) fn losses(&self) -> PathBuf {
+        self.db.with_file_name(LOSSES)
     }
 
     /// The file in which a snapshot arrives. It is not beside the log, because the folder around a
@@ -197,7 +207,7 @@ impl DataDir {
 
     /// The file that `raft/guards/rolled_back.rs` leaves.
     pub(crate) fn rolled_back(&self) -> PathBuf {
-        self.db.with_file_name("rolled-back")
+        self.db.with_file_name(ROLLED_BACK)
     }
 
     /// Removes the log and the database. Without a log the member still starts, so that goes first.

@@ -5,6 +5,8 @@ pub(crate) mod auto_compaction;
 pub(crate) mod cluster_version;
 pub(crate) mod corruption_check;
 pub mod lease_expiry;
+pub(crate) mod losses;
 pub mod membership;
+pub(crate) mod reminders;
 pub(crate) mod sampling;
 pub(crate) mod slowness;

@@ -10,15 +10,18 @@ mod resources;
 mod start_over;
 mod start_raft;
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::API_VERSION;
+use ballast_api::ballast::v1::Mismatches;
 use ballast_storage::StorageError;
 
 use crate::config::Config;
 use crate::config::data_dir::{DataDir, DataDirError};
 use crate::config::gates::GATES;
+use crate::consensus::bootstrap::forcing::Forcing;
 use crate::consensus::bootstrap::{self, BootstrapError};
 use crate::consensus::raft::{End, entry};
 use crate::consensus::replica::{LoadError, Replica};
@@ -26,6 +29,7 @@ use crate::jobs::corruption_check::alarms;
 use crate::jobs::corruption_check::mutual::MutualCheck;
 use crate::jobs::membership::{follow_members, probe_peers};
 use crate::jobs::{self, auto_compaction, cluster_version, lease_expiry};
+use crate::request::mismatches::holds_up;
 use crate::request::startup::{Stage, Startup};
 use crate::request::{Context, Limits, MemberRules};
 use crate::runtime::logging;
@@ -114,7 +118,7 @@ impl Node {
     }
 
     async fn start_in_stages(
-        config: Config,
+        mut config: Config,
         resources: Resources,
         startup: &Arc<Startup>,
     ) -> Result<Self, StartError> {
@@ -128,6 +132,7 @@ impl Node {
         let (metrics, clients) = listeners.split();
         let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
         entry::refuse_newer_log(&data_dir.wal)?;
+        startup.note_forcing(Forcing::decide(&mut config, &data_dir)?);
         let starting = metrics.serve_while_starting(startup, &connection_limit, &security, &config);
 
         let store = open_store(&config, &data_dir.db).await?;
@@ -168,7 +173,7 @@ impl Node {
             spans,
             data_dir,
         };
-        node.start_corruption_checks(&config)?;
+        let check = node.start_corruption_checks(&config)?;
         node.start_loops(&config);
         startup.enter(Stage::Following(Arc::downgrade(&node.context)));
 
@@ -177,11 +182,19 @@ impl Node {
         // Probes and scrapes must work while there is no leader.
         drop(starting);
         node.serve(metrics, &connection_limit, &security, &config, &http);
-        let node = node.join_cluster(&config).await?;
+        let mut clients = Some(clients);
+        let mut open_to_clients = |node: &Self| {
+            if let Some(clients) = clients.take() {
+                node.serve(clients, &connection_limit, &security, &config, &http);
+            }
+        };
+        let node = node.join_cluster(&config, &mut open_to_clients).await?;
+        check.compare_at_start().await;
 
         node.load_data_limit();
         startup.enter(Stage::Ready);
-        node.serve(clients, &connection_limit, &security, &config, &http);
+        node.context.mismatches.set_open_early(false);
+        open_to_clients(&node);
         tracing::info!(
             etcd_version = API_VERSION,
             ballast_version = env!("CARGO_PKG_VERSION"),
@@ -192,9 +205,14 @@ impl Node {
     }
 
     /// Returns once the member can serve, unless it must stop or restart first.
-    async fn join_cluster(mut self, config: &Config) -> Result<Self, StartError> {
+    async fn join_cluster(
+        mut self,
+        config: &Config,
+        open_to_clients: impl FnOnce(&Self),
+    ) -> Result<Self, StartError> {
         tokio::select! {
             published = self.publish(config) => published.map(|()| self),
+            never = self.open_if_held_up(open_to_clients) => match never {},
             end = self.failed() => {
                 if matches!(end, End::RestartRequired) {
                     self.end_calls_for_restart().await;
@@ -206,6 +224,21 @@ impl Node {
                 Err(StartError::StartOver)
             }
         }
+    }
+
+    /// A member whose data differs may never become ready, and may hold the only copy of some
+    /// writes. It opens its client ports all the same, for Status and for a backup.
+    async fn open_if_held_up(&self, open_to_clients: impl FnOnce(&Self)) -> Infallible {
+        let (known, own_id) = (&self.context.mismatches, self.context.cluster.member_id);
+        let is_held_up = |known: &Mismatches| {
+            (known.mismatches.iter()).any(|mismatch| holds_up(mismatch, own_id))
+        };
+
+        if known.changes().wait_for(is_held_up).await.is_ok() {
+            known.set_open_early(true);
+            open_to_clients(self);
+        }
+        std::future::pending().await
     }
 
     /// Resolves when the member cannot go on, and says why.
@@ -221,15 +254,15 @@ impl Node {
         }
     }
 
-    fn start_corruption_checks(&self, config: &Config) -> Result<(), StorageError> {
+    fn start_corruption_checks(&self, config: &Config) -> Result<Arc<MutualCheck>, StorageError> {
         let (context, checks) = (|| Arc::clone(&self.context), config.corruption);
         let Group { tasks, stop } = &self.serving;
 
         let path = self.data_dir.mismatches();
         let mutual = MutualCheck::load(context(), path, checks.stops_on_mismatch)?;
-        tasks.spawn(mutual.run(stop.clone()));
+        tasks.spawn(Arc::clone(&mutual).run(stop.clone()));
         tasks.spawn(alarms::run(context(), checks, stop.clone()));
-        Ok(())
+        Ok(mutual)
     }
 
     fn start_loops(&self, config: &Config) {
@@ -266,7 +299,16 @@ impl Node {
             Arc::clone(context),
             self.serving.stop.clone(),
         ));
+        self.serving.tasks.spawn(jobs::reminders::run(
+            Arc::clone(context),
+            self.serving.stop.clone(),
+        ));
         self.serving.tasks.spawn(jobs::sampling::run(
+            Arc::clone(context),
+            self.serving.stop.clone(),
+        ));
+        context.losses.open(self.data_dir.losses());
+        self.serving.tasks.spawn(jobs::losses::run(
             Arc::clone(context),
             self.serving.stop.clone(),
         ));

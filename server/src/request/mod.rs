@@ -10,10 +10,12 @@ pub(crate) mod compactions;
 mod delete;
 pub(crate) mod header;
 pub(crate) mod held_body;
+pub(crate) mod losses;
 pub(crate) mod mismatches;
 pub(crate) mod pieces;
 pub(crate) mod propose;
 pub(crate) mod read;
+mod reminders;
 mod request_ids;
 pub(crate) mod samples;
 pub(crate) mod startup;
@@ -36,6 +38,7 @@ use crate::request::admission::memory::MemoryUse;
 use crate::request::admission::prefix_quota::InFlight;
 use crate::request::compactions::Compactions;
 use crate::request::header::Headers;
+use crate::request::losses::KnownLosses;
 use crate::request::mismatches::KnownMismatches;
 use crate::request::samples::Samples;
 use crate::state::apply::Alarms;
@@ -86,6 +89,7 @@ pub struct Context {
     /// Held while a hash is computed in the background, so that their share of the CPU is bounded.
     pub(crate) background_hash: Arc<tokio::sync::Mutex<()>>,
     pub(crate) mismatches: KnownMismatches,
+    pub(crate) losses: KnownLosses,
     pub(crate) samples: Samples,
     pub(crate) compactions: Compactions,
     fair_shares: Option<Arc<FairShares>>,
@@ -135,6 +139,7 @@ impl Context {
             followers: FollowerLimit::default(),
             background_hash: Arc::default(),
             mismatches: KnownMismatches::default(),
+            losses: KnownLosses::default(),
             samples: Samples::default(),
             compactions: Compactions::default(),
             fair_shares: limits

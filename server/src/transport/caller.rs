@@ -119,6 +119,7 @@ impl Scope {
             || match path {
                 "/etcdserverpb.Maintenance/Status"
                 | "/etcdserverpb.Cluster/MemberList"
+                | "/ballast.v1.Archive/ReportLoss"
                 | "/grpc.health.v1.Health/Check"
                 | "/grpc.health.v1.Health/List"
                 | "/grpc.health.v1.Health/Watch" => true,
@@ -126,6 +127,7 @@ impl Scope {
                 | "/etcdserverpb.Cluster/MemberRemove"
                 | "/etcdserverpb.Cluster/MemberUpdate"
                 | "/etcdserverpb.Cluster/MemberPromote"
+                | "/ballast.v1.Archive/AcceptLoss"
                 | "/ballast.v1.Insight/DefragmentStatus"
                 // Only by resource, which `rpc/insight` checks.
                 | "/ballast.v1.Insight/Usage"

@@ -5,6 +5,7 @@
 pub mod duration;
 mod escape;
 pub mod kube_value;
+pub mod loss;
 pub mod mirror;
 pub mod mismatch;
 pub mod slow;

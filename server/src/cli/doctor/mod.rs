@@ -2,16 +2,18 @@
 
 mod verdict;
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use ballast_api::ballast::v1::{Mismatch, Timings};
+use ballast_api::ballast::v1::{Loss, Mismatch, Timings};
 use ballast_api::etcdserverpb::StatusRequest;
 use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use ballast_api::{ClusterId, MemberId, supervision};
 use ballast_text::slow::milliseconds;
-use ballast_text::{escape_controls, mismatch};
+use ballast_text::{escape_controls, loss, mismatch};
 use futures::future::join_all;
 use tonic::Response;
 
@@ -19,6 +21,7 @@ use super::args::BadArgs;
 use super::connect::ClientArgs;
 use super::output::{EXIT_FAILURE, Reported, print};
 use crate::consensus::client::{self, ClientError};
+use crate::request::mismatches::blames;
 use crate::tools::offline::syncs;
 use crate::transport::net::url::Url;
 use verdict::Verdict;
@@ -33,7 +36,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
         In DIR it writes and syncs a temporary file for a few seconds, also beside a running\n\
         member. With --endpoints it shows what each of those members has measured: its syncs,\n\
         and each peer's round trip, clock difference and name look-up. It also reports\n\
-        members whose data differs, or whose files are gone.\n\
+        lost writes, and members whose data differs or whose files are gone.\n\
         Exit code: 0 if nothing must change, 1 otherwise."
 )]
 pub(super) struct Args {
@@ -91,9 +94,12 @@ fn examine(dir: &Path, verdict: &mut Verdict) -> Result<()> {
 /// What one member says of itself.
 struct Answer {
     cluster_id: ClusterId,
+    member_id: u64,
+    revision: i64,
     leader: Option<MemberId>,
     timings: Option<Timings>,
     mismatches: Vec<Mismatch>,
+    losses: Vec<Loss>,
     /// Those of its Status that are Ballast's own.
     errors: Vec<String>,
 }
@@ -132,26 +138,64 @@ async fn ask_all(client: &ClientArgs, verdict: &mut Verdict) -> Result<Vec<Timin
 
 /// Finds the reasons why these endpoints may give different answers, or lose their data.
 fn judge_data(answers: &[(&Url, Answer)], verdict: &mut Verdict) {
-    let reported = answers.iter().flat_map(|(_, answer)| &answer.mismatches);
-    for found in mismatch::distinct(reported) {
+    let mismatches = findings(answers);
+    for found in &mismatches {
         let (what, advice) = (mismatch::describe(found), mismatch::advice(found));
         verdict.add_problem(format!("data mismatch: {what}; {advice}"));
     }
 
     for (url, answer) in answers {
-        for error in &answer.errors {
+        // A member that refuses keys repeats its mismatch as an error.
+        let errors = answer.errors.iter();
+        for error in
+            errors.filter(|error| answer.mismatches.is_empty() || !error.contains("data mismatch"))
+        {
             verdict.add_problem(escape_controls(format!("{url}: {error}")));
         }
     }
 
-    if let Some(problem) = second_store(answers) {
+    // A member on the wrong side does not speak for the store, and may name an earlier leader.
+    let mut sound: Vec<_> = answers.iter().collect();
+    sound.retain(|(_, answer)| {
+        let id = MemberId(answer.member_id);
+        !mismatches.iter().any(|found| blames(found, id))
+    });
+
+    let mut named = BTreeSet::new();
+    for (_, answer) in &sound {
+        for lost in &answer.losses {
+            let (what, advice) = (loss::describe(lost), loss::advice(lost, answer.revision));
+            if named.insert(what.clone()) {
+                verdict.add_problem(format!("lost writes: {what}; {advice}"));
+            }
+        }
+    }
+
+    if let Some(problem) = second_store(&sound) {
         verdict.add_problem(problem);
     }
 }
 
+/// One mismatch for each member on the wrong side, and one for each undecided pair of the others.
+fn findings(answers: &[(&Url, Answer)]) -> Vec<Mismatch> {
+    let reported = answers.iter().flat_map(|(_, answer)| &answer.mismatches);
+    let mut pairs = mismatch::distinct(reported);
+    pairs.sort_by_key(|pair| (pair.undecided, Reverse(mismatch::depth(pair.kind()))));
+
+    let mut findings: Vec<Mismatch> = Vec::new();
+    for pair in pairs {
+        let (wrong, other) = mismatch::sides(pair);
+        let is_named = |id| findings.iter().any(|found| blames(found, MemberId(id)));
+        if !(is_named(wrong.member_id) || pair.undecided && is_named(other.member_id)) {
+            findings.push(pair.clone());
+        }
+    }
+    findings
+}
+
 /// Says why these endpoints are not members of one store, if they are not.
-fn second_store(answers: &[(&Url, Answer)]) -> Option<String> {
-    let differ = |pair: &[(&Url, Answer)]| pair[0].1.cluster_id != pair[1].1.cluster_id;
+fn second_store(answers: &[&(&Url, Answer)]) -> Option<String> {
+    let differ = |pair: &[&(&Url, Answer)]| pair[0].1.cluster_id != pair[1].1.cluster_id;
     if answers.windows(2).any(differ) {
         let clusters = answers.iter();
         let clusters = clusters.map(|(url, answer)| format!("{url} in {}", answer.cluster_id));
@@ -182,11 +226,15 @@ async fn ask(client: &ClientArgs, url: &Url) -> Result<Answer, ClientError> {
         let (metadata, status, _) = status.into_parts();
         let errors = status.errors.iter();
         let errors = errors.filter_map(|error| error.strip_prefix("ballast: "));
+        let header = status.header.unwrap_or_default();
         Ok(Response::new(Answer {
-            cluster_id: ClusterId(status.header.unwrap_or_default().cluster_id),
+            cluster_id: ClusterId(header.cluster_id),
+            member_id: header.member_id,
+            revision: header.revision,
             leader: (status.leader != 0).then_some(MemberId(status.leader)),
             timings: supervision::timings(&metadata),
             mismatches: supervision::mismatches(&metadata).mismatches,
+            losses: supervision::losses(&metadata),
             errors: errors.map(str::to_owned).collect(),
         }))
     };

@@ -35,6 +35,12 @@ static STARTUP_WAIT: LazyLock<GaugeVec> = LazyLock::new(|| {
         &["waits_for"],
     )
 });
+static WRITES_LOST: LazyLock<Gauge> = LazyLock::new(|| {
+    gauge(
+        "ballast_writes_lost",
+        "1 while the store lacks writes that its archive or its operator has seen, until a person accepts that.",
+    )
+});
 /// A scrape must not see the series that another has just removed to set them again.
 static SCRAPE: Mutex<()> = Mutex::new(());
 
@@ -203,6 +209,8 @@ pub(super) fn render(context: &Context, startup: &Startup) -> Vec<u8> {
         let gauge = STATE.prefix_quotas.with_label_values(&[&fullest.rule]);
         gauge.set(fullest.used_percent as f64 / 100.0);
     }
+    let has_lost_writes = !context.losses.unaccepted().is_empty();
+    WRITES_LOST.set(has_lost_writes.into());
     set_slow(&context.timings());
     set_mismatches(&context.mismatches.get().mismatches);
     set_startup_wait(startup);

@@ -10,6 +10,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 
+use ballast_api::ballast::v1::{Losses, ShareLossesRequest};
 use ballast_api::error::Error;
 use ballast_api::{MemberId, ballastpeerpb as peerpb, etcdserverpb as pb};
 use futures::future::BoxFuture;
@@ -17,8 +18,8 @@ use futures::{FutureExt, Stream, StreamExt, stream};
 use http::{Request as HttpRequest, Response as HttpResponse};
 use hyper::body::Incoming;
 use peerpb::peer_server::{Peer, PeerServer};
-use prost::Message;
 use tonic::body::Body;
+use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status, Streaming};
 use tower::Service;
 
@@ -27,6 +28,7 @@ use super::lease::keep_alive::renew_as_leader;
 use super::{lease, maintenance};
 use crate::consensus::peer::identity::{self, MemberIdentity};
 use crate::consensus::peer::{Peers, probe};
+use crate::consensus::raft::refusals::Role;
 use crate::consensus::raft::{DiskFault, snapshot};
 use crate::jobs::corruption_check::answers;
 use crate::request::Context;
@@ -59,17 +61,33 @@ impl PeerService {
         Ok(request.into_inner())
     }
 
-    /// Takes the result of [`Self::check_sender`] for a call that only a leader makes.
-    async fn admit_leader(&self, sender: Result<MemberId, Status>) -> Result<MemberId, Status> {
-        let raft = &self.context.raft;
+    /// Checks the sender of a call that only a leader makes.
+    async fn admit_leader(&self, metadata: &MetadataMap) -> Result<MemberId, Status> {
+        let (raft, sender) = (&self.context.raft, self.check_identity(metadata));
         // A leader that knows this address under another member ID is of the same cluster too.
         if sender.as_ref().err().is_none_or(identity::is_other_member) {
             raft.check_other_leader().await?;
         }
 
+        // What a cluster of another origin knows of this member's ID is not about this member.
         let from = sender?;
+        self.check_data(from, metadata, Role::Leader { term: None })
+            .await?;
         raft.empty_log.check_never_ran(from).await?;
         Ok(from)
+    }
+
+    /// Refuses a peer with which this member must not share a log.
+    async fn check_data(
+        &self,
+        from: MemberId,
+        metadata: &MetadataMap,
+        role: Role,
+    ) -> Result<(), Status> {
+        let raft = &self.context.raft;
+        raft.refusals().admit(from)?;
+        raft.check_origin(from, identity::origin_of(metadata), role)
+            .await
     }
 
     async fn admit_candidate(
@@ -77,8 +95,10 @@ impl PeerService {
         request: Request<peerpb::VoteRequest>,
     ) -> Result<peerpb::VoteRequest, Status> {
         let from = self.check_sender(&request)?;
-        let request = request.into_inner();
         self.context.raft.check_other_candidate().await?;
+        self.check_data(from, request.metadata(), Role::Other)
+            .await?;
+        let request = request.into_inner();
 
         // A candidate with only the bootstrap entry knows of no member that has started before.
         if request.last.is_some_and(|last| last.term > 0) {
@@ -88,14 +108,28 @@ impl PeerService {
     }
 
     fn check_sender<T>(&self, request: &Request<T>) -> Result<MemberId, Status> {
+        self.check_identity(request.metadata())
+    }
+
+    fn check_identity(&self, metadata: &MetadataMap) -> Result<MemberId, Status> {
         let cluster = &self.context.cluster;
         let own = MemberIdentity {
             cluster_id: cluster.cluster_id,
             member_id: cluster.member_id,
         };
-        let from = identity::check(request.metadata(), own, |id| cluster.is_removed(id))?;
+        let is_removed = |id| cluster.is_removed(id) && self.may_tell_removal(metadata);
+        let from = identity::check(metadata, own, is_removed)?;
         self.context.raft.peers().record_request(from);
         Ok(from)
+    }
+
+    /// The news of its removal ends a member. A leftover from before a restore must not end the
+    /// founders of the new cluster, who have their old IDs again.
+    fn may_tell_removal(&self, metadata: &MetadataMap) -> bool {
+        let raft = &self.context.raft;
+        let origins = raft.origin().zip(identity::origin_of(metadata));
+        let is_apart = origins.is_some_and(|(own, theirs)| own.digest != theirs);
+        raft.status().leader.is_some() || (!is_apart && raft.refusals().may_lead())
     }
 
     /// Checks the sender of `FetchSnapshot`, and returns its member id.
@@ -137,14 +171,9 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<peerpb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
-        let from = self.admit_leader(self.check_sender(&request)).await?;
-        let peers = Arc::clone(self.context.raft.peers());
-        let requests = request.into_inner().inspect(move |request| {
-            log_if_too_large(from, request);
-            if let Ok(request) = request {
-                peers.received(from, request.encoded_len());
-            }
-        });
+        let from = self.admit_leader(request.metadata()).await?;
+        let requests = request.into_inner();
+        let requests = requests.inspect(move |request| log_if_too_large(from, request));
         let replies = Arc::clone(&self.context.raft).append_stream(requests);
         Ok(Response::new(Box::pin(replies)))
     }
@@ -155,7 +184,7 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<peerpb::AppendRequest>>,
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
-        self.admit_leader(self.check_sender(&request)).await?;
+        self.admit_leader(request.metadata()).await?;
         let requests = request.into_inner();
         let raft = Arc::clone(&self.context.raft);
         let replies = requests.then(move |request| {
@@ -185,7 +214,10 @@ impl Peer for PeerService {
         &self,
         request: Request<peerpb::TransferLeaderRequest>,
     ) -> Result<Response<peerpb::TransferLeaderReply>, Status> {
-        let request = self.admit(request)?;
+        let from = self.check_sender(&request)?;
+        self.check_data(from, request.metadata(), Role::Other)
+            .await?;
+        let request = request.into_inner();
         self.context.raft.transfer(request).await.map(Response::new)
     }
 
@@ -193,7 +225,7 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<peerpb::SnapshotPart>>,
     ) -> Result<Response<peerpb::SnapshotReply>, Status> {
-        let from = self.admit_leader(self.check_sender(&request)).await?;
+        let from = self.admit_leader(request.metadata()).await?;
         let timed = SnapshotTimer::receiving(from);
         let receiving = async {
             answers::admit_snapshot(&self.context, from).await?;
@@ -226,6 +258,8 @@ impl Peer for PeerService {
         let from = self.check_sender(&request)?;
         let batches = request.into_inner();
         let batches = batches.inspect(move |batch| log_if_too_large(from, batch));
+        let raft = Arc::clone(&self.context.raft);
+        let batches = batches.map(move |batch| raft.refusals().admit(from).and(batch));
         let refusals = Arc::clone(&self.context.raft).propose_stream(batches);
         Ok(Response::new(Box::pin(refusals)))
     }
@@ -235,6 +269,7 @@ impl Peer for PeerService {
         request: Request<peerpb::ReadIndexRequest>,
     ) -> Result<Response<peerpb::ReadIndexReply>, Status> {
         let (from, term) = (self.check_sender(&request)?, request.get_ref().term);
+        self.context.raft.refusals().admit(from)?;
         match self.context.raft.read_index_for(from, term).await {
             Some(index) => Ok(Response::new(peerpb::ReadIndexReply { index })),
             None => Err(Error::NotLeader.into()),
@@ -295,9 +330,13 @@ impl Peer for PeerService {
         // The sender then has another log, whose indexes say nothing about this member's data.
         let is_apart = self.context.raft.has_always_been_alone().await;
         let disk_fault = self.context.raft.disk_fault();
+        let applied = request.get_ref().applied;
+        let inclusion = applied.map(|entry| self.context.raft.history.includes(&entry));
         Ok(Response::new(peerpb::PingReply {
+            inclusion: inclusion.unwrap_or_default().into(),
             snapshot_format: snapshot::FORMAT,
-            disk_fault: disk_fault.is_some(),
+            // A leader that resigns, of any release, passes over a member that says this.
+            disk_fault: disk_fault.is_some() || !self.context.raft.refusals().may_lead(),
             files_gone: disk_fault == Some(DiskFault::FilesGone),
             auth: true,
             unreachable: numbers(&peers.unreachable()),
@@ -317,6 +356,14 @@ impl Peer for PeerService {
             user: user.name,
             auth_revision: user.revision,
         }))
+    }
+
+    async fn share_losses(
+        &self,
+        request: Request<ShareLossesRequest>,
+    ) -> Result<Response<Losses>, Status> {
+        let request = self.admit(request)?;
+        Ok(Response::new(self.context.receive_losses(request).await))
     }
 
     async fn versions(
@@ -392,6 +439,7 @@ impl Peer for PeerService {
         Ok(Response::new(peerpb::MembersReply {
             publishing: numbers(&publishing),
             cluster_id: cluster.cluster_id.0,
+            member_id: cluster.member_id.0,
             members: cluster.members(),
             removed: numbers(&cluster.removed()),
             data: Some(answers::report(&self.context)),
@@ -433,7 +481,8 @@ impl PeerMux {
                 request.extensions_mut().insert(caller.clone());
             }
             let request = self.peers.count_received(request);
-            return self.peer.clone().call(request).boxed();
+            let mut service = self.peers.answering(self.peer.clone(), &request);
+            return service.call(request);
         }
         let http = Arc::clone(&self.http);
         async move { Ok(http.serve(request, Endpoints::Peer).await) }.boxed()

@@ -142,7 +142,10 @@ const SERVICES: [(&str, &[&str]); 11] = [
         "ballast.v1.Insight",
         &["Usage", "Writers", "Changes", "DefragmentStatus"],
     ),
-    ("ballast.v1.Archive", &["Follow", "Base", "Witness"]),
+    (
+        "ballast.v1.Archive",
+        &["Follow", "Base", "Witness", "ReportLoss", "AcceptLoss"],
+    ),
 ];
 
 const STREAMS: [(&str, Kind); 8] = [

@@ -7,7 +7,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow};
 use ballast_api::ballast::v1::archive_client::ArchiveClient;
 use ballast_api::ballast::v1::{
-    BaseRequest, BaseStart, Chunk, FollowRequest, FollowStart, WitnessRequest, WitnessResponse,
+    BaseRequest, BaseStart, Chunk, FollowRequest, FollowStart, ReportLossRequest,
+    ReportLossResponse, WitnessRequest, WitnessResponse,
 };
 use ballast_api::etcdserverpb::StatusRequest;
 use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -37,6 +38,10 @@ pub(crate) trait Source {
     async fn follow(&self, revision: i64) -> Result<(FollowStart, Chunks)>;
     async fn base(&self) -> Result<Base>;
     async fn revision(&self) -> Result<i64>;
+    /// A store that cannot keep such a report knows of nothing.
+    async fn report_loss(&self, _request: ReportLossRequest) -> Result<ReportLossResponse> {
+        Ok(ReportLossResponse::default())
+    }
     /// Makes later calls prefer another member.
     fn move_on(&self);
 }
@@ -121,6 +126,20 @@ impl<C: AsyncFn(usize) -> Result<Connection, ClientError>> Source for Members<C>
         };
         let status = in_time(member.call(call)).await??;
         Ok(status.header.unwrap_or_default().revision)
+    }
+
+    async fn report_loss(&self, request: ReportLossRequest) -> Result<ReportLossResponse> {
+        let member = self.connect().await?;
+        let call = async |channel| client(channel).report_loss(request.clone()).await;
+        match in_time(member.call(call)).await? {
+            // Releases before 0.5.0 lack the method, and deny it to a backup certificate.
+            Err(ClientError::Call { status, .. })
+                if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) =>
+            {
+                Ok(ReportLossResponse::default())
+            }
+            answer => Ok(answer?),
+        }
     }
 
     fn move_on(&self) {

@@ -7,6 +7,7 @@
 //! Not here: the archiver itself (`archive/`).
 
 pub(crate) mod feed;
+mod loss;
 mod witness;
 
 use std::sync::Arc;
@@ -14,8 +15,9 @@ use std::time::Duration;
 
 use ballast_api::ballast::v1::archive_server::Archive;
 use ballast_api::ballast::v1::{
-    BaseRequest, BaseResponse, BaseStart, FollowRequest, FollowResponse, FollowStart,
-    WitnessRequest, WitnessResponse,
+    AcceptLossRequest, AcceptLossResponse, BaseRequest, BaseResponse, BaseStart, FollowRequest,
+    FollowResponse, FollowStart, ReportLossRequest, ReportLossResponse, WitnessRequest,
+    WitnessResponse,
 };
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb::AlarmType;
@@ -139,6 +141,24 @@ impl Archive for ArchiveService {
         witness::find(&self.context, request)
             .await
             .map(Response::new)
+    }
+
+    async fn report_loss(
+        &self,
+        request: Request<ReportLossRequest>,
+    ) -> Result<Response<ReportLossResponse>, Status> {
+        let (caller, request) = Caller::split(request)?;
+        let response = loss::report(&self.context, &caller, request).await?;
+        Ok(Response::new(response))
+    }
+
+    async fn accept_loss(
+        &self,
+        request: Request<AcceptLossRequest>,
+    ) -> Result<Response<AcceptLossResponse>, Status> {
+        let (caller, request) = Caller::split(request)?;
+        let response = loss::accept(&self.context, &caller, request).await?;
+        Ok(Response::new(response))
     }
 }
 

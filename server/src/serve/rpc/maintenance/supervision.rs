@@ -1,5 +1,6 @@
 //! Builds the metadata of a Status response, which tells a supervisor what etcd's fields do not.
 
+use ballast_api::ballast::v1::Losses;
 use ballast_api::supervision::status;
 use prost::Message as _;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -68,6 +69,14 @@ pub(super) async fn status_metadata(context: &Context) -> MetadataMap {
     if !known.mismatches.is_empty() {
         let known = MetadataValue::from_bytes(&known.encode_to_vec());
         metadata.insert_bin(status::MISMATCHES, known);
+    }
+    let lost = Losses {
+        losses: context.losses.unaccepted(),
+        ..Losses::default()
+    };
+    if !lost.losses.is_empty() {
+        let lost = MetadataValue::from_bytes(&lost.encode_to_vec());
+        metadata.insert_bin(status::LOSSES, lost);
     }
     metadata
 }

@@ -18,7 +18,8 @@ use ballast_archive::timeline::{Moment, Timeline};
 
 use super::compare::{Compared, position};
 use super::standby::Waited;
-use super::{Archiver, Attached, Ending};
+use super::status::Part;
+use super::{Archiver, Attached, Backoff, Ending, RETRY_PAUSE_MAX};
 use crate::tools::archive::source::{Chunks, Source};
 
 /// Where the store stands in the archive. A lineage's *head* is its last timeline.
@@ -38,6 +39,15 @@ enum Place<'a> {
         left: Option<&'a Timeline>,
         reason: &'static str,
     },
+}
+
+impl Place<'_> {
+    fn lineage(&self) -> &Lineage {
+        match self {
+            Self::AtEnd { head, .. } | Self::AfterGap { head, .. } => &head.about.lineage,
+            Self::Apart { lineage, .. } => lineage,
+        }
+    }
 }
 
 /// A lineage that the store does not continue.
@@ -72,6 +82,7 @@ impl<S: Source> Archiver<'_, S> {
     /// Returns when this archiver is the one to write. `ending` is how its last tenure ended.
     pub(super) async fn attach(&self, ending: Ending) -> Result<Attached> {
         let mut idle_ends = Vec::new();
+        let mut backoff = Backoff::new(RETRY_PAUSE_MAX);
         loop {
             let load = async || Catalogue::load(&self.archive.bucket, Depth::Newest(1)).await;
             let catalogue = self.patiently(load).await?;
@@ -92,6 +103,17 @@ impl<S: Source> Archiver<'_, S> {
                         end,
                     });
                 }
+                continue;
+            }
+
+            // A store that has left its lineage to a copy lacks only what the copy wrote.
+            if !matches!(ending, Ending::Forked(_))
+                && let Err(error) = self.report_losses(&catalogue, place.lineage()).await
+            {
+                drop(place);
+                self.status.report(Part::Store, &error);
+                self.source.move_on();
+                backoff.pause().await;
                 continue;
             }
 

@@ -23,7 +23,7 @@ use crate::tools::archive::source::Source;
 /// The first looks of a tenure are as frequent as a standby's. An archiver resumes a timeline
 /// without asking who else writes to it, and these looks find out.
 const FIRST_LOOKS: usize = 8;
-const LATER_LOOK_INTERVAL: Duration = Duration::from_secs(45);
+pub(super) const LATER_LOOK_INTERVAL: Duration = Duration::from_secs(45);
 /// Two archivers that start together may each begin a timeline, at most this far apart.
 const TWIN_TIMELINES: Duration = Duration::from_mins(10);
 

@@ -2,12 +2,13 @@
 //!
 //! The archiver alternates between attaching and a *tenure*. `attach` compares the store with the
 //! archive, waits in `standby` while another archiver has to go first, and chooses a timeline. In
-//! the tenure, four loops extend that timeline until one of them finds a reason to attach again:
+//! the tenure, five loops extend that timeline until one of them finds a reason to attach again:
 //!
 //!     log      reads the store's revisions into segments, which are the timeline's *log*
 //!     bases    takes a snapshot when one is due
 //!     upkeep   has the bases proved, and prunes the archive
 //!     looks    notices what others have done to the bucket
+//!     loss     waits for a person to accept writes that the store has lost
 //!
 //! Promises: all state is in the bucket, so every start, takeover and gap goes through `attach`.
 //! The archiver reports failures of the store and of the bucket, and retries. It gives up only on
@@ -21,6 +22,7 @@ mod compare;
 mod http;
 mod log;
 mod looks;
+mod loss;
 mod standby;
 pub(crate) mod status;
 mod upkeep;
@@ -203,6 +205,7 @@ impl<S: Source> Archiver<'_, S> {
         let loops = tenure.ended.run_until_cancelled(async {
             tokio::select! {
                 biased;
+                never = Box::pin(tenure.follow_losses()) => match never {},
                 never = Box::pin(tenure.take_bases(attached.base)) => match never {},
                 never = Box::pin(tenure.keep_looking()) => match never {},
                 result = Box::pin(tenure.keep_up()) => result,

@@ -1,0 +1,44 @@
+//! Warns of lost writes once a minute, and tells the members that were down or are new.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ballast_api::ballast::v1::Losses;
+use ballast_text::loss::{advice, describe};
+use tokio_util::sync::CancellationToken;
+
+use crate::request::Context;
+use crate::runtime::clock;
+
+const INTERVAL: Duration = Duration::from_secs(3);
+const REPEAT_AFTER: Duration = Duration::from_mins(1);
+
+/// Runs until `stop`.
+pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
+    stop.run_until_cancelled(share_and_warn(&context)).await;
+}
+
+async fn share_and_warn(context: &Context) -> Infallible {
+    let mut warned_of = Vec::new();
+    let mut warned_at = clock::now();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        if context.losses.get() != Losses::default() {
+            context.share_losses().await;
+        }
+
+        let losses = context.losses.unaccepted();
+        if losses == warned_of && clock::now() - warned_at < REPEAT_AFTER {
+            continue;
+        }
+        for loss in &losses {
+            tracing::warn!(
+                what = describe(loss),
+                advice = advice(loss, context.store.view().revision()),
+                "the store has lost writes"
+            );
+        }
+        (warned_of, warned_at) = (losses, clock::now());
+    }
+}

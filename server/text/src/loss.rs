@@ -1,0 +1,62 @@
+//! Words a loss of writes, for the members' logs, `ballast doctor` and the operator.
+
+use ballast_api::ballast::v1::Loss;
+
+use crate::escape_controls;
+
+/// Says who has seen what the store lacks.
+pub fn describe(loss: &Loss) -> String {
+    let witness = if loss.timeline.is_empty() {
+        "the operator has seen".to_owned()
+    } else {
+        format!("timeline {} of {} holds", loss.timeline, loss.archive)
+    };
+    escape_controls(format!(
+        "the store went back although nobody restored it, and lacks writes up to revision {} that \
+         {witness}",
+        loss.seen_revision
+    ))
+}
+
+/// What the administrator of a store at `revision` should do. The remedy that gets the writes back
+/// is first.
+pub fn advice(loss: &Loss, revision: i64) -> String {
+    let highest = loss.seen_revision.max(revision);
+    let get_back = if loss.timeline.is_empty() {
+        restore("BACKUP", highest)
+    } else {
+        let source = format!("{} --timeline {} --take-over", loss.archive, loss.timeline);
+        restore(&escape_controls(source), highest)
+    };
+
+    let accept = "`ballast accept-loss --endpoints URL`";
+    let give_up = if revision < loss.seen_revision {
+        let restart = restart_above(highest);
+        format!("{restart}; or run {accept} once the store has passed that revision")
+    } else {
+        format!("run {accept}")
+    };
+
+    format!(
+        "first save the store with `etcdctl snapshot save FILE`. To get the writes back, which \
+         loses those taken since: {get_back}. To keep the store's data (revision {revision}) and \
+         give them up: {give_up}"
+    )
+}
+
+/// How a store keeps its data, and goes on above the revision that clients have `seen`.
+pub fn restart_above(seen: i64) -> String {
+    format!(
+        "clients have seen revision {seen}, so {} (DIR is the last leader's data directory, and an \
+         archiver needs the --replaces that the restore prints)",
+        restore("DIR", seen)
+    )
+}
+
+fn restore(source: &str, above: i64) -> String {
+    format!(
+        "stop all members, run `ballast restore --from {source} --above {above} --data-dir NEW \
+         --name NAME --initial-cluster NAME=URL --initial-advertise-peer-urls URL`, start that \
+         member on NEW, and add the others with empty directories"
+    )
+}
