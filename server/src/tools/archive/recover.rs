@@ -3,21 +3,27 @@
 //! The two compete as Raft's candidates do, by the term and then the index of their last entry. The
 //! revision alone would mislead: a deposed leader holds writes that were never committed.
 //!
+//! A survivor of a data mismatch stands for the side that a person has chosen. The other side's
+//! history never competes with it, and the new store replaces both.
+//!
 //! Promises: the survivor is only read. An archive that may be newer is never passed over because
 //! it cannot be read. No alarm carries over.
 
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
+use ballast_api::ballast::v1::mismatch::Kind;
 use ballast_api::etcdserverpb::AlarmMember;
 use ballast_api::{ClusterId, MemberId};
 use ballast_archive::catalogue::{Catalogue, Depth};
 use ballast_archive::clock;
+use ballast_archive::documents::Lineage;
 use ballast_archive::report::{Restored, Source};
 use ballast_archive::route::Wish;
 use ballast_archive::timeline::Timeline;
 use ballast_storage::LogPosition;
 use ballast_storage::schema::Table;
+use ballast_text::mismatch;
 use jiff::Timestamp;
 use prost::Message as _;
 
@@ -26,6 +32,8 @@ use super::copy::StoreCopy;
 use super::restore::{Plan, Start, highest_revision, publish, rebuild, succeed, with_contents};
 use super::scratch::Scratch;
 use super::target::scan;
+use crate::config::data_dir::{LOSSES, MISMATCHES};
+use crate::request::{losses, mismatches};
 use crate::tools::offline::database;
 use crate::tools::offline::staging::Staging;
 use crate::tools::offline::stopped::Stopped;
@@ -40,8 +48,43 @@ const UNRESTORABLE: &str = "the archive is newer than the member, but cannot be 
 pub(crate) struct CandidateArchive {
     archive: Archive,
     catalogue: Catalogue,
-    /// None if it holds nothing of the survivor's cluster.
+    /// None if it holds nothing that competes with the survivor.
     end: Option<End>,
+    side: Option<Side>,
+    /// A warning for each history that does not compete because of that side.
+    passed_over: Vec<String>,
+}
+
+/// The survivor's side in a data mismatch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Side {
+    Majority,
+    /// The archiver has followed the others, perhaps in the same timeline.
+    Minority,
+}
+
+impl Side {
+    /// None also for a corrupt member and for an empty one, which must not outrank an archive.
+    fn of(survivor: &Stopped) -> Option<Self> {
+        let own = MemberId(survivor.facts.identity().member_id);
+        let known = mismatches::load(&survivor.file(MISMATCHES)).ok()?;
+        let sides = known.iter().filter_map(|found| {
+            let is_blamed = mismatches::blames(found, own);
+            let (wrong, other) = mismatch::sides(found);
+            if mismatch::latest(if is_blamed { &wrong } else { &other }).keys == 0 {
+                None
+            } else if found.founded_apart {
+                (!is_blamed).then_some(Self::Minority)
+            } else if !found.by_majority || found.kind() == Kind::Content {
+                None
+            } else if is_blamed {
+                Some(Self::Minority)
+            } else {
+                Some(Self::Majority)
+            }
+        });
+        sides.max()
+    }
 }
 
 /// The last mark of a cluster.
@@ -63,10 +106,22 @@ impl CandidateArchive {
         let archive = archive.context(UNREADABLE)?;
         let catalogue = Catalogue::load(&archive.bucket, Depth::Whole).await;
         let (catalogue, cluster) = (catalogue.context(UNREADABLE)?, cluster_of(survivor));
-        let heads = catalogue.heads(|timeline| {
+        let mut heads = catalogue.heads(|timeline| {
             timeline.about.lineage.cluster_id == cluster
                 && wish.timeline.is_none_or(|name| name == timeline.name())
         });
+
+        let side = Side::of(survivor);
+        let mut passed_over = Vec::new();
+        if let (Some(side), None) = (side, wish.timeline) {
+            let remembered = losses::load(&survivor.file(LOSSES)).unwrap_or_default();
+            let own = catalogue.last_lineage_among(&cluster, &remembered.timelines);
+            let others = heads.extract_if(.., |head| {
+                side == Side::Minority || own.as_ref().is_some_and(|own| head.about.lineage < *own)
+            });
+            passed_over.extend(others.map(warning_of_unused));
+        }
+
         if heads.len() > 1 {
             let why = "it holds several histories of the member's cluster, and one may have started \
                        empty. Without --or-archive, the member alone is restored";
@@ -89,6 +144,8 @@ impl CandidateArchive {
             archive,
             catalogue,
             end,
+            side,
+            passed_over,
         })
     }
 
@@ -101,8 +158,11 @@ impl CandidateArchive {
     ) -> Result<(StoreCopy, Restored)> {
         let (uri, cluster) = (&self.catalogue.uri, &own.cluster_id);
         let Some(end) = self.end else {
-            let warning = format!("{uri} holds no timeline of cluster {cluster}, and was not used");
-            own.warnings.push(warning);
+            if self.passed_over.is_empty() {
+                let warning =
+                    format!("{uri} holds no timeline of cluster {cluster}, and was not used");
+                own.warnings.push(warning);
+            }
             own.warnings.extend(self.catalogue.problems());
             return Ok((copy, own));
         };
@@ -175,20 +235,30 @@ pub(crate) async fn recover(
         let (copy, mut restored) = own;
         publish(copy, &mut restored, plan, staging)?;
         restored.replaces = vec![cluster_of(survivor)];
+        if plan.takes_over {
+            let warning = "--take-over was not recorded, because no --or-archive names the archive";
+            restored.warnings.push(warning.to_owned());
+        }
         return Ok(restored);
     };
     let CandidateArchive {
         archive,
         catalogue,
         end,
+        side,
+        passed_over,
     } = &candidate;
     plan.start = plan
         .start
         .above(own.1.revision.max(highest_revision(catalogue)));
     let (copy, mut restored) = candidate.compete(survivor, own, scratch).await?;
+    restored.warnings.extend_from_slice(passed_over);
     publish(copy, &mut restored, plan, staging)?;
     let source = end.and_then(|end| catalogue.timeline(end.wish.timeline?));
     let source = source.map(|timeline| &timeline.about.lineage);
+    // A store that replaces its cluster's first lineage replaces the later ones too.
+    let first = side.map(|_| Lineage::first(&cluster_of(survivor)));
+    let source = first.as_ref().or(source);
     succeed(archive, catalogue, source, plan.takes_over, &mut restored).await;
     Ok(restored)
 }
@@ -231,6 +301,15 @@ fn replay(survivor: &Stopped, scratch: &Path) -> Result<(StoreCopy, Restored)> {
         ..copy.describe(cluster_of(survivor), clock::at(written.as_millisecond()))
     };
     Ok((copy, restored))
+}
+
+fn warning_of_unused(head: &Timeline) -> String {
+    format!(
+        "the members' data differed, and this member's side was kept; timeline {} ends at revision \
+         {}, and may hold writes that this side lacks",
+        head.name(),
+        head.end().map_or(0, |end| end.position.revision),
+    )
 }
 
 fn cluster_of(survivor: &Stopped) -> String {

@@ -14,7 +14,7 @@ use ballast_storage::check::Problems;
 use ballast_storage::mvcc::Store;
 use ballast_storage::wal::dump;
 
-use super::check::{self, Facts};
+use super::check::{self, Facts, LogEnd};
 use super::replay::Replay;
 use super::{database, staging};
 use crate::config::data_dir::{DataDirError, MIRRORING, RESTORING};
@@ -41,7 +41,7 @@ pub(crate) struct Stopped {
 
 impl Stopped {
     /// `wal_dir` is the member's, if that is outside `dir`.
-    pub(crate) fn open(dir: &Path, wal_dir: Option<&Path>) -> Result<Self> {
+    pub(crate) fn open(dir: &Path, wal_dir: Option<&Path>, log_end: LogEnd) -> Result<Self> {
         let (member, shown) = (dir.join("member"), dir.display());
         ensure!(
             member.is_dir(),
@@ -52,7 +52,7 @@ impl Stopped {
             locked => locked?,
         };
         let mut problems = Problems::default();
-        let facts = check::inspect(dir, wal_dir, &mut problems)?;
+        let facts = check::inspect(dir, wal_dir, log_end, &mut problems)?;
         ensure!(
             problems.is_empty(),
             "{shown} fails its check; use another member, the archive or a snapshot:\n{}",
@@ -68,6 +68,23 @@ impl Stopped {
             db: member.join("db"),
             _lock: lock,
         })
+    }
+
+    /// The path of a file in the member's folder.
+    pub(crate) fn file(&self, name: &str) -> PathBuf {
+        self.db.with_file_name(name)
+    }
+
+    /// Says what the log lacks at its end, if anything.
+    pub(crate) fn shortfall_warning(&self) -> Option<String> {
+        let log = self.facts.log.as_ref()?;
+        Some(format!(
+            "warning: the end of {} is missing: {}. That is normal in a copy of a running member, \
+             and the writes up to there are restored. If this is no such copy, its disk has lost \
+             writes, which another member or the archive may still hold",
+            log.dir.display(),
+            log.shortfall.as_ref()?
+        ))
     }
 
     /// When the log was last written, or the database if there is no log.

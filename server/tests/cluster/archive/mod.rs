@@ -6,6 +6,7 @@ mod bucket;
 mod damage;
 mod history;
 mod keys;
+mod loss;
 mod points;
 mod proofs;
 mod restore;
