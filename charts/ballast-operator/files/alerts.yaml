@@ -213,11 +213,28 @@
       with {{ $labels.wrong_keys }} keys, and
       {{ $labels.other }} had revision {{ $labels.other_revision }}
       with {{ $labels.other_keys }} keys.
-      {{ if eq $labels.kind "revision" }}Keep the volume of {{ $labels.other }}, which may hold the
-      only copy.{{ else if eq $labels.decided "true" }}A majority contradicts
-      {{ $labels.wrong }}.{{ else }}Neither has a majority.{{ end }}
+      They differ in their {{ $labels.kind }}.
+      {{ if ne $labels.decided "true" }}Neither has a majority.{{ else if eq $labels.kind "content"
+      }}A majority contradicts {{ $labels.wrong }}.{{ else }}{{ $labels.wrong }} is the side that
+      stops, but either may hold the only copy of some writes.{{ end }}
     description: >-
       Delete no volume claim until you know which member has the right data.
+- alert: BallastStoreWritesLost
+  # Every member and the operator report a loss, and one alert is enough.
+  expr: |-
+    max by (namespace, name) (
+      label_replace(ballast_writes_lost{job=~"ballast-etcd/.*"}, "name", "$1", "job", ".*/(.*)")
+      or ballast_operator_cluster_writes_lost
+    ) == 1
+  for: 1m
+  labels: {severity: critical}
+  annotations:
+    summary: >-
+      Store {{ $labels.namespace }}/{{ $labels.name }} went back although nobody restored it, and
+      lacks writes that it had acknowledged.
+    description: >-
+      The store keeps serving. To get the writes back, follow the advice of
+      `kubectl ballast status {{ $labels.name }} -n {{ $labels.namespace }}`.
 - alert: BallastMemberDataNearlyFull
   expr: |-
     ballast_data_bytes{job=~"ballast-etcd/.*"}

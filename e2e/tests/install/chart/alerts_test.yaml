@@ -256,9 +256,9 @@ tests:
   input_series:
   - series: up{job="ballast-operator"}
     values: 1x30
-  - series: ballast_data_mismatch{job="ballast-etcd/a/b", instance="m0", kind="revision", decided="true", wrong="m0", wrong_revision="3", wrong_keys="2", other="m2", other_revision="700", other_keys="500"}
+  - series: ballast_data_mismatch{job="ballast-etcd/a/b", instance="m0", kind="history", decided="true", wrong="m0", wrong_revision="3", wrong_keys="2", other="m2", other_revision="700", other_keys="500"}
     values: 1x30
-  - series: ballast_data_mismatch{job="ballast-etcd/a/b", instance="m2", kind="revision", decided="true", wrong="m0", wrong_revision="3", wrong_keys="2", other="m2", other_revision="700", other_keys="500"}
+  - series: ballast_data_mismatch{job="ballast-etcd/a/b", instance="m2", kind="history", decided="true", wrong="m0", wrong_revision="3", wrong_keys="2", other="m2", other_revision="700", other_keys="500"}
     values: 1x30
   - series: ballast_data_mismatch{job="ballast-etcd/a/c", instance="m0", kind="content", decided="true", wrong="m0", wrong_revision="700", wrong_keys="499", other="m2", other_revision="700", other_keys="500"}
     values: 1x30
@@ -278,7 +278,7 @@ tests:
     eval_time: 30m
     exp_alerts:
     - exp_labels: {
-        severity: critical, job: ballast-etcd/a/b, kind: revision, decided: "true",
+        severity: critical, job: ballast-etcd/a/b, kind: history, decided: "true",
         wrong: m0, wrong_revision: "3", wrong_keys: "2",
         other: m2, other_revision: "700", other_keys: "500"}
       exp_annotations:
@@ -286,7 +286,8 @@ tests:
         runbook_url: docs/runbooks.md#ballaststoredatamismatch
         summary: >-
           Members of ballast-etcd/a/b hold different data: m0 had revision 3 with 2 keys, and
-          m2 had revision 700 with 500 keys. Keep the volume of m2, which may hold the only copy.
+          m2 had revision 700 with 500 keys. They differ in their history. m0 is the side that
+          stops, but either may hold the only copy of some writes.
     - exp_labels: {
         severity: critical, job: ballast-etcd/a/c, kind: content, decided: "true",
         wrong: m0, wrong_revision: "700", wrong_keys: "499",
@@ -296,7 +297,7 @@ tests:
         runbook_url: docs/runbooks.md#ballaststoredatamismatch
         summary: >-
           Members of ballast-etcd/a/c hold different data: m0 had revision 700 with 499 keys, and
-          m2 had revision 700 with 500 keys. A majority contradicts m0.
+          m2 had revision 700 with 500 keys. They differ in their content. A majority contradicts m0.
     - exp_labels: {
         severity: critical, job: ballast-etcd/a/d, kind: content, decided: "false",
         wrong: m0, wrong_revision: "700", wrong_keys: "499",
@@ -306,7 +307,27 @@ tests:
         runbook_url: docs/runbooks.md#ballaststoredatamismatch
         summary: >-
           Members of ballast-etcd/a/d hold different data: m0 had revision 700 with 499 keys, and
-          m2 had revision 700 with 500 keys. Neither has a majority.
+          m2 had revision 700 with 500 keys. They differ in their content. Neither has a majority.
+- name: lost writes
+  interval: 1m
+  input_series:
+  - series: ballast_writes_lost{job="ballast-etcd/a/both", namespace="a", instance="m0"}
+    values: 1x30
+  - series: ballast_operator_cluster_writes_lost{namespace="a", name="both"}
+    values: 1x30
+  - series: ballast_writes_lost{job="ballast-etcd/a/member", namespace="a", instance="m0"}
+    values: 1x30
+  - series: ballast_operator_cluster_writes_lost{namespace="a", name="operator"}
+    values: 1x30
+  - series: ballast_writes_lost{job="ballast-etcd/a/accepted", namespace="a", instance="m0"}
+    values: 1x10 0x20
+  promql_expr_test:
+  - expr: count by (name) (ALERTS{alertname="BallastStoreWritesLost", alertstate="firing"})
+    eval_time: 30m
+    exp_samples:
+    - {labels: '{name="both"}', value: 1}
+    - {labels: '{name="member"}', value: 1}
+    - {labels: '{name="operator"}', value: 1}
 - name: slow members
   interval: 1m
   input_series:
