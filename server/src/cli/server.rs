@@ -22,6 +22,7 @@ use super::{exit_status, systemd};
 use crate::config::Config;
 use crate::config::options::MemoryLock;
 use crate::config::{data_dir, nesting};
+use crate::consensus::bootstrap::forcing;
 use crate::consensus::raft::End;
 use crate::node::{Node, Resources, StartError};
 use crate::runtime::fatal::{Exit, exit_now};
@@ -49,9 +50,9 @@ pub(super) fn run(config: Config) -> ExitCode {
 }
 
 fn run_member(mut config: Config) -> ExitCode {
-    // Ignore `--force-new-cluster` after a re-exec: a snapshot was received, so there are other
-    // members.
-    if std::env::var_os(REEXECED).is_some() {
+    // A re-exec never forces a new cluster, even if the configuration file has gained the flag. A
+    // flag that has acted stays set, because a start without it would let it act again.
+    if std::env::var_os(REEXECED).is_some() && !forcing::has_acted(&config.data_dir) {
         config.force_new_cluster = false;
     }
     if config.memory.total <= SMALL_BUDGET_BYTES {

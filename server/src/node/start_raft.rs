@@ -8,7 +8,7 @@ use ballast_api::etcdserverpb as pb;
 use super::StartError;
 use crate::config::data_dir::DataDir;
 use crate::config::{Config, gates};
-use crate::consensus::bootstrap::Identity;
+use crate::consensus::bootstrap::{Identity, forcing};
 use crate::consensus::peer::identity::MemberIdentity;
 use crate::consensus::peer::{Dial, Peers};
 use crate::consensus::raft::observe::ApplyMetrics;
@@ -74,5 +74,8 @@ pub(super) async fn start_raft(
             &data_dir.wal,
         )
     };
-    Ok(RaftNode::start(options, Arc::clone(&replica.store), applier).await?)
+    let raft = RaftNode::start(options, Arc::clone(&replica.store), applier).await?;
+
+    forcing::record(config)?;
+    Ok(raft)
 }

@@ -3,7 +3,10 @@
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::wait::eventually;
 
-use crate::harness::{Cluster, Member, QUICK_ELECTIONS};
+use crate::harness::{Cluster, Member, QUICK_ELECTIONS, SERVES_PEERS};
+
+const FORCE: &str = "--force-new-cluster";
+const IGNORED: &str = "ignoring --force-new-cluster";
 
 async fn member_ids(cluster: &Cluster) -> Vec<u64> {
     let request = pb::MemberListRequest { linearizable: true };
@@ -14,7 +17,6 @@ async fn member_ids(cluster: &Cluster) -> Vec<u64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forced_member_continues_alone_rejects_the_others_and_grows_again() {
-    const FORCE: &str = "--force-new-cluster";
     let mut cluster = Cluster::start(3, &[]).await;
     for n in 0..50 {
         let member = &cluster.members[n % 3];
@@ -111,7 +113,7 @@ async fn a_forced_member_keeps_its_uncommitted_entries() {
     assert!(cluster.members[0].put("k", "one").await.is_err());
     cluster.members[0].kill();
     cluster.members.truncate(1);
-    cluster.add_flag("--force-new-cluster");
+    cluster.add_flag(FORCE);
     cluster.run(0, "new");
     cluster.ready().await;
     let read = cluster.members[0].get("k").await.unwrap();
@@ -122,7 +124,6 @@ async fn a_forced_member_keeps_its_uncommitted_entries() {
 /// flag again would remove the other members and lose writes that they acknowledged.
 #[tokio::test(flavor = "multi_thread")]
 async fn installing_a_snapshot_does_not_force_a_new_cluster_again() {
-    const FORCE: &str = "--force-new-cluster";
     let flags = [
         FORCE,
         // The leader gives up on a paused member after a few election timeouts.
@@ -160,4 +161,71 @@ async fn installing_a_snapshot_does_not_force_a_new_cluster_again() {
     for member in &cluster.members.all {
         assert_eq!(member.get_eventually("k").await.as_deref(), Some("last"));
     }
+
+    // Nor does the re-execution count as a start without the flag.
+    cluster.members[0].kill();
+    cluster.run_with(0, "new", &[FORCE.to_owned()]);
+    cluster.ready().await;
+    assert_eq!(member_ids(&cluster).await.len(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forgotten_flag_is_ignored_until_a_start_without_it() {
+    let forced = [FORCE.to_owned()];
+    let mut cluster = Cluster::start(1, &[QUICK_ELECTIONS]).await;
+    cluster.stop(0).await;
+    cluster.run_with(0, "new", &forced);
+    cluster.ready().await;
+    assert!(!cluster.members[0].log().contains(IGNORED));
+    for _ in 0..2 {
+        cluster.grow().await;
+    }
+
+    cluster.stop(0).await;
+    cluster.members[1].put_eventually("k", "meanwhile").await;
+    cluster.run_with(0, "new", &forced);
+    cluster.ready().await;
+    assert!(cluster.members[0].log().contains(IGNORED));
+    assert_eq!(member_ids(&cluster).await.len(), 3);
+
+    // The majority is lost again, and the administrator follows the warning's advice.
+    for member in &mut cluster.members.all {
+        member.kill();
+    }
+    cluster.members.truncate(1);
+    cluster.run(0, "new");
+    cluster.members[0].wait_for_log(SERVES_PEERS).await;
+    cluster.members[0].kill();
+    cluster.run_with(0, "new", &forced);
+    cluster.ready().await;
+    assert_eq!(member_ids(&cluster).await.len(), 1);
+    let kept = cluster.members[0].get_eventually("k").await;
+    assert_eq!(kept.as_deref(), Some("meanwhile"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_that_fails_halfway_does_not_use_the_flag_up() {
+    let mut cluster = Cluster::start(2, &[QUICK_ELECTIONS]).await;
+    cluster.stop(0).await;
+    cluster.members[1].kill();
+    cluster.members.truncate(1);
+
+    // The member list is changed before the log is found to be missing.
+    cluster.add_flag(FORCE);
+    let elsewhere = cluster.members[0].folder().join("no-log");
+    cluster.run_with(0, "new", &[format!("--wal-dir={}", elsewhere.display())]);
+    assert!(!cluster.members[0].wait_exit().await.success());
+
+    cluster.run(0, "new");
+    cluster.ready().await;
+    assert_eq!(member_ids(&cluster).await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn founders_that_began_with_the_flag_stay_together() {
+    let mut cluster = Cluster::start(2, &[FORCE, QUICK_ELECTIONS]).await;
+    cluster.members[0].kill();
+    cluster.run(0, "new");
+    cluster.ready().await;
+    assert_eq!(member_ids(&cluster).await.len(), 2);
 }

@@ -1,0 +1,94 @@
+//! Lets `--force-new-cluster` act once, however long it stays in a member's settings.
+//!
+//!     flag   record   this start
+//!     set    none     forces, and then writes the record
+//!     set    exists   ignores the flag
+//!     unset  any      removes the record
+//!
+//! Promises: the record is durable before the member serves a client or a peer. After a crash
+//! before that, the next start forces again, and no member can have been added in between.
+//!
+//! Not here: the forcing itself (`bootstrap/mod.rs`, `raft/open.rs`).
+//!
+//! etcd forces at every start, and so drops the members that were added since, with their writes.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use ballast_storage::{StorageError, dirs};
+
+use crate::config::Config;
+use crate::config::data_dir::DataDir;
+
+/// The way through a second loss of the quorum.
+pub(crate) const TO_FORCE_AGAIN: &str = "to force a new cluster again, start this member once without \
+    --force-new-cluster, stop it although it is not ready, and start it with the flag";
+
+/// What `--force-new-cluster` does at this start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Forcing {
+    NotAsked,
+    Due,
+    /// The flag is left over from an earlier start.
+    Ignored,
+}
+
+impl Forcing {
+    /// Takes a flag that has already acted out of `config`.
+    pub(crate) fn decide(config: &mut Config, locked: &DataDir) -> Result<Self, StorageError> {
+        let path = record_path(&config.data_dir);
+        let is_recorded = path
+            .try_exists()
+            .map_err(|error| StorageError::io("find", &path, error))?;
+
+        match (config.force_new_cluster, is_recorded) {
+            (false, false) => Ok(Self::NotAsked),
+            (false, true) => {
+                fs::remove_file(&path).map_err(|error| StorageError::io("remove", &path, error))?;
+                dirs::sync(&path.with_file_name(""))?;
+                Ok(Self::NotAsked)
+            }
+            (true, true) => {
+                config.force_new_cluster = false;
+                warn_of_ignored_flag();
+                Ok(Self::Ignored)
+            }
+            (true, false) => {
+                // An empty member has nothing to force. If it crashed with its new member list and
+                // no record, its next start would drop the other founders.
+                if !locked.db.exists() {
+                    record(config)?;
+                }
+                Ok(Self::Due)
+            }
+        }
+    }
+}
+
+/// Records that the flag has acted, if it has. The file is empty, so it cannot be torn.
+pub(crate) fn record(config: &Config) -> Result<(), StorageError> {
+    if !config.force_new_cluster {
+        return Ok(());
+    }
+
+    let path = record_path(&config.data_dir);
+    File::create(&path).map_err(|error| StorageError::io("create", &path, error))?;
+    dirs::sync(&path)?;
+    dirs::sync(&path.with_file_name(""))
+}
+
+/// Whether a start with the flag would ignore it.
+pub(crate) fn has_acted(data_dir: &Path) -> bool {
+    record_path(data_dir).exists()
+}
+
+fn warn_of_ignored_flag() {
+    tracing::warn!(
+        advice = TO_FORCE_AGAIN,
+        "ignoring --force-new-cluster, which was already set at the previous start; remove it from the settings"
+    );
+}
+
+fn record_path(data_dir: &Path) -> PathBuf {
+    data_dir.join("member/forced")
+}
