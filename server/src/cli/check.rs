@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::output::{EXIT_FAILURE, Reported, print};
 use crate::config::data_dir::DataDirError;
-use crate::tools::offline::check::{Facts, inspect};
+use crate::tools::offline::check::{Facts, LogEnd, inspect};
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -40,7 +40,8 @@ pub(super) fn run(args: &Args) -> Result<String> {
     let path = path.expect("clap requires one of the two");
     let dir = path.display();
     let mut problems = Problems::default();
-    let facts = inspect(path, args.wal_dir.as_deref(), &mut problems);
+    let wal_dir = args.wal_dir.as_deref();
+    let facts = inspect(path, wal_dir, LogEnd::Complete, &mut problems);
     let is_in_use = matches!(facts, Err(DataDirError::InUse { .. }));
     let facts = facts.map_err(|error| anyhow!("cannot check {dir}: {error}"));
     if args.json {

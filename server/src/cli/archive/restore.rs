@@ -13,10 +13,12 @@ use ballast_storage::mvcc::RestoreOptions;
 use super::args::{PointArgs, ReadArgs};
 use super::print;
 use crate::cli::args::{BadArgs, TargetArgs, storage_engine};
+use crate::cli::output::print_error;
 use crate::consensus::client;
 use crate::tools::archive::recover::{CandidateArchive, flag_for_all_hosts, recover};
 use crate::tools::archive::restore::{Plan, Start, flags_for_all_hosts, restore};
 use crate::tools::archive::snapshot::{self, Snapshot};
+use crate::tools::offline::check::LogEnd;
 use crate::tools::offline::staging;
 use crate::tools::offline::stopped::{Stopped, data_dir_at};
 use crate::tools::offline::target::Target;
@@ -188,7 +190,11 @@ impl Args {
             )));
         }
         staging::check_free(&plan.member.data_dir)?;
-        let survivor = Stopped::open(dir, self.source_wal_dir.as_deref())?;
+        let survivor = Stopped::open(dir, self.source_wal_dir.as_deref(), LogEnd::MayFallShort)?;
+        if let Some(warning) = survivor.shortfall_warning() {
+            print_error(&warning);
+        }
+
         let mut candidate = None;
         if let Some(location) = &self.or_archive {
             let (archive, scratch) = (self.read.open(location).await, self.read.scratch_or_temp());

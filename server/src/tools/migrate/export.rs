@@ -28,6 +28,7 @@ use crate::config::data_dir::DIR_MODE;
 use crate::runtime::progress::Progress;
 use crate::tools::offline::snapshot_file;
 use crate::tools::offline::staging::Staging;
+use crate::tools::offline::check::LogEnd;
 use crate::tools::offline::stopped::Stopped;
 use crate::tools::offline::target::Target;
 
@@ -87,7 +88,7 @@ fn snapshot_of(
     wal_dir: Option<&Path>,
     scratch: &Path,
 ) -> Result<(BoltFile, LogPosition)> {
-    let member = Stopped::open(dir, wal_dir)?;
+    let member = Stopped::open(dir, wal_dir, LogEnd::Complete)?;
     let store = member.replay(&scratch.join("db"))?;
     let path = scratch.join("snapshot.db");
     let failed = || format!("write {}", path.display());

@@ -16,6 +16,14 @@ use rustix::fs::{FlockOperation, flock};
 use crate::config::data_dir::{DataDirError, RESTORING};
 use crate::consensus::raft::entry::refuse_newer_log;
 
+/// Whether the log may lack the last records of which the member's other files know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LogEnd {
+    Complete,
+    /// As in a directory that was copied file by file while its member ran.
+    MayFallShort,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Facts {
     pub(crate) database: Option<DatabaseFacts>,
@@ -42,6 +50,7 @@ impl Facts {
 pub(crate) fn inspect(
     dir: &Path,
     wal_dir: Option<&Path>,
+    log_end: LogEnd,
     problems: &mut Problems,
 ) -> Result<Facts, DataDirError> {
     foreign::check_data_dir(dir)?;
@@ -66,14 +75,31 @@ pub(crate) fn inspect(
         Err(error) => problems.add(error.to_string()),
     }
     let wal_dir = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
-    match refuse_newer_log(&wal_dir).and_then(|()| wal::inspect(&wal_dir)) {
+    let inspected = refuse_newer_log(&wal_dir).and_then(|()| match log_end {
+        LogEnd::Complete => wal::inspect(&wal_dir),
+        LogEnd::MayFallShort => wal::inspect_copy(&wal_dir),
+    });
+    match inspected {
         Ok(log) => facts.log = log,
         Err(error) => problems.add(error.to_string()),
     }
-    if let (Some(database), Some(log)) = (&facts.database, &facts.log) {
-        check::log_matches_database(database, log, problems);
+
+    if let (Some(database), Some(log)) = (&facts.database, &mut facts.log) {
+        if log_end == LogEnd::MayFallShort && was_copied_later(database, log) {
+            log.shortfall = Some(format!(
+                "the log ends at entry {}, and the database at entry {}",
+                log.last.index, database.applied.index
+            ));
+        } else {
+            check::log_matches_database(database, log, problems);
+        }
     }
     Ok(facts)
+}
+
+/// Such a database holds all that the log does, and more.
+fn was_copied_later(database: &DatabaseFacts, log: &LogFacts) -> bool {
+    database.identity == log.identity && database.applied.index > log.last.index
 }
 
 /// Takes a shared lock, which excludes a server but not other checks. A copied directory may have
