@@ -324,6 +324,33 @@ async fn a_request_that_trickles_in_times_out_but_an_idle_stream_does_not() {
     );
 }
 
+#[test]
+fn an_idle_http1_connection_outlives_those_with_half_a_request() {
+    let server = Server::start_with(&["--request-receive-timeout=2s"]);
+    let ask = |stream: &mut TcpStream| {
+        stream.write_all(b"GET /version HTTP/1.1\r\n\r\n").unwrap();
+        let mut byte = [0];
+        while byte != *b"}" {
+            stream.read_exact(&mut byte).unwrap();
+        }
+    };
+    let [mut idle, mut reused] = [(); 2].map(|()| {
+        let mut stream = connect(&server);
+        ask(&mut stream);
+        stream
+    });
+
+    let mut new = connect(&server);
+    for stream in [&mut reused, &mut new] {
+        stream.write_all(b"GET /vers").unwrap();
+    }
+    for mut stream in [reused, new] {
+        stream.read_to_end(&mut Vec::new()).unwrap();
+    }
+
+    ask(&mut idle);
+}
+
 #[tokio::test]
 async fn deep_and_wide_requests_are_refused() {
     let server = Server::start();

@@ -5,6 +5,7 @@
 mod authority;
 mod charged;
 mod closing;
+mod head_timer;
 mod listener;
 mod ports;
 mod route;
@@ -39,6 +40,7 @@ use crate::transport::net::unread::Event;
 use authority::AnyAuthority;
 use charged::ChargedBody;
 use closing::Closing;
+use head_timer::HeadTimer;
 pub(crate) use listener::Listener;
 pub(crate) use ports::Ports;
 use route::{Client, framing};
@@ -148,6 +150,7 @@ fn http_builder(
     settings: ConnectionSettings,
     is_peer: bool,
     account: &Account,
+    head_timer: HeadTimer,
 ) -> auto::Builder<Spawner> {
     // h2 remembers twice as many of the streams that it has reset as may be open, or 8,192 if that
     // number is not set. So the default, which means no limit, must not be passed on.
@@ -162,7 +165,7 @@ fn http_builder(
     let mut builder = auto::Builder::new(Spawner { is_peer });
     builder
         .http1()
-        .timer(TokioTimer::new())
+        .timer(head_timer)
         .max_buf_size(HTTP1_HEAD_BYTES_MAX);
     builder
         .http2()
@@ -209,7 +212,8 @@ async fn connection(
         upgrade: Arc::default(),
     };
     let account = client.caller.account.clone();
-    let builder = http_builder(settings, is_peer, &account);
+    let head_timer = HeadTimer::new(&account);
+    let builder = http_builder(settings, is_peer, &account, head_timer.clone());
     let upgrade = Arc::clone(&client.upgrade);
     let ping_min_time = settings
         .keepalive_min_time
@@ -233,6 +237,7 @@ async fn connection(
     let receiving = account.clone();
     let counted = InspectReader::new(ping_limited, move |bytes| {
         receiving.note_unread(Event::Arrived(bytes.len()));
+        head_timer.note_input();
     });
     let io = TokioIo::new(AnyAuthority::new(counted, !is_peer, &account));
     let connection = builder.serve_connection_with_upgrades(io, service);

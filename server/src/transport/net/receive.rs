@@ -38,6 +38,11 @@ impl ReceiveTimer {
         }
     }
 
+    /// Also gives a timeout to a timer that has none.
+    pub(crate) fn at_most(self, limit: Duration) -> Self {
+        Self::new(Some(self.timeout.unwrap_or(limit).min(limit)))
+    }
+
     pub fn poll_expired(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
         let Some(timeout) = self.timeout else {
             return Poll::Pending;
