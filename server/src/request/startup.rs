@@ -10,7 +10,8 @@ use ballast_text::mismatch;
 use parking_lot::Mutex;
 
 use super::Context;
-use super::mismatches::blames;
+use super::mismatches::holds_up;
+use crate::consensus::bootstrap::forcing::{Forcing, TO_FORCE_AGAIN};
 use crate::consensus::peer::identity::CLUSTER_ID_MISMATCH;
 use crate::runtime::clock;
 use crate::transport::net::url::Url;
@@ -24,6 +25,7 @@ pub struct Startup {
     began: Instant,
     advertised_peer_urls: Vec<String>,
     stage: Mutex<Stage>,
+    forcing: Mutex<Forcing>,
 }
 
 /// The stages of a start, in their order.
@@ -57,6 +59,31 @@ impl Wait {
             advice: advice.into(),
         }
     }
+
+    /// Names each link that fails, with its direction. Their remedies come first in the advice.
+    fn add_broken_links(&mut self, context: &Context) {
+        let peers = context.raft.peers();
+        let (mut silent, mut advice) = (Vec::new(), Vec::new());
+        for silence in peers.silent() {
+            let name = context.name_of(silence.id);
+            silent.push(format!("{name} at {} ({})", silence.urls, silence.error));
+            if let Some(remedy) = peers.remedy(silence.id) {
+                advice.push(format!("as to {name}, {remedy}"));
+            }
+        }
+        for id in peers.unable_to_call() {
+            let name = context.name_of(id);
+            advice.push(format!(
+                "{name} cannot connect to this member, and its log has the cause"
+            ));
+        }
+
+        if !silent.is_empty() {
+            self.what += &format!(", and gets no answer from {}", silent.join(", "));
+        }
+        advice.push(std::mem::take(&mut self.advice));
+        self.advice = advice.join("; ");
+    }
 }
 
 impl std::fmt::Display for Wait {
@@ -72,11 +99,16 @@ impl Startup {
             began: clock::now(),
             advertised_peer_urls: advertised_peer_urls.iter().map(Url::to_string).collect(),
             stage: Mutex::new(Stage::OpeningData),
+            forcing: Mutex::new(Forcing::NotAsked),
         })
     }
 
     pub(crate) fn enter(&self, stage: Stage) {
         *self.stage.lock() = stage;
+    }
+
+    pub(crate) fn note_forcing(&self, forcing: Forcing) {
+        *self.forcing.lock() = forcing;
     }
 
     pub(crate) fn elapsed(&self) -> Duration {
@@ -133,44 +165,49 @@ impl Startup {
             return wait;
         }
 
-        let status = raft.status();
-        if let Some(leader) = status.leader {
-            let what = format!(
-                "the log or a snapshot of leader {}, and has applied entry {}",
-                context.name_of(leader),
-                status.applied_index
-            );
-            let advice = "if that number stands still, read the leader's log, and check that it can connect to this member";
-            return Wait::new("log", what, self.with_own_address(context, advice));
-        }
-
-        let silent = raft.peers().silent();
+        let (status, silent) = (raft.status(), raft.peers().silent());
         let answers = |id: MemberId| silent.iter().all(|silence| silence.id != id);
-        if !silent.is_empty() && (raft.other_voters().is_empty() || !raft.is_quorum(answers)) {
-            let has_other_cluster = silent
-                .iter()
-                .any(|silence| silence.error == CLUSTER_ID_MISMATCH);
-            let silent = silent.iter().map(|silence| {
-                let name = context.name_of(silence.id);
-                format!("{name} at {} ({})", silence.urls, silence.error)
-            });
-            let what = format!(
-                "a majority, and gets no answer from {}",
-                silent.collect::<Vec<_>>().join(", ")
-            );
-            let advice = if has_other_cluster {
-                "another cluster runs at such an address: read its members' logs, and compare --initial-cluster and its token; a member \
-                 that is to get the others' data must start with an empty directory and --initial-cluster-state=existing"
-            } else {
-                "start those members, and open their peer ports; if all addresses have changed, or a majority is lost for good, \
-                 use `ballast restore --from` with a data directory"
-            };
-            return Wait::new("majority", what, self.with_own_address(context, advice));
-        }
+        let lacks_majority =
+            !silent.is_empty() && (raft.other_voters().is_empty() || !raft.is_quorum(answers));
+        let has_other_cluster = silent
+            .iter()
+            .any(|silence| silence.error == CLUSTER_ID_MISMATCH);
 
-        let advice = "check that a majority of the members runs and can connect to this one, and read their logs";
-        let advice = self.with_own_address(context, advice);
-        Wait::new("leader", "a leader to call", advice)
+        let mut wait = match status.leader {
+            Some(leader) => Wait::new(
+                "log",
+                format!(
+                    "the log or a snapshot of leader {}, and has applied entry {}",
+                    context.name_of(leader),
+                    status.applied_index
+                ),
+                "if that number stands still, read the leader's log, and check the connections in both directions",
+            ),
+            None if lacks_majority && has_other_cluster => Wait::new(
+                "majority",
+                "a majority",
+                "another cluster runs at such an address: read its members' logs, and compare --initial-cluster and its token; a member \
+                 that is to get the others' data must start with an empty directory and --initial-cluster-state=existing",
+            ),
+            None if lacks_majority => Wait::new(
+                "majority",
+                "a majority",
+                "start the members that are down, and open their peer ports; if all addresses have changed, or a majority is lost for \
+                 good, use `ballast restore --from` with a data directory",
+            ),
+            None => Wait::new(
+                "leader",
+                "a leader to call",
+                "check that a majority of the members runs and can connect to this one, and read their logs",
+            ),
+        };
+
+        wait.add_broken_links(context);
+        wait.advice = self.with_own_address(context, &wait.advice);
+        if lacks_majority && *self.forcing.lock() == Forcing::Ignored {
+            wait.advice = format!("{}; {TO_FORCE_AGAIN}", wait.advice);
+        }
+        wait
     }
 
     /// Adds the likeliest cause: the others look for this member at another address.
@@ -187,16 +224,22 @@ impl Startup {
     }
 }
 
-/// A member that is behind takes no snapshot from a leader with the wrong data.
+/// A member takes no entries or snapshot from a leader with other data.
 fn wait_for_right_leader(context: &Context) -> Option<Wait> {
-    let leader = context.raft.status().leader?;
-    let known = context.mismatches.get().mismatches;
-    let cause = known.iter().find(|mismatch| blames(mismatch, leader))?;
-    let what = format!(
-        "a leader with the right data: {}",
-        mismatch::describe(cause)
+    let (known, own_id) = (
+        context.mismatches.get().mismatches,
+        context.cluster.member_id,
     );
-    let advice = "keep this data directory, which may hold the only copy; save a snapshot of the leader for the writes that it took; then \
-        stop all members, and build a new cluster with `ballast restore --from` and this directory";
+    if let Some(cause) = known.iter().find(|mismatch| holds_up(mismatch, own_id)) {
+        let what = format!("a leader with its data: {}", mismatch::describe(cause));
+        return Some(Wait::new("mismatch", what, mismatch::advice(cause)));
+    }
+
+    let peer = context.name_of(context.raft.incomparable_peer()?);
+    let what = format!(
+        "a comparison of its restored data with that of {peer}, which has compacted it and does not know with which data it began"
+    );
+    let advice = "keep the backup; to join the running cluster, stop this member, empty its data and WAL directories, and start it with \
+        --initial-cluster-state=existing; to go on from the backup instead, restore it on all members";
     Some(Wait::new("mismatch", what, advice))
 }

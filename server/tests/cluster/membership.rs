@@ -256,6 +256,7 @@ async fn a_member_that_lost_its_data_does_not_come_back_under_its_id() {
         assert!(!cluster.members[2].wait_exit().await.success());
         let log = cluster.members[2].log();
         assert!(log.contains("has already been bootstrapped"), "{log}");
+        assert!(log.contains("`etcdctl member remove "), "{log}");
     }
 }
 

@@ -9,13 +9,13 @@ use ballast_testkit::wait::eventually;
 use crate::harness::Cluster;
 
 /// Starts a member with a metrics port, and returns that port's URL.
-fn run_with_metrics(cluster: &mut Cluster, index: usize, state: &str) -> String {
+pub(crate) fn run_with_metrics(cluster: &mut Cluster, index: usize, state: &str) -> String {
     let url = format!("http://127.0.0.1:{}", free_port());
     cluster.run_with(index, state, &[format!("--listen-metrics-urls={url}")]);
     url
 }
 
-async fn page_with(url: &str, text: &str) -> u16 {
+pub(crate) async fn page_with(url: &str, text: &str) -> u16 {
     eventually(&format!("{text} at {url}"), || async {
         let (code, body) = get(url).await.ok()?;
         body.contains(text).then_some(code)

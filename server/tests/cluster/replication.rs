@@ -227,3 +227,21 @@ async fn metrics_and_health_are_served_without_a_leader() {
     let (_, text) = get(&format!("{metrics}/metrics")).await.unwrap();
     assert!(text.contains("etcd_server_has_leader 0"), "{text}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn both_members_count_a_forwarded_write_in_both_directions() {
+    const BYTES: usize = 100_000;
+    let cluster = Cluster::start(2, &[]).await;
+    let follower = &cluster.members[1 - cluster.leader().await];
+    follower.put_eventually("k", &"x".repeat(BYTES)).await;
+
+    for member in &cluster.members.all {
+        let metrics = member.metrics().await;
+        for direction in ["sent", "received"] {
+            let name = format!("etcd_network_peer_{direction}_bytes_total");
+            let line = metrics.lines().find(|line| line.starts_with(&name));
+            let (_, count) = line.unwrap().rsplit_once(' ').unwrap();
+            assert!(count.parse::<usize>().unwrap() > BYTES, "{line:?}");
+        }
+    }
+}

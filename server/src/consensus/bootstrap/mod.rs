@@ -11,6 +11,7 @@
 //! etcd: server/etcdserver/bootstrap.go, server/etcdserver/cluster_util.go.
 
 mod dns;
+pub(crate) mod forcing;
 mod registry;
 
 use std::collections::HashSet;
@@ -33,7 +34,9 @@ use crate::config::Config;
 use crate::config::discovery::Discovery;
 use crate::config::initial_cluster::{self, Members};
 use crate::consensus::peer::founders::awaits;
-use crate::consensus::peer::{Dial, channel};
+use crate::consensus::peer::{Dial, channel, explain};
+use crate::runtime::clock;
+use crate::runtime::logging::Repeats;
 use crate::state::cluster::{self, has_run};
 use crate::transport::net::url::Url;
 use crate::transport::tls::Tls;
@@ -57,16 +60,20 @@ pub enum BootstrapError {
     Resolving(#[from] JoinError),
     #[error("{path} holds entries but no cluster and member id")]
     NoIdentity { path: PathBuf },
-    #[error("member {id} has already been bootstrapped")]
+    #[error(
+        "member {id} has already been bootstrapped, but its data directory is empty. If the data still exists, correct --data-dir or \
+         mount its volume. If it is lost, run `etcdctl member remove {id}` and `etcdctl member add`, and start with the flags that \
+         this prints. If no majority is left for that, use `ballast restore --from` with another member's directory"
+    )]
     AlreadyBootstrapped { id: MemberId },
     #[error(
         "--initial-cluster-state=existing: no member of the cluster has the peer URL {urls}; add it with `member add` first"
     )]
     NotAdded { urls: String },
     #[error(
-        "--initial-cluster-state=existing: cannot fetch cluster info from peer urls: none of {urls} answers"
+        "--initial-cluster-state=existing: cannot fetch cluster info from peer urls: none of {urls} answers: {causes}"
     )]
-    PeersUnreachable { urls: String },
+    PeersUnreachable { urls: String, causes: String },
     #[error(
         "--initial-cluster-state=existing needs data, or another member in --initial-cluster to ask"
     )]
@@ -191,7 +198,7 @@ async fn new_cluster(
         .find(|member| member.name == config.name)
         .map_or(0, |member| member.id);
     let cluster_id = cluster::cluster_id(&founders, &[]);
-    let asked = fetch_views(others(config, listed), dial).await;
+    let asked = fetch_views(others(config, listed), dial).await.views;
 
     // A restored cluster has another id, but the same founders.
     let is_same_cluster = |known: &&ClusterView| {
@@ -243,12 +250,13 @@ async fn join(config: &Config, listed: &Members, dial: &Dial) -> Result<Identity
     let asked = texts(&others).join(",");
     let founders = cluster::founders(listed, &config.initial_cluster_token);
 
-    let mut answered = false;
+    let (mut answered, mut causes) = (false, String::new());
+    let warnings = Repeats::<1>::new();
     for attempt in 0..JOIN_ATTEMPTS_MAX {
         if attempt > 0 {
             tokio::time::sleep(JOIN_RETRY_INTERVAL).await;
         }
-        let views = fetch_views(others.clone(), dial).await;
+        let Answers { views, failures } = fetch_views(others.clone(), dial).await;
         // A member that is itself still joining returns an empty list.
         answered = views.iter().any(|known| !known.members.is_empty());
         let own = own_urls_in(&views, own.clone()).await?;
@@ -278,14 +286,21 @@ async fn join(config: &Config, listed: &Members, dial: &Dial) -> Result<Identity
         if answered {
             break;
         }
-        tracing::warn!(urls = %asked, "failed to reach any member of the cluster to join");
+
+        causes = failures.join("; ");
+        if warnings.pass("", &causes, clock::now()).is_some() {
+            tracing::warn!(urls = %asked, error = causes, "failed to reach any member of the cluster to join");
+        }
     }
     if answered {
         return Err(BootstrapError::NotAdded {
             urls: texts(own).join(","),
         });
     }
-    Err(BootstrapError::PeersUnreachable { urls: asked })
+    Err(BootstrapError::PeersUnreachable {
+        urls: asked,
+        causes,
+    })
 }
 
 /// This member's peer URLs as the cluster spells them.
@@ -303,6 +318,15 @@ struct ClusterView {
     members: Vec<Member>,
     removed: Vec<u64>,
     started_with_data: bool,
+    has_leader: bool,
+}
+
+/// The result of asking several members for their views.
+#[derive(Default)]
+struct Answers {
+    views: Vec<ClusterView>,
+    /// Why the others gave none.
+    failures: Vec<String>,
 }
 
 /// Drops each member that any reply lists as removed, because the other replies may be stale.
@@ -326,23 +350,27 @@ fn others(config: &Config, listed: &Members) -> Vec<Url> {
 }
 
 /// Queries all URLs concurrently, and returns the replies that arrive in time. Those of members
-/// with data come first, because an empty founder may have yet to learn of a restored one.
-async fn fetch_views(urls: Vec<Url>, dial: &Dial) -> Vec<ClusterView> {
+/// with data come first, because an empty founder may have yet to learn of a restored one. Among
+/// those, a cluster that has a leader comes before a member that was restored from other data.
+async fn fetch_views(urls: Vec<Url>, dial: &Dial) -> Answers {
     let asked = urls.into_iter().map(|url| async move {
         match tokio::time::timeout(dial.patience, fetch_view(&url, dial)).await {
-            Ok(Ok(known)) => Some(known),
-            Ok(Err(error)) => {
-                tracing::debug!(%url, %error, "failed to get the member list from a peer");
-                None
-            }
-            Err(_) => None,
+            Ok(answer) => answer.map_err(|status| explain::cause(&status)),
+            Err(_) => Err(format!("{url}: timed out")),
         }
     });
-    let views = futures::future::join_all(asked).await;
-    let mut views: Vec<_> = views.into_iter().flatten().collect();
-    drop_removed(&mut views);
-    views.sort_by_key(|known| !known.started_with_data);
-    views
+
+    let mut answers = Answers::default();
+    for answer in futures::future::join_all(asked).await {
+        match answer {
+            Ok(known) => answers.views.push(known),
+            Err(failure) => answers.failures.push(failure),
+        }
+    }
+
+    drop_removed(&mut answers.views);
+    (answers.views).sort_by_key(|known| (!known.started_with_data, !known.has_leader));
+    answers
 }
 
 async fn fetch_view(url: &Url, dial: &Dial) -> Result<ClusterView, tonic::Status> {
@@ -353,6 +381,7 @@ async fn fetch_view(url: &Url, dial: &Dial) -> Result<ClusterView, tonic::Status
         cluster_id: ClusterId(reply.cluster_id),
         members: reply.members,
         removed: reply.removed,
+        has_leader: reply.data.as_ref().is_some_and(|data| data.leader != 0),
         started_with_data: reply.data.is_some_and(|data| data.started_with_data),
     })
 }
@@ -393,6 +422,7 @@ mod tests {
             members: members.iter().copied().map(member).collect(),
             removed: removed.to_vec(),
             started_with_data: false,
+            has_leader: false,
         };
         let mut views = [
             known(1, &[7, 8], &[]),

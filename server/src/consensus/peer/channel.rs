@@ -37,6 +37,7 @@ pub const ACCEPTED_PING_INTERVAL: Duration = PING_INTERVAL.saturating_mul(4);
 const PING_TIMEOUTS_MAX: u32 = 60;
 /// The name that a peer on a Unix socket must have in its certificate.
 const SOCKET_FILE_HOST: &str = "localhost";
+pub(super) const NEEDS_TLS: &str = "the URL has no TLS, and this member requires peer certificates";
 /// HTTP/2 flow-control windows, sized for entries and snapshot chunks in flight.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
@@ -160,10 +161,7 @@ where
     F: Future<Output = io::Result<Vec<SocketAddr>>>,
 {
     if dial.refuses(url) {
-        return Err(io::Error::new(
-            io::ErrorKind::PermissionDenied,
-            "the URL has no TLS, and this member requires peer certificates",
-        ));
+        return Err(io::Error::new(io::ErrorKind::PermissionDenied, NEEDS_TLS));
     }
     match url.host() {
         Some(_) => find().await,

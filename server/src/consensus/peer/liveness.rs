@@ -17,6 +17,8 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
+use crate::transport::tls;
+
 /// The signs of life of one connection, and of those that replace it.
 #[derive(Debug, Default)]
 pub(super) struct Liveness(Mutex<State>);
@@ -139,7 +141,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
             return self.poll_silence(cx).map(Err);
         };
         self.liveness.record_read();
-        Poll::Ready(read)
+
+        // Under TLS 1.3, a rejection follows the handshake. HTTP/2 keeps only an error's text.
+        Poll::Ready(read.map_err(|error| io::Error::new(error.kind(), tls::describe_error(&error))))
     }
 }
 

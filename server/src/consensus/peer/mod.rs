@@ -5,6 +5,7 @@
 //! - `founders.rs` finds a founder that was restored, for one that starts empty.
 //! - `liveness.rs` closes a silent connection, and `flow.rs` tells both ends whether bytes move.
 //! - `probe.rs` measures reachability and round-trip time, and `timings.rs` keeps the results.
+//! - `explain.rs` says why a link fails, and `traffic.rs` counts its bytes for the metrics.
 //!
 //! Promises: log replication, heartbeats and votes, snapshots, and forwarded requests each have
 //! their own connection, so that none blocks another.
@@ -15,12 +16,14 @@
 
 pub mod addresses;
 pub mod channel;
+pub(crate) mod explain;
 mod flow;
 pub(crate) mod founders;
 pub mod identity;
 mod liveness;
 pub mod probe;
 mod timings;
+mod traffic;
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -31,13 +34,14 @@ use std::time::{Duration, Instant};
 use ballast_api::MemberId;
 use ballast_api::ballastpeerpb::PingReply;
 use ballast_api::ballastpeerpb::peer_client::PeerClient;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tonic::Status;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
 use crate::runtime::clock;
+use crate::runtime::logging::Repeats;
 use crate::telemetry::metrics::peer::PeerMetrics;
 use crate::transport::net::url::Url;
 use crate::transport::tls::Tls;
@@ -45,11 +49,12 @@ use addresses::AddressBook;
 use channel::{Network, OperatingSystem};
 use flow::Flow;
 pub use flow::Stall;
-use identity::{IdentityHeader, MemberIdentity};
+use identity::{AnnouncedOrigin, IdentityHeader, MemberIdentity};
 use timings::Probed;
+use traffic::Counted;
 
 /// A gRPC client for one member.
-pub type Client = PeerClient<InterceptedService<Channel, IdentityHeader>>;
+pub type Client = PeerClient<InterceptedService<Counted<Channel>, IdentityHeader>>;
 
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,11 +138,14 @@ const PREVIOUS_URLS_MAX: usize = 4;
 #[derive(Debug)]
 pub struct Peers {
     pub identity: MemberIdentity,
+    origin: AnnouncedOrigin,
     dial: Dial,
     known: RwLock<HashMap<MemberId, PeerState>>,
     requests_received: AtomicU64,
     has_heard_itself: AtomicBool,
     probe_answered: Notify,
+    /// A peer that answers probes and refuses entries becomes inactive again and again.
+    lapses: Repeats<5>,
 }
 
 #[derive(Debug)]
@@ -152,8 +160,18 @@ struct PeerState {
     active_since: Option<Instant>,
     /// Why a request to the peer failed, if none has succeeded since.
     failure: Option<String>,
+    /// The peer itself has answered with that failure.
+    has_refused: bool,
+    /// The log does not say that the peer became inactive, so it need not say that it is back.
+    is_lapse_unlogged: bool,
+    /// When the peer last called although it does not answer.
+    called_at: Mutex<Option<Instant>>,
+    /// In how many replies to probes in a row the peer has said that it cannot reach this member.
+    complaints: u32,
     /// A request has reached another member since the last probe.
     misdirected: bool,
+    /// It has another origin or history, so it is of no use for a quorum even if it answers.
+    is_apart: bool,
     /// From the last reply to a ping.
     supports_auth: Option<bool>,
     metrics: PeerMetrics,
@@ -163,11 +181,13 @@ impl Peers {
     pub fn new(identity: MemberIdentity, dial: Dial) -> Self {
         Self {
             identity,
+            origin: AnnouncedOrigin::default(),
             dial,
             known: RwLock::default(),
             requests_received: AtomicU64::default(),
             has_heard_itself: AtomicBool::default(),
             probe_answered: Notify::new(),
+            lapses: Repeats::new(),
         }
     }
 
@@ -192,6 +212,7 @@ impl Peers {
             tracing::warn!(
                 remote_peer_id = %id,
                 urls = %urls.join(","),
+                advice = explain::MOVE_TO_TLS,
                 "not connecting to a member without a TLS peer URL, because this member requires peer certificates"
             );
         }
@@ -216,7 +237,12 @@ impl Peers {
                 probed: Probed::default(),
                 active_since: None,
                 failure: None,
+                has_refused: false,
+                is_lapse_unlogged: false,
+                called_at: Mutex::default(),
+                complaints: 0,
                 misdirected: false,
+                is_apart: false,
                 supports_auth: None,
                 metrics: PeerMetrics::new(self.identity.member_id, id),
             }
@@ -233,13 +259,15 @@ impl Peers {
     ) -> (Vec<Client>, Flow) {
         let flow = before.map_or_else(Flow::default, |peer| peer.flow.for_new_clients());
         let urls: Vec<Url> = urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
+        let metrics = PeerMetrics::new(self.identity.member_id, id);
         let client = |purpose: &Purpose| {
             let dial = Dial {
                 ping_timeout: self.dial.ping_timeout * purpose.ping_timeout_factor(),
                 ..self.dial.clone()
             };
-            let header = IdentityHeader::new(self.identity, id);
+            let header = IdentityHeader::new(self.identity, id, &self.origin);
             let channel = channel::open_watched(&urls, &dial, flow.liveness(*purpose));
+            let channel = Counted::calling(channel, Some(&metrics));
             PeerClient::with_interceptor(channel, header)
                 .max_decoding_message_size(usize::MAX)
                 .max_encoding_message_size(usize::MAX)
@@ -261,6 +289,10 @@ impl Peers {
     /// `--election-timeout`.
     pub fn patience(&self) -> Duration {
         self.dial.patience
+    }
+
+    pub(crate) fn tls(&self) -> Option<&Arc<Tls>> {
+        self.dial.tls.as_ref()
     }
 
     /// Whether a membership change may name a peer URL without TLS.
@@ -301,8 +333,11 @@ impl Peers {
     /// A client with a connection of its own, for a member that need not be a peer.
     pub fn client_at(&self, id: MemberId, urls: &[String]) -> Client {
         let urls: Vec<Url> = urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
-        let channel = channel::open(&urls, &self.dial);
-        PeerClient::with_interceptor(channel, IdentityHeader::new(self.identity, id))
+        let channel = Counted::calling(channel::open(&urls, &self.dial), None);
+        PeerClient::with_interceptor(
+            channel,
+            IdentityHeader::new(self.identity, id, &self.origin),
+        )
     }
 
     pub fn ids(&self) -> Vec<MemberId> {
@@ -322,6 +357,12 @@ impl Peers {
         }
         self.requests_received.fetch_add(1, Ordering::Relaxed);
         self.mark_active(id, false);
+
+        if let Some(peer) = self.known.read().get(&id)
+            && peer.failure.is_some()
+        {
+            *peer.called_at.lock() = Some(clock::now());
+        }
     }
 
     /// Whether a request under this member's own id has arrived.
@@ -346,39 +387,38 @@ impl Peers {
             peer.active_since = Some(clock::now());
             peer.failure = None;
             peer.metrics.became_active();
-            tracing::info!(peer_id = %id, "peer became active");
+            if !peer.is_lapse_unlogged {
+                tracing::info!(peer_id = %id, "peer became active");
+            }
         }
     }
 
     /// Records that a request to a member failed.
     pub fn record_failure(&self, id: MemberId, why: &Status) {
         if let Some(peer) = self.known.write().get_mut(&id) {
-            peer.failure = Some(why.message().to_owned());
+            let cause = explain::cause(why);
+            let earlier = peer.failure.take();
+            let earlier = earlier.filter(|earlier| explain::is_effect_of(earlier, &cause));
+            let failure = peer.failure.insert(earlier.unwrap_or(cause));
+            peer.has_refused = explain::is_refusal(why);
             peer.misdirected |= identity::is_unknown_member(why);
             peer.metrics.send_failed();
             if peer.active_since.take().is_some() {
                 peer.metrics.became_inactive();
-                tracing::warn!(peer_id = %id, error = %why, "peer became inactive (message send to peer failed)");
+                let passed = self.lapses.pass(&id.to_string(), failure, clock::now());
+                peer.is_lapse_unlogged = passed.is_none();
+                if let Some(suppressed) = passed {
+                    tracing::warn!(peer_id = %id, error = %failure, suppressed, "peer became inactive (message send to peer failed)");
+                }
             }
-        }
-    }
-
-    /// Counts bytes sent to a member.
-    pub fn sent(&self, id: MemberId, bytes: usize) {
-        if let Some(peer) = self.known.read().get(&id) {
-            peer.metrics.sent(bytes);
-        }
-    }
-
-    pub fn received(&self, id: MemberId, bytes: usize) {
-        if let Some(peer) = self.known.read().get(&id) {
-            peer.metrics.received(bytes);
         }
     }
 
     fn record_ping(&self, id: MemberId, took: Duration, reply: &PingReply) {
         if let Some(peer) = self.known.write().get_mut(&id) {
             peer.supports_auth = Some(reply.auth);
+            let complains = reply.unreachable.contains(&self.identity.member_id.0);
+            peer.complaints = if complains { peer.complaints + 1 } else { 0 };
             peer.flow.record(reply);
             peer.probed.record(took, reply);
             peer.metrics.answered_in(took);
@@ -386,9 +426,22 @@ impl Peers {
         self.probe_answered.notify_one();
     }
 
-    /// When the member became reachable. None if it is unreachable.
+    /// When the member became reachable. None if it is unreachable, or takes no entries from here.
     pub fn active_since(&self, id: MemberId) -> Option<Instant> {
-        self.known.read().get(&id)?.active_since
+        let known = self.known.read();
+        known.get(&id).filter(|peer| !peer.is_apart)?.active_since
+    }
+
+    /// Names the peers that have another origin or history.
+    pub(crate) fn set_apart(&self, ids: &[MemberId]) {
+        for (id, peer) in self.known.write().iter_mut() {
+            peer.is_apart = ids.contains(id);
+        }
+    }
+
+    /// Has every request from now on name this origin.
+    pub(crate) fn announce_origin(&self, digest: u64) {
+        self.origin.set(digest);
     }
 
     /// The members that did not answer the last request to them.

@@ -15,13 +15,12 @@ use tonic::{Response, Status};
 use super::identity::is_removed_member;
 use super::{Client, Peers, Purpose};
 use crate::runtime::clock;
+use crate::runtime::logging::Repeats;
 
 /// The time between two probes of the same member.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The peers' names are looked up again after this many rounds of probes.
+/// After this many rounds of probes, names are looked up again, and broken links are logged.
 const ROUNDS_PER_LOOK_UP: u32 = 10;
-/// A peer that stays silent is logged this often.
-const SILENCE_WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The longest time between two probes from a member that runs.
 pub(crate) fn gap_max(peers: &Peers) -> Duration {
@@ -33,7 +32,7 @@ pub async fn run(peers: Arc<Peers>) {
     // A silent peer must not delay the probes of the others, which bring their counts of bytes.
     let mut ticks = interval_at(Instant::from_std(clock::now()) + INTERVAL, INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut warned_at = clock::now();
+    let warnings = Repeats::new();
     loop {
         for _ in 0..ROUNDS_PER_LOOK_UP {
             ticks.tick().await;
@@ -42,23 +41,34 @@ pub async fn run(peers: Arc<Peers>) {
             }
         }
         peers.refresh_names();
-
-        if clock::now() - warned_at >= SILENCE_WARNING_INTERVAL {
-            warned_at = clock::now();
-            warn_of_silent_peers(&peers);
-        }
+        warn_of_broken_links(&peers, &warnings);
     }
 }
 
 /// A peer that has never answered this process appears in no other warning.
-fn warn_of_silent_peers(peers: &Peers) {
+fn warn_of_broken_links(peers: &Peers, warnings: &Repeats<1>) {
+    let now = clock::now();
+    let is_due = |id: MemberId, cause: &str| warnings.pass(&id.to_string(), cause, now).is_some();
+
     for silence in peers.silent() {
-        tracing::warn!(
-            peer_id = %silence.id,
-            urls = silence.urls,
-            error = silence.error,
-            "peer does not answer; check that it runs, and that these are its peer URLs"
-        );
+        if is_due(silence.id, &silence.error) {
+            tracing::warn!(
+                peer_id = %silence.id,
+                urls = silence.urls,
+                error = silence.error,
+                advice = peers.remedy(silence.id),
+                "peer does not answer; check that it runs, and that these are its peer URLs"
+            );
+        }
+    }
+
+    for id in peers.unable_to_call() {
+        if is_due(id, "cannot call") {
+            tracing::warn!(
+                peer_id = %id,
+                "peer answers, but cannot connect to this member; that peer's log has the cause"
+            );
+        }
     }
 }
 
@@ -77,7 +87,10 @@ pub(crate) async fn ping(client: &mut Client, timeout: Duration) -> Result<PingR
 /// does not reply.
 pub(crate) async fn unreachable_from(peers: &Peers, id: MemberId) -> Option<Vec<MemberId>> {
     let mut client = peers.client(id, Purpose::Control)?;
-    let request = PingRequest { call_back: true };
+    let request = PingRequest {
+        call_back: true,
+        applied: None,
+    };
     let reply = send(&mut client, request, 2 * peers.patience())
         .await
         .ok()?;

@@ -8,6 +8,7 @@ pub(crate) mod file;
 mod journal;
 pub(crate) mod output;
 pub(crate) mod queue;
+mod repeats;
 pub(crate) mod stdio;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -32,6 +33,7 @@ use crate::runtime::clock;
 pub(crate) use file::Rotation;
 pub(crate) use output::{Outputs, Target};
 pub(crate) use queue::flush;
+pub(crate) use repeats::Repeats;
 
 /// `--log-format`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -203,8 +203,8 @@ impl Drop for SnapshotTimer {
 pub(crate) struct PeerMetrics {
     active: IntGauge,
     disconnected: IntCounter,
-    sent: IntCounter,
-    received: IntCounter,
+    pub(crate) sent: IntCounter,
+    pub(crate) received: IntCounter,
     failures: IntCounter,
     round_trips: Histogram,
 }
@@ -231,14 +231,6 @@ impl PeerMetrics {
     pub(crate) fn became_inactive(&self) {
         self.active.set(0);
         self.disconnected.inc();
-    }
-
-    pub(crate) fn sent(&self, bytes: usize) {
-        self.sent.inc_by(bytes as u64);
-    }
-
-    pub(crate) fn received(&self, bytes: usize) {
-        self.received.inc_by(bytes as u64);
     }
 
     pub(crate) fn send_failed(&self) {

@@ -20,6 +20,8 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 
+use crate::runtime::clock;
+use crate::runtime::logging::Repeats;
 use crate::transport::tls::names::Names;
 use crate::transport::tls::options::Side;
 use crate::transport::tls::{self, Tls};
@@ -31,6 +33,9 @@ const HANDSHAKE_RECORD: u8 = 0x16;
 /// `TCP_NOTSENT_LOWAT`. By default the kernel takes megabytes that it cannot send yet. A ping would
 /// wait seconds behind those on a slow link, and a client that reads slowly would seem stalled.
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
+
+/// A peer or a client with the wrong certificate retries many times a second.
+static REJECTIONS: Repeats<3> = Repeats::new();
 
 /// Whether a listener's connections use TLS.
 #[derive(Clone, Debug)]
@@ -201,6 +206,7 @@ async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> 
 }
 
 fn log_rejection(side: Side, remote: Option<SocketAddr>, server_name: &str, error: &io::Error) {
+    let source = format!("{side:?} {:?}", remote.map(|remote| remote.ip()));
     let remote = remote.map_or_else(|| "@".to_owned(), |remote| remote.to_string());
     let error_text = tls::describe_error(error);
     // Health checks of load balancers connect and close at once.
@@ -208,13 +214,17 @@ fn log_rejection(side: Side, remote: Option<SocketAddr>, server_name: &str, erro
         tracing::debug!(remote_addr = %remote, server_name, side = side.name(), "connection closed before the TLS handshake");
         return;
     }
+    let Some(suppressed) = REJECTIONS.pass(&source, &error_text, clock::now()) else {
+        return;
+    };
+
     match side {
         Side::Client | Side::Tool | Side::Discovery => tracing::warn!(
-            "remote-addr" = %remote, "server-name" = server_name, error = %error_text,
+            "remote-addr" = %remote, "server-name" = server_name, error = %error_text, suppressed,
             "rejected connection on client endpoint"
         ),
         Side::Peer => tracing::warn!(
-            "remote-addr" = %remote, "server-name" = server_name, error = %error_text,
+            "remote-addr" = %remote, "server-name" = server_name, error = %error_text, suppressed,
             "rejected connection on peer endpoint"
         ),
     }

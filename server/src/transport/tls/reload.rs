@@ -11,7 +11,7 @@ use tokio::time::timeout_at;
 
 use super::{Files, Loaded, Tls, TlsError};
 use crate::runtime::clock;
-use crate::runtime::logging::Limit;
+use crate::runtime::logging::{Limit, Repeats};
 
 /// Once a read has lasted this long, no handshake waits for it.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,6 +23,7 @@ pub(super) struct Reloads {
     finished: Arc<tokio::sync::Mutex<Option<Instant>>>,
     running_since: Mutex<Option<Instant>>,
     warnings: Limit<1>,
+    failures: Repeats<1>,
 }
 
 impl Tls {
@@ -50,8 +51,11 @@ impl Tls {
         let this = Arc::clone(self);
         let reading = tokio::task::spawn_blocking(move || {
             *this.reloads.running_since.lock() = Some(clock::now());
-            if let Err(error) = this.reload() {
-                tracing::warn!(%error, "failed to reload TLS files; using the previous ones until the files are fixed");
+            let failures = &this.reloads.failures;
+            if let Err(error) = this.reload()
+                && let Some(suppressed) = failures.pass("", &error.to_string(), clock::now())
+            {
+                tracing::warn!(%error, suppressed, "failed to reload TLS files; using the previous ones until the files are fixed");
             }
             *finished = this.reloads.running_since.lock().take();
         });

@@ -94,6 +94,7 @@ async fn a_member_that_requires_peer_certificates_does_not_connect_without_tls()
     learner.accept().unwrap_err();
     let log = store.server.log();
     assert!(log.contains("without a TLS peer URL"), "{log}");
+    assert!(log.contains("both the http:// and the https://"), "{log}");
 }
 
 #[test]
