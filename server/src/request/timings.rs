@@ -24,6 +24,7 @@ impl Context {
             heartbeat_ms: heartbeat.as_millis() as u64,
             election_timeout_ms: self.watch.election_timeout.as_millis() as u64,
             sync_us: syncs.median().map(micros),
+            reminders: self.reminders(),
             ..Timings::default()
         };
         // A full disk has reports of its own.

@@ -69,6 +69,12 @@ impl Verdict {
             }
         }
         self.add_peers(members);
+        for member in members {
+            for reminder in &member.reminders {
+                self.add_problem(escape_controls(format!("{} {reminder}", member.member)));
+            }
+        }
+
         let syncs = members.iter().filter_map(|member| member.sync_us);
         self.sync_us = syncs.fold(self.sync_us, u64::max);
         let timeouts: BTreeSet<u64> = members.iter().map(|it| it.election_timeout_ms).collect();

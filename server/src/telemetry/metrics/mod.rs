@@ -117,6 +117,7 @@ gauges! {
     SNAPSHOTS_APPLYING = "etcd_server_snapshot_apply_in_progress_total", "1 if the server is applying the incoming snapshot. 0 if none.";
     PUT_BYTES = "etcd_debugging_mvcc_total_put_size_in_bytes", "The total size of put kv pairs seen by this member.";
     AUTH_REVISION = "etcd_debugging_auth_revision", "The current revision of auth store.";
+    AUTH_IGNORED = "ballast_auth_ignored", "1 if this member runs with --unsafe-ignore-auth.";
     FD_USED = "os_fd_used", "The number of used file descriptors.";
     FD_LIMIT = "os_fd_limit", "The file descriptor limit.";
 }
@@ -130,6 +131,13 @@ pub(crate) static LEASE_TTLS: LazyLock<Histogram> = LazyLock::new(|| {
     let histogram = Histogram::with_opts(options.buckets(buckets)).expect("names are constants");
     add(histogram.clone());
     histogram
+});
+pub(crate) static CERTIFICATE_EXPIRY: LazyLock<GaugeVec> = LazyLock::new(|| {
+    gauges_of(
+        "ballast_certificate_expiry_timestamp_seconds",
+        "When the certificate in the file of this flag expires.",
+        &["flag"],
+    )
 });
 static DEFRAGS: LazyLock<IntCounterVec> = LazyLock::new(|| {
     let options = Opts::new(

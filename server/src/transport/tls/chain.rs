@@ -54,7 +54,7 @@ pub(super) struct Certificate {
     /// DER-encoded, like `issuer`.
     pub(super) subject: Vec<u8>,
     issuer: Vec<u8>,
-    not_before: UnixTime,
+    pub(super) not_before: UnixTime,
     pub(super) not_after: UnixTime,
     /// The extended key usages. None allows any.
     usages: Option<Vec<Usage>>,

@@ -15,6 +15,7 @@
 pub(crate) mod auto;
 mod chain;
 pub(crate) mod digests;
+mod expiry;
 mod handshakes;
 mod key_exchange;
 mod keys;
@@ -42,6 +43,7 @@ use tokio_rustls::{TlsConnector, client};
 
 use crate::transport::tls::options::{Side, TlsOptions};
 use chain::Certificate;
+use expiry::Expiry;
 use handshakes::Handshakes;
 use keys::Key;
 use reload::Reloads;
@@ -99,6 +101,7 @@ pub struct Tls {
 #[derive(Debug)]
 struct Loaded {
     files: Files,
+    expiries: Vec<Expiry>,
     verifier: Arc<Verifier>,
     /// None without a certificate.
     server: Option<ServerConfigs>,
@@ -310,13 +313,16 @@ impl Loaded {
             Some(file) => Revoked::parse(&file.bytes).map_err(|why| file.unusable(why))?,
             None => Revoked::default(),
         };
-        let verifier = Arc::new(Verifier::new(options, trusted.transpose()?, revoked));
+        let trusted = trusted.transpose()?;
+        let expiries = expiry::of_files(&files, trusted.as_deref().unwrap_or_default());
+        let verifier = Arc::new(Verifier::new(options, trusted, revoked));
         let own = files.own.as_ref().map(Pair::load).transpose()?;
         let own_client = files.own_client.as_ref().map(Pair::load).transpose()?;
         let client = client_config(options, own_client.or(own.clone()), Arc::clone(&verifier))?;
         let server = own.map(|own| ServerConfigs::new(options, &own, &verifier));
         Ok(Self {
             files,
+            expiries,
             verifier,
             server: server.transpose()?,
             client: Arc::new(client),
