@@ -83,7 +83,7 @@ impl<S: Source> Tenure<'_, S> {
         }
     }
 
-    /// Returns whether every loss is accepted. `recorded` are those that this tenure has dealt with.
+    /// Returns whether every loss is accepted. This tenure is done with those in `recorded`.
     async fn settle_losses(&self, recorded: &mut Vec<Loss>) -> Result<bool> {
         let (archiver, own) = (self.archiver, &self.about.lineage);
         let answer = archiver.tell(own, Losses::default()).await?;
