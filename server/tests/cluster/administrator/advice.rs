@@ -10,7 +10,8 @@ use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use super::oracle::{
-    Expect, MISMATCH, MOVED, OTHER_CLUSTER, REMOVED, ROLLED_BACK, State, is_majority_out,
+    BEHIND_LOG, Expect, MISMATCH, MOVED, OTHER_CLUSTER, REMOVED, ROLLED_BACK, State,
+    is_majority_out,
 };
 use super::printed::{self, Choice, assert_says, between};
 use super::world::{Data, Machine, World};
@@ -49,7 +50,8 @@ impl World {
                 self.announce_address(index).await;
                 self.machines[index].expect = Expect::Serves;
             } else {
-                if !said.contains(REMOVED) {
+                // These two name no remedy. The manual says to replace such a member.
+                if !said.contains(REMOVED) && !said.contains(BEHIND_LOG) {
                     assert_says(said, "empty");
                 }
                 self.replace(index).await;

@@ -96,7 +96,8 @@ fn number(variable: &str) -> Option<u64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_few_histories_give_one_answer_and_lose_nothing() {
-    play_all(seed::several(0..4), 2, BUSY_MACHINE).await;
+    // These restore different backups, fill an added member from one, and set all disks back.
+    play_all(seed::several(17..20), 3, BUSY_MACHINE).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -21,7 +21,7 @@ use futures::future::join_all;
 
 use super::world::{Machine, World};
 
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Parts of the reasons that a member gives.
 pub(super) const DATA_GONE: &str = "has already been bootstrapped";
@@ -30,6 +30,7 @@ pub(super) const REMOVED: &str = "has been permanently removed";
 pub(super) const COPY: &str = "is a copy of that member's";
 pub(super) const MOVED: &str = "the cluster knows this member as";
 pub(super) const MISMATCH: &str = "serves no keys because of a data mismatch";
+pub(super) const BEHIND_LOG: &str = "the end of the database is missing";
 pub(super) const OTHER_CLUSTER: &str = "ID mismatch";
 pub(super) const NO_LEADER: &str = "waits for a leader";
 /// What a member logs when it begins to withhold keys.

@@ -6,13 +6,13 @@ use ballast_testkit::wait::Retry;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
-use super::oracle::{Expect, MISMATCH, ROLLED_BACK, State, state_of};
+use super::oracle::{BEHIND_LOG, Expect, MISMATCH, ROLLED_BACK, State, state_of};
 use super::world::{Data, MANY_WRITES, World};
 use crate::harness::copy_dir;
 
 const DATABASE: &str = "member/db";
 /// A member may see at its start that the database does not belong to its log.
-const SWAPPED: [&str; 3] = [MISMATCH, "when Read Logs", "does not fit the log"];
+const SWAPPED: [&str; 3] = [MISMATCH, BEHIND_LOG, "does not fit the log"];
 
 impl World {
     /// Copies all disks at one moment.

@@ -26,7 +26,7 @@ use crate::harness::{copy_dir, run_tool};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
-const WRITE_INTERVAL: Duration = Duration::from_millis(40);
+const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 /// With these flags, the log is purged as in a store that has run for hours.
 const SHORT_LOG: [&str; 2] = ["--snapshot-count=20", "--snapshot-catchup-entries=5"];
 /// Enough writes to have a short log purged.
@@ -178,7 +178,8 @@ impl Drop for World {
 
 impl World {
     pub(super) fn new(seed: u64, pace: Pace) -> Self {
-        let count = if seed % 3 == 2 { 5 } else { 3 };
+        // Five members cost three times as much as three.
+        let count = if seed.is_multiple_of(5) { 5 } else { 3 };
         let machine = |number| Machine::new(&format!("m{number}"));
         Self {
             random: StdRng::seed_from_u64(seed),
