@@ -460,7 +460,8 @@ fn result(restore: &StoreRestore) -> String {
     let status = restore.status.clone().unwrap_or_default();
     let data = status.restored.unwrap_or_default();
     let as_of = data.time.as_ref().map(|time| format!(" as of {}", time.0));
-    let until = status.served_until.as_ref();
+    // The time of one side's last write does not bound what another side took.
+    let until = (status.served_until.as_ref()).filter(|_| status.side_volumes.is_empty());
     let between = data.time.as_ref().zip(until).map(|(from, to)| {
         let seconds = (to.0.as_second() - from.0.as_second()).max(0);
         let span = jiff::SignedDuration::from_secs(seconds);

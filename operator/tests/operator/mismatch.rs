@@ -336,6 +336,9 @@ fn only_the_commands_that_keep_an_outvoted_members_data_are_advised() {
 #[test]
 fn a_member_of_an_older_release_that_exits_with_a_conflict_is_outvoted() {
     let mut view = store(three(), &[]);
+    exit_with(&mut view, 0, 137, "conflict with committed entry 9");
+    assert!(!view.writes_differ(), "a killed member is outvoted");
+
     exit_with(&mut view, 0, 1, "conflict with committed entry 9");
     assert!(message(&view).contains("sample-0 may hold the only copy"));
     assert!(commands(&view).contains(&"recover sample".to_owned()));

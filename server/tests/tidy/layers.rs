@@ -82,7 +82,7 @@ const PLANNER: Layers = Layers {
     folder: "operator/src/cluster/plan/",
     modules: "
         in_place bootstrap restore mirror
-        rescue diagnose mismatch comeback
+        rescue diagnose mismatch loss comeback
         pods certificates roll preflight
         repair shrink learner leftovers grow
         alarms defrag auto_grow volumes

@@ -47,7 +47,7 @@ fn advice(view: &View, loss: &LostWrites) -> String {
 
     let give_up = format!("to give them up, run `kubectl ballast accept-loss {store}`");
     let absent: Vec<String> = (view.slots.values())
-        .filter(|slot| view.has_member(slot) && !slot.is_learner() && !slot.is_serving())
+        .filter(|slot| view.has_member(slot) && !slot.is_learner() && !slot.healthy)
         .map(|slot| view.name(slot))
         .collect();
     if !absent.is_empty() {

@@ -117,10 +117,12 @@ impl Slot {
         self.fails_with(ROLLED_BACK)
     }
 
-    /// These causes have no exit status of their own.
+    /// These causes have no exit status of their own. A member that was killed may have last logged
+    /// the same words about a peer.
     fn fails_with(&self, words: &str) -> bool {
         let state = self.pod.as_ref().map(|pod| &pod.state);
-        matches!(state, Some(PodState::Failing { message, .. }) if message.contains(words))
+        matches!(self.exit_status(), Some(1 | exit::DATA_LOST))
+            && matches!(state, Some(PodState::Failing { message, .. }) if message.contains(words))
     }
 
     /// The claim, unless a recovery is known to find no data on it.

@@ -157,11 +157,13 @@ impl<'a> Restore<'a> {
             text += &format!(", as of {}", time.0);
         }
 
-        // These two bound the loss, in revisions and in time.
+        // These two bound the loss, in revisions and in time. Between sides, the time does not.
         if let Some(known) = status.known_revision {
             text += &format!("; the highest known revision of the old store is {known}");
         }
-        if let Some((until, time)) = status.served_until.as_ref().zip(restored.time.as_ref()) {
+        if let Some((until, time)) = status.served_until.as_ref().zip(restored.time.as_ref())
+            && !self.has_side()
+        {
             let later = (until.0.as_second() - time.0.as_second()).max(0);
             text += &format!("; it served for at most about {later} seconds after that time");
         }
