@@ -147,7 +147,7 @@ pub(crate) fn restore_from_s3(store: &Store<'_>) -> Result<()> {
 }
 
 /// The directory of a member's volume, on its node.
-fn volume_path(store: &Store<'_>, member: &Value) -> Result<String> {
+pub(crate) fn volume_path(store: &Store<'_>, member: &Value) -> Result<String> {
     let claim = store.get(&format!(
         "persistentvolumeclaims/{}",
         text(&member["volume"])

@@ -19,6 +19,7 @@ pub(crate) mod members;
 mod moves;
 mod plugin;
 mod rights;
+mod set_back;
 mod situations;
 mod slow;
 mod space;
@@ -208,6 +209,19 @@ const SCENARIOS: &[Scenario] = &[
         load: false,
         operator: Operator::Exclusive,
         long_only: true,
+    },
+    Scenario {
+        name: "set-back",
+        create: in_place::create,
+        steps: &[
+            ("keep-outvoted", set_back::keep_outvoted),
+            ("keep-majority", set_back::keep_majority),
+            ("get-back", set_back::get_back),
+            ("accept-loss", set_back::accept_loss),
+        ],
+        load: false,
+        long_only: true,
+        ..DEFAULT
     },
     Scenario {
         name: "rollbacks",
