@@ -56,8 +56,8 @@ fn of_start(error: &StartError) -> Exit {
         | StartError::Bootstrap(BootstrapError::InitialCluster(_)) => Exit::BadConfig,
         StartError::Bootstrap(
             BootstrapError::AlreadyBootstrapped { .. } | BootstrapError::NoPeers,
-        )
-        | StartError::Raft(raft::StartError::RolledBack(_)) => Exit::DataLost,
+        ) => Exit::DataLost,
+        StartError::Raft(raft::StartError::RolledBack { exit, .. }) => *exit,
         StartError::Ended(End::Failed { exit, .. }) => *exit,
         _ => Exit::Failure,
     }

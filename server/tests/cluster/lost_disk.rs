@@ -2,11 +2,15 @@
 //!
 //! `BALLAST_ROUNDS=50` repeats the restarts, each round in the next order.
 
+use std::path::Path;
+use std::process::Command;
+
 use ballast_api::etcdserverpb as pb;
 use ballast_api::supervision::exit;
 use ballast_testkit::wait::eventually;
 
 use crate::harness::{Cluster, Member, QUICK_ELECTIONS, copy_dir, run_tool};
+use crate::mismatch::{STOPPED, assert_serves_no_keys, wait_until_none_reports_a_mismatch};
 
 const WIPED: usize = 0;
 const LAGS: usize = 1;
@@ -21,8 +25,6 @@ const ORDERS: [[usize; 3]; 6] = [
 ];
 const BOOTSTRAPPED: (&str, u8) = ("has already been bootstrapped", exit::DATA_LOST);
 const ROLLED_BACK: (&str, u8) = ("has lost log entries that it acknowledged", exit::DATA_LOST);
-/// Not reported as damage: this member may hold the only good copy.
-const CONFLICT: (&str, u8) = ("conflict with committed entry", 1);
 const FOUNDED_AGAIN: (&str, u8) = ("a cluster with the same ID runs", 1);
 
 /// Leaves all members down, with `LAGS` missing writes that the other two acknowledged.
@@ -48,6 +50,20 @@ async fn bootstrapped_cluster() -> Cluster {
 async fn assert_fails_with(member: &mut Member, (text, status): (&str, u8)) {
     member.wait_for_log(text).await;
     assert_eq!(member.wait_exit().await.code(), Some(status.into()));
+}
+
+/// Waits until all members know that `COMPLETE` differs in this, and then ends it.
+async fn assert_is_outvoted(cluster: &mut Cluster, what: &str) {
+    for member in &mut cluster.members.all {
+        member.wait_for_log(&format!("differs in its {what}")).await;
+    }
+    assert_serves_no_keys(&cluster.members[COMPLETE]).await;
+
+    for index in [WIPED, LAGS] {
+        cluster.members[index].put_eventually("other", "v").await;
+        assert!(!cluster.members[index].log().contains(STOPPED));
+    }
+    cluster.stop(COMPLETE).await;
 }
 
 async fn assert_nothing_is_lost(cluster: &Cluster) {
@@ -127,7 +143,7 @@ async fn a_member_stops_when_an_old_copy_of_a_disk_has_outvoted_its_writes() {
         cluster.members[LAGS].put_eventually("other", "v").await;
     }
     cluster.run(COMPLETE, "new");
-    assert_fails_with(&mut cluster.members[COMPLETE], CONFLICT).await;
+    assert_is_outvoted(&mut cluster, "history").await;
     // The stopped member still has the writes, and the cluster can be recovered from it.
     cluster.members[WIPED].kill();
     cluster.members[LAGS].kill();
@@ -136,6 +152,53 @@ async fn a_member_stops_when_an_old_copy_of_a_disk_has_outvoted_its_writes() {
     let kept = &cluster.members[COMPLETE];
     kept.put_eventually("after", "v").await;
     assert_eq!(kept.get("k").await.unwrap().as_deref(), Some("19"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_history_with_a_later_term_is_outvoted_until_the_right_disk_is_back() {
+    let mut cluster = bootstrapped_cluster().await;
+    let copies = [0, 1, 2].map(|index| cluster.members[index].folder().join("copy"));
+    cluster.wait_for_equal_hashes().await;
+    for member in &mut cluster.members.all {
+        member.kill();
+    }
+    for (index, copy) in copies.iter().enumerate() {
+        cluster.members[index].copy_data(copy);
+        cluster.run(index, "new");
+    }
+
+    cluster.ready().await;
+    for leader in [0, 1, 0, 1, COMPLETE] {
+        cluster.make_leader(leader).await;
+        cluster.members[COMPLETE].put_eventually("k", "lost").await;
+    }
+    cluster.stop(COMPLETE).await;
+    for index in [WIPED, LAGS] {
+        cluster.members[index].kill();
+    }
+    for index in [WIPED, LAGS] {
+        copy_dir(&copies[index], &cluster.members[index].data_dir());
+        cluster.run(index, "new");
+    }
+    for index in [WIPED, LAGS, WIPED] {
+        cluster.members[index].put_eventually("k", "kept").await;
+    }
+
+    cluster.run(COMPLETE, "new");
+    assert_is_outvoted(&mut cluster, "history").await;
+
+    put_back_beside_verdicts(&copies[COMPLETE], &cluster.members[COMPLETE]);
+    cluster.run(COMPLETE, "new");
+    let value = cluster.members[COMPLETE].get_eventually("k").await;
+    assert_eq!(value.as_deref(), Some("kept"));
+    wait_until_none_reports_a_mismatch(&cluster).await;
+}
+
+/// Copies over the member's directory without deleting anything, as `rsync` does.
+fn put_back_beside_verdicts(copy: &Path, member: &Member) {
+    let mut command = Command::new("cp");
+    command.arg("-a").args([copy.join("."), member.data_dir()]);
+    assert!(command.status().unwrap().success());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -155,6 +218,18 @@ async fn a_follower_that_was_rolled_back_exits_and_stays_out_under_the_next_lead
     cluster.members[leader].put_eventually("k", "v").await;
     cluster.run(other, "new");
     cluster.ready().await;
+    cluster.members[follower].kill();
+
+    // The verdict ends with the complete copy.
+    let complete = cluster.members[follower].folder().join("complete");
+    cluster.members[follower].copy_data(&complete);
+    copy_dir(&copy, &cluster.members[follower].data_dir());
+    cluster.run(follower, "new");
+    assert_fails_with(&mut cluster.members[follower], ROLLED_BACK).await;
+    put_back_beside_verdicts(&complete, &cluster.members[follower]);
+    cluster.run(follower, "new");
+    cluster.ready().await;
+
     cluster.members[follower].kill();
     copy_dir(&copy, &cluster.members[follower].data_dir());
     cluster.run(follower, "new");
@@ -274,7 +349,7 @@ async fn no_snapshot_of_a_restored_majority_overwrites_the_member_that_has_later
     }
 
     cluster.run(COMPLETE, "new");
-    assert_fails_with(&mut cluster.members[COMPLETE], CONFLICT).await;
+    assert_is_outvoted(&mut cluster, "initial data").await;
     cluster.members[WIPED].kill();
     cluster.members[LAGS].kill();
     cluster.add_flag("--force-new-cluster");

@@ -218,6 +218,9 @@ impl Machine {
                     // `World` sees `ended` and crashes the host.
                     std::future::pending::<()>().await;
                 }
+                refusals = raft.refusals().added() => {
+                    self.findings.violated(format!("{} refused a peer: {refusals:?}", self.name));
+                }
                 Some(request) = received.recv() => {
                     let (machine, context) = (Arc::clone(&self), Arc::clone(&context));
                     tokio::spawn(async move { machine.execute(&context, request).await });

@@ -1,5 +1,6 @@
 //! Words how members' data differs, for their logs, `ballast doctor` and the operator.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use ballast_api::ballast::v1::Mismatch;
@@ -10,38 +11,150 @@ use crate::escape_controls;
 /// Names both members, with their revisions and numbers of keys, and says which is wrong.
 pub fn describe(mismatch: &Mismatch) -> String {
     let (wrong, other) = sides(mismatch);
-    let figures = format!(
-        "at log index {} they had revisions {} and {}, and when that was found, {} and {} keys",
-        mismatch.log_index, wrong.revision, other.revision, wrong.keys, other.keys
-    );
+    let figures = match mismatch.kind() {
+        Kind::Revision | Kind::Content => format!(
+            "at log index {} they had revisions {} and {}, and when that was found, {} and {} keys",
+            mismatch.log_index, wrong.revision, other.revision, wrong.keys, other.keys
+        ),
+        Kind::Origin | Kind::History => escape_controls(mismatch.evidence.clone()),
+    };
 
     let (wrong, other) = (name_of(&wrong), name_of(&other));
-    match mismatch.kind() {
-        Kind::Revision => format!("{wrong} lacks writes that {other} has: {figures}"),
-        Kind::Content if mismatch.undecided => format!(
-            "{wrong} and {other} hold different content, and neither has a majority: {figures}"
-        ),
-        Kind::Content => {
-            format!("{wrong} holds other content than {other} and a majority: {figures}")
-        }
+    let what = match mismatch.kind() {
+        Kind::Revision => "revisions",
+        Kind::Content => "content",
+        Kind::Origin => "initial data",
+        Kind::History => "history",
+    };
+    if mismatch.undecided {
+        format!("{wrong} and {other} differ in their {what}, and neither has a majority: {figures}")
+    } else if mismatch.kind() == Kind::Content {
+        format!("{wrong} holds other content than {other} and a majority: {figures}")
+    } else if mismatch.by_majority {
+        format!("{wrong} differs in its {what} from {other} and a majority: {figures}")
+    } else {
+        format!("{wrong} lacks writes that {other} has: {figures}")
     }
 }
 
 /// What an administrator who runs the members should do. The remedy that keeps the data is first.
 pub fn advice(mismatch: &Mismatch) -> String {
+    let (wrong_side, other_side) = sides(mismatch);
+    let (wrong, other) = (name_of(&wrong_side), name_of(&other_side));
+    let save = format!(
+        "first save both sides: run `etcdctl snapshot save FILE` against {wrong} and against \
+         {other}, or stop the member and copy its data directory"
+    );
+
+    if mismatch.founded_apart {
+        format!(
+            "{wrong} was started empty before {other}, which has data; {save}. To keep the data of \
+             {other} ({}), which loses all writes to {wrong}: stop all members that started empty, \
+             empty their data and WAL directories, and start them again; if they exit because \
+             they have run before, {}. To keep the data of {wrong} ({}), which loses that of \
+             {other}: end the stop with `etcdctl member remove {:x}`. If clients have seen a \
+             higher revision than the store then has, finally {}",
+            holdings(&other_side),
+            restore_from(&other, mismatch),
+            holdings(&wrong_side),
+            other_side.member_id,
+            restore_from("the last leader", mismatch),
+        )
+    } else if mismatch.undecided {
+        format!(
+            "{save}. Then start all other members, so that a majority can decide. If none forms, \
+             choose between {wrong} ({}) and {other} ({}), which loses what only the other holds: {}",
+            holdings(&wrong_side),
+            holdings(&other_side),
+            restore_from("the chosen member", mismatch),
+        )
+    } else if mismatch.kind() == Kind::Content {
+        format!("stop {wrong} and run `ballast rebuild` on it")
+    } else if mismatch.by_majority {
+        format!(
+            "{wrong} may hold the only copy of some writes, so {save}. To keep the data of {wrong} \
+             ({}), which loses the writes that the majority took without it: {}. To keep the \
+             majority's data ({}), which loses what only {wrong} holds: {}",
+            holdings(&wrong_side),
+            restore_from(&wrong, mismatch),
+            holdings(&other_side),
+            give_up(&wrong_side, &other_side, mismatch),
+        )
+    } else {
+        format!(
+            "keep the data of {other}, which may be the only copy; {save}. Then stop {wrong} and \
+             run `ballast rebuild` on it; if {other} is not ready, {}. To keep the data of {wrong} \
+             ({}) instead, which loses what only {other} holds ({}): {}",
+            restore_from(&other, mismatch),
+            holdings(&wrong_side),
+            holdings(&other_side),
+            give_up(&other_side, &wrong_side, mismatch),
+        )
+    }
+}
+
+/// How to go on with the side `kept`, which has a quorum, at revisions that no client has seen.
+fn give_up(lost: &Side, kept: &Side, mismatch: &Mismatch) -> String {
+    if latest(lost).revision > latest(kept).revision {
+        let restore = restore_from("the last leader", mismatch);
+        return format!("clients may have seen higher revisions than the majority's, so {restore}");
+    }
+
+    format!(
+        "run `etcdctl member remove {:x}`, stop {}, empty its data and WAL directories, and add it \
+         again; if the store has an archive, then run `ballast accept-loss --endpoints URL`",
+        lost.member_id,
+        name_of(lost)
+    )
+}
+
+fn restore_from(source: &str, mismatch: &Mismatch) -> String {
     let (wrong, other) = sides(mismatch);
-    let (wrong, other) = (name_of(&wrong), name_of(&other));
-    match mismatch.kind() {
-        Kind::Revision if mismatch.founded_apart => format!(
-            "{wrong} was started empty before {other}, which was restored; save a snapshot of {wrong} if clients have written to it; then stop all members that started empty, empty their data and WAL directories, and start them again; or, to keep their data instead, remove {other} from their cluster"
-        ),
-        Kind::Revision => format!(
-            "keep the data of {other}, which may be the only copy, and save a snapshot of it; then stop {wrong} and run `ballast rebuild` on it; if {other} is not ready, follow the advice in its own log"
-        ),
-        Kind::Content if mismatch.undecided => {
-            format!("save a snapshot of both {wrong} and {other}, and start all other members")
-        }
-        Kind::Content => format!("stop {wrong} and run `ballast rebuild` on it"),
+    let highest = latest(&wrong).revision.max(latest(&other).revision);
+    format!(
+        "stop all members, run `ballast restore --from DIR --above {highest} --data-dir NEW --name \
+         NAME --initial-cluster NAME=URL --initial-advertise-peer-urls URL` with the data directory, \
+         name and peer URL of {source}, start it on NEW, add the others with empty directories, \
+         and give any archiver the --replaces that the restore prints"
+    )
+}
+
+/// How much a member holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Figures {
+    pub revision: i64,
+    pub keys: u64,
+}
+
+/// The latest figures of a side. Release 0.4.0 reports only those of the finding.
+pub fn latest(side: &Side) -> Figures {
+    let (revision, keys) = match side.latest_revision {
+        0 => (side.revision, side.keys),
+        revision => (revision, side.latest_keys),
+    };
+    Figures { revision, keys }
+}
+
+/// A side's latest revision and number of keys, in words.
+pub fn holdings(side: &Side) -> String {
+    let Figures { revision, keys } = latest(side);
+    let noun = if keys == 1 { "key" } else { "keys" };
+    format!("revision {revision}, {keys} {noun}")
+}
+
+/// Whether a majority has decided against the wrong side. Release 0.4.0 counted votes only where
+/// the content alone differs.
+pub fn is_outvoted(mismatch: &Mismatch) -> bool {
+    !mismatch.undecided && (mismatch.by_majority || mismatch.kind() == Kind::Content)
+}
+
+/// Ranks a cause above its effects: another origin or history also gives other revisions.
+pub fn depth(kind: Kind) -> u8 {
+    match kind {
+        Kind::Content => 0,
+        Kind::Revision => 1,
+        Kind::History => 2,
+        Kind::Origin => 3,
     }
 }
 
@@ -61,12 +174,13 @@ pub fn distinct<'a>(reported: impl IntoIterator<Item = &'a Mismatch>) -> Vec<&'a
     by_pair.into_values().collect()
 }
 
-/// Whether `one` replaces `other`, another finding about the same two members.
-///
-/// The first decision stands. Members with different data get different results from the same
-/// transactions, so the wrong side may later overtake the right one.
-pub fn prevails(one: &Mismatch, other: &Mismatch) -> bool {
-    (one.undecided, one.log_index) < (other.undecided, other.log_index)
+/// Whether `one` says more than `other`, another finding about the same two members.
+fn prevails(one: &Mismatch, other: &Mismatch) -> bool {
+    let rank = |found: &Mismatch| {
+        let verdict = (!found.undecided, found.founded_apart, found.by_majority);
+        (verdict, depth(found.kind()), Reverse(found.log_index))
+    };
+    rank(one) > rank(other)
 }
 
 /// The wrong side, and the other.
@@ -80,6 +194,8 @@ pub fn label(kind: Kind) -> &'static str {
     match kind {
         Kind::Revision => "revision",
         Kind::Content => "content",
+        Kind::Origin => "origin",
+        Kind::History => "history",
     }
 }
 
@@ -97,6 +213,7 @@ mod tests {
             name: format!("m{member_id}\n"),
             revision: 10 * member_id as i64,
             keys: member_id,
+            ..Side::default()
         };
         Mismatch {
             log_index,
@@ -112,6 +229,23 @@ mod tests {
         assert!(text.contains("revisions 10 and 20"), "{text}");
         assert!(text.ends_with("1 and 2 keys"), "{text}");
         assert!(text.starts_with("m1") && !text.contains('\n'), "{text}");
+    }
+
+    #[test]
+    fn the_majority_is_restored_while_the_outvoted_member_has_a_higher_revision() {
+        let mut mismatch = Mismatch {
+            by_majority: true,
+            ..found(7, 2, 1)
+        };
+        let text = advice(&mismatch);
+        assert_eq!(text.matches("--above 20 ").count(), 2, "{text}");
+        assert!(!text.contains("member remove"), "{text}");
+
+        let majority = mismatch.other.as_mut().unwrap();
+        (majority.latest_revision, majority.latest_keys) = (322, 300);
+        let text = advice(&mismatch);
+        assert!(text.contains("(revision 322, 300 keys)"), "{text}");
+        assert!(text.contains("`etcdctl member remove 2`"), "{text}");
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //! member ID, but another cluster ID than a founder that was restored. Only `Members` is answered
 //! across that difference.
 
-use ballast_api::ballastpeerpb::{DataReport, MembersRequest};
+use ballast_api::ballastpeerpb::{DataReport, MembersReply, MembersRequest};
 use ballast_api::etcdserverpb::Member;
 use ballast_api::{ClusterId, MemberId};
 
@@ -14,9 +14,7 @@ use super::{Peers, Purpose};
 /// A peer that started with data, and whose cluster has a place for this member.
 #[derive(Debug)]
 pub(crate) struct FounderWithData {
-    pub(crate) id: MemberId,
     pub(crate) is_in_other_cluster: bool,
-    pub(crate) report: DataReport,
 }
 
 /// Whether the list has this member, which has never published its client URLs.
@@ -25,22 +23,41 @@ pub(crate) fn awaits(members: &[Member], id: MemberId) -> bool {
     members.iter().any(is_awaited)
 }
 
+fn lists(reply: &MembersReply, id: MemberId) -> bool {
+    reply.members.iter().any(|member| member.id == id.0)
+}
+
 impl Peers {
     /// Asks these peers, and returns those that have data for this member.
     pub(crate) async fn founders_with_data(&self, ids: &[MemberId]) -> Vec<FounderWithData> {
         let ask = async |id: &MemberId| {
-            let mut client = self.client(*id, Purpose::Control)?;
-            let reply = tokio::time::timeout(self.patience(), client.members(MembersRequest {}));
-            let reply = reply.await.ok()?.ok()?.into_inner();
-
-            let report = reply.data.filter(|report| report.started_with_data)?;
-            awaits(&reply.members, self.identity.member_id).then(|| FounderWithData {
-                id: *id,
+            let reply = self.ask_for_members(*id).await?;
+            let has_data = reply.data.is_some_and(|report| report.started_with_data);
+            (has_data && awaits(&reply.members, self.identity.member_id)).then(|| FounderWithData {
                 is_in_other_cluster: ClusterId(reply.cluster_id) != self.identity.cluster_id,
-                report,
             })
         };
         let replies = futures::future::join_all(ids.iter().map(ask)).await;
         replies.into_iter().flatten().collect()
+    }
+
+    /// The report of a peer that lists this member under another cluster ID.
+    pub(crate) async fn report_from_other_cluster(&self, id: MemberId) -> Option<DataReport> {
+        let reply = self.ask_for_members(id).await?;
+        let is_other_cluster = ClusterId(reply.cluster_id) != self.identity.cluster_id;
+        let lists_this_member = lists(&reply, self.identity.member_id);
+        reply.data.filter(|_| is_other_cluster && lists_this_member)
+    }
+
+    /// None unless the process at the peer's address is that peer. A member that was added later
+    /// has an ID that no restore derives, so a backup at its address does not pass for it.
+    async fn ask_for_members(&self, id: MemberId) -> Option<MembersReply> {
+        let mut client = self.client(id, Purpose::Control)?;
+        let reply = tokio::time::timeout(self.patience(), client.members(MembersRequest {}));
+        let reply = reply.await.ok()?.ok()?.into_inner();
+
+        // A release before 0.5.0 does not name itself.
+        let is_peer = reply.member_id == id.0 || (reply.member_id == 0 && lists(&reply, id));
+        is_peer.then_some(reply)
     }
 }

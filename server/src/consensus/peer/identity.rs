@@ -3,20 +3,27 @@
 //! - `ballast-cluster`: the cluster id
 //! - `ballast-from`: the sender's member id
 //! - `ballast-to`: the intended receiver's member id
+//! - `ballast-origin`: the digest of the data with which the sender began, if it knows that
 //!
 //! Promises: a request from another cluster, from a removed member, or meant for another member is
 //! rejected, and both sides log it.
 //!
 //! etcd: checkClusterCompatibilityFromHeader in server/etcdserver/api/rafthttp.
 
+use std::sync::{Arc, OnceLock};
+
 use ballast_api::{ClusterId, MemberId};
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::{Code, Request, Status};
 
+use crate::runtime::clock;
+use crate::runtime::logging::Repeats;
+
 const CLUSTER: &str = "ballast-cluster";
 const FROM: &str = "ballast-from";
 const TO: &str = "ballast-to";
+const ORIGIN: &str = "ballast-origin";
 
 /// The error text from which a member learns that it was removed.
 pub const REMOVED: &str = "the member has been permanently removed from the cluster";
@@ -36,15 +43,27 @@ pub struct IdentityHeader {
     cluster: MetadataValue<Ascii>,
     from: MetadataValue<Ascii>,
     to: MetadataValue<Ascii>,
+    origin: AnnouncedOrigin,
+}
+
+/// This member's origin, which is known only after the first clients have been made.
+#[derive(Clone, Debug, Default)]
+pub struct AnnouncedOrigin(Arc<OnceLock<MetadataValue<Ascii>>>);
+
+impl AnnouncedOrigin {
+    pub(super) fn set(&self, digest: u64) {
+        self.0.get_or_init(|| digest.into());
+    }
 }
 
 impl IdentityHeader {
-    pub fn new(identity: MemberIdentity, to: MemberId) -> Self {
+    pub fn new(identity: MemberIdentity, to: MemberId, origin: &AnnouncedOrigin) -> Self {
         let value = |id: String| MetadataValue::try_from(id).expect("hexadecimal digits are ASCII");
         Self {
             cluster: value(identity.cluster_id.to_string()),
             from: value(identity.member_id.to_string()),
             to: value(to.to_string()),
+            origin: origin.clone(),
         }
     }
 }
@@ -55,6 +74,9 @@ impl Interceptor for IdentityHeader {
         metadata.insert(CLUSTER, self.cluster.clone());
         metadata.insert(FROM, self.from.clone());
         metadata.insert(TO, self.to.clone());
+        if let Some(origin) = self.origin.0.get() {
+            metadata.insert(ORIGIN, origin.clone());
+        }
         Ok(request)
     }
 }
@@ -63,6 +85,19 @@ impl Interceptor for IdentityHeader {
 pub(super) fn claimed_sender(headers: &http::HeaderMap) -> Option<MemberId> {
     let digits = headers.get(FROM)?.to_str().ok()?;
     u64::from_str_radix(digits, 16).ok().map(MemberId)
+}
+
+/// The digest of the origin that a request names.
+pub(crate) fn origin_of(metadata: &MetadataMap) -> Option<u64> {
+    metadata.get(ORIGIN)?.to_str().ok()?.parse().ok()
+}
+
+/// Whether to log a rejection now. A peer repeats its request several times a second.
+pub(crate) fn may_log(peer: MemberId, cause: &str) -> bool {
+    static LOGGED: Repeats<1> = Repeats::new();
+    LOGGED
+        .pass(&peer.to_string(), cause, clock::now())
+        .is_some()
 }
 
 /// Returns the sender's member id, or the status that rejects the request.
@@ -82,14 +117,16 @@ pub fn check(
     };
     let (cluster, from, to) = (ClusterId(cluster), MemberId(from), MemberId(to));
     if cluster != own.cluster_id {
-        tracing::error!(
-            remote_peer_id = %from,
-            remote_cluster_id = %cluster,
-            local_cluster_id = %own.cluster_id,
-            advice = "another cluster lists this member's peer URL; if only some members were restored, clients now see two stores: save a \
-                snapshot of each, keep one, and add the other's members to it with empty directories",
-            "request cluster ID mismatch"
-        );
+        if may_log(from, CLUSTER_ID_MISMATCH) {
+            tracing::error!(
+                remote_peer_id = %from,
+                remote_cluster_id = %cluster,
+                local_cluster_id = %own.cluster_id,
+                advice = "another cluster lists this member's peer URL; if only some members were restored, clients now see two stores: save a \
+                    snapshot of each, keep one, and add the other's members to it with empty directories",
+                "request cluster ID mismatch"
+            );
+        }
         return Err(Status::failed_precondition(CLUSTER_ID_MISMATCH));
     }
     if is_removed(from) {
@@ -100,12 +137,14 @@ pub fn check(
         return Err(Status::failed_precondition(REMOVED));
     }
     if to != own.member_id {
-        tracing::error!(
-            remote_peer_id = %from,
-            requested_member_id = %to,
-            local_member_id = %own.member_id,
-            "request member ID mismatch; another member's peer URL points to this member, check `member list`"
-        );
+        if may_log(from, MEMBER_ID_MISMATCH) {
+            tracing::error!(
+                remote_peer_id = %from,
+                requested_member_id = %to,
+                local_member_id = %own.member_id,
+                "request member ID mismatch; another member's peer URL points to this member, check `member list`"
+            );
+        }
         return Err(Status::failed_precondition(MEMBER_ID_MISMATCH));
     }
     Ok(from)
@@ -142,7 +181,7 @@ mod tests {
                 cluster_id: ClusterId(cluster_id),
                 member_id: MemberId(member_id),
             };
-            let request = IdentityHeader::new(identity, MemberId(to))
+            let request = IdentityHeader::new(identity, MemberId(to), &AnnouncedOrigin::default())
                 .call(Request::new(()))
                 .unwrap();
             check(request.metadata(), own, |id| id == MemberId(9))

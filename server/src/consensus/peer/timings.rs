@@ -51,6 +51,12 @@ impl Peers {
         peer.active_since.map(|_| peer.probed.clone())
     }
 
+    /// Whether the peer has said that it serves no keys because of a data mismatch.
+    pub(crate) fn withholds_keys(&self, id: MemberId) -> bool {
+        let known = self.probed(id).and_then(|probed| probed.data?.mismatches);
+        known.is_some_and(|known| known.stopped)
+    }
+
     /// Returns once a peer has replied to a probe since the last call. For one caller only.
     pub(crate) async fn probe_answered(&self) {
         self.probe_answered.notified().await;

@@ -48,8 +48,8 @@ pub enum StartError {
     Storage(#[from] StorageError),
     #[error(transparent)]
     State(#[from] StateError),
-    #[error("{0}")]
-    RolledBack(String),
+    #[error("{why}")]
+    RolledBack { why: String, exit: Exit },
     #[error("raft: {0}")]
     Raft(String),
 }

@@ -288,6 +288,11 @@ impl RaftNode {
             .collect()
     }
 
+    /// The voters of the effective membership, which may include this member.
+    pub(crate) fn voters(&self) -> Vec<MemberId> {
+        self.group_in_effect().voter_ids().map(MemberId).collect()
+    }
+
     /// Whether `counts` holds for a quorum of the effective membership.
     pub(crate) fn is_quorum(&self, counts: impl Fn(MemberId) -> bool) -> bool {
         is_quorum(

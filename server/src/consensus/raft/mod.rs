@@ -7,8 +7,8 @@
 //!   membership, `leadership.rs` and `transfer.rs` follow and move the leader, `election/` decides
 //!   on votes, and `pace.rs` keeps the time. `role.rs` wakes them when this member's role changes.
 //! - `log/` and `state_machine.rs` are openraft's storage, `peer/` and `snapshot/` its network.
-//! - `guards/` handles faults that openraft does not, and `revisions.rs` and `landmarks.rs`
-//!   remember what members compare.
+//! - `guards/` handles faults that openraft does not, and `origin.rs`, `revisions.rs` and
+//!   `landmarks.rs` remember what members compare.
 //!
 //! etcd: server/etcdserver/raft.go and the raft library.
 
@@ -24,6 +24,7 @@ pub(crate) mod node;
 pub(crate) mod observe;
 pub mod open;
 mod options;
+pub(crate) mod origin;
 mod pace;
 mod peer;
 mod read;
@@ -39,6 +40,7 @@ mod transfer;
 pub use entry::PeerNode;
 pub use failure::{End, ProposeError, StartError};
 pub use guards::disk::DiskFault;
+pub use guards::refusals;
 pub use node::RaftNode;
 pub use options::RaftOptions;
 pub use status::RaftStatus;

@@ -13,6 +13,7 @@ use std::time::Duration;
 use ballast_api::MemberId;
 use ballast_api::ballastpeerpb::refusal::Reason;
 use ballast_api::etcdserverpb::InternalRaftRequest;
+use ballast_storage::LogPosition;
 use ballast_storage::activity::WorkingThread;
 use ballast_storage::mvcc::Store;
 use ballast_storage::wal::Wal;
@@ -31,6 +32,8 @@ use crate::consensus::raft::guards::disk::DiskWatch;
 use crate::consensus::raft::guards::diverged::HistoryGuard;
 use crate::consensus::raft::guards::empty_log::EmptyLogGuard;
 use crate::consensus::raft::guards::files::FileWatch;
+use crate::consensus::raft::guards::other_origin::OriginGuard;
+use crate::consensus::raft::guards::refusals::Refusals;
 use crate::consensus::raft::guards::rolled_back::{Acknowledged, RollbackGuard};
 use crate::consensus::raft::leadership::Leadership;
 use crate::consensus::raft::log::LogStore;
@@ -81,9 +84,10 @@ pub struct RaftNode {
     pub(super) vote_delay: VoteDelay,
 
     pub(super) disk: DiskWatch,
-    pub(super) history: HistoryGuard,
+    pub(crate) history: HistoryGuard,
+    refusals: Arc<Refusals>,
     pub(crate) empty_log: EmptyLogGuard,
-    pub(super) rollback: RollbackGuard,
+    pub(super) rollback: Arc<RollbackGuard>,
     pub(super) files: FileWatch,
 
     /// The temporary file for the pages of an incoming snapshot that hold no records.
@@ -125,7 +129,7 @@ impl RaftNode {
         let parts = open_parts(&options, &store, apply).await?;
         let (applied, applying) = (parts.machine.applied(), parts.machine.applying());
         let history = HistoryGuard::new(&parts);
-        let rollback = RollbackGuard::new(&parts, &options);
+        let rollback = Arc::new(RollbackGuard::new(&parts, &options));
         let empty_log = EmptyLogGuard::new(&parts, &options);
         let timeouts = options.timeouts();
         let snapshots = OutgoingSnapshots::default();
@@ -143,6 +147,7 @@ impl RaftNode {
             log: parts.log.clone(),
             revisions: parts.machine.revisions(),
             landmarks: Arc::clone(&parts.landmarks),
+            origin: Arc::new(OriginGuard::new(&parts, &store, &options.peers)),
             snapshots: snapshots.clone(),
             log_cutoff: log_cutoff.clone(),
             heartbeat_acks: heartbeat_acks.clone(),
@@ -170,6 +175,7 @@ impl RaftNode {
             wal: parts.wal,
             log: parts.log,
             history,
+            refusals: parts.refusals,
             empty_log,
             rollback,
             member_id: options.member_id,
@@ -453,6 +459,15 @@ impl RaftNode {
     /// The store's revision after each entry that this process has applied.
     pub fn revisions(&self) -> &Revisions {
         &self.transport.revisions
+    }
+
+    pub fn refusals(&self) -> &Refusals {
+        &self.refusals
+    }
+
+    /// The last entry of the log.
+    pub(crate) fn last_entry(&self) -> LogPosition {
+        self.wal.last()
     }
 
     /// Entries up to this index are gone from the log.

@@ -4,22 +4,24 @@
 
 use std::sync::Arc;
 
+use ballast_api::ballastpeerpb::Origin;
 use ballast_api::etcdserverpb::Member;
 use ballast_storage::mvcc::Store;
 use ballast_storage::schema::Table;
-use ballast_storage::wal::{Done, Wal, WalEntry, WalVote};
+use ballast_storage::wal::{COPY_ADVICE, Done, Wal, WalEntry, WalVote};
 use ballast_storage::{LogPosition, StorageError};
 use prost::Message;
 use tokio::sync::oneshot;
 
 use crate::consensus::raft::entry::{KIND_MEMBERSHIP, PeerNode, single_voter_payload};
 use crate::consensus::raft::failure::{StopSignal, raft_error};
+use crate::consensus::raft::guards::refusals::Refusals;
 use crate::consensus::raft::guards::{initial_state, rolled_back};
 use crate::consensus::raft::landmarks::Landmarks;
 use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::peer::forward::ForwardedProposals;
 use crate::consensus::raft::state_machine::StateMachine;
-use crate::consensus::raft::{RaftOptions, StartError};
+use crate::consensus::raft::{RaftOptions, StartError, origin};
 use crate::runtime::tasks::blocking;
 use crate::state::apply::Apply;
 
@@ -39,6 +41,8 @@ pub(crate) struct Parts {
     pub(crate) machine: StateMachine,
     pub(crate) forwarded: Arc<ForwardedProposals>,
     pub(crate) landmarks: Arc<Landmarks>,
+    pub(crate) origin: Option<Origin>,
+    pub(crate) refusals: Arc<Refusals>,
     pub(crate) stop: StopSignal,
     /// The log had entries before this start.
     pub(crate) has_run: bool,
@@ -50,14 +54,18 @@ pub(crate) async fn open_parts(
     store: &Arc<Store>,
     apply: Arc<dyn Apply>,
 ) -> Result<Parts, StartError> {
-    rolled_back::check_at_start(options)?;
     let opening = options.clone();
     let has_entries = store.applied().index > 0;
     let wal = blocking(move || open_wal(&opening, has_entries))
         .await
         .map_err(raft_error)??;
+    rolled_back::check_at_start(&wal, options)?;
     align_log_with_snapshot(&wal, store, options).await?;
     check_log_covers_applied(&wal, store, options)?;
+
+    let opened = Arc::clone(store);
+    let origin = blocking(move || origin::open(&opened));
+    let origin = origin.await.map_err(raft_error)??;
 
     let has_run = wal.last().index > 0;
     if options.force_alone && has_run {
@@ -94,6 +102,8 @@ pub(crate) async fn open_parts(
         machine,
         forwarded,
         landmarks,
+        origin,
+        refusals: Arc::default(),
         stop,
         has_run,
         started_with_data,
@@ -235,8 +245,19 @@ fn check_log_covers_applied(
             path: options.wal_dir.clone(),
             offset: 0,
             what: format!(
-                "the log ends at index {}, but the database has applied index {}: the end of the log is missing",
+                "the log ends at index {}, but the database has applied index {}: the end of the log is missing; {COPY_ADVICE}",
                 last.index, applied.index
+            ),
+        });
+    }
+    // This is no damage, for which a supervisor would discard what may be the only copy.
+    if applied.index <= last.index && applied.term > last.term {
+        return Err(StorageError::Refused {
+            path: store.database_path(),
+            why: format!(
+                "the database does not fit the log: its entry {} has term {}, and the log ends in term {}. Put back the database and the log of \
+                 one copy; or copy this directory, remove the member, empty its data and WAL directories, and add it again",
+                applied.index, applied.term, last.term
             ),
         });
     }
@@ -247,7 +268,8 @@ fn check_log_covers_applied(
             path: store.database_path(),
             offset: 0,
             what: format!(
-                "the database has applied index {}, but the log begins after index {}: the end of the database is missing",
+                "the database has applied index {}, but the log begins after index {}: the end of the database is missing. Put \
+                 back a complete copy; or remove the member, empty its data and WAL directories, and add it again",
                 applied.index, purged.index
             ),
         });

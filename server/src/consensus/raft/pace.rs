@@ -76,7 +76,7 @@ impl RaftNode {
     /// Returns the term in which this member may stand, and would win. It may be cancelled.
     async fn campaign(&self) -> Option<u64> {
         self.vote_delay.wait().await;
-        if self.must_leave_the_lead().await {
+        if !self.refusals().may_lead() || self.must_leave_the_lead().await {
             return None;
         }
 

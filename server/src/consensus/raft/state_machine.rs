@@ -38,7 +38,7 @@ use crate::consensus::raft::landmarks::Landmarks;
 use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::log::placeholders::Resolver;
 use crate::consensus::raft::observe::ApplyObserver;
-use crate::consensus::raft::peer::forward::ForwardedProposals;
+use crate::consensus::raft::peer::forward::{ForwardedProposals, request_id};
 use crate::consensus::raft::revisions::{Point, Revisions};
 use crate::runtime::clock;
 use crate::runtime::tasks::blocking;
@@ -85,6 +85,7 @@ pub struct StateMachine {
     applying: Arc<WorkingThread>,
     revisions: Arc<Revisions>,
     landmarks: Arc<Landmarks>,
+    last_entry: Landmark,
     stop: StopSignal,
     /// A snapshot was installed, so the state in memory is obsolete.
     superseded: bool,
@@ -118,7 +119,13 @@ impl StateMachine {
         }
         let index = at.index;
         revisions.record(Point { index, revision });
-        landmarks.record(at, revision);
+        let last_entry = Landmark {
+            term: at.term,
+            index,
+            revision,
+            request_id: 0,
+        };
+        landmarks.record(last_entry, last_entry);
 
         Ok(Self {
             store,
@@ -132,6 +139,7 @@ impl StateMachine {
             applying: Arc::default(),
             revisions,
             landmarks,
+            last_entry,
             stop,
             superseded: false,
         })
@@ -150,14 +158,22 @@ impl StateMachine {
         Arc::clone(&self.revisions)
     }
 
-    fn record_revision(&self, at: LogPosition, reply: &Reply) {
+    fn record_entry(&mut self, at: LogPosition, request_id: u64, reply: &Reply) {
         let revision = match &reply.0 {
             Some(applied) => applied.revision,
             None => self.store.view().revision(),
         };
         let index = at.index;
         self.revisions.record(Point { index, revision });
-        self.landmarks.record(at, revision);
+
+        let entry = Landmark {
+            term: at.term,
+            index,
+            revision,
+            request_id,
+        };
+        let previous = std::mem::replace(&mut self.last_entry, entry);
+        self.landmarks.record(previous, entry);
     }
 
     /// Waits for the committer on a blocking thread, because this one also handles heartbeats and
@@ -211,7 +227,7 @@ impl StateMachine {
                 }
             };
             debug_assert_eq!(self.store.applied(), at, "apply moves the position");
-            self.record_revision(at, &reply);
+            self.record_entry(at, request.as_deref().map_or(0, request_id), &reply);
             last = Some(at.index);
             // Update the index before responding, so that the client finds it in Status. Waiters
             // are woken once per batch, below.

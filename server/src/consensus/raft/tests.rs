@@ -539,7 +539,7 @@ async fn many_proposals_at_once_are_all_answered_in_one_order() {
 
 /// Two founders with empty disks bootstrap the cluster again, and may repeat its terms.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_with_another_command_at_a_committed_position_stops_the_member() {
+async fn a_leader_with_another_command_at_a_committed_position_is_refused_for_its_term() {
     let dir = tempfile::tempdir().unwrap();
     let member = start(dir.path()).await;
     member.put("k", "v").await.unwrap();
@@ -562,14 +562,15 @@ async fn a_leader_with_another_command_at_a_committed_position_stops_the_member(
     };
     check(at.term + 1, checksum).unwrap();
     check(at.term - 1, !checksum).expect("openraft itself rejects a deposed leader");
-    check(at.term + 1, !checksum).unwrap_err();
-    let why = member.node.failed().await.to_string();
+    let why = check(at.term + 1, !checksum).unwrap_err().to_string();
     assert!(why.contains("conflict with committed entry"), "{why}");
+    check(at.term + 1, checksum).unwrap_err();
+    check(at.term + 2, checksum).unwrap();
     member.stop().await;
 }
 
 #[tokio::test]
-async fn a_second_leader_of_one_term_stops_the_member() {
+async fn a_second_leader_of_one_term_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let member = start(dir.path()).await;
     member.put("k", "v").await.unwrap();
@@ -582,10 +583,8 @@ async fn a_second_leader_of_one_term_stops_the_member() {
         }),
         ..Default::default()
     };
-    member.node.history.check_append(&heartbeat).unwrap_err();
-
-    let why = member.node.failed().await.to_string();
-    assert!(why.contains("and now has leader 8"), "{why}");
+    let why = member.node.history.check_append(&heartbeat).unwrap_err();
+    assert!(why.message().contains("has had two leaders"), "{why}");
     member.stop().await;
 }
 

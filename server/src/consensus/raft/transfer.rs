@@ -1,7 +1,7 @@
 //! Transfers the leadership to another member.
 //!
 //! openraft accepts any target and rejects writes during the transfer. So the target is checked
-//! first: it must be a reachable voter that has nearly the whole log.
+//! first: it must be a reachable voter that serves keys, and has nearly the whole log.
 //!
 //! etcd: MoveLeader and TransferLeadership in server/etcdserver/server.go.
 
@@ -66,6 +66,7 @@ impl RaftNode {
 
     fn may_take_over(&self, id: MemberId) -> bool {
         self.peers().active_since(id).is_some()
+            && !self.peers().withholds_keys(id)
             && self.other_voters().contains(&id)
             && self
                 .progress_of(id)

@@ -1,25 +1,45 @@
 //! What a member tells its peers of its data, and whose snapshots it refuses.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use ballast_api::MemberId;
+use ballast_api::ballast::v1::Mismatch;
 use ballast_api::ballastpeerpb::DataReport;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb::HashKvResponse;
 use ballast_storage::mvcc::{HashKv, Store};
 use ballast_storage::{ReadError, StorageError};
-use ballast_text::mismatch::describe;
+use ballast_text::mismatch::{describe, sides};
 use tokio::sync::oneshot;
 use tonic::Status;
 
 use crate::consensus::peer::probe;
-use crate::request::mismatches::lacks_writes_of;
+use crate::consensus::raft::refusals;
+use crate::request::mismatches::blames;
 use crate::request::{Context, status};
+use crate::runtime::clock;
 use crate::runtime::tasks::blocking;
+
+/// Tells this process from earlier ones of the member, whose data may have been replaced.
+static STARTED_MS: LazyLock<u64> = LazyLock::new(|| clock::wall_ms().cast_unsigned());
 
 /// The part of each reply to a probe that the peers compare.
 pub(crate) fn report(context: &Context) -> DataReport {
-    let point = context.raft.revisions().last();
+    let raft = &context.raft;
+    let (point, status) = (raft.revisions().last(), raft.status());
+    let leader = status
+        .leader
+        .filter(|id| !raft.refusals().has_refused_leader(*id, status.term));
+
+    let (unused, origin) = (raft.is_unused(), raft.origin());
+    let remembered = raft
+        .revisions()
+        .at(1)
+        .filter(|range| range.start() == range.end());
+    let first_revision = origin
+        .map(|origin| origin.revision)
+        .or(remembered.map(|range| *range.end()));
+
     let compaction = context.store.compaction_hashes().into_iter().next();
     DataReport {
         log_index: point.map_or(0, |point| point.index),
@@ -28,11 +48,18 @@ pub(crate) fn report(context: &Context) -> DataReport {
         started_with_data: context.raft.started_with_data(),
         compaction: compaction.map(without_header),
         mismatches: Some(context.mismatches.get()),
+        process: (*STARTED_MS ^ raft.member_id().0).max(1),
+        origin,
+        first_revision: first_revision.unwrap_or(0),
+        unused,
+        leader: MemberId::to_wire(leader),
+        term: status.term,
+        outvotes: context.mismatches.outvoted_processes.lock().clone(),
     }
 }
 
 /// Leaves out the empty key, under which a restore records its bump of the revision.
-pub(super) fn count_keys(store: &Store) -> u64 {
+fn count_keys(store: &Store) -> u64 {
     store.view().usage(b"\0", b"\0").live.into()
 }
 
@@ -76,33 +103,34 @@ pub(crate) async fn hash_in_background(
     }
 }
 
-/// Refuses the snapshot of a leader that lacks writes which this member has, or that serves no keys
-/// itself. A snapshot may come before the first probes, so the leader is asked now.
+/// Refuses a snapshot while this member may hold writes that the leader lacks, or the leader serves
+/// no keys itself. A snapshot may come before the first probes, so the leader is asked now.
 pub(crate) async fn admit_snapshot(context: &Context, leader: MemberId) -> Result<(), Status> {
     let peers = context.raft.peers();
     probe::refresh(peers, leader).await;
     let report = peers.probed(leader).and_then(|probed| probed.data);
     let report = report.unwrap_or_default();
-    let theirs = report.mismatches.unwrap_or_default();
 
-    let mut known = context.mismatches.get().mismatches;
-    known.extend(theirs.mismatches);
+    let forbids = |mismatch: &&Mismatch| {
+        let (wrong, other) = sides(mismatch);
+        blames(mismatch, context.cluster.member_id)
+            || [wrong.member_id, other.member_id].contains(&leader.0)
+    };
+    let known = context.mismatches.get().mismatches;
     let own_revisions = context.raft.revisions().at(report.log_index);
-    let why = if let Some(mismatch) = lacks_writes_of(&known, leader, context.cluster.member_id) {
+    let own_revisions = own_revisions.filter(|_| !context.raft.is_unused());
+
+    let why = if let Some(mismatch) = known.iter().find(forbids) {
         describe(mismatch)
-    } else if let Some(own) = own_revisions.filter(|own| report.revision < *own.start()) {
+    } else if own_revisions.is_some_and(|own| !own.contains(&report.revision)) {
         format!(
-            "at log index {} the leader has revision {}, and this member at least {}",
-            report.log_index,
-            report.revision,
-            own.start()
+            "at log index {} the leader has revision {}, which this member cannot have there",
+            report.log_index, report.revision
         )
-    } else if theirs.stopped {
+    } else if peers.withholds_keys(leader) {
         "the leader serves no keys".to_owned()
     } else {
         return Ok(());
     };
-    Err(Status::failed_precondition(format!(
-        "the member keeps its data because of a data mismatch: {why}"
-    )))
+    Err(refusals::status(&why))
 }

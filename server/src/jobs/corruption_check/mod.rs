@@ -1,13 +1,13 @@
 //! Compares the members' data, so that one cluster never gives two answers.
 //!
-//! - `mutual.rs` always runs. Each member compares revisions and hashes with its peers, and stops
-//!   serving keys if it is on the wrong side. `ledger/` makes its decisions, and `answers.rs` is
-//!   what a member tells the others.
+//! - `mutual.rs` always runs. Each member compares its origin, history, revisions and hashes with
+//!   its peers', and stops serving keys if it is outvoted. `ledger/` makes its decisions,
+//!   `verdicts.rs` carries them out, and `answers.rs` is what a member tells the others.
 //! - `alarms.rs` has etcd's checks, which raise the CORRUPT alarm for the whole cluster.
 //!
 //! This file has what both need: asking the peers for their hashes, and judging those.
 //!
-//! Promises: a majority of all members decides which hash is right, whoever leads. Hashes are
+//! Promises: a majority decides which hash is right, whoever leads. Hashes are
 //! compared only at equal revision and compact revision.
 //!
 //! Not here: the repair (`offline/rebuild.rs`).
@@ -16,6 +16,7 @@ pub(crate) mod alarms;
 pub(crate) mod answers;
 mod ledger;
 pub(crate) mod mutual;
+mod verdicts;
 
 use std::time::Duration;
 
@@ -24,6 +25,7 @@ use ballast_api::ballastpeerpb::HashRequest;
 use ballast_api::etcdserverpb as pb;
 
 use crate::consensus::peer::{Peers, Purpose};
+pub(crate) use ledger::is_apart;
 
 /// One member's hash, or the reason why it gave none.
 #[derive(Clone, Debug)]

@@ -1,13 +1,14 @@
 //! Has this member compare its data with every peer's, and stop serving keys if its own is wrong.
 //!
-//!     each reply to a probe   the revision at one log index, and the last compaction's hash
+//!     each reply to a probe   the origin, a log index's revision, the last compaction's hash
 //!     after a start           the hash of all records, read in the background
 //!     after any difference    the same, to confirm it, and later to see it end
 //!
-//! Promises: no start waits for it, and it raises no alarm. Members of releases before 0.4.0 report
-//! nothing, and count for neither side.
+//! Promises: a start waits only for the revisions, and no alarm is raised. Members of releases
+//! before 0.4.0 report nothing, and count for neither side.
 //!
-//! Not here: the decisions (`ledger`), and the refusal of calls (`rpc/mux.rs`).
+//! Not here: the decisions (`ledger`), their effects (`verdicts.rs`), and the refusal of calls
+//! (`rpc/mux.rs`).
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -15,24 +16,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::MemberId;
-use ballast_api::ballast::v1::{Mismatch, Mismatches};
+use ballast_api::ballast::v1::mismatch::Kind;
 use ballast_api::ballastpeerpb::{DataReport, HashRequest};
 use ballast_storage::StorageError;
-use ballast_text::mismatch::{advice, describe, sides};
-use futures::FutureExt;
+use ballast_text::mismatch::sides;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::answers::{count_keys, hash_in_background};
+use super::answers::{self, hash_in_background};
 use super::ask_quietly;
-use super::ledger::{Hashes, Ledger, Own, Start};
+use super::ledger::{Evidence, Hashes, Ledger, Listed, Past, Start};
+use super::verdicts::Verdicts;
+use crate::consensus::peer::identity::CLUSTER_ID_MISMATCH;
+use crate::consensus::peer::probe;
+use crate::consensus::raft::refusals::Role;
 use crate::request::Context;
-use crate::request::mismatches::{self, blames};
+use crate::request::mismatches::blames;
 use crate::runtime::clock;
-use crate::runtime::tasks::blocking;
-use crate::state::cluster::has_run;
+use crate::state::cluster::{cluster_id, has_run};
 
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 /// After a reading, the next waits this many times as long as it took. So a mismatch that lasts, or
@@ -41,7 +46,13 @@ const READING_PAUSE_FACTOR: u32 = 10;
 const READING_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// A peer reads slowly, and for one member at a time.
 const READING_TIMEOUT: Duration = Duration::from_hours(1);
-const FOUNDERS_INTERVAL: Duration = Duration::from_secs(1);
+const OTHER_CLUSTERS_INTERVAL: Duration = Duration::from_secs(1);
+/// A refusal counts as evidence for this many times a probe's time. A refused peer calls again.
+const REFUSAL_AGE_FACTOR: u32 = 5;
+/// At the start a peer is asked up to this often, with this pause: it may be a few entries ahead,
+/// and a difference must be seen twice.
+const FIRST_PROBES_MAX: u32 = 10;
+const FIRST_PROBES_PAUSE: Duration = Duration::from_millis(5);
 /// How often a member that serves no keys looks whether it leads.
 const HAND_OVER_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -49,13 +60,13 @@ const HAND_OVER_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(crate) struct MutualCheck {
     context: Arc<Context>,
-    /// The file that keeps the mismatches.
-    path: PathBuf,
-    stops_on_mismatch: bool,
+    verdicts: Verdicts,
     ledger: Mutex<Ledger>,
-    /// Signalled when the ledger has taken the replies to probes, and when it has taken more.
+    /// The number of each peer's last reply that the ledger has taken.
+    replies_seen: Mutex<HashMap<MemberId, u64>>,
+    /// Signalled when the ledger has taken the replies to probes, and when the verdicts change.
     reported: Notify,
-    recorded: Notify,
+    changed: Notify,
 }
 
 impl MutualCheck {
@@ -64,198 +75,272 @@ impl MutualCheck {
         context: Arc<Context>,
         path: PathBuf,
         stops_on_mismatch: bool,
-    ) -> Result<Self, StorageError> {
+    ) -> Result<Arc<Self>, StorageError> {
         let store = &context.store;
         let start = Start {
             revision: store.view().revision(),
             replaced_at: store.installed()?.map_or(0, |installed| installed.index),
         };
-        let stored = mismatches::load(&path)?;
-        let mut ledger = Ledger::new(context.cluster.member_id, start, stored);
-        ledger.set_peers(&context.cluster.other_ids());
-
-        let check = Self {
-            context,
+        let verdicts = Verdicts {
+            context: Arc::clone(&context),
             path,
             stops_on_mismatch,
-            ledger: Mutex::new(ledger),
-            reported: Notify::new(),
-            recorded: Notify::new(),
         };
-        check.publish();
-        Ok(check)
+
+        let check = Self {
+            ledger: Mutex::new(Ledger::new(
+                context.cluster.member_id,
+                start,
+                verdicts.load()?,
+            )),
+            context,
+            verdicts,
+            replies_seen: Mutex::default(),
+            reported: Notify::new(),
+            changed: Notify::new(),
+        };
+        check.update(|_| ());
+        // The file may hold verdicts that have ended with this start.
+        check.changed.notify_one();
+        Ok(Arc::new(check))
     }
 
     /// Runs until `stop`.
-    pub(crate) async fn run(self, stop: CancellationToken) {
+    pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         let all = async {
             tokio::join!(
                 self.follow_reports(),
-                self.look_for_founders_apart(),
+                self.follow_refusals(),
+                self.ask_other_clusters(),
                 self.read_when_in_doubt(),
                 self.hand_over_while_stopped(),
+                self.store_changes(),
                 self.repeat_warnings(),
             )
         };
         stop.run_until_cancelled(all).await;
     }
 
-    /// Gives the ledger each new report, and publishes and stores what it concludes.
-    async fn follow_reports(&self) {
-        let context = &self.context;
-        let mut member_changes = context.cluster.changes();
-        let mut replies_seen = HashMap::new();
-        loop {
-            tokio::select! {
-                () = context.raft.peers().probe_answered() => {}
-                () = self.recorded.notified() => {}
-                // The cluster holds the sender, so this does not fail.
-                _ = member_changes.changed() => {}
-            }
-
-            self.record_reports(&mut replies_seen);
-            self.reported.notify_one();
-            if let Some(changed) = self.publish() {
-                let path = self.path.clone();
-                if let Ok(Err(error)) = blocking(move || mismatches::save(&path, &changed)).await {
-                    tracing::warn!(%error, "failed to store the data mismatches; a restart finds them again only while the other side runs");
-                }
-            }
-        }
-    }
-
-    fn record_reports(&self, replies_seen: &mut HashMap<MemberId, u64>) {
-        let Context { raft, store, .. } = &*self.context;
-        let ids = self.context.cluster.other_ids();
-        replies_seen.retain(|id, _| ids.contains(id));
-
-        let mut ledger = self.ledger.lock();
-        ledger.set_peers(&ids);
-        for id in ids {
-            if let Some(probed) = raft.peers().probed(id)
-                && replies_seen.insert(id, probed.replies) != Some(probed.replies)
-                && let Some(report) = probed.data
-                && !self.has_begun_again(id, &report)
-            {
-                let compactions = store.compaction_hashes();
-                ledger.record_report(id, &report, self.own(), raft.revisions(), &compactions);
-            }
-        }
-    }
-
-    /// Whether a member that has run here is back at the first entry. It was emptied or restored,
-    /// and exits when a leader calls it. Until then, restored data would look like the higher side.
-    fn has_begun_again(&self, id: MemberId, report: &DataReport) -> bool {
-        let member = || self.context.cluster.member(id);
-        report.log_index <= 1 && member().is_some_and(|member| has_run(&member))
-    }
-
-    /// A founder that was restored under another cluster ID answers no probe. If this cluster began
-    /// empty without it, it is asked in another way, for as long as it has neither run here nor
-    /// found a leader there.
-    async fn look_for_founders_apart(&self) {
+    /// Compares revisions with the voters that answer, so that a member with the wrong data serves
+    /// not even its first request. It returns as soon as a quorum agrees.
+    pub(crate) async fn compare_at_start(&self) {
         let Context { raft, cluster, .. } = &*self.context;
-        loop {
-            let members = cluster.members();
-            let absent = members.iter().filter(|member| !has_run(member));
-            let absent: Vec<_> = absent.map(|member| MemberId(member.id)).collect();
-            // The list of a member that joins is empty at first.
-            if absent.is_empty() && !members.is_empty() {
-                return;
-            }
-
-            let began_empty = raft.revisions().at(1) == Some(1..=1);
-            let absent = if began_empty { &absent[..] } else { &[] };
-            for founder in raft.peers().founders_with_data(absent).await {
-                if founder.is_in_other_cluster && founder.report.log_index == 1 {
-                    let (id, report, own) = (founder.id, &founder.report, self.own());
-                    (self.ledger.lock()).record_founder_apart(id, report, own, raft.revisions());
-                    self.recorded.notify_one();
+        let agrees_with = |id| self.ledger.lock().agrees_with(id);
+        let compare = |id| async move {
+            for _ in 0..FIRST_PROBES_MAX {
+                probe::refresh(raft.peers(), id).await;
+                self.record_reports();
+                let reports = raft
+                    .peers()
+                    .probed(id)
+                    .is_some_and(|probed| probed.data.is_some());
+                if !reports || agrees_with(id).is_some() {
+                    return;
                 }
+                sleep(FIRST_PROBES_PAUSE).await;
             }
-            sleep(FOUNDERS_INTERVAL).await;
-        }
-    }
-
-    fn own(&self) -> Own {
-        let point = self.context.raft.revisions().last();
-        Own {
-            log_index: point.map_or(0, |point| point.index),
-            keys: count_keys(&self.context.store),
-        }
-    }
-
-    /// Makes the ledger's mismatches the member's. Returns them if they have changed.
-    fn publish(&self) -> Option<Mismatches> {
-        let context = &self.context;
-        let mut mismatches = self.ledger.lock().mismatches();
-        for mismatch in &mut mismatches {
-            for side in mismatch.wrong.iter_mut().chain(&mut mismatch.other) {
-                side.name = self.name_of(MemberId(side.member_id));
-            }
-        }
-        let is_wrong = |mismatch: &Mismatch| blames(mismatch, context.cluster.member_id);
-        let now = Mismatches {
-            stopped: self.stops_on_mismatch && mismatches.iter().any(is_wrong),
-            mismatches,
         };
 
-        let before = context.mismatches.get();
-        if now == before {
-            return None;
-        }
-        context.mismatches.set(now.clone());
+        let mut voters = raft.other_voters();
+        voters.retain(|id| raft.peers().active_since(*id).is_some());
+        let mut comparisons: FuturesUnordered<_> = voters.into_iter().map(compare).collect();
+        let is_vouched_for =
+            || raft.is_quorum(|id| id == cluster.member_id || agrees_with(id) == Some(true));
+        let compared = async { while !is_vouched_for() && comparisons.next().await.is_some() {} };
+        let _ = timeout(2 * raft.peers().patience(), compared).await;
+    }
 
-        for mismatch in &now.mismatches {
-            if !before.mismatches.contains(mismatch) {
-                self.warn(mismatch, now.stopped);
+    /// Brings the ledger up to date, lets `record` add to it, and carries out what it concludes.
+    fn update<T>(&self, record: impl FnOnce(&mut Ledger) -> T) -> T {
+        let Context { raft, cluster, .. } = &*self.context;
+        let mut ledger = self.ledger.lock();
+
+        let (members, voters) = (cluster.members(), raft.voters());
+        let others = members
+            .iter()
+            .filter(|member| member.id != cluster.member_id.0);
+        let listed = others.map(|member| {
+            let id = MemberId(member.id);
+            let past = if has_run(member) {
+                Past::HasRun
+            } else if cluster_id(&members, &[]) == cluster.cluster_id {
+                Past::AbsentFounder
+            } else {
+                Past::Absent
+            };
+            let listed = Listed {
+                is_voter: voters.contains(&id),
+                answers: raft.peers().probed(id).is_some(),
+                past,
+            };
+            (id, listed)
+        });
+        ledger.set_peers(&listed.collect());
+        ledger.set_own(
+            answers::report(&self.context),
+            voters.contains(&cluster.member_id),
+        );
+
+        let result = record(&mut ledger);
+        ledger.decide();
+        if self.verdicts.publish(&ledger) {
+            self.changed.notify_one();
+        }
+        result
+    }
+
+    async fn follow_reports(&self) {
+        let mut member_changes = self.context.cluster.changes();
+        let mut leader_changes = self.context.raft.changes();
+        loop {
+            // The context holds both senders, so these do not fail.
+            tokio::select! {
+                () = self.context.raft.peers().probe_answered() => {}
+                _ = member_changes.changed() => {}
+                _ = leader_changes.changed() => {}
+            }
+            self.record_reports();
+        }
+    }
+
+    /// Gives the ledger each new reply to a probe.
+    fn record_reports(&self) {
+        let Context {
+            raft,
+            store,
+            cluster,
+            ..
+        } = &*self.context;
+        let (revisions, compactions) = (raft.revisions(), store.compaction_hashes());
+        self.update(|ledger| {
+            let (ids, mut replies_seen) = (cluster.other_ids(), self.replies_seen.lock());
+            replies_seen.retain(|id, _| ids.contains(id));
+
+            for id in ids {
+                if let Some(probed) = raft.peers().probed(id).filter(|probed| probed.replies > 0)
+                    && replies_seen.insert(id, probed.replies) != Some(probed.replies)
+                {
+                    let report = probed.data.unwrap_or_default();
+                    let evidence = self.refusal_of(id, &report);
+                    ledger.record_report(id, report, evidence.as_ref(), revisions, &compactions);
+                }
+            }
+        });
+        self.reported.notify_one();
+    }
+
+    /// Why the guards have lately refused the peer's leader, or else the peer itself.
+    fn refusal_of(&self, id: MemberId, report: &DataReport) -> Option<Evidence> {
+        let raft = &self.context.raft;
+        let age_max = REFUSAL_AGE_FACTOR * raft.peers().patience();
+        let recent = |id| {
+            raft.refusals()
+                .of(id)
+                .filter(|refusal| clock::now() - refusal.at < age_max)
+        };
+
+        // A release before 0.5.0 does not name its leader.
+        let is_named = report.process != 0;
+        let leader = if is_named {
+            MemberId(report.leader)
+        } else {
+            id
+        };
+        let of_leader = recent(leader).filter(|refusal| match refusal.role {
+            Role::Leader { term } => !is_named || term.is_none_or(|term| term == report.term),
+            Role::Other => false,
+        });
+
+        let is_of_leader = of_leader.is_some();
+        let refusal = of_leader.or_else(|| recent(id))?;
+        Some(Evidence {
+            kind: refusal.kind,
+            text: refusal.evidence,
+            is_of_leader,
+        })
+    }
+
+    /// Warns at once, because no verdict follows if this member cannot reach its peers.
+    async fn follow_refusals(&self) {
+        let raft = &self.context.raft;
+        loop {
+            let refusals = raft.refusals().added().await;
+            if let Some(latest) = refusals.iter().max_by_key(|refusal| refusal.at) {
+                tracing::warn!(
+                    why = latest.evidence,
+                    "refused a peer whose data differs; keep this data directory"
+                );
+            }
+            let probes = raft
+                .peers()
+                .ids()
+                .into_iter()
+                .map(|id| probe::refresh(raft.peers(), id));
+            futures::future::join_all(probes).await;
+        }
+    }
+
+    /// Our own restores derive the cluster ID from the data too. So a founder of another origin may
+    /// answer no probe, and is asked in another way.
+    async fn ask_other_clusters(&self) {
+        let raft = &self.context.raft;
+        let mut member_changes = self.context.cluster.changes();
+        loop {
+            // A member that is alone needs no timer.
+            while self.context.cluster.other_ids().is_empty() {
+                let _ = member_changes.changed().await;
+            }
+            sleep(OTHER_CLUSTERS_INTERVAL).await;
+
+            for silence in raft.peers().silent() {
+                if silence.error == CLUSTER_ID_MISMATCH
+                    && let Some(report) = raft.peers().report_from_other_cluster(silence.id).await
+                    && (report.started_with_data || report.log_index > 1)
+                {
+                    let evidence = Evidence {
+                        kind: Kind::Origin,
+                        text: "they were founded with different cluster IDs".to_owned(),
+                        is_of_leader: report.leader != 0,
+                    };
+                    self.update(|ledger| {
+                        ledger.record_report(
+                            silence.id,
+                            report,
+                            Some(&evidence),
+                            raft.revisions(),
+                            &[],
+                        );
+                    });
+                }
             }
         }
-        if now.mismatches.len() < before.mismatches.len() {
-            tracing::info!(serves_keys = !now.stopped, "a data mismatch has ended");
-        }
-        Some(now)
     }
 
-    /// A founder that has never run here has no name yet, and is known by its address.
-    fn name_of(&self, id: MemberId) -> String {
-        match self.context.cluster.member(id) {
-            Some(member) if member.name.is_empty() => member.peer_ur_ls.join(","),
-            _ => self.context.name_of(id),
-        }
-    }
-
-    fn warn(&self, mismatch: &Mismatch, is_stopped: bool) {
-        let (what, advice) = (describe(mismatch), advice(mismatch));
-        if is_stopped && blames(mismatch, self.context.cluster.member_id) {
-            tracing::error!(what, advice, "data mismatch; this member serves no keys");
-        } else {
-            tracing::warn!(what, advice, "data mismatch between members");
+    async fn store_changes(&self) {
+        loop {
+            self.changed.notified().await;
+            self.verdicts.store().await;
         }
     }
 
     async fn repeat_warnings(&self) {
         loop {
             sleep(WARNING_INTERVAL).await;
-            let known = self.context.mismatches.get();
-            for mismatch in &known.mismatches {
-                self.warn(mismatch, known.stopped);
-            }
+            self.verdicts.warn_of_all();
         }
     }
 
     async fn read_when_in_doubt(&self) {
-        let peers = self.context.raft.peers();
-        // A peer that was taken back to an earlier release would read at full speed.
-        let answers = |id| peers.probed(id).is_some_and(|probed| probed.data.is_some());
+        // A reading would yield to the compactions that a start replays.
+        sleep(READING_PAUSE_MIN).await;
         loop {
-            let ids = self.ledger.lock().peers_to_read(answers);
+            let ids = self.ledger.lock().peers_to_read();
             if ids.is_empty() {
                 self.reported.notified().await;
                 continue;
             }
 
-            let (began, own) = (clock::now(), self.own());
+            let began = clock::now();
             let hashes = self.read_records(&ids).await;
             if hashes
                 .as_ref()
@@ -265,9 +350,8 @@ impl MutualCheck {
             }
             let must_confirm = hashes.is_some_and(|hashes| {
                 log_reading(&hashes, clock::now() - began);
-                self.ledger.lock().record_reading(&hashes, own)
+                self.update(|ledger| ledger.record_reading(&hashes))
             });
-            self.recorded.notify_one();
 
             if !must_confirm {
                 let took = clock::now() - began;
@@ -279,6 +363,7 @@ impl MutualCheck {
     /// The hashes at this member's current revision. None if its own reading has yielded.
     async fn read_records(&self, ids: &[MemberId]) -> Option<Hashes> {
         let context = &self.context;
+        let log_index = context.raft.status().applied_index;
         let revision = context.store.view().revision();
         let request = HashRequest {
             revision,
@@ -296,13 +381,14 @@ impl MutualCheck {
             is_comparable.then_some((answer.member_id, theirs.hash))
         });
         Some(Hashes {
+            log_index,
             revision,
             own: own.hash,
             peers: comparable.collect(),
         })
     }
 
-    /// A member that serves no keys still votes and stands, so it may be elected at any time.
+    /// A member may lead when its verdict comes. One that release 0.4.0 has stopped still stands.
     async fn hand_over_while_stopped(&self) {
         let Context {
             raft, mismatches, ..
@@ -321,14 +407,9 @@ impl MutualCheck {
     /// The voters that serve keys, among those whose data is right where this member's is wrong.
     fn successors(&self) -> Vec<MemberId> {
         let context = &self.context;
-        let serves_keys = |id: &MemberId| {
-            let report = context
-                .raft
-                .peers()
-                .probed(*id)
-                .and_then(|probed| probed.data);
-            report.is_some_and(|report| !report.mismatches.unwrap_or_default().stopped)
-        };
+        let peers = context.raft.peers();
+        let serves_keys =
+            |id: &MemberId| peers.active_since(*id).is_some() && !peers.withholds_keys(*id);
         let voters = context.raft.other_voters();
 
         let known = context.mismatches.get().mismatches.into_iter();

@@ -26,9 +26,9 @@ use prost::Message as _;
 use super::{etcd_snap, etcd_wal, is_data_dir};
 use crate::config::data_dir::DIR_MODE;
 use crate::runtime::progress::Progress;
+use crate::tools::offline::check::LogEnd;
 use crate::tools::offline::snapshot_file;
 use crate::tools::offline::staging::Staging;
-use crate::tools::offline::check::LogEnd;
 use crate::tools::offline::stopped::Stopped;
 use crate::tools::offline::target::Target;
 

@@ -20,13 +20,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::ballast::v1::mismatch::Kind;
+use ballast_api::ballast::v1::{Mismatch, Mismatches};
 use ballast_api::ballastpeerpb as peerpb;
 use ballast_api::etcdserverpb::Member;
 use ballast_api::{ClusterId, MemberId};
 use ballast_storage::mvcc::{IncomingSnapshot, InstallOptions, Store};
 use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, StorageError};
-use ballast_text::mismatch::describe;
+use ballast_text::mismatch::{advice, describe, is_outvoted, sides};
 use prost::Message as _;
 use tonic::{Status, Streaming};
 
@@ -34,10 +36,10 @@ use crate::config::Config;
 use crate::config::data_dir::{DataDir, DataDirError};
 use crate::consensus::peer::identity::MemberIdentity;
 use crate::consensus::peer::{Dial, Peers, Purpose};
-use crate::consensus::raft::{landmarks, snapshot};
+use crate::consensus::raft::{landmarks, origin, snapshot};
 use crate::jobs::corruption_check;
 use crate::node;
-use crate::request::mismatches::{self, blames, lacks_writes_of};
+use crate::request::mismatches::{self, blames};
 use crate::transport::tls::{Tls, TlsError};
 
 /// Attempts to get a snapshot that is not behind this member's applied index.
@@ -65,11 +67,8 @@ pub(crate) enum RebuildError {
          or move leadership to a healthy member; a rebuild needs at least three members"
     )]
     LeaderWrong { leader: MemberId },
-    #[error(
-        "this member may hold the only copy of some writes, so it is not rebuilt: {0}. Rebuild the \
-         other side; or, to give those writes up, remove this member and add it again"
-    )]
-    LeaderLacksWrites(String),
+    #[error("this member may hold the only copy of some writes, so it is not rebuilt: {0}")]
+    OnlyCopy(String),
     #[error("failed to receive the leader's snapshot: {0}")]
     Snapshot(String),
     #[error("the leader's applied index is behind this member's: retry once it has caught up")]
@@ -122,22 +121,20 @@ async fn replace(
     let known = mismatches::load(&data_dir.mismatches())?;
 
     let (own_id, own_applied) = (identity.member_id, store.applied());
-    let mut higher = others.clone();
-    higher.retain(|id| lacks_writes_of(&known, own_id, *id).is_some());
+    let (own_origin, higher) = (origin::open(store)?, known_to_be_higher(&known, own_id));
 
     for attempt in 0..ATTEMPTS_MAX {
         if attempt > 0 {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         let (leader, mut parts) = request_snapshot(&peers, &others).await?;
-        if let Some(mismatch) = lacks_writes_of(&known, leader, own_id) {
-            return Err(RebuildError::LeaderLacksWrites(describe(mismatch)));
-        }
+        check_verdicts(&known, own_id, leader)?;
         if !higher.contains(&leader) {
             check_leader(&peers, leader, &others, &higher, config.corruption.timeout).await?;
         }
 
         let head = read_head(&mut parts).await?;
+        check_origins(own_origin, head.origin)?;
         let applied = head.applied.unwrap_or_default();
         let applied = LogPosition {
             term: applied.term,
@@ -165,11 +162,66 @@ async fn replace(
                 .map_err(|error| StorageError::io("write", &path, error))
         };
         save_landmarks(&[])?;
+        origin::expect_snapshot(store, applied.index, head.origin)?;
         install(store, received, options).await?;
         save_landmarks(&head.landmarks)?;
+        forget_verdicts(data_dir)?;
         return Ok(applied);
     }
     Err(RebuildError::LeaderBehind)
+}
+
+/// The members whose writes this one lacks, by a verdict of release 0.4.0.
+fn known_to_be_higher(known: &[Mismatch], own_id: MemberId) -> Vec<MemberId> {
+    let verdicts = known
+        .iter()
+        .filter(|found| blames(found, own_id) && !is_outvoted(found));
+    verdicts
+        .map(|found| MemberId(sides(found).1.member_id))
+        .collect()
+}
+
+/// A rebuild keeps the log, so it needs the leader's history. And it would repeat the revisions of
+/// a member that is ahead.
+fn check_verdicts(
+    known: &[Mismatch],
+    own_id: MemberId,
+    leader: MemberId,
+) -> Result<(), RebuildError> {
+    let forbids = |found: &&Mismatch| {
+        let (wrong, other) = sides(found);
+        let is_beyond_repair = corruption_check::is_apart(found) || wrong.revision > other.revision;
+        found.kind() != Kind::Content
+            && (blames(found, leader) || (blames(found, own_id) && is_beyond_repair))
+    };
+    known.iter().find(forbids).map_or(Ok(()), |found| {
+        Err(RebuildError::OnlyCopy(format!(
+            "{}; {}",
+            describe(found),
+            advice(found)
+        )))
+    })
+}
+
+fn check_origins(
+    own: Option<peerpb::Origin>,
+    leaders: Option<peerpb::Origin>,
+) -> Result<(), RebuildError> {
+    match own.zip(leaders) {
+        Some((own, leaders)) if own != leaders => Err(RebuildError::OnlyCopy(format!(
+            "it began with {}, and the leader with {}; start it, and follow the advice in its log",
+            origin::describe(&own),
+            origin::describe(&leaders)
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// The stored verdicts are about the data that is gone.
+fn forget_verdicts(data_dir: &DataDir) -> Result<(), StorageError> {
+    let path = data_dir.mismatches();
+    mismatches::save(&path, &Mismatches::default())
+        .map_err(|error| StorageError::io("remove", &path, error))
 }
 
 fn identity(store: &Store, path: &Path) -> Result<MemberIdentity, RebuildError> {

@@ -282,7 +282,7 @@ impl Store {
 
 impl Shared {
     /// Prepares [`Store::initial_hash`] from the checksums in an index file that lists all records.
-    /// Call it before anything can change that file. A failure only means that the records are read.
+    /// Call it before anything can change that file. After a failure, the records are read.
     pub(super) fn hash_index_file(&self, database: &Path) {
         if self.serves_clients()
             && let Some(hash) = self.hash_listed_records(database)

@@ -129,8 +129,6 @@ pub struct LogFacts {
     pub last: LogPosition,
     /// The file and offset of a torn tail, which the next open truncates.
     pub torn: Option<(PathBuf, u64)>,
-    /// Whether the member has stopped cleanly.
-    pub is_closed: bool,
     /// What the sidecar finds missing at the end. Only [`inspect_copy`] returns such a log.
     pub shortfall: Option<String>,
     terms: Vec<u64>,
@@ -203,7 +201,6 @@ fn inspect_if(
         torn: newest
             .filter(|_| found.end.cut)
             .map(|path| (path, found.end.offset)),
-        is_closed: found.is_closed,
         shortfall: found.shortfall.map(|shortfall| shortfall.what),
         terms: found
             .replay
@@ -221,7 +218,6 @@ struct Found {
     start: usize,
     replay: Replay,
     end: End,
-    is_closed: bool,
     shortfall: Option<Shortfall>,
 }
 
@@ -313,7 +309,6 @@ fn read(options: &WalOptions, access: Access) -> Result<Option<Found>, StorageEr
         start,
         replay,
         end,
-        is_closed: synced.is_some_and(|synced| synced.clean),
         shortfall,
     }))
 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use ballast_api::MemberId;
+use ballast_api::ballastpeerpb::VoteReply;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use openraft::errors::Fatal;
@@ -16,6 +17,7 @@ use crate::consensus::raft::election::Occasion;
 use crate::consensus::raft::entry::{TypeConfig, Vote, log_id};
 use crate::consensus::raft::members::is_quorum;
 use crate::consensus::raft::node::RaftNode;
+use crate::consensus::raft::peer::wire;
 
 /// This member's latest round of pre-votes.
 #[derive(Debug, Default)]
@@ -44,10 +46,12 @@ impl RaftNode {
             let node = group.get_node(&id.0).cloned().unwrap_or_default();
             let request = VoteRequest::new(Vote::new(term, me.0), last);
             async move {
-                (
-                    id,
-                    self.transport.ask_for_pre_vote(id, &node, &request).await,
-                )
+                let reply = self.transport.ask_for_pre_vote(id, &node, &request).await;
+                let counts = |reply: &VoteReply| {
+                    (reply.applied).is_none_or(|applied| self.history.may_count_vote(id, &applied))
+                };
+                let answer = reply.filter(counts).map(wire::vote_reply_from_pb);
+                (id, answer.and_then(Result::ok))
             }
         };
         let mut answers: FuturesUnordered<_> = others.iter().copied().map(ask).collect();

@@ -1,5 +1,5 @@
-//! Stops a member whose leader contradicts an entry that the member has committed, has another
-//! command at the same term and index, or is the second leader of its term.
+//! Refuses a leader that contradicts an entry which this member has committed, has another command
+//! at the same term and index, or is the second leader of its term.
 //!
 //! Raft rules this out as long as every member keeps its data. It happens when members that lost or
 //! rolled back their disks form a quorum. openraft does not check: it assumes that it already has
@@ -7,8 +7,10 @@
 //!
 //! Positions are compared in every message. A cluster that was bootstrapped twice can repeat terms,
 //! so commands are also compared by checksum: the one that precedes each append stream, and those
-//! that are sent again. A snapshot is compared by its sender's landmarks. What all that misses
-//! shows as a mismatch of the data (`jobs/corruption_check`).
+//! that are sent again. A snapshot is compared by its sender's landmarks. A candidate compares
+//! itself with its voters, so that a later term alone does not let another history win.
+//!
+//! Not here: which side is wrong, and what all this misses (`jobs/corruption_check`).
 //!
 //! etcd: the raft library panics with "conflict with committed entry" or "tocommit is out of
 //! range".
@@ -16,26 +18,28 @@
 use std::sync::Arc;
 
 use ballast_api::MemberId;
-use ballast_api::ballastpeerpb as pb;
+use ballast_api::ballast::v1::mismatch::Kind;
+use ballast_api::ballastpeerpb::{self as pb, Inclusion};
 use ballast_storage::LogPosition;
 use ballast_storage::wal::Wal;
 use tokio::sync::watch;
 use tonic::Status;
 
-use crate::consensus::raft::failure::StopSignal;
+use super::refusals::{Refusals, Role};
+use crate::consensus::raft::landmarks::Landmarks;
 use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::open::Parts;
 use crate::consensus::raft::revisions::Revisions;
 
-/// What a message reveals about an entry in the leader's log.
+/// What a message reveals about an entry in a peer's log.
 #[derive(Clone, Copy, Debug)]
-struct LeaderEntry {
+struct PeerEntry {
     at: LogPosition,
     /// CRC-32C of the command.
     checksum: Option<u32>,
 }
 
-impl LeaderEntry {
+impl PeerEntry {
     fn at(at: Option<pb::LogPosition>, checksum: Option<u32>) -> Option<Self> {
         let pb::LogPosition { term, index } = at?;
         let at = LogPosition { term, index };
@@ -48,6 +52,24 @@ fn fit_one_log(one: LogPosition, other: LogPosition) -> bool {
     one.term == other.term || one.term.cmp(&other.term) == one.index.cmp(&other.index)
 }
 
+fn position_of(landmark: &pb::Landmark) -> LogPosition {
+    LogPosition {
+        term: landmark.term,
+        index: landmark.index,
+    }
+}
+
+/// The words are the same on both sides, because the peers repeat them.
+fn two_entries(one: LogPosition, other: LogPosition) -> String {
+    if one == other {
+        return format!("the logs have different commands as entry {}", one.index);
+    }
+    format!(
+        "one log has entry {} of term {}, and the other entry {} of term {}",
+        one.index, one.term, other.index, other.term
+    )
+}
+
 /// Compares what the leader sends with the entries that this member has committed.
 #[derive(Debug)]
 pub(crate) struct HistoryGuard {
@@ -55,7 +77,8 @@ pub(crate) struct HistoryGuard {
     log: LogStore,
     applied: watch::Receiver<u64>,
     revisions: Arc<Revisions>,
-    stop: StopSignal,
+    landmarks: Arc<Landmarks>,
+    refusals: Arc<Refusals>,
 }
 
 impl HistoryGuard {
@@ -65,16 +88,24 @@ impl HistoryGuard {
             log: parts.log.clone(),
             applied: parts.machine.applied(),
             revisions: parts.machine.revisions(),
-            stop: parts.stop.clone(),
+            landmarks: Arc::clone(&parts.landmarks),
+            refusals: Arc::clone(&parts.refusals),
         }
     }
 
-    /// Rejects an append or heartbeat that contradicts a committed entry, and stops this member.
+    /// Rejects an append or heartbeat that contradicts a committed entry.
     pub(crate) fn check_append(&self, request: &pb::AppendRequest) -> Result<(), Status> {
+        // Heartbeats come before any entry, and would be enough to let this member serve reads.
+        if let Some((leader, command)) = request.vote.zip(request.command)
+            && let Some(why) = self.other_landmark(&command)
+        {
+            return Err(self.refuse_leader(MemberId(leader.voted_for), leader.term, &why));
+        }
+
         let committed = self.committed_index();
         let resent = request.entries.iter();
         let resent = resent.take_while(|entry| entry.index <= committed);
-        let resent = resent.map(|entry| LeaderEntry {
+        let resent = resent.map(|entry| PeerEntry {
             at: LogPosition {
                 term: entry.term,
                 index: entry.index,
@@ -82,50 +113,131 @@ impl HistoryGuard {
             checksum: Some(crc32c::crc32c(&entry.payload)),
         });
         let named = [
-            LeaderEntry::at(request.previous, request.previous_checksum),
-            LeaderEntry::at(request.committed, None),
+            PeerEntry::at(request.previous, request.previous_checksum),
+            PeerEntry::at(request.committed, None),
         ];
         self.check_history(request.vote, named.into_iter().flatten().chain(resent))
     }
 
     /// Like [`Self::check_append`], for a snapshot and its sender's landmarks.
     pub(crate) fn check_snapshot(&self, head: &pb::SnapshotHead) -> Result<(), Status> {
-        if let Some(why) = head
-            .landmarks
-            .iter()
-            .find_map(|theirs| self.other_revision(theirs))
-        {
-            return Err(self.stop_for(&why));
+        let conflict = |theirs: &pb::Landmark| {
+            (self.other_landmark(theirs))
+                .or_else(|| self.other_revision(theirs.index, theirs.revision))
+        };
+        if let Some(why) = head.landmarks.iter().find_map(conflict) {
+            let leader = head.vote.unwrap_or_default();
+            return Err(self.refuse_leader(MemberId(leader.voted_for), leader.term, &why));
         }
 
         let position = |&pb::Landmark { term, index, .. }| pb::LogPosition { term, index };
         let named = head.landmarks.iter().map(position).chain(head.applied);
         self.check_history(
             head.vote,
-            named.filter_map(|at| LeaderEntry::at(Some(at), None)),
+            named.filter_map(|at| PeerEntry::at(Some(at), None)),
         )
     }
 
-    /// Says how this member's revision differs at the leader's landmark, if it does. Terms alone do
-    /// not show that, because a cluster that was restored repeats them.
-    fn other_revision(&self, theirs: &pb::Landmark) -> Option<String> {
-        let own = self.revisions.at(theirs.index)?;
-        let nearest = theirs.revision.max(*own.start()).min(*own.end());
-        (nearest != theirs.revision).then(|| {
+    /// This member's last applied entry, for a peer to compare. None if there is none.
+    pub(crate) fn applied_entry(&self) -> Option<pb::AppliedEntry> {
+        let point = self.revisions.last()?;
+        let purged = Some(self.wal.purged()).filter(|purged| purged.index == point.index);
+        let at = LogPosition {
+            term: (self.wal.term_of(point.index)).or(purged.map(|purged| purged.term))?,
+            index: point.index,
+        };
+
+        Some(pb::AppliedEntry {
+            term: at.term,
+            index: at.index,
+            revision: point.revision,
+            checksum: self.log.checksum(at),
+            command: self.landmarks.last_command(),
+        })
+    }
+
+    /// Whether this member may count a pre-vote. A candidate that lacks an entry which the voter
+    /// has applied cannot win in a sound cluster.
+    pub(crate) fn may_count_vote(&self, voter: MemberId, applied: &pb::AppliedEntry) -> bool {
+        if let Some(conflict) = self.conflict_with(applied) {
+            self.refuse(voter, Role::Other, &conflict);
+            return false;
+        }
+        self.wal.term_of(applied.index) == Some(applied.term)
+            || applied.index <= self.wal.purged().index
+    }
+
+    /// Whether a peer's applied entry, and so all before it, is part of this member's history.
+    pub(crate) fn includes(&self, entry: &pb::AppliedEntry) -> Inclusion {
+        if self.conflict_with(entry).is_some()
+            || self.other_revision(entry.index, entry.revision).is_some()
+        {
+            return Inclusion::Contradicted;
+        }
+
+        // A purged entry had this term if entries of the term are known on both sides of it.
+        let landmarks = self.landmarks.get();
+        let known = landmarks.iter().map(position_of).chain([self.wal.purged()]);
+        let of_term = || known.clone().filter(|at| at.term == entry.term);
+        let is_enclosed = of_term().any(|at| at.index <= entry.index)
+            && of_term().any(|at| at.index >= entry.index);
+
+        if is_enclosed || self.wal.term_of(entry.index) == Some(entry.term) {
+            Inclusion::Included
+        } else {
+            Inclusion::Unproven
+        }
+    }
+
+    fn conflict_with(&self, entry: &pb::AppliedEntry) -> Option<String> {
+        let landmark = pb::Landmark {
+            term: entry.term,
+            index: entry.index,
+            ..pb::Landmark::default()
+        };
+        let theirs = PeerEntry {
+            at: position_of(&landmark),
+            checksum: entry.checksum,
+        };
+
+        if let Some(ours) = self.conflicting_entry(theirs, self.committed_index()) {
+            return Some(two_entries(ours, theirs.at));
+        }
+        let mut landmarks = entry.command.iter().chain([&landmark]);
+        landmarks.find_map(|theirs| self.other_landmark(theirs))
+    }
+
+    /// Says which of this member's landmarks contradicts a peer's, if one does.
+    fn other_landmark(&self, theirs: &pb::Landmark) -> Option<String> {
+        let contradicts = |own: &pb::Landmark| {
+            let are_commands = own.request_id != 0 && theirs.request_id != 0;
+            !fit_one_log(position_of(own), position_of(theirs))
+                || (are_commands
+                    && own.index == theirs.index
+                    && own.request_id != theirs.request_id)
+        };
+        let own = self.landmarks.get().into_iter().find(contradicts)?;
+        Some(two_entries(position_of(&own), position_of(theirs)))
+    }
+
+    /// Says how this member's revision after an entry differs from a peer's, if it does.
+    fn other_revision(&self, index: u64, theirs: i64) -> Option<String> {
+        let own = self.revisions.at(index)?;
+        let nearest = theirs.max(*own.start()).min(*own.end());
+        (nearest != theirs).then(|| {
             format!(
-                "at entry {} the leader's history has revision {}, and this member's has {nearest} or one further from that",
-                theirs.index, theirs.revision
+                "at entry {index} one history has revision {theirs}, and the other {nearest} or one further from that"
             )
         })
     }
 
-    fn stop_for(&self, conflict: &str) -> Status {
-        let why = format!(
-            "conflict with committed entry: {conflict}. Members that lost their data, or were restored, have formed a majority; this data \
-             directory may hold the only copy of acknowledged writes"
-        );
-        self.stop.set(&why);
-        Status::data_loss(why)
+    pub(super) fn refuse_leader(&self, leader: MemberId, term: u64, conflict: &str) -> Status {
+        self.refuse(leader, Role::Leader { term: Some(term) }, conflict)
+    }
+
+    fn refuse(&self, peer: MemberId, role: Role, conflict: &str) -> Status {
+        let evidence = format!("conflict with committed entry: {conflict}");
+        self.refusals.record(peer, role, Kind::History, evidence)
     }
 
     fn committed_index(&self) -> u64 {
@@ -135,15 +247,15 @@ impl HistoryGuard {
     fn check_history(
         &self,
         leader: Option<pb::Vote>,
-        mut remote: impl Iterator<Item = LeaderEntry>,
+        mut remote: impl Iterator<Item = PeerEntry>,
     ) -> Result<(), Status> {
         let Some(leader) = leader else { return Ok(()) };
+        let (id, term) = (MemberId(leader.voted_for), leader.term);
+        self.refusals.admit_leader(id, term)?;
+
         if let Some(other) = self.other_leader_of_term(leader) {
-            return Err(self.stop_for(&format!(
-                "term {} had leader {other}, and now has leader {}",
-                leader.term,
-                MemberId(leader.voted_for)
-            )));
+            let conflict = format!("term {term} has had two leaders, {other} and {id}");
+            return Err(self.refuse_leader(id, term, &conflict));
         }
 
         let committed = self.committed_index();
@@ -157,14 +269,7 @@ impl HistoryGuard {
         if self.wal.vote().is_some_and(|own| own.term > leader.term) {
             return Ok(());
         }
-        Err(self.stop_for(&format!(
-            "this member has entry {} of term {}, and leader {} has another history, with entry {} of term {}",
-            ours.index,
-            ours.term,
-            MemberId(leader.voted_for),
-            theirs.index,
-            theirs.term
-        )))
+        Err(self.refuse_leader(id, term, &two_entries(ours, theirs)))
     }
 
     /// Voters that have forgotten their votes can elect a second leader in one term. openraft would
@@ -179,7 +284,7 @@ impl HistoryGuard {
     }
 
     /// Returns the position of a local entry that conflicts with the leader's entry.
-    fn conflicting_entry(&self, remote: LeaderEntry, committed: u64) -> Option<LogPosition> {
+    fn conflicting_entry(&self, remote: PeerEntry, committed: u64) -> Option<LogPosition> {
         // Two commands at one position prove two histories, whether or not this member knows that
         // its own is committed. A new leader names only its last entry, which often is not.
         let is_other = |theirs| {

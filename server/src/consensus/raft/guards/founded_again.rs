@@ -2,11 +2,10 @@
 //!
 //! kubeadm's first member lists only itself, and the others are added later. If its directory is
 //! emptied or restored, it has nobody to ask whether it has run before, and founds a cluster with
-//! the same ID and the same first entry. As a follower it would replay the whole log on top of the
-//! restored data, and then look like the higher side of a mismatch.
+//! the same ID and the same first entry. It is its own majority, and would serve as a second store.
 //!
 //! A founder that has never added a member is the only one that can lead its cluster. So a call
-//! from another leader proves that there are two.
+//! from another leader proves that there are two, whatever its origin.
 //!
 //! Not here: a founder that has other members to ask (`empty_log.rs`).
 //!

@@ -4,7 +4,7 @@
 //! founders' membership, is the same as in a cluster that began empty. Three rules tell them apart:
 //!
 //! - A member that starts with data purges the first entry, so as the leader it sends a snapshot to
-//!   a member without a log. The origin of data is not recorded, so this holds for every restart.
+//!   a member without a log. Older data has no recorded origin, so this holds for every restart.
 //! - An empty founder does not let such a leader build on the first entry that it wrote itself.
 //! - An empty founder does not stand for election while it reaches a founder with data.
 //!

@@ -11,8 +11,11 @@
 //! | `founded_again.rs` | a sole founder begins again while its cluster runs | it stops |
 //! | `rolled_back.rs` | a member returns with an old copy of its data | it stops |
 //! | `copy.rs` | a member runs twice, once on a copy of its data | the copy stops |
-//! | `diverged.rs` | the leader contradicts an entry of a follower | the follower stops |
+//! | `diverged.rs` | the leader contradicts an entry of a follower | the follower refuses it |
+//! | `other_origin.rs` | members began with different data | they refuse each other |
 //! | `initial_state.rs` | the log lacks restored data | an empty member gets a snapshot |
+//!
+//! `refusals.rs` passes the evidence of a refusal on, so that a majority can decide.
 
 mod apply;
 mod copy;
@@ -23,5 +26,7 @@ pub(super) mod files;
 mod founded_again;
 mod inbound;
 pub(super) mod initial_state;
+pub(super) mod other_origin;
+pub mod refusals;
 pub(super) mod rolled_back;
 mod stalled;

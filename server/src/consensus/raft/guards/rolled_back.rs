@@ -4,7 +4,9 @@
 //! without that entry has also forgotten its votes, and could help to elect a leader that lacks
 //! acknowledged writes. So openraft's `allow_log_reversion`, which would refill it, stays off.
 //!
-//! Promises: the member does not start again under its ID, although the next leader would not know.
+//! Promises: the member does not start again under its ID, although the next leader would not know,
+//! until its own disk holds that entry and that leader's vote. Its exit status says that the data
+//! may be discarded only if the leader has all that the member has applied.
 //!
 //! Not here: a rollback that no leader sees, because the leader has changed since. That member just
 //! catches up, unless it has helped to outvote a write (`diverged.rs`).
@@ -15,15 +17,19 @@ use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use ballast_api::MemberId;
+use ballast_api::ballastpeerpb::{Inclusion, PingRequest};
 use ballast_storage::wal::Wal;
 use ballast_storage::{StorageError, dirs};
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tonic::Status;
 
+use super::diverged::HistoryGuard;
+use crate::consensus::peer::{Peers, Purpose};
 use crate::consensus::raft::entry::{LogId, TypeConfig, position};
 use crate::consensus::raft::failure::StopSignal;
 use crate::consensus::raft::open::Parts;
@@ -31,25 +37,90 @@ use crate::consensus::raft::{RaftOptions, StartError};
 use crate::runtime::fatal::Exit;
 use crate::runtime::tasks::blocking;
 
-/// Refuses to start a member that was found to be rolled back, unless it is to found a new cluster.
-pub(in crate::consensus::raft) fn check_at_start(options: &RaftOptions) -> Result<(), StartError> {
-    let path = &options.rolled_back_path;
-    match std::fs::read_to_string(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(StorageError::io("read", path, error).into()),
-        Ok(_) if options.force_alone => {
-            let removed = std::fs::remove_file(path);
-            Ok(removed.map_err(|error| StorageError::io("remove", path, error))?)
+/// The leader has this many times a probe's time to say whether it has this member's history.
+const INCLUSION_PATIENCE_FACTOR: u32 = 3;
+
+/// The entry that a member lacks. It is the file's second line, after the finding in words.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Missing {
+    index: u64,
+    /// Release 0.4.0 recorded no terms.
+    term: Option<u64>,
+    leader_term: u64,
+    /// The member has applied nothing that the leader lacks.
+    is_prefix: bool,
+}
+
+impl Missing {
+    fn parse(file: &str) -> Option<Self> {
+        if let Some(line) = file.lines().nth(1) {
+            return serde_json::from_str(line).ok();
         }
-        Ok(finding) => Err(StartError::RolledBack(with_advice(finding.trim_end()))),
+
+        // Release 0.4.0 wrote only the finding, with the missing entry and the end of the log. A
+        // log that was long enough had another term there, so only a longer one is another log.
+        let mut indexes = file.split("entry ").skip(1).map(|rest| {
+            let digits = rest.split(|letter: char| !letter.is_ascii_digit()).next()?;
+            digits.parse::<u64>().ok()
+        });
+        Some(Self {
+            index: indexes.next()??.max(indexes.next()??.saturating_add(1)),
+            term: None,
+            leader_term: 0,
+            is_prefix: true,
+        })
+    }
+
+    fn is_held_by(self, wal: &Wal) -> bool {
+        let found = wal.term_of(self.index);
+        let has_entry = found.is_some_and(|found| self.term.is_none_or(|term| term == found));
+        (has_entry || self.index <= wal.purged().index)
+            && wal.vote().is_some_and(|vote| vote.term >= self.leader_term)
+    }
+
+    fn exit(self) -> Exit {
+        if self.is_prefix {
+            Exit::DataLost
+        } else {
+            Exit::Failure
+        }
     }
 }
 
-fn with_advice(finding: &str) -> String {
+/// Refuses to start a member that was found to be rolled back, unless it has its entries again or
+/// is to found a new cluster. Call it before anything is added to the log.
+pub(in crate::consensus::raft) fn check_at_start(
+    wal: &Wal,
+    options: &RaftOptions,
+) -> Result<(), StartError> {
+    let path = &options.rolled_back_path;
+    let file = match std::fs::read_to_string(path) {
+        Ok(file) => file,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        Err(error) => return Err(StorageError::io("read", path, error).into()),
+    };
+
+    let missing = Missing::parse(&file);
+    if missing.is_some_and(|missing| missing.is_held_by(wal)) {
+        tracing::info!("the log has the entries again that this member had lost");
+    } else if !options.force_alone {
+        return Err(StartError::RolledBack {
+            why: with_advice(file.lines().next().unwrap_or_default(), path),
+            exit: missing.map_or(Exit::Failure, Missing::exit),
+        });
+    }
+
+    std::fs::remove_file(path).map_err(|error| StorageError::io("remove", path, error))?;
+    Ok(dirs::sync(&path.with_file_name(""))?)
+}
+
+fn with_advice(finding: &str, file: &Path) -> String {
+    let data_dir = file.ancestors().nth(2).unwrap_or(file).display();
     format!(
-        "this member has lost log entries that it acknowledged, as when its disk is set back to a copy: {finding}. Going on could lose \
-         acknowledged writes, so replace the member: remove it, empty its data and WAL directories, and add it again. If no \
-         majority is left for that, build a new cluster with `ballast restore --from` on the directory of the member that is furthest ahead"
+        "this member has lost log entries that it acknowledged: {finding}. Put back its complete data, or copy this directory and replace the \
+         member: remove it, empty its data and WAL directories, and add it again. If a majority is out in this way, and one member still has \
+         all entries, build a new cluster with `ballast restore --from` on that member's directory. If none has, stop all members, give up the \
+         missing writes with `ballast accept-loss --data-dir={data_dir}` on each that is out, and start them again"
     )
 }
 
@@ -59,6 +130,10 @@ pub(crate) struct RollbackGuard {
     wal: Arc<Wal>,
     /// The index of a snapshot that is being installed. The log follows it only later.
     snapshot_index: AtomicU64,
+    /// The leader is being asked about this member's history.
+    is_asking: AtomicBool,
+    history: HistoryGuard,
+    peers: Arc<Peers>,
     path: PathBuf,
     stop: StopSignal,
 }
@@ -68,13 +143,22 @@ impl RollbackGuard {
         Self {
             wal: Arc::clone(&parts.wal),
             snapshot_index: AtomicU64::default(),
+            is_asking: AtomicBool::default(),
+            history: HistoryGuard::new(parts),
+            peers: Arc::clone(&options.peers),
             path: options.rolled_back_path.clone(),
             stop: parts.stop.clone(),
         }
     }
 
-    pub(crate) fn expect_snapshot(&self, index: u64) {
-        self.snapshot_index.fetch_max(index, Ordering::AcqRel);
+    /// Returns the index of an earlier snapshot, or 0, for [`Self::forget_snapshot`].
+    pub(crate) fn expect_snapshot(&self, index: u64) -> u64 {
+        self.snapshot_index.fetch_max(index, Ordering::AcqRel)
+    }
+
+    /// The snapshot was not installed after all.
+    pub(crate) fn forget_snapshot(&self, earlier: u64) {
+        self.snapshot_index.store(earlier, Ordering::Release);
     }
 
     /// Whether this process has begun to install a snapshot.
@@ -83,8 +167,8 @@ impl RollbackGuard {
     }
 
     /// Rejects a heartbeat that names an entry which is not in the log, and stops this member.
-    pub(crate) async fn check_heartbeat(
-        &self,
+    pub(crate) fn check_heartbeat(
+        self: &Arc<Self>,
         heartbeat: &AppendEntriesRequest<TypeConfig>,
     ) -> Result<(), Status> {
         let Some(acknowledged) = heartbeat.prev_log_id.as_ref().map(position) else {
@@ -101,26 +185,66 @@ impl RollbackGuard {
             return Ok(());
         }
 
-        let finding = format!(
-            "leader {} got its acknowledgement of entry {}, and its log ends at entry {}",
-            MemberId(leader.voted_for),
-            acknowledged.index,
-            self.wal.last().index
-        );
-        let why = with_advice(&finding);
-        let path = self.path.clone();
-        if let Ok(Err(error)) = blocking(move || record(&path, &finding)).await {
-            tracing::warn!(%error, "failed to record that this member was rolled back; do not start it again");
+        // The leader gives up on a heartbeat too soon to wait for the rest.
+        if !self.is_asking.swap(true, Ordering::AcqRel) {
+            let missing = Missing {
+                index: acknowledged.index,
+                term: Some(acknowledged.term),
+                leader_term: leader.term,
+                is_prefix: false,
+            };
+            tokio::spawn(Arc::clone(self).take_out(MemberId(leader.voted_for), missing));
         }
-        self.stop.set_as(Exit::DataLost, &why);
         Err(Status::data_loss(
             "the member has lost log entries that it acknowledged; replace it",
         ))
     }
+
+    async fn take_out(self: Arc<Self>, leader: MemberId, mut missing: Missing) {
+        let finding = format!(
+            "leader {leader} got its acknowledgement of entry {}, and its log ends at entry {}",
+            missing.index,
+            self.wal.last().index
+        );
+
+        // A member with writes of its own is not just behind, and may even be of the majority.
+        let inclusion = self.ask_for_inclusion(leader).await;
+        if inclusion == Some(Inclusion::Contradicted) {
+            let conflict = "each log has entries that the other lacks";
+            self.history
+                .refuse_leader(leader, missing.leader_term, conflict);
+            return self.is_asking.store(false, Ordering::Release);
+        }
+
+        // A leader before release 0.5.0 does not answer, and has only passed `diverged.rs`.
+        missing.is_prefix = matches!(inclusion, Some(Inclusion::Included | Inclusion::Unanswered));
+        let (why, path) = (with_advice(&finding, &self.path), self.path.clone());
+        if let Ok(Err(error)) = blocking(move || record(&path, &finding, missing)).await {
+            tracing::warn!(%error, "failed to record that this member was rolled back; do not start it again");
+        }
+        self.stop.set_as(missing.exit(), &why);
+    }
+
+    /// None if the leader cannot be reached.
+    async fn ask_for_inclusion(&self, leader: MemberId) -> Option<Inclusion> {
+        let Some(applied) = self.history.applied_entry() else {
+            return Some(Inclusion::Included);
+        };
+        let request = PingRequest {
+            applied: Some(applied),
+            ..PingRequest::default()
+        };
+
+        let mut client = self.peers.client(leader, Purpose::Control)?;
+        let patience = INCLUSION_PATIENCE_FACTOR * self.peers.patience();
+        let reply = tokio::time::timeout(patience, client.ping(request)).await;
+        Some(reply.ok()?.ok()?.get_ref().inclusion())
+    }
 }
 
-fn record(path: &Path, finding: &str) -> Result<(), StorageError> {
-    let written = std::fs::write(path, format!("{finding}\n"));
+fn record(path: &Path, finding: &str, missing: Missing) -> Result<(), StorageError> {
+    let missing = serde_json::to_string(&missing).expect("numbers can be serialized");
+    let written = std::fs::write(path, format!("{finding}\n{missing}\n"));
     written.map_err(|error| StorageError::io("write", path, error))?;
     dirs::sync(path)?;
     dirs::sync(&path.with_file_name(""))

@@ -122,7 +122,7 @@ impl RaftNode {
             });
         }
 
-        self.rollback.check_heartbeat(&request).await?;
+        self.rollback.check_heartbeat(&request)?;
         let answer = self.raft().append_entries(request).await.map_err(stopped)?;
         Ok(wire::append_reply_to_pb(&answer))
     }
@@ -141,13 +141,24 @@ impl RaftNode {
     pub async fn pre_vote(&self, request: pb::VoteRequest) -> Result<pb::VoteReply, Status> {
         let request = wire::vote_request_from_pb(request).map_err(|error| unreadable(&error))?;
         let reply = self.decide_pre_vote(request).await.map_err(stopped)?;
-        Ok(wire::vote_reply_to_pb(&reply))
+        Ok(pb::VoteReply {
+            applied: reply
+                .vote_granted
+                .then(|| self.history.applied_entry())
+                .flatten(),
+            ..wire::vote_reply_to_pb(&reply)
+        })
     }
 
     pub async fn transfer(
         &self,
         request: pb::TransferLeaderRequest,
     ) -> Result<pb::TransferLeaderReply, Status> {
+        if request.to == self.member_id.0 && !self.refusals().may_lead() {
+            let refusal = "the member's data is outvoted".to_owned();
+            return Ok(pb::TransferLeaderReply { refusal });
+        }
+
         let request = wire::transfer_from_pb(request).map_err(|error| unreadable(&error))?;
         let term = request.from_leader().leader_id.term;
         if term == self.stored_term() {

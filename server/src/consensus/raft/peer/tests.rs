@@ -85,7 +85,7 @@ impl Follower {
         let membership = encode_stored(&Stored::new(founded, voters.into()));
         let from = snapshot::Sender {
             vote: leader_vote(1, ONE),
-            landmarks: Vec::new(),
+            ..snapshot::Sender::default()
         };
         let parts = snapshot::parts(Arc::clone(&leader), from, snapshot::FORMAT);
         let parts = ReceiverStream::new(parts).map(|mut part| {
@@ -254,7 +254,7 @@ async fn a_new_leader_changes_a_followers_role_and_its_entries_do_not() {
 /// After a crash a member may not know that its last entries are committed. A leader of a cluster
 /// that was founded again can have other commands at the same positions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_command_at_an_uncommitted_position_stops_a_follower() {
+async fn another_command_at_an_uncommitted_position_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let follower = Follower::start(dir.path()).await;
     let command = InternalRaftRequest {
@@ -275,9 +275,8 @@ async fn another_command_at_an_uncommitted_position_stops_a_follower() {
         ..append_after(leader_vote(2, OTHER), at(1, 2))
     };
     history.check_append(&probe(checksum)).unwrap();
-    history.check_append(&probe(!checksum)).unwrap_err();
-    let why = follower.member.node.failed().await.to_string();
-    assert!(why.contains("has another history"), "{why}");
+    let why = history.check_append(&probe(!checksum)).unwrap_err();
+    assert!(why.message().contains("different commands"), "{why}");
 }
 
 /// Starts a member that takes every call and answers none, as one with a stalled disk does.

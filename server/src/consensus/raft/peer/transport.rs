@@ -29,16 +29,17 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
-use prost::Message;
 use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
-use crate::consensus::peer::identity::{is_removed_member, is_unknown_member};
+use crate::consensus::peer::identity::{self, is_removed_member, is_unknown_member};
 use crate::consensus::peer::{Client, Peers, Purpose, probe};
 use crate::consensus::raft::entry::{PeerNode, TypeConfig, position};
 use crate::consensus::raft::failure::StopSignal;
+use crate::consensus::raft::guards::other_origin::OriginGuard;
+use crate::consensus::raft::guards::refusals;
 use crate::consensus::raft::guards::rolled_back::Acknowledged;
 use crate::consensus::raft::landmarks::Landmarks;
 use crate::consensus::raft::log::LogStore;
@@ -73,6 +74,7 @@ pub(crate) struct Transport {
     pub(crate) log: LogStore,
     pub(crate) revisions: Arc<Revisions>,
     pub(crate) landmarks: Arc<Landmarks>,
+    pub(crate) origin: Arc<OriginGuard>,
     pub(crate) snapshots: OutgoingSnapshots,
     pub(crate) log_cutoff: LogCutoff,
     pub(crate) heartbeat_acks: HeartbeatAcks,
@@ -93,6 +95,7 @@ pub(crate) struct Peer {
     log: LogStore,
     revisions: Arc<Revisions>,
     landmarks: Arc<Landmarks>,
+    origin: Arc<OriginGuard>,
     snapshots: OutgoingSnapshots,
     log_cutoff: LogCutoff,
     heartbeat_acks: HeartbeatAcks,
@@ -140,11 +143,14 @@ impl Transport {
         target: MemberId,
         node: &PeerNode,
         request: &VoteRequest<TypeConfig>,
-    ) -> Option<VoteResponse<TypeConfig>> {
+    ) -> Option<pb::VoteReply> {
         let peer = self.client(target.0, node, Purpose::Control);
         let mut client = peer.client(Purpose::Control).ok()?;
-        let reply = client.pre_vote(wire::vote_request_to_pb(request)).await;
-        peer.vote_reply(reply).ok()
+        let asking = async {
+            self.origin.check_voter(target).await?;
+            client.pre_vote(wire::vote_request_to_pb(request)).await
+        };
+        peer.vote_reply(asking.await).ok()
     }
 
     fn client(&self, target: u64, node: &PeerNode, purpose: Purpose) -> Peer {
@@ -160,6 +166,7 @@ impl Transport {
             log: self.log.clone(),
             revisions: Arc::clone(&self.revisions),
             landmarks: Arc::clone(&self.landmarks),
+            origin: Arc::clone(&self.origin),
             snapshots: self.snapshots.clone(),
             log_cutoff: self.log_cutoff.clone(),
             heartbeat_acks: self.heartbeat_acks.clone(),
@@ -206,26 +213,25 @@ impl Peer {
     }
 
     /// Refuses to send a snapshot that would open the store to everybody, or destroy writes.
-    fn check_snapshot_receiver(&self, receiver: &pb::PingReply) -> Result<(), Status> {
+    async fn check_snapshot_receiver(&self, receiver: &pb::PingReply) -> Result<(), Status> {
         if !receiver.auth && self.store.has_auth_enabled() {
             return Err(Status::failed_precondition(
                 "the member's release cannot enforce authentication; upgrade it",
             ));
         }
 
-        // The receiver cannot see this itself once this member's revision has overtaken its own.
+        // The receiver cannot see this itself, because it has not got as far as this member.
         if let Some(data) = &receiver.data
+            && (data.log_index > 1 || data.started_with_data)
             && let Some(own) = self.revisions.at(data.log_index)
-            && data.revision > *own.end()
+            && !own.contains(&data.revision)
         {
-            return Err(Status::failed_precondition(format!(
-                "the member keeps its data because of a data mismatch: at log index {} it has revision {}, and the leader at most {}",
-                data.log_index,
-                data.revision,
-                own.end()
+            return Err(refusals::status(&format!(
+                "at log index {} it has revision {}, which the leader did not have there",
+                data.log_index, data.revision
             )));
         }
-        Ok(())
+        self.origin.check_receiver(self.target).await
     }
 
     /// Logs the failure, and delays openraft's next attempt.
@@ -246,10 +252,13 @@ impl Peer {
     /// Records a failed RPC and converts it into the error that makes openraft back off and retry.
     /// Stops this member if the peer reports that it was removed.
     fn unreachable(&self, status: &Status) -> Unreachable<TypeConfig> {
-        self.peers.record_failure(self.target, status);
+        // A peer with other data does answer, and `jobs/corruption_check` explains it.
+        if !refusals::is_refusal(status) {
+            self.peers.record_failure(self.target, status);
+        }
         if is_removed_member(status) {
             self.stop.set_removed();
-        } else if is_unknown_member(status) {
+        } else if is_unknown_member(status) && identity::may_log(self.target, "rejection") {
             tracing::error!(
                 remote_peer_id = %self.target,
                 error = status.message(),
@@ -323,8 +332,13 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let mut client = self.client(Purpose::Control)?;
-        let reply = within(&option, client.vote(wire::vote_request_to_pb(&rpc))).await?;
-        self.vote_reply(reply)
+        let (origin, target) = (&self.origin, self.target);
+        let asking = async {
+            origin.check_voter(target).await?;
+            client.vote(wire::vote_request_to_pb(&rpc)).await
+        };
+        let reply = within(&option, asking).await?;
+        wire::vote_reply_from_pb(self.vote_reply(reply)?).map_err(|error| unreadable(&error))
     }
 
     /// Sends the current state of the store, which may be ahead of openraft's snapshot marker.
@@ -344,7 +358,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             tracing::debug!(to = %self.target, error = %status, "no snapshot for a member that is unreachable");
             StreamingError::Unreachable(self.unreachable(&status))
         })?;
-        if let Err(status) = self.check_snapshot_receiver(&answer) {
+        if let Err(status) = self.check_snapshot_receiver(&answer).await {
             return Err(self.snapshot_failed(&status, cancel).await);
         }
         let log_hold = self.snapshots.hold_log();
@@ -356,6 +370,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let sender = snapshot::Sender {
             vote: wire::vote_to_pb(&vote),
             landmarks: self.landmarks.get(),
+            origin: self.origin.get(),
         };
         let parts = snapshot::parts(store, sender, answer.snapshot_format);
         let (parts, relayed) = spool::relay(Arc::clone(&self.store), parts);
@@ -423,8 +438,10 @@ impl Peer {
             );
         }
         let (term, sent) = (request.vote.leader_id.term, clock::now());
-        let request = wire::append_to_pb(&request);
-        self.peers.sent(self.target, request.encoded_len());
+        let mut request = wire::append_to_pb(&request);
+        if self.heartbeats.is_none() {
+            request.command = self.landmarks.last_command();
+        }
         let exchange = HeartbeatStream::exchange(self.heartbeats.take(), client, request);
         let exchanged = tokio::time::timeout(self.election, exchange).await;
         let exchanged =
@@ -477,18 +494,22 @@ impl Peer {
             .await;
         let log_cutoff = self.log_cutoff.watch();
 
+        // A founder that has always been alone must get the call, even under another member ID.
+        if let Err(status) = self.origin.check_follower(self.target).await
+            && !identity::is_other_member(&status)
+        {
+            return Err(self.unreachable(&status).into());
+        }
+
         let mut client = self.client(Purpose::Log)?;
-        let (peers, target) = (Arc::clone(&self.peers), self.target);
         let (mut log, started_with_data) = (Some(self.log.clone()), self.started_with_data);
         let requests = coalesce_commits(input).map(move |request| {
             let first = log.take().zip(request.prev_log_id);
-            let request = pb::AppendRequest {
+            pb::AppendRequest {
                 started_with_data: started_with_data && first.is_some(),
                 previous_checksum: first.and_then(|(log, at)| log.checksum(position(&at))),
                 ..wire::append_to_pb(&request)
-            };
-            peers.sent(target, request.encoded_len());
-            request
+            }
         });
         let opened = client.append(requests).await;
         let replies = opened.map_err(|status| self.unreachable(&status))?;
@@ -513,10 +534,10 @@ impl Peer {
     fn vote_reply(
         &self,
         reply: Result<tonic::Response<pb::VoteReply>, Status>,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<pb::VoteReply, RPCError<TypeConfig>> {
         let reply = reply.map_err(|status| self.unreachable(&status))?;
         self.record_reply();
-        wire::vote_reply_from_pb(reply.into_inner()).map_err(|error| unreadable(&error))
+        Ok(reply.into_inner())
     }
 }
 

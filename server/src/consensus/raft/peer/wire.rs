@@ -87,6 +87,7 @@ pub(crate) fn append_to_pb(request: &AppendEntriesRequest<TypeConfig>) -> pb::Ap
         entries: request.entries.iter().map(entry).collect(),
         previous_checksum: None,
         started_with_data: false,
+        command: None,
     }
 }
 
@@ -169,6 +170,7 @@ pub(crate) fn vote_reply_to_pb(reply: &VoteResponse<TypeConfig>) -> pb::VoteRepl
         vote: Some(vote_to_pb(&reply.vote)),
         last: position_to_pb(reply.last_log_id.as_ref()),
         granted: reply.vote_granted,
+        applied: None,
     }
 }
 

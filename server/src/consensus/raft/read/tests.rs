@@ -93,6 +93,7 @@ impl Follower {
                     vote,
                     last,
                     granted,
+                    applied: None,
                 };
                 std::future::ready(Ok::<_, Status>(Response::new(reply)))
             });

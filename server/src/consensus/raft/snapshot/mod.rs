@@ -40,7 +40,9 @@ use tonic::Status;
 
 use crate::consensus::raft::entry::{TypeConfig, Vote, decode_stored, log_id};
 use crate::consensus::raft::node::RaftNode;
+use crate::consensus::raft::origin;
 use crate::consensus::raft::peer::wire;
+use crate::consensus::raft::refusals::{self, Role};
 use crate::consensus::raft::state_machine::SnapshotData;
 use crate::consensus::spool::{self, RelayError};
 use crate::runtime::tasks::{BackgroundThread, blocking};
@@ -153,6 +155,7 @@ impl Drop for LogHold {
 pub(crate) struct Sender {
     pub(crate) vote: pb::Vote,
     pub(crate) landmarks: Vec<pb::Landmark>,
+    pub(crate) origin: Option<pb::Origin>,
 }
 
 /// Streams a snapshot of the current store, for a member that supports formats up to `format_max`.
@@ -203,6 +206,7 @@ fn head(
     let head = pb::SnapshotHead {
         vote: Some(from.vote),
         landmarks: from.landmarks,
+        origin: from.origin,
         applied: Some(pb::LogPosition {
             term: applied.term,
             index: applied.index,
@@ -331,6 +335,7 @@ impl RaftNode {
         let from = Sender {
             vote: pb::Vote::default(),
             landmarks: self.transport.landmarks.get(),
+            origin: self.origin(),
         };
         let parts = parts(Arc::clone(&store), from, format_max);
         let (parts, relayed) = spool::relay(store, parts);
@@ -385,7 +390,21 @@ impl RaftNode {
             },
             snapshot: SnapshotData::received(receiving),
         };
-        self.rollback.expect_snapshot(applied.index);
+
+        // The transfer takes long enough for a verdict, or for entries of another leader.
+        let digest = head.origin.map(|origin| origin.digest);
+        if digest.is_some() {
+            self.check_origin(from, digest, Role::Other).await?;
+        }
+        if !self.refusals().may_lead() {
+            return Err(refusals::status("its data is outvoted"));
+        }
+
+        let (store, origin) = (Arc::clone(store), head.origin);
+        let stored = blocking(move || origin::expect_snapshot(&store, applied.index, origin));
+        stored.await?.map_err(receive_error)?;
+        let earlier_origin = self.transport.origin.replace(origin);
+        let earlier_snapshot = self.rollback.expect_snapshot(applied.index);
         let answer = self
             .raft()
             .install_full_snapshot(vote, snapshot)
@@ -393,6 +412,9 @@ impl RaftNode {
             .map_err(|error| Status::unavailable(error.to_string()))?;
         if answer.vote == vote {
             self.transport.landmarks.replace(head.landmarks).await;
+        } else {
+            self.rollback.forget_snapshot(earlier_snapshot);
+            self.transport.origin.replace(earlier_origin);
         }
         Ok(pb::SnapshotReply {
             vote: Some(wire::vote_to_pb(&answer.vote)),

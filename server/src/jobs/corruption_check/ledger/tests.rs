@@ -1,11 +1,13 @@
 //! Plays members whose ledgers exchange reports and hashes, against the truth about their data.
 
 use ballast_api::ballast::v1::Mismatches;
+use ballast_api::etcdserverpb::HashKvResponse;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
 use super::*;
+use crate::consensus::raft::revisions::Point;
 
 /// A member whose data is a number: members with the same revisions and content are equal.
 struct Member {
@@ -14,6 +16,9 @@ struct Member {
     offset: i64,
     content: u32,
     applied: u64,
+    is_voter: bool,
+    runs: bool,
+    process: u64,
     revisions: Revisions,
     ledger: Ledger,
 }
@@ -26,16 +31,11 @@ struct World {
 }
 
 impl Member {
-    fn own(&self) -> Own {
-        Own {
-            log_index: self.applied,
-            keys: self.id.0,
-        }
-    }
-
     fn is_stopped(&self) -> bool {
         let known = self.ledger.mismatches();
-        known.iter().any(|mismatch| blames(mismatch, self.id))
+        known
+            .iter()
+            .any(|mismatch| self.ledger.withholds_keys_for(mismatch))
     }
 
     fn report(&self) -> DataReport {
@@ -47,7 +47,10 @@ impl Member {
             mismatches: Some(Mismatches {
                 mismatches: self.ledger.mismatches(),
                 stopped: self.is_stopped(),
+                ..Mismatches::default()
             }),
+            process: self.process,
+            outvotes: self.ledger.outvoted_processes(),
             ..DataReport::default()
         }
     }
@@ -61,6 +64,9 @@ impl World {
             offset,
             content,
             applied: 0,
+            is_voter: true,
+            runs: true,
+            process: id + 1,
             revisions: Revisions::default(),
             ledger: Ledger::new(MemberId(id), Start::default(), Vec::new()),
         };
@@ -74,7 +80,10 @@ impl World {
     /// The member forgets all but its stored mismatches.
     fn restart(&mut self, index: usize) {
         let member = &mut self.members[index];
-        member.ledger = Ledger::new(member.id, Start::default(), member.ledger.mismatches());
+        let mut stored = member.ledger.mismatches();
+        stored.retain(|mismatch| !mismatch.undecided);
+        member.ledger = Ledger::new(member.id, Start::default(), stored);
+        member.process += 100;
         member.revisions = Revisions::default();
         member.revisions.record(Point {
             index: member.applied,
@@ -101,6 +110,7 @@ impl World {
         }
 
         let mut turns: Vec<usize> = (0..self.members.len()).collect();
+        turns.retain(|turn| self.members[*turn].runs);
         turns.shuffle(&mut self.random);
         for turn in turns {
             self.compare(turn);
@@ -110,26 +120,34 @@ impl World {
     fn compare(&mut self, index: usize) {
         let own_id = self.members[index].id;
         let peers = self.members.iter().filter(|member| member.id != own_id);
-        let peers: Vec<_> = peers
+        let listed = peers
+            .clone()
+            .map(|peer| (peer.id, listed(peer.is_voter, peer.runs)));
+        let listed = listed.collect();
+        let running = peers.filter(|peer| peer.runs);
+        let peers: Vec<_> = running
             .map(|peer| (peer.id, peer.report(), peer.content))
             .collect();
-        let ids: Vec<_> = peers.iter().map(|(id, ..)| *id).collect();
 
         let member = &mut self.members[index];
-        let own = member.own();
-        member.ledger.set_peers(&ids);
+        member.ledger.set_peers(&listed);
+        member.ledger.set_own(member.report(), member.is_voter);
         for (id, report, _) in &peers {
-            (member.ledger).record_report(*id, report, own, &member.revisions, &[]);
+            (member.ledger).record_report(*id, report.clone(), None, &member.revisions, &[]);
+            member.ledger.decide();
         }
 
-        let asked = member.ledger.peers_to_read(|_| true);
+        let asked = member.ledger.peers_to_read();
         let answers = peers.iter().filter(|(id, ..)| asked.contains(id));
         let hashes = Hashes {
+            log_index: member.applied,
             revision: 1,
             own: member.content,
             peers: answers.map(|(id, _, content)| (*id, *content)).collect(),
         };
-        member.ledger.record_reading(&hashes, own);
+        if !asked.is_empty() {
+            member.ledger.record_reading(&hashes);
+        }
     }
 
     fn stopped(&self) -> Vec<bool> {
@@ -145,44 +163,48 @@ impl World {
     }
 }
 
-/// Who must stop: whoever has a lower revision than another, or differs from a majority.
-fn wrong_in(data: &[(i64, u32)]) -> Vec<bool> {
-    let count = |wanted| data.iter().filter(|other| **other == wanted).count();
-    let is_wrong = |own: &(i64, u32)| {
-        let outvotes = |other: &(i64, u32)| {
-            other.0 == own.0 && other.1 != own.1 && 2 * count(*other) > data.len()
-        };
-        data.iter().any(|other| other.0 > own.0 || outvotes(other))
-    };
-    data.iter().map(is_wrong).collect()
+fn listed(is_voter: bool, answers: bool) -> Listed {
+    Listed {
+        is_voter,
+        answers,
+        past: Past::HasRun,
+    }
 }
 
 #[test]
-fn exactly_the_wrong_members_stop_and_they_serve_again_once_all_are_equal() {
+fn a_majority_of_the_voters_is_never_blamed_and_all_others_stop_until_they_are_equal() {
     for seed in 0..300 {
         let mut random = StdRng::seed_from_u64(seed);
-        let data: Vec<(i64, u32)> = (0..random.random_range(2..=5))
-            .map(|_| {
-                let offset = [0, 0, 0, 0, 0, 1, 500][random.random_range(0..7)];
-                (offset, [0, 0, 0, 1, 2][random.random_range(0..5)])
+        let (voters, learners) = (random.random_range(1..=5), random.random_range(0..=2));
+        let majority = voters / 2 + 1;
+        let data: Vec<(i64, u32)> = (0..voters + learners)
+            .map(|index| {
+                let others = [(9, 0), (9, 1), (8, 2), (10, 3), (500, 4)];
+                others[if index < majority {
+                    0
+                } else {
+                    random.random_range(0..5)
+                }]
             })
             .collect();
-        let (mut world, wrong) = (World::new(seed, &data), wrong_in(&data));
+        let mut world = World::new(seed, &data);
+        for learner in &mut world.members[voters..] {
+            learner.is_voter = false;
+        }
 
         for _ in 0..20 {
             world.step();
             world.restart(random.random_range(0..data.len()));
-            let mut stopped = world.stopped().into_iter().zip(&wrong);
-            assert!(
-                stopped.all(|(stops, is_wrong)| !stops || *is_wrong),
-                "seed {seed}"
-            );
+            for member in &world.members[..majority] {
+                assert!(!member.ledger.is_blamed(), "seed {seed}: {data:?}");
+            }
         }
+        let wrong: Vec<_> = data.iter().map(|own| *own != data[0]).collect();
         assert_eq!(world.settle(), wrong, "seed {seed}: {data:?}");
 
         for index in 0..data.len() {
             let member = &mut world.members[index];
-            (member.offset, member.content) = (500, 0);
+            (member.offset, member.content) = data[0];
             world.restart(index);
         }
         world.settle();
@@ -193,50 +215,67 @@ fn exactly_the_wrong_members_stop_and_they_serve_again_once_all_are_equal() {
 }
 
 #[test]
-fn a_lower_side_that_overtakes_the_other_stays_wrong_until_that_is_removed() {
-    let mut world = World::new(1, &[(3, 7), (0, 8), (0, 8)]);
-    assert_eq!(world.settle(), [false, true, true]);
+fn a_majority_that_serves_does_not_pause_when_another_revision_arrives() {
+    for seed in 0..100 {
+        let mut world = World::new(seed, &[(0, 7), (0, 7), (3, 8)]);
+        world.members[2].runs = false;
+        world.settle();
 
-    for offset in [3, 9] {
-        for index in [1, 2] {
-            world.members[index].offset = offset;
-            world.restart(index);
+        world.members[2].runs = true;
+        for _ in 0..20 {
+            world.step();
+            assert_eq!(world.stopped()[..2], [false; 2], "seed {seed}");
         }
-        assert_eq!(world.settle(), [false, true, true], "at offset {offset}");
+        assert!(world.stopped()[2], "seed {seed}");
+    }
+}
+
+#[test]
+fn two_revisions_both_withhold_keys_until_a_majority_decides_and_its_verdict_stands() {
+    let mut world = World::new(1, &[(0, 7), (0, 7), (3, 8)]);
+    world.members[1].runs = false;
+    assert_eq!(world.settle(), [true, false, true]);
+    world.members[1].runs = true;
+    assert_eq!(world.settle(), [false, false, true]);
+
+    // The revisions may meet again, or change their order.
+    world.members[1].runs = false;
+    for offset in [3, 0, -1] {
+        world.members[2].offset = offset;
+        world.restart(0);
+        world.restart(2);
+        assert_eq!(world.settle(), [false, false, true], "at offset {offset}");
     }
 
-    world.members.remove(0);
-    assert_eq!(world.settle(), [false, false]);
+    world.members.pop();
+    world.settle();
+    assert_eq!(world.members[0].ledger.mismatches(), []);
 }
 
 #[test]
-fn a_member_that_joins_the_right_side_does_not_yield_to_a_wrong_one_that_has_overtaken() {
-    let mut world = World::new(1, &[(3, 7), (0, 8), (3, 7)]);
-    assert_eq!(world.settle(), [false, true, false]);
-    world.members[1].offset = 9;
-    world.restart(1);
-
-    let newcomer = &mut world.members[2];
-    newcomer.id = MemberId(9);
-    newcomer.ledger = Ledger::new(newcomer.id, Start::default(), Vec::new());
-    assert_eq!(world.settle(), [false, true, false]);
+fn a_learner_puts_no_voter_in_doubt() {
+    let mut world = World::new(1, &[(0, 7), (0, 7), (3, 8)]);
+    (world.members[1].runs, world.members[2].is_voter) = (false, false);
+    assert_eq!(world.settle(), [false, false, true]);
 }
 
 #[test]
-fn a_finding_from_before_a_rebuild_does_not_stop_the_rebuilt_member() {
-    let mut world = World::new(1, &[(0, 8), (0, 7), (0, 7)]);
-    assert_eq!(world.settle(), [true, false, false]);
+fn a_report_from_before_a_rebuild_does_not_stop_the_rebuilt_member() {
+    for wrong in [(0, 8), (3, 8)] {
+        let mut world = World::new(1, &[wrong, (0, 7), (0, 7)]);
+        assert_eq!(world.settle(), [true, false, false]);
 
-    let (stale, rebuilt) = (world.members[1].report(), &mut world.members[0]);
-    let start = Start {
-        revision: 1,
-        replaced_at: world.log.len() as u64,
-    };
-    rebuilt.ledger = Ledger::new(rebuilt.id, start, rebuilt.ledger.mismatches());
-    rebuilt.ledger.set_peers(&[MemberId(1), MemberId(2)]);
-    let own = rebuilt.own();
-    (rebuilt.ledger).record_report(MemberId(1), &stale, own, &rebuilt.revisions, &[]);
-    assert!(!rebuilt.is_stopped());
+        (world.members[0].offset, world.members[0].content) = (0, 7);
+        world.restart(0);
+        let start = Start {
+            revision: 1,
+            replaced_at: world.log.len() as u64,
+        };
+        let rebuilt = &mut world.members[0];
+        rebuilt.ledger = Ledger::new(rebuilt.id, start, rebuilt.ledger.mismatches());
+        world.compare(0);
+        assert!(!world.members[0].is_stopped());
+    }
 }
 
 #[test]
@@ -244,19 +283,19 @@ fn a_difference_that_is_seen_once_stops_nobody() {
     let mut world = World::new(1, &[(0, 7), (0, 7), (0, 7)]);
     world.settle();
     let (ahead, member) = (world.members[1].report(), &mut world.members[0]);
-    let own = member.own();
 
     let report = DataReport {
         revision: ahead.revision + 1_000,
         ..ahead
     };
-    (member.ledger).record_report(MemberId(1), &report, own, &member.revisions, &[]);
+    (member.ledger).record_report(MemberId(1), report, None, &member.revisions, &[]);
     let hashes = Hashes {
+        log_index: member.applied,
         revision: 1,
         own: 8,
         peers: vec![(MemberId(1), 7), (MemberId(2), 7)],
     };
-    assert!(member.ledger.record_reading(&hashes, own));
+    assert!(member.ledger.record_reading(&hashes));
 
     assert_eq!(member.ledger.mismatches(), []);
     assert_eq!(world.settle(), [false; 3]);
@@ -264,30 +303,22 @@ fn a_difference_that_is_seen_once_stops_nobody() {
 
 #[test]
 fn the_hashes_of_compactions_decide_even_if_no_reading_ever_finishes() {
-    let (revisions, own) = (
-        Revisions::default(),
-        Own {
-            log_index: 9,
-            keys: 1,
-        },
-    );
+    let revisions = Revisions::default();
     revisions.record(Point {
         index: 9,
         revision: 9,
     });
+    let start = Start {
+        revision: 4,
+        replaced_at: 0,
+    };
     let (mut ledger, peers) = (
-        Ledger::new(
-            MemberId(0),
-            Start {
-                revision: 4,
-                replaced_at: 0,
-            },
-            Vec::new(),
-        ),
+        Ledger::new(MemberId(0), start, Vec::new()),
         [1, 2].map(MemberId),
     );
-    ledger.set_peers(&peers);
+    ledger.set_peers(&peers.map(|id| (id, listed(true, true))).into());
     ledger.record_unfinished_reading();
+
     let mut compact = |at: i64, their_previous: i64, their_hash: u32| {
         let compaction = HashKv {
             hash: 7,
@@ -307,11 +338,11 @@ fn the_hashes_of_compactions_decide_even_if_no_reading_ever_finishes() {
             ..DataReport::default()
         };
         for id in [peers, peers].concat() {
-            ledger.record_report(id, &report, own, &revisions, &[compaction]);
+            ledger.record_report(id, report.clone(), None, &revisions, &[compaction]);
         }
         let known = ledger.mismatches();
         let is_wrong = known.iter().any(|mismatch| blames(mismatch, MemberId(0)));
-        (ledger.peers_to_read(|_| true).len(), is_wrong)
+        (ledger.peers_to_read().len(), is_wrong)
     };
 
     assert_eq!(compact(3, 2, 7), (2, false), "it covers too few records");

@@ -1,0 +1,197 @@
+//! Finds the peers of another origin or history, and decides which side goes on.
+//!
+//! Such members give each other no vote and no entry, so a leader proves a majority. The one
+//! exception keeps a store that began empty by mistake from being served.
+
+use ballast_api::MemberId;
+use ballast_api::ballast::v1::Mismatch;
+use ballast_api::ballast::v1::mismatch::Kind;
+use ballast_api::ballastpeerpb::DataReport;
+
+use super::{Ground, Ledger, Past, Peer, blame, is_apart, peer_in, revisions};
+use crate::consensus::raft::origin::{EMPTY, describe};
+use crate::request::mismatches::blames;
+
+/// Why this member shares no log with a peer.
+#[derive(Clone, Debug)]
+pub(crate) struct Evidence {
+    pub(crate) kind: Kind,
+    pub(crate) text: String,
+    /// It also holds for a leader that the peer now is or follows.
+    pub(crate) is_of_leader: bool,
+}
+
+impl Ledger {
+    /// Begins or ends the finding that the peer is apart. `refused` is what the guards have seen.
+    pub(super) fn compare_beginnings(&mut self, id: MemberId, refused: Option<&Evidence>) {
+        let peer = &self.peers[&id];
+        let evidence = if self.own.unused || peer.report.unused {
+            None
+        } else {
+            let seen = self.other_origin(peer).or_else(|| refused.cloned());
+            seen.or_else(|| self.evidence_of_peer(id, peer))
+        };
+        let Some(evidence) = evidence else {
+            if !self.outlasts_evidence(peer) {
+                self.peer(id).apart = None;
+            }
+            return;
+        };
+
+        let mut found = peer.apart.clone().unwrap_or_else(|| {
+            let index = self.own.log_index.max(self.start.replaced_at + 1);
+            let revisions = [self.own.revision, peer.report.revision];
+            Mismatch {
+                evidence: evidence.text.clone(),
+                ..self.finding(id, evidence.kind, index, revisions)
+            }
+        });
+        if let Some((wrong, ground)) = self.verdict_of_report(id, &found, &evidence) {
+            found = blame(found, wrong, ground);
+        }
+
+        let peer = self.peer(id);
+        (peer.apart, peer.revisions) = (Some(found), revisions::Compared::default());
+    }
+
+    fn other_origin(&self, peer: &Peer) -> Option<Evidence> {
+        let (own, theirs) = (&self.own, &peer.report);
+        let text = if let Some((own, theirs)) = own.origin.zip(theirs.origin) {
+            let (one, other) = (describe(&own), describe(&theirs));
+            (own != theirs).then(|| format!("one began with {one}, and the other with {other}"))?
+        } else {
+            // Without origins, only a member that has applied no command shows how it began.
+            let is_restored = theirs.log_index == 1 && theirs.started_with_data;
+            let (one, other) = (own.first_revision, theirs.revision);
+            (is_restored && one != 0 && one != other)
+                .then(|| format!("one began at revision {one}, and the other at {other}"))?
+        };
+
+        Some(Evidence {
+            kind: Kind::Origin,
+            text,
+            is_of_leader: theirs.leader != 0,
+        })
+    }
+
+    /// Often only one of the two can see the difference. Its word never outvotes this member.
+    fn evidence_of_peer(&self, id: MemberId, peer: &Peer) -> Option<Evidence> {
+        let concerns_this_member =
+            |theirs: &&Mismatch| match (theirs.founded_apart, blames(theirs, id)) {
+                // The peer has stopped for this member's data.
+                (true, true) => peer_in(theirs, id) == Some(self.own_id) && peer.apart.is_some(),
+                // Other founders have stopped for the peer's data.
+                (true, false) => self.is_empty_beside(peer, theirs.kind()),
+                // The peer is outvoted, and this member is of the majority.
+                (false, true) => {
+                    let is_refuted = theirs.kind() == Kind::Origin && self.has_origin_of(peer);
+                    is_apart(theirs)
+                        && !is_refuted
+                        && (self.own.leader != 0 || peer.apart.is_some())
+                }
+                (false, false) => false,
+            };
+
+        let theirs = peer.reported().find(concerns_this_member)?;
+        (!self.has_leader_of(peer)).then(|| Evidence {
+            kind: theirs.kind(),
+            text: theirs.evidence.clone(),
+            is_of_leader: false,
+        })
+    }
+
+    /// A member whose history is outvoted takes no more messages that could show the conflict. And
+    /// an empty store stays stopped while its founder with data starts again.
+    fn outlasts_evidence(&self, peer: &Peer) -> bool {
+        let verdict = peer
+            .apart
+            .as_ref()
+            .filter(|found| blames(found, self.own_id));
+        verdict.is_some_and(|verdict| {
+            if verdict.founded_apart {
+                peer.report.started_with_data && !self.has_leader_of(peer)
+            } else {
+                verdict.kind() == Kind::History
+            }
+        })
+    }
+
+    /// The verdict that follows from the peer's latest report, if any does.
+    fn verdict_of_report(
+        &self,
+        id: MemberId,
+        found: &Mismatch,
+        evidence: &Evidence,
+    ) -> Option<(MemberId, Ground)> {
+        let peer = &self.peers[&id];
+        if self.is_empty_beside(peer, found.kind()) && peer.report.leader == 0 {
+            return Some((self.own_id, Ground::FoundedEmpty));
+        }
+        let theirs = peer.reported_with(self.own_id);
+        if theirs.is_some_and(|theirs| theirs.founded_apart && blames(theirs, id)) {
+            return Some((id, Ground::FoundedEmpty));
+        }
+
+        // A store that began empty has yet to say whether it makes way for this member.
+        let may_make_way =
+            found.kind() == Kind::Origin && began_empty(&peer.report) && theirs.is_none();
+        // A leader of an older release does not say whether it has a quorum.
+        let may_be_alone = peer.is_older_release()
+            && self.has_majority(|voter_id, voter| voter_id != id && voter.agrees());
+        let is_outvoted = evidence.is_of_leader && !self.goes_on(found.kind());
+        (is_outvoted && !may_make_way && !may_be_alone).then_some((self.own_id, Ground::Outvoted))
+    }
+
+    /// Outvotes the peer if this member is of a majority. That also overturns a verdict, as when
+    /// one member after the other is restored.
+    pub(super) fn decide_apart(&mut self, id: MemberId) {
+        let Some(mut found) = self.peers[&id].apart.clone() else {
+            return;
+        };
+        let is_final =
+            blames(&found, self.own_id) && (found.founded_apart || found.kind() == Kind::History);
+        if self.goes_on(found.kind()) && !is_final {
+            found = blame(found, id, Ground::Outvoted);
+        }
+
+        let peer = self.peer(id);
+        if !found.undecided {
+            peer.mismatch = None;
+        }
+        peer.apart = Some(found);
+    }
+
+    /// Whether a majority of the voters shares this member's log.
+    fn goes_on(&self, kind: Kind) -> bool {
+        let shares_origin = |_, peer: &Peer| {
+            peer.listed.answers && peer.apart.is_none() && self.has_origin_of(peer)
+        };
+        self.own.leader != 0 || (kind == Kind::Origin && self.has_majority(shares_origin))
+    }
+
+    /// Whether this member's store began empty, without this peer, a founder that has data.
+    fn is_empty_beside(&self, peer: &Peer, kind: Kind) -> bool {
+        // Only a restore gives a listed ID another origin, and it derives only the founders' IDs.
+        let is_founder = match peer.listed.past {
+            Past::HasRun => false,
+            Past::AbsentFounder => true,
+            Past::Absent => kind == Kind::Origin,
+        };
+        is_founder && began_empty(&self.own) && peer.report.started_with_data
+    }
+
+    fn has_origin_of(&self, peer: &Peer) -> bool {
+        self.own.origin.is_some() && self.own.origin == peer.report.origin
+    }
+
+    fn has_leader_of(&self, peer: &Peer) -> bool {
+        self.own.leader != 0 && self.own.leader == peer.report.leader
+    }
+}
+
+fn began_empty(report: &DataReport) -> bool {
+    match report.origin {
+        Some(origin) => origin == EMPTY,
+        None => report.first_revision == EMPTY.revision,
+    }
+}
