@@ -1,6 +1,7 @@
 //! Runs clusters whose members are the real servers of all releases and of the working tree.
 
 mod released;
+mod restores;
 
 use std::process::Command;
 use std::time::Duration;
@@ -475,19 +476,8 @@ async fn a_cluster_that_the_first_release_restored_with_users_can_be_upgraded() 
     command::stdout(save.env_clear().arg(&file))?;
 
     let mut cluster = Mixed::prepare(&[&first, &first, &first], &[])?;
-    let initial = cluster.initial_cluster();
-    for member in &mut cluster.members {
-        let mut restore = Command::new(&first.path);
-        restore.args(["snapshot", "restore"]).arg(&file);
-        restore.args([
-            "--name",
-            &member.config().name,
-            "--initial-cluster",
-            &initial,
-        ]);
-        restore.args(["--initial-advertise-peer-urls", &member.peer_url()]);
-        command::stdout(restore.arg("--data-dir").arg(member.data_dir()))?;
-        member.spawn()?;
+    for index in 0..3 {
+        cluster.restore(index, &first, &file)?;
     }
     cluster.wait_until_equal().await?;
     for index in 0..3 {
