@@ -57,8 +57,8 @@ fn of_start(error: &StartError) -> Exit {
         StartError::Bootstrap(
             BootstrapError::AlreadyBootstrapped { .. } | BootstrapError::NoPeers,
         ) => Exit::DataLost,
-        StartError::Raft(raft::StartError::RolledBack { exit, .. }) => *exit,
-        StartError::Ended(End::Failed { exit, .. }) => *exit,
+        StartError::Ended(End::Failed { exit, .. })
+        | StartError::Raft(raft::StartError::RolledBack { exit, .. }) => *exit,
         _ => Exit::Failure,
     }
 }

@@ -149,6 +149,7 @@ pub struct Peers {
 }
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 struct PeerState {
     urls: Vec<String>,
     /// `urls`, followed by the member's previous URLs, newest first.
