@@ -86,6 +86,12 @@ impl Follower {
         if request.uri().path().ends_with("/TransferLeader") {
             return std::future::pending().await;
         }
+        if request.uri().path().ends_with("/Ping") {
+            let reply = service_fn(|_: Request<pb::PingRequest>| {
+                std::future::ready(Ok::<_, Status>(Response::new(pb::PingReply::default())))
+            });
+            return Ok(Grpc::new(ProstCodec::default()).unary(reply, request).await);
+        }
         if request.uri().path().ends_with("Vote") {
             let grant = service_fn(|request: Request<pb::VoteRequest>| {
                 let (pb::VoteRequest { vote, last, .. }, granted) = (request.into_inner(), true);
