@@ -119,8 +119,8 @@ const PLUGIN: Layers = Layers {
     folder: "operator/plugin/src/",
     modules: "
         completion status report fleet top shell members move_in objects
-        backup verify recover in_place backups restore store_restore
-        tool problems live archive forward room bucket
+        accept_loss backup verify recover in_place backups restore store_restore
+        tool problems sides live archive forward room bucket
         session deployment confirm output proxy",
 };
 
