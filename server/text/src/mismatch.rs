@@ -11,12 +11,14 @@ use crate::escape_controls;
 /// Names both members, with their revisions and numbers of keys, and says which is wrong.
 pub fn describe(mismatch: &Mismatch) -> String {
     let (wrong, other) = sides(mismatch);
-    let figures = match mismatch.kind() {
-        Kind::Revision | Kind::Content => format!(
+    // Release 0.4.0 drops the evidence from a mismatch that it passes on.
+    let figures = if mismatch.evidence.is_empty() {
+        format!(
             "at log index {} they had revisions {} and {}, and when that was found, {} and {} keys",
             mismatch.log_index, wrong.revision, other.revision, wrong.keys, other.keys
-        ),
-        Kind::Origin | Kind::History => escape_controls(mismatch.evidence.clone()),
+        )
+    } else {
+        escape_controls(mismatch.evidence.clone())
     };
 
     let (wrong, other) = (name_of(&wrong), name_of(&other));
@@ -42,8 +44,9 @@ pub fn advice(mismatch: &Mismatch) -> String {
     let (wrong_side, other_side) = sides(mismatch);
     let (wrong, other) = (name_of(&wrong_side), name_of(&other_side));
     let save = format!(
-        "first save both sides: run `etcdctl snapshot save FILE` against {wrong} and against \
-         {other}, or stop the member and copy its data directory"
+        "first save both sides: with each member's client URL, run `etcdctl snapshot save FILE` \
+         against {wrong} and against {other}, or stop the member and copy its data directory \
+         together with any --wal-dir"
     );
 
     if mismatch.founded_apart {
@@ -114,8 +117,9 @@ fn restore_from(source: &str, mismatch: &Mismatch) -> String {
     format!(
         "stop all members, run `ballast restore --from DIR --above {highest} --data-dir NEW --name \
          NAME --initial-cluster NAME=URL --initial-advertise-peer-urls URL` with the data directory, \
-         name and peer URL of {source}, start it on NEW, add the others with empty directories, \
-         and give any archiver the --replaces that the restore prints"
+         name and peer URL of {source} (and any --wal-dir as --source-wal-dir), start it on NEW \
+         (with a new --wal-dir, if it has one), add the others with empty directories, and give \
+         any archiver the --replaces that the restore prints"
     )
 }
 
@@ -240,6 +244,8 @@ mod tests {
         let text = advice(&mismatch);
         assert_eq!(text.matches("--above 20 ").count(), 2, "{text}");
         assert!(!text.contains("member remove"), "{text}");
+        assert!(text.contains("together with any --wal-dir"), "{text}");
+        assert_eq!(text.matches("--source-wal-dir").count(), 2, "{text}");
 
         let majority = mismatch.other.as_mut().unwrap();
         (majority.latest_revision, majority.latest_keys) = (322, 300);

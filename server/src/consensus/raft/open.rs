@@ -256,7 +256,7 @@ fn check_log_covers_applied(
             path: store.database_path(),
             why: format!(
                 "the database does not fit the log: its entry {} has term {}, and the log ends in term {}. Put back the database and the log of \
-                 one copy; or copy this directory, remove the member, empty its data and WAL directories, and add it again",
+                 one copy; or copy this directory with any --wal-dir, remove the member, empty its data and WAL directories, and add it again",
                 applied.index, applied.term, last.term
             ),
         });

@@ -24,7 +24,7 @@ impl RaftNode {
         }
 
         let why = "this member has founded a cluster alone, but a cluster with the same ID runs and lists its peer URL, as when a first \
-            member is emptied or restored. Copy this data directory if it holds writes to keep. To rejoin, replace the member, and start \
+            member is emptied or restored. Copy this data directory with any --wal-dir if it holds writes to keep. To rejoin, replace the member, and start \
             it with the list of all members and --initial-cluster-state=existing. To go on from this data, stop the other members first";
         self.stop.set(&why);
         Err(Status::failed_precondition(why))
