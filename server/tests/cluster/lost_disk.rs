@@ -154,8 +154,9 @@ async fn a_member_stops_when_an_old_copy_of_a_disk_has_outvoted_its_writes() {
     assert_eq!(kept.get("k").await.unwrap().as_deref(), Some("19"));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn another_history_with_a_later_term_is_outvoted_until_the_right_disk_is_back() {
+/// Two members were set back to their folder `copy`, and have outvoted the third, which has a later
+/// term and is now stopped. The disks that they had before are in their folder `complete`.
+async fn outvoted_by_old_disks() -> Cluster {
     let mut cluster = bootstrapped_cluster().await;
     let copies = [0, 1, 2].map(|index| cluster.members[index].folder().join("copy"));
     cluster.wait_for_equal_hashes().await;
@@ -168,7 +169,7 @@ async fn another_history_with_a_later_term_is_outvoted_until_the_right_disk_is_b
     }
 
     cluster.ready().await;
-    for leader in [0, 1, 0, 1, COMPLETE] {
+    for leader in [0, 1, 0, 1, 0] {
         cluster.make_leader(leader).await;
         cluster.members[COMPLETE].put_eventually("k", "lost").await;
     }
@@ -177,7 +178,9 @@ async fn another_history_with_a_later_term_is_outvoted_until_the_right_disk_is_b
         cluster.members[index].kill();
     }
     for index in [WIPED, LAGS] {
-        copy_dir(&copies[index], &cluster.members[index].data_dir());
+        let member = &cluster.members[index];
+        member.copy_data(&member.folder().join("complete"));
+        copy_dir(&copies[index], &member.data_dir());
         cluster.run(index, "new");
     }
     for index in [WIPED, LAGS, WIPED] {
@@ -186,8 +189,31 @@ async fn another_history_with_a_later_term_is_outvoted_until_the_right_disk_is_b
 
     cluster.run(COMPLETE, "new");
     assert_is_outvoted(&mut cluster, "history").await;
+    cluster
+}
 
-    put_back_beside_verdicts(&copies[COMPLETE], &cluster.members[COMPLETE]);
+#[tokio::test(flavor = "multi_thread")]
+async fn an_outvoted_history_serves_again_when_the_others_have_it_back() {
+    let mut cluster = outvoted_by_old_disks().await;
+    for index in [WIPED, LAGS] {
+        let member = &mut cluster.members[index];
+        member.kill();
+        copy_dir(&member.folder().join("complete"), &member.data_dir());
+    }
+
+    for index in [WIPED, LAGS, COMPLETE] {
+        cluster.run(index, "new");
+    }
+    let value = cluster.members[COMPLETE].get_eventually("k").await;
+    assert_eq!(value.as_deref(), Some("lost"));
+    wait_until_none_reports_a_mismatch(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_outvoted_member_serves_again_on_a_disk_of_the_majoritys_history() {
+    let mut cluster = outvoted_by_old_disks().await;
+    let member = &cluster.members[COMPLETE];
+    put_back_beside_verdicts(&member.folder().join("copy"), member);
     cluster.run(COMPLETE, "new");
     let value = cluster.members[COMPLETE].get_eventually("k").await;
     assert_eq!(value.as_deref(), Some("kept"));

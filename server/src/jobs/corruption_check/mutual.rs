@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use ballast_api::MemberId;
 use ballast_api::ballast::v1::mismatch::Kind;
-use ballast_api::ballastpeerpb::{DataReport, HashRequest};
+use ballast_api::ballastpeerpb::{DataReport, HashRequest, Inclusion};
 use ballast_storage::StorageError;
 use ballast_text::mismatch::sides;
 use futures::stream::FuturesUnordered;
@@ -46,6 +46,7 @@ const READING_PAUSE_FACTOR: u32 = 10;
 const READING_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// A peer reads slowly, and for one member at a time.
 const READING_TIMEOUT: Duration = Duration::from_hours(1);
+const OWN_HISTORY_INTERVAL: Duration = Duration::from_secs(1);
 const OTHER_CLUSTERS_INTERVAL: Duration = Duration::from_secs(1);
 /// A refusal counts as evidence for this many times a probe's time. A refused peer calls again.
 const REFUSAL_AGE_FACTOR: u32 = 5;
@@ -112,6 +113,7 @@ impl MutualCheck {
                 self.follow_reports(),
                 self.follow_refusals(),
                 self.ask_other_clusters(),
+                self.look_for_own_history(),
                 self.read_when_in_doubt(),
                 self.hand_over_while_stopped(),
                 self.store_changes(),
@@ -312,6 +314,35 @@ impl MutualCheck {
                         );
                     });
                 }
+            }
+        }
+    }
+
+    /// The others may get their right disks back, while this member refuses all their messages.
+    async fn look_for_own_history(&self) {
+        let Context {
+            raft, mismatches, ..
+        } = &*self.context;
+        let is_new_leader = |id: &MemberId| {
+            let report = raft.peers().probed(*id).and_then(|probed| probed.data);
+            report.is_some_and(|report| {
+                report.leader == id.0 && !raft.refusals().has_refused_leader(*id, report.term)
+            })
+        };
+
+        loop {
+            mismatches.next_refusal().await;
+            sleep(OWN_HISTORY_INTERVAL).await;
+
+            // The proof covers no entry that is unapplied, which may be an acknowledged write.
+            let (status, is_out) = (raft.status(), self.ledger.lock().is_history_outvoted());
+            if is_out
+                && status.applied_index == status.last_index
+                && let Some(leader) = raft.peers().ids().into_iter().find(is_new_leader)
+                && raft.history.ask_for_inclusion(raft.peers(), leader).await
+                    == Some(Inclusion::Included)
+            {
+                self.update(Ledger::end_verdicts_on_history);
             }
         }
     }

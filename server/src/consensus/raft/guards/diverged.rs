@@ -26,10 +26,14 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use super::refusals::{Refusals, Role};
+use crate::consensus::peer::{Peers, Purpose};
 use crate::consensus::raft::landmarks::Landmarks;
 use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::open::Parts;
 use crate::consensus::raft::revisions::Revisions;
+
+/// A peer has this many times a probe's time to say whether it has this member's history.
+const INCLUSION_PATIENCE_FACTOR: u32 = 3;
 
 /// What a message reveals about an entry in a peer's log.
 #[derive(Clone, Copy, Debug)]
@@ -187,6 +191,22 @@ impl HistoryGuard {
         } else {
             Inclusion::Unproven
         }
+    }
+
+    /// Asks a peer whether it has all that this member has applied. None if it cannot be reached.
+    pub(crate) async fn ask_for_inclusion(&self, peers: &Peers, id: MemberId) -> Option<Inclusion> {
+        if self.revisions.last().is_none() {
+            return Some(Inclusion::Included);
+        }
+        let request = pb::PingRequest {
+            applied: Some(self.applied_entry()?),
+            call_back: false,
+        };
+
+        let mut client = peers.client(id, Purpose::Control)?;
+        let patience = INCLUSION_PATIENCE_FACTOR * peers.patience();
+        let reply = tokio::time::timeout(patience, client.ping(request)).await;
+        Some(reply.ok()?.ok()?.get_ref().inclusion())
     }
 
     fn conflict_with(&self, entry: &pb::AppliedEntry) -> Option<String> {

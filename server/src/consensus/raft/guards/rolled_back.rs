@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use ballast_api::MemberId;
-use ballast_api::ballastpeerpb::{Inclusion, PingRequest};
+use ballast_api::ballastpeerpb::Inclusion;
 use ballast_storage::wal::Wal;
 use ballast_storage::{StorageError, dirs};
 use openraft::raft::AppendEntriesRequest;
@@ -29,16 +29,13 @@ use serde::{Deserialize, Serialize};
 use tonic::Status;
 
 use super::diverged::HistoryGuard;
-use crate::consensus::peer::{Peers, Purpose};
+use crate::consensus::peer::Peers;
 use crate::consensus::raft::entry::{LogId, TypeConfig, position};
 use crate::consensus::raft::failure::StopSignal;
 use crate::consensus::raft::open::Parts;
 use crate::consensus::raft::{RaftOptions, StartError};
 use crate::runtime::fatal::Exit;
 use crate::runtime::tasks::blocking;
-
-/// The leader has this many times a probe's time to say whether it has this member's history.
-const INCLUSION_PATIENCE_FACTOR: u32 = 3;
 
 /// The entry that a member lacks. It is the file's second line, after the finding in words.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -117,7 +114,7 @@ pub(in crate::consensus::raft) fn check_at_start(
 fn with_advice(finding: &str, file: &Path) -> String {
     let data_dir = file.ancestors().nth(2).unwrap_or(file).display();
     format!(
-        "this member has lost log entries that it acknowledged: {finding}. Put back its complete data, or copy this directory and replace the \
+        "this member has lost log entries that it acknowledged: {finding}. Put back its complete data, or copy this directory with any --wal-dir and replace the \
          member: remove it, empty its data and WAL directories, and add it again. If a majority is out in this way, and one member still has \
          all entries, build a new cluster with `ballast restore --from` on that member's directory. If none has, stop all members, give up the \
          missing writes with `ballast accept-loss --data-dir={data_dir}` on each that is out, and start them again"
@@ -208,7 +205,7 @@ impl RollbackGuard {
         );
 
         // A member with writes of its own is not just behind, and may even be of the majority.
-        let inclusion = self.ask_for_inclusion(leader).await;
+        let inclusion = self.history.ask_for_inclusion(&self.peers, leader).await;
         if inclusion == Some(Inclusion::Contradicted) {
             let conflict = "each log has entries that the other lacks";
             self.history
@@ -223,22 +220,6 @@ impl RollbackGuard {
             tracing::warn!(%error, "failed to record that this member was rolled back; do not start it again");
         }
         self.stop.set_as(missing.exit(), &why);
-    }
-
-    /// None if the leader cannot be reached.
-    async fn ask_for_inclusion(&self, leader: MemberId) -> Option<Inclusion> {
-        let Some(applied) = self.history.applied_entry() else {
-            return Some(Inclusion::Included);
-        };
-        let request = PingRequest {
-            applied: Some(applied),
-            ..PingRequest::default()
-        };
-
-        let mut client = self.peers.client(leader, Purpose::Control)?;
-        let patience = INCLUSION_PATIENCE_FACTOR * self.peers.patience();
-        let reply = tokio::time::timeout(patience, client.ping(request)).await;
-        Some(reply.ok()?.ok()?.get_ref().inclusion())
     }
 }
 

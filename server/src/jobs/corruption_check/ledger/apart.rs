@@ -161,6 +161,19 @@ impl Ledger {
         peer.apart = Some(found);
     }
 
+    pub(crate) fn is_history_outvoted(&self) -> bool {
+        let mut findings = self.peers.values().flat_map(Peer::findings);
+        findings.any(|found| outvotes_history(found, self.own_id))
+    }
+
+    /// A leader has this member's whole log, so the history that outvoted it is gone.
+    pub(crate) fn end_verdicts_on_history(&mut self) {
+        for peer in self.peers.values_mut() {
+            peer.apart
+                .take_if(|found| outvotes_history(found, self.own_id));
+        }
+    }
+
     /// Whether a majority of the voters shares this member's log.
     fn goes_on(&self, kind: Kind) -> bool {
         let shares_origin = |_, peer: &Peer| {
@@ -187,6 +200,10 @@ impl Ledger {
     fn has_leader_of(&self, peer: &Peer) -> bool {
         self.own.leader != 0 && self.own.leader == peer.report.leader
     }
+}
+
+fn outvotes_history(found: &Mismatch, member: MemberId) -> bool {
+    found.kind() == Kind::History && found.by_majority && blames(found, member)
 }
 
 fn began_empty(report: &DataReport) -> bool {
