@@ -7,6 +7,7 @@
 //!
 //! Not here: how old an object is (`window.rs`), and which keys the archiver lacks (`held.rs`).
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -23,8 +24,8 @@ use crate::timeline::{Moment, Timeline};
 use crate::window::{self, Dated};
 
 const CONCURRENT_DELETES: usize = 8;
-/// After this many refusals, the remaining objects are taken to be protected too.
-const REFUSALS_MAX: usize = 100;
+/// After this many failures in a row, the remaining deletions are taken to fail too.
+const FAILURES_MAX: usize = 100;
 const DAY_SECONDS: i64 = 86_400;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -304,56 +305,62 @@ fn one_for_each_period(bases: &[&SoundBase<'_>], period_days: i64) -> Vec<Name> 
 }
 
 #[derive(Clone, Debug, Default)]
+#[must_use]
 pub struct Pruned {
     pub deleted: usize,
-    /// The first deletion that the bucket refused, as Object Lock does. A later run tries again.
-    pub refused: Option<BucketError>,
+    /// Why objects are left for a later run. A retention policy, such as Object Lock, is named only
+    /// if nothing else has failed.
+    pub failure: Option<BucketError>,
 }
 
 /// Deletes several groups at a time, beginning them in their order.
 ///
-/// A refusal may concern only one object, so the other groups are still tried. Any other error ends
-/// the run.
-pub async fn delete(bucket: &Bucket, groups: &[Group]) -> Result<Pruned, BucketError> {
-    let mut deletions = stream::iter(groups)
-        .map(|group| delete_group(bucket, group))
-        .buffered(CONCURRENT_DELETES);
+/// A failure may concern only one object, so the other groups are still tried.
+pub async fn delete(bucket: &Bucket, groups: &[Group]) -> Pruned {
+    // Once a deletion has failed for good, the next ones get a single attempt until one succeeds.
+    // A bucket that deletes nothing thus ends the run soon.
+    let failures_in_a_row = Cell::new(0);
+    let impatient = bucket.with_patience(Duration::ZERO);
+    let begin = |group| match failures_in_a_row.get() {
+        0 => delete_group(bucket, group),
+        _ => delete_group(&impatient, group),
+    };
 
+    // Others overtake a deletion that is being repeated, but no segment overtakes a base. Only a
+    // base's group has several keys.
     let mut pruned = Pruned::default();
-    let mut refusals = 0;
-    while let Some(deletion) = deletions.next().await {
-        pruned.deleted += deletion.deleted;
-        match deletion.failure {
-            Some(error) if error.is_refusal() => {
-                pruned.refused.get_or_insert(error);
-                refusals += 1;
+    for stage in groups.chunk_by(|one, next| one.len() == next.len()) {
+        let deletions = stage.iter().map(Vec::as_slice).map(begin);
+        let mut deletions = stream::iter(deletions).buffer_unordered(CONCURRENT_DELETES);
+        while let Some(deletion) = deletions.next().await {
+            pruned.deleted += deletion.deleted;
+            let Some(error) = deletion.failure else {
+                failures_in_a_row.set(0);
+                continue;
+            };
+
+            if pruned.failure.as_ref().is_none_or(BucketError::is_locked) {
+                pruned.failure = Some(error);
             }
-            Some(error) => return Err(error),
-            None => {}
-        }
-        if refusals == REFUSALS_MAX {
-            break;
+            failures_in_a_row.set(failures_in_a_row.get() + 1);
+            if failures_in_a_row.get() == FAILURES_MAX {
+                return pruned;
+            }
         }
     }
-    Ok(pruned)
+    pruned
 }
 
-/// How far the deletion of one group came.
-struct GroupDeletion {
-    deleted: usize,
-    failure: Option<BucketError>,
-}
-
-async fn delete_group(bucket: &Bucket, group: &[String]) -> GroupDeletion {
+async fn delete_group(bucket: &Bucket, group: &[String]) -> Pruned {
     for (deleted, key) in group.iter().enumerate() {
         if let Err(error) = bucket.delete(key).await {
-            return GroupDeletion {
+            return Pruned {
                 deleted,
                 failure: Some(error),
             };
         }
     }
-    GroupDeletion {
+    Pruned {
         deleted: group.len(),
         failure: None,
     }

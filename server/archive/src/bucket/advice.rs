@@ -15,6 +15,8 @@ pub(super) struct Adviser {
     pub endpoint: Option<String>,
     /// The client asks the machine's metadata service for credentials.
     pub asks_metadata: bool,
+    /// The service can begin a listing after a given key.
+    pub lists_from_offset: bool,
 }
 
 impl Adviser {
@@ -55,12 +57,7 @@ impl Adviser {
             }
             _ if cause.has("Object Lock") => format!("set {}", self.name("checksums")),
             _ if cause.has("redirect without LOCATION") => return check("region"),
-            _ if cause.has("UnknownIssuer") => {
-                format!(
-                    "put the service's authority into {}",
-                    self.name("caSecretRef")
-                )
-            }
+            _ if cause.is_bad_certificate() => self.untrusted(cause),
             _ if cause.has("API port") => format!("check the port in {endpoint}"),
             "" if cause.is_transport || cause.status().is_some() || cause.has("Header") => {
                 self.unanswered(cause)
@@ -68,6 +65,20 @@ impl Adviser {
             _ => return None,
         };
         Some(advice)
+    }
+
+    /// For a service whose certificate was refused.
+    fn untrusted(&self, cause: &Cause) -> String {
+        let (endpoint, trusted) = (self.name("endpoint"), self.name("caSecretRef"));
+        if cause.has("not valid for name") {
+            format!("the host in {endpoint} must be one of the certificate's names")
+        } else if cause.has("expired") || cause.has("not valid yet") {
+            format!("check the clock, and renew the service's certificate or the one in {trusted}")
+        } else if cause.has("Purpose") || cause.has("extended key usage") {
+            "give the service a certificate for server authentication".to_owned()
+        } else {
+            format!("put the service's authority, or its own certificate, into {trusted}")
+        }
     }
 
     /// For a request that no service of this kind has answered.

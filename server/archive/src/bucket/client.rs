@@ -10,10 +10,11 @@ use std::sync::Arc;
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
-use object_store::{Certificate, ClientOptions, RetryConfig};
+use object_store::{ClientOptions, RetryConfig};
 
 use super::Service;
 use super::advice::{self, Adviser};
+use super::connector::Connector;
 use super::error::Outcome;
 use super::location::Kind;
 use super::settings::{
@@ -47,6 +48,8 @@ const CREDENTIAL_SOURCES: [&str; 19] = [
     "AZURE_USE_AZURE_CLI",
     "AZURE_STORAGE_USE_EMULATOR",
 ];
+/// Each of these selects a service that cannot begin a listing in the middle.
+const WITHOUT_OFFSETS: [&str; 2] = ["AWS_S3_EXPRESS", "AZURE_STORAGE_USE_EMULATOR"];
 /// The first of each pair is useless without the second.
 const COMPANIONS: [(&str, &str); 8] = [
     (S3_KEYS[0], S3_KEYS[1]),
@@ -92,14 +95,16 @@ pub(super) fn build_from(
         settings: settings.cloned(),
         endpoint: endpoint.map(|url| url.trim_end_matches('/').to_owned()),
         asks_metadata: !CREDENTIAL_SOURCES.iter().any(|name| variables.has(name)),
+        lists_from_offset: !WITHOUT_OFFSETS.iter().any(|name| variables.is_on(name)),
     };
     variables.set(endpoint_variable(kind), adviser.endpoint.as_deref());
     check(&variables, &adviser)?;
-    let options = options(&variables, &adviser, secrets)?;
+    let options = options(&adviser, secrets)?;
+    let connector = connector(&variables, settings, secrets)?;
     let service = match kind {
-        Kind::S3 => s3(variables, bucket, options)?,
-        Kind::Gcs => gcs(&variables, bucket, options)?,
-        Kind::Azure => azure(&variables, bucket, options)?,
+        Kind::S3 => s3(variables, bucket, options, connector)?,
+        Kind::Gcs => gcs(&variables, bucket, options, connector)?,
+        Kind::Azure => azure(&variables, bucket, options, connector)?,
     };
     Ok((service, adviser))
 }
@@ -151,7 +156,12 @@ fn is_url(text: &str) -> bool {
     reqwest::Url::parse(text).is_ok_and(is_plain) && text.parse::<http::Uri>().is_ok()
 }
 
-fn s3(mut variables: Variables, bucket: &str, options: ClientOptions) -> Outcome<Arc<dyn Service>> {
+fn s3(
+    mut variables: Variables,
+    bucket: &str,
+    options: ClientOptions,
+    connector: Connector,
+) -> Outcome<Arc<dyn Service>> {
     // Amazon's wildcard certificate does not cover a bucket with a dot.
     let is_virtual_host = variables.is_on(VIRTUAL_HOST)
         || !(variables.has(VIRTUAL_HOST) || variables.has(S3_ENDPOINT) || bucket.contains('.'));
@@ -163,6 +173,7 @@ fn s3(mut variables: Variables, bucket: &str, options: ClientOptions) -> Outcome
         .fold(builder, |all, (key, value)| all.with_config(key, value))
         .with_bucket_name(bucket)
         .with_virtual_hosted_style_request(is_virtual_host)
+        .with_http_connector(connector)
         .with_retry(no_retries())
         // Some services lack DeleteObjects.
         .with_disable_bulk_delete(true);
@@ -178,7 +189,12 @@ pub(super) fn with_bucket(endpoint: &str, bucket: &str) -> Result<String, String
     Ok(url)
 }
 
-fn gcs(variables: &Variables, bucket: &str, options: ClientOptions) -> Outcome<Arc<dyn Service>> {
+fn gcs(
+    variables: &Variables,
+    bucket: &str,
+    options: ClientOptions,
+    connector: Connector,
+) -> Outcome<Arc<dyn Service>> {
     let [name] = GCS_KEYS;
     // The library's error could quote the key.
     let is_key = |json: &str| {
@@ -194,6 +210,7 @@ fn gcs(variables: &Variables, bucket: &str, options: ClientOptions) -> Outcome<A
     let client = (variables.known())
         .fold(builder, |all, (key, value)| all.with_config(key, value))
         .with_bucket_name(bucket)
+        .with_http_connector(connector)
         .with_retry(no_retries())
         // A batch goes to Google's JSON API, whose errors `error.rs` cannot read.
         .with_disable_bulk_delete(true);
@@ -201,11 +218,17 @@ fn gcs(variables: &Variables, bucket: &str, options: ClientOptions) -> Outcome<A
     Ok(Arc::new(client.build().map_err(unusable)?))
 }
 
-fn azure(variables: &Variables, name: &str, options: ClientOptions) -> Outcome<Arc<dyn Service>> {
+fn azure(
+    variables: &Variables,
+    name: &str,
+    options: ClientOptions,
+    connector: Connector,
+) -> Outcome<Arc<dyn Service>> {
     let builder = MicrosoftAzureBuilder::new().with_client_options(options);
     let client = (variables.known())
         .fold(builder, |all, (key, value)| all.with_config(key, value))
         .with_container_name(name)
+        .with_http_connector(connector)
         .with_retry(no_retries());
     let unusable = |error| format!("the Azure credentials are unusable: {error}");
     Ok(Arc::new(client.build().map_err(unusable)?))
@@ -219,16 +242,12 @@ fn no_retries() -> RetryConfig {
     }
 }
 
-fn options(variables: &Variables, client: &Adviser, secrets: &Path) -> Outcome<ClientOptions> {
+fn options(client: &Adviser, secrets: &Path) -> Outcome<ClientOptions> {
     let endpoint = client.endpoint.as_deref().unwrap_or_default();
     let mut options = ClientOptions::new()
         .with_allow_http(endpoint.to_ascii_lowercase().starts_with("http:"))
         // `retry.rs` bounds each request.
         .with_timeout_disabled();
-    // The image may have no root certificates of its own.
-    for root in webpki_root_certs::TLS_SERVER_ROOT_CERTS {
-        options = options.with_root_certificate(Certificate::from_der(root)?);
-    }
     let settings = client.settings.as_ref();
     if let Some(proxy) = settings.and_then(|settings| settings.proxy.as_ref()) {
         let excluded = proxy.excluded.as_deref().unwrap_or_default();
@@ -236,6 +255,14 @@ fn options(variables: &Variables, client: &Adviser, secrets: &Path) -> Outcome<C
             .with_proxy_url(proxy_url(proxy, secrets)?)
             .with_proxy_excludes(format!("{NEVER_PROXIED},{}", excluded.replace("*.", ".")));
     }
+    Ok(options)
+}
+
+fn connector(
+    variables: &Variables,
+    settings: Option<&Settings>,
+    secrets: &Path,
+) -> Result<Connector, String> {
     let ca_secret = settings.and_then(|settings| settings.ca_secret_ref.as_ref());
     let (name, pem) = if let Some(secret) = ca_secret {
         let pem = read(secrets, CA_KEY)?.ok_or_else(|| secret.lacks(CA_KEY))?;
@@ -245,15 +272,9 @@ fn options(variables: &Variables, client: &Adviser, secrets: &Path) -> Outcome<C
         let pem = fs::read(path).map_err(|error| format!("cannot read {name}: {error}"))?;
         (name, pem)
     } else {
-        return Ok(options);
+        return Ok(Connector::default());
     };
-    let own = Certificate::from_pem_bundle(&pem).unwrap_or_default();
-    if own.is_empty() {
-        return Err(format!("{name} is not a PEM certificate").into());
-    }
-    Ok(own
-        .into_iter()
-        .fold(options, ClientOptions::with_root_certificate))
+    Connector::trusting(&pem).ok_or_else(|| format!("{name} is not a PEM certificate"))
 }
 
 fn proxy_url(proxy: &Proxy, secrets: &Path) -> Result<String, String> {

@@ -12,7 +12,7 @@ pub(super) type Failure = Box<dyn Error + Send + Sync>;
 pub(super) type Outcome<T = ()> = Result<T, Failure>;
 
 /// Codes that Amazon's clients repeat, or whose documentation says to, whatever their status.
-const PASSING_CODES: [&str; 10] = [
+const PASSING_CODES: [&str; 12] = [
     "BadDigest",
     "BandwidthLimitExceeded",
     "IDPCommunicationError",
@@ -22,8 +22,15 @@ const PASSING_CODES: [&str; 10] = [
     "PriorRequestNotComplete",
     "RequestLimitExceeded",
     "RequestTimeout",
+    "ServiceUnavailable",
     "SlowDown",
+    "TooManyRequests",
 ];
+/// What the library says of a document that ends early. A response that has no length, or that a
+/// proxy has passed on, can be cut off without an error of the connection.
+const CUT_DOCUMENT: [&str; 2] = ["invalid list response", "invalid multipart response"];
+/// What the library says of an error that follows the status 200.
+const LATE_ERROR: &str = "Server returned error response";
 const BAD_CERTIFICATE: &str = "invalid peer certificate";
 /// What rustls says of a server that does not speak TLS.
 const NOT_TLS: &str = "received corrupt message";
@@ -46,9 +53,17 @@ pub struct BucketError {
     what: &'static str,
     uri: String,
     why: String,
-    is_refusal: bool,
-    is_locked: bool,
-    is_too_large: bool,
+    nature: Nature,
+}
+
+/// What callers tell apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Nature {
+    Locked,
+    Forbidden,
+    TooLarge,
+    Passing,
+    Other,
 }
 
 impl BucketError {
@@ -61,29 +76,43 @@ impl BucketError {
         let cause = Cause::of(failure);
         let advice = adviser.and_then(|adviser| adviser.advice(&cause));
         let advice = advice.map(|text| format!("; {text}"));
+        let nature = if cause.is_locked() {
+            Nature::Locked
+        } else if cause.is_forbidden() {
+            Nature::Forbidden
+        } else if failure.is::<TooLarge>() {
+            Nature::TooLarge
+        } else if cause.may_pass() {
+            Nature::Passing
+        } else {
+            Nature::Other
+        };
         Self {
             what,
             uri,
             why: cause.summary() + &advice.unwrap_or_default(),
-            is_refusal: cause.is_refusal(),
-            is_locked: cause.is_locked(),
-            is_too_large: failure.is::<TooLarge>(),
+            nature,
         }
     }
 
     /// Whether a permission or a retention policy, such as Object Lock, forbade the request.
     pub fn is_refusal(&self) -> bool {
-        self.is_refusal
+        matches!(self.nature, Nature::Locked | Nature::Forbidden)
     }
 
     /// Whether it was a retention policy.
     pub fn is_locked(&self) -> bool {
-        self.is_locked
+        self.nature == Nature::Locked
     }
 
     /// Whether the object was longer than `Bucket::get` was to accept.
     pub fn is_too_large(&self) -> bool {
-        self.is_too_large
+        self.nature == Nature::TooLarge
+    }
+
+    /// Whether the bucket was busy or away for as long as the request was repeated.
+    pub fn may_pass(&self) -> bool {
+        self.nature == Nature::Passing
     }
 }
 
@@ -117,9 +146,11 @@ impl Cause {
         // A request that could not be built, as from a damaged token, was never sent.
         let http = causes().find_map(<dyn Error>::downcast_ref::<HttpError>);
         let was_sent = http.is_some_and(|http| http.kind() != HttpErrorKind::InvalidRequest);
+        let whole_text = error.to_string();
+        let is_cut = CUT_DOCUMENT.iter().any(|words| whole_text.contains(words));
         Self {
             text: causes().last().unwrap_or(error).to_string(),
-            is_transport: was_sent || causes().any(<dyn Error>::is::<Silence>),
+            is_transport: was_sent || is_cut || causes().any(<dyn Error>::is::<Silence>),
             is_not_found: matches!(own, Some(object_store::Error::NotFound { .. })),
             is_precondition: matches!(own, Some(object_store::Error::Precondition { .. })),
             io: io.map(io::Error::kind),
@@ -156,6 +187,22 @@ impl Cause {
         self.is_not_found && !self.is_missing_bucket()
     }
 
+    /// Whether the response is also that for a missing object, to someone who may not list the
+    /// whole bucket. The response to a HEAD has no code.
+    pub(super) fn may_hide_missing_object(&self) -> bool {
+        self.status() == Some(403)
+            && matches!(self.code(), "AccessDenied" | "")
+            && !self.is_locked()
+    }
+
+    pub(super) fn is_ignored_range(&self) -> bool {
+        self.has("non-partial response")
+    }
+
+    pub(super) fn is_bad_certificate(&self) -> bool {
+        self.has(BAD_CERTIFICATE)
+    }
+
     pub(super) fn is_changed_object(&self) -> bool {
         self.is_precondition
     }
@@ -165,20 +212,21 @@ impl Cause {
         self.status().is_some() && LOCKED.iter().any(|words| text.contains(words))
     }
 
-    fn is_refusal(&self) -> bool {
+    fn is_forbidden(&self) -> bool {
         match self.status() {
-            Some(status) => status == 403 || self.is_locked(),
+            Some(status) => status == 403,
             None => !self.is_transport && self.io == Some(io::ErrorKind::PermissionDenied),
         }
     }
 
     pub(super) fn may_pass(&self) -> bool {
         if self.is_transport {
-            return !self.has(BAD_CERTIFICATE) && !self.has(NOT_TLS);
+            return !self.is_bad_certificate() && !self.has(NOT_TLS);
         }
-        matches!(self.status(), Some(408 | 429 | 500 | 502..))
+        matches!(self.status(), Some(408 | 429 | 499 | 500 | 502..))
             || PASSING_CODES.contains(&self.code())
             || self.code().contains("Throttl")
+            || (self.has(LATE_ERROR) && self.code().is_empty())
     }
 
     /// Of a response's body, only the code and the message. The rest may name the access key, and

@@ -2,16 +2,19 @@
 //!
 //! Promises: an object appears only when it is complete. No request waits for ever. A failure that
 //! may pass is repeated, and any other names the setting to correct. A missing bucket is an error,
-//! and never looks like a missing object.
+//! and never looks like a missing object. Only the request that has failed is repeated: one page of
+//! a listing, one part of an upload, or the rest of a download.
 
 mod advice;
 mod client;
+mod connector;
 mod error;
 mod location;
 mod retry;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod trust;
 mod upload;
 
 use std::os::unix::fs::DirBuilderExt;
@@ -27,14 +30,14 @@ use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::local::LocalFileSystem;
 use object_store::multipart::MultipartStore;
 use object_store::path::Path as Key;
-use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt};
+use object_store::{GetOptions, GetRange, ListResult, ObjectMeta, ObjectStore, ObjectStoreExt};
 
 use self::advice::Adviser;
 pub use self::error::BucketError;
 use self::error::{Cause, Failure, Outcome, TooLarge};
 pub use self::location::Location;
 use self::location::{Kind, Place};
-use self::retry::{Backoff, SILENCE_MAX, patiently, time_to_send, within};
+use self::retry::{Backoff, Patience, SILENCE_MAX, patiently, time_to_send, within};
 pub use self::settings::{AZURE_KEYS, CA_KEY, GCS_KEYS, PROXY_KEYS, S3_KEYS, Settings};
 pub use self::upload::Upload;
 
@@ -42,6 +45,7 @@ pub use self::upload::Upload;
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The longest that a download tries an endpoint which has never answered.
 const FIRST_CONTACT: Duration = Duration::from_secs(30);
+const REPLACED: &str = "the object was replaced during the download";
 const CHECK_CONTENT: &[u8] = b"Ballast tests its access with this object. It may be deleted.\n";
 
 /// An object in a listing.
@@ -71,7 +75,7 @@ pub struct Bucket {
     backend: Arc<Backend>,
     /// Empty, or ends with a slash.
     folder: String,
-    patience: Duration,
+    patience: Patience,
 }
 
 /// What the clouds' clients can do besides: repeat one part of an upload, or one page of a listing.
@@ -146,7 +150,7 @@ impl Bucket {
         Self {
             backend: Arc::new(backend),
             folder: with_final_slash(folder),
-            patience: PATIENCE,
+            patience: Patience::new(PATIENCE),
         }
     }
 
@@ -159,11 +163,12 @@ impl Bucket {
         }
     }
 
-    /// Sets how long a failure that may pass is repeated. Zero means one attempt.
+    /// Sets how long a failure that may pass is repeated. Zero means one attempt. Otherwise a
+    /// bucket that has answered gets at least half a minute.
     #[must_use]
     pub fn with_patience(&self, patience: Duration) -> Self {
         Self {
-            patience,
+            patience: self.patience.with_limit(patience),
             ..self.clone()
         }
     }
@@ -182,12 +187,12 @@ impl Bucket {
         self.write(key, content).await.map(drop)
     }
 
-    /// Returns the object's version, if the bucket keeps versions.
+    /// Returns the object's version, if the service names one.
     async fn write(&self, key: &str, content: Bytes) -> Result<Option<String>, BucketError> {
         self.run("write", key, async {
             let (path, limit) = (self.path(key)?, time_to_send(content.len()));
             let put = || within(limit, self.store().put(&path, content.clone().into()));
-            match patiently(self.patience, put).await {
+            match patiently(&self.patience, put).await {
                 Ok(written) => Ok(written.version),
                 // The response to an earlier attempt may have been lost.
                 Err(error) if !Cause::of(&error).may_pass() && self.has(key, &content).await => {
@@ -239,27 +244,63 @@ impl Bucket {
             bytes_max,
             received: 0,
             first: None,
+            asks_for_range: true,
         };
-        let (mut backoff, mut limit) = (Backoff::start(), self.patience.min(FIRST_CONTACT));
+        let mut backoff = Backoff::start();
         loop {
             let before = download.received;
             let Err(error) = download.resume(self.store(), &mut sink).await else {
+                self.patience.note_answer();
                 return Ok(true);
             };
             let cause = Cause::of(&error);
-            if cause.is_missing_object() && download.received == 0 {
+            if download.first.is_some() || !cause.is_transport {
+                self.patience.note_answer();
+            }
+
+            if download.received == 0 && self.is_missing(&download.path, &cause).await? {
                 return Ok(false);
             }
             if cause.is_changed_object() {
-                return Err("the object was replaced during the download".into());
+                return Err(REPLACED.into());
             }
-            if download.first.is_some() || !cause.is_transport {
-                limit = self.patience;
+            if cause.is_ignored_range() && download.asks_for_range {
+                download.asks_for_range = false;
+                continue;
             }
+
             if download.received > before {
                 backoff = Backoff::start();
             }
+            let mut limit = self.patience.limit();
+            if !self.patience.has_answered() {
+                limit = limit.min(FIRST_CONTACT);
+            }
             backoff.pause(error, limit).await?;
+        }
+    }
+
+    /// Whether a request has failed because its object does not exist.
+    ///
+    /// Ceph answers 403 for a missing object if the credentials may list only their own folder. An
+    /// object that may not be read gets the same answer, so only a listing can tell.
+    async fn is_missing(&self, path: &Key, cause: &Cause) -> Outcome<bool> {
+        if !cause.may_hide_missing_object() {
+            return Ok(cause.is_missing_object());
+        }
+        match self.listed_length(path).await {
+            Ok(length) => Ok(length.is_none()),
+            // Callers take a refusal as final, but this one is still in doubt.
+            Err(error) if Cause::of(&error).may_pass() => Err(error),
+            Err(_) => Ok(false),
+        }
+    }
+
+    async fn unless_missing<T>(&self, path: &Key, outcome: Outcome<T>) -> Outcome<Option<T>> {
+        match outcome {
+            Ok(found) => Ok(Some(found)),
+            Err(error) if self.is_missing(path, &Cause::of(&error)).await? => Ok(None),
+            Err(error) => Err(error),
         }
     }
 
@@ -267,14 +308,32 @@ impl Bucket {
     /// missing bucket looks the same.
     pub async fn size(&self, key: &str) -> Result<Option<u64>, BucketError> {
         self.run("read", key, async {
-            unless_missing(self.length(&self.path(key)?).await)
+            let path = self.path(key)?;
+            self.unless_missing(&path, self.length(&path).await).await
         })
         .await
     }
 
     async fn length(&self, path: &Key) -> Outcome<u64> {
         let head = || within(SILENCE_MAX, self.store().head(path));
-        Ok(patiently(self.patience, head).await?.size)
+        match patiently(&self.patience, head).await {
+            // Some failures with this status pass, but a HEAD's response has no body to say which.
+            Err(error) if Cause::of(&error).status() == Some(400) => {
+                self.listed_length(path).await?.ok_or(error)
+            }
+            found => Ok(found?.size),
+        }
+    }
+
+    /// The length with which a service lists the object, or None if it does not list it.
+    async fn listed_length(&self, path: &Key) -> Outcome<Option<u64>> {
+        let mut length = None;
+        let search = |page: ListResult| {
+            let found = page.objects.iter().find(|object| object.location == *path);
+            length = length.or(found.map(|object| object.size));
+        };
+        self.pages(path.as_ref(), one_level(), search).await?;
+        Ok(length)
     }
 
     /// What `keep` makes of the objects anywhere below `folder` whose keys sort after `after`, in
@@ -288,20 +347,31 @@ impl Bucket {
         self.run("list", folder, async {
             let path = self.path(folder)?;
             let offset = after.map(|key| self.path(key)).transpose()?;
-            let list = || async {
+            // Some services ignore the offset.
+            let is_after = |listed: &Listed| after.is_none_or(|key| *listed.key > *key);
+            let select = |object: &ObjectMeta| self.listed(object).filter(is_after).and_then(&keep);
+
+            let mut kept = Vec::new();
+            if let Some((_, adviser)) = &self.backend.remote {
+                let options = PaginatedListOptions {
+                    offset: offset
+                        .filter(|_| adviser.lists_from_offset)
+                        .map(String::from),
+                    ..PaginatedListOptions::default()
+                };
+                let add = |page: ListResult| kept.extend(page.objects.iter().filter_map(select));
+                self.pages(&with_final_slash(path.as_ref()), options, add)
+                    .await?;
+            } else {
                 let mut objects = match &offset {
                     Some(offset) => self.store().list_with_offset(Some(&path), offset),
                     None => self.store().list(Some(&path)),
                 };
-                let mut kept = Vec::new();
                 while let Some(object) = within(SILENCE_MAX, objects.try_next()).await? {
-                    // Some services ignore the offset.
-                    let is_after = |listed: &Listed| after.is_none_or(|key| *listed.key > *key);
-                    kept.extend(self.listed(&object).filter(is_after).and_then(&keep));
+                    kept.extend(select(&object));
                 }
-                Ok(kept)
-            };
-            patiently(self.patience, list).await
+            }
+            Ok(kept)
         })
         .await
     }
@@ -310,40 +380,45 @@ impl Bucket {
     pub async fn children(&self, folder: &str) -> Result<(Vec<String>, Vec<Listed>), BucketError> {
         self.run("list", folder, async {
             let path = self.path(folder)?;
-            let (mut folders, mut objects, mut token) = (Vec::new(), Vec::new(), None);
-            loop {
-                let page = || within(SILENCE_MAX, self.page(&path, token.clone()));
-                let (page, next) = patiently(self.patience, page).await?;
+            let (mut folders, mut objects) = (Vec::new(), Vec::new());
+            let mut add = |page: ListResult| {
                 let names = page.common_prefixes.iter().filter_map(Key::filename);
                 folders.extend(names.map(str::to_owned));
                 objects.extend(page.objects.iter().filter_map(|object| self.listed(object)));
-                token = next;
-                if token.is_none() {
-                    return Ok((folders, objects));
-                }
+            };
+            if self.service().is_some() {
+                self.pages(&with_final_slash(path.as_ref()), one_level(), add)
+                    .await?;
+            } else {
+                add(within(SILENCE_MAX, self.store().list_with_delimiter(Some(&path))).await?);
             }
+
+            // A folder whose objects span two pages may be named on both.
+            folders.sort();
+            folders.dedup();
+            Ok((folders, objects))
         })
         .await
     }
 
-    /// One page of a folder's children, and the token of the next.
-    async fn page(
+    /// Passes each page of a service's listing to `take`, once. An empty page need not be the last.
+    async fn pages(
         &self,
-        folder: &Key,
-        page_token: Option<String>,
-    ) -> object_store::Result<(object_store::ListResult, Option<String>)> {
-        let Some(service) = self.service() else {
-            return Ok((self.store().list_with_delimiter(Some(folder)).await?, None));
-        };
-        let prefix = Some(with_final_slash(folder.as_ref())).filter(|text| !text.is_empty());
-        let options = PaginatedListOptions {
-            delimiter: Some("/".into()),
-            page_token,
-            ..PaginatedListOptions::default()
-        };
-        let page = service.list_paginated(prefix.as_deref(), options).await?;
-        let next = page.page_token.filter(|token| !token.is_empty());
-        Ok((page.result, next))
+        prefix: &str,
+        mut options: PaginatedListOptions,
+        mut take: impl FnMut(ListResult) + Send,
+    ) -> Outcome {
+        let service = self.service().ok_or("only a service lists in pages")?;
+        let prefix = Some(prefix).filter(|prefix| !prefix.is_empty());
+        loop {
+            let list = || within(SILENCE_MAX, service.list_paginated(prefix, options.clone()));
+            let page = patiently(&self.patience, list).await?;
+            take(page.result);
+            options.page_token = page.page_token.filter(|token| !token.is_empty());
+            if options.page_token.is_none() {
+                return Ok(());
+            }
+        }
     }
 
     /// A missing object is not an error.
@@ -351,7 +426,8 @@ impl Bucket {
         self.run("delete", key, async {
             let path = self.path(key)?;
             let delete = || within(SILENCE_MAX, self.store().delete(&path));
-            unless_missing(patiently(self.patience, delete).await).map(drop)
+            let deleted = patiently(&self.patience, delete).await;
+            self.unless_missing(&path, deleted).await.map(drop)
         })
         .await
     }
@@ -386,21 +462,42 @@ impl Bucket {
             let first = || async {
                 within(SILENCE_MAX, self.store().list(folder.as_ref()).try_next()).await
             };
-            let first = patiently(self.patience, first).await?;
+            let first = patiently(&self.patience, first).await?;
             first.map(drop).ok_or("its folder appears empty".into())
         });
         let listed = listed.await;
         let deleted = self.delete(key).await;
         read.and(listed)?;
-        // While versioning is suspended, S3's version is "null". Google gives each object one.
-        let is_versioned = version.is_some_and(|version| version != "null")
-            && !self.backend.root.starts_with(Kind::Gcs.scheme());
         match deleted {
             Err(error) if error.is_locked() => Ok(Deletion::Refused),
             Err(error) => Err(error),
-            Ok(()) if is_versioned => Ok(Deletion::Hides),
-            Ok(()) => Ok(Deletion::Frees),
+            Ok(()) => self.run("read", key, self.fate_of(key, version)).await,
         }
+    }
+
+    /// What has become of a deleted object, which was written as `version`.
+    async fn fate_of(&self, key: &str, version: Option<String>) -> Outcome<Deletion> {
+        // While versioning is suspended, S3's version is "null". Google gives each object one.
+        let version = version.filter(|version| version != "null");
+        if version.is_none() || self.backend.root.starts_with(Kind::Gcs.scheme()) {
+            return Ok(Deletion::Frees);
+        }
+
+        // Cloudflare R2 names a version too, but keeps none.
+        let path = self.path(key)?;
+        let options = GetOptions {
+            version,
+            ..GetOptions::default()
+        };
+        let read = || within(SILENCE_MAX, self.store().get_opts(&path, options.clone()));
+        let failure = patiently(&self.patience, read).await.err();
+        Ok(
+            match failure.and_then(|failure| Cause::of(&failure).status()) {
+                Some(400 | 404 | 501) => Deletion::Frees,
+                // Reading a version takes a permission of its own, so a refusal disproves nothing.
+                _ => Deletion::Hides,
+            },
+        )
     }
 
     fn store(&self) -> &dyn ObjectStore {
@@ -463,6 +560,8 @@ struct Download {
     received: u64,
     /// The object as it was first seen.
     first: Option<ObjectMeta>,
+    /// False once the service, or a proxy, has answered a range with the whole object.
+    asks_for_range: bool,
 }
 
 impl Download {
@@ -475,31 +574,47 @@ impl Download {
         if first.is_some_and(|first| first.size == self.received) {
             return Ok(());
         }
+
+        let mut position = if self.asks_for_range {
+            self.received
+        } else {
+            0
+        };
         let options = GetOptions {
             if_match: first.and_then(|first| first.e_tag.clone()),
-            range: (self.received > 0).then_some(GetRange::Offset(self.received)),
+            range: (position > 0).then_some(GetRange::Offset(position)),
             ..GetOptions::default()
         };
         let response = within(SILENCE_MAX, store.get_opts(&self.path, options)).await?;
-        let bytes = self.first.get_or_insert_with(|| response.meta.clone()).size;
+
+        // A service that ignores the range may ignore the condition too.
+        let first = self.first.get_or_insert_with(|| response.meta.clone());
+        let bytes = first.size;
+        if bytes != response.meta.size || first.e_tag != response.meta.e_tag {
+            return Err(REPLACED.into());
+        }
         if bytes > self.bytes_max {
             let bytes_max = self.bytes_max;
             return Err(TooLarge { bytes, bytes_max }.into());
         }
+
         let mut chunks = response.into_stream();
         while let Some(chunk) = within(SILENCE_MAX, chunks.try_next()).await? {
+            let known = (self.received - position).min(chunk.len() as u64);
+            position += chunk.len() as u64;
             // Only its text is kept, so that it is never taken for a failure of the bucket.
-            sink(&chunk).map_err(|error| error.to_string())?;
-            self.received += chunk.len() as u64;
+            sink(&chunk[known as usize..]).map_err(|error| error.to_string())?;
+            self.received = self.received.max(position);
         }
         Ok(())
     }
 }
 
-fn unless_missing<T>(outcome: Outcome<T>) -> Outcome<Option<T>> {
-    match outcome {
-        Err(error) if Cause::of(&error).is_missing_object() => Ok(None),
-        other => other.map(Some),
+/// Asks a listing to name folders instead of their objects.
+fn one_level() -> PaginatedListOptions {
+    PaginatedListOptions {
+        delimiter: Some("/".into()),
+        ..PaginatedListOptions::default()
     }
 }
 

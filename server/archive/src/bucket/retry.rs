@@ -4,6 +4,8 @@
 //! covers a whole download, however much progress it makes. Its timeouts are off too, because they
 //! are the same for a small request as for a part of an upload.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -13,6 +15,8 @@ use crate::clock;
 
 /// Time allowed for a response to begin, and between its chunks.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(27);
+/// The least patience with a bucket that has answered. It outlasts one silence.
+const PATIENCE_ONCE_ANSWERED: Duration = Duration::from_secs(30);
 /// An upload that is slower than this counts as stuck.
 const BYTES_PER_SECOND_MIN: usize = 64 << 10;
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -31,6 +35,49 @@ pub(super) async fn within<T, E: Into<Failure>>(
 ) -> Outcome<T> {
     let response = tokio::time::timeout(limit, request).await;
     response.map_err(|_| Silence(limit))?.map_err(Into::into)
+}
+
+/// How long a failure that may pass is repeated.
+///
+/// A short limit serves to name a wrong endpoint soon. It no longer applies once the bucket has
+/// answered, even with "slow down". A limit of zero always means one attempt.
+#[derive(Clone)]
+pub(super) struct Patience {
+    limit: Duration,
+    has_answered: Arc<AtomicBool>,
+}
+
+impl Patience {
+    pub(super) fn new(limit: Duration) -> Self {
+        let has_answered = Arc::default();
+        Self {
+            limit,
+            has_answered,
+        }
+    }
+
+    /// Another limit for the same bucket.
+    pub(super) fn with_limit(&self, limit: Duration) -> Self {
+        Self {
+            limit,
+            ..self.clone()
+        }
+    }
+
+    pub(super) fn note_answer(&self) {
+        self.has_answered.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_answered(&self) -> bool {
+        self.has_answered.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn limit(&self) -> Duration {
+        if self.has_answered() && !self.limit.is_zero() {
+            return self.limit.max(PATIENCE_ONCE_ANSWERED);
+        }
+        self.limit
+    }
 }
 
 /// A run of attempts without progress between them.
@@ -62,18 +109,24 @@ impl Backoff {
     }
 }
 
-/// Repeats `request` until it succeeds, fails for good, or has failed for `limit`.
+/// Repeats `request` until it succeeds, fails for good, or has used up the patience.
 pub(super) async fn patiently<T, F: Future<Output = Outcome<T>>>(
-    limit: Duration,
+    patience: &Patience,
     mut request: impl FnMut() -> F,
 ) -> Outcome<T> {
     let mut backoff = Backoff::start();
     loop {
         let failure = match request().await {
-            Ok(response) => return Ok(response),
+            Ok(response) => {
+                patience.note_answer();
+                return Ok(response);
+            }
             Err(failure) => failure,
         };
-        backoff.pause(failure, limit).await?;
+        if !Cause::of(&failure).is_transport {
+            patience.note_answer();
+        }
+        backoff.pause(failure, patience.limit()).await?;
     }
 }
 
@@ -89,7 +142,8 @@ mod tests {
     async fn an_outage_is_outlasted_up_to_the_limit_and_ends_within_one_pause() {
         for (outage, outlasted) in [(290, true), (330, false)] {
             let (start, mut requests) = (clock::monotonic(), 0);
-            let result = patiently(Duration::from_secs(300), || {
+            let patience = Patience::new(Duration::from_secs(300));
+            let result = patiently(&patience, || {
                 requests += 1;
                 let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
                 let refused = HttpError::new(HttpErrorKind::Connect, refused);
@@ -105,7 +159,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_request_that_cannot_be_built_is_not_repeated() {
         let mut requests = 0;
-        let result = patiently(Duration::from_secs(300), || {
+        let patience = Patience::new(Duration::from_secs(300));
+        let result = patiently(&patience, || {
             requests += 1;
             let why = io::Error::other("failed to parse header value");
             let invalid = HttpError::new(HttpErrorKind::InvalidRequest, why);
@@ -116,11 +171,31 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn silence_uses_up_the_patience() {
+    async fn silence_is_repeated_only_for_a_bucket_that_has_answered() {
         let start = clock::monotonic();
         let silent = || within(SILENCE_MAX, future::pending::<Outcome>());
-        let error = patiently(Duration::from_secs(5), silent).await.unwrap_err();
+        let patience = Patience::new(Duration::from_secs(5));
+        let error = patiently(&patience, silent).await.unwrap_err();
         assert_eq!(error.to_string(), "no response within 27s");
         assert_eq!(start.elapsed().as_secs(), 27);
+
+        patiently(&patience, || future::ready(Ok(())))
+            .await
+            .unwrap();
+        patiently(&patience, silent).await.unwrap_err();
+        assert_eq!(start.elapsed().as_secs(), 3 * 27);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn throttling_outlasts_a_short_limit_unless_one_attempt_was_asked_for() {
+        for (limit, outlasted) in [(3, true), (0, false)] {
+            let start = clock::monotonic();
+            let throttled = || {
+                let is_over = start.elapsed().as_secs() >= 25;
+                future::ready(is_over.then_some(()).ok_or("status code: 503".into()))
+            };
+            let patience = Patience::new(Duration::from_secs(limit));
+            assert_eq!(patiently(&patience, throttled).await.is_ok(), outlasted);
+        }
     }
 }

@@ -209,10 +209,8 @@ impl Variables {
         self.0.contains_key(name)
     }
 
-    /// Reads a switch as the library does.
     pub(super) fn is_on(&self, name: &str) -> bool {
-        let value = self.get(name).unwrap_or_default().to_ascii_lowercase();
-        ["1", "true", "on", "yes", "y"].contains(&value.as_str())
+        self.get(name).is_some_and(is_on)
     }
 
     /// An absent or empty value changes nothing.
@@ -249,6 +247,11 @@ impl Secret {
     pub(super) fn lacks(&self, key: &str) -> String {
         format!("Secret {} does not exist or has no {key}", self.name)
     }
+}
+
+/// Reads a switch as the library does.
+pub(super) fn is_on(value: &str) -> bool {
+    ["1", "true", "on", "yes", "y"].contains(&value.to_ascii_lowercase().as_str())
 }
 
 fn prefix(kind: Kind) -> &'static str {

@@ -10,7 +10,7 @@ use object_store::path::Path as Key;
 use object_store::{MultipartId, MultipartUpload, ObjectStoreExt};
 
 use super::error::{Cause, Outcome};
-use super::retry::{SILENCE_MAX, patiently, time_to_send, within};
+use super::retry::{Patience, SILENCE_MAX, patiently, time_to_send, within};
 use super::{Bucket, BucketError, Service};
 
 /// Length of each part but the last, unless that would make more than `PARTS_PLANNED_MAX`.
@@ -134,7 +134,7 @@ impl Upload {
                         service.put_part(path, id, index, part.clone().into()),
                     )
                 };
-                sent.push(patiently(self.bucket.patience, put).await?);
+                sent.push(patiently(&self.bucket.patience, put).await?);
                 Ok(())
             }
         }
@@ -153,7 +153,7 @@ impl Upload {
             }) => {
                 let (service, path, id, sent) = (&**service, &*path, &*id, &*sent);
                 let join = || service.complete_multipart(path, id, sent.clone());
-                let joined = patiently(self.bucket.patience, || within(COMPLETION_MAX, join()));
+                let joined = patiently(&self.bucket.patience, || within(COMPLETION_MAX, join()));
                 // The response to an earlier attempt was lost, if the object is there.
                 if let Err(error) = joined.await
                     && (Cause::of(&error).code() != "NoSuchUpload"
@@ -184,7 +184,7 @@ impl Parts {
             return Ok(Self::Streamed(bucket.store().put_multipart(&path).await?));
         };
         let create = || within(SILENCE_MAX, service.create_multipart(&path));
-        let id = patiently(bucket.patience, create).await?;
+        let id = patiently(&bucket.patience, create).await?;
         Ok(Self::Numbered {
             service,
             path,
@@ -201,7 +201,7 @@ impl Parts {
                 service, path, id, ..
             } => {
                 let abort = || within(SILENCE_MAX, service.abort_multipart(&path, &id));
-                patiently(ABORT_PATIENCE, abort).await
+                patiently(&Patience::new(ABORT_PATIENCE), abort).await
             }
         };
     }

@@ -109,11 +109,14 @@ impl ReadArgs {
         let Some((folder, key)) = location.split() else {
             return Ok(None);
         };
-        // Credentials for an archive's folder alone may not ask about that name. Any other failure
-        // recurs when the folder is listed.
         let bucket = self.bucket.open(&folder)?;
-        let bytes = bucket.with_patience(Duration::ZERO).size(key).await;
-        let bytes = bytes.ok().flatten().filter(|bytes| *bytes > 0);
+        let bytes = match bucket.size(key).await {
+            Ok(bytes) => bytes.filter(|bytes| *bytes > 0),
+            Err(error) if error.may_pass() => return Err(error.into()),
+            // Credentials for an archive's folder alone may not ask about that name. Any other
+            // lasting failure recurs when the folder is listed.
+            Err(_) => None,
+        };
         Ok(bytes
             .map(|bytes| Snapshot::Object(bucket.with_patience(PATIENCE), key.to_owned(), bytes)))
     }

@@ -64,9 +64,9 @@ pub(super) async fn prune(args: &Prune) -> Result<String> {
         let uris: String = keys.iter().map(|key| bucket.uri(key) + "\n").collect();
         return Ok(format!("{uris}would delete {} objects\n", keys.len()));
     }
-    let pruned = retention::delete(&bucket, &groups).await?;
+    let pruned = retention::delete(&bucket, &groups).await;
     let done = format!("deleted {} objects", pruned.deleted);
-    match pruned.refused {
+    match pruned.failure {
         None => Ok(done + "\n"),
         Some(why) if why.is_locked() => Ok(format!(
             "{done}\nnote: some stay until a later run: {why}\n"

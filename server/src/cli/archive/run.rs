@@ -211,14 +211,9 @@ impl Args {
         })
     }
 
-    /// The archiver repeats requests itself, so that each failure is reported.
     fn open(&self) -> Result<Archive> {
         let keys = self.read.keys(&self.recipient)?;
-        let bucket = self
-            .read
-            .bucket
-            .create(&self.to.0)?
-            .with_patience(Duration::ZERO);
+        let bucket = self.read.bucket.create(&self.to.0)?;
         Ok(Archive { bucket, keys })
     }
 

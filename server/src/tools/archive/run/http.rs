@@ -47,6 +47,7 @@ fn series(status: &Status) -> Vec<Series> {
         ("last_passed_proof_timestamp_seconds", time(state.last_passed_proof), "When a proof last passed."),
         ("restore_seconds", facts.restore_seconds, "How long the restore of that proof took."),
         ("retention_suspended", flag(facts.is_retention_suspended), "Whether a failed proof stops retention."),
+        ("prune_failing", flag(facts.failed_prunes.is_some()), "Whether the last attempt to prune has failed."),
         ("held", count(state.held), "Histories and keys whose last state waits for a person."),
         ("clock_behind_seconds", count(facts.clock_behind.as_secs()), "Of a member, if over a minute."),
         ("uploaded_bytes_total", count(facts.uploaded_bytes), "Bases and segments that were uploaded."),

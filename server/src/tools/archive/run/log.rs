@@ -121,13 +121,15 @@ impl<S: Source> Tenure<'_, S> {
     /// Uploads one segment at a time, so that a crash leaves no hole in the log.
     async fn upload_segments(&self, mut queue: mpsc::Receiver<Queued<'_>>) -> Result<()> {
         let archiver = self.archiver;
+        // The archiver repeats an upload itself, so that an outage is reported at once.
+        let bucket = archiver.archive.bucket.with_patience(Duration::ZERO);
         let mut previous_name = None;
         while let Some(Queued { name, bytes, _room }) = queue.recv().await {
             // A segment repeats the name of the one before it if neither the store nor the time of
             // its marks has moved. It adds nothing then, and a write-once bucket would refuse it.
             if previous_name != Some(name) {
                 let key = name.key(self.name());
-                let put = async || archiver.archive.bucket.put(&key, bytes.clone()).await;
+                let put = async || bucket.put(&key, bytes.clone()).await;
                 archiver.patiently(put).await?;
             }
             previous_name = Some(name);

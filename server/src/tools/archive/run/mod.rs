@@ -241,8 +241,8 @@ impl<S: Source> Archiver<'_, S> {
         clock::between((self.now)(), time) > 2 * CLOCK_SKEW_MAX
     }
 
-    /// Repeats a request for as long as the bucket fails, and reports each failure. Any other
-    /// error, such as an object of a newer release, is returned.
+    /// Repeats work for as long as the bucket fails, and reports each failure that has outlasted
+    /// the client's patience. Any other error, such as an object of a newer release, is returned.
     async fn patiently<T, E: Into<ballast_archive::Error>>(
         &self,
         request: impl AsyncFn() -> Result<T, E>,

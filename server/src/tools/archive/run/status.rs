@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ballast_archive::bucket::BucketError;
 use ballast_archive::catalogue::Catalogue;
 use ballast_archive::clock;
 use ballast_archive::documents::{Lineage, TimelineDocument};
@@ -46,6 +47,13 @@ struct Problem {
     logged_at: Instant,
 }
 
+/// The attempts to prune since the last one that succeeded.
+#[derive(Debug)]
+pub(super) struct FailedPrunes {
+    pub(super) since: Instant,
+    last_error: BucketError,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Facts {
     /// What `/state` serves, without the fields that [`Status::state`] computes.
@@ -59,7 +67,7 @@ pub(super) struct Facts {
     /// How far the member's clock was behind the archiver's; zero if by little.
     pub(super) clock_behind: Duration,
 
-    // The archiver decides by the next three. They are kept here because a reload of the keys makes
+    // The archiver decides by the next four. They are kept here because a reload of the keys makes
     // a new archiver, but keeps its status.
     /// This process's writer in its current or last tenure.
     pub(super) last_writer: Option<Writer>,
@@ -67,6 +75,7 @@ pub(super) struct Facts {
     pub(super) last_attempt: Option<Instant>,
     /// The timelines that were given up since the last proof that passed.
     pub(super) failed_timelines: u32,
+    pub(super) failed_prunes: Option<FailedPrunes>,
 
     // The rest are only metrics, which `series` describes.
     pub(super) is_retention_suspended: bool,
@@ -131,6 +140,7 @@ impl Status {
 
         // A failure comes first. The notices do not stop the archiving, so they can wait.
         let mut notices = facts.held.clone();
+        notices.extend(facts.prune_notice());
         notices.extend(facts.clock_notice());
         notices.extend_from_slice(&self.doubts);
         state.problem = match facts.problems.values().next() {
@@ -165,6 +175,7 @@ impl Status {
         // Only the active archiver surveys the archive, so any other's list would go stale.
         if role != Role::Active {
             facts.held.clear();
+            facts.failed_prunes = None;
         }
         // The queue and a failed proof belonged to the last tenure.
         facts.queued_bytes = 0;
@@ -210,6 +221,18 @@ impl Status {
         );
     }
 
+    /// Notes that what has expired could not be listed or deleted. That costs only space, so the
+    /// archiver stays healthy.
+    pub(super) fn note_failed_prune(&self, error: &BucketError) {
+        let mut facts = self.facts.lock();
+        facts.prune_failures += 1;
+        let earlier = facts.failed_prunes.take();
+        facts.failed_prunes = Some(FailedPrunes {
+            since: earlier.map_or_else(clock::monotonic, |earlier| earlier.since),
+            last_error: error.clone(),
+        });
+    }
+
     pub(super) fn uploaded(&self, bytes: u64) {
         let mut facts = self.facts.lock();
         facts.bytes += bytes;
@@ -223,7 +246,7 @@ impl Status {
         let mut facts = self.facts.lock();
 
         // A base can fail at either end, so the error's type tells which of them to count.
-        if part == Part::Bucket || error.is::<ballast_archive::bucket::BucketError>() {
+        if part == Part::Bucket || error.is::<BucketError>() {
             facts.bucket_failures += 1;
         } else if matches!(part, Part::Store | Part::Base) {
             facts.store_failures += 1;
@@ -336,6 +359,13 @@ impl Status {
 }
 
 impl Facts {
+    fn prune_notice(&self) -> Option<String> {
+        let error = &self.failed_prunes.as_ref()?.last_error;
+        Some(format!(
+            "the archive cannot be pruned, so the bucket keeps growing: {error}"
+        ))
+    }
+
     fn clock_notice(&self) -> Option<String> {
         let how = match self.clock_behind.as_secs() {
             _ if self.is_clock_ahead => "over a minute ahead of".to_owned(),

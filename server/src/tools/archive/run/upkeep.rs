@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use ballast_archive::catalogue::{Catalogue, Depth};
-use ballast_archive::clock;
 use ballast_archive::report::Outcome;
-use ballast_archive::retention::{self, Suspended};
+use ballast_archive::retention::{self, Pruned, Suspended};
 use ballast_archive::timeline::Timeline;
+use ballast_archive::{Error, clock};
 use jiff::Timestamp;
 use tokio::time::Instant;
 
@@ -21,6 +21,8 @@ use crate::tools::archive::source::Source;
 /// A survey lists every object, so a week's archive takes over a hundred requests.
 const SURVEY_INTERVAL_MAX: Duration = Duration::from_hours(1);
 const SURVEY_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// How soon a prune that has failed is first repeated.
+const PRUNE_PAUSE_MIN: Duration = Duration::from_secs(5);
 const SURVEYS_PER_BASE: u32 = 6;
 /// How long the second timeline in a row with a failed proof is kept.
 const FAILED_TIMELINE_MIN: Duration = Duration::from_mins(1);
@@ -74,7 +76,7 @@ impl<S: Source> Tenure<'_, S> {
             // whoever ran it: a person may have found damage, or repaired it.
             if self.wants_survey.take() || has_failed || clock::monotonic() >= next_survey {
                 let listed = self.survey().await?;
-                next_survey = clock::monotonic() + survey_interval;
+                next_survey = clock::monotonic() + self.pause_after_survey(survey_interval);
                 if let Some(outcome) = listed.last_outcome {
                     has_failed = outcome == Outcome::Failed;
                 }
@@ -107,6 +109,16 @@ impl<S: Source> Tenure<'_, S> {
         }
     }
 
+    /// After a failed prune the pause is as long as the failure has lasted, and so doubles.
+    fn pause_after_survey(&self, interval: Duration) -> Duration {
+        self.archiver
+            .status
+            .read(|facts| match &facts.failed_prunes {
+                Some(failed) => failed.since.elapsed().max(PRUNE_PAUSE_MIN).min(interval),
+                None => interval,
+            })
+    }
+
     async fn prove(&self) -> Outcome {
         let proof = self.archiver.prover.prove(self.name()).await;
         self.is_unproved.set(false);
@@ -135,7 +147,14 @@ impl<S: Source> Tenure<'_, S> {
         let lineage = &self.about.lineage;
 
         let expected = self.expected();
-        let load = async || Catalogue::load(&archiver.archive.bucket, Depth::Whole).await;
+        let load = async || {
+            let loaded = Catalogue::load(&archiver.archive.bucket, Depth::Whole).await;
+            // Each upload resolves the bucket's problem, and would hide that only surveys fail.
+            if let Err(Error::Bucket(error)) = &loaded {
+                archiver.status.note_failed_prune(error);
+            }
+            loaded
+        };
         let mut catalogue = archiver.patiently(load).await?;
         let own = catalogue.timeline(self.name());
         let proofs = own.map(ListedProofs::of).unwrap_or_default();
@@ -171,26 +190,27 @@ impl<S: Source> Tenure<'_, S> {
         status.update(|facts| facts.is_retention_suspended = is_suspended);
 
         let groups = expired.unwrap_or_default();
-        let (objects, failure) = match retention::delete(&archiver.archive.bucket, &groups).await {
-            Ok(pruned) => (pruned.deleted, pruned.refused),
-            Err(error) => (0, Some(error)),
-        };
+        let Pruned {
+            deleted: objects,
+            failure,
+        } = retention::delete(&archiver.archive.bucket, &groups).await;
         if objects > 0 {
             tracing::info!(objects, "pruned the archive");
         }
 
-        // What is left costs only space, so a failure does not make the archiver unhealthy.
         match failure {
             None => {
+                status.update(|facts| facts.failed_prunes = None);
                 catalogue.forget(&groups.concat().into_iter().collect::<BTreeSet<_>>());
                 objects > 0
             }
             Some(error) if error.is_locked() => {
+                status.update(|facts| facts.failed_prunes = None);
                 tracing::info!(%error, "the bucket still protects objects that have expired");
                 false
             }
             Some(error) => {
-                status.update(|facts| facts.prune_failures += 1);
+                status.note_failed_prune(&error);
                 tracing::warn!(%error, "failed to prune the archive; the next survey will retry");
                 false
             }

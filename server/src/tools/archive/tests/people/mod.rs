@@ -312,7 +312,8 @@ impl People {
             let own = &head.about.lineage;
             let (policy, _) = catalogue.records.policy(own).unwrap();
             let expired = retention::expired(&catalogue, own, policy).unwrap_or_default();
-            retention::delete(&archive.bucket, &expired).await.unwrap();
+            let pruned = retention::delete(&archive.bucket, &expired).await;
+            assert!(pruned.failure.is_none_or(|error| error.is_refusal()));
         }
     }
 
