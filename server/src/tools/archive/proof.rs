@@ -7,6 +7,7 @@
 //! Promises: a proof fails only for what the archive holds. A missing key, bucket or disk space is
 //! reported as could not run.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use ballast_archive::catalogue::{Catalogue, Depth};
 use ballast_archive::documents::{self, BaseDocument, ProofDocument, Witness};
 use ballast_archive::layout::{Name, Object, Writer};
 use ballast_archive::report::{Outcome, Proof};
+use ballast_archive::retention;
 use ballast_archive::route::{Goal, Route};
 use ballast_archive::timeline::{Moment, Timeline};
 use ballast_archive::{Error, discover};
@@ -181,7 +183,7 @@ async fn prove_base(
     proof.keys = Some(replay.copy.keys());
     proof.restore_seconds = finish(replay.copy, scratch, started)?.as_secs_f64();
 
-    // Retention deletes all segments before a base or none, and a timeline may have bases only.
+    // Retention may have deleted the segments before a base, and a timeline may have bases only.
     let has_log = timeline
         .segments
         .iter()
@@ -193,7 +195,11 @@ async fn prove_base(
     let Some(previous) = previous.filter(|_| has_log) else {
         return Ok(());
     };
-    let (started, leading) = (clock::now(), route(previous, at_base)?);
+    let leading = route(previous, at_base);
+    if leading.is_err() && has_expired_before(archive, timeline, base).await? {
+        return Ok(());
+    }
+    let (started, leading) = (clock::now(), leading?);
     let mut replay = Replay::start(archive, &leading, scratch).await?;
     replay
         .advance_to(&Target::at(base.position, compact_revision, at_base.time))
@@ -210,6 +216,28 @@ async fn prove_base(
     let took = finish(replay.copy, scratch, started)?;
     proof.restore_seconds = proof.restore_seconds.max(took.as_secs_f64());
     Ok(())
+}
+
+/// Whether all segments before `base` have expired. A prune that has failed or was stopped leaves
+/// holes among those, and they are no damage.
+async fn has_expired_before(
+    archive: &Archive,
+    timeline: &Timeline,
+    base: &BaseDocument,
+) -> Result<bool> {
+    let whole = Catalogue::load(&archive.bucket, Depth::Whole).await?;
+    let lineage = &timeline.about.lineage;
+    let Some((policy, _keys)) = whole.records.policy(lineage) else {
+        return Ok(false);
+    };
+    let expired = retention::expired(&whole, lineage, policy).unwrap_or_default();
+    let expired: BTreeSet<String> = expired.into_iter().flatten().collect();
+
+    // A prune may be running, so only the segments that are still listed count.
+    let listed = whole.timeline(timeline.name()).unwrap_or(timeline);
+    Ok((listed.segments.iter())
+        .filter(|segment| Moment::of(base).reaches(Moment::after(segment)))
+        .all(|segment| expired.contains(&segment.key(listed.name()))))
 }
 
 fn disagreement(witness: &Witness, hash: u32) -> Option<String> {
