@@ -11,6 +11,7 @@ pub mod machine;
 pub mod members;
 pub mod ports;
 pub mod process;
+pub mod s3;
 pub mod seed;
 pub mod server;
 pub mod skip;

@@ -3,7 +3,6 @@
 mod archive;
 mod bucket;
 mod encrypted;
-mod fake_s3;
 mod packed;
 mod revisions;
 mod source;

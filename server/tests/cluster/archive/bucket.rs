@@ -1,4 +1,4 @@
-//! A directory in which commands run. Its folder `bucket` is the archive.
+//! A directory in which commands run. Its folder `bucket` is the archive, unless a service has it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,6 +8,7 @@ use std::process::Command;
 use ballast_archive::layout::Object;
 use ballast_archive::report::{Listing, Proof, Restored, Summary};
 use ballast_testkit::process::READY;
+use ballast_testkit::s3;
 
 use super::{fails, succeeds};
 use crate::binary::ballast;
@@ -16,13 +17,35 @@ use crate::harness::Cluster;
 /// The contents of objects, by their keys.
 pub(super) type Objects = BTreeMap<String, Vec<u8>>;
 
-pub(super) struct Bucket(tempfile::TempDir);
+/// The archive in a service.
+pub(super) const S3_URL: &str = "s3://backups/prod";
+
+pub(super) struct Bucket {
+    directory: tempfile::TempDir,
+    endpoint: Option<String>,
+}
 
 impl Bucket {
     pub(super) fn new() -> Self {
-        let bucket = Self(tempfile::tempdir().unwrap());
+        let bucket = Self {
+            directory: tempfile::tempdir().unwrap(),
+            endpoint: None,
+        };
         fs::create_dir(bucket.path("scratch")).unwrap();
         bucket
+    }
+
+    /// Its commands reach [`S3_URL`] at this endpoint.
+    pub(super) fn at(endpoint: &str) -> Self {
+        let endpoint = Some(endpoint.to_owned());
+        Self {
+            endpoint,
+            ..Self::new()
+        }
+    }
+
+    pub(super) fn url(&self) -> &'static str {
+        self.endpoint.as_ref().map_or("bucket", |_| S3_URL)
     }
 
     pub(super) fn with(objects: &Objects) -> Self {
@@ -36,7 +59,7 @@ impl Bucket {
 
     /// A file beside the archive.
     pub(super) fn path(&self, name: &str) -> PathBuf {
-        self.0.path().join(name)
+        self.directory.path().join(name)
     }
 
     pub(super) fn object(&self, key: &str) -> PathBuf {
@@ -62,8 +85,11 @@ impl Bucket {
     /// `ballast` with the words of `line`.
     pub(super) fn command(&self, line: &str) -> Command {
         let mut command = ballast();
-        command.args(line.split_whitespace()).current_dir(&self.0);
+        command
+            .args(line.split_whitespace())
+            .current_dir(&self.directory);
         command.env("TMPDIR", self.path("scratch"));
+        command.envs(self.endpoint.iter().flat_map(|url| s3::variables(url)));
         command
     }
 

@@ -1,8 +1,9 @@
-//! Tests the archive end to end: real members, the real archiver, and a directory as the bucket.
+//! Tests the archive end to end: real members, the real archiver, and a directory or a service.
 //!
 //! `make archive-rounds` runs more rounds, and also the slow tests, which are ignored otherwise.
 
 mod bucket;
+mod certificates;
 mod damage;
 mod history;
 mod keys;
@@ -13,6 +14,7 @@ mod restore;
 mod sample;
 mod survivor;
 mod timelines;
+mod unreliable;
 
 use std::process::Command;
 use std::time::Duration;
@@ -59,7 +61,7 @@ impl Archiver {
     ) -> Self {
         let endpoints: Vec<_> = members.into_iter().map(Member::client_url).collect();
         let port = free_port();
-        let mut command = bucket.command("archive run --to=bucket");
+        let mut command = bucket.command(&format!("archive run --to={}", bucket.url()));
         command
             .env("BALLAST_ARCHIVE_INTERVAL", "1s")
             .arg(format!("--endpoints={}", endpoints.join(",")))

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use ballast_testkit::s3::{Fault, Quirk, Weather};
+use ballast_testkit::seed;
+
 use super::{BACKUP, Bucket, KEY, RESTORE, large_snapshot, snapshot};
-use crate::agent::fake_s3::Fault;
 
 #[test]
 fn a_backup_outlasts_an_overload_without_adding_to_it() {
@@ -15,6 +17,22 @@ fn a_backup_outlasts_an_overload_without_adding_to_it() {
 }
 
 #[test]
+fn with_one_call_in_four_failing_a_backup_is_taken_restored_and_removed() {
+    for seed in seed::several(1..3) {
+        let (bucket, content) = (Bucket::new(), large_snapshot(9));
+        bucket.write("snapshot", &content);
+        bucket.service.state().weather = Some(Weather::new(seed, 4));
+        bucket.service.state().quirk = Some(Quirk::ListsOnly("bk/"));
+
+        bucket.run("agent bucket").unwrap();
+        bucket.run(BACKUP).unwrap();
+        bucket.restores(&content);
+        bucket.run("agent remove --file=~/b.db").unwrap();
+        bucket.fails(RESTORE, "NoSuchKey");
+    }
+}
+
+#[test]
 fn an_upload_repeats_only_the_request_that_failed() {
     let (bucket, content) = (Bucket::new(), large_snapshot(9));
     bucket.write("snapshot", &content);
@@ -22,6 +40,7 @@ fn an_upload_repeats_only_the_request_that_failed() {
         ("begin", Fault::Error(400, "KMS.ThrottlingException")),
         ("part", Fault::Error(400, "RequestTimeout")),
         ("complete", Fault::Error(200, "InternalError")),
+        ("complete", Fault::Error(200, "ServiceUnavailable")),
         ("complete", Fault::Break(1)),
         ("read", Fault::Error(500, "InternalError")),
     ]

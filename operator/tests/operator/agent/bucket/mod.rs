@@ -5,10 +5,10 @@ mod settings;
 
 use std::fs;
 
+use ballast_testkit::s3::FakeS3;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use super::fake_s3::FakeS3;
 use super::{BACKUP, RESTORE, SAVE, Sandbox, snapshot};
 
 pub(super) const KEY: &str = "bk/a/b.db";
@@ -145,7 +145,7 @@ fn a_failed_upload_leaves_neither_an_object_nor_parts() {
     bucket.service.state().denied = "complete";
     bucket.fails(BACKUP, "AccessDenied");
     let state = bucket.service.state();
-    assert!(state.objects.is_empty() && state.parts.is_empty());
+    assert!(state.objects.is_empty() && state.uploads.is_empty());
 }
 
 /// Reported in etcd#18340.

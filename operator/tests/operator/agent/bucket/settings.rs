@@ -2,11 +2,11 @@
 
 use std::fs;
 
+use ballast_testkit::s3::{ENCRYPTION, FakeS3, Quirk};
 use serde_json::json;
 use tokio::net::TcpSocket;
 
 use super::{BACKUP, Bucket, KEY, large_snapshot, snapshot};
-use crate::agent::fake_s3::{ENCRYPTION, FakeS3};
 
 #[test]
 fn the_bucket_test_soon_names_a_wrong_endpoint() {
@@ -29,11 +29,20 @@ fn the_bucket_test_soon_names_a_wrong_endpoint() {
 }
 
 #[test]
-fn the_bucket_test_reports_versioning() {
+fn the_bucket_test_reports_versioning_unless_the_deleted_version_is_gone() {
     let bucket = Bucket::new();
-    for (versioned, report) in [(false, ""), (true, "versioned")] {
+    for (quirk, report) in [
+        (None, ""),
+        (Some(Quirk::KeepsVersions), "versioned"),
+        (
+            Some(Quirk::RefusesVersions(403, "AccessDenied")),
+            "versioned",
+        ),
+        (Some(Quirk::RefusesVersions(404, "NoSuchKey")), ""),
+        (Some(Quirk::RefusesVersions(501, "NotImplemented")), ""),
+    ] {
         bucket.write("report", "");
-        bucket.service.state().versioned = versioned;
+        bucket.service.state().quirk = quirk;
         bucket.run("agent bucket --report=~/report").unwrap();
         assert_eq!(
             fs::read_to_string(bucket.sandbox.path("report")).unwrap(),
