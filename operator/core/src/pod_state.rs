@@ -5,6 +5,9 @@
 
 use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ContainerStatus, Pod};
 
+/// The volume with the key of encrypted backups.
+pub const IDENTITY_VOLUME: &str = "age";
+
 /// What has come of the container that does a helper pod's work.
 #[derive(Debug, PartialEq)]
 pub enum Outcome<'a> {
@@ -187,7 +190,28 @@ pub fn failure(pod: &Pod) -> Option<String> {
         .message
         .clone()
         .filter(|_| has_terminated(pod));
-    evicted.or_else(|| statuses(pod).find_map(container_failure))
+    let why = evicted.or_else(|| statuses(pod).find_map(container_failure))?;
+    Some(naming_key_secret(pod, &why))
+}
+
+/// Rewrites what the server says of its key file, which the user knows only as a Secret.
+pub fn naming_key_secret(pod: &Pod, message: &str) -> String {
+    let rewrite = || {
+        let (before, rest) = message.split_once("cannot use the key file ")?;
+        let (_path, why) = rest.split_once(": ")?;
+        let mut volumes = pod.spec.as_ref()?.volumes.iter().flatten();
+        let volume = volumes.find(|volume| volume.name == IDENTITY_VOLUME)?;
+        let source = volume.projected.as_ref()?.sources.as_ref()?.first()?;
+        let secret = &source.secret.as_ref()?.name;
+
+        Some(match why.split_once("(os error 2)") {
+            Some((_, after)) => format!(
+                "{before}Secret {secret} does not exist or has no key named identity{after}"
+            ),
+            None => format!("{before}the identity in Secret {secret} is unusable: {why}"),
+        })
+    };
+    rewrite().unwrap_or_else(|| message.to_owned())
 }
 
 /// Why the pod cannot be scheduled or is failing.

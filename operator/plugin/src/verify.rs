@@ -7,6 +7,7 @@ use ballast_operator_core::cluster::build::backup_file::{add_flags, mount_identi
 use ballast_operator_core::cluster::desired::{Desired, DesiredArchive};
 use ballast_operator_core::crd::labels::VERIFY_REQUEST;
 use ballast_operator_core::crd::{ProofOutcome, StoreBackup};
+use ballast_operator_core::pod_state::naming_key_secret;
 use clap::Args;
 use kube::ResourceExt;
 use serde_json::json;
@@ -57,8 +58,8 @@ async fn of_archive(
         let identity = mount_identity(&mut pod, &keys.identity_secret_ref);
         add_flags(&mut pod, [identity]);
     }
-    let proof: Proof = tool.run(session, "verify", pod).await?;
-    let cause = proof.message.as_deref().unwrap_or_default();
+    let proof: Proof = tool.run(session, "verify", pod.clone()).await?;
+    let cause = naming_key_secret(&pod, proof.message.as_deref().unwrap_or_default());
     ensure!(
         proof.outcome != Outcome::Failed,
         "the proof of {uri} failed: {cause}"

@@ -156,7 +156,10 @@ fn fill_failure(pod: &Pod) -> Option<JobState> {
     [AGENT_CONTAINER, Helper::Restore.name(), SURVEY_CONTAINER]
         .into_iter()
         .find_map(|container| match pod_state::outcome(pod, container, None) {
-            Outcome::Failed(exit) => Some(JobState::Failed(pod_state::crash_message(exit))),
+            Outcome::Failed(exit) => {
+                let why = pod_state::naming_key_secret(pod, &pod_state::crash_message(exit));
+                Some(JobState::Failed(why))
+            }
             _ => None,
         })
 }

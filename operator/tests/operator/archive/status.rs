@@ -142,6 +142,33 @@ async fn archiving_names_each_cause_and_the_store_stays_ready() {
 }
 
 #[tokio::test]
+async fn an_archiver_without_its_key_names_the_secret() {
+    let encryption = json!({ "identitySecretRef": { "name": "backup-key" } });
+    let world = archiving(json!({ "encryption": encryption })).await;
+    world.store.state().archiver = None;
+
+    for (why, expected) in [
+        (
+            "No such file or directory (os error 2)",
+            "Secret backup-key does not exist",
+        ),
+        (
+            "it has no key",
+            "Secret backup-key is unusable: it has no key",
+        ),
+    ] {
+        let log = format!("Error: cannot use the key file /etc/ballast/age/identity: {why}");
+        world.container_ends(POD, 1, &log);
+        world.converge().await;
+        let message = world.condition("Archiving")["message"].to_string();
+        assert!(
+            message.contains(expected) && !message.contains("/etc/"),
+            "{message}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn backup_verified_follows_the_proofs_of_the_archive() {
     let world = archiving(json!({ "archive": { "baseEvery": "1h" } })).await;
     for (newest, passed, oldest, expected) in [

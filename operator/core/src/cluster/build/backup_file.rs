@@ -16,6 +16,7 @@ use super::pod::{claim_volume, mount};
 use crate::agent::secrets_mount;
 use crate::cluster::desired::Desired;
 use crate::crd::{BackupArtifact, BackupLocation, BucketTarget, SecretRef, StoreBackupStatus};
+use crate::pod_state::IDENTITY_VOLUME;
 
 /// Mount point of the backup claim, or of the volume for an object's working copy.
 pub const BACKUP_MOUNT: &str = "/backup";
@@ -192,7 +193,7 @@ pub fn mount_bucket(pod: &mut Pod, bucket: &BucketTarget) {
 /// is missing if the Secret or its key is.
 pub fn mount_identity(pod: &mut Pod, secret: &SecretRef) -> String {
     let sources = vec![project(secret, &[IDENTITY_KEY])];
-    mount_secrets(pod, "age", IDENTITY_MOUNT, sources);
+    mount_secrets(pod, IDENTITY_VOLUME, IDENTITY_MOUNT, sources);
     format!("--identity={IDENTITY_MOUNT}/{IDENTITY_KEY}")
 }
 
