@@ -89,7 +89,10 @@ groups:
         The archiver keeps the last copy until you restore it, add the key, or give the copy up.
       runbook_url: docs/runbooks.md#ballastarchiveholdslastcopy
   - alert: BallastArchivePruneFailing
-    expr: sum by (job) (increase(ballast_archive_failures_total{part="prune"}[3h])) >= 2
+    expr: |-
+      sum by (job) (increase(ballast_archive_failures_total{part="prune"}[3h])) >= 2
+      unless max by (job) (ballast_archive_prune_failing) == 0
+    for: 15m
     labels: {severity: warning}
     annotations:
       summary: The archiver of {{ $labels.job }} cannot delete what has expired.

@@ -174,6 +174,18 @@
     description: >-
       The store may have lost its data. The archiver keeps the last copy until you restore it, add
       the key, or give the copy up.
+- alert: BallastArchivePruneFailing
+  # The archiver of a store on 0.4.0 has only the counter.
+  expr: |-
+    increase(ballast_archive_failures_total{job=~"ballast-archiver/.*", part="prune"}[3h]) >= 2
+    unless ignoring (part) ballast_archive_prune_failing == 0
+  for: 15m
+  labels: {severity: warning}
+  annotations:
+    summary: Archiver {{ $labels.namespace }}/{{ $labels.instance }} cannot delete what has expired.
+    description: >-
+      Nothing is lost, but the bucket keeps growing. The condition Archiving and the archiver's log
+      have the error.
 - alert: BallastCertificateExpiring
   expr: |-
     min by (namespace, name) (ballast_operator_cluster_certificate_expiry_timestamp_seconds > 0)

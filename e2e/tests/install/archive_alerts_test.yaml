@@ -62,6 +62,8 @@ tests:
   - {series: 'ballast_archive_clock_behind_seconds{job="slow"}', values: 90x90}
   - {series: 'ballast_archive_failures_total{job="once", part="prune"}', values: 0x9 1x80}
   - {series: 'ballast_archive_failures_total{job="forbidden", part="prune"}', values: 0x9 1x59 2x20}
+  - {series: 'ballast_archive_failures_total{job="mended", part="prune"}', values: 0x9 5x80}
+  - {series: 'ballast_archive_prune_failing{job="mended"}', values: 0x9 1x60 0x19}
   promql_expr_test:
   - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
     eval_time: 90m

@@ -63,10 +63,18 @@ pub(super) async fn find(session: &Session<'_>, store: &Store) -> Vec<Problem> {
             problems.push(with_command(store, condition));
         }
     }
+    problems.extend(archiver_notice(store));
     for problem in &mut problems {
         problem.message = session.scoped(&problem.message);
     }
     problems
+}
+
+/// What needs a person although new writes are archived, such as a prune that keeps failing.
+fn archiver_notice(store: &Store) -> Option<Problem> {
+    let archiving = conditions::get(&store.status.conditions, ARCHIVING)?;
+    let has_notice = archiving.status == "True" && archiving.message.contains("; but ");
+    has_notice.then(|| Problem::new(&archiving.reason, archiving.message.clone()))
 }
 
 /// Whether a condition that looks bad says only what the user has asked for.

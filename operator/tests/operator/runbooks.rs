@@ -33,20 +33,23 @@ fn code(text: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn every_alert_has_a_description_and_a_runbook_and_every_runbook_an_alert() {
     let sections = RUNBOOKS.split("\n### ").skip(1);
-    let mut runbooks: BTreeMap<&str, &str> = sections
+    let runbooks: BTreeMap<&str, &str> = sections
         .filter_map(|section| section.split_once('\n'))
         .filter(|(heading, _)| heading.starts_with("Ballast"))
         .collect();
 
+    // An alert of the chart may share its name and its runbook with one of the package.
+    let mut unused = runbooks.clone();
     for alert in alerts() {
         let name = alert["alert"].as_str().unwrap();
         assert!(alert["annotations"]["description"].is_string(), "{name}");
 
-        let runbook = runbooks.remove(name).expect(name);
+        unused.remove(name);
+        let runbook = runbooks.get(name).expect(name);
         assert!(runbook.contains("\n**Confirm.** "), "{name}");
         assert!(runbook.contains("\n**Fix.** "), "{name}");
     }
-    assert!(runbooks.is_empty(), "{:?}", runbooks.keys());
+    assert!(unused.is_empty(), "{:?}", unused.keys());
 }
 
 #[test]

@@ -165,6 +165,14 @@ tests:
     values: 0+60x30
   - series: ballast_archive_held{job="ballast-archiver/a/d", name="rekeyed"}
     values: 0x10 1x19
+  - series: ballast_archive_failures_total{job="ballast-archiver/a/e", name="growing", part="prune"}
+    values: 0+1x30
+  - series: ballast_archive_prune_failing{job="ballast-archiver/a/e", name="growing"}
+    values: 1x30
+  - series: ballast_archive_failures_total{job="ballast-archiver/a/f", name="mended", part="prune"}
+    values: 0+1x25 25x4
+  - series: ballast_archive_prune_failing{job="ballast-archiver/a/f", name="mended"}
+    values: 1x25 0x4
   - series: ballast_operator_cluster_concentrated{name="crowded"}
     values: 0x5 1x24
   - series: ballast_operator_cluster_concentrated{name="drained"}
@@ -182,6 +190,7 @@ tests:
     - {labels: '{alertname="BallastBackupProofOverdue", name="unproved"}', value: 1}
     - {labels: '{alertname="BallastStoreClockAhead", name="early"}', value: 1}
     - {labels: '{alertname="BallastStoreArchiveHoldsLastCopy", name="rekeyed"}', value: 1}
+    - {labels: '{alertname="BallastArchivePruneFailing", name="growing"}', value: 1}
     - {labels: '{alertname="BallastStoreConcentrated", name="crowded"}', value: 1}
     - {labels: '{alertname="BallastStoreMoveProblem", name="stuck"}', value: 1}
 - name: members
