@@ -66,7 +66,7 @@ async fn of_store(session: &Session<'_>, name: &str) -> Result<Output> {
         let status = backup.status.clone().unwrap_or_default();
         [
             Some(backup.name_any()),
-            status.completion_time.as_ref().map(|t| t.0.to_string()),
+            backup.data_time().map(|time| time.0.to_string()),
             status.revision.map(|revision| revision.to_string()),
             backup.proof().map(|proof| format!("{:?}", proof.outcome)),
             BackupFile::recorded(&status).map(|file| file.uri()),
@@ -76,10 +76,19 @@ async fn of_store(session: &Session<'_>, name: &str) -> Result<Output> {
     let header = ["BACKUP", "TIME", "REVISION", "PROOF", "URI"];
     let mut sections = vec![summary(archive.rows(&store))];
     sections.extend((!backups.is_empty()).then(|| table(header, backups.iter().map(row))));
+
+    // Without a backup of its own, an earlier store of this name shows only in the bucket.
+    let has_predecessor = (backups.iter())
+        .filter_map(|backup| backup.status.as_ref()?.cluster_uid.as_ref())
+        .any(|uid| Some(uid) != store.object.metadata.uid.as_ref());
+    let lead = if has_predecessor {
+        "A deleted StoreCluster of this name may have its own archive: see"
+    } else {
+        "To list all that the bucket holds under this name, run"
+    };
     sections.extend(archive.status.as_ref().map(|archive| {
         session.scoped(&format!(
-            "A deleted StoreCluster of this name has its own archive: see `kubectl ballast backups \
-             {name} --from {}`.",
+            "{lead} `kubectl ballast backups {name} --from {}`.",
             of_all_namesakes(&archive.uri)
         ))
     }));
@@ -103,7 +112,7 @@ fn describe(listing: &Listing, url: &str) -> String {
     };
     if !listing.backups.is_empty() {
         sections.push(table(
-            ["BACKUP", "TIME", "SIZE"],
+            ["BACKUP", "UPLOADED", "SIZE"],
             listing.backups.iter().map(row),
         ));
     }

@@ -150,7 +150,7 @@ async fn describe_backup(
     if *origin != store.name {
         return Ok(of_another_store(store, origin, &what));
     }
-    let taken = status.and_then(|status| status.revision.zip(status.completion_time.as_ref()));
+    let taken = status.and_then(|status| status.revision.zip(backup.data_time()));
     let lost = match taken {
         Some((revision, time)) => format!(
             "after revision {revision}, which was saved at {} ({})",

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
+use ballast_operator_core::agent::revision_floor;
 use ballast_operator_core::cluster::build::backup_file::BackupFile;
 use ballast_operator_core::crd::conditions::{self, BACKUP_READY, ENCRYPTED, READY};
 use ballast_operator_core::crd::owner;
@@ -13,6 +14,7 @@ use ballast_operator_core::crd::{
 use ballast_operator_core::quantity::human;
 use ballast_operator_core::store::MemberReport;
 use clap::Args;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
@@ -34,8 +36,13 @@ pub(super) struct StatusArgs {
     secret: Option<String>,
 }
 
-/// A backup that can be restored, and the URI of its folder.
-type Kept = (LastBackup, String);
+/// A backup that can be restored.
+struct Kept {
+    backup: LastBackup,
+    data_time: Time,
+    /// The URI of its folder.
+    folder: String,
+}
 
 pub(super) async fn status(session: &Session<'_>, args: &StatusArgs) -> Result<Output> {
     let (name, store) = (&args.store, session.store(&args.store).await?);
@@ -93,8 +100,14 @@ pub(super) async fn status(session: &Session<'_>, args: &StatusArgs) -> Result<O
         .collect::<Vec<_>>()
         .join("\n\n");
     let backups = kept.ok().map(|kept| {
-        let data = |(b, folder): &Kept| {
-            json!({ "name": b.name, "time": b.time, "revision": b.revision, "folder": folder })
+        let data = |kept: &Kept| {
+            json!({
+                "name": kept.backup.name,
+                "time": kept.backup.time,
+                "snapshotTime": kept.data_time,
+                "revision": kept.backup.revision,
+                "folder": kept.folder,
+            })
         };
         kept.iter().map(data).collect::<Value>()
     });
@@ -134,7 +147,11 @@ async fn kept_backups(session: &Session<'_>, name: &str) -> Result<Vec<Kept>> {
             time: status.completion_time.clone()?,
             revision: status.revision?,
         };
-        Some((described, uri[..=uri.rfind('/')?].to_owned()))
+        Some(Kept {
+            backup: described,
+            data_time: backup.data_time()?.clone(),
+            folder: uri[..=uri.rfind('/')?].to_owned(),
+        })
     };
     Ok(all.iter().filter_map(describe).collect())
 }
@@ -233,22 +250,36 @@ fn largest_prefixes(usage: &UsageStatus) -> String {
     format!("{all}, as of {}", relative(&usage.time))
 }
 
+/// How far the store, which is at `revision`, has moved on since a backup.
+fn distance(backup: &LastBackup, revision: i64) -> String {
+    // A restore lifts the revision to a floor that rises faster than any store is written to.
+    let floor = revision_floor(backup.time.0);
+    if backup.revision < floor && floor <= revision {
+        return ", from before the last restore or recovery".to_owned();
+    }
+    match revision - backup.revision {
+        lag @ 0.. => format!(", {lag} revisions behind"),
+        lag => format!(", {} revisions ahead of the members that answered", -lag),
+    }
+}
+
 fn backup_rows(status: &StoreClusterStatus, live: &Live, kept: &Result<Vec<Kept>>) -> Vec<Row> {
-    let describe =
-        |b: &LastBackup| format!("{}, revision {}, {}", b.name, b.revision, relative(&b.time));
+    let describe = |backup: &LastBackup| {
+        let mut all = kept.iter().flatten();
+        let when = match all.find(|kept| kept.backup == *backup) {
+            Some(kept) => relative(&kept.data_time),
+            None => format!("finished {}", relative(&backup.time)),
+        };
+        format!("{}, revision {}, {when}", backup.name, backup.revision)
+    };
     let last = status.last_backup.as_ref().map(|last| {
-        let lag = live
-            .revision()
-            .map(|revision| match revision - last.revision {
-                lag @ 0.. => format!(", {lag} revisions behind"),
-                lag => format!(", {} revisions ahead of the members that answered", -lag),
-            });
+        let lag = live.revision().map(|revision| distance(last, revision));
         describe(last) + &lag.unwrap_or_default()
     });
     let count = match kept {
         Ok(kept) if kept.is_empty() => "none".to_owned(),
         Ok(kept) => {
-            let folders: BTreeSet<_> = kept.iter().map(|(_, folder)| folder.clone()).collect();
+            let folders: BTreeSet<_> = kept.iter().map(|kept| kept.folder.clone()).collect();
             format!("{} in {}", kept.len(), list(folders.into_iter()))
         }
         Err(error) => format!("unknown: {error}"),
@@ -264,7 +295,7 @@ fn backup_rows(status: &StoreClusterStatus, live: &Live, kept: &Result<Vec<Kept>
         ("Backups:", ready.map(|c| c.reason.clone())),
         ("Backups kept:", Some(count)),
         ("Bucket:", versioned.map(|_| versions.to_owned())),
-        ("Oldest backup:", oldest.map(|(backup, _)| describe(backup))),
+        ("Oldest backup:", oldest.map(|kept| describe(&kept.backup))),
         ("Last backup:", last),
         (
             "Next backup:",

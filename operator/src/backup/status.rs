@@ -90,6 +90,7 @@ fn progress(
         }
         BackupStep::Complete(report) => {
             status.completion_time = Some(now);
+            status.snapshot_time.clone_from(&report.snapshot_time);
             status.revision = Some(report.revision);
             status.total_keys = Some(report.total_keys);
             status.size_bytes = Some(report.size_bytes);

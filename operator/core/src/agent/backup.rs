@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use ballast_archive::keys::Keys;
 use ballast_archive::pack::Packer;
 use clap::Args;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::{Deserialize, Serialize};
 
 use super::identity::IdentityArgs;
@@ -19,6 +20,7 @@ use super::{
     AgentError, MISSING, ObjectArgs, TERMINATION_LOG, call, file_hash, io_error, part_path,
     sync_dir, verified_hash,
 };
+use crate::clock;
 
 #[derive(Debug, Args)]
 pub struct BackupArgs {
@@ -70,6 +72,9 @@ pub struct BackupReport {
     /// For `snapshot prove --witness`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub witness: Option<String>,
+    /// When the snapshot was asked for. None for the file of an earlier run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_time: Option<Time>,
 }
 
 /// The output of `snapshot status -w json`, with etcd's field names.
@@ -139,8 +144,13 @@ fn save(args: &BackupArgs, to: &Path) -> Result<BackupReport, AgentError> {
     let endpoints = format!("--endpoints={}", args.endpoint);
     let mut save = vec!["snapshot", "save", &target, &endpoints];
     save.extend(args.flags.iter().map(String::as_str));
+
+    let snapshot_time = Some(clock::now());
     call(&args.ballast, &save)?;
-    describe(args, to)
+    Ok(BackupReport {
+        snapshot_time,
+        ..describe(args, to)?
+    })
 }
 
 /// The report has the length and the hash of the packed file.
@@ -179,6 +189,7 @@ fn describe(args: &BackupArgs, file: &Path) -> Result<BackupReport, AgentError> 
         size_bytes: i64::try_from(length).unwrap_or(i64::MAX),
         sha256,
         witness: args.source.witness(&args.endpoint, status.revision),
+        snapshot_time: None,
     })
 }
 

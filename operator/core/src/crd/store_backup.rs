@@ -74,6 +74,17 @@ impl StoreBackup {
         (!is_in_future(time, now)).then_some(time.0.as_second())
     }
 
+    /// The time of the data. Writes between it and the backup's end are not in the file.
+    pub fn data_time(&self) -> Option<&Time> {
+        let status = self.status.as_ref()?;
+        let best_first = [
+            &status.snapshot_time,
+            &status.start_time,
+            &status.completion_time,
+        ];
+        best_first.into_iter().flatten().next()
+    }
+
     /// The member that this backup reads without a quorum.
     pub fn survivor(&self) -> Option<&String> {
         self.annotations().get(WITHOUT_QUORUM_REQUEST)
@@ -168,6 +179,10 @@ pub struct StoreBackupStatus {
     /// Time at which the backup started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_time: Option<Time>,
+
+    /// Time of the backup's data. If it is absent, the data is no older than `startTime`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_time: Option<Time>,
 
     /// Time at which the backup succeeded or failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]

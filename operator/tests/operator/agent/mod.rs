@@ -164,8 +164,9 @@ fn a_complete_backup_gets_its_final_name_and_the_revision_in_its_file() {
 #[test]
 fn a_second_run_verifies_what_the_first_left_and_fetches_nothing() {
     let sandbox = Sandbox::new(SAVE);
-    sandbox.backup().unwrap();
-    sandbox.backup().unwrap();
+    assert!(sandbox.backup().unwrap().snapshot_time.is_some());
+    // The data is not of the second run's time.
+    assert_eq!(sandbox.backup().unwrap().snapshot_time, None);
     assert_eq!(sandbox.calls().matches("snapshot save").count(), 1);
 }
 

@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 
 use crate::support::world::{BACKUPS, CLAIMS, CLUSTERS, PODS, World};
 
-const REPORT: &str = r#"{"revision":1234,"totalKeys":7,"sizeBytes":20512,"sha256":"aa"}"#;
+const REPORT: &str = r#"{"revision":1234,"totalKeys":7,"sizeBytes":20512,"sha256":"aa",
+    "snapshotTime":"2026-03-01T00:00:00Z"}"#;
 
 fn backup_object(name: &str) -> Value {
     json!({
@@ -82,6 +83,7 @@ async fn a_backup_made_by_hand_runs_is_recorded_and_removes_its_file_on_request(
     let status = world.kube.get(BACKUPS, "by-hand").unwrap()["status"].clone();
     assert_eq!(status["conditions"][0]["status"], "True");
     assert_eq!(status["revision"], 1234);
+    assert_eq!(status["snapshotTime"], "2026-03-01T00:00:00Z");
     assert_eq!(
         world.kube.names(PODS),
         ["sample-0"],

@@ -63,6 +63,31 @@ fn listing(note: &Value) -> String {
 }
 
 #[tokio::test]
+async fn backups_gives_the_time_of_the_data_and_names_a_deleted_store_only_if_there_was_one() {
+    let world = &archiving(json!({})).await;
+    let own = world.cluster()["metadata"]["uid"].take();
+    for (name, uid) in [("own", own.as_str().unwrap()), ("earlier", "other")] {
+        let mut object = json!(backup(name, uid, Some(true)));
+        object["status"]["snapshotTime"] = json!("2026-03-01T00:01:07Z");
+        world.kube.put(BACKUPS, object);
+
+        let listed = run(world, "backups sample").await.unwrap();
+        assert_has(&listed, "2026-03-01T00:01:07Z");
+        assert_eq!(listed.contains("deleted"), name == "earlier", "{listed}");
+    }
+}
+
+#[tokio::test]
+async fn status_shows_the_problem_of_an_archiver_that_is_healthy() {
+    let world = &archiving(json!({})).await;
+    let mut state = current();
+    state.problem = Some("the archive cannot be pruned".to_owned());
+    report(world, state).await;
+    let status = run(world, "status sample").await.unwrap();
+    assert_has(&status, "but the archive cannot be pruned");
+}
+
+#[tokio::test]
 async fn backups_and_status_show_the_archive_the_backups_and_what_is_wrong() {
     let world = &archiving(json!({})).await;
     world

@@ -194,6 +194,20 @@ async fn status_shows_the_revisions_lag_and_sizes_that_the_members_report_now() 
 }
 
 #[tokio::test]
+async fn status_counts_no_revisions_across_a_restore() {
+    let store = Store::new().await;
+    let floor = ballast_operator::agent::revision_floor(ballast_operator::clock::now().0);
+    store.serve("sample-0", 0xabc, floor).await;
+    let uid = store.world.cluster()["metadata"]["uid"].take();
+    let earlier = backup("b", uid.as_str().unwrap(), Some(true));
+    store.world.kube.put(BACKUPS, json!(earlier));
+    store.world.settle().await;
+
+    let status = store.run("status sample").await.unwrap();
+    assert_has(&status, "ago, from before the last restore");
+}
+
+#[tokio::test]
 async fn status_ignores_another_clusters_revision_and_reports_one_ahead_of_the_clock() {
     let store = Store::new().await;
     store.serve("sample-0", 0xdef, 1 << 60).await;
