@@ -36,6 +36,15 @@ const KINE_ROWS: &str = "
     INSERT INTO kine VALUES
         (1, 'compact_rev_key', 1, 0, 0, 0, 0, '', NULL),
         (2, '/bootstrap/a', 1, 0, 0, 0, 0, 'keys', NULL);";
+const NODES: &str = "
+apiVersion: v1
+kind: NodeList
+items:
+- metadata: {name: agent, finalizers: [wrangler.cattle.io/managed-etcd-controller]}
+- metadata: {name: new}
+- metadata:
+    name: server
+    finalizers: [wrangler.cattle.io/managed-etcd-controller, wrangler.cattle.io/node]";
 
 /// One k3s server.
 struct Server {
@@ -104,6 +113,25 @@ impl Server {
         ballast.envs(settings.lines().filter_map(|line| line.split_once('=')));
         // On loopback, every member connects from 127.0.0.1 and not from its own address.
         ServerProcess::spawn(ballast.arg("--peer-skip-client-san-verification"))
+    }
+
+    /// Checks that the page removes etcd's finalizer from each node that has it, and no other.
+    fn release_nodes(&self, kubeconfig: &str) -> Result<()> {
+        let home = self.root.path();
+        fs::create_dir(home.join(".kube"))?;
+        fs::write(home.join(".kube/config"), kubeconfig)?;
+        fs::write(home.join("nodes.yaml"), NODES)?;
+        stdout(&mut shell::command(
+            home,
+            "kubectl create --validate=false -f nodes.yaml",
+        )?)?;
+
+        self.run("kubectl patch")?;
+
+        let list = "kubectl get nodes -o 'jsonpath={.items[*].metadata.finalizers[*]}'";
+        let left = stdout(&mut shell::command(home, list)?)?;
+        assert_eq!(left.trim(), "wrangler.cattle.io/node");
+        Ok(())
     }
 
     fn datastore(&self) -> Result<Datastore> {
@@ -181,6 +209,7 @@ async fn move_in_and_back(servers: &[Server], pki: &Pki) -> Result<Value> {
     let bootstrap = datastore.keys(BOOTSTRAP).with_context(logs)?;
     let api_server = ApiServer::start(pki, &datastore.api_server_flags()).await?;
     datastore.keys(NAMESPACES)?;
+    servers[0].release_nodes(&pki.kubeconfig("admin", &api_server.url)?)?;
     drop(api_server);
     let namespaces = datastore.keys(NAMESPACES)?;
 
@@ -245,5 +274,21 @@ async fn three_servers_move_from_etcd_to_ballast_and_back() -> Result<()> {
     etcd.all[2].server.kill()?;
 
     assert_eq!(move_in_and_back(&servers, &pki).await?, written);
+    Ok(())
+}
+
+#[test]
+fn the_old_database_comes_back_after_a_failed_start() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let server = Server::create_all(1, &loopback::create_pki(folder.path())?)?.remove(0);
+    fs::write(server.k3s_file("db/state.db"), "old")?;
+    server.run("datastore-endpoint")?;
+
+    // k3s names its etcd member before it connects to any datastore.
+    fs::create_dir_all(server.k3s_file("db/etcd"))?;
+    fs::write(server.k3s_file("db/etcd/name"), "server")?;
+
+    server.run("db.before-ballast $K3S/db")?;
+    assert_eq!(fs::read_to_string(server.k3s_file("db/state.db"))?, "old");
     Ok(())
 }
