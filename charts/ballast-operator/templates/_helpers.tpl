@@ -76,6 +76,9 @@ affinity:
 - ports:
   - {port: 53, protocol: UDP}
   - {port: 53, protocol: TCP}
+  # OpenShift's DNS.
+  - {port: 5353, protocol: UDP}
+  - {port: 5353, protocol: TCP}
   {{- range .Values.networkPolicy.apiServerPorts | default (list 443 6443) }}
   - {port: {{ int . }}}
   {{- end }}

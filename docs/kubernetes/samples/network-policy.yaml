@@ -17,8 +17,8 @@ spec:
       from:
         - podSelector:
             matchLabels: {ballast.dev/cluster: store, app.kubernetes.io/component: store}
-    # Every port of the Service store-client leads to this one.
-    - ports: [{port: 2379}]
+    # Every port of the Service store-client leads to 2379. Your own Service may target `client`.
+    - ports: [{port: 2379}, {port: client}]
       from:
         - podSelector:
             matchLabels: {ballast.dev/cluster: store, app.kubernetes.io/component: backup}
@@ -41,6 +41,7 @@ spec:
             matchLabels: {ballast.dev/cluster: store, app.kubernetes.io/component: store}
     # DNS. There is no `to`, because no selector matches a cache on the node.
     - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
+    - ports: [{port: 5353, protocol: UDP}, {port: 5353, protocol: TCP}] # OpenShift's DNS.
 ---
 # The archiver, and the pods that write, restore and remove backups, and test the bucket.
 apiVersion: networking.k8s.io/v1
@@ -54,11 +55,13 @@ spec:
       - {key: app.kubernetes.io/component, operator: NotIn, values: [store, check]}
   policyTypes: [Egress]
   egress:
-    - ports: [{port: 2379}, {port: member-0}, {port: member-1}, {port: member-2}] # Yours: one each.
+    # Yours: one port for each member.
+    - ports: [{port: 2379}, {port: client}, {port: member-0}, {port: member-1}, {port: member-2}]
       to:
         - podSelector:
             matchLabels: {app.kubernetes.io/instance: store, app.kubernetes.io/component: store}
     - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
+    - ports: [{port: 5353, protocol: UDP}, {port: 5353, protocol: TCP}] # OpenShift's DNS.
     # Yours: the bucket or its proxy, and the service that gives the pod its credentials.
     - ports: [{port: 443}]
 ---
@@ -89,8 +92,10 @@ spec:
     matchLabels: {app: tenant-apiserver} # Yours: the clients.
   policyTypes: [Egress]
   egress:
-    - ports: [{port: 2379}, {port: member-0}, {port: member-1}, {port: member-2}] # Yours: one each.
+    # Yours: one port for each member.
+    - ports: [{port: 2379}, {port: client}, {port: member-0}, {port: member-1}, {port: member-2}]
       to:
         - podSelector:
             matchLabels: {app.kubernetes.io/instance: store, app.kubernetes.io/component: store}
     - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
+    - ports: [{port: 5353, protocol: UDP}, {port: 5353, protocol: TCP}] # OpenShift's DNS.

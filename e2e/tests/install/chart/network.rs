@@ -80,9 +80,10 @@ impl Network {
             && self.allows(to, "Ingress", from, port, "TCP")
     }
 
+    /// A policy sees the port of the DNS server's pod, which is 5353 on OpenShift.
     fn resolves(&self, pod: &Value) -> bool {
-        ["UDP", "TCP"].map(|protocol| self.allows(pod, "Egress", OUTSIDE, &json!(53), protocol))
-            == [true; 2]
+        let mut ports = [(53, "UDP"), (53, "TCP"), (5353, "UDP"), (5353, "TCP")].into_iter();
+        ports.all(|(port, protocol)| self.allows(pod, "Egress", OUTSIDE, &json!(port), protocol))
     }
 
     fn allows(&self, pod: &Value, way: &str, peer: &Value, number: &Value, protocol: &str) -> bool {

@@ -39,6 +39,21 @@ fn values_that_are_newer_than_the_first_release_may_be_absent() -> Result<()> {
 }
 
 #[test]
+fn the_platform_can_choose_the_user_of_every_pod() -> Result<()> {
+    let mut workloads = render("--set runAsUser=null")?;
+    workloads.retain(|object| object["spec"]["template"].is_object());
+    assert_eq!(workloads.len(), 3);
+
+    for workload in workloads.iter().map(ToString::to_string) {
+        assert!(workload.contains(r#""runAsNonRoot":true"#), "{workload}");
+        for field in ["runAsUser", "runAsGroup", "fsGroup"] {
+            assert!(!workload.contains(field), "{workload}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn a_release_for_some_namespaces_has_no_cluster_scoped_object() -> Result<()> {
     for object in render("--set watchNamespaces={a,b}")? {
         assert!(object["metadata"]["namespace"].is_string(), "{object}");
