@@ -36,7 +36,7 @@ spec:
             - --service-cluster-ip-range=10.97.0.0/16
           # Without a request it takes minutes to start on a busy node.
           resources:
-            requests: {cpu: 100m}
+            requests: {cpu: 100m, memory: 512Mi}
           readinessProbe:
             httpGet: {scheme: HTTPS, port: 6443, path: /readyz}
             periodSeconds: 2

@@ -40,7 +40,7 @@ spec:
     autoGrow: {maxSize: 16Gi}
   quota: 45%
   resources:
-    requests: {cpu: 100m}
+    requests: {cpu: 100m, memory: 256Mi}
   tls:
     issuerRef: {name: stores}
 ---
@@ -56,6 +56,6 @@ spec:
     size: 2Gi
   quota: 512Mi
   resources:
-    requests: {cpu: 100m}
+    requests: {cpu: 100m, memory: 256Mi}
   tls:
     issuerRef: {name: stores}

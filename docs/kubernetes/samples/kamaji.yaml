@@ -95,6 +95,7 @@ spec:
             - {name: ETCDCTL_CACERT, value: /store/ca.crt}
             - {name: ETCDCTL_CERT, value: /store/tls.crt}
             - {name: ETCDCTL_KEY, value: /store/tls.key}
+          resources: {requests: {cpu: 10m, memory: 32Mi}}
           securityContext:
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}

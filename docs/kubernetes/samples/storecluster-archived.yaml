@@ -10,6 +10,8 @@ spec:
   storage:
     size: 8Gi
   quota: 45%
+  resources:
+    requests: {cpu: 100m, memory: 1Gi}
   backup:
     storage:
       s3:

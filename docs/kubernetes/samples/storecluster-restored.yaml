@@ -10,6 +10,8 @@ spec:
   storage:
     size: 1Gi
   quota: 512Mi
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
   bootstrap:
     restore:
       backupRef:

@@ -13,7 +13,7 @@ spec:
   quota: 512Mi
   # Without a request, the members get only the CPU that other pods leave.
   resources:
-    requests: {cpu: 100m}
+    requests: {cpu: 100m, memory: 256Mi}
   backup:
     schedule: "* * * * *"
     retention:

@@ -48,6 +48,7 @@ spec:
           command: [/usr/local/bin/ballast, mirror, back]
           args: [--data-dir=/data/etcd, --credentials-dir=/store, "--listen=0.0.0.0:2381"]
           envFrom: [{configMapRef: {name: way-back}}]
+          resources: {requests: {cpu: 50m, memory: 256Mi}}
           readinessProbe: {httpGet: {port: 2381, path: /health}, periodSeconds: 3}
           volumeMounts: [{name: data, mountPath: /data}, {name: store, mountPath: /store}]
       volumes:
@@ -75,6 +76,7 @@ spec:
           image: registry.k8s.io/etcd:3.6.5-0 # Yours: as in etcd-again.
           command: [etcd]
           envFrom: [{configMapRef: {name: etcd-again}}]
+          resources: {requests: {cpu: 50m, memory: 256Mi}}
           volumeMounts: [{name: scratch, mountPath: /data}, {name: tls, mountPath: /tls}]
         - name: client
           image: registry.k8s.io/etcd:3.6.5-0 # Any image with etcdctl.
@@ -84,6 +86,7 @@ spec:
             - --cacert=/client/ca.crt
             - --cert=/client/tls.crt
             - --key=/client/tls.key
+          resources: {requests: {cpu: 10m, memory: 32Mi}}
           volumeMounts: [{name: client, mountPath: /client}]
       containers:
         - name: mirror
@@ -92,6 +95,7 @@ spec:
           # etcd's metrics often have the port 2381.
           args: [--data-dir=/data/etcd, --credentials-dir=/store, "--listen=0.0.0.0:9381"]
           envFrom: [{configMapRef: {name: way-back}}]
+          resources: {requests: {cpu: 50m, memory: 256Mi}}
           readinessProbe: {httpGet: {port: 9381, path: /fenced}, periodSeconds: 1}
           volumeMounts: [{name: data, mountPath: /data}, {name: store, mountPath: /store}]
       volumes:
@@ -119,6 +123,7 @@ spec:
           image: registry.k8s.io/etcd:3.6.5-0
           command: [etcd]
           envFrom: [{configMapRef: {name: etcd-again}}]
+          resources: {requests: {cpu: 50m, memory: 256Mi}}
           volumeMounts: [{name: data, mountPath: /data}, {name: tls, mountPath: /tls}]
       volumes:
         - {name: data, persistentVolumeClaim: {claimName: way-back}}

@@ -28,5 +28,6 @@ mod reconcile;
 mod released;
 mod restores;
 mod runbooks;
+mod samples;
 mod slow;
 mod support;

@@ -27,9 +27,9 @@ metadata: {name: saved}
 spec: {clusterRef: {name: store}}
 ";
 
-pub(crate) fn create_from_five_lines(store: &Store<'_>) -> Result<()> {
+pub(crate) fn create_minimal(store: &Store<'_>) -> Result<()> {
     let manifest = include_str!("../../../../docs/kubernetes/samples/minimal.yaml");
-    ensure!(manifest.lines().count() <= 5);
+    ensure!(manifest.lines().count() <= 9);
     store.apply(manifest)?;
     store.settle()?;
     let row = store.kubectl("get stc --no-headers")?;

@@ -132,7 +132,7 @@ const SCENARIOS: &[Scenario] = &[
     // The suite `operator_basics` runs these three by their names.
     Scenario {
         name: "samples",
-        create: data::create_from_five_lines,
+        create: data::create_minimal,
         steps: &[("rights", rights::check), ("tenant", data::tenant)],
         load: false,
         long_only: true,

@@ -312,8 +312,8 @@ fn move_thrice(store: &Store<'_>) -> Result<()> {
         .and_then(|block| block.split_once("```"))
         .context("the page has no prod.yaml")?
         .0;
-    let requests = "resources: {requests: {cpu: 50m}}\nstorage: {size: 1Gi}\n";
-    fs::write(folder.path().join("prod.yaml"), format!("{spec}{requests}"))?;
+    let smaller = spec.replace("100m, memory: 1Gi", "50m") + "storage: {size: 1Gi}\n";
+    fs::write(folder.path().join("prod.yaml"), smaller)?;
     let (start, cutover) = (
         markdown::commands(PAGE, "--spec prod.yaml")?,
         markdown::commands(PAGE, "--service")?,
