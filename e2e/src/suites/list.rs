@@ -266,6 +266,7 @@ pub(super) const SUITES: &[Suite] = {
         environment: &[("BALLAST_KUBERNETES", "1.29")],
         ..suite(Long, "tutorial_129", Install, 1_200, Tests("install/tutorial"))
     },
+    suite(Long, "prometheus_operator", Install, 2_400, Tests("install/prometheus_operator")),
     suite(Long, "install_cargo", Install, 1_800, Tests("install/cargo")),
     suite(Long, "install_containerfile", Install, 3_000, Tests("install/containerfile")),
     suite(Long, "install_arm64", Install, 3_600, Tests("install/arm64")),

@@ -9,6 +9,7 @@ mod glibc;
 mod needs;
 mod newcomer;
 mod packages;
+mod prometheus_operator;
 mod release;
 mod support;
 mod supported;

@@ -56,7 +56,7 @@ impl<'a> Build<'a> {
         let sources = paths::repository().join("e2e/go").join(tool.module);
         let flags = match tool.module {
             "apiserver" | "kubernetes" => LARGE_MODULE_FLAGS,
-            "certmanager" | "gcs" => UNOPTIMISED_FLAGS,
+            "certmanager" | "gcs" | "prometheusoperator" => UNOPTIMISED_FLAGS,
             _ => &[],
         };
         let version = stdout(go(&sources).args(["env", "GOVERSION"]));

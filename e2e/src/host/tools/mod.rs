@@ -119,6 +119,14 @@ const TOOLS: &[Tool] = &[
         &[("fake-gcs-server", "github.com/fsouza/fake-gcs-server")],
     ),
     tool("cert-manager", "certmanager", &[("cert-manager", ".")]),
+    tool(
+        "prometheus-operator",
+        "prometheusoperator",
+        &[(
+            "prometheus-operator",
+            "github.com/prometheus-operator/prometheus-operator/cmd/operator",
+        )],
+    ),
     tool("writer", "writer", &[("writer", ".")]),
     tool("boltcheck", "boltcheck", &[("boltcheck", ".")]),
     tool("client", "client", &[("client", ".")]),
