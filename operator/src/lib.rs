@@ -11,6 +11,7 @@
 //! status.
 
 pub mod backup;
+pub mod cli;
 pub mod cluster;
 pub mod controller;
 pub mod crdgen;

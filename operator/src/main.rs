@@ -4,39 +4,12 @@ use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 
-use ballast_operator::agent::{self, AgentCommand, AgentError};
-use ballast_operator::run::{self, Namespaces, RunArgs};
-use ballast_operator::{crdgen, install, release};
-use clap::{Parser, Subcommand};
+use ballast_operator::agent::{self, AgentError};
+use ballast_operator::cli::{Cli, Command};
+use ballast_operator::{crdgen, install, release, run};
+use clap::Parser as _;
 use tokio::runtime::Runtime;
 use tracing_subscriber::EnvFilter;
-
-#[derive(Parser)]
-#[command(version, about = "Operates Ballast stores on Kubernetes")]
-struct Cli {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Subcommand)]
-enum Command {
-    /// Run the operator.
-    Run(RunArgs),
-    /// Remove the operator's finalizers from all objects, after an uninstall.
-    Release(Namespaces),
-    /// Print the CRDs, write one file per kind, or apply them.
-    Crds {
-        /// Write to `crds/`, to the chart and to the manual, relative to the current directory.
-        #[arg(long)]
-        write: bool,
-        /// Create or upgrade them in the cluster, unless they are from a newer release.
-        #[arg(long, conflicts_with = "write")]
-        apply: bool,
-    },
-    /// Take, restore or remove a backup; used by the operator's helper pods.
-    #[command(subcommand)]
-    Agent(AgentCommand),
-}
 
 fn main() -> ExitCode {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));

@@ -3,6 +3,7 @@
 //! The tests in `server/tests` and the suites in `e2e` build on this crate. It links neither the
 //! server nor Kubernetes' client, and runs real etcd as well as Ballast.
 
+pub mod advice;
 pub mod client;
 pub mod compressed;
 pub mod dynamic;

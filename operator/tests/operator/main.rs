@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod advice;
 mod agent;
 mod archive;
 mod backups;

@@ -1,9 +1,7 @@
-//! Tests that each alert has a runbook whose commands exist, and each problem a remedy.
+//! Tests that each alert has a runbook, and each problem a remedy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ballast_plugin::Cli;
-use clap::Parser as _;
 use serde_json::Value;
 
 const RUNBOOKS: &str = include_str!("../../../docs/runbooks.md");
@@ -50,29 +48,6 @@ fn every_alert_has_a_description_and_a_runbook_and_every_runbook_an_alert() {
         assert!(runbook.contains("\n**Fix.** "), "{name}");
     }
     assert!(unused.is_empty(), "{:?}", unused.keys());
-}
-
-#[test]
-fn the_plugin_takes_every_command_that_a_runbook_or_an_alert_gives() {
-    let descriptions: String = (alerts().iter())
-        .filter_map(|alert| alert["annotations"]["description"].as_str())
-        .collect();
-    let descriptions = descriptions.replace("{{ ", "").replace(" }}", "");
-
-    let lines = code(RUNBOOKS)
-        .chain(code(&descriptions))
-        .flat_map(str::lines);
-    let commands: BTreeSet<&str> = lines
-        .filter_map(|line| line.trim().strip_prefix("kubectl "))
-        .filter(|command| command.starts_with("ballast "))
-        .collect();
-    assert!(commands.len() > 15, "found only {commands:?}");
-
-    for command in commands {
-        if let Err(error) = Cli::try_parse_from(command.split(' ')) {
-            panic!("kubectl {command}: {error}");
-        }
-    }
 }
 
 #[test]

@@ -21,4 +21,6 @@ mod moves;
 mod observe;
 mod obstacles;
 mod operator;
+#[path = "../operator/support/printed.rs"]
+mod printed;
 mod user;

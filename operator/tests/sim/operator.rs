@@ -15,6 +15,7 @@ use rand::prelude::*;
 
 use crate::model::kubelet::WEBHOOK_FAILS;
 use crate::model::{Inputs, World};
+use crate::printed::assert_commands_parse;
 
 /// A store without a step for this long is stuck. It exceeds every deadline of the planner.
 const STUCK_SECS: i64 = 2000;
@@ -75,6 +76,7 @@ impl World {
             .attempts
             .retain(|a| decision.pending.contains(&a.step));
         self.log_waits(&decision);
+        self.check_advice(&view, &decision);
         let result = decision
             .step
             .is_action()
@@ -188,6 +190,9 @@ impl World {
     fn write_status(&mut self, view: &View, decision: &Decision, done: bool) {
         self.status = status::compute(view, decision, done, &self.operator.attempts);
         self.check_status();
+        for condition in &self.status.conditions {
+            assert_commands_parse(&condition.message);
+        }
         if self.status.stable_inputs != view.last_status.stable_inputs {
             self.stable = PodInputs::stable(&self.status).map(Inputs::of);
         }
@@ -232,6 +237,15 @@ impl World {
             }
             _ => Defragmentation::Failed("the member stopped, or has no room".into()),
         })
+    }
+
+    /// Parses the commands in the message of each new step, whether or not a status shows it.
+    fn check_advice(&self, view: &View, decision: &Decision) {
+        for step in &decision.pending {
+            if !self.operator.pending.contains(step) {
+                assert_commands_parse(&step.message(&view.desired));
+            }
+        }
     }
 
     fn log_waits(&mut self, decision: &Decision) {

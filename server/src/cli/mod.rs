@@ -118,16 +118,4 @@ fn version() -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::os::unix::ffi::OsStringExt as _;
-
-    use super::*;
-
-    #[test]
-    fn an_argument_that_is_not_utf8_is_a_usage_error() {
-        let arg = OsString::from_vec(b"/caf\xe9".to_vec());
-        let why = utf8_argument(arg.clone()).unwrap_err().to_string();
-        assert_eq!(why, r#"argument "/caf\xe9" is not valid UTF-8"#);
-        assert_eq!(run(["check".into(), arg]), ExitCode::from(EXIT_USAGE));
-    }
-}
+mod tests;

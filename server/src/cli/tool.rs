@@ -59,7 +59,7 @@ impl Tool {
             Self::Archive(command) => archive::run(command),
             Self::Changes(args) => changes::run(args),
             Self::Check(args) => check::run(args),
-            Self::Completion(args) => completion::run(args, Self::command()),
+            Self::Completion(args) => completion::run(args, parser()),
             Self::Defrag(args) => defrag::run(args),
             Self::Doctor(args) => doctor::run(args),
             Self::Export(args) => export::run(args),
@@ -91,6 +91,10 @@ impl Tool {
             _ => logging::start_default(),
         }
     }
+}
+
+pub(super) fn parser() -> clap::Command {
+    Tool::command()
 }
 
 pub(super) fn exists(name: &str) -> bool {

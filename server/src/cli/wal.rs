@@ -37,15 +37,23 @@ pub(super) fn run(words: &[String]) -> anyhow::Result<String> {
         return Ok(USAGE.to_owned());
     }
 
-    let (text, status) = match words {
-        [command, dir] if command == "dump" => match dump_to(Path::new(dir), std::io::stdout()) {
+    let (text, status) = match folder_to_dump(words) {
+        Some(dir) => match dump_to(dir, std::io::stdout()) {
             Ok(()) => return Ok(String::new()),
             Err(error) => (error.to_string(), EXIT_FAILURE),
         },
-        _ => (USAGE.to_owned(), EXIT_USAGE),
+        None => (USAGE.to_owned(), EXIT_USAGE),
     };
     print_error(&text);
     Err(Reported(status).into())
+}
+
+/// None if the words are not the tool's one command.
+pub(super) fn folder_to_dump(words: &[String]) -> Option<&Path> {
+    match words {
+        [command, dir] if command == "dump" => Some(Path::new(dir)),
+        _ => None,
+    }
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -65,7 +65,7 @@ const STORAGE: Layers = Layers {
 const OPERATOR: Layers = Layers {
     folder: "operator/src/",
     modules: "
-        release run http controller
+        cli release run http controller
         install crdgen
         backup cluster leader",
 };

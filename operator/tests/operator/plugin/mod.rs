@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::support::backup;
+use crate::support::printed::assert_commands_parse;
 use crate::support::world::{BACKUPS, CLUSTERS, PODS, World};
 
 /// The command's output or its error, while the operator does nothing.
@@ -37,8 +38,12 @@ async fn run_with(world: &World, kubectl: &Path, line: &str) -> Result<String, S
     let mut out = Vec::new();
     cli.run(&world.kube.client(), kubectl, &mut out)
         .await
-        .map_err(|error| error.to_string())?;
-    Ok(String::from_utf8(out).unwrap())
+        .map_err(|error| error.to_string())
+        .inspect_err(|error| assert_commands_parse(error))?;
+
+    let output = String::from_utf8(out).unwrap();
+    assert_commands_parse(&output);
+    Ok(output)
 }
 
 /// A new folder in which this script is the program `kubectl`.

@@ -177,6 +177,7 @@ impl FakeKube {
         let mut body = String::from_utf8_lossy(&body)
             .parse()
             .unwrap_or(Value::Null);
+        check_advice(&body);
         let path = parts.uri.path().to_owned();
         let query = parts.uri.query().unwrap_or_default().to_owned();
         let patch = parts
@@ -241,6 +242,16 @@ impl FakeKube {
             (Method::DELETE, Some(name)) => state.delete_if(&target.collection, name, &body),
             (method, _) => failure(405, &format!("{method} {path} is not served here")),
         }
+    }
+}
+
+/// Parses the commands in every text that is written, such as those of a status or an event.
+fn check_advice(written: &Value) {
+    match written {
+        Value::String(text) => super::printed::assert_commands_parse(text),
+        Value::Array(items) => items.iter().for_each(check_advice),
+        Value::Object(fields) => fields.values().for_each(check_advice),
+        _ => {}
     }
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod fake_kube;
 pub(crate) mod fake_store;
 mod kubelet;
+pub(crate) mod printed;
 pub(crate) mod world;
 
 use std::sync::Arc;

@@ -93,7 +93,7 @@ const MAGIC: [(usize, &[u8], Format); 18] = [
     (
         0,
         b"SQLite format 3",
-        Format::Other("an SQLite database: see `ballast import`"),
+        Format::Other("an SQLite database: run `ballast import FILE --data-dir DIR`"),
     ),
     (
         0,

@@ -132,7 +132,8 @@ fn import_beside(config: &Config) -> Result<Staged> {
     ensure!(
         !has_corrupt_alarm,
         "etcd has a CORRUPT alarm, so its data is damaged or a cut-over has replaced it. Start the \
-         store that replaced it; only if this data is the right one, run `ballast import`"
+         store that replaced it; only if this data is the right one, run `ballast import ETCD_DIR \
+         --data-dir NEW`"
     );
 
     let summary = import.assign(&store, &target)?;

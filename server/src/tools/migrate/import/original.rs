@@ -63,7 +63,7 @@ pub(super) fn check_movable(dir: &Path) -> Result<()> {
             "Keep that folder outside `member` only, and name it with --wal-dir"
         } else {
             "Make --data-dir itself the link or the mount, with a plain folder `member` in it; or \
-             run `ballast import` into a new directory"
+             run `ballast import ETCD_DIR --data-dir NEW` with a new directory"
         };
         bail!(
             "{} is a {kind}, so it cannot be replaced in place. {remedy}",
@@ -177,7 +177,8 @@ pub(super) fn set_aside(config: &Config) -> Result<()> {
         !holds_keys(&database, &log)?,
         "etcd was started on {0}, and clients have written to it, so it holds the data of two \
          stores. Copy the directory first. To go on with ballast's data, move {0}/member/snap and \
-         {1} elsewhere; to go on with etcd's, move {0}/member/db elsewhere and run `ballast import`",
+         {1} elsewhere; to go on with etcd's, move {0}/member/db elsewhere and run `ballast import \
+         {0} --data-dir NEW`",
         dir.display(),
         log.display()
     );

@@ -163,8 +163,9 @@ impl Plan {
         let checks = format!("{}, with {} mismatches", report.checks, report.mismatches);
         self.add_row("checks", checks);
         if report.mismatches > 0 {
-            let why = "the copy has differed from its source: see `ballast mirror report`, and \
-                       once the cause is mended, begin again in an empty directory";
+            let why = "the copy has differed from its source: see `ballast mirror report \
+                       --data-dir DIR`, and once the cause is mended, begin again in an empty \
+                       directory";
             self.refusals.push(why.to_owned());
         }
 
