@@ -22,6 +22,7 @@ const RESTORED_REVISIONS: std::ops::Range<i64> = 10_i64.pow(13)..10_i64.pow(14);
 /// Number of 100 KiB values to write and delete: enough to exceed `minSize`, 16 MiB.
 const FILLED: i64 = 240;
 
+/// Without its request, the member starves beside the API server of another scenario.
 const STORE: &str = r#"
 apiVersion: ballast.dev/v1alpha1
 kind: StoreCluster
@@ -30,6 +31,7 @@ spec:
   version: 0.1.0
   storage: {size: 1Gi}
   quota: 128Mi
+  resources: {requests: {cpu: 200m}}
   backup:
     schedule: "@every 15s"
     retention: {count: 2}
@@ -45,6 +47,7 @@ spec:
   version: 0.1.0
   storage: {size: 1Gi}
   quota: 128Mi
+  resources: {requests: {cpu: 200m}}
   bootstrap: {restore: {backupRef: {name: saved}, bumpRevision: 1000000000}}
 ";
 
