@@ -438,6 +438,7 @@ async fn compact(
             .max()
             .unwrap_or_default();
         last = (known - lag).max(1);
+        (context.shared.compacted).fetch_max(last, std::sync::atomic::Ordering::AcqRel);
         let request = pb::CompactionRequest {
             revision: last,
             physical: random.random_bool(0.5),

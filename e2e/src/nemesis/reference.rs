@@ -19,6 +19,7 @@ pub struct Reference {
     log: BTreeMap<i64, Vec<Event>>,
     /// All revisions up to this one are present and replayed.
     head: i64,
+    compacted: i64,
     state: State,
     states: BTreeMap<i64, State>,
     pub violations: Vec<String>,
@@ -30,6 +31,7 @@ impl Default for Reference {
         Self {
             log: BTreeMap::new(),
             head: 1,
+            compacted: 0,
             state: State::new(),
             states: BTreeMap::from([(1, State::new())]),
             violations: Vec::new(),
@@ -47,10 +49,23 @@ impl Reference {
         &self.state
     }
 
+    pub fn compact(&mut self, revision: i64) {
+        self.compacted = self.compacted.max(revision);
+    }
+
+    /// Whether a watcher may have received `event` for the `expected` one. As in etcd, an event
+    /// lacks its previous value if a compaction reaches it before it is sent.
+    pub fn allows(&self, event: &Event, expected: &Event) -> bool {
+        let is_overtaken = event.prev.is_none() && event.kv.modified <= self.compacted;
+        (event.deleted, &event.kv) == (expected.deleted, &expected.kv)
+            && (event.prev == expected.prev || is_overtaken)
+    }
+
     /// Adds all events of one revision, as one watcher received them.
     pub fn add(&mut self, revision: i64, events: &[Event]) {
         if let Some(known) = self.log.get(&revision) {
-            if known != events {
+            let agree = |(one, other)| self.allows(one, other) || self.allows(other, one);
+            if known.len() != events.len() || !known.iter().zip(events).all(agree) {
                 self.violations.push(format!(
                     "members differ at revision {revision}: {known:?} and {events:?}"
                 ));
@@ -60,10 +75,14 @@ impl Reference {
         self.log.insert(revision, events.to_vec());
         while let Some(events) = self.log.get(&(self.head + 1)) {
             self.head += 1;
-            let events = events.clone();
-            for event in &events {
+            let mut events = events.clone();
+            for event in &mut events {
+                if event.prev.is_none() && self.head <= self.compacted {
+                    event.prev = self.state.get(&event.kv.key).cloned();
+                }
                 self.replay(event);
             }
+            self.log.insert(self.head, events);
             if self.head % STATE_INTERVAL == 0 {
                 self.states.insert(self.head, self.state.clone());
             }
@@ -148,6 +167,25 @@ pub fn within(key: &str, from: &str, end: &str) -> bool {
 #[cfg(test)]
 pub mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_compacted_event_may_lack_its_previous_value() {
+        let first = put("a", "1", 2, None);
+        let second = put("a", "2", 3, Some(&first));
+        let bare = Event {
+            prev: None,
+            ..second.clone()
+        };
+
+        for (compacted, is_right) in [(2, false), (3, true)] {
+            let mut reference = Reference::default();
+            reference.compact(compacted);
+            for event in [&first, &bare, &second, &bare] {
+                reference.add(event.kv.modified, std::slice::from_ref(event));
+            }
+            assert_eq!(reference.violations.is_empty(), is_right);
+        }
+    }
 
     /// A correct put event.
     pub fn put(key: &str, value: &str, revision: i64, prev: Option<&Event>) -> Event {

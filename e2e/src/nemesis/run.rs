@@ -257,6 +257,7 @@ impl Nemesis {
         let sessions = watching.end().await;
         self.extend_reference(&sessions, head)?;
         let (ops, expiring) = shared.take();
+        (self.reference).compact(shared.compacted.load(Ordering::Acquire));
         let violations = self
             .check_window(number, &sessions, &ops, expiring, &clients[0])
             .await;

@@ -55,6 +55,8 @@ pub struct Shared {
     pub stop: AtomicBool,
     /// The highest revision in any response.
     pub head: AtomicI64,
+    /// The highest revision whose compaction was requested.
+    pub compacted: AtomicI64,
     /// The counter that makes values and lease ids unique within the run.
     pub next: Arc<AtomicU64>,
     ops: Mutex<Vec<Op>>,
@@ -72,6 +74,7 @@ impl Shared {
             clock,
             stop: AtomicBool::new(false),
             head: AtomicI64::new(head),
+            compacted: AtomicI64::default(),
             next,
             ops: Mutex::default(),
             expiring: Mutex::default(),

@@ -189,7 +189,7 @@ impl Session {
                 prev: expected.prev.clone().filter(|_| self.prev_kv),
                 ..expected.clone()
             };
-            if *event != as_requested {
+            if !reference.allows(event, &as_requested) {
                 return Some(format!(
                     "not reliable: {event:?} instead of {as_requested:?}"
                 ));
