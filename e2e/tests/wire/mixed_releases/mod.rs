@@ -24,6 +24,8 @@ use serde_json::{Value, json};
 
 /// A member that misses a round of [`Mixed::write`] needs a snapshot.
 const SHORT_LOG: [&str; 2] = ["--snapshot-count=5", "--snapshot-catchup-entries=1"];
+/// For a test that follows one leader's log, so that a busy machine must not cause an election.
+const STEADY_LEADER: [&str; 3] = [SHORT_LOG[0], SHORT_LOG[1], "--election-timeout=3000"];
 const SENT_SNAPSHOT: &str = "sent merged snapshot";
 const HANDED_OVER: &str = "leadership transfer finished";
 const OLD_MEMBER: &str = "a member's release has no authentication";
@@ -206,7 +208,11 @@ impl Mixed {
         self.make_leader(leader).await?;
         let sent = self.members[leader].log().matches(SENT_SNAPSHOT).count();
         self.members[late].kill()?;
-        for running in (0..self.members.len()).filter(|index| *index != late) {
+
+        // Over all pairs, each follower forwards writes to each leader.
+        let mut after_late = (0..self.members.len()).cycle().skip(late + 1);
+        let follower = after_late.find(|index| *index != leader);
+        for running in [leader, follower.context("there is no follower")?] {
             self.write(running).await?;
         }
 
@@ -265,7 +271,7 @@ async fn every_release_leads_follows_and_catches_up_from_every_other() -> Result
     let (third, fourth) = (released::server(THIRD)?, released::server(FOURTH)?);
     let (fifth, tree) = (released::server(FIFTH)?, Program::under_test()?);
     let programs = [&first, &second, &third, &fourth, &fifth, &tree];
-    let mut cluster = Mixed::start(&programs, &SHORT_LOG).await?;
+    let mut cluster = Mixed::start(&programs, &STEADY_LEADER).await?;
     let size = cluster.members.len();
     let pairs = |distance| (0..size).map(move |leader| (leader, (leader + distance) % size));
     for (leader, late) in (1..size).flat_map(pairs) {
@@ -383,12 +389,10 @@ async fn the_archivers_of_four_releases_continue_each_others_timeline() -> Resul
 
 #[tokio::test]
 async fn with_authentication_a_member_joins_by_snapshot_only_if_it_can_enforce_it() -> Result<()> {
-    // The test follows one leader's log, so a busy machine must not cause an election.
-    const FLAGS: [&str; 3] = [SHORT_LOG[0], SHORT_LOG[1], "--election-timeout=3000"];
     let (first, second) = (released::server(FIRST)?, released::server(SECOND)?);
     let tree = Program::under_test()?;
     for (leader, joiner) in [(0, &second), (1, &tree)] {
-        let mut cluster = Mixed::start(&[&tree, &second], &FLAGS).await?;
+        let mut cluster = Mixed::start(&[&tree, &second], &STEADY_LEADER).await?;
         cluster.enable_auth().await?;
         cluster.make_leader(leader).await?;
         cluster.write(leader).await?;
