@@ -125,9 +125,5 @@ pub(crate) fn save(path: &Path, known: &Mismatches) -> io::Result<()> {
         });
     }
 
-    let part = path.with_extension("part");
-    std::fs::write(&part, known.encode_to_vec())?;
-    dirs::sync(&part).map_err(io::Error::other)?;
-    std::fs::rename(&part, path)?;
-    dirs::sync(&path.with_file_name("")).map_err(io::Error::other)
+    dirs::replace_file(path, &known.encode_to_vec()).map_err(io::Error::other)
 }

@@ -1,4 +1,4 @@
-//! Creates and syncs directories so that they survive a power cut.
+//! Creates directories and replaces small files so that they survive a power cut.
 //!
 //! On some file systems a name is durable only after its parent directory is synced. Losing a
 //! directory's name loses everything below it.
@@ -52,6 +52,17 @@ pub fn sync(dir: &Path) -> Result<(), StorageError> {
     File::open(dir)
         .and_then(|file| file.sync_all())
         .map_err(|error| StorageError::io("sync", dir, error))
+}
+
+/// Replaces a small file, so that a power cut leaves either its old or its new content.
+pub fn replace_file(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
+    let failed = |error| StorageError::io("write", path, error);
+    let part = path.with_extension("part");
+
+    std::fs::write(&part, bytes).map_err(failed)?;
+    sync(&part)?;
+    std::fs::rename(&part, path).map_err(failed)?;
+    sync_parent(path)
 }
 
 #[cfg(test)]

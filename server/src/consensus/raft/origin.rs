@@ -147,13 +147,7 @@ fn load(path: &Path) -> Result<Vec<Stored>, StorageError> {
 }
 
 fn save(path: &Path, origins: Vec<Stored>) -> Result<(), StorageError> {
-    let failed = |error| StorageError::io("write", path, error);
-    let part = path.with_extension("part");
-
-    std::fs::write(&part, encode_checked(&StoredOrigins { origins })).map_err(failed)?;
-    dirs::sync(&part)?;
-    std::fs::rename(&part, path).map_err(failed)?;
-    dirs::sync(&path.with_file_name(""))
+    dirs::replace_file(path, &encode_checked(&StoredOrigins { origins }))
 }
 
 #[cfg(test)]
