@@ -113,6 +113,7 @@ fn release_member(dir: &Path) -> Result<String> {
          The store will repeat revisions that clients have seen, so restart every client. To go on \
          above those revisions instead, run `ballast restore --from DIR --data-dir NEW --name NAME \
          --initial-cluster NAME=URL --initial-advertise-peer-urls URL` on the member that is \
-         furthest ahead, start it on NEW, and add the others with empty directories.\n"
+         furthest ahead (with any --wal-dir as --source-wal-dir), start it on NEW (with a new \
+         --wal-dir, if it has one), and add the others with empty directories.\n"
     ))
 }

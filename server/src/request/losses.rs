@@ -4,7 +4,7 @@
 //! So no backup carries it into a restored store, and earlier releases never see it.
 //!
 //! Promises: a loss survives restarts and the replacement of members. An accepted loss stays
-//! accepted, whoever reports it again. Neither a loss nor a fault of its file stops a member.
+//! accepted if it is reported again. Neither a loss nor a fault of its file stops a member.
 //!
 //! Not here: finding a loss (`tools/archive/run/loss.rs`).
 
@@ -13,6 +13,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use ballast_api::MemberId;
 use ballast_api::ballast::v1::{Loss, Losses, ShareLossesRequest};
 use ballast_storage::dirs;
 use futures::future::join_all;
@@ -66,7 +67,8 @@ impl KnownLosses {
             return;
         };
         let (target, bytes) = (path.clone(), known.encode_to_vec());
-        match blocking(move || save(&target, &bytes)).await.flatten() {
+        let save = move || dirs::replace_file(&target, &bytes).map_err(io::Error::other);
+        match blocking(save).await.flatten() {
             Ok(()) => *saved = known,
             Err(error) => warn_of_file(path, &error),
         }
@@ -77,11 +79,14 @@ impl Context {
     /// Exchanges what is known with each peer that answers.
     pub(crate) async fn share_losses(&self) {
         let peers = self.raft.peers();
+        let (leader, term) = self.leadership();
         let exchange = |id| async move {
             let mut client = peers.client(id, Purpose::Forward)?;
             let reply = client.share_losses(ShareLossesRequest {
                 known: Some(self.losses.get()),
                 origin: self.origin_digest(),
+                leader,
+                term,
             });
             let reply = tokio::time::timeout(self.watch.election_timeout, reply).await;
             Some(reply.ok()?.ok()?.into_inner())
@@ -99,12 +104,22 @@ impl Context {
 
     /// Answers [`Self::share_losses`].
     pub(crate) async fn receive_losses(&self, request: ShareLossesRequest) -> Losses {
-        // While machines are restored in turn, the old store still runs under the same IDs.
-        if request.origin != self.origin_digest() || self.raft.status().leader.is_none() {
+        // While machines are restored in turn, the old store still runs under the same IDs. A
+        // member that does not know its origin is recognised by its leader.
+        let (leader, term) = self.leadership();
+        let is_same_store = request.origin == self.origin_digest()
+            || (request.leader, request.term) == (leader, term);
+        if leader == 0 || !is_same_store {
             return Losses::default();
         }
         self.losses.learn(request.known.unwrap_or_default()).await;
         self.losses.get()
+    }
+
+    /// The leader's ID, or 0, and the term.
+    fn leadership(&self) -> (u64, u64) {
+        let status = self.raft.status();
+        (MemberId::to_wire(status.leader), status.term)
     }
 
     fn origin_digest(&self) -> u64 {
@@ -141,14 +156,6 @@ pub(crate) fn load(path: &Path) -> io::Result<Losses> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Losses::default()),
         read => Ok(Losses::decode(&read?[..])?),
     }
-}
-
-fn save(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let part = path.with_extension("part");
-    std::fs::write(&part, bytes)?;
-    dirs::sync(&part).map_err(io::Error::other)?;
-    std::fs::rename(&part, path)?;
-    dirs::sync(&path.with_file_name("")).map_err(io::Error::other)
 }
 
 fn warn_of_file(path: &Path, error: &io::Error) {

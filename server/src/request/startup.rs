@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::Context;
 use super::mismatches::holds_up;
 use crate::consensus::bootstrap::forcing::{Forcing, TO_FORCE_AGAIN};
-use crate::consensus::peer::identity::CLUSTER_ID_MISMATCH;
+use crate::consensus::peer::identity::{CLUSTER_ID_MISMATCH, MEMBER_ID_MISMATCH};
 use crate::runtime::clock;
 use crate::transport::net::url::Url;
 
@@ -169,9 +169,7 @@ impl Startup {
         let answers = |id: MemberId| silent.iter().all(|silence| silence.id != id);
         let lacks_majority =
             !silent.is_empty() && (raft.other_voters().is_empty() || !raft.is_quorum(answers));
-        let has_other_cluster = silent
-            .iter()
-            .any(|silence| silence.error == CLUSTER_ID_MISMATCH);
+        let is_refused_with = |error| silent.iter().any(|silence| silence.error == error);
 
         let mut wait = match status.leader {
             Some(leader) => Wait::new(
@@ -183,11 +181,17 @@ impl Startup {
                 ),
                 "if that number stands still, read the leader's log, and check the connections in both directions",
             ),
-            None if lacks_majority && has_other_cluster => Wait::new(
+            None if lacks_majority && is_refused_with(CLUSTER_ID_MISMATCH) => Wait::new(
                 "majority",
                 "a majority",
                 "another cluster runs at such an address: read its members' logs, and compare --initial-cluster and its token; a member \
                  that is to get the others' data must start with an empty directory and --initial-cluster-state=existing",
+            ),
+            None if lacks_majority && is_refused_with(MEMBER_ID_MISMATCH) => Wait::new(
+                "majority",
+                "a majority",
+                "another member runs at such an address, so this member's list is out of date: if the others serve and do not call \
+                 this member, copy its directories, remove it, and add it again with empty ones",
             ),
             None if lacks_majority => Wait::new(
                 "majority",

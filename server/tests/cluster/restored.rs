@@ -1,6 +1,7 @@
 //! Tests that a member which joins a restored cluster gets the data that no log entry wrote.
 
 use ballast_testkit::process::READY;
+use ballast_testkit::wait::eventually;
 
 use crate::harness::{Cluster, SERVES_PEERS, run_tool};
 
@@ -29,7 +30,7 @@ pub(crate) async fn with_restored(
 }
 
 /// Starts `count` members, all from the snapshot.
-async fn restored(count: usize) -> Cluster {
+pub(crate) async fn restored(count: usize) -> Cluster {
     let all: Vec<usize> = (0..count).collect();
     let mut cluster = with_restored(count, &all, RESTORE, &[]).await;
     for index in all {
@@ -112,4 +113,30 @@ async fn the_next_leader_also_sends_the_restored_keys() {
         .await;
     let old = cluster.members[new].get_serializable("old").await.unwrap();
     assert_eq!(old.as_deref(), Some("v"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_whose_address_another_store_has_taken_is_no_side_to_choose() {
+    let mut cluster = with_restored(3, &[0], IMPORT, &[]).await;
+    let other = with_restored(1, &[0], RESTORE, &[]).await.start_all().await;
+    other.members[0].put("new", "v").await.unwrap();
+    let file = other.members[0].folder().join("later.db");
+    let (file, endpoint) = (file.to_str().unwrap(), other.members[0].client_url());
+    run_tool(&["snapshot", "save", "--endpoints", &endpoint, file]);
+    cluster.create_data(1, &["import", file]);
+
+    cluster.run(0, "existing");
+    cluster.run(1, "existing");
+    cluster.members[0]
+        .wait_for_log("neither has a majority")
+        .await;
+
+    cluster.members[1].lose_data();
+    cluster.set_token("another");
+    cluster.run(1, "new");
+    eventually("the first member withdraws its advice", || async {
+        let (_, page) = cluster.members[0].page("/readyz?verbose").await;
+        page.find("another cluster runs at such an address")
+    })
+    .await;
 }

@@ -23,6 +23,12 @@ pub fn escape_lines(text: &str) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
+/// Quotes text, if a shell would not take it as one word of a command that we advise.
+pub fn shell_word(text: &str) -> String {
+    // Only a NUL cannot be quoted, and no path or argument has one.
+    shlex::try_quote(text).map_or_else(|_| text.to_owned(), Into::into)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

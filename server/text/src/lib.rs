@@ -12,4 +12,4 @@ pub mod slow;
 pub mod top;
 pub mod yaml;
 
-pub use escape::{escape_controls, escape_lines};
+pub use escape::{escape_controls, escape_lines, shell_word};

@@ -2,7 +2,7 @@
 
 use ballast_api::ballast::v1::Loss;
 
-use crate::escape_controls;
+use crate::{escape_controls, shell_word};
 
 /// Says who has seen what the store lacks.
 pub fn describe(loss: &Loss) -> String {
@@ -25,7 +25,11 @@ pub fn advice(loss: &Loss, revision: i64) -> String {
     let get_back = if loss.timeline.is_empty() {
         restore("BACKUP", highest)
     } else {
-        let source = format!("{} --timeline {} --take-over", loss.archive, loss.timeline);
+        let source = format!(
+            "{} --timeline {} --take-over",
+            shell_word(&loss.archive),
+            loss.timeline
+        );
         restore(&escape_controls(source), highest)
     };
 
@@ -47,8 +51,9 @@ pub fn advice(loss: &Loss, revision: i64) -> String {
 /// How a store keeps its data, and goes on above the revision that clients have `seen`.
 pub fn restart_above(seen: i64) -> String {
     format!(
-        "clients have seen revision {seen}, so {} (DIR is the last leader's data directory, and an \
-         archiver needs the --replaces that the restore prints)",
+        "clients have seen revision {seen}, so {} (DIR is the last leader's data directory, its \
+         --wal-dir is given as --source-wal-dir, and an archiver needs the --replaces that the \
+         restore prints)",
         restore("DIR", seen)
     )
 }
@@ -57,6 +62,30 @@ fn restore(source: &str, above: i64) -> String {
     format!(
         "stop all members, run `ballast restore --from {source} --above {above} --data-dir NEW \
          --name NAME --initial-cluster NAME=URL --initial-advertise-peer-urls URL`, start that \
-         member on NEW, and add the others with empty directories"
+         member on NEW (with a new --wal-dir, if it has one), and add the others with empty \
+         directories"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advice_allows_for_spaces_in_paths_and_for_a_separate_log() {
+        let loss = Loss {
+            seen_revision: 9,
+            archive: "/srv/my backups".to_owned(),
+            timeline: "first".to_owned(),
+            ..Loss::default()
+        };
+
+        let text = advice(&loss, 5);
+        assert!(
+            text.contains("--from '/srv/my backups' --timeline"),
+            "{text}"
+        );
+        assert!(text.contains("--source-wal-dir"), "{text}");
+        assert_eq!(text.matches("a new --wal-dir").count(), 2, "{text}");
+    }
 }

@@ -43,11 +43,20 @@ pub fn describe(mismatch: &Mismatch) -> String {
 pub fn advice(mismatch: &Mismatch) -> String {
     let (wrong_side, other_side) = sides(mismatch);
     let (wrong, other) = (name_of(&wrong_side), name_of(&other_side));
-    let save = format!(
+    let mut save = format!(
         "first save both sides: with each member's client URL, run `etcdctl snapshot save FILE` \
          against {wrong} and against {other}, or stop the member and copy its data directory \
          together with any --wal-dir"
     );
+    for side in [&wrong_side, &other_side] {
+        if side.unapplied > 0 {
+            save += &format!(
+                "; copy the directories of {} in any case, because its log ends in entries that a \
+                 snapshot and its figures lack",
+                name_of(side)
+            );
+        }
+    }
 
     if mismatch.founded_apart {
         format!(
@@ -98,7 +107,7 @@ pub fn advice(mismatch: &Mismatch) -> String {
 
 /// How to go on with the side `kept`, which has a quorum, at revisions that no client has seen.
 fn give_up(lost: &Side, kept: &Side, mismatch: &Mismatch) -> String {
-    if latest(lost).revision > latest(kept).revision {
+    if highest_revision(lost) > latest(kept).revision {
         let restore = restore_from("the last leader", mismatch);
         return format!("clients may have seen higher revisions than the majority's, so {restore}");
     }
@@ -113,7 +122,7 @@ fn give_up(lost: &Side, kept: &Side, mismatch: &Mismatch) -> String {
 
 fn restore_from(source: &str, mismatch: &Mismatch) -> String {
     let (wrong, other) = sides(mismatch);
-    let highest = latest(&wrong).revision.max(latest(&other).revision);
+    let highest = highest_revision(&wrong).max(highest_revision(&other));
     format!(
         "stop all members, run `ballast restore --from DIR --above {highest} --data-dir NEW --name \
          NAME --initial-cluster NAME=URL --initial-advertise-peer-urls URL` with the data directory, \
@@ -121,6 +130,13 @@ fn restore_from(source: &str, mismatch: &Mismatch) -> String {
          (with a new --wal-dir, if it has one), add the others with empty directories, and give \
          any archiver the --replaces that the restore prints"
     )
+}
+
+/// The highest revision that clients may have seen of a side.
+fn highest_revision(side: &Side) -> i64 {
+    latest(side)
+        .revision
+        .saturating_add_unsigned(side.unapplied)
 }
 
 /// How much a member holds.
@@ -252,6 +268,11 @@ mod tests {
         let text = advice(&mismatch);
         assert!(text.contains("(revision 322, 300 keys)"), "{text}");
         assert!(text.contains("`etcdctl member remove 2`"), "{text}");
+
+        mismatch.wrong.as_mut().unwrap().unapplied = 303;
+        let text = advice(&mismatch);
+        assert_eq!(text.matches("--above 323 ").count(), 2, "{text}");
+        assert!(text.contains("copy the directories of m2"), "{text}");
     }
 
     #[test]

@@ -28,7 +28,7 @@ const ORIGIN: &str = "ballast-origin";
 /// The error text from which a member learns that it was removed.
 pub const REMOVED: &str = "the member has been permanently removed from the cluster";
 pub(crate) const CLUSTER_ID_MISMATCH: &str = "cluster ID mismatch";
-const MEMBER_ID_MISMATCH: &str = "member ID mismatch";
+pub(crate) const MEMBER_ID_MISMATCH: &str = "member ID mismatch";
 
 /// A member of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -269,7 +269,7 @@ fn check_log_covers_applied(
             offset: 0,
             what: format!(
                 "the database has applied index {}, but the log begins after index {}: the end of the database is missing. Put \
-                 back a complete copy; or remove the member, empty its data and WAL directories, and add it again",
+                 back a complete copy; or save its data and WAL directories, remove the member, empty both, and add it again",
                 applied.index, purged.index
             ),
         });

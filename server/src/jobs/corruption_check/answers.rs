@@ -55,6 +55,8 @@ pub(crate) fn report(context: &Context) -> DataReport {
         leader: MemberId::to_wire(leader),
         term: status.term,
         outvotes: context.mismatches.outvoted_processes.lock().clone(),
+        unapplied: (point.filter(|_| leader.is_none()))
+            .map_or(0, |point| status.last_index.saturating_sub(point.index)),
     }
 }
 

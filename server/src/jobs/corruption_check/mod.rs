@@ -7,7 +7,7 @@
 //!
 //! This file has what both need: asking the peers for their hashes, and judging those.
 //!
-//! Promises: a majority decides which hash is right, whoever leads. Hashes are
+//! Promises: a majority decides which hash is right, even against the leader. Hashes are
 //! compared only at equal revision and compact revision.
 //!
 //! Not here: the repair (`offline/rebuild.rs`).

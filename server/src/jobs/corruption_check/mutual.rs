@@ -295,26 +295,27 @@ impl MutualCheck {
             sleep(OTHER_CLUSTERS_INTERVAL).await;
 
             for silence in raft.peers().silent() {
-                if silence.error == CLUSTER_ID_MISMATCH
-                    && let Some(report) = raft.peers().report_from_other_cluster(silence.id).await
-                    && (report.started_with_data || report.log_index > 1)
-                {
-                    let evidence = Evidence {
-                        kind: Kind::Origin,
-                        text: "they were founded with different cluster IDs".to_owned(),
-                        is_of_leader: report.leader != 0,
-                    };
-                    self.update(|ledger| {
-                        ledger.record_report(
-                            silence.id,
-                            report,
-                            Some(&evidence),
-                            raft.revisions(),
-                            &[],
-                        );
-                    });
+                if silence.error == CLUSTER_ID_MISMATCH {
+                    self.ask_other_cluster(silence.id).await;
                 }
             }
+        }
+    }
+
+    async fn ask_other_cluster(&self, id: MemberId) {
+        let raft = &self.context.raft;
+        let Some(report) = raft.peers().report_from_other_cluster(id).await else {
+            return self.update(|ledger| ledger.forget_undecided(id));
+        };
+
+        if report.started_with_data || report.log_index > 1 {
+            let evidence = Evidence {
+                kind: Kind::Origin,
+                text: "they were founded with different cluster IDs".to_owned(),
+                is_of_leader: report.leader != 0,
+            };
+            let revisions = raft.revisions();
+            self.update(|ledger| ledger.record_report(id, report, Some(&evidence), revisions, &[]));
         }
     }
 

@@ -158,7 +158,7 @@ impl Verdicts {
 fn without_figures(mut known: Mismatches) -> Mismatches {
     for mismatch in &mut known.mismatches {
         for side in mismatch.wrong.iter_mut().chain(&mut mismatch.other) {
-            (side.latest_revision, side.latest_keys) = (0, 0);
+            (side.latest_revision, side.latest_keys, side.unapplied) = (0, 0, 0);
         }
     }
     known

@@ -383,7 +383,7 @@ fn check_identity(segment: &Segment, wanted: Identity) -> Result<(), StorageErro
     let why = format!(
         "the log belongs to member {:x} of cluster {:x}, not to member {:x} of cluster {:x}; check --data-dir \
          and --wal-dir, or start with the --initial-cluster and --initial-cluster-token it was made with; \
-         a member that was replaced or restored needs an empty --wal-dir",
+         a member that was replaced or restored needs a new --wal-dir",
         found.member_id, found.cluster_id, wanted.member_id, wanted.cluster_id
     );
     let path = segment.path.clone();

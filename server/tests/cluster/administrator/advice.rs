@@ -45,7 +45,7 @@ impl World {
                 self.end_mismatch(index, &states).await;
             } else if said.contains(ROLLED_BACK) && is_majority_out(&states) {
                 self.recover_rolled_back_majority(said, &states).await;
-            } else if said.contains(MOVED) && !said.contains(OTHER_CLUSTER) {
+            } else if said.contains(MOVED) && !said.contains("another cluster runs") {
                 assert_says(said, "`etcdctl member update`");
                 self.announce_address(index).await;
                 self.machines[index].expect = Expect::Serves;

@@ -259,6 +259,23 @@ impl World {
     }
 
     fn unexpected(&self, states: &[State]) -> Option<String> {
+        // A member names its remedy only when most of its peers have refused it.
+        let is_unsure = |state: &State| {
+            state.says("waits for a leader to call")
+                && state.says(OTHER_CLUSTER)
+                && !state.says(MOVED)
+        };
+        if states.iter().any(is_unsure) {
+            return Some("a member of another cluster has no remedy".to_owned());
+        }
+
+        // Such a member advises a choice that would throw the serving store away.
+        let is_undecided = |state: &State| state.says("neither has a majority");
+        let is_alone = states.iter().filter(|state| !state.serves()).count() == 1;
+        if is_alone && states.iter().any(is_undecided) {
+            return Some("a member sees no majority, although all others serve".to_owned());
+        }
+
         let mut pairs = self.machines.iter().zip(states);
         let index = pairs.position(|(machine, state)| !machine.expect.allows(state, states))?;
         Some(format!(

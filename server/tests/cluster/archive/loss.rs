@@ -11,6 +11,7 @@ use ballast_testkit::wait::eventually;
 use super::bucket::Bucket;
 use super::{Archiver, NO_PROOFS, all_keys, assert_latest_is};
 use crate::harness::{Cluster, Member, copy_dir, run_tool, tool};
+use crate::restored::restored;
 
 async fn losses(member: &Member) -> Vec<Loss> {
     let status = || async { member.maintenance().status(pb::StatusRequest {}).await.ok() };
@@ -112,7 +113,7 @@ async fn a_disk_that_is_set_back_is_a_loss_until_accepted_and_a_restore_is_none(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_that_were_down_learn_of_a_loss_and_of_its_acceptance() {
-    let mut cluster = Cluster::start(3, &[]).await;
+    let mut cluster = restored(3).await;
     let url = cluster.members[0].client_url();
     let mut client = ArchiveClient::connect(url).await.unwrap();
     let header = cluster.members[0].status().await.unwrap().header.unwrap();
@@ -130,7 +131,9 @@ async fn members_that_were_down_learn_of_a_loss_and_of_its_acceptance() {
         }),
     };
 
+    // A member loses its origin if release 0.4.0 installs a snapshot on it.
     cluster.stop(2).await;
+    fs::remove_file(cluster.members[2].data_dir().join("member/db/origin")).unwrap();
     cluster.members[0].put_eventually("k", "1").await;
     client.report_loss(report.clone()).await.unwrap();
     cluster.run(2, "existing");

@@ -112,11 +112,12 @@ pub(in crate::consensus::raft) fn check_at_start(
 }
 
 fn with_advice(finding: &str, file: &Path) -> String {
-    let data_dir = file.ancestors().nth(2).unwrap_or(file).display();
+    let data_dir = file.ancestors().nth(2).unwrap_or(file);
+    let data_dir = ballast_text::shell_word(&data_dir.to_string_lossy());
     format!(
         "this member has lost log entries that it acknowledged: {finding}. Put back its complete data, or copy this directory with any --wal-dir and replace the \
          member: remove it, empty its data and WAL directories, and add it again. If a majority is out in this way, and one member still has \
-         all entries, build a new cluster with `ballast restore --from` on that member's directory. If none has, stop all members, give up the \
+         all entries, build a new cluster with `ballast restore --from` on that member's directory (with any --wal-dir as --source-wal-dir). If none has, stop all members, give up the \
          missing writes with `ballast accept-loss --data-dir={data_dir}` on each that is out, and start them again"
     )
 }
@@ -225,10 +226,7 @@ impl RollbackGuard {
 
 fn record(path: &Path, finding: &str, missing: Missing) -> Result<(), StorageError> {
     let missing = serde_json::to_string(&missing).expect("numbers can be serialized");
-    let written = std::fs::write(path, format!("{finding}\n{missing}\n"));
-    written.map_err(|error| StorageError::io("write", path, error))?;
-    dirs::sync(path)?;
-    dirs::sync(&path.with_file_name(""))
+    dirs::replace_file(path, format!("{finding}\n{missing}\n").as_bytes())
 }
 
 /// The leader's side: the last index that each follower has acknowledged, as its heartbeats say.

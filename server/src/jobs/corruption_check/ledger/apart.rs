@@ -161,6 +161,13 @@ impl Ledger {
         peer.apart = Some(found);
     }
 
+    /// Another process has taken the peer's address, so the peer is no longer a side to choose.
+    pub(crate) fn forget_undecided(&mut self, id: MemberId) {
+        if let Some(peer) = self.peers.get_mut(&id) {
+            peer.apart.take_if(|found| found.undecided);
+        }
+    }
+
     pub(crate) fn is_history_outvoted(&self) -> bool {
         let mut findings = self.peers.values().flat_map(Peer::findings);
         findings.any(|found| outvotes_history(found, self.own_id))

@@ -212,6 +212,7 @@ impl Ledger {
             let report = if is_own { &self.own } else { &peer.report };
             if report.revision > 0 {
                 (side.latest_revision, side.latest_keys) = (report.revision, report.keys);
+                side.unapplied = report.unapplied;
             }
         }
         mismatch
