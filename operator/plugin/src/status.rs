@@ -44,6 +44,18 @@ struct Kept {
     folder: String,
 }
 
+impl Kept {
+    fn data(&self) -> Value {
+        json!({
+            "name": self.backup.name,
+            "time": self.backup.time,
+            "snapshotTime": self.data_time,
+            "revision": self.backup.revision,
+            "folder": self.folder,
+        })
+    }
+}
+
 pub(super) async fn status(session: &Session<'_>, args: &StatusArgs) -> Result<Output> {
     let (name, store) = (&args.store, session.store(&args.store).await?);
     let (status, namespace) = (&store.status, session.objects.namespace);
@@ -99,18 +111,7 @@ pub(super) async fn status(session: &Session<'_>, args: &StatusArgs) -> Result<O
         .flatten()
         .collect::<Vec<_>>()
         .join("\n\n");
-    let backups = kept.ok().map(|kept| {
-        let data = |kept: &Kept| {
-            json!({
-                "name": kept.backup.name,
-                "time": kept.backup.time,
-                "snapshotTime": kept.data_time,
-                "revision": kept.backup.revision,
-                "folder": kept.folder,
-            })
-        };
-        kept.iter().map(data).collect::<Value>()
-    });
+    let backups: Option<Value> = kept.ok().map(|kept| kept.iter().map(Kept::data).collect());
     let data = json!({
         "name": name,
         "namespace": namespace,
