@@ -142,11 +142,8 @@ async fn prove_base(
     proof: &mut Proof,
 ) -> Result<()> {
     proof.revision = base.position.revision;
-    proof.witness = base
-        .witness
-        .as_ref()
-        .map(|witness| witness.member_id.clone());
     let witness = base.witness.as_ref();
+    proof.witness = witness.map(|witness| witness.member_id.clone());
     let compact_revision =
         witness.map_or(base.compact_revision, |witness| witness.compact_revision);
     let at_base = Moment::of(base);
