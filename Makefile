@@ -176,7 +176,7 @@ test-harness: needs-test
 
 lint-scripts:
 	@./.ci/packages shellcheck
-	git grep -lE '^#!/.*sh$$' -- .ci packaging e2e/bench | xargs shellcheck
+	git grep -lE '^#!/.*sh$$' -- .ci packaging e2e/bench e2e/src | xargs shellcheck
 
 TEST_RELEASE = BALLAST_BIN=$(or $(BALLAST_BIN),$(CARGO_TARGET_DIR)/release/ballast) $(E2E) test
 

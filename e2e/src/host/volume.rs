@@ -24,12 +24,26 @@ pub(crate) fn create(path: &Path, bytes: u64) -> Result<()> {
     }
     fs::create_dir_all(path)?;
     let image = image(path);
-    File::create(&image)?.set_len(image_size(bytes))?;
-    stdout(Command::new("mkfs.xfs").arg("-q").arg(&image))?;
+    format(&image, bytes)?;
     if let Err(error) = stdout(Command::new("mount").arg("-oloop").arg(&image).arg(path)) {
         tracing::warn!("the volume has no size limit: {error:#}");
     }
     Ok(())
+}
+
+/// Creates the image of a file system for `path` without mounting it. An existing image is kept.
+pub(crate) fn create_unmounted(path: &Path, bytes: u64) -> Result<()> {
+    if !image(path).exists() {
+        let part = path.with_extension("part");
+        format(&part, bytes)?;
+        fs::rename(part, image(path))?;
+    }
+    Ok(())
+}
+
+fn format(image: &Path, bytes: u64) -> Result<()> {
+    File::create(image)?.set_len(image_size(bytes))?;
+    stdout(Command::new("mkfs.xfs").arg("-q").arg(image)).map(drop)
 }
 
 pub(crate) fn grow(path: &Path, bytes: u64) -> Result<()> {

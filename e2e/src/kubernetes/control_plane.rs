@@ -282,6 +282,10 @@ pub fn start_controllers(
     .argument(file("service-account-private-key-file", "sa.key"))
     .argument(file("cluster-signing-cert-file", "ca.crt"))
     .argument(file("cluster-signing-key-file", "ca.key"))
+    .argument(format!(
+        "--flex-volume-plugin-dir={}",
+        super::movable::install_driver(state)?.display()
+    ))
     .argument(format!("--cluster-cidr={}", family().pods))
     .argument(format!("--service-cluster-ip-range={}", family().services))
     .arguments([

@@ -10,6 +10,7 @@ pub mod control_plane;
 pub mod forward;
 pub mod kubeadm;
 pub mod loopback;
+mod movable;
 mod network;
 pub mod node;
 pub mod node_init;

@@ -13,7 +13,7 @@ use anyhow::Result;
 use crate::host::netns::NetworkNamespace;
 
 /// Nodes are numbered from 1 to this.
-pub(super) const NODES_MAX: u8 = 6;
+pub(super) const NODES_MAX: u8 = 9;
 pub(super) const DOMAIN: &str = "cluster.local";
 /// The device that [`NetworkNamespace::create`] adds.
 const BRIDGE: &str = "node0";

@@ -11,10 +11,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
-use super::cgroups;
 use super::network::{self, DOMAIN, family};
 use super::node_init::{NodeProgram, NodeSpec};
 use super::registry;
+use super::{cgroups, movable};
 use crate::host::pki::Pki;
 use crate::host::process::{self, Process, Program};
 use crate::host::tools::releases;
@@ -263,6 +263,7 @@ impl NodeOptions<'_> {
                     "provision".to_owned(),
                     flag("kubeconfig", &admin),
                     flag("folder", &folder.join("volumes")),
+                    flag("movable-folder", &movable::disks(self.state)),
                     format!("--node={}", self.id.name()),
                 ],
                 None,
@@ -353,7 +354,7 @@ disabled_plugins = ["io.containerd.snapshotter.v1.btrfs", "io.containerd.snapsho
             "resolvConf": "",
             "clusterDNS": [family().dns],
             "clusterDomain": DOMAIN,
-            "volumePluginDir": folder.join("volume-plugins"),
+            "volumePluginDir": movable::install_driver(self.state)?,
             // Builds share this disk, and filling it must not evict pods.
             "evictionHard": { "memory.available": "100Mi", "nodefs.available": "1%", "imagefs.available": "1%" },
             "imageGCHighThresholdPercent": 100,

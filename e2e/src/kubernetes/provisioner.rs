@@ -1,7 +1,7 @@
 //! Provisions, expands and deletes the volumes of one node: the hidden subcommand `provision`.
 //!
 //! Each claim gets a file system of its own as a `local` volume. The provisioner runs on its node,
-//! so the mounts end with the node.
+//! so the mounts end with the node. For a claim of the class `movable` it only creates the disk.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -17,6 +17,7 @@ use kube::runtime::{WatchStreamExt as _, watcher};
 use kube::{Client, Config, ResourceExt as _};
 use serde_json::json;
 
+use super::movable;
 use crate::host::command;
 use crate::host::volume;
 
@@ -35,6 +36,9 @@ pub struct Provisioner {
     /// Holds the volumes.
     #[arg(long)]
     folder: PathBuf,
+    /// Holds the disks that all nodes can attach.
+    #[arg(long)]
+    movable_folder: PathBuf,
 }
 
 impl Provisioner {
@@ -73,8 +77,9 @@ impl Provisioner {
                 .get(&format!("volume.kubernetes.io/{name}"));
             found.is_some_and(|found| found == value)
         };
-        if !annotated("selected-node", &self.node) || !annotated("storage-provisioner", PROVISIONER)
-        {
+        let can_move = annotated("storage-provisioner", movable::DRIVER);
+        let is_ours = can_move || annotated("storage-provisioner", PROVISIONER);
+        if !is_ours || !annotated("selected-node", &self.node) {
             return Ok(());
         }
         let spec = claim.spec.clone().unwrap_or_default();
@@ -83,7 +88,7 @@ impl Provisioner {
             .and_then(|resources| resources.requests?.remove("storage"));
         let size = size.context("the claim requests no storage size")?;
         let Some(volume) = spec.volume_name else {
-            return self.provision(client, claim, &size).await;
+            return self.provision(client, claim, &size, can_move).await;
         };
         let capacity = claim
             .status
@@ -110,13 +115,12 @@ impl Provisioner {
         client: &Client,
         claim: &PersistentVolumeClaim,
         size: &Quantity,
+        can_move: bool,
     ) -> Result<()> {
         let uid = claim.uid().context("the claim has no uid")?;
         let name = format!("pvc-{uid}");
-        let path = self.folder.join(&name);
-        volume::create(&path, bytes(size)?)?;
         let spec = claim.spec.clone().unwrap_or_default();
-        let volume: PersistentVolume = serde_json::from_value(json!({
+        let mut volume = json!({
             "metadata": {
                 "name": name,
                 "labels": { HOSTNAME_LABEL: self.node },
@@ -127,7 +131,6 @@ impl Provisioner {
                 "accessModes": spec.access_modes,
                 "persistentVolumeReclaimPolicy": "Delete",
                 "storageClassName": spec.storage_class_name,
-                "local": { "path": path },
                 "claimRef": {
                     "apiVersion": "v1",
                     "kind": "PersistentVolumeClaim",
@@ -135,11 +138,22 @@ impl Provisioner {
                     "name": claim.name_any(),
                     "uid": uid,
                 },
-                "nodeAffinity": { "required": { "nodeSelectorTerms": [{ "matchExpressions": [
-                    { "key": HOSTNAME_LABEL, "operator": "In", "values": [self.node] },
-                ] }] } },
             },
-        }))?;
+        });
+
+        if can_move {
+            volume::create_unmounted(&self.movable_folder.join(&name), bytes(size)?)?;
+            volume["spec"]["flexVolume"] = json!({ "driver": movable::DRIVER });
+        } else {
+            let path = self.folder.join(&name);
+            volume::create(&path, bytes(size)?)?;
+            let here = json!({ "key": HOSTNAME_LABEL, "operator": "In", "values": [self.node] });
+            let terms = json!({ "nodeSelectorTerms": [{ "matchExpressions": [here] }] });
+            volume["spec"]["local"] = json!({ "path": path });
+            volume["spec"]["nodeAffinity"] = json!({ "required": terms });
+        }
+
+        let volume: PersistentVolume = serde_json::from_value(volume)?;
         let volumes: Api<PersistentVolume> = Api::all(client.clone());
         match volumes.create(&PostParams::default(), &volume).await {
             // An earlier event created the volume, and it is not bound yet.
@@ -163,6 +177,7 @@ impl Provisioner {
         {
             let name = volume.name_any();
             volume::remove(&self.folder.join(&name))?;
+            volume::remove(&self.movable_folder.join(&name))?;
             let volumes: Api<PersistentVolume> = Api::all(client.clone());
             volumes.delete(&name, &DeleteParams::default()).await?;
         }
