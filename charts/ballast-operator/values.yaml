@@ -42,6 +42,9 @@ maxConcurrentMaintenance: 3
 # How long a store's revisions may grow before its status says that nobody compacts.
 compactionPatienceSeconds: 1200
 
+# How long a pod may wait for a node, as from an autoscaler, before its store is Stalled.
+nodePatienceSeconds: 600
+
 # Log filter, in the syntax of RUST_LOG.
 logLevel: info
 

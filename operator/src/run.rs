@@ -112,6 +112,9 @@ pub struct RunArgs {
     #[arg(long, env = "COMPACTION_PATIENCE_SECONDS", default_value_t = 1200)]
     #[arg(value_parser = clap::value_parser!(i64).range(5..))]
     pub compaction_patience_seconds: i64,
+    /// How long a pod may wait for a node, as from an autoscaler, before its store is Stalled.
+    #[arg(long, env = "NODE_PATIENCE_SECONDS", default_value_t = 600)]
+    pub node_patience_seconds: u32,
 }
 
 /// Two processes with one identity would both believe that they hold the Lease.
@@ -181,6 +184,7 @@ fn context(client: Client, step_client: Client, args: &RunArgs) -> Context {
             agent_image: args.operator_image.clone(),
             agent_pull_policy: args.operator_pull_policy.clone(),
             compaction_patience_secs: args.compaction_patience_seconds,
+            node_patience_secs: args.node_patience_seconds.into(),
         },
         events: Events::new(client.clone(), Some(args.identity.clone())),
         metrics: Arc::new(Metrics::new()),

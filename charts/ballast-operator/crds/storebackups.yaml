@@ -549,6 +549,10 @@ spec:
                 description: Size of the file in bytes.
                 format: int64
                 type: integer
+              snapshotTime:
+                description: Time of the backup's data. If it is absent, the data is no older than `startTime`.
+                format: date-time
+                type: string
               startTime:
                 description: Time at which the backup started.
                 format: date-time

@@ -52,6 +52,10 @@ spec:
       name: DB-Size
       priority: 1
       type: string
+    - jsonPath: .status.lastDefragmentation.time
+      name: Last-Defrag
+      priority: 1
+      type: date
     - jsonPath: .status.columns.quota
       name: Quota
       priority: 1
@@ -2433,8 +2437,8 @@ spec:
                 default: 2Gi
                 description: |-
                   Database size at which the store refuses writes (NOSPACE): a size below the volume's, or a
-                  share of the volume. Up to `45%` always leaves room to defragment. If the volume is too
-                  small for the default, 60% of it is used.
+                  share of the volume. On a volume of 4Gi or more, `45%` leaves room for the log and for a
+                  defragmentation. If the volume is too small for the default, 60% of it is used.
                 maxLength: 32
                 x-kubernetes-int-or-string: true
                 x-kubernetes-validations:
@@ -2494,6 +2498,14 @@ spec:
                     maxProperties: 8
                     type: object
                 type: object
+              runtimeClassName:
+                description: RuntimeClass of all pods of this store. Defaults to the nodes' default runtime.
+                maxLength: 253
+                type: string
+              schedulerName:
+                description: Scheduler of all pods of this store. Defaults to the cluster's default scheduler.
+                maxLength: 253
+                type: string
               security:
                 default:
                   fsGroup: 65532
@@ -2523,6 +2535,12 @@ spec:
                     - Platform
                     type: string
                 type: object
+              serviceAccountName:
+                description: |-
+                  ServiceAccount of all pods of this store, except those that use a bucket with a
+                  `serviceAccountName` of its own. No pod mounts its token. Defaults to `default`.
+                maxLength: 253
+                type: string
               spread:
                 description: |-
                   `Nodes` requires a node of its own for each member. `Zones` also requires that the members

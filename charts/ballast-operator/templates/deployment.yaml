@@ -68,6 +68,10 @@ spec:
         - name: COMPACTION_PATIENCE_SECONDS
           value: {{ . | int | quote }}
         {{- end }}
+        {{- with .Values.nodePatienceSeconds }}
+        - name: NODE_PATIENCE_SECONDS
+          value: {{ . | int | quote }}
+        {{- end }}
         - name: POD_NAME
           valueFrom:
             fieldRef:

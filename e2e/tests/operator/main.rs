@@ -1,5 +1,7 @@
 //! Suites of the operator: on a real Kubernetes, and its model beside real members.
 
+#[path = "../../../operator/tests/operator/support/printed.rs"]
+mod printed;
 mod real_members;
 mod scenarios;
 mod soak;

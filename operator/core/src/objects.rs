@@ -59,6 +59,12 @@ impl RequestError {
         self.why.contains("failed calling webhook")
     }
 
+    /// Whether admission failed because a pod declares one port twice.
+    pub fn is_about_duplicate_port(&self) -> bool {
+        self.why
+            .contains("duplicate entries for key [containerPort=")
+    }
+
     /// Whether the object was created, changed or deleted since it was read.
     pub fn is_stale(&self) -> bool {
         matches!(self.code(), 404 | 409) && !self.is_from_webhook()

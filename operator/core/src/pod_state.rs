@@ -5,6 +5,9 @@
 
 use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ContainerStatus, Pod};
 
+/// The words with which every message about a pod without a node begins.
+pub const UNSCHEDULABLE: &str = "the pod cannot be scheduled";
+
 /// The volume with the key of encrypted backups.
 pub const IDENTITY_VOLUME: &str = "age";
 
@@ -113,6 +116,27 @@ pub fn started_at(pod: &Pod, name: &str) -> Option<i64> {
     (status.started == Some(true) && !is_stale).then_some(time)
 }
 
+/// Whether the pod's node has stopped reporting, as far as the pod alone shows that. Kubernetes
+/// then marks the pod as not ready, and leaves the status of its containers as it was.
+pub fn has_stale_status(pod: &Pod) -> bool {
+    let containers = (pod.status.as_ref()).and_then(|status| status.container_statuses.as_ref());
+    containers.is_some_and(|all| all.iter().all(|container| container.ready)) && !is_ready(pod)
+}
+
+/// When the scheduler gave the pod its node.
+pub fn scheduled_at(pod: &Pod) -> Option<i64> {
+    let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
+    let scheduled = conditions.find(|condition| condition.type_ == "PodScheduled")?;
+    let time = scheduled.last_transition_time.as_ref()?;
+    (scheduled.status == "True").then(|| time.0.as_second())
+}
+
+/// When the container was killed for its memory, if that was its last exit.
+pub fn oom_killed_at(pod: &Pod, name: &str) -> Option<i64> {
+    let kill = exit(pod, name).filter(|exit| exit.reason.as_deref() == Some("OOMKilled"))?;
+    Some(kill.finished_at.as_ref()?.0.as_second())
+}
+
 /// Since when the pod has been waiting for Kubernetes to start a container. None while one runs: a
 /// pod is also Pending while an init container works.
 pub fn unstarted_since(pod: &Pod) -> Option<i64> {
@@ -179,7 +203,7 @@ pub fn unschedulable(pod: &Pod) -> Option<String> {
     let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
     let refused = conditions.find(|c| c.type_ == "PodScheduled" && c.status == "False")?;
     let why = refused.message.as_deref().unwrap_or("no reason given");
-    Some(format!("the pod cannot be scheduled: {why}"))
+    Some(format!("{UNSCHEDULABLE}: {why}"))
 }
 
 /// Why a container fails or cannot start, or why the kubelet terminated the pod.

@@ -19,6 +19,7 @@ mod members;
 mod move_in;
 pub mod objects;
 mod output;
+mod platform;
 mod problems;
 mod proxy;
 mod recover;

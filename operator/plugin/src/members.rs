@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use ballast_operator_core::crd::conditions::{self, DEGRADED, STALLED};
 use ballast_operator_core::crd::labels::{
     DEFRAGMENT_REQUEST, LEAD_REQUEST, REPLACE_REQUEST, RESTART_REQUEST,
 };
@@ -130,13 +131,44 @@ pub(super) async fn replace(session: &Session<'_>, name: &str, member: &str) -> 
     session
         .annotate::<PersistentVolumeClaim>(claim, REPLACE_REQUEST)
         .await?;
-    finish(session, name, async |now| {
+
+    let result = finish(session, name, async |now| {
+        if let Some(why) = lack_of_node(now, old, STALLED) {
+            ensure!(
+                !why.contains(&format!("the successor of {member} ")),
+                "{why}"
+            );
+        }
+
         let done = now
             .member(member)
             .is_ok_and(|new| new.ready && new.id != old.id);
         Ok(now.progress(done, format!("replaced {member}")))
     })
-    .await
+    .await;
+
+    // A request that stayed would discard the volume as soon as the placement is taken back.
+    if result.is_err()
+        && let Ok(now) = session.store(name).await
+        && let Some(why) = lack_of_node(&now, old, DEGRADED)
+    {
+        let change = json!({ "metadata": { "annotations": { REPLACE_REQUEST: null } } });
+        session
+            .patch::<PersistentVolumeClaim>(claim, change)
+            .await?;
+        bail!(
+            "{member} is not replaced, and keeps its volume: {}",
+            session.scoped(why)
+        );
+    }
+    result
+}
+
+/// The condition's message, if it is about a pod without a node and `old` is still a member.
+fn lack_of_node<'a>(store: &'a Store, old: &MemberStatus, condition: &str) -> Option<&'a str> {
+    let message = &conditions::get(&store.status.conditions, condition)?.message;
+    let is_kept = store.member(&old.name).is_ok_and(|now| now.id == old.id);
+    (is_kept && message.contains(pod_state::UNSCHEDULABLE)).then_some(message)
 }
 
 pub(super) async fn fence(

@@ -88,10 +88,11 @@ pub(super) async fn recover(session: &Session<'_>, args: &RecoverArgs) -> Result
         Box::pin(check_archive(session, store))
             .await
             .with_context(|| {
-                format!(
+                session.scoped(&format!(
                     "nothing was stopped. To use only the members' volumes, run `kubectl ballast \
-                 recover {name} --ignore-archive`. The archive may be newer, but cannot be used"
-                )
+                     recover {name} --ignore-archive{}`. The archive may be newer, but cannot be used",
+                    control.stopped_flags()
+                ))
             })?;
     }
     let plan = plan(store, args.ignore_archive);

@@ -21,7 +21,7 @@ use super::bucket::{BucketArgs, KINDS, Place, is_url};
 use super::output::{Output, note};
 use super::session::{Progress, Session, Store, list};
 use super::store_restore::ControlArgs;
-use super::tool::Tool;
+use super::tool::{Tool, choose_user};
 
 type Fields = Map<String, Value>;
 
@@ -164,6 +164,7 @@ async fn new_spec(session: &Session<'_>, args: &RestoreArgs, from: &str) -> Resu
     if let Some(image) = &args.image {
         spec["image"] = json!(image);
     }
+    choose_user(session, &mut spec).await;
     if spec["backup"].is_null() {
         note("the new store takes no backups until spec.backup is set");
     }

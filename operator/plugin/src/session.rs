@@ -95,7 +95,7 @@ impl Store {
         Progress::Waiting(if steps.is_empty() {
             "waiting for the operator".to_owned()
         } else {
-            steps.join("; ")
+            steps.join("\n")
         })
     }
 }
@@ -261,10 +261,13 @@ impl Session<'_> {
                 Ok(Err(error)) => return Err(error),
                 Err(_) => break,
             };
-            if state != last {
-                note(&self.scoped(&state));
-                last = state;
+            // A lasting problem would otherwise be repeated with each step beside it.
+            for line in state.lines() {
+                if !last.lines().any(|printed| printed == line) {
+                    note(&self.scoped(line));
+                }
             }
+            last = state;
             tokio::time::sleep(interval).await;
         }
         bail!(

@@ -76,23 +76,7 @@ pub(super) async fn status(session: &Session<'_>, args: &StatusArgs) -> Result<O
         restore_rows(status),
         status.mirror.as_ref().map(move_rows).unwrap_or_default(),
     ];
-    let operations = status.operations.iter().filter(|o| {
-        !problems
-            .iter()
-            .any(|p| p.message.contains(&session.scoped(&o.message)))
-    });
-    let operations = operations.map(|o| {
-        let since = o
-            .since
-            .as_ref()
-            .map(|time| format!(" (began {})", relative(time)));
-        format!(
-            "{}{}: {}",
-            o.reason,
-            since.unwrap_or_default(),
-            session.scoped(&o.message)
-        )
-    });
+    let operations = other_operations(session, &store, &problems);
     let sections = [
         section(
             "Problems",
@@ -125,6 +109,31 @@ pub(super) async fn status(session: &Session<'_>, args: &StatusArgs) -> Result<O
         "storeRestore": restore,
     });
     Ok(Output::new(text, data))
+}
+
+/// A line for each pending step or wait that is not among the problems.
+fn other_operations(
+    session: &Session<'_>,
+    store: &Store,
+    problems: &[problems::Problem],
+) -> Vec<String> {
+    let mut lines = Vec::new();
+    for operation in &store.status.operations {
+        let message = session.scoped(&operation.message);
+        if problems
+            .iter()
+            .all(|problem| !problem.message.contains(&message))
+        {
+            let since =
+                (operation.since.as_ref()).map(|time| format!(" (began {})", relative(time)));
+            lines.push(format!(
+                "{}{}: {message}",
+                operation.reason,
+                since.unwrap_or_default()
+            ));
+        }
+    }
+    lines
 }
 
 pub(super) async fn members(session: &Session<'_>, args: &StatusArgs) -> Result<Output> {

@@ -5,15 +5,15 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use ballast_operator_core::clock;
+use ballast_operator_core::cluster::lost_node::{self, LostNode};
 use ballast_operator_core::crd::labels::REQUEST_ANNOTATION;
 use ballast_operator_core::crd::{
     ClusterRef, DataSource, RestorePhase, StoreRestore, StoreRestoreSpec,
 };
-use ballast_operator_core::objects::{is_terminating, request};
-use ballast_operator_core::pod_state;
+use ballast_operator_core::objects::is_terminating;
 use clap::Args;
-use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::{Api, ResourceExt};
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
 use serde_json::json;
 
 use super::confirm::confirm;
@@ -37,7 +37,8 @@ If a Kubernetes is stored in it:
 
 #[derive(Debug, Args)]
 pub(super) struct ControlArgs {
-    /// A member on an unreachable node that you know to be stopped. May be repeated.
+    /// A member on an unreachable node that you know to be stopped. Its volume is given up. May be
+    /// repeated.
     #[arg(long, value_name = "MEMBER")]
     stopped: Vec<String>,
     /// End the restore in progress and keep the old data. Refused once the store has switched.
@@ -75,6 +76,15 @@ impl ControlArgs {
             yes,
             dry_run: false,
         }
+    }
+
+    /// The flags `--stopped`, each after a space.
+    pub(super) fn stopped_flags(&self) -> String {
+        let flags = self
+            .stopped
+            .iter()
+            .map(|member| format!(" --stopped {member}"));
+        flags.collect::<Vec<_>>().concat()
     }
 
     /// Whether a flag is set that means nothing for a new store.
@@ -136,7 +146,7 @@ impl Restores {
         let mut added = self.stopped_members(args, &waited_for(restore))?;
         added.retain(|member| !stopped.contains(member));
         if !added.is_empty() {
-            note(&declared(&added));
+            note(&self.declared(&added));
             confirm("Go on without them?", args.yes)?;
             stopped.extend(added);
             change(session, restore, json!({ "stoppedMembers": stopped })).await?;
@@ -281,6 +291,12 @@ impl Restores {
 
     async fn describe(&self, session: &Session<'_>, plan: &Plan, new: &StoreRestore) -> String {
         let mut lines = vec![format!("Store {}.", session.describe(&self.store.name))];
+        let lost = self.lost_nodes(session).await;
+        if let Some(advice) = lost_node::advice(lost.iter().map(|(_, node)| node))
+            && self.store.status.leader.is_none()
+        {
+            lines.push(format!("To lose nothing, do not go on here: {advice}."));
+        }
         lines.extend(plan.lines.clone());
         lines.extend(room::shortage(session, &self.store).await);
         if let Some(origin) = self.origin() {
@@ -292,20 +308,48 @@ impl Restores {
             ));
         }
         let stopped = &new.spec.stopped_members;
-        lines.extend((!stopped.is_empty()).then(|| declared(stopped)));
-        for member in &self.store.status.members {
-            let name = &member.name;
-            if !stopped.contains(name)
-                && let Some(node) = unreachable_node(session, name).await
-            {
-                lines.push(format!(
-                    "{name} is on the node {node}, which looks unreachable. The restore may wait \
-                     for it, unless you make sure that the node is off and add --stopped {name}."
-                ));
-            }
+        lines.extend((!stopped.is_empty()).then(|| self.declared(stopped)));
+        for (name, node) in lost.iter().filter(|(name, _)| !stopped.contains(name)) {
+            lines.push(format!(
+                "{name} is on the node {}, which looks unreachable. The restore may wait for it, \
+                 unless you make sure that the node is off and add --stopped {name}, which gives up \
+                 {}.",
+                node.name,
+                self.volume_of(name)
+            ));
         }
         lines.push(CONSEQUENCES.to_owned());
         lines.join("\n")
+    }
+
+    /// The members whose nodes have stopped reporting.
+    async fn lost_nodes(&self, session: &Session<'_>) -> Vec<(String, LostNode)> {
+        let mut lost = Vec::new();
+        for member in &self.store.status.members {
+            if let Ok(Some(pod)) = session.objects.get::<Pod>(&member.name).await
+                && let Some(node) = Box::pin(lost_node::find(&session.objects, &pod)).await
+            {
+                lost.push((member.name.clone(), node));
+            }
+        }
+        lost
+    }
+
+    fn declared(&self, stopped: &[String]) -> String {
+        let names = stopped.join(", ");
+        let volumes = list(stopped.iter().map(|name| self.volume_of(name)));
+        format!(
+            "You declare that these members are stopped: {names}. That gives up {volumes}, with \
+             any writes that are only there. {STOPPED_RISK}"
+        )
+    }
+
+    fn volume_of(&self, member: &str) -> String {
+        let known = self.store.member(member).ok();
+        match known.and_then(|member| member.volume.as_ref()) {
+            Some(claim) => format!("the volume {claim}"),
+            None => format!("the volume of {member}"),
+        }
     }
 }
 
@@ -353,36 +397,12 @@ fn command(restore: &StoreRestore) -> String {
     }
 }
 
-fn declared(stopped: &[String]) -> String {
-    let names = stopped.join(", ");
-    format!("You declare that these members are stopped: {names}. {STOPPED_RISK}")
-}
-
 fn waited_for(restore: &StoreRestore) -> Vec<String> {
     let status = restore.status.iter();
     let members = status.flat_map(|status| status.unreachable_members.clone());
     members
         .filter(|member| !restore.spec.stopped_members.contains(member))
         .collect()
-}
-
-/// The node of the member's pod, if it has stopped reporting.
-async fn unreachable_node(session: &Session<'_>, member: &str) -> Option<String> {
-    let pod: Pod = session.objects.get(member).await.ok()??;
-    let name = pod.spec.as_ref()?.node_name.clone()?;
-    let nodes = Api::<Node>::all(session.objects.client.clone());
-    let is_silent = if let Ok(node) = request::<Node, _>("read", &name, nodes.get_opt(&name)).await
-    {
-        node.is_none_or(|node| {
-            let conditions = node.status.and_then(|s| s.conditions).unwrap_or_default();
-            (conditions.iter()).any(|c| c.type_ == "Ready" && c.status == "Unknown")
-        })
-    } else {
-        // Few users may read nodes. On a silent one, only the pod as a whole turns unready.
-        let mut containers = pod.status.as_ref()?.container_statuses.as_ref()?.iter();
-        containers.all(|container| container.ready) && !pod_state::is_ready(&pod)
-    };
-    is_silent.then_some(name)
 }
 
 /// Changes the spec, unless someone else has changed it since it was read.

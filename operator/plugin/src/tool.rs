@@ -21,11 +21,12 @@ use k8s_openapi::api::core::v1::{LocalObjectReference, Pod};
 use kube::ResourceExt;
 use kube::api::LogParams;
 use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 
 use super::bucket::Place;
-use super::deployment;
 use super::output::note;
 use super::session::{POLL_INTERVAL, Session, Store};
+use super::{deployment, platform};
 
 /// The kubelet tries a failed pull again after 10, 20 and 40 seconds, so this allows four attempts.
 const PULL_PATIENCE: Duration = Duration::from_secs(90);
@@ -64,14 +65,17 @@ impl Tool {
             |s: &Settings| format!("{}:{}", s.store_repository, env!("CARGO_PKG_VERSION"));
         let image = image.cloned().or_else(|| settings.as_ref().map(of_release));
         let names = settings.into_iter().flat_map(|s| s.pull_secrets);
+        let image =
+            image.context("cannot read the operator's Deployment: give the store's --image")?;
+        let defaults = PodSettings {
+            image_pull_secrets: names.map(|name| LocalObjectReference { name }).collect(),
+            ..PodSettings::default()
+        };
+
         let runner = Runner {
-            image: image
-                .context("cannot read the operator's Deployment: give the store's --image")?,
+            settings: Box::pin(platform::admitted(session, &image, defaults)).await,
             pull_policy: "IfNotPresent".to_owned(),
-            settings: PodSettings {
-                image_pull_secrets: names.map(|name| LocalObjectReference { name }).collect(),
-                ..PodSettings::default()
-            },
+            image,
         };
         Ok(Self {
             runner,
@@ -145,6 +149,19 @@ impl Tool {
         pod.labels_mut()
             .extend(own.map(|(key, value)| (key.to_owned(), value.to_owned())));
         skip_in_velero(&mut pod.metadata);
+    }
+}
+
+/// Leaves the user to the platform in the spec of a new store, if the spec says nothing about it
+/// and the namespace admits no fixed user.
+pub(super) async fn choose_user(session: &Session<'_>, spec: &mut Value) {
+    let image = spec["image"].as_str().map(str::to_owned);
+    if spec["security"].is_null()
+        && let Ok(tool) = Box::pin(Tool::new(session, None, image.as_ref())).await
+        && !tool.runner.settings.security.user.is_fixed()
+    {
+        note("the namespace admits no fixed user, so the store gets security.user: Platform");
+        spec["security"] = json!({ "user": "Platform" });
     }
 }
 

@@ -15,6 +15,6 @@ pub mod status;
 pub mod turns;
 
 pub use ballast_operator_core::cluster::{
-    archive_status, build, desired, helper_pod, node_fit, quorum, quota, validate, version, view,
-    wait,
+    archive_status, build, desired, helper_pod, lost_node, node_fit, quorum, quota, validate,
+    version, view, wait,
 };

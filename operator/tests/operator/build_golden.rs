@@ -11,7 +11,8 @@ use ballast_operator::cluster::build::archive::{
 };
 use ballast_operator::cluster::build::backup::build_scheduled_backup;
 use ballast_operator::cluster::build::backup_file::BackupFile;
-use ballast_operator::cluster::build::helper::{RestoreSource, build_check_pod, build_restore_pod};
+use ballast_operator::cluster::build::check::build_check_pod;
+use ballast_operator::cluster::build::helper::{RestoreSource, build_restore_pod};
 use ballast_operator::cluster::build::in_place::{Fill, FillSource, build_fill_pod};
 use ballast_operator::cluster::build::inputs::PodInputs;
 use ballast_operator::cluster::build::mirror::{Task, build_mirror};

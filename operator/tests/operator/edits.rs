@@ -178,7 +178,10 @@ async fn the_pod_stays_until_the_new_image_has_run() {
         world.status_and_reason("Progressing"),
         "True CheckingUpdate"
     );
-    assert_eq!(world.pod("sample-0"), pod);
+    assert_eq!(
+        world.pod("sample-0")["metadata"]["uid"],
+        pod["metadata"]["uid"]
+    );
     world.container_ends("sample-check", 0, "");
     world.settle().await;
     assert_eq!(

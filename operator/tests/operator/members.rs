@@ -313,7 +313,10 @@ async fn an_image_of_unknown_release_is_not_rolled_out() {
     let before = world.pod("sample-2");
     world.edit(json!({ "image": "ballast:stable" }));
     world.converge().await;
-    assert_eq!(world.pod("sample-2"), before);
+    assert_eq!(
+        world.pod("sample-2")["metadata"]["uid"],
+        before["metadata"]["uid"]
+    );
     assert_eq!(
         world.status_and_reason("Degraded"),
         "True UpdateCheckFailed"

@@ -12,7 +12,7 @@ const WEBHOOK_IS_DOWN: &str = "Internal error occurred: failed calling webhook \
 
 impl World {
     #[track_caller]
-    fn assert_degraded(&self, reason: &str, words: &[&str]) {
+    pub(crate) fn assert_degraded(&self, reason: &str, words: &[&str]) {
         let message = self.message();
         let found = self.status_and_reason("Degraded");
         assert_eq!(found, format!("True {reason}"), "{message}");
@@ -22,13 +22,13 @@ impl World {
     }
 
     #[track_caller]
-    fn assert_not_degraded(&self) {
+    pub(crate) fn assert_not_degraded(&self) {
         let found = self.status_and_reason("Degraded");
         assert_eq!(found, "False AsExpected", "{}", self.message());
     }
 
     /// Leaves the pod in `ContainerCreating`, as it has been since its creation `secs` ago.
-    fn never_starts(&self, pod: &str, secs: i64) {
+    pub(crate) fn never_starts(&self, pod: &str, secs: i64) {
         let name = &self.pod(pod)["spec"]["containers"][0]["name"];
         let state = json!({ "waiting": { "reason": "ContainerCreating" } });
         let change = json!({

@@ -6,20 +6,21 @@ use ballast_operator::cluster::build::backup::{
     build_backup, build_scheduled_backup, build_survivor_backup,
 };
 use ballast_operator::cluster::build::helper::{Helper, build_restore_pod};
+use ballast_operator::cluster::build::inputs::PodInputs;
 use ballast_operator::cluster::build::pod::Start;
 use ballast_operator::cluster::desired::names::{Ordinal, parse_volume_name};
 use ballast_operator::cluster::plan::{
-    DefragCause, InPlaceStep, Singleton, Step, StopCause, comeback,
+    DefragCause, InPlaceStep, Singleton, Step, StopCause, comeback, is_relocating,
 };
 use ballast_operator::cluster::view::{MemberPod, PodMarks, Presence, View, Volume, VolumeMarks};
 use ballast_operator::crd::{StoreBackup, WhenDeleted};
 use ballast_operator::store::{Alarm, AlarmType, Change, Member};
 use kube::ResourceExt;
 
-use crate::model::World;
 use crate::model::kubelet::{CheckPod, Claim, Pod, Sandbox, WEBHOOK_FAILS};
 use crate::model::restore::RestorePod;
 use crate::model::secrets::Files;
+use crate::model::{Inputs, World};
 use crate::observe::wanted_budget;
 
 const DEFRAGMENTATION_SECS: i64 = 20;
@@ -106,6 +107,7 @@ impl World {
                     ordinal: *n,
                     inputs,
                     tls,
+                    is_for_successor: is_relocating(view, &view.slots[n]),
                     created: now,
                     sandbox: Sandbox::NotTried,
                     ends_at: self.soon(),
@@ -236,13 +238,11 @@ impl World {
     }
 
     fn create_pod(&mut self, view: &View, ordinal: Ordinal, start: Start, stable: bool) {
-        let inputs = self
-            .stable
-            .as_ref()
-            .filter(|_| stable)
-            .unwrap_or(&self.inputs)
-            .clone();
         let volume = volume(view, ordinal);
+        let inputs = match self.stable.as_ref().filter(|_| stable) {
+            Some(_) if view.is_relocated(volume) => Inputs::of(PodInputs::relocated(view).unwrap()),
+            kept => kept.unwrap_or(&self.inputs).clone(),
+        };
         let listed = view
             .slots
             .values()

@@ -7,7 +7,7 @@ use ballast_operator::cluster::build::helper::Helper;
 use ballast_operator::cluster::build::inputs::PodInputs;
 use ballast_operator::cluster::desired::names::Holder;
 use ballast_operator::cluster::effective;
-use ballast_operator::cluster::plan::Singleton;
+use ballast_operator::cluster::plan::{Singleton, is_relocating};
 use ballast_operator::cluster::quorum::min_available;
 use ballast_operator::cluster::view::{
     Account, Authority, Awaited, Cause, Certificates, Check, CheckState, Holdup, Leaf, PodState,
@@ -15,7 +15,7 @@ use ballast_operator::cluster::view::{
 };
 use ballast_operator::store::{Group, MemberReport, Progress};
 
-use crate::model::kubelet::{MISSING_CLASS, NO_SANDBOX, Node, Pod, Sandbox};
+use crate::model::kubelet::{MISSING_CLASS, NO_SANDBOX, Node, Pod, SPREAD_NODES, Sandbox};
 use crate::model::{Inputs, World, image};
 
 /// `is_current` is None for an absent object.
@@ -68,6 +68,9 @@ impl World {
             self.inputs = Inputs::of(PodInputs::of(&view.desired));
         }
         view.inputs.clone_from(&self.inputs.hash);
+        if (self.stable.as_ref()).is_some_and(|stable| stable.spreads != self.inputs.spreads) {
+            view.relocated_inputs = PodInputs::relocated(&view).map(|inputs| inputs.hash());
+        }
         for (ordinal, pod) in &self.pods {
             let slot = view.slot_mut(*ordinal);
             slot.pod.insert(pod.facts.clone()).needs_check =
@@ -200,9 +203,15 @@ impl World {
 
     fn observe_check(&self, view: &View) -> Option<Check> {
         let check = self.check.as_ref()?;
-        let is_current = check.inputs.checked_hash == self.inputs.checked_hash
+        let slot = view.slots.get(&check.ordinal);
+        let is_current = check.is_for_successor
+            == slot.is_some_and(|slot| is_relocating(view, slot))
+            && check.inputs.checked_hash == self.inputs.checked_hash
             && check.tls == view.transport.has_tls();
-        let state = if view.now < check.ends_at || check.sandbox != Sandbox::Created {
+        let lacks_node = check.inputs.spreads && !check.ordinal.is_below(SPREAD_NODES);
+        let state = if check.is_for_successor && lacks_node {
+            CheckState::Unschedulable("each node has a member".into())
+        } else if view.now < check.ends_at || check.sandbox != Sandbox::Created {
             CheckState::Running
         } else if check.inputs.image == image::MISSING {
             CheckState::Failed("ErrImagePull".into())

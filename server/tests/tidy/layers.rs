@@ -83,8 +83,9 @@ const PLANNER: Layers = Layers {
     modules: "
         in_place bootstrap restore mirror
         rescue diagnose mismatch loss comeback
-        pods certificates roll preflight
+        quorum_loss pods certificates roll
         repair shrink learner leftovers grow
+        preflight
         alarms defrag auto_grow volumes
         archive backups bucket
         leader transport marks network
@@ -106,7 +107,7 @@ const CORE_CLUSTER: Layers = Layers {
     modules: "
         helper_pod build archive_status
         quorum view validate
-        quota node_fit
+        quota lost_node node_fit
         desired version wait",
 };
 
@@ -120,7 +121,7 @@ const PLUGIN: Layers = Layers {
     modules: "
         completion status report fleet top shell members move_in objects
         accept_loss backup verify recover in_place backups restore store_restore
-        tool problems sides live archive forward room bucket
+        tool platform problems sides live archive forward room bucket
         session deployment confirm output proxy",
 };
 

@@ -6,6 +6,7 @@ pub mod archive_status;
 pub mod build;
 pub mod desired;
 pub mod helper_pod;
+pub mod lost_node;
 pub mod node_fit;
 pub mod quorum;
 pub mod quota;

@@ -43,7 +43,7 @@ pub fn obstacle(node: &Node, pod: &Pod) -> Option<String> {
     ))
 }
 
-fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
+pub(super) fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let is_any_or = |field: &Option<String>, wanted: &str| {
         field
             .as_deref()

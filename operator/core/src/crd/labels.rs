@@ -11,6 +11,8 @@ pub const CLUSTER_LABEL: &str = "ballast.dev/cluster";
 pub const CLUSTER_UID_LABEL: &str = "ballast.dev/cluster-uid";
 /// On the pod of a voter that may serve clients.
 pub const SERVING_LABEL: &str = "ballast.dev/serving";
+/// On a member's pod for which a check pod has run: the member's name.
+pub const MEMBER_LABEL: &str = "ballast.dev/member";
 /// On the pod that runs a store's archiver.
 pub const ARCHIVER_LABEL: &str = "ballast.dev/archiver";
 /// On a scheduled StoreBackup. Retention counts these.
@@ -58,6 +60,8 @@ pub const VOLUME_SIZE_ANNOTATION: &str = "ballast.dev/volume-size";
 pub const CLUSTER_STATE_ANNOTATION: &str = "ballast.dev/cluster-state";
 /// On a pod: the hash of the settings whose change a check pod must try first.
 pub const CHECKED_INPUTS_ANNOTATION: &str = "ballast.dev/checked-inputs";
+/// On a check pod without a claim: the member for whose successor it seeks a node.
+pub const SUCCESSOR_OF_ANNOTATION: &str = "ballast.dev/successor-of";
 /// On a pod: changes with the member's Secret, which makes the kubelet refresh its files at once.
 pub const SECRET_ANNOTATION: &str = "ballast.dev/secret";
 /// On a pod: the operator has set cluster-autoscaler's `safe-to-evict`, and so may remove it.

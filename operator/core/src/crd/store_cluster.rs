@@ -93,6 +93,7 @@ fn quota_rule() -> kube::core::Rule {
     printcolumn(name = "Last-Backup", type_ = "date", json_path = ".status.lastBackup.time"),
     printcolumn(name = "Next-Backup", type_ = "string", json_path = ".status.nextBackupTime", priority = 1),
     printcolumn(name = "DB-Size", type_ = "string", json_path = ".status.columns.dbSize", priority = 1),
+    printcolumn(name = "Last-Defrag", type_ = "date", json_path = ".status.lastDefragmentation.time", priority = 1),
     printcolumn(name = "Quota", type_ = "string", json_path = ".status.columns.quota", priority = 1),
     printcolumn(name = "No-Space", type_ = "string", json_path = ".status.conditions[?(@.type=='NoSpace')].status", priority = 1),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
@@ -137,8 +138,8 @@ pub struct StoreClusterSpec {
     pub storage: StorageSpec,
 
     /// Database size at which the store refuses writes (NOSPACE): a size below the volume's, or a
-    /// share of the volume. Up to `45%` always leaves room to defragment. If the volume is too
-    /// small for the default, 60% of it is used.
+    /// share of the volume. On a volume of 4Gi or more, `45%` leaves room for the log and for a
+    /// defragmentation. If the volume is too small for the default, 60% of it is used.
     #[serde(default = "default_quota")]
     #[schemars(schema_with = "size_schema")]
     #[x_kube(validation = quota_rule())]
@@ -176,6 +177,22 @@ pub struct StoreClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub priority_class_name: Option<String>,
+
+    /// ServiceAccount of all pods of this store, except those that use a bucket with a
+    /// `serviceAccountName` of its own. No pod mounts its token. Defaults to `default`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 253))]
+    pub service_account_name: Option<String>,
+
+    /// Scheduler of all pods of this store. Defaults to the cluster's default scheduler.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 253))]
+    pub scheduler_name: Option<String>,
+
+    /// RuntimeClass of all pods of this store. Defaults to the nodes' default runtime.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 253))]
+    pub runtime_class_name: Option<String>,
 
     /// Quotas for key prefixes. A prefix over its quota refuses writes that would enlarge it; other
     /// prefixes are unaffected. Quotas need members of 0.3.0 or later, and a change restarts the

@@ -27,6 +27,7 @@ use serde_json::{Value, json};
 
 use super::output::{Output, note};
 use super::session::{Session, Store};
+use super::tool::choose_user;
 use service::ClientService;
 use source::Workload;
 
@@ -109,7 +110,8 @@ pub(super) async fn run(session: &Session<'_>, args: &MoveArgs) -> Result<Output
         Box::pin(abort(session, name)).await?
     } else {
         let given = spec::given(args)?;
-        let manifest = spec::manifest(session, name, given.clone());
+        let mut manifest = spec::manifest(session, name, given.clone());
+        choose_user(session, &mut manifest["spec"]).await;
         if args.dry_run {
             return Box::pin(dry_run(session, args, manifest)).await;
         }

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{LimitRange, Node, Pod, ResourceQuota};
 use super::{Applied, Applier, ApplyError, required};
 use crate::cluster::build::archive::build_archiver;
 use crate::cluster::build::inputs::PodInputs;
-use crate::cluster::build::pod::{Start, build_pod};
+use crate::cluster::build::pod::{Start, build_pod, with_distinct_ports};
 use crate::cluster::build::volume::build_data_volume;
 use crate::cluster::desired::names::Ordinal;
 use crate::cluster::helper_pod::fit_helper;
@@ -14,6 +14,7 @@ use crate::cluster::observe::any_node_of;
 use crate::cluster::plan::Comeback;
 use crate::cluster::quota::Exchange;
 use crate::cluster::view::{Volume, VolumeMarks};
+use crate::objects::RequestError;
 
 impl Applier<'_> {
     pub(super) async fn admit(&self, comeback: Comeback) -> Applied {
@@ -81,7 +82,8 @@ impl Applier<'_> {
         ordinal: Ordinal,
         stable: bool,
     ) -> Result<PodInputs, ApplyError> {
-        if let Some(inputs) = PodInputs::stable(&self.view.last_status).filter(|_| stable)
+        if let Some(inputs) =
+            PodInputs::kept_by(self.view, self.volume(ordinal)?).filter(|_| stable)
             && self.admit_member(ordinal, &inputs).await.is_ok()
         {
             return Ok(inputs);
@@ -97,8 +99,18 @@ impl Applier<'_> {
         self.admit_in_place_of(&pod, &[self.pod(ordinal)?]).await
     }
 
+    /// Tries the same forms of a member's pod as `create_pod`.
+    pub(super) async fn dry_run_pod(&self, pod: &Pod) -> Result<(), RequestError> {
+        match self.objects.dry_run(pod).await {
+            Err(error) if error.is_about_duplicate_port() => {
+                self.objects.dry_run(&with_distinct_ports(pod)).await
+            }
+            result => result,
+        }
+    }
+
     async fn admit_in_place_of(&self, pod: &Pod, stopped: &[&Pod]) -> Applied {
-        let Err(error) = self.objects.dry_run(pod).await else {
+        let Err(error) = self.dry_run_pod(pod).await else {
             return Ok(());
         };
 

@@ -6,42 +6,46 @@ use kube::ResourceExt;
 use serde_json::json;
 
 use super::{Applied, Applier, ApplyError, required};
-use crate::cluster::build::helper::{Helper, build_check_pod};
+use crate::cluster::build::check::{build_check_pod, build_placement_check_pod};
+use crate::cluster::build::helper::Helper;
 use crate::cluster::build::inputs::PodInputs;
 use crate::cluster::build::mirror::{Task, build_mirror};
 use crate::cluster::build::neighbours::eviction_changes;
-use crate::cluster::build::pod::{Start, build_pod};
+use crate::cluster::build::pod::{Start, build_pod, with_distinct_ports};
 use crate::cluster::build::{marks, store_labels};
 use crate::cluster::desired::names::Ordinal;
 use crate::cluster::helper_pod::create_helper;
-use crate::cluster::plan::StopCause;
+use crate::cluster::plan::{StopCause, is_relocating};
 use crate::cluster::view::PodMarks;
 use crate::crd::CutoverSpec;
 use crate::crd::labels::{
-    CHECKED_INPUTS_ANNOTATION, CLUSTER_STATE_ANNOTATION, INPUTS_ANNOTATION, SECRET_ANNOTATION,
-    SERVING_LABEL,
+    CHECKED_INPUTS_ANNOTATION, CLUSTER_STATE_ANNOTATION, INPUTS_ANNOTATION, MEMBER_LABEL,
+    SECRET_ANNOTATION, SERVING_LABEL,
 };
 use crate::pod_state;
 
 impl Applier<'_> {
     pub(super) async fn create_pod(&self, ordinal: Ordinal, start: Start, stable: bool) -> Applied {
         let (view, volume) = (self.view, self.volume(ordinal)?);
-        if let Some(inputs) = PodInputs::stable(&view.last_status).filter(|_| stable) {
-            match self.create(&build_pod(view, volume, &inputs, start)).await {
+        let create = async |inputs: &PodInputs| {
+            let pod = build_pod(view, volume, inputs, start);
+            match self.objects.create(&pod).await {
+                Err(error) if error.is_about_duplicate_port() => {
+                    self.objects.create(&with_distinct_ports(&pod)).await
+                }
+                result => result,
+            }
+        };
+
+        if let Some(inputs) = PodInputs::kept_by(view, volume).filter(|_| stable) {
+            match create(&inputs).await {
                 // The spec may have changed because Kubernetes no longer admits the earlier pod.
                 // A webhook that fails for a moment is no reason to spread an unchecked spec.
-                Err(ApplyError::Request(error))
-                    if error.is_refusal() && !error.is_webhook_failure() => {}
-                result => return result,
+                Err(error) if error.is_refusal() && !error.is_webhook_failure() => {}
+                result => return Ok(result?),
             }
         }
-        self.create(&build_pod(
-            view,
-            volume,
-            &PodInputs::of(&view.desired),
-            start,
-        ))
-        .await
+        Ok(create(&PodInputs::of(&view.desired)).await?)
     }
 
     pub(super) async fn mark_pod(&self, ordinal: Ordinal, wanted: &PodMarks) -> Applied {
@@ -106,8 +110,21 @@ impl Applier<'_> {
         // The restart asks again. Asking now spares the check pod, and the backup of an upgrade.
         self.admit_member(ordinal, &PodInputs::of(&view.desired))
             .await?;
-        self.create_helper(&build_check_pod(view, volume, self.pod(ordinal)?))
-            .await
+
+        // The check pod's affinity must tell this member from the others.
+        let member = self.pod(ordinal)?;
+        if !member.labels().contains_key(MEMBER_LABEL) {
+            let labels = json!({ MEMBER_LABEL: member.name_any() });
+            self.patch(member, json!({ "metadata": { "labels": labels } }))
+                .await?;
+        }
+
+        let check = if is_relocating(view, self.slot(ordinal)?) {
+            build_placement_check_pod(view, ordinal, member)
+        } else {
+            build_check_pod(view, volume, member)
+        };
+        self.create_helper(&check).await
     }
 
     pub(super) async fn hibernate(&self, ordinals: &[Ordinal]) -> Applied {
@@ -127,7 +144,7 @@ impl Applier<'_> {
         if matches!(task, Task::CutOver { .. }) && cutover.is_some_and(CutoverSpec::is_rehearsed) {
             let volume = self.volume(Ordinal::FIRST)?;
             let member = build_pod(view, volume, &PodInputs::of(desired), Start::Joining);
-            let admitted = self.objects.dry_run(&member).await;
+            let admitted = self.dry_run_pod(&member).await;
             admitted.map_err(|error| ApplyError::NotAdmitted(error.to_string()))?;
         }
 

@@ -11,14 +11,17 @@ use crate::cluster::build::helper::Helper;
 use crate::cluster::build::volume::is_pending;
 use crate::cluster::build::{BACKUP_COMPONENT, COMPONENT_LABEL};
 use crate::cluster::ownership::is_ours;
-use crate::cluster::view::{Account, Awaited, Holdup, View};
+use crate::cluster::view::{Account, Awaited, Holdup, NodeWait, View};
 use crate::cluster::wait::Reason;
-use crate::objects::{Objects, has_label};
+use crate::objects::{Objects, has_label, is_terminating};
 use crate::pod_state;
 
 /// The events which show that a pod has got past the warnings before them. Other normal events,
 /// such as `SandboxChanged` and `Provisioning`, only announce another attempt.
 const PROGRESS: [&str; 4] = ["Scheduled", "SuccessfulAttachVolume", "Pulling", "Pulled"];
+
+/// A pod that took this long to be scheduled has waited for more than its volume.
+const LATE_SECS: i64 = 20;
 
 /// A holdup as the object's status shows it, and the UID under which to find its events.
 struct Found {
@@ -27,6 +30,8 @@ struct Found {
 }
 
 pub(super) async fn observe(objects: &Objects<'_>, view: &mut View, live: &Live) {
+    view.node_wait = node_wait(view, live);
+
     let mut found = expansions(view, live);
     for pod in live.pods.values() {
         if is_ours(&view.desired, pod)
@@ -51,17 +56,55 @@ pub(super) async fn observe(objects: &Objects<'_>, view: &mut View, live: &Live)
     }
 }
 
-fn of_pod(view: &View, pod: &Pod) -> Option<Holdup> {
+/// The longest current wait for a node, or else the latest one that has ended. None while a pod
+/// fails, because no new node would mend that.
+fn node_wait(view: &View, live: &Live) -> Option<NodeWait> {
+    let mut operations = view.last_status.operations.iter();
+    let awaits_backup =
+        operations.any(|operation| operation.reason == Reason::WaitingForBackup.name());
+    let pods = || {
+        (live.pods.values())
+            .filter(|pod| is_ours(&view.desired, *pod) && !is_terminating(*pod))
+            .filter(|pod| awaits_backup || !is_for_backups(view, pod))
+    };
+    if pods().any(|pod| pod_state::failure(pod).is_some()) {
+        return None;
+    }
+
+    let created = |pod: &Pod| Some(pod.creation_timestamp()?.0.as_second());
+    // An unbound claim waits for its provisioner, and not for a node.
+    let lacks_node = |pod: &&Pod| {
+        pod_state::unschedulable(pod).is_some_and(|why| !why.contains("unbound immediate"))
+    };
+    let scheduled_late = |pod: &Pod| {
+        let time = pod_state::scheduled_at(pod)?;
+        (time - created(pod)? >= LATE_SECS).then_some(time)
+    };
+
+    let since = pods().filter(lacks_node).filter_map(created).min();
+    let ended = || {
+        pods()
+            .filter_map(scheduled_late)
+            .max()
+            .map(NodeWait::EndedAt)
+    };
+    since.map(NodeWait::Since).or_else(ended)
+}
+
+fn is_for_backups(view: &View, pod: &Pod) -> bool {
     // The pods of a restore in place have the label of backups, to be exempt from anti-affinity.
     let components = [BACKUP_COMPONENT, Helper::Bucket.name()];
-    let is_for_backups = (components.iter()).any(|name| has_label(pod, COMPONENT_LABEL, name))
-        && (view.in_place.jobs.iter()).all(|job| job.name != pod.name_any());
+    (components.iter()).any(|name| has_label(pod, COMPONENT_LABEL, name))
+        && (view.in_place.jobs.iter()).all(|job| job.name != pod.name_any())
+}
+
+fn of_pod(view: &View, pod: &Pod) -> Option<Holdup> {
     let holdup = |awaited, since, account| Holdup {
         name: pod.name_any(),
         awaited,
         since,
         account,
-        is_for_backups,
+        is_for_backups: is_for_backups(view, pod),
     };
 
     if let Some(grace_period_end) = &pod.metadata.deletion_timestamp {

@@ -11,6 +11,7 @@ mod backups;
 mod claims;
 mod holdups;
 mod in_place;
+mod lost_nodes;
 mod members;
 mod mirror;
 mod network;
@@ -98,6 +99,7 @@ pub(crate) async fn observe(
     // The group has settled each slot's claim and the store's transport, which most of the
     // remaining reads depend on.
     claims::find_stranded(objects, &mut view, &live).await;
+    lost_nodes::observe(objects, &mut view, &live).await;
     placement::observe(objects, &mut view).await;
     pods::observe_check(objects, &mut view, &mut live).await?;
     view.certificates = live.secrets.observe(objects, &view).await?;
@@ -131,6 +133,7 @@ fn resolve_settings(view: &mut View, live: &Live) {
 
     view.inputs = PodInputs::of(&view.desired).hash();
     view.stable_inputs = PodInputs::stable(&view.last_status).map(|inputs| inputs.hash());
+    view.relocated_inputs = PodInputs::relocated(view).map(|inputs| inputs.hash());
 }
 
 /// Lists the objects that are labelled with the store's name, by their own names.

@@ -4,22 +4,23 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
 use super::{Live, read_missing};
-use crate::cluster::build::helper::{Helper, check_hash};
+use crate::cluster::build::check::check_hash;
+use crate::cluster::build::helper::Helper;
 use crate::cluster::build::inputs::PodInputs;
 use crate::cluster::build::neighbours::eviction_changes;
 use crate::cluster::build::pod::STORE_CONTAINER;
 use crate::cluster::desired::Desired;
 use crate::cluster::desired::names::{Ordinal, ordinal_of, parse_volume_name};
 use crate::cluster::ownership::{has_metadata, is_ours, presence};
-use crate::cluster::plan::is_outdated;
+use crate::cluster::plan::{is_outdated, is_relocating};
 use crate::cluster::version::image_tag;
 use crate::cluster::view::{
     Check, CheckState, MemberPod, PodMarks, PodState, Presence, Requests, Transport, View,
 };
 use crate::crd::labels::{
     CHECKED_INPUTS_ANNOTATION, DEFRAGMENT_REQUEST, HASH_ANNOTATION, INPUTS_ANNOTATION,
-    LEAD_REQUEST, RESTART_REQUEST, SECRET_ANNOTATION, SERVING_LABEL, TRANSPORT_ANNOTATION,
-    VOLUME_SIZE_ANNOTATION,
+    LEAD_REQUEST, RESTART_REQUEST, SECRET_ANNOTATION, SERVING_LABEL, SUCCESSOR_OF_ANNOTATION,
+    TRANSPORT_ANNOTATION, VOLUME_SIZE_ANNOTATION,
 };
 use crate::objects::{Objects, RequestError, has_label};
 use crate::pod_state;
@@ -72,6 +73,8 @@ fn summarise(desired: &Desired, wanted: &PodInputs, pod: &Pod) -> MemberPod {
             .as_ref()
             .map(|time| time.0.as_second()),
         node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
+        lost_node: None,
+        oom_killed_at: pod_state::oom_killed_at(pod, STORE_CONTAINER),
         claim: pod_state::claim(pod, "data").unwrap_or_default().to_owned(),
         volume_bytes: annotation(VOLUME_SIZE_ANNOTATION).and_then(|bytes| bytes.parse().ok()),
         image: pod_state::container(pod, STORE_CONTAINER)
@@ -178,11 +181,20 @@ pub(super) async fn observe_check(
         return Ok(());
     };
 
+    // The check before a restart names its member only by the claim that it declares.
+    let replaced = pod.annotations().get(SUCCESSOR_OF_ANNOTATION);
+    let by_claim = || Some(parse_volume_name(&desired.name, pod_state::claim(pod, "data")?)?.0);
+    let ordinal = (replaced.and_then(|member| ordinal_of(&desired.name, member)))
+        .or_else(by_claim)
+        .unwrap_or(Ordinal::FIRST);
+    let slot = view.slots.get(&ordinal);
+    let has_right_kind = replaced.is_some() == slot.is_some_and(|slot| is_relocating(view, slot));
+
     // The check must run again if it tried an earlier spec, or if its pod ended without a result.
     let passed = pod_state::outcome(pod, container, None).has_succeeded();
     let presence = presence(desired, Some(pod), |pod| {
         let tries_this_spec = pod.annotations().get(HASH_ANNOTATION) == Some(&check_hash(view));
-        tries_this_spec && (passed || !pod_state::has_terminated(pod))
+        tries_this_spec && has_right_kind && (passed || !pod_state::has_terminated(pod))
     });
 
     let state = if passed && presence == Presence::Current {
@@ -193,14 +205,12 @@ pub(super) async fn observe_check(
         CheckState::Passed {
             release: release.map(str::to_owned),
         }
+    } else if let Some(why) = pod_state::unschedulable(pod) {
+        CheckState::Unschedulable(why)
     } else {
-        pod_state::problem(pod).map_or(CheckState::Running, CheckState::Failed)
+        pod_state::failure(pod).map_or(CheckState::Running, CheckState::Failed)
     };
 
-    // The claim that the pod declares tells for which member the check runs.
-    let ordinal = pod_state::claim(pod, "data")
-        .and_then(|claim| parse_volume_name(&desired.name, claim))
-        .map_or(Ordinal::FIRST, |(ordinal, _serial)| ordinal);
     view.check = Some(Check {
         ordinal,
         presence,

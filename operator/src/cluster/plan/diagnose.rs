@@ -2,15 +2,18 @@
 
 use ballast_api::supervision::exit;
 
-use super::pods::DOWN_AFTER_SECS;
+use super::pods::{DOWN_AFTER_SECS, is_overdue};
+use super::preflight::relocation_advice;
 use super::questions::evidence_of_loss;
-use super::{ReasonExt, Step, backups, blocker, grow};
+use super::quorum_loss::{self, restore_advice};
+use super::{ReasonExt, Step, blocker, grow};
 use crate::cluster::build::inputs::PodInputs;
-use crate::cluster::desired::names::{Ordinal, ordinal_of};
+use crate::cluster::desired::names::Ordinal;
+use crate::cluster::lost_node;
 use crate::cluster::view::{Awaited, MemberPod, PodState, Presence, Response, Slot, View};
 use crate::cluster::wait::Reason;
+use crate::crd::Standing;
 use crate::crd::labels::OTHER_CLUSTER_ANNOTATION;
-use crate::crd::{MemberStatus, Standing};
 use crate::store::{Alarm, AlarmType, Group};
 
 /// A problem of the store as a whole.
@@ -37,7 +40,7 @@ pub(super) fn store(view: &View) -> Option<Step> {
             restore_advice(view)
         )));
     }
-    no_quorum(view)
+    quorum_loss::explain(view)
 }
 
 fn problem_despite_quorum(view: &View, group: &Group) -> Option<Step> {
@@ -77,47 +80,6 @@ fn unknown_member(view: &View, group: &Group) -> Option<Step> {
         "the member at {} was not added by the operator: remove it with `etcdctl member remove {}`",
         unknown.peer_url, unknown.id
     )))
-}
-
-/// Explains why the group could not be read. The advice for a lost quorum can lose writes, so it is
-/// given only if a member is known to be missing.
-fn no_quorum(view: &View) -> Option<Step> {
-    // A single member has no quorum to lose. A ready pod has one that only the operator cannot see.
-    if !view.is_replicated() || view.slots.values().any(Slot::pod_is_ready) {
-        let error = view.group_error.as_ref()?;
-        return Some(Reason::StoreUnreachable.wait(format!("the store is unreachable: {error}")));
-    }
-
-    // The status has the last member list that a quorum gave.
-    let missing: Vec<String> = (view.last_status.members.iter())
-        .filter(|member| member.id.is_some())
-        .filter_map(|member| why_missing(view, member))
-        .collect();
-    (!missing.is_empty()).then(|| {
-        Reason::QuorumLost.wait(format!(
-            "no quorum: {}; bring a majority of the members back, or {}",
-            missing.join(", "),
-            restore_advice(view)
-        ))
-    })
-}
-
-/// Why this member cannot help to form a quorum. None if it can, or may still be starting.
-fn why_missing(view: &View, member: &MemberStatus) -> Option<String> {
-    let name = &member.name;
-    let slot = view.slots.get(&ordinal_of(&view.desired.name, name)?);
-    let Some(slot) = slot.filter(|slot| slot.usable_volume().is_some()) else {
-        return Some(format!("{name} has lost its volume"));
-    };
-
-    if slot.is_rolled_back() {
-        return Some(format!("{name} was set back and lacks writes"));
-    }
-
-    // A member that was restarted without a quorum is sound but silent, so its start counts too.
-    let is_running = slot.report().is_some() || slot.started_at().is_some();
-    let had_time_to_start = slot.pod.as_ref().is_some_and(|pod| is_overdue(view, pod));
-    (!is_running && had_time_to_start).then(|| format!("{name} is down"))
 }
 
 /// A problem of one member.
@@ -200,6 +162,16 @@ fn pod_problem(view: &View, slot: &Slot, pod: &MemberPod) -> Option<Step> {
         return None;
     }
 
+    // A store of one member has no quorum whose loss would be explained.
+    if !view.is_replicated()
+        && let Some(advice) = lost_node::advice(slot.lost_node())
+    {
+        let name = view.name(slot);
+        return Some(Reason::PodStarting.wait(format!(
+            "the node of {name} has stopped reporting; to lose nothing, {advice}"
+        )));
+    }
+
     if view.is_replicated() && is_stop_unconfirmed(view, slot, pod) {
         let symptom = "does not terminate, so its node may be lost";
         return Some(down(view, slot, pod, symptom));
@@ -263,11 +235,15 @@ fn never_started(view: &View, slot: &Slot, pod: &MemberPod, why: &str) -> Option
     let name = view.name(slot);
     let store = &view.desired.name;
 
-    // A replacement would discard a good volume, and its pod would get the same settings.
+    // A replacement would get the same settings, so it helps only against a volume in the way.
     if has_untried_pod_settings(view, pod) {
+        let mut or_move = relocation_advice(view, slot);
+        if !matches!(pod.state, PodState::Unschedulable(_)) {
+            or_move.clear();
+        }
         return Some(Reason::RollStopped.wait(format!(
             "the update stopped because {name} is pending: revert it with \
-             `kubectl edit stc {store}`, or see `kubectl describe pod {name}`; {why}"
+             `kubectl edit stc {store}`, or see `kubectl describe pod {name}`; {why}{or_move}"
         )));
     }
     if !view.is_replicated() {
@@ -294,7 +270,7 @@ fn never_started(view: &View, slot: &Slot, pod: &MemberPod, why: &str) -> Option
 /// run with. Other inputs cannot keep Kubernetes from placing a pod or creating its sandbox.
 fn has_untried_pod_settings(view: &View, pod: &MemberPod) -> bool {
     if pod.inputs != view.inputs {
-        return false;
+        return view.relocated_inputs.as_ref() == Some(&pod.inputs);
     }
     match PodInputs::stable(&view.last_status) {
         Some(stable) => stable.pod != PodInputs::of(&view.desired).pod,
@@ -350,10 +326,11 @@ fn down(view: &View, slot: &Slot, pod: &MemberPod, symptom: &str) -> Step {
     }
 
     let on_node = (pod.node.as_ref()).map_or_else(String::new, |node| format!(" on node {node}"));
+    let first = lost_node::advice(slot.lost_node())
+        .unwrap_or_else(|| format!("see `kubectl describe pod {name}`"));
     let advice = replace_advice(view, slot);
     Reason::MemberDown.wait(format!(
-        "{name}{on_node} {symptom}; see `kubectl describe pod {name}`; if it will not return, \
-         {advice}"
+        "{name}{on_node} {symptom}; {first}; if it will not return, {advice}"
     ))
 }
 
@@ -414,16 +391,6 @@ fn counts_as_down(view: &View, pod: &MemberPod) -> bool {
     view.is_replicated() && is_overdue(view, pod)
 }
 
-/// Whether the pod has had enough time to start or to stop.
-fn is_overdue(view: &View, pod: &MemberPod) -> bool {
-    match pod.deadline {
-        Some(deadline) => view.now > deadline,
-        None => {
-            matches!(pod.state, PodState::Failing { .. }) || view.now - pod.since >= DOWN_AFTER_SECS
-        }
-    }
-}
-
 /// What to do about a member that will not return. Replacing it needs a quorum, and must not
 /// destroy the only copy of some writes.
 fn replace_advice(view: &View, slot: &Slot) -> String {
@@ -438,34 +405,4 @@ fn replace_advice(view: &View, slot: &Slot) -> String {
         view.desired.name,
         view.name(slot)
     )
-}
-
-/// How to get a store back that has no quorum. The sources are tried in the order of how recent
-/// their data is: a member's volume, a survivor, the archive, the last backup.
-fn restore_advice(view: &View) -> String {
-    let store = &view.desired.name;
-
-    if view.only_copies().next().is_some() {
-        return format!("choose a side, as `kubectl ballast status {store}` explains");
-    }
-
-    let may_hold_data =
-        |slot: &Slot| slot.volume_with_data().is_some() && view.other_cluster(slot).is_none();
-    if view.slots.values().any(may_hold_data) {
-        return format!("go on from the newest data with `kubectl ballast recover {store}`");
-    }
-
-    if let Some(advice) = backups::survivor_advice(view) {
-        return advice;
-    }
-
-    let restore = format!("kubectl ballast restore {store} --in-place");
-    let archive = view.last_status.archive.as_ref();
-    if archive.is_some_and(|archive| archive.restorable_to.is_some()) {
-        return format!("restore the archive with `{restore} --at latest`");
-    }
-
-    let last_backup = view.last_status.last_backup.as_ref();
-    let backup = last_backup.map_or("BACKUP", |backup| &backup.name);
-    format!("restore a backup with `{restore} --from {backup}`")
 }

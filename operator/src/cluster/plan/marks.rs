@@ -27,14 +27,19 @@ pub(super) fn of_new_volume(view: &View) -> VolumeMarks {
 
 /// The inputs with which a new member joins, or None for the spec's.
 ///
-/// A new member gets the inputs that all members last ran, and is then updated like the others. A
-/// store that was restored in place starts with the spec's, and a newer release may have written
-/// its data. There the earlier inputs apply only if a pod of the store runs them.
+/// A new member gets the inputs that all members last ran, and is then updated like the others.
+/// Only its placement is the spec's at once, because its volume may never move again.
+///
+/// A store that was restored in place starts with the spec's inputs, and a newer release may have
+/// written its data. There the earlier inputs apply only if a pod of the store runs them.
 fn inputs_of_new_member(view: &View) -> Option<String> {
     let stable = view.stable_inputs.as_ref()?;
     let was_restored_in_place = view.in_place.epoch > 0;
-    let applies = !was_restored_in_place || view.pods().any(|pod| pod.inputs == *stable);
-    applies.then(|| stable.clone())
+    let placed = view.relocated_inputs.as_ref().unwrap_or(stable);
+    let is_running = view
+        .pods()
+        .any(|pod| [stable, placed].contains(&&pod.inputs));
+    (!was_restored_in_place || is_running).then(|| placed.clone())
 }
 
 /// `storage.storageClassName`, or an empty string if it is not set.

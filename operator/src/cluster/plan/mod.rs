@@ -31,6 +31,7 @@ mod network;
 mod pods;
 mod preflight;
 mod questions;
+mod quorum_loss;
 mod repair;
 mod rescue;
 mod restore;
@@ -53,7 +54,7 @@ pub use defrag::{is_defragmenting, may_retry_defragmentation};
 pub use headroom::{has_headroom, has_too_much_data};
 pub use in_place_step::InPlaceStep;
 pub use mirror::{has_switched, is_about_to_fence};
-pub use questions::{is_outdated, is_rolled_out};
+pub use questions::{is_outdated, is_relocating, is_rolled_out};
 pub use step::{DefragCause, Singleton, Step, StopCause};
 
 use self::Procedure::{Disruptive, PerSlot, Several, Single};

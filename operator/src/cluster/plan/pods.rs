@@ -116,7 +116,9 @@ pub(super) fn keeps_stable_inputs(view: &View, volume: &Volume) -> bool {
     let Some(stable) = &view.stable_inputs else {
         return false;
     };
-    view.is_replicated() && *stable != view.inputs && volume.marks.inputs.as_ref() == Some(stable)
+    let given = volume.marks.inputs.as_ref();
+    let is_untouched = given == Some(stable) || view.is_relocated(volume);
+    view.is_replicated() && is_untouched && given != Some(&view.inputs)
 }
 
 /// Whether the claim is annotated as holding another cluster's data. Its member must not run: a
@@ -191,6 +193,13 @@ fn spec_may_fix(view: &View, slot: &Slot, pod: &MemberPod) -> bool {
         return false;
     }
 
+    // A member that already has the spec's placement only waits for its node.
+    let is_relocated = view.relocated_inputs.as_ref() == Some(&pod.inputs);
+    let is_new = view.now - pod.created < view.desired.settings.node_patience_secs;
+    if is_relocated && is_new && matches!(pod.state, PodState::Unschedulable(_)) {
+        return false;
+    }
+
     // A member does not give up inputs that are known to work for a spec that fails elsewhere. If
     // its own inputs have never worked either, it has nothing to lose.
     let would_lose_stable_inputs =
@@ -209,6 +218,16 @@ fn is_down(view: &View, slot: &Slot, pod: &MemberPod) -> bool {
         return true;
     }
     view.now - pod.since >= DOWN_AFTER_SECS && !is_only_waiting(view, slot)
+}
+
+/// Whether the pod has had enough time to start or to stop.
+pub(super) fn is_overdue(view: &View, pod: &MemberPod) -> bool {
+    match pod.deadline {
+        Some(deadline) => view.now > deadline,
+        None => {
+            matches!(pod.state, PodState::Failing { .. }) || view.now - pod.since >= DOWN_AFTER_SECS
+        }
+    }
 }
 
 /// Whether the member is sound, and only waits for a quorum or for room on its disk.

@@ -6,7 +6,7 @@
 
 use kube::ResourceExt;
 
-use super::questions::is_outdated;
+use super::questions::{is_outdated, is_relocating};
 use super::{Next, Step, archive, blocker};
 use crate::cluster::build::helper::Helper;
 use crate::cluster::version::{FIRST_RELEASE, is_release, may_follow};
@@ -20,31 +20,9 @@ pub(super) fn plan(view: &View, slot: &Slot) -> Next {
         return Ok(None);
     };
 
-    // A store has one check pod. A pod that tried an earlier spec, or another member's node, proves
-    // nothing for this restart and must make way.
-    let Some(check) = &view.check else {
-        return Ok(Some(Step::CheckUpdate(slot.ordinal)));
-    };
-    if check.presence != Presence::Current || check.ordinal != slot.ordinal {
-        let pod_name = || Helper::Check.pod_name(&view.desired);
-        let wait = blocker(check.presence, "Pod", pod_name);
-        return Ok(Some(wait.unwrap_or(Step::DeleteHelper(Helper::Check))));
+    if let Some(step) = run_check(view, slot)? {
+        return Ok(Some(step));
     }
-
-    let check_pod = Helper::Check.pod_name(&view.desired);
-    let new_release = match &check.state {
-        CheckState::Passed { release } => release.as_deref(),
-        CheckState::Failed(why) => {
-            let why = format!("the new spec cannot run in pod {check_pod}: {why}");
-            return Err(refusal(view, &why));
-        }
-        CheckState::Running => {
-            let name = view.name(slot);
-            return Err(Reason::CheckingUpdate.because(format!(
-                "checking the new spec in pod {check_pod} before restarting {name}"
-            )));
-        }
-    };
 
     // The remaining checks guard an upgrade. They must not bar the way back from one that has
     // failed halfway, to the inputs that all members last ran.
@@ -53,9 +31,79 @@ pub(super) fn plan(view: &View, slot: &Slot) -> Next {
         return Ok(None);
     }
     if !view.desired.update.allow_any_version {
-        check_release(view, new_release)?;
+        check_release(view)?;
     }
     require_backup(view)
+}
+
+/// The next step, or None when the member may give up its volume: its successor will find a node.
+pub(super) fn placement(view: &View, slot: &Slot) -> Next {
+    if !is_relocating(view, slot) {
+        return Ok(None);
+    }
+    run_check(view, slot)
+}
+
+/// The next step, or None once the check pod has passed for this member.
+fn run_check(view: &View, slot: &Slot) -> Next {
+    let (name, check_pod) = (view.name(slot), Helper::Check.pod_name(&view.desired));
+
+    // A store has one check pod. A pod that tried an earlier spec, or another member's node, proves
+    // nothing for this member and must make way.
+    let Some(check) = &view.check else {
+        return Ok(Some(Step::CheckUpdate(slot.ordinal)));
+    };
+    if check.presence != Presence::Current || check.ordinal != slot.ordinal {
+        let wait = blocker(check.presence, "Pod", || check_pod);
+        return Ok(Some(wait.unwrap_or(Step::DeleteHelper(Helper::Check))));
+    }
+
+    let is_replaced = is_relocating(view, slot);
+    let cannot_run = |why| {
+        refusal(
+            view,
+            &format!("the new spec cannot run in pod {check_pod}: {why}"),
+        )
+    };
+    Err(match &check.state {
+        CheckState::Passed { .. } => return Ok(None),
+        CheckState::Running => {
+            let action = if is_replaced {
+                "replacing"
+            } else {
+                "restarting"
+            };
+            Reason::CheckingUpdate.because(format!(
+                "checking the new spec in pod {check_pod} before {action} {name}"
+            ))
+        }
+        CheckState::Failed(why) => cannot_run(why),
+        CheckState::Unschedulable(why) if is_replaced => {
+            let cause = format!("the successor of {name} would get no node, as {check_pod} shows");
+            refusal(view, &format!("{cause}: {why}"))
+        }
+        CheckState::Unschedulable(why) => {
+            let mut wait = cannot_run(why);
+            wait.message += &relocation_advice(view, slot);
+            wait
+        }
+    })
+}
+
+/// Continues the message about a pod that gets no node, if the member's volume may be the cause.
+pub(super) fn relocation_advice(view: &View, slot: &Slot) -> String {
+    // After a change was taken back, the members that had moved must move again.
+    let may_have_moved = view.relocated_inputs.is_some() || !view.is_updating();
+    let has_volume = slot.usable_volume().is_some_and(|volume| !volume.pending);
+    if !may_have_moved || !has_volume || view.group.is_none() || slot.replace_requested() {
+        return String::new();
+    }
+
+    let (store, name) = (&view.desired.name, view.name(slot));
+    format!(
+        "; if the placement is right, and the volume of {name} cannot follow it, move the member \
+         with `kubectl ballast replace {store} {name}`"
+    )
 }
 
 /// Whether the pod's successor differs from it in a way that could keep it from starting. TLS is
@@ -66,7 +114,11 @@ fn needs_check(view: &View, pod: &MemberPod) -> bool {
 }
 
 /// Requires that the new release is known, and may follow that of every member that answers.
-fn check_release(view: &View, new_release: Option<&str>) -> Result<(), Wait> {
+fn check_release(view: &View) -> Result<(), Wait> {
+    let new_release = match view.check.as_ref().map(|check| &check.state) {
+        Some(CheckState::Passed { release }) => release.as_deref(),
+        _ => None,
+    };
     let Some(to) = new_release.filter(|text| is_release(text)) else {
         let why = "neither the check pod's log nor the tag gives the new release \
                    (see update.allowAnyVersion)";
@@ -156,9 +208,8 @@ pub(super) fn clean_up(view: &View) -> Option<Step> {
         .as_ref()
         .filter(|check| check.presence.is_usable())?;
 
-    let is_needed = view
-        .slots
-        .get(&check.ordinal)
-        .is_some_and(|slot| slot.usable_volume().is_some() && is_outdated(view, slot));
+    let is_needed = view.slots.get(&check.ordinal).is_some_and(|slot| {
+        is_relocating(view, slot) || (slot.usable_volume().is_some() && is_outdated(view, slot))
+    });
     (!is_needed).then_some(Step::DeleteHelper(Helper::Check))
 }

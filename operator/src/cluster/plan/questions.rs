@@ -3,7 +3,7 @@
 use ballast_api::supervision::exit;
 
 use crate::cluster::desired::names::{Holder, Ordinal};
-use crate::cluster::view::{MemberPod, Slot, View, Volume};
+use crate::cluster::view::{MemberPod, PodState, Slot, View, Volume};
 use crate::crd::Standing;
 use crate::store::{Alarm, AlarmType};
 
@@ -83,6 +83,25 @@ pub(super) fn is_unsuitable(view: &View, volume: &Volume) -> bool {
 pub(super) fn needs_other_volume(view: &View, slot: &Slot) -> bool {
     let volume = slot.usable_volume();
     volume.is_some_and(|volume| is_unsuitable(view, volume)) && !view.is_fenced(slot)
+}
+
+/// Whether a member with sound data is to be replaced, and nothing shows yet that its successor
+/// would find a node with the spec's new placement.
+pub fn is_relocating(view: &View, slot: &Slot) -> bool {
+    let (Some(relocated), Some(pod)) = (&view.relocated_inputs, slot.usable_pod()) else {
+        return false;
+    };
+
+    let has_new_placement = [relocated, &view.inputs].contains(&&pod.inputs);
+    let is_unproven = if matches!(pod.state, PodState::Unschedulable(_)) {
+        has_new_placement
+    } else {
+        slot.healthy && !has_new_placement
+    };
+    let is_replaced = (slot.replace_requested() || needs_other_volume(view, slot))
+        && slot.usable_volume().is_some()
+        && view.voters().count() > 1;
+    is_replaced && is_unproven && !view.writes_differ() && evidence_of_loss(view, slot).is_none()
 }
 
 /// Whether the member's file system will grow only when a new pod mounts it.

@@ -10,8 +10,8 @@
 //! While writes differ, only a request removes a member: even a damaged volume may hold the only
 //! copy of some writes. The last voter is never removed, since no member could fill its successor.
 
-use super::questions::{evidence_of_loss, needs_other_volume};
-use super::{Next, Step, backups, grow, leader};
+use super::questions::{evidence_of_loss, is_relocating, needs_other_volume};
+use super::{Next, Step, backups, grow, leader, preflight};
 use crate::cluster::quorum;
 use crate::cluster::view::{Slot, View};
 use crate::store::Group;
@@ -57,10 +57,11 @@ fn why_lost(view: &View, slot: &Slot) -> Option<&'static str> {
         return slot.replace_requested().then_some(REQUESTED);
     }
 
-    // A request to replace a member that works is not urgent, and is left to `volumes`.
+    // A request to replace a member that works is not urgent, and is left to `volumes`. That
+    // includes a member that only a new placement keeps from running.
     let evidence = evidence_of_loss(view, slot);
     let works = slot.healthy && evidence.is_none();
-    if slot.replace_requested() && !works {
+    if slot.replace_requested() && !works && !is_relocating(view, slot) {
         return Some(REQUESTED);
     }
 
@@ -93,6 +94,9 @@ pub(super) fn volumes(view: &View, group: &Group) -> Next {
     };
 
     quorum::may_retire(view, group, removal.slot)?;
+    if let Some(step) = preflight::placement(view, removal.slot)? {
+        return Ok(Some(step));
+    }
     backups::none_running(view)?;
     Ok(Some(removal.next_step(view)))
 }

@@ -4,7 +4,7 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::backups::backup_ready;
-use super::{archive, certificates, loss, memory, mirror, overdue, proofs, slow, space};
+use super::{archive, certificates, loss, memory, mirror, overdue, proofs, slow, space, stalled};
 use crate::clock;
 use crate::cluster::desired::names::Holder;
 use crate::cluster::plan::{
@@ -51,7 +51,8 @@ pub(super) fn record(
 ) {
     let (generation, now) = (view.desired.generation, clock::at(view.now));
     let ready = ready(status, view, decision, attempts);
-    let degraded = degraded(status, view, decision, attempts);
+    let problems = problems(status, view, decision, attempts);
+    let degraded = degraded(view, &problems);
     let progressing = progressing(view, decision, attempts);
     let no_space = no_space(view, &space::largest(status, view));
     let compacting = space::compacting(status, view);
@@ -62,6 +63,7 @@ pub(super) fn record(
             remark(
                 [&archiving, &verified, &compacting].map(Option::as_ref),
                 view,
+                decision,
             )
         });
     let action = decision
@@ -72,22 +74,20 @@ pub(super) fn record(
     status.columns.get_or_insert_default().status = Some(short);
     status.message = Some(message);
 
-    // Until the members match the spec, Ready keeps its generation, so `kubectl wait` still waits.
     let all = &mut status.conditions;
-    let ready_generation = match conditions::get(all, conditions::READY) {
-        Some(old) if ready.status == Status::True && !members_match_spec(view) => {
-            old.observed_generation
-        }
-        _ => generation,
-    };
+    let ready_generation = ready_generation(view, &ready);
     conditions::set(all, conditions::READY, ready, ready_generation, &now);
-    let stalled = Some(degraded.clone()).filter(|state| state.status == Status::True);
-    // A rotation waits for clients for days, and must not hold back a deployment.
-    let reconciling = Some(progressing.clone()).filter(|state| {
-        state.status == Status::True
-            && stalled.is_none()
-            && state.reason != Reason::RotatingAuthority.name()
-    });
+
+    let (reconciling, stalled) = if problems.is_empty() {
+        // A rotation waits for clients for days, and must not hold back a deployment.
+        let is_at_work = progressing.status == Status::True
+            && progressing.reason != Reason::RotatingAuthority.name();
+        (is_at_work.then(|| progressing.clone()), None)
+    } else if stalled::may_pass(view, &problems) {
+        (Some(degraded.clone()), None)
+    } else {
+        (None, Some(degraded.clone()))
+    };
     for (type_, state) in [
         (conditions::PROGRESSING, Some(progressing)),
         (conditions::BACKUP_READY, Some(backup_ready(view))),
@@ -118,6 +118,26 @@ pub(super) fn record(
             None => all.retain(|condition| condition.type_ != type_),
         }
     }
+}
+
+/// Until the members match the spec, a true Ready has an earlier generation, so that `kubectl wait`
+/// still waits.
+fn ready_generation(view: &View, ready: &ConditionState) -> Option<i64> {
+    let current = view.desired.generation;
+    let old = conditions::get(&view.last_status.conditions, conditions::READY);
+    let Some(old) = old.filter(|_| ready.status == Status::True && !members_match_spec(view))
+    else {
+        return current;
+    };
+
+    // While Ready was not true, it took the current generation, although the change was not done.
+    let is_resizing = view.voters().count() != view.desired.replicas as usize
+        && view.in_place.restores.is_empty();
+    let is_changing = view.is_updating() || is_resizing || view.transport != view.final_transport();
+    if old.status != "True" && is_changing {
+        return current.map(|generation| (generation - 1).max(1));
+    }
+    old.observed_generation
 }
 
 fn members_match_spec(view: &View) -> bool {
@@ -263,15 +283,14 @@ fn no_space(view: &View, largest: &str) -> ConditionState {
     )
 }
 
-/// The Degraded condition. Its reason is that of the first problem, and its message lists the
-/// others, and last what is overdue. Failing defragmentations are reported only when there is no
-/// other problem.
-fn degraded(
+/// All that makes the store Degraded, and last what is overdue. Failing defragmentations are
+/// reported only when there is no other problem.
+fn problems(
     status: &StoreClusterStatus,
     view: &View,
     decision: &Decision,
     attempts: &[Attempt],
-) -> ConditionState {
+) -> Vec<ConditionState> {
     let problems = decision.pending.iter().filter_map(|step| match step {
         Step::Wait(wait) => (wait.reason.ends() == Ends::ByIntervention)
             .then(|| from_step(Status::True, view, step, attempts)),
@@ -280,34 +299,48 @@ fn degraded(
     // It is pending only while it holds back a change, because the spec may be fully applied.
     let mut waits = decision.pending.iter().filter_map(Step::as_wait);
     let is_pending = waits.any(|wait| wait.reason == Reason::AuthorityLost);
-    let problems: Vec<ConditionState> = problems
+    let mut problems: Vec<ConditionState> = problems
         .chain(loss::condition(status, view))
         .chain(certificates::lost(view).filter(|_| !is_pending))
+        .chain(memory::recent_kill(view))
         .collect();
 
-    let mut messages: Vec<&str> = (problems.iter())
-        .map(|problem| problem.message.as_str())
-        .collect();
-    let overdue = overdue::message(status, view, decision, attempts, &messages.join("; "));
-    messages.extend(overdue.as_deref());
-    if !messages.is_empty() {
-        let first = problems.first();
-        let reason = first.map_or(reason::OVERDUE, |problem| problem.reason.as_str());
-        return ConditionState::new(Status::True, reason, messages.join("; "));
+    let told = messages(&problems).join("; ");
+    if let Some(message) = overdue::message(status, view, decision, attempts, &told) {
+        problems.push(ConditionState::new(Status::True, reason::OVERDUE, message));
     }
 
-    if status.defragmentation_failures >= DEFRAGMENTATION_FAILURES_DEGRADED {
+    let failures = status.defragmentation_failures;
+    if problems.is_empty() && failures >= DEFRAGMENTATION_FAILURES_DEGRADED {
         let message = format!(
-            "{} consecutive defragmentations failed: see the DefragmentFailed events",
-            status.defragmentation_failures
+            "{failures} consecutive defragmentations failed: see the DefragmentFailed events"
         );
-        return ConditionState::new(Status::True, reason::DEFRAGMENTATION_FAILING, message);
+        problems.push(ConditionState::new(
+            Status::True,
+            reason::DEFRAGMENTATION_FAILING,
+            message,
+        ));
     }
-    ConditionState::new(
-        Status::False,
-        reason::AS_EXPECTED,
-        "no intervention is needed",
-    )
+    problems
+}
+
+fn messages(problems: &[ConditionState]) -> Vec<&str> {
+    problems
+        .iter()
+        .map(|problem| problem.message.as_str())
+        .collect()
+}
+
+/// The Degraded condition. Its reason is that of the first problem, and its message lists them all.
+fn degraded(view: &View, problems: &[ConditionState]) -> ConditionState {
+    let Some(first) = problems.first() else {
+        let message = "no intervention is needed";
+        return ConditionState::new(Status::False, reason::AS_EXPECTED, message);
+    };
+
+    let mut messages = messages(problems);
+    messages.extend(stalled::remark(view));
+    ConditionState::new(Status::True, &first.reason, messages.join("; "))
 }
 
 /// The state in a few words for `kubectl get`, and in a sentence. None if the store is just ready.
@@ -335,10 +368,15 @@ fn summary(
 fn remark(
     [archiving, verified, compacting]: [Option<&ConditionState>; 3],
     view: &View,
+    decision: &Decision,
 ) -> (String, String) {
     let is_false = |state: &&ConditionState| state.status == Status::False;
     let with = |short: &str, detail: String| (short.to_owned(), format!("{short}{detail}"));
     let backups = backup_ready(view);
+    // A small database is done before the next pass, so the run shows from when it is planned.
+    let defragments = is_defragmenting(view)
+        || (decision.pending.iter()).any(|step| matches!(step, Step::Defragment(..)));
+
     if backups.status == Status::False
         && ![reason::NOT_CONFIGURED, reason::SUSPENDED].contains(&backups.reason.as_str())
     {
@@ -356,7 +394,7 @@ fn remark(
         with("ready, but slow", format!(": {}", state.message))
     } else if let Some(backup) = active_backup(view) {
         with("ready, taking backup", format!(" {}", backup.name_any()))
-    } else if is_defragmenting(view) {
+    } else if defragments {
         with("ready, defragmenting", String::new())
     } else if let Some(warning) = certificates::warning(view) {
         let but = |what| format!("ready, but {what}");

@@ -1,10 +1,38 @@
-//! Computes the LowMemory condition. No procedure acts on it: the owner sets the memory limit.
+//! Reports members that lack memory. No procedure acts on that: the owner sets the memory limit.
 
-use crate::cluster::view::View;
+use crate::cluster::view::{PodState, View};
+use crate::cluster::wait::Reason;
 use crate::crd::conditions::{ConditionState, Status, reason};
 use crate::quantity::human;
 
 const NEARLY_FULL_PERCENT: i64 = 80;
+/// The kubelet, too, takes a container for stable only when it has run for so long.
+const STABLE_SECS: i64 = 600;
+
+/// The problem of a member that runs again after a kill for its memory, and may soon be killed
+/// again. A changed spec may be the remedy, so it ends the problem.
+pub(super) fn recent_kill(view: &View) -> Option<ConditionState> {
+    let slot = view.slots.values().find(|slot| {
+        slot.usable_pod().is_some_and(|pod| {
+            pod.oom_killed_at
+                .is_some_and(|time| view.now - time < STABLE_SECS)
+                && pod.inputs == view.inputs
+                && !matches!(pod.state, PodState::Failing { .. })
+        })
+    })?;
+
+    let message = format!(
+        "{} was killed for its memory (OOMKilled) within the last ten minutes: raise \
+         spec.resources.limits.memory with `kubectl edit stc {}`",
+        view.name(slot),
+        view.desired.name
+    );
+    Some(ConditionState::new(
+        Status::True,
+        Reason::PodFailing.name(),
+        message,
+    ))
+}
 
 /// Names the fullest member. The message omits its use, each change of which would rewrite the
 /// status.

@@ -20,6 +20,7 @@ mod proofs;
 mod restore;
 mod slow;
 mod space;
+mod stalled;
 
 pub use conditions::unreadable;
 pub use proofs::Proofs;

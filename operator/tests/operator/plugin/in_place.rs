@@ -52,6 +52,7 @@ async fn without_quorum() -> World {
         world.kube.change(PODS, pod, change);
     }
     let mut status = world.cluster()["status"].take();
+    status["leader"].take();
     for member in status["members"].as_array_mut().unwrap() {
         member["ready"] = json!(false);
     }
@@ -251,9 +252,14 @@ async fn an_abort_is_waited_for_and_is_refused_after_the_switch() {
 #[tokio::test(start_paused = true)]
 async fn recover_names_unreachable_members_and_takes_them_as_stopped_later() {
     let world = &without_quorum().await;
+    world.silence_node("far");
     let plan = run(world, "recover sample --stopped 1 --dry-run").await;
     let plan = plan.unwrap();
-    assert_has(&plan, "are stopped: sample-1. A member that still runs");
+    assert_has(
+        &plan,
+        "are stopped: sample-1. That gives up the volume data-sample-1",
+    );
+    assert!(plan.find("`kubectl taint node far ").unwrap() < plan.find("LOST").unwrap());
     assert_has(
         &plan,
         "sample-2 is on the node far, which looks unreachable",

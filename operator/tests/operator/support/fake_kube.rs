@@ -34,7 +34,11 @@ struct State {
     forbidden_name: Option<String>,
     unknown_field: Option<&'static str>,
     repeats_creations: bool,
+    policy: Option<Policy>,
 }
+
+/// Says why a pod with this spec is refused, if it is.
+type Policy = fn(&Value) -> Option<&'static str>;
 
 struct Refusal {
     path_end: String,
@@ -147,6 +151,11 @@ impl FakeKube {
     /// Makes every creation arrive twice, as when kube's client repeats one after the status 504.
     pub(crate) fn repeat_creations(&self) {
         self.state.lock().unwrap().repeats_creations = true;
+    }
+
+    /// Judges every new pod by this admission policy.
+    pub(crate) fn enforce(&self, policy: Policy) {
+        self.state.lock().unwrap().policy = Some(policy);
     }
 
     /// Ends all refusals.
@@ -313,6 +322,11 @@ impl State {
         let name = body["metadata"]["name"].as_str();
         if let Some(name) = name.filter(|_| name == self.forbidden_name.as_deref()) {
             return Some(failure(403, &format!("the test forbids {name}")));
+        }
+
+        let policy = self.policy.filter(|_| body["kind"] == "Pod");
+        if let Some(why) = policy.and_then(|policy| policy(&body["spec"])) {
+            return Some(failure(422, why));
         }
 
         let pointer = self.unknown_field?;

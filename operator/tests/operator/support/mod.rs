@@ -35,6 +35,7 @@ pub(crate) fn settings() -> Settings {
         agent_image: "ballast-operator:0.1.0".to_owned(),
         agent_pull_policy: "IfNotPresent".to_owned(),
         compaction_patience_secs: 1200,
+        node_patience_secs: 600,
     }
 }
 

@@ -169,7 +169,7 @@ fn an_upgrade_does_not_keep_a_damaged_member_from_being_replaced() {
 }
 
 #[test]
-fn an_update_that_finds_no_node_advises_the_revert_and_no_replacement() {
+fn an_update_that_finds_no_node_advises_the_revert_and_costs_no_volume() {
     // The leader is updated last, when no member is left with the old settings.
     for leader in [0, 2] {
         let mut world = store(3);
@@ -179,7 +179,11 @@ fn an_update_that_finds_no_node_advises_the_revert_and_no_replacement() {
         world.degrade("RollStopped");
         let message = world.status.message.clone().unwrap();
         world.assert(message.contains(NO_NODE_LEFT) && message.contains("revert"));
-        world.assert(!message.contains("replace") && world.census() == (2, 3));
+        world.assert(message.find("revert") < message.find("replace"));
+
+        world.inject(2, Fault::RequestReplace);
+        world.degrade("RollStopped");
+        world.assert(world.times("RemoveMember").is_empty() && world.census() == (2, 3));
         world.edit(json!({ "spread": null }));
         world.converge_without_outage();
     }

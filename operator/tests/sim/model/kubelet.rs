@@ -21,7 +21,7 @@ pub(crate) const MISSING_CLASS: &str = "missing";
 /// A pod with a lower memory limit gets no sandbox.
 pub(crate) const SANDBOX_BYTES: i64 = 4096;
 /// Under `spread`, a member with this ordinal or a higher one finds no node.
-const SPREAD_NODES: u32 = 2;
+pub(crate) const SPREAD_NODES: u32 = 2;
 /// What Kubernetes says when a webhook, a placement or a sandbox fails.
 pub(crate) const WEBHOOK_FAILS: &str = "failed calling webhook";
 pub(crate) const NO_NODE_LEFT: &str = "didn't match pod anti-affinity rules";
@@ -111,6 +111,8 @@ pub(crate) struct CheckPod {
     pub ordinal: Ordinal,
     pub inputs: Arc<Inputs>,
     pub tls: bool,
+    /// It seeks a node for the member's successor.
+    pub is_for_successor: bool,
     pub created: i64,
     pub ends_at: i64,
     pub sandbox: Sandbox,

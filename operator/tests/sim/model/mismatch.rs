@@ -73,6 +73,7 @@ impl Raft {
             keys: 1,
             latest_revision: self.revision_of(member),
             latest_keys: 1,
+            unapplied: 0,
         };
 
         if let Some(fork) = self.sides.fork {

@@ -311,6 +311,7 @@ fn desired(spec: &Value, generation: i64) -> Arc<Desired> {
         agent_image: "ballast-operator".into(),
         agent_pull_policy: "Never".into(),
         compaction_patience_secs: 1200,
+        node_patience_secs: 600,
     };
     Arc::new(validate(&cluster, &settings).unwrap())
 }

@@ -165,7 +165,10 @@ pub fn add_flags(pod: &mut Pod, flags: impl IntoIterator<Item = String>) {
 
 /// Gives the pod the bucket's ServiceAccount, and its first container the bucket's Secrets.
 pub fn mount_bucket(pod: &mut Pod, bucket: &BucketTarget) {
-    spec(pod).service_account_name = bucket.service_account().cloned();
+    if let Some(account) = bucket.service_account() {
+        spec(pod).service_account_name = Some(account.clone());
+    }
+
     let keys: &[&str] = match bucket {
         BucketTarget::S3(_) => &S3_KEYS,
         BucketTarget::Gcs(_) => &GCS_KEYS,

@@ -1,30 +1,24 @@
-//! Builds a store's helper pods: they restore a backup, test a bucket, or check a changed spec.
+//! Builds a store's helper pods: they restore a backup or test a bucket.
 //!
 //! The store's image has one static binary and no shell. Backups and restores therefore run the
 //! agent (`agent/`), which an init container copies from the operator's image to an empty volume.
 
-use k8s_openapi::api::core::v1::{
-    Container, EmptyDirVolumeSource, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec,
-    PreferredSchedulingTerm, Volume,
-};
+use k8s_openapi::api::core::v1::{Container, EmptyDirVolumeSource, Pod, PodSpec, Volume};
 use kube::ResourceExt;
 
-use super::arguments::{cluster_args, member_args};
+use super::arguments::cluster_args;
 use super::backup_file::{
     BACKUP_MOUNT, BackupFile, SCRATCH_MOUNT, add_flags, bucket_hash, grant_identity, mount_scratch,
 };
-use super::inputs::PodInputs;
 use super::neighbours::{keep_undisturbed, skip_in_velero};
-use super::pod::{
-    DATA_DIR, DATA_MOUNT, STORE_BINARY, STORE_CONTAINER, claim_volume, container_security, mount,
-};
+use super::pod::{DATA_DIR, DATA_MOUNT, STORE_BINARY, claim_volume, container_security, mount};
 use super::scratch::DISK;
 use super::{COMPONENT_LABEL, hash, owned, set_hash};
 use crate::agent::TERMINATION_LOG;
 use crate::cluster::desired::names::Ordinal;
-use crate::cluster::desired::pod_settings::{PodSettings, extra_resources};
+use crate::cluster::desired::pod_settings::PodSettings;
 use crate::cluster::desired::{Desired, Settings};
-use crate::cluster::view::{self, View};
+use crate::cluster::view::View;
 use crate::crd::labels::RESTORED_REVISION_ANNOTATION;
 use crate::crd::{BucketTarget, SecretRef, StoreBackup};
 use crate::pod_state;
@@ -227,65 +221,6 @@ pub fn build_bucket_pod(desired: &Desired, bucket: &BucketTarget) -> Pod {
     };
     let pod = helper_pod(desired, Helper::Bucket, bucket_hash(bucket), spec);
     BackupFile::object(bucket, key).grant_access(pod)
-}
-
-/// The pod that runs the new image and flags with `--version` while `member` still serves. It
-/// prefers the member's node, to pull the image there, and requests the extra resources that the
-/// new pod needs.
-pub fn build_check_pod(view: &View, volume: &view::Volume, member: &Pod) -> Pod {
-    let desired = &view.desired;
-    let running = member.spec.clone().unwrap_or_default();
-    let old = pod_state::container(member, STORE_CONTAINER).and_then(|c| c.resources.clone());
-    let new = desired.pod.resources.as_ref();
-    let mut settings = desired
-        .pod
-        .for_helper(new.map(|new| extra_resources(&old.unwrap_or_default(), new)));
-    // With a higher priority it could preempt the member.
-    settings.priority_class_name = running.priority_class_name.unwrap_or_default();
-    if let Some(node) = running.node_name {
-        let affinity = settings.affinity.node_affinity.get_or_insert_default();
-        let preferred = &mut affinity.preferred_during_scheduling_ignored_during_execution;
-        preferred.get_or_insert_default().push(prefer_node(node));
-    }
-    let mut args = member_args(view, volume.ordinal, &PodInputs::of(desired));
-    args.push("--version".to_owned());
-    let check = Container {
-        command: Some(vec![STORE_BINARY.to_owned()]),
-        args: Some(args),
-        ..in_store_image(Helper::Check.name(), desired, &settings)
-    };
-    let spec = PodSpec {
-        containers: vec![check],
-        // Declared but not mounted, so the scheduler picks a node that can reach the volume.
-        volumes: Some(vec![claim_volume("data", &volume.name, false)]),
-        ..settings.spec("OnFailure", GRACE_SECS)
-    };
-    helper_pod(desired, Helper::Check, check_hash(view), spec)
-}
-
-/// The hash of everything that a check pod tries.
-pub fn check_hash(view: &View) -> String {
-    let (desired, tls) = (&view.desired, view.transport.has_tls());
-    hash(&(
-        PodInputs::of(desired).checked_hash(),
-        &desired.pod.image_pull_secrets,
-        tls,
-    ))
-}
-
-fn prefer_node(node: String) -> PreferredSchedulingTerm {
-    let by_name = NodeSelectorRequirement {
-        key: "metadata.name".to_owned(),
-        operator: "In".to_owned(),
-        values: Some(vec![node]),
-    };
-    PreferredSchedulingTerm {
-        weight: 100,
-        preference: NodeSelectorTerm {
-            match_fields: Some(vec![by_name]),
-            match_expressions: None,
-        },
-    }
 }
 
 /// A helper pod that is out of date when its `hash` changes.

@@ -14,6 +14,7 @@ use super::hash;
 use super::pod::STORE_CONTAINER;
 use crate::cluster::desired::Desired;
 use crate::cluster::desired::pod_settings::PodSettings;
+use crate::cluster::view::{View, Volume};
 use crate::crd::{CompactionSpec, StoreClusterStatus};
 use crate::objects::contains;
 use crate::{pod_state, quantity};
@@ -50,6 +51,21 @@ impl PodInputs {
     /// The inputs that all members last ran.
     pub fn stable(status: &StoreClusterStatus) -> Option<Self> {
         Self::deserialize(status.stable_inputs.as_ref()?).ok()
+    }
+
+    /// The stable inputs with the spec's placement. None if the placement has not changed.
+    pub fn relocated(view: &View) -> Option<Self> {
+        let stable = Self::stable(&view.last_status)?;
+        let pod = stable.pod.with_placement_of(&view.desired.pod);
+        (pod != stable.pod).then_some(Self { pod, ..stable })
+    }
+
+    /// The inputs of the member on this volume, as long as an update has not reached it.
+    pub fn kept_by(view: &View, volume: &Volume) -> Option<Self> {
+        if view.is_relocated(volume) {
+            return Self::relocated(view);
+        }
+        Self::stable(&view.last_status)
     }
 
     pub fn hash(&self) -> String {

@@ -8,6 +8,7 @@ mod arguments;
 pub mod backup;
 pub mod backup_file;
 pub mod budget;
+pub mod check;
 pub mod helper;
 pub mod in_place;
 pub mod inputs;

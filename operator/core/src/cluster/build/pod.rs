@@ -17,7 +17,7 @@ use super::neighbours::eviction_changes;
 use super::spread::place_apart;
 use super::{marks, owned, serving_selector};
 use crate::cluster::desired::names::{
-    CLIENT_PORT, Holder, METRICS_PORT, Ordinal, PEER_PORT, member_port_name,
+    CLIENT_PORT, Holder, METRICS_PORT, Ordinal, PEER_PORT, SECOND_CLIENT_PORT, member_port_name,
 };
 use crate::cluster::view::{self, View};
 use crate::crd::labels::{
@@ -104,6 +104,29 @@ pub fn build_pod(view: &View, volume: &view::Volume, inputs: &PodInputs, start: 
     for (key, value) in eviction_changes(desired, pod.annotations()) {
         let value = value.map(str::to_owned);
         pod.annotations_mut().extend(marks::present([(key, value)]));
+    }
+    pod
+}
+
+/// A member's pod that declares no port twice: the name `client` gets a listener of its own.
+///
+/// Server-side apply cannot represent the usual pod. This form is not the default, because
+/// NetworkPolicies that users already have would block the Services that target `client`.
+pub fn with_distinct_ports(member: &Pod) -> Pod {
+    let mut pod = member.clone();
+    for container in pod.spec.iter_mut().flat_map(|spec| &mut spec.containers) {
+        for port in container.ports.iter_mut().flatten() {
+            if port.name.as_deref() == Some("client") {
+                port.container_port = SECOND_CLIENT_PORT.into();
+            }
+        }
+
+        for flag in container.args.iter_mut().flatten() {
+            if let Some(urls) = flag.strip_prefix("--listen-client-urls=") {
+                let more = urls.replace(&CLIENT_PORT.to_string(), &SECOND_CLIENT_PORT.to_string());
+                *flag = format!("{flag},{more}");
+            }
+        }
     }
     pod
 }

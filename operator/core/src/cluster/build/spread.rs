@@ -10,7 +10,7 @@ use super::{BACKUP_COMPONENT, COMPONENT_LABEL, store_selector};
 use crate::cluster::desired::pod_settings::PodSettings;
 use crate::crd::{Spread, ZONE_LABEL};
 
-const NODE_LABEL: &str = "kubernetes.io/hostname";
+pub(super) const NODE_LABEL: &str = "kubernetes.io/hostname";
 
 /// Autoscalers ignore a preference, and follow a requirement.
 pub(super) fn place_apart(settings: &mut PodSettings, store: &str) {
@@ -38,7 +38,16 @@ pub(super) fn place_apart(settings: &mut PodSettings, store: &str) {
         let required = &mut rules.required_during_scheduling_ignored_during_execution;
         required.get_or_insert_default().push(apart(NODE_LABEL));
     }
-    exempt_helpers(rules);
+
+    // The scheduler also applies a running pod's required anti-affinity to new pods. Helpers share
+    // labels with the members, and may have no other node to go to.
+    let helpers = [
+        Helper::Check.name(),
+        Helper::Bucket.name(),
+        BACKUP_COMPONENT,
+    ];
+    exempt(rules, COMPONENT_LABEL, &helpers);
+
     // Kubernetes refuses a second constraint with the same key and policy.
     let constraints = &mut settings.topology_spread_constraints;
     let is_required = |it: &TopologySpreadConstraint| {
@@ -55,14 +64,8 @@ pub(super) fn place_apart(settings: &mut PodSettings, store: &str) {
     }
 }
 
-/// The scheduler also applies a running pod's required anti-affinity to new pods. Helpers share
-/// labels with the members, and may have no other node to go to.
-fn exempt_helpers(rules: &mut PodAntiAffinity) {
-    let helpers = [
-        Helper::Check.name(),
-        Helper::Bucket.name(),
-        BACKUP_COMPONENT,
-    ];
+/// Makes the required rules ignore the pods whose `label` has one of these values.
+pub(super) fn exempt(rules: &mut PodAntiAffinity, label: &str, values: &[&str]) {
     let terms = &mut rules.required_during_scheduling_ignored_during_execution;
     for selector in terms
         .iter_mut()
@@ -71,9 +74,9 @@ fn exempt_helpers(rules: &mut PodAntiAffinity) {
     {
         let expressions = selector.match_expressions.get_or_insert_default();
         expressions.push(LabelSelectorRequirement {
-            key: COMPONENT_LABEL.to_owned(),
+            key: label.to_owned(),
             operator: "NotIn".to_owned(),
-            values: Some(helpers.map(str::to_owned).into()),
+            values: Some(values.iter().map(|value| (*value).to_owned()).collect()),
         });
     }
 }

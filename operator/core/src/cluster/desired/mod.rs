@@ -36,6 +36,8 @@ pub struct Settings {
     pub agent_pull_policy: String,
     /// How long revisions may grow before the status says that nobody compacts.
     pub compaction_patience_secs: i64,
+    /// How long a pod may wait for a node before the store is Stalled.
+    pub node_patience_secs: i64,
 }
 
 /// The desired state of a store: its validated spec.

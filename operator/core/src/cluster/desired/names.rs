@@ -11,6 +11,8 @@ pub const CLIENT_PORT: u16 = 2379;
 pub const PEER_PORT: u16 = 2380;
 /// Port for probes and metrics, without TLS.
 pub const METRICS_PORT: u16 = 2381;
+/// A further port for clients, on pods that may not give two names to one port.
+pub const SECOND_CLIENT_PORT: u16 = 2382;
 /// The port of the client Service that leads to member 0. The other members' ports follow it.
 const FIRST_MEMBER_PORT: u16 = 23790;
 /// Nine members, and one more while volumes are replaced.

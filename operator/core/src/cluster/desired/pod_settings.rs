@@ -42,6 +42,12 @@ pub struct PodSettings {
     pub priority_class_name: String,
     #[serde(skip_serializing_if = "is_default")]
     pub spread: Option<Spread>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub service_account_name: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub scheduler_name: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub runtime_class_name: String,
 }
 
 impl PodSettings {
@@ -67,11 +73,30 @@ impl PodSettings {
             affinity: if_set(&self.affinity),
             topology_spread_constraints: if_set(&self.topology_spread_constraints),
             priority_class_name: if_set(&self.priority_class_name),
+            service_account_name: if_set(&self.service_account_name),
+            scheduler_name: if_set(&self.scheduler_name),
+            runtime_class_name: if_set(&self.runtime_class_name),
             automount_service_account_token: Some(false),
             enable_service_links: Some(false),
             restart_policy: Some(restart_policy.to_owned()),
             termination_grace_period_seconds: Some(grace_secs),
             ..PodSpec::default()
+        }
+    }
+
+    /// These settings, with those of `other` that choose a pod's node.
+    #[must_use]
+    pub fn with_placement_of(&self, other: &Self) -> Self {
+        Self {
+            node_selector: other.node_selector.clone(),
+            tolerations: other.tolerations.clone(),
+            affinity: other.affinity.clone(),
+            topology_spread_constraints: other.topology_spread_constraints.clone(),
+            spread: other.spread,
+            scheduler_name: other.scheduler_name.clone(),
+            // A RuntimeClass may bring a node selector of its own.
+            runtime_class_name: other.runtime_class_name.clone(),
+            ..self.clone()
         }
     }
 

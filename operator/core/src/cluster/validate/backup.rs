@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{backup_claim, requirements};
 use crate::cluster::desired::{DesiredArchive, DesiredBackup, Destination};
-use crate::crd::{ArchiveSpec, BackupSpec, StoreClusterSpec};
+use crate::crd::{ArchiveSpec, BackupSpec, PodSecurity, StoreClusterSpec};
 use crate::schedule::Schedule;
 
 const BASE_EVERY_SECS: u64 = 6 * 3600;
@@ -128,12 +128,16 @@ fn portable(store: &StoreClusterSpec) -> Value {
     if let Some(rule) = &store.storage.auto_grow {
         kept["storage"]["autoGrow"] = json!(rule);
     }
+    if store.security != PodSecurity::default() {
+        kept["security"] = json!(store.security);
+    }
     for field in [
         "replicas",
         "quota",
         "prefixQuotas",
         "compaction",
         "resources",
+        "tolerations",
         "backup",
     ] {
         if let Some(value) = all.get_mut(field) {

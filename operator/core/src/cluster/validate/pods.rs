@@ -60,6 +60,9 @@ pub(super) fn settings(spec: &StoreClusterSpec, settings: &Settings) -> PodSetti
         topology_spread_constraints: spec.topology_spread_constraints.clone().unwrap_or_default(),
         spread: spec.spread,
         priority_class_name: spec.priority_class_name.clone().unwrap_or_default(),
+        service_account_name: spec.service_account_name.clone().unwrap_or_default(),
+        scheduler_name: spec.scheduler_name.clone().unwrap_or_default(),
+        runtime_class_name: spec.runtime_class_name.clone().unwrap_or_default(),
     }
 }
 

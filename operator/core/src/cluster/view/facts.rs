@@ -7,6 +7,7 @@ use ballast_api::{ClusterId, MemberId};
 
 use super::{Retention, Transport};
 use crate::cluster::desired::names::{Holder, Ordinal};
+use crate::cluster::lost_node::LostNode;
 use crate::crd::RestoredPoint;
 
 /// How a live object compares with the one that the operator would build.
@@ -151,6 +152,10 @@ pub struct MemberPod {
     /// When the grace period of a terminating pod ends.
     pub deadline: Option<i64>,
     pub node: Option<String>,
+    /// Set if that node has stopped reporting.
+    pub lost_node: Option<LostNode>,
+    /// When the member was last killed for its memory, if that was its last exit.
+    pub oom_killed_at: Option<i64>,
     pub claim: String,
     /// Size of the claim when the pod was created.
     pub volume_bytes: Option<i64>,
@@ -180,6 +185,7 @@ pub struct Check {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CheckState {
     Running,
+    Unschedulable(String),
     Failed(String),
     Passed { release: Option<String> },
 }

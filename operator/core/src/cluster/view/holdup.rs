@@ -14,6 +14,15 @@ pub enum Awaited {
     ClaimExpansion,
 }
 
+/// A wait of the store's pods for nodes, which an autoscaler may end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeWait {
+    /// A pod has had no node since this time.
+    Since(i64),
+    /// A pod got its node late, at this time. The wait has used up part of its other deadlines.
+    EndedAt(i64),
+}
+
 /// What Kubernetes says about a holdup, in its own words.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Account {

@@ -25,7 +25,7 @@ pub use facts::{
     Authority, Cause, Certificates, Check, CheckState, Clients, Expiry, Leaf, MemberPod, PodMarks,
     PodState, Presence, Requests, Supply, Volume, VolumeMarks,
 };
-pub use holdup::{Account, Awaited, Holdup};
+pub use holdup::{Account, Awaited, Holdup, NodeWait};
 pub use in_place::{Filled, InPlace, Job, JobState, Retention, Survey};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 pub use slot::{Response, Slot};
@@ -58,6 +58,8 @@ pub struct View {
     pub inputs: String,
     /// Hash of the `PodInputs` that all members last ran.
     pub stable_inputs: Option<String>,
+    /// Hash of the stable inputs with the spec's placement, while that is another one.
+    pub relocated_inputs: Option<String>,
     pub slots: BTreeMap<Ordinal, Slot>,
     /// None without a quorum.
     pub group: Option<Group>,
@@ -76,6 +78,7 @@ pub struct View {
     pub certificates: Certificates,
     pub check: Option<Check>,
     pub holdups: Vec<Holdup>,
+    pub node_wait: Option<NodeWait>,
     pub backups: Backups,
     pub archiver: Archiver,
     pub mirror: Mirror,
@@ -140,6 +143,7 @@ impl View {
             desired,
             inputs: String::new(),
             stable_inputs: None,
+            relocated_inputs: None,
             slots: BTreeMap::new(),
             group: None,
             group_error: None,
@@ -153,6 +157,7 @@ impl View {
             certificates: Certificates::default(),
             check: None,
             holdups: Vec::new(),
+            node_wait: None,
             backups: Backups::default(),
             archiver: Archiver::default(),
             mirror: Mirror::default(),
@@ -353,6 +358,11 @@ impl View {
     pub fn is_updating(&self) -> bool {
         let stable = self.stable_inputs.as_ref();
         stable.is_some_and(|stable| *stable != self.inputs)
+    }
+
+    /// Whether the claim was made for the spec's new placement, before the rest of the update.
+    pub fn is_relocated(&self, volume: &Volume) -> bool {
+        self.relocated_inputs.is_some() && volume.marks.inputs == self.relocated_inputs
     }
 
     pub fn is_fenced(&self, slot: &Slot) -> bool {

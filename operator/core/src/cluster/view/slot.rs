@@ -5,6 +5,7 @@ use ballast_api::supervision::exit;
 
 use super::{MemberPod, PodState, Presence, Volume};
 use crate::cluster::desired::names::Ordinal;
+use crate::cluster::lost_node::LostNode;
 use crate::store::{Group, Member, MemberReport, Progress};
 
 /// The last words of a member of release 0.4.0 or before whose log contradicts its leader's.
@@ -81,6 +82,11 @@ impl Slot {
 
     pub fn is_learner(&self) -> bool {
         self.member.as_ref().is_some_and(|member| member.learner)
+    }
+
+    /// The node of the member's pod, if it has stopped reporting.
+    pub fn lost_node(&self) -> Option<&LostNode> {
+        self.pod.as_ref()?.lost_node.as_ref()
     }
 
     pub fn pod_is_ready(&self) -> bool {

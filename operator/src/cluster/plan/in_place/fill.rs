@@ -209,10 +209,24 @@ fn in_words_of_store_restore(restore: &Restore<'_>, why: &str) -> String {
     }
 
     // A recovery cannot choose a point of the archive, and a restore can.
-    text.replace("Add one of:", "To take the archive instead, run one of:")
+    let lines: Vec<String> = text.lines().map(with_remark_as_comment).collect();
+    lines
+        .join("\n")
+        .replace("Add one of:", "To take the archive instead, run one of:")
         .replace("  --timeline=", &format!("  {from_archive} --timeline="))
         .replace(
             ": --timeline=",
             &format!(": kubectl ballast restore {store} --in-place --timeline="),
         )
+}
+
+/// Lets a shell skip the remark that follows the flags of a timeline, so that it can be pasted too.
+fn with_remark_as_comment(line: &str) -> String {
+    if line.starts_with("  --timeline=") {
+        line.replacen("    ", "    # ", 1)
+    } else if line.contains(": --timeline=") {
+        line.replacen(" (", " # (", 1)
+    } else {
+        line.to_owned()
+    }
 }

@@ -8,10 +8,10 @@ use kube::ResourceExt;
 use super::{Halt, Restore};
 use crate::cluster::ownership::is_ours;
 use crate::cluster::plan::Step;
-use crate::cluster::quorum;
 use crate::cluster::view::{Presence, Slot, View};
+use crate::cluster::{lost_node, quorum};
 
-/// A pod that is still there this long before the end of its grace period is named as unreachable.
+/// A pod that is still there this long after the end of its grace period is named as unreachable.
 const OVERDUE_SECS: i64 = 15;
 
 /// Halts if stopping the members would destroy a claim. A deleted claim lasts only as long as its
@@ -63,20 +63,33 @@ pub(super) fn check_stopped(restore: &Restore<'_>) -> Result<(), Halt> {
     }
 
     // The user is asked only about pods that have had the time to stop.
-    let overdue: Vec<String> = unconfirmed
-        .iter()
-        .filter(|slot| is_overdue(view, slot))
-        .map(|slot| view.name(slot))
-        .collect();
+    let mut overdue = unconfirmed;
+    overdue.retain(|slot| is_overdue(view, slot));
     if overdue.is_empty() {
         return Err(Halt::wait("stopping the old members"));
     }
+
+    let names: Vec<String> = overdue.iter().map(|slot| view.name(slot)).collect();
     let why = format!(
-        "no node confirms that {} has stopped: bring the node back, or make sure that it is off \
-         and add the member to spec.stoppedMembers",
-        overdue.join(" and ")
+        "no node confirms that {} has stopped: {}",
+        names.join(" and "),
+        choices(&overdue, "bring the node back")
     );
-    Err(Halt::needs_decision(why, overdue))
+    Err(Halt::needs_decision(why, names))
+}
+
+/// The ways past members that do not stop or cannot be read. `remedy` is the one that keeps their
+/// data, unless their nodes are known to be lost.
+pub(super) fn choices(slots: &[&Slot], remedy: &str) -> String {
+    let of_nodes = lost_node::advice(slots.iter().filter_map(|slot| slot.lost_node()));
+    let volumes = slots.iter().filter_map(|slot| slot.volume.as_ref());
+    let claims: Vec<&str> = volumes.map(|volume| volume.name.as_str()).collect();
+    format!(
+        "{}; or else make sure that the member is off, and add it to spec.stoppedMembers, which \
+         gives up the data on {}",
+        of_nodes.as_deref().unwrap_or(remedy),
+        claims.join(" and ")
+    )
 }
 
 /// Whether the slot has a pod of this store. A terminating pod counts, because it may still run.
@@ -85,9 +98,11 @@ pub(super) fn has_own_pod(slot: &Slot) -> bool {
     pod.is_some_and(|pod| pod.presence != Presence::Foreign)
 }
 
-fn is_overdue(view: &View, slot: &Slot) -> bool {
+/// Whether the member's pod should have stopped by now, or has no node that could confirm its stop.
+pub(super) fn is_overdue(view: &View, slot: &Slot) -> bool {
     let deadline = slot.pod.as_ref().and_then(|pod| pod.deadline);
-    deadline.is_some_and(|deadline| view.now >= deadline - OVERDUE_SECS)
+    deadline
+        .is_some_and(|deadline| slot.lost_node().is_some() || view.now >= deadline + OVERDUE_SECS)
 }
 
 /// Stops the archiver after the members, so that it uploads the last writes that it got from them.

@@ -4,7 +4,7 @@
 //! database's revision would mislead, since the log may be ahead of it. After a mismatch the
 //! member's side counts first, because a newer log says nothing of the data below it.
 
-use super::stop_old_members::has_own_pod;
+use super::stop_old_members::{choices, has_own_pod, is_overdue};
 use super::{Halt, InPlaceStep, Restore, fill};
 use crate::cluster::plan::Step;
 use crate::cluster::view::{JobState, Slot, Survey, View};
@@ -38,8 +38,8 @@ struct Candidate<'a> {
 }
 
 /// A member whose volume cannot be read, and that the user has not given up.
-struct Unreadable {
-    member: String,
+struct Unreadable<'a> {
+    slot: &'a Slot,
     why: String,
 }
 
@@ -72,10 +72,7 @@ pub(super) fn compare(restore: &Restore<'_>, closed_secs: i64) -> Result<Step, H
             Reading::Unreadable(why) if restore.is_declared_stopped(slot) => {
                 findings.push(format!("{claim}: left out, as declared: {why}"));
             }
-            Reading::Unreadable(why) => unreadable.push(Unreadable {
-                member: view.name(slot),
-                why,
-            }),
+            Reading::Unreadable(why) => unreadable.push(Unreadable { slot, why }),
             Reading::Done(survey) => {
                 // Even a damaged volume shows a revision that the restored store must exceed.
                 if survey.cluster_id == view.cluster_id() {
@@ -99,7 +96,7 @@ pub(super) fn compare(restore: &Restore<'_>, closed_secs: i64) -> Result<Step, H
     }
 
     // No volume wins until every other one is accounted for.
-    check_none_is_unreadable(&unreadable)?;
+    check_none_is_unreadable(view, &unreadable)?;
     if is_awaited {
         return Err(Halt::store_closed("comparing the members' logs"));
     }
@@ -141,7 +138,10 @@ fn read(restore: &Restore<'_>, slot: &Slot, closed_secs: i64) -> Result<Reading,
 fn job_state(restore: &Restore<'_>, slot: &Slot) -> Result<JobState, Halt> {
     // A member that may still run may also still write to its volume.
     if has_own_pod(slot) {
-        return Ok(JobState::Pending(Some("its pod has not stopped".into())));
+        let is_late = restore.is_declared_stopped(slot) || is_overdue(restore.view, slot);
+        return Ok(JobState::Pending(
+            is_late.then(|| "its pod has not stopped".into()),
+        ));
     }
 
     let view = restore.view;
@@ -170,16 +170,18 @@ fn why_unfit(view: &View, survey: &Survey) -> Option<String> {
 }
 
 /// Halts for the user's decision. The message explains the first member, and the status lists all.
-fn check_none_is_unreadable(unreadable: &[Unreadable]) -> Result<(), Halt> {
-    let Some(Unreadable { member, why }) = unreadable.first() else {
+fn check_none_is_unreadable(view: &View, unreadable: &[Unreadable<'_>]) -> Result<(), Halt> {
+    let Some(Unreadable { slot, why }) = unreadable.first() else {
         return Ok(());
     };
 
+    let slots: Vec<&Slot> = unreadable.iter().map(|volume| volume.slot).collect();
     let message = format!(
-        "the volume of {member} may hold the newest data, and cannot be read: {why}; mend that, \
-         or add the member to spec.stoppedMembers to do without its data"
+        "the volume of {} may hold the newest data, and cannot be read: {why}; {}",
+        view.name(slot),
+        choices(&slots, "mend that")
     );
-    let members = unreadable.iter().map(|volume| volume.member.clone());
+    let members = slots.iter().map(|slot| view.name(slot));
     Err(Halt::needs_decision(message, members.collect()))
 }
 
