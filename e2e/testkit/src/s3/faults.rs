@@ -19,12 +19,14 @@ pub enum Fault {
     Break(usize),
     /// It is carried out, and a proxy passes on half of the response's XML as if that were all.
     HalfDocument,
+    /// It is carried out, and an error takes the place of the response's XML, with the status 200.
+    ErrorDocument,
     /// The object is overwritten first.
     Replace,
 }
 
 /// The faults that a client must outlast, whatever it has asked for.
-pub const PASSING: [Fault; 12] = [
+pub const PASSING: [Fault; 13] = [
     Fault::Error(503, "SlowDown"),
     Fault::Error(429, "TooManyRequests"),
     Fault::Error(500, "InternalError"),
@@ -37,6 +39,7 @@ pub const PASSING: [Fault; 12] = [
     Fault::Break(0),
     Fault::Break(90),
     Fault::HalfDocument,
+    Fault::ErrorDocument,
 ];
 
 /// Fails a share of all requests, and cuts listings into short pages.

@@ -103,6 +103,9 @@ async fn answer(state: Arc<Mutex<State>>, request: Request<Incoming>) -> Result<
     if matches!(fault, Some(Fault::HalfDocument)) && content.starts_with(b"<Result>") {
         content.truncate(content.len() / 2);
     }
+    if matches!(fault, Some(Fault::ErrorDocument)) && content.starts_with(b"<Result>") {
+        content = b"<Error><Code>InternalError</Code></Error>".to_vec();
+    }
 
     let response = response.header("content-length", content.len());
     let has_body = head.method != Method::HEAD && !content.is_empty();

@@ -76,6 +76,10 @@ impl Adviser {
             format!("check the clock, and renew the service's certificate or the one in {trusted}")
         } else if cause.has("Purpose") || cause.has("extended key usage") {
             "give the service a certificate for server authentication".to_owned()
+        } else if cause.has("UnsupportedSignatureAlgorithm") {
+            format!(
+                "its issuer's signature is of an unsupported kind, so put the service's own certificate into {trusted}"
+            )
         } else {
             format!("put the service's authority, or its own certificate, into {trusted}")
         }

@@ -14,6 +14,7 @@ use rustls::{ClientConfig, RootCertStore};
 use webpki_root_certs::TLS_SERVER_ROOT_CERTS;
 
 use super::error::Outcome;
+use super::listings::Checked;
 use super::settings::is_on;
 use super::trust::{self, Verifier};
 
@@ -83,10 +84,8 @@ impl Connector {
         }
         Ok(HttpClient::new(builder.build()?))
     }
-}
 
-impl HttpConnector for Connector {
-    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+    fn client(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let has_named = !self.named.is_empty() || environment_names_certificates();
         if has_named && !is_set(options, ClientConfigKey::AllowInvalidCertificates) {
             let store = "HTTP client";
@@ -103,6 +102,12 @@ impl HttpConnector for Connector {
     }
 }
 
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(Checked(self.client(options)?)))
+    }
+}
+
 /// With either variable, the system's certificates are those that the user has chosen.
 fn environment_names_certificates() -> bool {
     env::var_os("SSL_CERT_FILE").is_some() || env::var_os("SSL_CERT_DIR").is_some()
@@ -115,7 +120,8 @@ fn is_set(options: &ClientOptions, switch: ClientConfigKey) -> bool {
 
 /// Empty if the PEM is damaged.
 fn certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let pem = crate::text_file::decode(pem);
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let mut all = all.unwrap_or_default();
     all.retain(|der| trust::parse(der).is_ok());
     all

@@ -9,6 +9,7 @@ mod advice;
 mod client;
 mod connector;
 mod error;
+mod listings;
 mod location;
 mod retry;
 mod settings;
@@ -580,8 +581,10 @@ impl Download {
         } else {
             0
         };
+        // A weak tag, as proxies make it, never matches this condition.
+        let tag = first.and_then(|first| first.e_tag.clone());
         let options = GetOptions {
-            if_match: first.and_then(|first| first.e_tag.clone()),
+            if_match: tag.filter(|tag| !tag.starts_with("W/")),
             range: (position > 0).then_some(GetRange::Offset(position)),
             ..GetOptions::default()
         };

@@ -41,9 +41,13 @@ impl Verifier {
         host: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<(), Error> {
-        // rustls looks neither at a root's dates, nor at whether the root may sign.
+        // rustls looks neither at a root's dates, nor at whether the root may sign for servers.
         let authorities = self.named.iter().filter(|der| {
-            parse(der).is_ok_and(|named| may_sign(&named, 0) && check_dates(&named, now).is_ok())
+            parse(der).is_ok_and(|named| {
+                may_sign(&named, 0)
+                    && check_dates(&named, now).is_ok()
+                    && check_extensions(&named) != Err(CertificateError::InvalidPurpose)
+            })
         });
         let mut roots = self.public.clone();
         roots.add_parsable_certificates(authorities.cloned());
