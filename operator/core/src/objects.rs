@@ -39,7 +39,7 @@ impl<K> Kind for K where
 
 /// A request that failed.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {what}: {why}")]
+#[error("cannot {what}: {why}{}", self.advice())]
 pub struct RequestError {
     what: String,
     why: String,
@@ -63,6 +63,17 @@ impl RequestError {
     pub fn is_about_duplicate_port(&self) -> bool {
         self.why
             .contains("duplicate entries for key [containerPort=")
+    }
+
+    /// A pod from before such a policy cannot be changed, but its successor can.
+    fn advice(&self) -> String {
+        match self.what.strip_prefix("patch Pod ") {
+            Some(pod) if self.is_about_duplicate_port() => format!(
+                "; an admission policy cannot read this pod, so restart it with \
+                 `kubectl delete pod {pod}` while all other members are ready"
+            ),
+            _ => String::new(),
+        }
     }
 
     /// Whether the object was created, changed or deleted since it was read.

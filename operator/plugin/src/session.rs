@@ -80,10 +80,11 @@ impl Store {
             return Progress::Done(result);
         }
 
-        // Only this condition has Kubernetes' own reason for a wait that has lasted too long.
-        let degraded = conditions::get(&self.status.conditions, conditions::DEGRADED);
-        if let Some(overdue) = degraded.filter(|degraded| degraded.reason == reason::OVERDUE) {
-            return Progress::Waiting(overdue.message.clone());
+        // Only this condition has Kubernetes' own reason for a refusal, or for a long wait.
+        if let Some(degraded) = conditions::get(&self.status.conditions, conditions::DEGRADED)
+            && (degraded.reason == reason::OVERDUE || degraded.reason.ends_with("Refused"))
+        {
+            return Progress::Waiting(degraded.message.clone());
         }
 
         let steps: Vec<_> = self

@@ -168,7 +168,7 @@ async fn a_wait_for_a_node_excuses_no_other_problem() {
 #[tokio::test]
 async fn a_replacement_proves_the_new_placement_and_gets_nothing_else_of_the_update() {
     let world = World::replicated(json!({})).await;
-    world.edit(json!({ "nodeSelector": { "pool": "new" }, "version": "0.9.0" }));
+    world.edit(json!({ "nodeSelector": { "pool": "new" }, "spread": "Zones", "version": "0.9.0" }));
     world.settle().await;
     world.gets_no_node(CHECK, 0);
     world.settle().await;
@@ -180,7 +180,14 @@ async fn a_replacement_proves_the_new_placement_and_gets_nothing_else_of_the_upd
     let request = json!({ "metadata": { "annotations": { REPLACE_REQUEST: "" } } });
     world.kube.change(CLAIMS, "data-sample-2", request);
     world.settle().await;
-    assert!(world.pod(CHECK)["spec"]["volumes"].is_null());
+    let check = &world.pod(CHECK)["spec"];
+    assert!(check["volumes"].is_null());
+    for rules in ["affinity", "topologySpreadConstraints"] {
+        assert!(
+            check[rules].to_string().contains(r#"["sample-2"]"#),
+            "{check}"
+        );
+    }
     world.gets_no_node(CHECK, 0);
     world.settle().await;
     world.assert_degraded(

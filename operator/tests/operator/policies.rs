@@ -5,10 +5,11 @@ use serde_json::{Value, json};
 use crate::archive;
 use crate::support::world::{PODS, World};
 
+const DUPLICATE: &str = r#".ports: duplicate entries for key [containerPort=2379,protocol="TCP"]"#;
+
 fn server_side_apply(pod: &Value) -> Option<&'static str> {
     let ports = pod["containers"][0]["ports"].as_array()?.iter();
-    (ports.filter(|port| port["containerPort"] == 2379).count() > 1)
-        .then_some(r#".ports: duplicate entries for key [containerPort=2379,protocol="TCP"]"#)
+    (ports.filter(|port| port["containerPort"] == 2379).count() > 1).then_some(DUPLICATE)
 }
 
 fn port(world: &World, pod: &str, name: &str) -> Value {
@@ -64,13 +65,41 @@ async fn all_pods_get_the_settings_but_the_bucket_keeps_its_account() {
 }
 
 #[tokio::test]
-async fn the_archive_records_the_user_and_the_tolerations() {
+async fn the_archive_records_what_a_pod_needs_to_be_admitted() {
     let mut spec = archive::spec(json!({}));
     spec["security"] = json!({ "user": "Platform" });
     spec["tolerations"] = json!([{ "key": "stores" }]);
+    spec["serviceAccountName"] = json!("store");
     let world = archive::single(spec).await;
 
     let note: Value = world.flag(archive::POD, "--note").unwrap().parse().unwrap();
     assert_eq!(note["spec"]["security"]["user"], "Platform");
     assert_eq!(note["spec"]["tolerations"][0]["key"], "stores");
+    assert_eq!(note["spec"]["serviceAccountName"], "store");
+}
+
+#[tokio::test]
+async fn a_pod_that_a_new_policy_cannot_read_is_named_and_holds_up_no_check() {
+    let world = World::running(json!({})).await;
+    world.kube.refuse_with("/pods/sample-0", 422, DUPLICATE);
+
+    let metadata = json!({ "labels": { "team": "a" } });
+    world.edit(json!({ "metadata": metadata, "options": { "max-txn-ops": "256" } }));
+    world.settle().await;
+    assert!(world.kube.get(PODS, "sample-check").is_some());
+    assert!(
+        world.message().contains("`kubectl delete pod sample-0`"),
+        "{}",
+        world.message()
+    );
+}
+
+#[tokio::test]
+async fn a_scheduler_that_does_not_run_is_named() {
+    let world = World::new();
+    world.apply(json!({ "schedulerName": "packer" }));
+    world.settle().await;
+    world.never_starts("sample-0", 60);
+    world.settle().await;
+    world.assert_degraded("Overdue", &["the scheduler packer"]);
 }

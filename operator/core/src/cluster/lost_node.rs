@@ -126,5 +126,5 @@ pub fn advice<'a>(lost: impl IntoIterator<Item = &'a LostNode>) -> Option<String
     if !pods.is_empty() {
         advice += &format!(" and `kubectl delete pod {} --wait=false`", pods.join(" "));
     }
-    Some(advice)
+    Some(advice + " (remove that taint when the node is repaired)")
 }

@@ -115,8 +115,14 @@ impl Applier<'_> {
         let member = self.pod(ordinal)?;
         if !member.labels().contains_key(MEMBER_LABEL) {
             let labels = json!({ MEMBER_LABEL: member.name_any() });
-            self.patch(member, json!({ "metadata": { "labels": labels } }))
-                .await?;
+            match self
+                .patch(member, json!({ "metadata": { "labels": labels } }))
+                .await
+            {
+                // The check is then only less exact, and the update replaces this pod.
+                Err(ApplyError::Request(error)) if error.is_about_duplicate_port() => {}
+                result => result?,
+            }
         }
 
         let check = if is_relocating(view, self.slot(ordinal)?) {

@@ -122,9 +122,18 @@ fn of_pod(view: &View, pod: &Pod) -> Option<Holdup> {
 
     let since = pod_state::unstarted_since(pod)?;
     let state = || pod_state::waiting_reason(pod).unwrap_or("Pending");
-    let account = pod_state::problem(pod)
+    let account = (pod_state::problem(pod).or_else(|| silent_scheduler(pod)))
         .map_or_else(|| Account::State(state().to_owned()), Account::Complaint);
     Some(holdup(Awaited::PodStart, since, account))
+}
+
+/// A scheduler that does not run leaves neither a condition nor an event.
+fn silent_scheduler(pod: &Pod) -> Option<String> {
+    let spec = pod.spec.as_ref().filter(|spec| spec.node_name.is_none())?;
+    let name = (spec.scheduler_name.as_ref()).filter(|name| *name != "default-scheduler")?;
+    Some(format!(
+        "the scheduler {name} has not placed it, and may not be running"
+    ))
 }
 
 /// The claims that keep the pod from starting. A claim without a pod may be unbound by design.

@@ -12,6 +12,7 @@ use crate::cluster::build::helper::Helper;
 use crate::cluster::version::{FIRST_RELEASE, is_release, may_follow};
 use crate::cluster::view::{CheckState, MemberPod, Presence, Slot, View};
 use crate::cluster::wait::{Reason, Wait};
+use crate::crd::labels::REPLACE_REQUEST;
 use crate::objects::is_terminating;
 
 /// The next step, or None when the member may be restarted.
@@ -80,7 +81,14 @@ fn run_check(view: &View, slot: &Slot) -> Next {
         CheckState::Failed(why) => cannot_run(why),
         CheckState::Unschedulable(why) if is_replaced => {
             let cause = format!("the successor of {name} would get no node, as {check_pod} shows");
-            refusal(view, &format!("{cause}: {why}"))
+            let mut wait = refusal(view, &format!("{cause}: {why}"));
+            if let Some(volume) = (slot.volume.as_ref()).filter(|volume| volume.replace_requested) {
+                wait.message += &format!(
+                    "; `kubectl annotate pvc {} {REPLACE_REQUEST}-` withdraws the request",
+                    volume.name
+                );
+            }
+            wait
         }
         CheckState::Unschedulable(why) => {
             let mut wait = cannot_run(why);

@@ -13,7 +13,7 @@ use super::hash;
 use super::helper::{GRACE_SECS, Helper, helper_pod, in_store_image};
 use super::inputs::PodInputs;
 use super::pod::{STORE_BINARY, STORE_CONTAINER, claim_volume};
-use super::spread::{NODE_LABEL, exempt, place_apart};
+use super::spread::{NODE_LABEL, ignore_member, place_apart};
 use crate::cluster::desired::names::Ordinal;
 use crate::cluster::desired::pod_settings::{PodSettings, extra_resources};
 use crate::cluster::view::{View, Volume};
@@ -45,11 +45,7 @@ pub fn build_placement_check_pod(view: &View, ordinal: Ordinal, member: &Pod) ->
     let name = member.name_any();
     let mut settings = view.desired.pod.clone();
     place_apart(&mut settings, &view.desired.name);
-
-    // The member will have left its node by then, but an even spread would still count it.
-    let rules = settings.affinity.pod_anti_affinity.get_or_insert_default();
-    exempt(rules, MEMBER_LABEL, &[&name]);
-    settings.topology_spread_constraints.clear();
+    ignore_member(&mut settings, &name);
 
     let mut pod = check_pod(view, ordinal, member, settings);
     pod.annotations_mut()

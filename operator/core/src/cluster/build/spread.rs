@@ -8,6 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelecto
 use super::helper::Helper;
 use super::{BACKUP_COMPONENT, COMPONENT_LABEL, store_selector};
 use crate::cluster::desired::pod_settings::PodSettings;
+use crate::crd::labels::MEMBER_LABEL;
 use crate::crd::{Spread, ZONE_LABEL};
 
 pub(super) const NODE_LABEL: &str = "kubernetes.io/hostname";
@@ -46,7 +47,9 @@ pub(super) fn place_apart(settings: &mut PodSettings, store: &str) {
         Helper::Bucket.name(),
         BACKUP_COMPONENT,
     ];
-    exempt(rules, COMPONENT_LABEL, &helpers);
+    for selector in required_selectors(rules) {
+        exempt(selector, COMPONENT_LABEL, &helpers);
+    }
 
     // Kubernetes refuses a second constraint with the same key and policy.
     let constraints = &mut settings.topology_spread_constraints;
@@ -64,19 +67,27 @@ pub(super) fn place_apart(settings: &mut PodSettings, store: &str) {
     }
 }
 
-/// Makes the required rules ignore the pods whose `label` has one of these values.
-pub(super) fn exempt(rules: &mut PodAntiAffinity, label: &str, values: &[&str]) {
-    let terms = &mut rules.required_during_scheduling_ignored_during_execution;
-    for selector in terms
-        .iter_mut()
-        .flatten()
-        .flat_map(|term| &mut term.label_selector)
-    {
-        let expressions = selector.match_expressions.get_or_insert_default();
-        expressions.push(LabelSelectorRequirement {
-            key: label.to_owned(),
-            operator: "NotIn".to_owned(),
-            values: Some(values.iter().map(|value| (*value).to_owned()).collect()),
-        });
+/// Makes the rules that keep members apart ignore one member, as if it had left its node.
+pub(super) fn ignore_member(settings: &mut PodSettings, member: &str) {
+    let rules = settings.affinity.pod_anti_affinity.iter_mut();
+    let constraints = settings.topology_spread_constraints.iter_mut();
+    let of_constraints = constraints.flat_map(|constraint| &mut constraint.label_selector);
+    for selector in rules.flat_map(required_selectors).chain(of_constraints) {
+        exempt(selector, MEMBER_LABEL, &[member]);
     }
+}
+
+fn required_selectors(rules: &mut PodAntiAffinity) -> impl Iterator<Item = &mut LabelSelector> {
+    let terms = &mut rules.required_during_scheduling_ignored_during_execution;
+    (terms.iter_mut().flatten()).flat_map(|term| &mut term.label_selector)
+}
+
+/// Makes the selector ignore the pods whose `label` has one of these values.
+fn exempt(selector: &mut LabelSelector, label: &str, values: &[&str]) {
+    let expressions = selector.match_expressions.get_or_insert_default();
+    expressions.push(LabelSelectorRequirement {
+        key: label.to_owned(),
+        operator: "NotIn".to_owned(),
+        values: Some(values.iter().map(|value| (*value).to_owned()).collect()),
+    });
 }

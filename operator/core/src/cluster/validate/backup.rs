@@ -138,6 +138,8 @@ fn portable(store: &StoreClusterSpec) -> Value {
         "compaction",
         "resources",
         "tolerations",
+        "serviceAccountName",
+        "runtimeClassName",
         "backup",
     ] {
         if let Some(value) = all.get_mut(field) {
