@@ -18,8 +18,9 @@ use kube::runtime::{WatchStreamExt as _, reflector, watcher};
 use kube::{Client, ResourceExt as _};
 use serde_json::{Value, json};
 
+use super::advice;
 use super::archive::{archived, expect_value};
-use super::data::{back_up, range, s3_backups};
+use super::data::{range, s3_backups};
 use super::load::{self, Load};
 use super::store::Store;
 use super::world::{is, list, text, until};
@@ -117,28 +118,8 @@ pub(crate) fn roll_back_once(store: &Store<'_>) -> Result<()> {
     expect_phase(store, "again", "Rejected")
 }
 
-/// Goes to a backup, undoes that, and then loses every volume.
-pub(crate) fn other_sources(store: &Store<'_>) -> Result<()> {
-    archived(store, "saved")?;
-    back_up(store)?;
-    archived(store, "later")?;
-    let done = carry_out(store, "restore store --in-place --from saved")?;
-    expect_value(store, "saved")?;
-    let claim = text(&done["status"]["oldVolumes"][0]);
-    carry_out(
-        store,
-        &format!("restore store --in-place --from-volume {claim}"),
-    )?;
-    expect_value(store, "later")?;
-
-    archived(store, "last")?;
-    lose_volumes(store, list(&store.status()?["members"]))?;
-    carry_out(store, "restore store --in-place --at latest")?;
-    expect_value(store, "last")
-}
-
 /// Deletes the members' volumes, and returns when the operator reports the outage.
-fn lose_volumes(store: &Store<'_>, members: &[Value]) -> Result<()> {
+pub(crate) fn lose_volumes(store: &Store<'_>, members: &[Value]) -> Result<()> {
     // Otherwise the operator would save the store between the deletions.
     store.patch("paused: true")?;
     store.wait_status("the pause", |_| true)?;
@@ -154,7 +135,7 @@ fn lose_volumes(store: &Store<'_>, members: &[Value]) -> Result<()> {
 }
 
 /// Three members, and an archive with the default settings.
-fn fields() -> String {
+pub(crate) fn fields() -> String {
     let backup = s3_backups(s3::BUCKET).replacen('{', "{archive: {}, ", 1);
     format!("replicas: 3, quota: 45%, {backup}")
 }
@@ -184,7 +165,8 @@ pub(crate) fn recover(store: &Store<'_>) -> Result<()> {
     let in_archive = state["revision"].as_i64().context("no revision")?;
 
     let start = now();
-    let done = carry_out(store, "recover store")?;
+    let advised = advice::in_status(store, "ballast recover")?;
+    let done = carry_out(store, advised.trim_start_matches("ballast "))?;
     let whole = start.elapsed();
     let restored = &done["status"]["restored"];
     store.say(&done["status"].to_string());

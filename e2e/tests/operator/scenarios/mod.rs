@@ -4,6 +4,7 @@
 //! since most of their time is waiting. `BALLAST_STEPS=a,b` selects scenarios or steps by name, and
 //! `BALLAST_E2E_CLUSTER=up` uses the running cluster of `make up`.
 
+mod advice;
 mod archive;
 mod cert_manager;
 mod certificates;
@@ -17,7 +18,9 @@ mod kamaji;
 mod load;
 pub(crate) mod members;
 mod moves;
+mod nodes;
 mod plugin;
+mod policies;
 mod rights;
 mod set_back;
 mod situations;
@@ -35,6 +38,7 @@ use ballast_e2e::progress::say;
 use ballast_e2e::suites::is_long;
 use ballast_e2e::wait::now;
 
+use policies::Policies;
 use store::Store;
 use world::World;
 use writer::Writer;
@@ -55,6 +59,7 @@ struct Scenario {
     /// Whether a writer runs throughout the steps.
     load: bool,
     operator: Operator,
+    policies: Policies,
     long_only: bool,
 }
 
@@ -73,11 +78,12 @@ const DEFAULT: Scenario = Scenario {
     steps: &[],
     load: true,
     operator: Operator::Shared,
+    policies: Policies::All,
     long_only: false,
 };
 
 /// The steps that stop all writes on purpose.
-const OUTAGES: [&str; 2] = ["hibernate", "no-space"];
+const OUTAGES: [&str; 3] = ["hibernate", "move-volumes", "no-space"];
 
 const SCENARIOS: &[Scenario] = &[
     Scenario {
@@ -119,7 +125,7 @@ const SCENARIOS: &[Scenario] = &[
         steps: &[("lose-leader-and-dns", slow::lose_leader_and_dns)],
         load: false,
         operator: Operator::Exclusive,
-        long_only: false,
+        ..DEFAULT
     },
     Scenario {
         name: "slow",
@@ -128,10 +134,12 @@ const SCENARIOS: &[Scenario] = &[
         load: false,
         operator: Operator::Exclusive,
         long_only: true,
+        ..DEFAULT
     },
     // The suite `operator_basics` runs these three by their names.
     Scenario {
         name: "samples",
+        policies: Policies::Labels,
         create: data::create_minimal,
         steps: &[("rights", rights::check), ("tenant", data::tenant)],
         load: false,
@@ -140,6 +148,7 @@ const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "first-release",
+        policies: Policies::None,
         create: first_release::create,
         steps: &[
             ("prune", first_release::prune_backups),
@@ -157,6 +166,7 @@ const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "uninstall",
+        policies: Policies::None,
         create: first_release::create,
         steps: &[("delete-unattended", first_release::uninstall)],
         load: false,
@@ -197,7 +207,61 @@ const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "sources",
         create: archive::create,
-        steps: &[("other-sources", in_place::other_sources)],
+        steps: &[
+            ("go-back", advice::go_back),
+            ("go-to-a-time", advice::go_to_a_time),
+            ("lose-all-volumes", advice::lose_all_volumes),
+            ("take-newer-backup", advice::take_newer_backup),
+        ],
+        load: false,
+        long_only: true,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "no-archive",
+        create: in_place::create,
+        steps: &[("ignore-archive", advice::ignore_archive)],
+        load: false,
+        long_only: true,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "cloud-disks",
+        create: |store| nodes::create_concentrated(store, 7, "movable"),
+        steps: &[("move-volumes", nodes::move_volumes)],
+        long_only: true,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "local-disks",
+        create: |store| nodes::create_concentrated(store, 8, "node-local"),
+        steps: &[("give-up-volumes", nodes::give_up_volumes)],
+        load: false,
+        long_only: true,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "pools",
+        create: nodes::create_on_first_node,
+        steps: &[
+            ("refuse-to-move", nodes::refuse_to_move),
+            ("move-members", nodes::move_to_second_node),
+        ],
+        long_only: true,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "autoscaler",
+        create: |_| Ok(()),
+        steps: &[("late-node", nodes::wait_for_late_node)],
+        load: false,
+        long_only: true,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "new-policy",
+        steps: &[("named-ports", policies::keep_named_ports)],
+        policies: Policies::None,
         load: false,
         long_only: true,
         ..DEFAULT
@@ -209,6 +273,7 @@ const SCENARIOS: &[Scenario] = &[
         load: false,
         operator: Operator::Exclusive,
         long_only: true,
+        ..DEFAULT
     },
     Scenario {
         name: "set-back",
@@ -230,6 +295,7 @@ const SCENARIOS: &[Scenario] = &[
         load: false,
         operator: Operator::Exclusive,
         long_only: true,
+        ..DEFAULT
     },
     Scenario {
         name: "move",
@@ -238,6 +304,7 @@ const SCENARIOS: &[Scenario] = &[
         load: false,
         operator: Operator::Exclusive,
         long_only: true,
+        ..DEFAULT
     },
     Scenario {
         name: "worst-day",
@@ -302,6 +369,7 @@ const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "events",
+        policies: Policies::Labels,
         create: events::create,
         steps: &[("apart", events::apart), ("owners", events::owners)],
         load: false,
@@ -310,6 +378,7 @@ const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "kamaji",
+        policies: Policies::Labels,
         create: kamaji::create,
         steps: &[
             ("add-tenant", kamaji::add_tenant),
@@ -351,6 +420,7 @@ const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "hundred",
+        policies: Policies::None,
         create: hundred::create,
         steps: &[("idle", hundred::idle)],
         load: false,
@@ -426,6 +496,7 @@ impl Scenario {
 
     fn run(&self, store: &Store<'_>, names: &[&str]) -> Result<()> {
         store.create_namespace()?;
+        policies::enforce(store, self.policies)?;
         if self.operator == Operator::Crashing {
             crashes::during(store, || self.run_steps(store, names))
         } else {

@@ -15,6 +15,7 @@ use ballast_e2e::kubernetes::{operator, sample};
 use ballast_e2e::markdown;
 use rand::Rng as _;
 
+use super::policies::{Policies, enforce};
 use super::store::Store;
 use super::world::{is, until};
 
@@ -301,7 +302,13 @@ fn move_thrice(store: &Store<'_>) -> Result<()> {
     operator::import_tool(cluster, "etcd")?;
     store.apply(ETCD)?;
     store.kubectl("rollout status statefulset/etcd --timeout=4m")?;
-    refuse_unfit_store(store)?;
+
+    // The platform chooses the user only for now, because the later samples name their own.
+    enforce(store, Policies::All)?;
+    let refused = refuse_unfit_store(store);
+    enforce(store, Policies::Labels)?;
+    refused?;
+
     fill(&Store::new(store.world, "default", "etcd"))?;
     runtime.block_on(sample::start_tenant(cluster, "etcd", &[]))?;
 

@@ -3,6 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
+use super::advice;
 use super::archive::{archived, expect_value};
 use super::data::{range, volume_path};
 use super::store::Store;
@@ -49,7 +50,7 @@ pub(crate) fn accept_loss(store: &Store<'_>) -> Result<()> {
         is(&store.status()?, "WritesLost"),
         "new writes hide the loss"
     );
-    store.plugin("accept-loss store")?;
+    advice::follow(store, &advice::in_status(store, "accept-loss")?)?;
     expect_whole(store, SINCE, seen)
 }
 

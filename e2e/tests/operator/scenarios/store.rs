@@ -93,6 +93,10 @@ impl<'a> Store<'a> {
             "resources": { "requests": { "cpu": "50m" } },
             "storage": { "size": "1Gi" },
         });
+        if self.get("")?["metadata"]["labels"]["policies"] == "all" {
+            spec["security"] = json!({ "user": "Platform" });
+        }
+
         let fields: serde_json::Map<String, Value> =
             yaml_serde::from_str(&format!("{{{fields}}}"))?;
         for (field, value) in fields {

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use ballast_e2e::host::{netns, tools};
-use ballast_e2e::kubernetes::cluster::{Cluster, Guard, Options};
+use ballast_e2e::kubernetes::cluster::{Cluster, Guard};
+use ballast_e2e::kubernetes::control_plane::StoreKind;
 use ballast_e2e::kubernetes::{addons, operator};
 use ballast_e2e::progress::Progress;
+use ballast_e2e::up::cluster_options;
 use ballast_e2e::wait::wait_for_blocking;
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
@@ -33,10 +35,12 @@ impl World {
             (None, Cluster::attach(&name)?)
         } else {
             let guard = Guard("scenarios".to_owned());
-            let cluster = runtime.block_on(Cluster::up(Options::full(&guard.0)?, &progress))?;
+            let options = cluster_options(guard.0.clone(), StoreKind::from_environment()?);
+            let cluster = runtime.block_on(Cluster::up(options, &progress))?;
             runtime.block_on(operator::install(&cluster, &progress))?;
             (Some(guard), cluster)
         };
+        addons::apply(&cluster.kubeconfig(0), include_str!("policies.yaml"))?;
         operator::import_tool(&cluster, "writer")?;
         let namespace = cluster.namespace().path();
         let inside = Builder::new_multi_thread()
