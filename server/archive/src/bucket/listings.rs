@@ -40,8 +40,9 @@ fn defect(document: &str) -> Option<&'static str> {
         return Some("the answer to a listing is another document");
     }
 
-    let is_dead_end =
-        document.contains("<IsTruncated>true<") && !document.contains("<NextContinuationToken>");
+    let token = document.split_once("<NextContinuationToken>");
+    let has_token = token.is_some_and(|(_, rest)| !rest.trim_start().starts_with("</"));
+    let is_dead_end = document.contains("<IsTruncated>true<") && !has_token;
     is_dead_end.then_some("the listing is incomplete, and names no next page (ListObjectsV2)")
 }
 
@@ -60,6 +61,7 @@ mod tests {
             ("\u{feff}<?xml?><EnumerationResults><Blobs/>", true),
             (&format!("{truncated}<NextContinuationToken>a<"), true),
             (truncated, false),
+            (&format!("{truncated}<NextContinuationToken></"), false),
             (
                 "<?xml?><Error><Message>ListObjects failed</Message></Error>",
                 false,

@@ -46,6 +46,8 @@ pub use self::upload::Upload;
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The longest that a download tries an endpoint which has never answered.
 const FIRST_CONTACT: Duration = Duration::from_secs(30);
+/// How often a listing may name the same next page, as it may after an empty one.
+const SAME_PAGE_MAX: u32 = 20;
 const REPLACED: &str = "the object was replaced during the download";
 const CHECK_CONTENT: &[u8] = b"Ballast tests its access with this object. It may be deleted.\n";
 
@@ -411,14 +413,23 @@ impl Bucket {
     ) -> Outcome {
         let service = self.service().ok_or("only a service lists in pages")?;
         let prefix = Some(prefix).filter(|prefix| !prefix.is_empty());
+        let mut repeats = 0;
         loop {
             let list = || within(SILENCE_MAX, service.list_paginated(prefix, options.clone()));
             let page = patiently(&self.patience, list).await?;
             take(page.result);
-            options.page_token = page.page_token.filter(|token| !token.is_empty());
-            if options.page_token.is_none() {
+
+            let Some(token) = page.page_token.filter(|token| !token.is_empty()) else {
                 return Ok(());
+            };
+            let is_repeated = options.page_token.as_ref() == Some(&token);
+            repeats = if is_repeated { repeats + 1 } else { 0 };
+            if repeats > SAME_PAGE_MAX {
+                return Err(
+                    "the listing does not advance; a cache may be repeating one page".into(),
+                );
             }
+            options.page_token = Some(token);
         }
     }
 
@@ -593,7 +604,7 @@ impl Download {
         // A service that ignores the range may ignore the condition too.
         let first = self.first.get_or_insert_with(|| response.meta.clone());
         let bytes = first.size;
-        if bytes != response.meta.size || first.e_tag != response.meta.e_tag {
+        if bytes != response.meta.size || bare_tag(first) != bare_tag(&response.meta) {
             return Err(REPLACED.into());
         }
         if bytes > self.bytes_max {
@@ -611,6 +622,11 @@ impl Download {
         }
         Ok(())
     }
+}
+
+/// The object's tag without its mark of weakness, which a proxy may add to only some responses.
+fn bare_tag(object: &ObjectMeta) -> Option<&str> {
+    Some(object.e_tag.as_ref()?.trim_start_matches("W/"))
 }
 
 /// Asks a listing to name folders instead of their objects.
