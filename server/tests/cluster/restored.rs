@@ -131,6 +131,7 @@ async fn a_peer_whose_address_another_store_has_taken_is_no_side_to_choose() {
         .wait_for_log("neither has a majority")
         .await;
 
+    cluster.members[1].kill();
     cluster.members[1].lose_data();
     cluster.set_token("another");
     cluster.run(1, "new");
