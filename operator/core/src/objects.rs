@@ -65,13 +65,16 @@ impl RequestError {
             .contains("duplicate entries for key [containerPort=")
     }
 
-    /// A pod from before such a policy cannot be changed, but its successor can.
+    /// The remedy for a refusal whose own words suggest none.
     fn advice(&self) -> String {
         match self.what.strip_prefix("patch Pod ") {
             Some(pod) if self.is_about_duplicate_port() => format!(
                 "; an admission policy cannot read this pod, so restart it with \
                  `kubectl delete pod {pod}` while all other members are ready"
             ),
+            None if self.what.ends_with("-check") && self.why.contains("exceeded quota") => {
+                "; raise that ResourceQuota, so that it has room for one more member".to_owned()
+            }
             _ => String::new(),
         }
     }

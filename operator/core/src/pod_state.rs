@@ -120,7 +120,12 @@ pub fn started_at(pod: &Pod, name: &str) -> Option<i64> {
 /// then marks the pod as not ready, and leaves the status of its containers as it was.
 pub fn has_stale_status(pod: &Pod) -> bool {
     let containers = (pod.status.as_ref()).and_then(|status| status.container_statuses.as_ref());
-    containers.is_some_and(|all| all.iter().all(|container| container.ready)) && !is_ready(pod)
+    let mut conditions = (pod.status.iter()).flat_map(|status| status.conditions.iter().flatten());
+    let is_gated =
+        conditions.any(|condition| condition.reason.as_deref() == Some("ReadinessGatesNotReady"));
+    containers.is_some_and(|all| all.iter().all(|container| container.ready))
+        && !is_ready(pod)
+        && !is_gated
 }
 
 /// When the scheduler gave the pod its node.

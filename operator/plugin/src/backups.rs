@@ -44,7 +44,8 @@ pub(super) async fn backups(session: &Session<'_>, args: &BackupsArgs) -> Result
         None => None,
     };
     let place = args.bucket.place(url, &json!(backup))?;
-    let tool = Tool::new(session, args.store.as_ref(), args.image.as_ref()).await?;
+    let account = args.bucket.service_account.as_ref();
+    let tool = Tool::new(session, args.store.as_ref(), args.image.as_ref(), account).await?;
     let listing = tool.list(session, &place).await?;
     Ok(Output::new(describe(&listing, url), json!(listing)))
 }

@@ -29,7 +29,7 @@ pub(super) struct BucketArgs {
     credentials_secret: Option<String>,
     /// The ServiceAccount whose identity may read the bucket.
     #[arg(long)]
-    service_account: Option<String>,
+    pub service_account: Option<String>,
     /// The Secret whose ca.crt signed the service's certificate.
     #[arg(long)]
     ca_secret: Option<String>,

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use ballast_operator_core::crd::conditions::{self, DEGRADED, STALLED};
+use ballast_operator_core::crd::conditions::{self, STALLED};
 use ballast_operator_core::crd::labels::{
     DEFRAGMENT_REQUEST, LEAD_REQUEST, REPLACE_REQUEST, RESTART_REQUEST,
 };
@@ -133,7 +133,8 @@ pub(super) async fn replace(session: &Session<'_>, name: &str, member: &str) -> 
         .await?;
 
     let result = finish(session, name, async |now| {
-        if let Some(why) = lack_of_node(now, old, STALLED) {
+        if let Some(stalled) = conditions::get(&now.status.conditions, STALLED) {
+            let why = &stalled.message;
             ensure!(
                 !why.contains(&format!("the successor of {member} ")),
                 "{why}"
@@ -150,7 +151,7 @@ pub(super) async fn replace(session: &Session<'_>, name: &str, member: &str) -> 
     // A request that stayed would discard the volume as soon as the placement is taken back.
     if result.is_err()
         && let Ok(now) = session.store(name).await
-        && let Some(why) = lack_of_node(&now, old, DEGRADED)
+        && awaits_placement(&now, old)
     {
         let change = json!({ "metadata": { "annotations": { REPLACE_REQUEST: null } } });
         session
@@ -158,17 +159,19 @@ pub(super) async fn replace(session: &Session<'_>, name: &str, member: &str) -> 
             .await?;
         bail!(
             "{member} is not replaced, and keeps its volume: {}",
-            session.scoped(why)
+            session.scoped(now.status.message.as_deref().unwrap_or_default())
         );
     }
     result
 }
 
-/// The condition's message, if it is about a pod without a node and `old` is still a member.
-fn lack_of_node<'a>(store: &'a Store, old: &MemberStatus, condition: &str) -> Option<&'a str> {
-    let message = &conditions::get(&store.status.conditions, condition)?.message;
-    let is_kept = store.member(&old.name).is_ok_and(|now| now.id == old.id);
-    (is_kept && message.contains(pod_state::UNSCHEDULABLE)).then_some(message)
+/// Whether `old` is still a member, and an update or the lack of a node may be why.
+fn awaits_placement(store: &Store, old: &MemberStatus) -> bool {
+    let message = store.status.message.as_deref().unwrap_or_default();
+    store.member(&old.name).is_ok_and(|now| {
+        let is_outdated = now.ready && !now.up_to_date;
+        now.id == old.id && (is_outdated || message.contains(pod_state::UNSCHEDULABLE))
+    })
 }
 
 pub(super) async fn fence(

@@ -202,7 +202,13 @@ async fn model(
 /// The spec that the operator has recorded in the archive.
 async fn recorded(session: &Session<'_>, args: &RestoreArgs, from: &str) -> Result<Fields> {
     let place = args.bucket.place(from, &Value::Null)?;
-    let tool = Tool::new(session, None, args.image.as_ref()).await?;
+    let tool = Tool::new(
+        session,
+        None,
+        args.image.as_ref(),
+        args.bucket.service_account.as_ref(),
+    )
+    .await?;
     let listing = Box::pin(tool.list(session, &place)).await?;
     let mut archives: Vec<_> = listing.archives.iter().collect();
     archives.retain(|archive| archive.restorable_to.is_some());

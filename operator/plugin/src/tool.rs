@@ -49,11 +49,13 @@ impl Tool {
         })
     }
 
-    /// Like that store if one is named, and otherwise with the image of the plugin's release.
+    /// Like that store if one is named, and otherwise with the image of the plugin's release and
+    /// this ServiceAccount.
     pub(super) async fn new(
         session: &Session<'_>,
         like: Option<&String>,
         image: Option<&String>,
+        account: Option<&String>,
     ) -> Result<Self> {
         if let Some(name) = like {
             let mut tool = Self::like(session, &session.store(name).await?).await?;
@@ -69,6 +71,7 @@ impl Tool {
             image.context("cannot read the operator's Deployment: give the store's --image")?;
         let defaults = PodSettings {
             image_pull_secrets: names.map(|name| LocalObjectReference { name }).collect(),
+            service_account_name: account.cloned().unwrap_or_default(),
             ..PodSettings::default()
         };
 
@@ -155,9 +158,10 @@ impl Tool {
 /// Leaves the user to the platform in the spec of a new store, if the spec says nothing about it
 /// and the namespace admits no fixed user.
 pub(super) async fn choose_user(session: &Session<'_>, spec: &mut Value) {
-    let image = spec["image"].as_str().map(str::to_owned);
+    let [image, account] =
+        ["image", "serviceAccountName"].map(|field| spec[field].as_str().map(str::to_owned));
     if spec["security"].is_null()
-        && let Ok(tool) = Box::pin(Tool::new(session, None, image.as_ref())).await
+        && let Ok(tool) = Box::pin(Tool::new(session, None, image.as_ref(), account.as_ref())).await
         && !tool.runner.settings.security.user.is_fixed()
     {
         note("the namespace admits no fixed user, so the store gets security.user: Platform");

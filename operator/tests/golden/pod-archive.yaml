@@ -2,7 +2,7 @@ apiVersion: v1
 kind: Pod
 metadata:
   annotations:
-    ballast.dev/spec-hash: d8420a09c1a52a76
+    ballast.dev/spec-hash: 59658a2415398045
     cluster-autoscaler.kubernetes.io/safe-to-evict: 'true'
   labels:
     app.kubernetes.io/component: backup
@@ -28,7 +28,7 @@ spec:
     - run
     - --to=s3://backups/all/default/sample/11111111-2222-3333-4444-555555555555/archive
     - --name=default/sample
-    - --note={"spec":{"backup":{"archive":{"keepDaily":30,"scratchSize":"10Gi","storage":{"s3":{"bucket":"backups","credentialsSecretRef":{"name":"s3"},"endpoint":"http://s3.test","prefix":"all"}}},"deadlineSeconds":3600,"encryption":{"identitySecretRef":{"name":"key"}},"retention":{"count":2},"schedule":"@every 60s","storage":{"pvc":{"size":"2Gi"}},"suspend":false},"quota":"1Gi","replicas":1,"storage":{"size":"4Gi"}}}
+    - --note={"spec":{"backup":{"archive":{"keepDaily":30,"scratchSize":"10Gi","storage":{"s3":{"bucket":"backups","credentialsSecretRef":{"name":"s3"},"endpoint":"http://s3.test","prefix":"all"}}},"deadlineSeconds":3600,"encryption":{"identitySecretRef":{"name":"key"}},"retention":{"count":2},"schedule":"@every 60s","storage":{"pvc":{"size":"2Gi"}},"suspend":false},"quota":"1Gi","replicas":1,"storage":{"size":"4Gi"},"tolerations":[{"operator":"Exists"}]}}
     - --interval=5s
     - --base-every=21600s
     - --keep=604800s

@@ -20,14 +20,13 @@ metadata:
     uid: 11111111-2222-3333-4444-555555555555
 spec:
   affinity:
-    nodeAffinity:
+    podAffinity:
       preferredDuringSchedulingIgnoredDuringExecution:
-      - preference:
-          matchFields:
-          - key: metadata.name
-            operator: In
-            values:
-            - node-1
+      - podAffinityTerm:
+          labelSelector:
+            matchLabels:
+              ballast.dev/member: sample-0
+          topologyKey: kubernetes.io/hostname
         weight: 100
   automountServiceAccountToken: false
   containers:

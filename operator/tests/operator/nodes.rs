@@ -18,7 +18,7 @@ impl World {
     }
 
     /// Lets the pod have been without a node since its creation, `secs` ago.
-    pub(crate) fn gets_no_node(&self, pod: &str, secs: i64) {
+    fn gets_no_node(&self, pod: &str, secs: i64) {
         let refused = json!({ "type": "PodScheduled", "status": "False", "message": "no room" });
         let change = json!({
             "metadata": { "creationTimestamp": ago(secs) },
@@ -120,8 +120,14 @@ async fn full_disks_are_enlarged_before_anything_is_recovered() {
 #[tokio::test]
 async fn a_check_pod_without_a_node_degrades_at_once_and_stalls_after_ten_minutes() {
     let world = World::running(json!({ "backup": null })).await;
-    world.edit(json!({ "resources": { "requests": { "cpu": "8" } } }));
+    let required = "requiredDuringSchedulingIgnoredDuringExecution";
+    let terms = json!([{ "topologyKey": "rack" }]);
+    world.edit(json!({ "affinity": { "podAffinity": { required: terms } } }));
     world.settle().await;
+    assert_eq!(
+        world.pod(CHECK)["spec"]["affinity"]["podAffinity"][required],
+        terms
+    );
     assert!(!world.pod(CHECK).to_string().contains("nodeAffinity"));
 
     for (secs, is_stalled) in [(0, false), (400, false), (600, true), (0, true)] {

@@ -99,6 +99,7 @@ pub(crate) fn take_newer_backup(store: &Store<'_>) -> Result<()> {
     lose_volumes(store, list(&store.status()?["members"]))?;
 
     let command = in_error(store.plugin("recover store --yes"), "--from newest")?;
+    ensure!(command.starts_with(&in_status(store, "--from newest")?));
     follow(store, &command)?;
     expect_healthy(store, "newest")
 }

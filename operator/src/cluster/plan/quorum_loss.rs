@@ -111,12 +111,20 @@ pub(super) fn restore_advice(view: &View) -> String {
     }
 
     let restore = format!("kubectl ballast restore {store} --in-place");
+    let last_backup = view.last_status.last_backup.as_ref();
+
+    // Only the archiver's own report is recent enough to show that a backup is ahead of it.
+    let archived = view
+        .archiver
+        .state()
+        .filter(|state| state.restorable_to.is_some());
+    let is_backup_newer =
+        (last_backup.zip(archived)).is_some_and(|(backup, state)| backup.revision > state.revision);
     let archive = view.last_status.archive.as_ref();
-    if archive.is_some_and(|archive| archive.restorable_to.is_some()) {
+    if archive.is_some_and(|archive| archive.restorable_to.is_some()) && !is_backup_newer {
         return format!("restore the archive with `{restore} --at latest`");
     }
 
-    let last_backup = view.last_status.last_backup.as_ref();
     let backup = last_backup.map_or("BACKUP", |backup| &backup.name);
     format!("restore a backup with `{restore} --from {backup}`")
 }

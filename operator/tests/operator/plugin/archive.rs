@@ -350,3 +350,18 @@ async fn recover_reads_the_archive_before_anything_is_stopped() {
     let (result, _) = with_pod(world, RECOVER, &listing(&json!({})), 0).await;
     assert_has(&result.unwrap(), "requested");
 }
+
+#[tokio::test(start_paused = true)]
+async fn without_a_store_the_pod_adapts_to_the_policies_of_its_namespace() {
+    let world = &World::new();
+    world.kube.enforce(|pod| {
+        let is_allowed = pod["securityContext"]["runAsUser"].is_null()
+            && pod["serviceAccountName"] == "store"
+            && pod["containers"][0]["resources"]["limits"]["memory"].is_string();
+        (!is_allowed).then_some("a policy refuses the pod")
+    });
+
+    let line = format!("backups --from s3://backups {ACCESS} --service-account store");
+    let (output, _) = with_pod(world, &line, &listing(&Value::Null), 0).await;
+    assert_has(&output.unwrap(), URI);
+}

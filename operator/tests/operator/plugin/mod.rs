@@ -21,7 +21,7 @@ use tempfile::TempDir;
 
 use crate::support::backup;
 use crate::support::printed::assert_commands_parse;
-use crate::support::world::{BACKUPS, CLUSTERS, PODS, World};
+use crate::support::world::{BACKUPS, CLAIMS, CLUSTERS, PODS, World};
 
 /// The command's output or its error, while the operator does nothing.
 async fn run(world: &World, line: &str) -> Result<String, String> {
@@ -342,4 +342,18 @@ async fn a_report_has_the_objects_of_the_store_and_no_credentials() {
     ] {
         assert_has(&report, kept);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replacement_that_waits_for_a_placement_is_withdrawn_at_its_timeout() {
+    let world = &World::running(json!({})).await;
+    world.edit(json!({ "nodeSelector": { "pool": "mistyped" } }));
+    world.settle().await;
+
+    let error = run(world, "replace sample 0 --timeout 2s")
+        .await
+        .unwrap_err();
+    assert_has(&error, "sample-0 is not replaced, and keeps its volume");
+    let claim = world.kube.get(CLAIMS, "data-sample-0").unwrap();
+    assert!(claim["metadata"]["annotations"]["ballast.dev/replace"].is_null());
 }

@@ -30,7 +30,10 @@ pub fn build_check_pod(view: &View, volume: &Volume, member: &Pod) -> Pod {
         (wanted.resources.as_ref()).map(|new| extra_resources(&old.unwrap_or_default(), new));
 
     let mut settings = wanted.for_helper(extra);
-    settings.affinity.pod_affinity = Some(beside(member));
+    settings.affinity.pod_affinity = Some(PodAffinity {
+        preferred_during_scheduling_ignored_during_execution: Some(vec![beside(member)]),
+        ..wanted.affinity.pod_affinity.clone().unwrap_or_default()
+    });
     let mut pod = check_pod(view, volume.ordinal, member, settings);
 
     // The claim is declared but not mounted, so the scheduler picks a node that can reach it.
@@ -85,21 +88,17 @@ fn check_pod(view: &View, ordinal: Ordinal, member: &Pod, mut settings: PodSetti
 }
 
 /// Karpenter before 1.5 adds no node for a pod that prefers a node by its name or its host name.
-fn beside(member: &Pod) -> PodAffinity {
+fn beside(member: &Pod) -> WeightedPodAffinityTerm {
     let selector = LabelSelector {
         match_labels: Some([(MEMBER_LABEL.to_owned(), member.name_any())].into()),
         match_expressions: None,
     };
-    let term = WeightedPodAffinityTerm {
+    WeightedPodAffinityTerm {
         weight: 100,
         pod_affinity_term: PodAffinityTerm {
             label_selector: Some(selector),
             topology_key: NODE_LABEL.to_owned(),
             ..PodAffinityTerm::default()
         },
-    };
-    PodAffinity {
-        preferred_during_scheduling_ignored_during_execution: Some(vec![term]),
-        required_during_scheduling_ignored_during_execution: None,
     }
 }
