@@ -1,9 +1,10 @@
 //! Puts examples in place of a command's placeholders: `{name}`, `$name`, `NAME` and `name...`.
 
 /// The flags whose values have a syntax. Any other placeholder becomes a plain word.
-const EXAMPLES: [(&str, &str); 5] = [
+const EXAMPLES: [(&str, &str); 6] = [
     ("--above", "7"),
     ("--at", "10m-ago"),
+    ("--bump-revision", "7"),
     ("--endpoints", "https://store.example:2379"),
     ("--source-cluster-id", "8e9e05c52164694d"),
     ("--timeline", "20270105T140200.000Z-6b3cea58000001"),

@@ -88,7 +88,7 @@ pub struct SourceArgs {
     ballast: PathBuf,
 }
 
-/// A way to run `ballast history` for one store.
+/// Where `ballast history` runs for one store.
 #[derive(Debug)]
 pub struct Source {
     program: PathBuf,

@@ -470,7 +470,7 @@ async fn auth_state(source: &Connection) -> Result<AuthState> {
         Err(ClientError::Call { status, .. }) if status.code() == Code::Unimplemented => {
             bail!(
                 "a mirror needs etcd 3.5 or later: stop an older etcd and use `ballast import`; \
-                 for kine, use `ballast snapshot save --prefix=/` and import that file"
+                 for kine, use `ballast snapshot save --prefix=/ FILE` and import that file"
             );
         }
         answer => answer?,
