@@ -184,7 +184,9 @@ async fn alerts_and_dashboards_select_only_series_that_are_exported() -> Result<
         let name = name
             .trim_end_matches("_bucket")
             .trim_start_matches(ARCHIVER_PREFIX);
-        assert!(defined.contains(&format!("{name:?}")), "{name}");
+        // The archiver defines a series together with its labels.
+        let is_defined = |end| defined.contains(&format!("\"{name}{end}"));
+        assert!(is_defined('"') || is_defined('{'), "{name}");
     }
 
     let flags = ["--metrics=extensive", "--prefix-quota=/*/=1Gi"];
