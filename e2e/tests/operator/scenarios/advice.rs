@@ -86,12 +86,20 @@ pub(crate) fn lose_all_volumes(store: &Store<'_>) -> Result<()> {
 
 /// The archive takes only bases, so a backup is the newest data when the volumes are lost.
 pub(crate) fn take_newer_backup(store: &Store<'_>) -> Result<()> {
+    archived(store, "older")?;
+    let state = || store.get("pods/store-archive:2381/proxy/state");
+    let before = until("the archiver has a base", || {
+        let before = state()?;
+        ensure!(before["lastBase"].is_string(), "{before}");
+        Ok(before)
+    })?;
+
+    // The archiver begins a timeline with a new base, which must not hold the next write.
     store.change("backup: {archive: {intervalSeconds: 0}}")?;
-    until("the archiver runs with its new settings", || {
-        let pod = store.get("pods/store-archive")?;
-        ensure!(pod.to_string().contains("--interval=off") && is(&pod["status"], "Ready"));
-        let state = store.get("pods/store-archive:2381/proxy/state")?;
-        ensure!(state["restorableTo"].is_string(), "{state}");
+    until("the archiver has taken that base", || {
+        let now = state()?;
+        let is_new = |field: &str| now[field].is_string() && now[field] != before[field];
+        ensure!(is_new("timeline") && is_new("lastBase"), "{now}");
         Ok(())
     })?;
     store.plugin("shell store -- etcdctl put greeting/text newest")?;
