@@ -92,12 +92,12 @@ impl World {
             }
             Action::RollBack => {
                 let copy = self.machines[index].copy_disk("copy");
-                self.write_at(index, 1).await;
+                self.write_and_kill(index, intact).await;
                 self.machines[index].put_disk(&copy);
                 // A leader that was elected since knows of no acknowledgement.
                 Expect::ServesOrSays(&[ROLLED_BACK])
             }
-            Action::StartOnFirstCopy => self.start_on_first_copy(index).await,
+            Action::StartOnFirstCopy => self.start_on_first_copy(index, intact).await,
             Action::CopyAnother => {
                 let copy = self.machines[intact].copy_disk("copy");
                 self.machines[index].wipe();
@@ -125,6 +125,14 @@ impl World {
         expect
     }
 
+    /// Gives a member a write to lose, and leaves all its writes with a majority of the others.
+    /// Otherwise its old disk and a slow member would be a majority that lacks them.
+    async fn write_and_kill(&mut self, index: usize, intact: usize) {
+        self.write_at(index, 1).await;
+        self.machines[index].kill();
+        self.write_at(intact, 1).await;
+    }
+
     async fn fill_from_backup(&mut self, index: usize, intact: usize) -> Expect {
         let backup = self.back_up(intact, "alone.db").await;
         self.machines[index].wipe();
@@ -136,10 +144,9 @@ impl World {
 
     /// A member moves to another disk and starts too early. It then gets the complete copy on top,
     /// as from a second run of rsync.
-    async fn start_on_first_copy(&mut self, index: usize) -> Expect {
+    async fn start_on_first_copy(&mut self, index: usize, intact: usize) -> Expect {
         let first = self.machines[index].copy_disk("copy");
-        self.write_at(index, 1).await;
-        self.machines[index].kill();
+        self.write_and_kill(index, intact).await;
         let complete = self.machines[index].copy_disk("complete");
 
         self.machines[index].put_disk(&first);
