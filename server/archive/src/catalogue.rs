@@ -56,16 +56,19 @@ impl Catalogue {
             uri: bucket.uri(""),
             ..Self::default()
         };
+
         let names = timeline_names(bucket).await?;
         match documents::read::<ArchiveDocument>(bucket, ARCHIVE_DOCUMENT).await {
             Ok(document) => catalogue.store = document.map(|document| document.store),
             Err(error @ Error::Damaged { .. }) => catalogue.problems.push(error.to_string()),
             Err(error) => return Err(error),
         }
+
         for name in names {
             let timeline = load_timeline(bucket, name, depth).await?;
             catalogue.timelines.extend(timeline);
         }
+
         // Last: a confirmation is written before the timeline that it concerns.
         catalogue.records = Records::load(bucket).await?;
         Ok(catalogue)
@@ -124,6 +127,7 @@ pub async fn recent_segments(
         Object::Segment(segment) => Some(segment),
         _ => None,
     };
+
     let (mut segments, last) = (Vec::new(), layout::log_folder_at(timeline, until));
     for hours in 0.. {
         let folder = layout::log_folder_at(timeline, clock::plus(since, hours * HOUR));
@@ -135,46 +139,56 @@ pub async fn recent_segments(
     Ok(segments)
 }
 
-/// An object's name, or its key if it has none that is ours; its size; and when it was written.
-type Entry = (Result<Object, String>, u64, Timestamp);
+/// An object in a timeline's folder.
+struct Entry {
+    /// The object's name, or its key if it is a stray.
+    object: Result<Object, String>,
+    bytes: u64,
+    /// By the bucket's clock. The time in a name is by a member's or an archiver's.
+    written: Timestamp,
+}
 
-/// Returns the failure too, if the proofs may not be listed.
-async fn list_timeline(
-    bucket: &Bucket,
-    name: Name,
-    depth: Depth,
-) -> Result<(Vec<Entry>, Option<String>), Error> {
-    let entry = move |listed: Listed| {
-        let object = Object::parse(name, &listed.key).ok_or(listed.key);
-        Some((object, listed.bytes, listed.modified))
-    };
+impl Entry {
+    fn new(timeline: Name, listed: Listed) -> Self {
+        Self {
+            object: Object::parse(timeline, &listed.key).ok_or(listed.key),
+            bytes: listed.bytes,
+            written: listed.modified,
+        }
+    }
+}
+
+/// What the bucket lists of a timeline.
+struct Listing {
+    entries: Vec<Entry>,
+    /// The bucket's refusal, if the proofs may not be listed.
+    proofs_refusal: Option<String>,
+}
+
+async fn list_timeline(bucket: &Bucket, name: Name, depth: Depth) -> Result<Listing, Error> {
+    let entry = move |listed| Some(Entry::new(name, listed));
+
     // Bases first: a base's document is written after the segments that lead to it.
     let mut entries = bucket.list(&format!("{name}/base"), None, entry).await?;
-    let mut refusal = None;
+
+    // A restore needs no proof, so credentials that exclude the proofs must still do.
+    let mut proofs_refusal = None;
     match bucket.list(&format!("{name}/proof"), None, entry).await {
-        Err(error) if error.is_refusal() => refusal = Some(error.to_string()),
+        Err(error) if error.is_refusal() => proofs_refusal = Some(error.to_string()),
         proofs => entries.extend(proofs?),
     }
-    let bases = entries.iter().filter_map(|entry| match entry.0 {
-        Ok(Object::Base(base)) => Some(base.time),
-        _ => None,
-    });
-    let since = match depth {
-        Depth::Whole => None,
-        Depth::Newest(count) => bases
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .nth_back(count - 1),
-    };
-    entries.retain(|entry| match entry.0 {
+
+    // Each document that stays in the listing costs a request later.
+    let since = oldest_wanted_base(&entries, depth);
+    entries.retain(|entry| match entry.object {
         Ok(Object::Base(name) | Object::BaseData { name, .. } | Object::Proof(name)) => {
-            Some(name.time) >= since
+            since.is_none_or(|since| name.time >= since)
         }
         _ => true,
     });
-    let after = since.map(|since| layout::log_key_at(name, clock::minus(since, OVERLAP)));
-    let (log, mut folders) = (format!("{name}/log"), Vec::new());
+
     // A listing's pages come one after the other, so a long log is listed by its hours.
+    let (log, mut folders) = (format!("{name}/log"), Vec::new());
     if depth == Depth::Whole && entries.len() > SHORT_TIMELINE_OBJECTS {
         let (hours, strays) = bucket.children(&log).await?;
         folders.extend(hours.iter().map(|hour| format!("{log}/{hour}")));
@@ -182,13 +196,36 @@ async fn list_timeline(
     } else {
         folders.push(log);
     }
+
+    // The segments' keys sort by time, so the bucket itself skips those that are too old.
+    let after = since.map(|since| layout::log_key_at(name, clock::minus(since, OVERLAP)));
     let after = after.as_deref();
     let list = |folder: String| async move { bucket.list(&folder, after, entry).await };
     let mut lists = stream::iter(folders).map(list).buffered(CONCURRENT_READS);
     while let Some(segments) = lists.next().await {
         entries.extend(segments?);
     }
-    Ok((entries, refusal))
+
+    Ok(Listing {
+        entries,
+        proofs_refusal,
+    })
+}
+
+/// The time of the oldest base within `depth`. None if the whole timeline is wanted.
+fn oldest_wanted_base(entries: &[Entry], depth: Depth) -> Option<Timestamp> {
+    let Depth::Newest(count) = depth else {
+        return None;
+    };
+
+    let times = entries.iter().filter_map(|entry| match entry.object {
+        Ok(Object::Base(base)) => Some(base.time),
+        _ => None,
+    });
+    times
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .nth_back(count - 1)
 }
 
 /// Returns None for a folder with nothing in it.
@@ -197,9 +234,18 @@ pub async fn load_timeline(
     name: Name,
     depth: Depth,
 ) -> Result<Option<Timeline>, Error> {
-    let (entries, refusal) = list_timeline(bucket, name, depth).await?;
-    let strays = entries.iter().filter_map(|entry| entry.0.as_ref().err());
+    let Listing {
+        entries,
+        proofs_refusal,
+    } = list_timeline(bucket, name, depth).await?;
+
+    // A stray is somebody else's object. It gets a warning, and is no leftover to be deleted.
+    let strays = entries
+        .iter()
+        .filter_map(|entry| entry.object.as_ref().err());
     let stray = |key: &String| format!("{} is no part of the archive", bucket.uri(key));
+    let warnings = strays.take(STRAYS_MAX).map(stray).chain(proofs_refusal);
+    let written = entries.iter().map(|entry| entry.written).max();
     let mut timeline = Timeline {
         about: unknown_timeline(name),
         bases: Vec::new(),
@@ -207,34 +253,18 @@ pub async fn load_timeline(
         proofs: Vec::new(),
         leftovers: Vec::new(),
         damage: Vec::new(),
-        warnings: strays.take(STRAYS_MAX).map(stray).chain(refusal).collect(),
-        bytes: entries.iter().map(|entry| entry.1).sum(),
+        warnings: warnings.collect(),
+        bytes: entries.iter().map(|entry| entry.bytes).sum(),
         bytes_since_base: 0,
-        written: entries
-            .iter()
-            .map(|entry| entry.2)
-            .max()
-            .unwrap_or_default(),
+        written: written.unwrap_or_default(),
     };
-    let objects = || {
-        entries
-            .iter()
-            .filter_map(|(object, bytes, _)| Some((*object.as_ref().ok()?, *bytes)))
-    };
-    let parts: Vec<_> = objects()
-        .filter(|(object, _)| !matches!(object, Object::Segment(_)))
-        .collect();
-    load_bases(bucket, &mut timeline, &parts).await?;
+
+    load_bases(bucket, &mut timeline, &entries).await?;
     load_proofs(bucket, &mut timeline, &entries).await?;
-    let based = timeline.bases.last().map(|base| base.name.time);
-    for (object, bytes) in objects() {
-        if let Object::Segment(segment) = object {
-            timeline.segments.push(segment);
-            timeline.bytes_since_base += if Some(segment.time) > based { bytes } else { 0 };
-        }
-    }
-    timeline.segments.sort_by_key(SegmentName::order);
+    add_segments(&mut timeline, &entries);
     list_the_end_again(bucket, &mut timeline).await?;
+
+    // Each base repeats the lineage, so the timeline keeps its history without its own document.
     let about = read_all::<TimelineDocument>(bucket, &mut timeline, vec![Object::Timeline]).await?;
     match (about.into_iter().next(), timeline.bases.first()) {
         (Some((_, about)), _) if about.name == name => timeline.about = about,
@@ -245,6 +275,20 @@ pub async fn load_timeline(
     Ok(Some(timeline))
 }
 
+/// A segment's name says what it holds, so none is read. The bases must have been loaded.
+fn add_segments(timeline: &mut Timeline, entries: &[Entry]) {
+    let newest_base = timeline.bases.last().map(|base| base.name.time);
+    for entry in entries {
+        if let Ok(Object::Segment(segment)) = entry.object {
+            timeline.segments.push(segment);
+            if newest_base.is_none_or(|base| segment.time > base) {
+                timeline.bytes_since_base += entry.bytes;
+            }
+        }
+    }
+    timeline.segments.sort_by_key(SegmentName::order);
+}
+
 /// A proof that is dated well after the bucket received it gets the bucket's time. It would
 /// otherwise hide all later ones.
 async fn load_proofs(
@@ -253,11 +297,12 @@ async fn load_proofs(
     entries: &[Entry],
 ) -> Result<(), Error> {
     let received: BTreeMap<Name, Timestamp> = (entries.iter())
-        .filter_map(|entry| match entry.0 {
-            Ok(Object::Proof(name)) => Some((name, entry.2)),
+        .filter_map(|entry| match entry.object {
+            Ok(Object::Proof(name)) => Some((name, entry.written)),
             _ => None,
         })
         .collect();
+
     let objects = received.keys().copied().map(Object::Proof).collect();
     for (object, mut document) in read_all::<ProofDocument>(bucket, timeline, objects).await? {
         if let Object::Proof(name) = object {
@@ -267,6 +312,7 @@ async fn load_proofs(
             timeline.proofs.push((name, document));
         }
     }
+
     timeline
         .proofs
         .sort_by_key(|(name, document)| (document.proof.time, *name));
@@ -304,13 +350,19 @@ async fn list_the_end_again(bucket: &Bucket, timeline: &mut Timeline) -> Result<
 async fn load_bases(
     bucket: &Bucket,
     timeline: &mut Timeline,
-    parts: &[(Object, u64)],
+    entries: &[Entry],
 ) -> Result<(), Error> {
+    // Each base searches this list, so the many segments stay out of it.
+    let parts: Vec<(Object, u64)> = (entries.iter())
+        .filter_map(|entry| Some((*entry.object.as_ref().ok()?, entry.bytes)))
+        .filter(|(object, _)| !matches!(object, Object::Segment(_)))
+        .collect();
     let documents = parts
         .iter()
         .map(|(object, _)| *object)
         .filter(|object| matches!(object, Object::Base(_)))
         .collect();
+
     for (object, base) in read_all::<BaseDocument>(bucket, timeline, documents).await? {
         let (data, bytes) = (base.data(), base.object_bytes);
         let belongs = (Object::Base(base.name), base.timeline) == (object, timeline.name());
@@ -330,12 +382,16 @@ async fn load_bases(
                 (data, why)
             }
         };
+
+        // The problem names the object at fault, but the document is of no use either way.
         let key = blamed.key(timeline.name());
         let problem = format!("{} {why}", bucket.uri(&key));
         timeline.damage.push((key, problem));
         timeline.leftovers.push(object);
     }
     timeline.bases.sort_by_key(|base| base.name);
+
+    // Data without an intact document restores nothing. Its upload may have been interrupted.
     let unused = parts.iter().map(|(object, _)| *object).filter(|object| {
         matches!(object, Object::BaseData { .. })
             && timeline.bases.iter().all(|base| base.data() != *object)
@@ -355,6 +411,8 @@ async fn read_all<T: DeserializeOwned>(
     let reads = stream::iter(objects)
         .map(|object| async move { (object, documents::read(bucket, &object.key(name)).await) });
     let (mut reads, mut found) = (reads.buffered(CONCURRENT_READS), Vec::new());
+
+    // Any other failure ends the load: a base that could not be read must not look absent.
     while let Some((object, read)) = reads.next().await {
         match read {
             Ok(document) => found.extend(document.map(|document| (object, document))),

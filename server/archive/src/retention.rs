@@ -43,9 +43,9 @@ pub struct Policy {
 /// Why nothing is deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Suspended {
-    #[error("the last proof failed")]
+    #[error("the last restore test failed")]
     ProofFailed,
-    #[error("no base has passed a proof yet")]
+    #[error("no base snapshot has passed a restore test yet")]
     NothingProved,
 }
 

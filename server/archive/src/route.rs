@@ -158,11 +158,13 @@ impl Catalogue {
                     Some((next, _)) if next.name() != timeline.name() => {
                         format!("it lies in a gap ({})", next.about.reason)
                     }
-                    Some(_) => "it lies between two bases, without their segments".to_owned(),
+                    Some(_) => {
+                        "it lies between two base snapshots, without their segments".to_owned()
+                    }
                     None => "it is after the archive's end".to_owned(),
                 }),
-            (None, None, Some(_)) => "it is before the archive's oldest base".to_owned(),
-            (None, None, None) => "no base leads to it".to_owned(),
+            (None, None, Some(_)) => "it is before the archive's oldest base snapshot".to_owned(),
+            (None, None, None) => "no base snapshot leads to it".to_owned(),
         };
         let point = match goal {
             Goal::Time(time) => Point::Time(time),

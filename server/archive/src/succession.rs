@@ -109,7 +109,7 @@ impl Catalogue {
     pub fn latest(&self) -> Result<&Timeline, Error> {
         match self.candidates()[..] {
             [] => {
-                let why = vec![format!("{} has no complete base", self.uri)];
+                let why = vec![format!("{} has no complete base snapshot", self.uri)];
                 Err(Error::Refused([why, self.problems()].concat().join("; ")))
             }
             [only] => Ok(only),
