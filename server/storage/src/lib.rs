@@ -26,6 +26,7 @@ pub mod error;
 mod files;
 mod history;
 mod index_file;
+pub mod invariant;
 pub mod lock;
 pub mod mvcc;
 pub mod observer;

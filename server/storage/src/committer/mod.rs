@@ -28,7 +28,6 @@ use ballast_api::mvccpb::KeyValue;
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, RwLock};
 
-use crate::LogPosition;
 use crate::activity::{Activity, WorkingThread};
 use crate::backend::{Batch, Engine, EngineSize};
 use crate::clock;
@@ -41,6 +40,7 @@ use crate::runner::Wait;
 use crate::schema::Table;
 use crate::sums::Sums;
 use crate::unsynced;
+use crate::{LogPosition, assert_in_tests};
 
 mod encode;
 mod tracker;
@@ -256,11 +256,15 @@ impl Committer {
         if state.is_stopped() {
             return state.pushed;
         }
+        state.assert_is_next(&pending);
+
         let overhead = self.size().write_overhead;
         let was_small = (state.bytes as u64) < overhead;
         state.bytes += pending.bytes + ENTRY_OVERHEAD_BYTES;
         state.ops += pending.op_count();
         state.queue.push_back(Arc::new(pending));
+
+        // The committer sleeps until the batch is due, and is woken only if that time changes.
         let is_first = state.since.is_none();
         if is_first {
             state.since = Some(clock::now());
@@ -268,6 +272,7 @@ impl Committer {
         let is_due_sooner = was_small && state.bytes as u64 >= overhead;
         let wake = is_first || is_due_sooner || state.is_full(self.limits.batch_limit);
         let pushed = state.pushed;
+
         // Unlock before waking: the woken thread could get the lock and then wait for a core while
         // holding it.
         drop(state);
@@ -493,10 +498,12 @@ impl Committer {
                 return Err(state.stopped_error());
             }
         }
+
         let is_removal = |op: &&(Bytes, Option<Bytes>)| op.1.is_none() && Table::Key.has(&op.0);
         let removals = batch.ops.iter().filter(is_removal);
         let removals: Vec<_> = removals.map(|(key, _)| &key[..]).collect();
         self.index_file.lock().remove(&removals);
+
         let engine = self.engine();
         let started = clock::now();
         let written = if lazily {
@@ -511,6 +518,7 @@ impl Committer {
             unsynced::mark_unsynced(dir);
         }
         written?;
+
         self.observer().committed(started.elapsed());
         self.size.store(Arc::new(engine.size()?));
         if let Some(tracker) = tracker {
@@ -529,11 +537,16 @@ impl Committer {
         if entries.is_empty() {
             return true;
         }
+
+        // The records are listed under the same lock, so that a defragmentation finds the index
+        // file and the engine in step.
         let batch = encode::batch_of(&entries);
         let mut writing = self.writing.lock();
         let written = self.write(&mut writing, &batch, false);
         let written = written.map(|()| self.list_records(&batch));
         drop(writing);
+
+        // The entries leave the overlay only now, so a reader always finds them in one place.
         match written {
             Ok(()) => self.finish(&entries),
             Err(error) => self.fail(error),
@@ -569,6 +582,9 @@ impl Committer {
             if state.stopped || state.failure.is_some() {
                 return None;
             }
+
+            // After a power cut the engine must not be ahead of the log. So even a close leaves out
+            // the entries that the log has not synced.
             let allowed = state.allowed();
             if allowed == 0 {
                 if state.closing {
@@ -582,6 +598,8 @@ impl Committer {
                 state.awaits_log_sync = false;
                 continue;
             }
+
+            // Waiting loses nothing, since the log has the entries, and it saves syncs.
             let urgent = wait == Wait::No
                 || state.closing
                 || state.wanted > state.written
@@ -597,16 +615,30 @@ impl Committer {
         }
     }
 
+    /// Takes the entries of a synced batch off the queue, and reports them as durable.
     fn finish(&self, entries: &[Arc<Pending>]) {
         let mut state = self.state.lock();
         for entry in entries {
-            state.queue.pop_front();
+            let oldest = state.queue.pop_front();
+            assert_in_tests!(
+                oldest.is_some_and(|oldest| Arc::ptr_eq(&oldest, entry)),
+                "entries reach the engine in order: {:?} was not the oldest",
+                entry.position
+            );
             state.bytes -= entry.bytes + ENTRY_OVERHEAD_BYTES;
             state.ops -= entry.op_count();
             state.durable = entry.position;
         }
         state.written += entries.len() as u64;
         state.since = (!state.queue.is_empty()).then(clock::now);
+        assert_in_tests!(
+            !state.queue.is_empty() || (state.bytes == 0 && state.ops == 0),
+            "an empty queue takes no room: it counts {} bytes and {} writes",
+            state.bytes,
+            state.ops
+        );
+
+        // The callbacks run without the lock, so they may call the committer.
         let flushed = state
             .flushes
             .partition_point(|(upto, _)| *upto <= state.written);
@@ -621,6 +653,30 @@ impl Committer {
 }
 
 impl State {
+    /// Asserts the order on which replay and the overlay's searches rely.
+    fn assert_is_next(&self, next: &Pending) {
+        // Offline commands and a forced start write at the position that is already applied.
+        let newest = self.queue.back();
+        let position = newest.map_or(self.durable, |newest| newest.position);
+        assert_in_tests!(
+            next.position.index >= position.index,
+            "the applied position never falls: {:?} follows {position:?}",
+            next.position
+        );
+
+        let (revision, rise) = (next.revision, i64::from(!next.records.is_empty()));
+        assert_in_tests!(
+            newest.is_none_or(|newest| revision == newest.revision + rise),
+            "only an entry with records takes a revision, and the next one: it has {revision}"
+        );
+
+        let mut records = (0..).zip(&next.records);
+        assert_in_tests!(
+            records.all(|(sub, record)| record.revision == Revision::new(revision, sub)),
+            "the records of revision {revision} are numbered from 0"
+        );
+    }
+
     fn is_stopped(&self) -> bool {
         self.failure.is_some() || self.stopped
     }

@@ -157,6 +157,7 @@ impl Store {
         let next = old.next(shared.options.engine);
         let before = shared.sizes();
         let (compacted, was_compacting) = (self.view().compact_revision(), self.is_compacting());
+
         shared.committer.observer().defragmenting();
         let result = shared.rewrite(next, pace);
         shared.committer.observer().defragmented(started.elapsed());
@@ -164,6 +165,7 @@ impl Store {
         shared
             .committer
             .between_batches(|tracker, _| *tracker = None);
+
         let dir = &shared.options.dir;
         let is_released = match result {
             Ok(is_released) => is_released,
@@ -172,6 +174,8 @@ impl Store {
                 return Err(error);
             }
         };
+
+        // Freeing a file in steps shortens it, which a remaining reader must not see.
         *shared.database.lock() = next;
         let removed = if is_released {
             current::remove_slowly(dir, old, |time| {
@@ -183,6 +187,7 @@ impl Store {
         if let Err(error) = removed {
             tracing::warn!(%error, "failed to remove the old database; the next start removes it");
         }
+
         Ok(DefragReport {
             before,
             after: shared.sizes(),
@@ -206,10 +211,13 @@ impl Shared {
         space::check(dir, self.sizes().copy_bytes() + decompressed)?;
         let path = name.unpublished_path(dir);
         let fresh = name.kind.open(&path, self.options.engine_cache_bytes)?;
+
+        // Tracking starts before the copy, so no write falls between the two.
         let old = self.committer.between_batches(|tracker, _| {
             *tracker = Some(ChangeTracker::default());
             self.committer.engine()
         });
+
         // Copy only up to the current revision, or a faster writer would be chased forever; later
         // records are tracked. Take the writer lock because a transaction can reach the old
         // database before its revision is published.
@@ -222,11 +230,15 @@ impl Shared {
         self.copy(&*old, &*fresh, (b"", &upto), pace)?;
         self.copy(&*old, &*fresh, (&after_records, &[RESERVED_PREFIX]), pace)?;
         self.finish_phase(DefragPhase::CatchUp);
+
+        // The committer waits from the last catch-up to the swap, so both databases are equal.
         let mut left = self.converge(&*old, &*fresh, pace)?;
         self.committer.between_batches(|tracker, swap| {
             left.extend(take(tracker, dir)?);
             self.catch_up(&*old, &*fresh, &left, Pace::Urgent)?;
             self.check_copy(&*old, &*fresh)?;
+
+            // This write is synced, so the whole copy is durable before CURRENT names it.
             let key = Bytes::from(Table::Meta.key(meta::FORMAT));
             let switch = old.get(&Table::Auth.key(auth::ENABLED))?;
             let format = declared_format(name.kind.format(), switch.as_deref() == Some(auth::ON));
@@ -240,6 +252,7 @@ impl Shared {
             Ok::<_, StorageError>(())
         })?;
         self.finish_phase(DefragPhase::CleanUp);
+
         // The last close of the old file frees gigabytes at once. Wait for readers, so that this
         // cost does not fall on a read.
         let deadline = crate::clock::now() + READERS_WAIT_MAX;

@@ -138,11 +138,14 @@ impl Store {
         let _one_at_a_time = shared.defragmenting.lock();
         shared.check_current()?;
         let started = crate::clock::now();
+
         let Some((receiver, loader)) = received.parts.take() else {
             return Ok(());
         };
         let (file, streamed) = receiver.finish()?;
         check_position(&file, options.applied)?;
+
+        // The data is the sender's, but the identity stays this member's.
         let own = |name: &[u8]| shared.small.lock().get(&Table::Meta.key(name)[..]).cloned();
         let mut more = vec![
             (meta::APPLIED, encode_position(options.applied).into()),
@@ -157,6 +160,8 @@ impl Store {
         if !received.may_lower_revision {
             check_revision(dir, report.revision, shared.newest.load().revision)?;
         }
+
+        // The log may be purged up to the snapshot only once CURRENT durably names it.
         let old = *shared.database.lock();
         let next = old.next(received.kind);
         current::remove_database(dir, next)?; // left over from an earlier attempt
@@ -169,6 +174,10 @@ impl Store {
             return Err(error);
         }
         shared.superseded.store(true, Ordering::Release);
+        shared
+            .installed_index
+            .store(options.applied.index, Ordering::Release);
+
         tracing::info!(
             applied = options.applied.index,
             revision = report.revision,

@@ -8,9 +8,10 @@
 //!
 //! etcd: `restore` in server/storage/mvcc/kvstore.go.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use std::thread::JoinHandle;
 
 use arc_swap::ArcSwap;
@@ -65,6 +66,7 @@ impl Store {
             Some(loaded) if loaded.written == engine.tally()? => loaded,
             _ => Loaded::read(&*engine, &path)?,
         };
+
         let small = found.small.under(b"");
         let live_bytes = records.tally.bytes.cast_signed()
             + small.map(|(k, v)| (k.len() + v.len()) as i64).sum::<i64>();
@@ -84,6 +86,7 @@ impl Store {
             batch_interval: options.batch_interval,
             batch_limit: options.batch_limit,
         };
+
         tracing::info!(
             revision,
             compact_revision,
@@ -93,6 +96,7 @@ impl Store {
             took = ?started.elapsed(),
             "opened the database"
         );
+
         let shared = Arc::new(Shared {
             committer: Committer::new(engine, found.applied, limits).with_marker_dir(&options.dir),
             newest: ArcSwap::from_pointee(Keyspace {
@@ -115,10 +119,12 @@ impl Store {
             defragmenting: Mutex::default(),
             defrag_progress: Mutex::default(),
             superseded: AtomicBool::default(),
+            installed_index: AtomicU64::default(),
             is_receiving: Arc::default(),
             database: Mutex::new(database),
             options,
         });
+
         if found.applied.index <= 1 && records.listed.is_some() && records.unlisted.is_none() {
             shared.hash_index_file(&path);
         }
@@ -127,6 +133,7 @@ impl Store {
         if found.scheduled > found.finished {
             shared.resume_compaction(found.scheduled);
         }
+
         // An offline command checks what it reads, and ends soon.
         let scrub = scrub.filter(|_| shared.serves_clients());
         Self::start_threads(shared, runner, records.sums, scrub)
@@ -142,7 +149,7 @@ impl Store {
             .start("committer", Box::new(CommitterWorker(Arc::clone(&shared))))
             .map_err(|e| StorageError::io("start a thread for", &shared.options.dir, e))?;
         let mut threads = vec![spawn("compaction", &shared, |shared| {
-            shared.run_compactions(sums, scrub);
+            shared.fail_on_panic("compaction", || shared.run_compactions(sums, scrub));
         })?];
         threads.extend(committer);
         let threads = Mutex::new(threads);
@@ -151,6 +158,16 @@ impl Store {
 }
 
 impl Shared {
+    /// Runs a thread's loop. A panic fails the store, whose callers would otherwise wait for ever.
+    fn fail_on_panic(&self, thread: &str, run: impl FnOnce()) {
+        if catch_unwind(AssertUnwindSafe(run)).is_err() {
+            let source = std::io::Error::other(format!("the {thread} thread panicked"));
+            let error = StorageError::io("write the database in", &self.options.dir, source);
+            self.committer.fail(error);
+            self.compact_queue.stop();
+        }
+    }
+
     fn resume_compaction(&self, revision: i64) {
         tracing::info!(revision, "resuming a scheduled compaction");
         // Passing `revision` as the previous revision discards the hash: over partly compacted
@@ -166,6 +183,14 @@ struct CommitterWorker(Arc<Shared>);
 impl Worker for CommitterWorker {
     fn step(&mut self, wait: Wait) -> bool {
         self.0.committer.step(wait)
+    }
+
+    fn run(&mut self) {
+        let shared = &self.0;
+        shared.fail_on_panic(
+            "committer",
+            || while shared.committer.step(Wait::ForWork) {},
+        );
     }
 }
 

@@ -17,7 +17,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
 use arc_swap::ArcSwap;
@@ -172,6 +172,8 @@ pub(super) struct Shared {
     pub(super) defrag_progress: Mutex<Option<DefragProgress>>,
     /// Another database has replaced this store's as the live one (install.rs).
     pub(super) superseded: AtomicBool,
+    /// The applied index of the snapshot that has replaced it, or 0.
+    pub(super) installed_index: AtomicU64,
     /// Whether a snapshot is being received or installed.
     pub(super) is_receiving: Arc<AtomicBool>,
     /// The live database.
@@ -201,9 +203,16 @@ impl Store {
         *self.shared.applied.lock()
     }
 
-    /// The last entry whose effects are synced in the engine: the log may be purged up to here.
+    /// The last entry whose effects are synced in the engine.
     pub fn durable(&self) -> LogPosition {
         self.shared.committer.durable()
+    }
+
+    /// The index up to which the log may be purged, because the next open needs none of it. That
+    /// is [`Self::durable`], unless a snapshot has replaced this store's database.
+    pub fn purgeable_index(&self) -> u64 {
+        let installed = self.shared.installed_index.load(Ordering::Acquire);
+        self.durable().index.max(installed)
     }
 
     /// Reports that the local log is synced up to `index`. The committer writes no later entry.

@@ -15,7 +15,6 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::MutexGuard;
 use prost::Message;
 
-use crate::LogPosition;
 use crate::committer::{Pending, PendingRecord};
 use crate::error::{MvccError, ReadError, StorageError};
 use crate::mvcc::compact::{CompactJob, Compaction};
@@ -24,6 +23,11 @@ use crate::mvcc::read::{self, RangeOptions, RangeResult, ReadStop, Span, View};
 use crate::mvcc::store::{Event, EventKind, Keyspace, Shared};
 use crate::revision::{REVISION_BYTES, Revision};
 use crate::schema::{FORMAT_VERSION, Table, auth, declared_format, meta};
+use crate::{LogPosition, assert_in_tests};
+
+/// An estimate of a pending record's memory besides its key and value: the `KeyValue`, its `Arc`
+/// and the `PendingRecord`.
+const RECORD_OVERHEAD_BYTES: usize = 160;
 
 /// The writes of one log entry. Nothing changes without [`Self::commit`]. A failed request must
 /// still commit an empty transaction, to advance the applied position.
@@ -64,10 +68,11 @@ pub struct Committed {
 impl<'a> WriteTxn<'a> {
     pub(super) fn new(shared: &'a Arc<Shared>, at: LogPosition) -> Self {
         let writer = shared.writer.lock();
-        debug_assert!(
+        assert_in_tests!(
             at.index >= shared.applied.lock().index,
-            "an entry is applied once"
+            "entries are applied in order: {at:?} comes too late"
         );
+
         let keyspace = Keyspace::clone(&shared.newest.load());
         Self {
             shared,
@@ -117,6 +122,9 @@ impl<'a> WriteTxn<'a> {
     pub fn put(&mut self, key: Bytes, value: Bytes, lease: i64) -> Result<Touched, StorageError> {
         let (key, value) = compact_copy(&key, &value);
         let revision = self.next_revision();
+
+        // One walk of the tree finds the old record and adds the new one. After a tombstone the key
+        // begins again, at version 1.
         let mut prev = None;
         let mut old_lease = 0;
         let mut written = None;
@@ -150,6 +158,7 @@ impl<'a> WriteTxn<'a> {
             };
             successor(old, head, lease)
         });
+
         let kv = written.expect("upsert calls its change");
         self.push_record(EventKind::Put, revision, kv.clone(), kv, prev);
         Ok(Touched { key, old_lease })
@@ -179,6 +188,7 @@ impl<'a> WriteTxn<'a> {
             ..KeyValue::default()
         };
         let bytes = stored.encoded_len();
+
         let mut prev = None;
         let mut old_lease = 0;
         self.keyspace.tree.upsert(&key, |old| {
@@ -201,7 +211,11 @@ impl<'a> WriteTxn<'a> {
             };
             successor(old, head, 0)
         });
+
+        // The engine's key is the table's prefix, the revision and the tombstone's mark.
         self.live_bytes += (1 + REVISION_BYTES + 1 + bytes) as i64;
+
+        // As in etcd, the event has the revision, and the stored tombstone does not.
         let event_kv = KeyValue {
             mod_revision: revision.main,
             ..stored.clone()
@@ -266,6 +280,8 @@ impl<'a> WriteTxn<'a> {
                 current: self.keyspace.revision,
             });
         }
+
+        // With this row, the next open resumes a compaction that a crash has interrupted.
         self.table_put(
             Table::Meta,
             meta::SCHEDULED_COMPACT,
@@ -277,29 +293,43 @@ impl<'a> WriteTxn<'a> {
         Ok(compaction)
     }
 
-    /// Publishes the view and hands the batch, with its log position, to the committer.
+    /// The memory that the writes take while they wait for the engine.
+    fn pending_bytes(&self) -> usize {
+        let records = (self.records.iter())
+            .map(|record| record.kv.key.len() + record.kv.value.len() + RECORD_OVERHEAD_BYTES);
+        let rows =
+            (self.ops.iter()).map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
+        records.chain(rows).sum()
+    }
+
+    /// Hands the writes, with their log position, to the committer, and then publishes the view.
     pub fn commit(self) -> Committed {
         let shared = self.shared;
         let revision = self.keyspace.revision;
+        assert_in_tests!(
+            revision == shared.newest.load().revision + i64::from(!self.events.is_empty()),
+            "only a transaction with events takes a revision, and the next one: it has {revision}"
+        );
+        assert_in_tests!(
+            self.keyspace.compact_revision <= revision,
+            "no future revision is compacted: {} is, at {revision}",
+            self.keyspace.compact_revision
+        );
+
+        // The small tables come first, because the batch records the size after this entry.
+        let live_bytes = self.live_bytes + shared.apply_small(&self.ops);
+        shared.cursors.note(&self.ops);
+        shared.live_bytes.fetch_add(live_bytes, Ordering::Relaxed);
+
+        // The committer gets the records before any view names them. The caches may drop a record
+        // at any time, and a reader that finds it nowhere reports damage.
         let puts: Vec<(Revision, Arc<KeyValue>)> = self
             .records
             .iter()
             .filter(|record| !record.tombstone)
             .map(|record| (record.revision, Arc::clone(&record.kv)))
             .collect();
-        let live_bytes = self.live_bytes + shared.apply_small(&self.ops);
-        shared.cursors.note(&self.ops);
-        shared.live_bytes.fetch_add(live_bytes, Ordering::Relaxed);
-        let bytes = self
-            .records
-            .iter()
-            .map(|r| r.kv.key.len() + r.kv.value.len() + 160)
-            .sum::<usize>()
-            + self
-                .ops
-                .iter()
-                .map(|(k, v)| k.len() + v.as_ref().map_or(0, Bytes::len))
-                .sum::<usize>();
+        let bytes = self.pending_bytes();
         let number = shared.committer.push(Pending {
             position: self.at,
             revision,
@@ -308,6 +338,8 @@ impl<'a> WriteTxn<'a> {
             ops: self.ops,
             bytes,
         });
+
+        // Readers and watchers mostly ask for what was just written.
         for (revision, kv) in puts {
             shared.values.insert(revision, kv);
         }
@@ -315,12 +347,17 @@ impl<'a> WriteTxn<'a> {
         if !events.is_empty() {
             shared.values.remember(revision, &events);
         }
+
+        // The position follows the view, so a reader that sees the position also sees the writes.
         let keyspace = Arc::new(self.keyspace);
         shared.newest.store(Arc::clone(&keyspace));
         *shared.applied.lock() = self.at;
+
+        // A compaction starts last, when new views already refuse the revisions that it deletes.
         if let Some(job) = self.compact {
             shared.compact_queue.push(job.after(number));
         }
+
         Committed {
             revision,
             events,

@@ -5,7 +5,8 @@
 //!
 //! Promises: Ok in a callback means that the record and all earlier ones are synced. The next open
 //! finds every acknowledged record, or fails with file and offset (`wal/recover.rs`). Nothing is
-//! acknowledged after a failed write or sync.
+//! acknowledged after a failed write or sync. The log has no gaps, its term never falls, and a
+//! truncation cuts no committed entry: a caller that asks otherwise panics before anything changes.
 //!
 //! Not here: what an entry means and when to purge (`server/src/consensus/raft`).
 //!
@@ -35,15 +36,17 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 pub use record::{Identity, WalEntry, WalVote};
 pub use recover::{COPY_ADVICE, LogFacts, inspect, inspect_copy, refuse_newer};
 
-use crate::LogPosition;
 use crate::error::StorageError;
 use crate::lock::Lock;
 use crate::runner::{Runner, Threads};
+use crate::{LogPosition, assert_always, assert_in_tests};
 use record::{ENTRY_FIXED_BYTES, Record, Unreadable, record_bytes};
 use segment::Segment;
 
 /// The size of a segment, as in etcd.
 pub const SEGMENT_BYTES: u64 = 64 << 20;
+/// What a vote, a truncation or a purge counts towards the size of its group.
+const SMALL_RECORD_BYTES: usize = 64;
 
 /// Called once when the record is synced, or with an error if it never will be.
 pub type Done = Box<dyn FnOnce(Result<(), Arc<StorageError>>) + Send>;
@@ -180,6 +183,25 @@ impl State {
         (slot < self.entries.len()).then_some(slot)
     }
 
+    /// The index of the last committed entry, or 0 if that entry is not in the log. The term must
+    /// match too: up to release 0.4.0, a rebuild kept the commit position of the abandoned entries.
+    fn committed_entry(&self) -> u64 {
+        match self.slot(self.committed.index) {
+            Some(slot) if self.entries[slot].term == self.committed.term => self.committed.index,
+            _ => 0,
+        }
+    }
+
+    /// Forgets the entries after `index`, and returns the new end of the log.
+    fn cut_after(&mut self, index: u64) -> LogPosition {
+        let keep = index.saturating_sub(self.purged.index) as usize;
+        self.entries.truncate(keep);
+        while let Some(gone) = self.cache.pop_back_if(|entry| entry.position.index > index) {
+            self.cache_bytes -= gone.payload.len();
+        }
+        self.last()
+    }
+
     /// Evicts the oldest cached entries down to `bytes_max`, but never an unwritten one.
     fn shrink_cache(&mut self, bytes_max: usize) {
         while self.cache_bytes > bytes_max || self.cache.len() > self.entries.len() {
@@ -279,11 +301,25 @@ impl Wal {
     /// `done` is called with Ok.
     pub fn append(&self, entries: Vec<WalEntry>, done: Done) {
         let mut state = self.shared.state.lock();
-        let next = state.last().index + 1;
+
+        // Recovery takes a gap for damage, so a log with one would never open again.
+        let mut previous = state.last();
+        for &WalEntry { position, .. } in &entries {
+            assert_always!(
+                position.index == previous.index + 1,
+                "a log has no gaps: {position:?} follows {previous:?}"
+            );
+            assert_in_tests!(
+                position.term >= previous.term,
+                "terms never fall along the log: {position:?} follows {previous:?}"
+            );
+            previous = position;
+        }
+
+        // Until the writer has given an entry its place, readers find it in the cache.
         let mut bytes = 0;
-        let serial = state.serial;
-        for (next, entry) in (next..).zip(&entries) {
-            assert_eq!(entry.position.index, next, "a log has no gaps");
+        let first_serial = state.serial;
+        for entry in &entries {
             bytes += record_bytes(ENTRY_FIXED_BYTES + entry.payload.len());
             let serial = state.serial;
             state.serial += 1;
@@ -295,13 +331,34 @@ impl Wal {
             state.cache_bytes += entry.payload.len();
             state.cache.push_back(entry.clone());
         }
-        self.enqueue(state, Job::Entries(entries, serial), bytes, Some(done));
+
+        self.enqueue(
+            state,
+            Job::Entries(entries, first_serial),
+            bytes,
+            Some(done),
+        );
     }
 
+    /// Replaces the vote, with one of the same term or a later one.
     pub fn save_vote(&self, vote: WalVote, done: Done) {
         let mut state = self.shared.state.lock();
+
+        // A member that forgets a vote can help to elect two leaders in one term. Within a term
+        // the vote changes only to the candidate that has won.
+        let saved = state.vote.unwrap_or_default();
+        assert_always!(
+            vote.term >= saved.term,
+            "the term never falls: {vote:?} follows {saved:?}"
+        );
+        let is_same_choice = saved.voted_for.is_none() || saved.voted_for == vote.voted_for;
+        assert_in_tests!(
+            vote.term > saved.term || vote.committed || is_same_choice,
+            "a member votes once in a term: {vote:?} follows {saved:?}"
+        );
+
         state.vote = Some(vote);
-        self.enqueue(state, Job::Vote(vote), 64, Some(done));
+        self.enqueue(state, Job::Vote(vote), SMALL_RECORD_BYTES, Some(done));
     }
 
     /// Records the commit index without waiting. It is written with the next group or when the log
@@ -314,17 +371,34 @@ impl Wal {
         }
     }
 
-    /// Removes the entries after `index`.
+    /// Removes the entries after `index`, none of which may be committed.
     pub fn truncate_after(&self, index: u64, done: Done) {
         let mut state = self.shared.state.lock();
-        let keep = index.saturating_sub(state.purged.index) as usize;
-        state.entries.truncate(keep);
-        while state.cache.back().is_some_and(|e| e.position.index > index) {
-            let entry = state.cache.pop_back().expect("the cache is not empty");
-            state.cache_bytes -= entry.payload.len();
+
+        // A client may have been told that a committed entry is durable.
+        let committed = state.committed_entry();
+        assert_always!(
+            index >= committed,
+            "no committed entry is cut: the cut is after {index}, and {committed} is committed"
+        );
+
+        let last = state.cut_after(index);
+        self.enqueue(state, Job::Truncate(last), SMALL_RECORD_BYTES, Some(done));
+    }
+
+    /// Removes the entries after `index`, even committed ones. It is for a member whose database
+    /// was replaced by one of another history.
+    pub fn abandon_after(&self, index: u64, done: Done) {
+        let mut state = self.shared.state.lock();
+        let last = state.cut_after(index);
+
+        // Otherwise the entries that take their place would count as committed at the next start.
+        if state.committed.index > last.index {
+            state.committed = last;
+            state.committed_unwritten = true;
         }
-        let last = state.last();
-        self.enqueue(state, Job::Truncate(last), 64, Some(done));
+
+        self.enqueue(state, Job::Truncate(last), SMALL_RECORD_BYTES, Some(done));
     }
 
     /// Removes the entries up to `upto`, which must be durable in the engine, and deletes obsolete
@@ -336,17 +410,17 @@ impl Wal {
             let gone = gone.min(state.entries.len());
             state.entries.drain(..gone);
             state.purged = upto;
-            while state
-                .cache
-                .front()
-                .is_some_and(|e| e.position.index <= upto.index)
-            {
-                let entry = state.cache.pop_front().expect("the cache is not empty");
+
+            let is_purged = |entry: &mut WalEntry| entry.position.index <= upto.index;
+            while let Some(entry) = state.cache.pop_front_if(is_purged) {
                 state.cache_bytes -= entry.payload.len();
             }
         }
+
+        // The writer deletes segments only once this record is synced. Without the record, the
+        // next open would report them as missing.
         let purged = state.purged;
-        self.enqueue(state, Job::Snapshot(purged), 64, Some(done));
+        self.enqueue(state, Job::Snapshot(purged), SMALL_RECORD_BYTES, Some(done));
     }
 
     /// Queues a job. Unlocks before waking the writer, which could otherwise get the lock while
@@ -392,14 +466,20 @@ impl Wal {
         let mut index = first;
         while index <= last {
             // Lock once per run of cached entries, and never during a file read.
-            let found = {
+            let (place, segment) = {
                 let state = self.shared.state.lock();
                 let Some(slot) = state.slot(index) else {
                     break;
                 };
+
                 let cached_from = state.entries.len() - state.cache.len();
                 if slot >= cached_from {
                     for entry in state.cache.range(slot - cached_from..) {
+                        assert_in_tests!(
+                            entry.position.index == index,
+                            "the cache is a suffix of the log: it has {:?} at {index}",
+                            entry.position
+                        );
                         let full = !out.is_empty() && bytes + entry.payload.len() > bytes_max;
                         if entry.position.index > last || full {
                             return Ok(out);
@@ -410,6 +490,8 @@ impl Wal {
                     }
                     continue;
                 }
+
+                // The handle keeps the file readable, even if a purge deletes it meanwhile.
                 let place = state.entries[slot]
                     .place
                     .expect("entries not yet written are cached");
@@ -422,7 +504,8 @@ impl Wal {
                     Arc::clone(segment.expect("an entry's segment is kept as long as the entry")),
                 )
             };
-            let entry = read_entry(&found.1, found.0, index)?;
+
+            let entry = read_entry(&segment, place, index)?;
             if !out.is_empty() && bytes + entry.payload.len() > bytes_max {
                 break;
             }

@@ -19,7 +19,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
-use crate::LogPosition;
 use crate::error::StorageError;
 use crate::files;
 use crate::runner::{Runner, Wait, Worker};
@@ -28,6 +27,7 @@ use crate::wal::record::{Encoder, FORMAT, Metadata};
 use crate::wal::segment::{self, Segment, TMP_NAME};
 use crate::wal::sidecar::{Sidecar, Synced};
 use crate::wal::{Done, Job, Place, Queued, Shared, WalOptions, WalVote};
+use crate::{LogPosition, assert_always, assert_in_tests};
 
 /// The end of the log, where the next record is written.
 pub(crate) struct Tail {
@@ -50,6 +50,8 @@ struct Writer {
     begun: Option<Work>,
     /// A mark was written that no sync has covered yet.
     mark_unsynced: bool,
+    /// The same for a group, which must not be acknowledged yet.
+    group_unsynced: bool,
     next: Option<File>,
     /// Whether the last preallocation failed, and the number of groups until the retry.
     next_failed: bool,
@@ -95,14 +97,17 @@ pub(crate) fn start(
             tail,
             begun: None,
             mark_unsynced: false,
+            group_unsynced: false,
             next: None,
             next_failed: false,
             next_retry_groups: 0,
             shared: Arc::clone(shared),
         }
     };
+
     // The previous process may have crashed before the last segment's name was durable.
     crate::dirs::sync(&dir)?;
+
     // Records that no mark covers may exist only in the page cache.
     let Tail {
         segment,
@@ -116,10 +121,12 @@ pub(crate) fn start(
     if writer.tail.sealed {
         writer.begin_segment()?;
     }
+
     // Clear the sidecar's clean flag before the segment grows, or a crash would look like damage.
     writer.write_sidecar(writer.tail.offset, false)?;
     writer.tail.sidecar.sync()?;
     writer.write_mark()?;
+
     runner
         .start("wal", Box::new(writer))
         .map_err(|error| StorageError::io("start a thread for", &dir, error))
@@ -184,6 +191,7 @@ impl Writer {
             if state.stopping {
                 return Work::End;
             }
+
             let needs_segment = self.next.is_none() && self.half_full();
             let has_deferred_work =
                 self.mark_unsynced || state.committed_unwritten || needs_segment;
@@ -202,6 +210,8 @@ impl Writer {
                 (Wait::No, false) => return Work::Nothing,
             }
         }
+
+        // All that has queued up during the last sync shares the next one.
         let mut bytes = 0;
         let mut group = Vec::with_capacity(state.queue.len().min(1024));
         while let Some(front) = state.queue.front() {
@@ -211,6 +221,8 @@ impl Writer {
             bytes += front.bytes;
             group.extend(state.queue.pop_front());
         }
+
+        // The commit position needs no sync of its own: a leader tells it again after a crash.
         if state.committed_unwritten {
             state.committed_unwritten = false;
             self.committed = state.committed;
@@ -219,6 +231,7 @@ impl Writer {
     }
 
     fn write_group(&mut self, group: &[Queued]) -> Result<Placed, StorageError> {
+        // A group is never split. Without room for a new segment, the current one grows.
         let bytes: usize = group.iter().map(|queued| queued.bytes).sum();
         let end = self.tail.offset + bytes as u64 + GROUP_EXTRA_BYTES;
         let full = end > self.shared.options.segment_bytes;
@@ -236,6 +249,12 @@ impl Writer {
             match &queued.job {
                 Job::Entries(entries, serial) => {
                     for (serial, entry) in (*serial..).zip(entries) {
+                        assert_in_tests!(
+                            entry.position.index == self.tail.last.index + 1,
+                            "entries are written in order: {:?} follows {:?}",
+                            entry.position,
+                            self.tail.last
+                        );
                         let crc_before = encoder.crc;
                         let start = encoder.out.len();
                         encoder.entry(entry);
@@ -267,6 +286,9 @@ impl Writer {
             }
         }
         encoder.committed(self.committed);
+
+        // The mark says that the group is synced, so it must not reach the disk any earlier.
+        self.group_unsynced = true;
         let observer = Arc::clone(&self.shared.options.observer);
         observer.wrote(placed.len(), encoder.out.len());
         self.write(&encoder)?;
@@ -296,6 +318,7 @@ impl Writer {
             result = segment.file.sync_data();
         });
         self.mark_unsynced = false;
+        self.group_unsynced &= result.is_err();
         result.map_err(|error| StorageError::io("sync", &segment.path, error))
     }
 
@@ -332,6 +355,12 @@ impl Writer {
     /// Records the entries' locations, deletes purged segments and runs the callbacks, in that
     /// order.
     fn publish(&mut self, placed: &Placed, group: Vec<Queued>) {
+        assert_in_tests!(
+            !self.group_unsynced || self.shared.options.unsafe_no_fsync,
+            "a group is synced before it is acknowledged"
+        );
+
+        // An entry may have been truncated during the write, and its index given to another.
         {
             let mut state = self.shared.state.lock();
             for (index, serial, place) in placed {
@@ -347,12 +376,14 @@ impl Writer {
         self.shared
             .synced_index
             .store(self.tail.last.index, Ordering::Release);
+
         if group
             .iter()
             .any(|queued| matches!(queued.job, Job::Snapshot(_)))
         {
             self.delete_segments();
         }
+
         for queued in group {
             if let Some(done) = queued.done {
                 done(Ok(()));
@@ -370,15 +401,25 @@ impl Writer {
                 && state.segments.len() > keep.max(1)
                 && state.segments[1].metadata.previous.index <= self.purged.index
             {
+                // The segments' headers have chosen this one. The entries' own places must agree.
+                let oldest = state.segments[0].metadata.sequence;
+                let needed = state.entries.front().and_then(|entry| entry.place);
+                assert_always!(
+                    needed.is_none_or(|place| place.sequence > oldest),
+                    "only purged segments are deleted: {oldest} would go, but {needed:?} is needed"
+                );
                 gone.extend(state.segments.pop_front());
             }
         }
+
+        // The oldest goes first, because recovery takes a gap between segments for damage.
         for segment in &gone {
             // A leftover segment is deleted by the first purge after a restart.
             if let Err(error) = std::fs::remove_file(&segment.path) {
                 tracing::warn!(path = %segment.path.display(), %error, "failed to purge WAL file; check the directory's permissions");
             }
         }
+
         if !gone.is_empty() {
             // Free the blocks on another thread, so that appends do not wait. If the spawn fails,
             // dropping the files frees them at once.
@@ -475,6 +516,8 @@ impl Writer {
             Some(file) => file,
             None => segment::prepare(&options.dir, options.segment_bytes)?,
         };
+
+        // The position and the checksum chain the segments, so recovery notices a foreign one.
         let metadata = Metadata {
             format: FORMAT,
             identity: options.identity,
@@ -489,6 +532,7 @@ impl Writer {
             purged: self.purged,
         };
         let (segment, offset, crc) = begin(options, file, metadata, &beginning)?;
+
         self.tail.segment = Arc::clone(&segment);
         self.tail.offset = offset;
         self.tail.crc = crc;
@@ -554,6 +598,8 @@ pub(crate) fn begin(
     if let Some(vote) = &beginning.vote {
         encoder.vote(vote);
     }
+
+    // The file gets its name after the sync, so a segment always has a whole beginning.
     let tmp = options.dir.join(TMP_NAME);
     file.write_all_at(&encoder.out, 0)
         .map_err(|error| StorageError::io("write", &tmp, error))?;
@@ -565,6 +611,7 @@ pub(crate) fn begin(
     ));
     std::fs::rename(&tmp, &path).map_err(|error| StorageError::io("rename", &tmp, error))?;
     crate::dirs::sync(&options.dir)?;
+
     let offset = encoder.out.len() as u64;
     let segment = Arc::new(Segment {
         path,

@@ -36,6 +36,7 @@ use crate::mvcc::sweep::{Garbage, Sweep};
 use crate::revision::Revision;
 use crate::schema::{Table, meta};
 use crate::sums::Sums;
+use crate::{assert_always, assert_in_tests};
 
 /// Keys pruned per step. A step blocks transactions for about 0.1 ms.
 const KEYS_PER_STEP: usize = 64;
@@ -299,8 +300,17 @@ impl Shared {
     /// Runs compactions, oldest first, as one.
     fn compact(&self, jobs: &[CompactJob], sums: &mut Sums) -> Result<(), StorageError> {
         let newest = jobs.last().expect("the queue gives at least one job");
+        assert_in_tests!(
+            jobs.is_sorted_by_key(|job| job.revision),
+            "compactions run in the order of their revisions: {jobs:?}"
+        );
         let started = crate::clock::now();
+
+        // The compact revision must be durable before any record goes. Otherwise the store would
+        // offer revisions after a crash that it no longer has.
         self.committer.wait_written(newest.after)?;
+
+        // The index is pruned first, so that no new view names a record that is being deleted.
         let index_started = crate::clock::now();
         let mut garbage = Vec::new();
         for (number, job) in (0..).zip(jobs) {
@@ -311,6 +321,8 @@ impl Shared {
         self.committer
             .observer()
             .index_compacted(index_started.elapsed());
+
+        // The records go at low priority. The pruning could not, because it blocks transactions.
         self.wait_for_cursors(newest.revision)?;
         let records = garbage.len();
         sums.0.extend(self.committer.take_sums().0);
@@ -326,6 +338,7 @@ impl Shared {
             self.committer.index_file().lock().sync();
             Ok::<_, StorageError>(hashes)
         })?;
+
         for hash in &hashes {
             self.hashes.finish(*hash);
         }
@@ -371,6 +384,7 @@ impl Shared {
                 .collect();
             self.compact_keys(revision, &keys, &mut dropped);
             dropped.drain(..).for_each(&mut gone);
+
             let Some((next, _)) = walk.next() else { break };
             next.clone_into(&mut from);
             if steps % STEPS_PER_PAUSE == 0 {
@@ -385,17 +399,25 @@ impl Shared {
         if keys.is_empty() {
             return;
         }
+
+        // The keys were chosen without the lock, so each is looked up again in the newest index.
         let writer = self.writer.lock();
         let mut keyspace = Keyspace::clone(&self.newest.load());
         for key in keys {
             let Some(index) = keyspace.tree.get(key) else {
                 continue;
             };
-            match index.compact(revision, dropped) {
+            let left = index.compact(revision, dropped);
+            assert_in_tests!(
+                left.as_ref().and_then(|left| left.keep(revision)) == index.keep(revision),
+                "a compaction keeps what is visible at {revision}: {index:?} became {left:?}"
+            );
+            match left {
                 Some(left) => keyspace.tree.upsert(key, |_| left),
                 None => drop(keyspace.tree.remove(key)),
             }
         }
+
         self.newest.store(Arc::new(keyspace));
         // A plain unlock would let the next step retake the lock first and starve writes.
         MutexGuard::unlock_fair(writer);
@@ -424,11 +446,17 @@ impl Shared {
             let mut batch = Batch::default();
             let mut freed = 0;
             for (key, digest) in sweep.found.drain(..limit.min(sweep.found.len())) {
+                let record = Revision::from_bytes(&key[1..]);
+                assert_always!(
+                    record.is_some_and(|(written, _)| written.main <= revision),
+                    "a compaction deletes nothing after its revision: {record:?}, at {revision}"
+                );
                 freed += (key.len() as u64 + digest.len) as i64;
                 batch.delete_known(key, digest);
             }
             self.live_bytes.fetch_sub(freed, Ordering::Relaxed);
 
+            // The last batch is synced, and with it all lazy ones before it.
             if sweep.is_done() {
                 batch.put(finished_key.clone(), finished.clone());
                 self.committer.write_now(&batch, false)?;

@@ -125,3 +125,45 @@ fn a_lost_record_beside_the_garbage_stops_the_store() {
     assert!(error.contains("missing or changed"), "{error}");
     assert!(store.failure().is_some());
 }
+
+#[test]
+#[should_panic(expected = "broken invariant: a compaction deletes nothing after its revision")]
+fn a_record_after_the_compact_revision_is_not_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    put(&store, "key", "of revision 2");
+    put(&store, "key", "of revision 3");
+    store.flush().unwrap();
+
+    let mut sums = store.shared.committer.take_sums();
+    let garbage = vec![Garbage::new(Revision::new(3, 0), 0)];
+    let mut sweep = Sweep::new(&mut sums, garbage, [(-1, 2)].into_iter());
+    store.shared.compact_records(2, &mut sweep).unwrap();
+}
+
+/// Panics in the thread of this name, when that thread reports its work.
+#[derive(Debug)]
+struct PanicsIn(&'static str);
+
+impl StoreObserver for PanicsIn {
+    fn committed(&self, _: Duration) {
+        assert_ne!(std::thread::current().name(), Some(self.0));
+    }
+}
+
+#[test]
+fn a_panic_of_either_thread_fails_the_store_and_its_waiters() {
+    for thread in ["committer", "compaction"] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        store.set_observer(Arc::new(PanicsIn(thread)));
+        put(&store, "key", "value");
+
+        compact(&store, 2).wait().unwrap_err();
+        let error = store.close().unwrap_err().to_string();
+        assert!(
+            error.contains(&format!("the {thread} thread panicked")),
+            "{error}"
+        );
+    }
+}

@@ -1,6 +1,7 @@
 //! Tests the log's operations: append, read, truncate, purge, group commit and failure.
 
 mod damage;
+mod invariants;
 mod newer;
 
 use std::collections::BTreeMap;
@@ -50,9 +51,10 @@ fn wait(call: impl FnOnce(Done)) -> Result<(), Arc<StorageError>> {
 }
 
 fn append(wal: &Wal, indexes: std::ops::RangeInclusive<u64>, bytes: usize) {
+    let term = wal.last().term.max(1);
     for index in indexes {
         let payload = vec![index as u8; bytes];
-        wait(|done| wal.append(vec![entry(index, 1, payload)], done)).unwrap();
+        wait(|done| wal.append(vec![entry(index, term, payload)], done)).unwrap();
     }
 }
 
@@ -512,6 +514,7 @@ enum Op {
     Append(Vec<u16>),
     Truncate(u8),
     Purge(u8),
+    /// Raises the term by this much.
     Vote(u64),
     Reopen,
     /// Kills the log, then truncates or corrupts its unsynced part.
@@ -526,7 +529,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
         6 => prop::collection::vec(0u16..600, 1..6).prop_map(Op::Append),
         1 => any::<u8>().prop_map(Op::Truncate),
         1 => any::<u8>().prop_map(Op::Purge),
-        1 => any::<u64>().prop_map(Op::Vote),
+        1 => (1u64..1 << 58).prop_map(Op::Vote),
         1 => Just(Op::Reopen),
         1 => (prop::collection::vec(any::<u8>(), 0..40), 0u16..300)
             .prop_map(|(garbage, cut)| Op::TornKill { garbage, cut }),
@@ -580,8 +583,9 @@ proptest! {
                     model.purged = upto;
                     wait(|done| wal.purge(LogPosition { index: upto, term: upto_term }, done)).unwrap();
                 }
-                Op::Vote(term) => {
-                    let new = WalVote { term, voted_for: Some(term ^ 1), committed: term % 2 == 0 };
+                Op::Vote(rise) => {
+                    let term = wal.vote().map_or(0, |vote| vote.term) + rise;
+                    let new = WalVote { term, voted_for: Some(term ^ 1), committed: term.is_multiple_of(2) };
                     wait(|done| wal.save_vote(new, done)).unwrap();
                     vote = Some(new);
                 }
