@@ -321,6 +321,8 @@ fn failure_place(mut suite: Command, server: &Path, unit: &str) -> Result<Option
     let (reader, writer) = std::io::pipe()?;
     let mut child = suite
         .env("BALLAST_BIN", server)
+        // The suite must find the bug, and not the server's own assertions.
+        .env(ballast_testkit::process::ASSERT_ALL, "0")
         .stdin(Stdio::null())
         .stdout(writer.try_clone()?)
         .stderr(writer)

@@ -23,3 +23,6 @@ pub mod state;
 mod telemetry;
 mod tools;
 pub mod transport;
+
+// The simulation has no `cli` to call this.
+pub use runtime::fatal::exit_on_broken_invariant;

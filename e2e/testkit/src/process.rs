@@ -23,6 +23,10 @@ use crate::wait::{Retry, TIMEOUT, now};
 pub const READY: &str = "ready to serve client requests";
 /// The variable that names a file, to which each dropped process appends the end of its log.
 pub const LOG_TAILS: &str = "BALLAST_LOG_TAILS";
+/// The variable that turns all of a server's assertions on or off.
+pub const ASSERT_ALL: &str = "BALLAST_ASSERT_ALL";
+/// What a server logs before it exits on a failed assertion.
+const BROKEN_INVARIANT: &str = "broken invariant: ";
 const TAIL_LINES: usize = 20;
 /// How much of each log a failed test shows.
 const REPORT_BYTES: u64 = 12 << 10;
@@ -221,6 +225,14 @@ impl Drop for ServerProcess {
     fn drop(&mut self) {
         let _ = self.kill();
         let _ = self.leave_report();
+
+        // A test of faults expects members to exit, and would just start this one again.
+        let has_failed = self.status.is_some_and(|status| status.code() > Some(0));
+        if has_failed && self.log.is_file() && !std::thread::panicking() {
+            let log = self.log();
+            let broken = log.lines().find(|line| line.contains(BROKEN_INVARIANT));
+            assert_eq!(broken, None, "an assertion of `{}` has failed", self.title);
+        }
     }
 }
 
@@ -229,6 +241,8 @@ pub fn spawn_unmanaged(command: &mut Command, log: &Path) -> Result<Child> {
     let output = File::options().create(true).append(true).open(log);
     let output = output.with_context(|| format!("cannot open {}", log.display()))?;
     command
+        // Most callers have cleared the environment.
+        .envs(std::env::var_os(ASSERT_ALL).map(|value| (ASSERT_ALL, value)))
         .stdin(Stdio::null())
         .stdout(output.try_clone()?)
         .stderr(output)
@@ -254,6 +268,13 @@ mod tests {
 
     fn shell(script: &str) -> ServerProcess {
         ServerProcess::spawn(Command::new("sh").args(["-c", script])).unwrap()
+    }
+
+    #[test]
+    #[should_panic(expected = "the term never falls")]
+    fn a_failed_assertion_fails_even_a_test_that_expects_an_exit() {
+        let mut process = shell("echo 'broken invariant: the term never falls'; exit 1");
+        process.wait_exit_blocking(TIMEOUT).unwrap();
     }
 
     #[test]

@@ -4,8 +4,8 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ballast_api::supervision::exit;
-use ballast_storage::StorageError;
 use ballast_storage::error::Cause;
+use ballast_storage::{StorageError, invariant};
 
 use crate::runtime::version::TooOld;
 
@@ -84,8 +84,58 @@ pub(crate) fn stop_as_too_old(error: TooOld) -> ! {
     exit_now(Exit::Failure);
 }
 
+/// Makes a failed assertion of the core end the process, after the present hook has reported it.
+///
+/// Otherwise only its thread would end, and the member might serve on without its watchers. Other
+/// panics still unwind, because an engine's is caught and reported as damage.
+pub fn exit_on_broken_invariant() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        report(panic);
+        let message = panic.payload_as_str().unwrap_or_default();
+        if message.starts_with(invariant::BROKEN) {
+            // The data is not damaged, so a supervisor must not discard it.
+            exit_now(Exit::Failure);
+        }
+    }));
+}
+
 /// Ends the process from any thread, once the log has said why.
 pub(crate) fn exit_now(exit: Exit) -> ! {
     crate::runtime::logging::flush();
     std::process::exit(exit.status().into());
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+    use std::thread;
+
+    use super::*;
+
+    const IS_CHILD: &str = "BALLAST_TEST_BREAKS_AN_INVARIANT";
+
+    #[test]
+    fn a_broken_invariant_in_any_thread_ends_the_process() {
+        if std::env::var_os(IS_CHILD).is_some() {
+            Exit::set_detailed(true);
+            exit_on_broken_invariant();
+            let is_kept = std::hint::black_box(false);
+            let _ = thread::spawn(move || assert!(is_kept, "an engine's panic")).join();
+            let _ =
+                thread::spawn(move || ballast_storage::assert_in_tests!(is_kept, "a rule")).join();
+            return;
+        }
+
+        for (asserts_all, status) in [("1", 1), ("0", 0)] {
+            let output = Command::new(std::env::current_exe().unwrap())
+                .args(["a_broken_invariant_in_any_thread", "--nocapture"])
+                .envs([(IS_CHILD, "1"), ("BALLAST_ASSERT_ALL", asserts_all)])
+                .output()
+                .unwrap();
+            let said = String::from_utf8_lossy(&output.stderr);
+            assert_eq!(output.status.code(), Some(status), "{said}");
+            assert_eq!(said.contains("broken invariant: a rule"), status == 1);
+        }
+    }
 }

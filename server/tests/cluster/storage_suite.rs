@@ -128,7 +128,12 @@ impl RaftLogStorage<TypeConfig> for Padded {
     }
 
     async fn purge(&mut self, upto: LogIdOf<TypeConfig>) -> Result<(), io::Error> {
-        self.0.purge(upto).await
+        // openraft counts entries from 0.
+        self.0.purge_unchecked(LogPosition {
+            term: **upto.committed_leader_id(),
+            index: upto.index() + 1,
+        });
+        Ok(())
     }
 }
 

@@ -111,6 +111,8 @@ fn a_child_process_runs_its_seed() {
         eprintln!("seed {seed} timed out");
         std::process::exit(1);
     });
+    // A panic in a task would look like one more crash of its member.
+    ballast_server::exit_on_broken_invariant();
     let running = std::thread::spawn(move || {
         ballast_seeded::seed_thread(seed);
         if from_environment(KIND_OF_RUN) == Some(Kind::Slow as u64) {

@@ -5,7 +5,8 @@
 //!
 //! - `node.rs` starts Raft and proposes, `read/` makes reads linearizable, `members.rs` changes the
 //!   membership, `leadership.rs` and `transfer.rs` follow and move the leader, `election/` decides
-//!   on votes, and `pace.rs` keeps the time. `role.rs` wakes them when this member's role changes.
+//!   on votes, and `pace.rs` keeps the times of `timeouts.rs`. `role.rs` wakes them when this
+//!   member's role changes.
 //! - `log/` and `state_machine.rs` are openraft's storage, `peer/` and `snapshot/` its network.
 //! - `guards/` handles faults that openraft does not, and `origin.rs`, `revisions.rs` and
 //!   `landmarks.rs` remember what members compare.
@@ -35,6 +36,7 @@ pub mod state_machine;
 mod status;
 #[cfg(test)]
 mod tests;
+mod timeouts;
 mod transfer;
 
 pub use entry::PeerNode;

@@ -41,16 +41,17 @@ use crate::consensus::raft::log::cutoff::LogCutoff;
 use crate::consensus::raft::log::purge::Retention;
 use crate::consensus::raft::members::Changes;
 use crate::consensus::raft::open::open_parts;
-use crate::consensus::raft::options::{APPLY_GAP_MAX, Timeouts};
+use crate::consensus::raft::options::APPLY_GAP_MAX;
 use crate::consensus::raft::peer::forward::{ForwardedProposals, Forwarder, Outcome, request_id};
 use crate::consensus::raft::peer::heartbeat::HeartbeatRelay;
 use crate::consensus::raft::peer::transport::{AppendStreams, Transport};
 use crate::consensus::raft::read::acks::HeartbeatAcks;
 use crate::consensus::raft::read::barrier::Barrier;
-use crate::consensus::raft::read::lease::{LeaseReads, VoteDelay, lease_duration, promise};
+use crate::consensus::raft::read::lease::{LeaseReads, VoteDelay};
 use crate::consensus::raft::revisions::Revisions;
 use crate::consensus::raft::snapshot::OutgoingSnapshots;
 use crate::consensus::raft::state_machine::StateMachine;
+use crate::consensus::raft::timeouts::{Timeouts, lease_duration};
 use crate::consensus::raft::{End, ProposeError, RaftOptions, RaftStatus, StartError, role};
 use crate::runtime::clock;
 use crate::runtime::tasks::blocking;
@@ -135,10 +136,9 @@ impl RaftNode {
         let snapshots = OutgoingSnapshots::default();
         let log_cutoff = LogCutoff::default();
         let heartbeat_acks = HeartbeatAcks::default();
-        let shortest_election = timeouts.shortest_election;
         let lease = options
             .lease_reads
-            .then(|| lease_duration(promise(shortest_election)));
+            .then(|| lease_duration(timeouts.promise));
         let retention = Retention::of(&options);
         let config = options.config().validate().map_err(raft_error)?;
         let transport = Transport {
@@ -185,7 +185,7 @@ impl RaftNode {
             barrier: Barrier::default(),
             heartbeat_acks,
             lease_reads: LeaseReads::new(lease),
-            vote_delay: VoteDelay::new(parts.has_run, shortest_election),
+            vote_delay: VoteDelay::new(parts.has_run, timeouts.vote_delay),
             leadership: Leadership::default(),
             elections: Elections::default(),
             transport,

@@ -210,19 +210,23 @@ async fn align_log_with_snapshot(
     if !differs && installed.index <= last.index {
         return Ok(());
     }
+
+    // A member of another history may even have committed its entry. The rebuild has given it up.
     if differs {
         let last_kept = installed.index - 1;
         synced(options, "truncate", |done| {
-            wal.truncate_after(last_kept, done);
+            wal.abandon_after(last_kept, done);
         })
         .await?;
     }
+
     // A rebuilt member may have missed elections, and must not lead in a term that already had a
     // leader.
     if wal.vote().is_none_or(|vote| vote.term < installed.term) {
         let vote = self_vote(installed.term, options);
         synced(options, "save a vote in", |done| wal.save_vote(vote, done)).await?;
     }
+
     tracing::info!(
         snapshot_index = installed.index,
         last_index = last.index,

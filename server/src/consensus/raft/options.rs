@@ -14,14 +14,11 @@ use crate::consensus::peer::identity::MemberIdentity;
 use crate::consensus::peer::{Dial, Peers};
 use crate::consensus::raft::entry::PeerNode;
 use crate::consensus::raft::observe::ApplyObserver;
+use crate::consensus::raft::timeouts::Timeouts;
 
 /// Proposals are rejected while more entries than this are committed but not applied (etcd:
 /// maxGapBetweenApplyAndCommitIndex).
 pub(super) const APPLY_GAP_MAX: u64 = 5000;
-
-/// A voter may have to finish one sync before it syncs its vote, and each may take nearly an
-/// election timeout.
-const LATE_ANSWER_ELECTIONS: u64 = 4;
 
 /// The default of `--max-wals`.
 pub(super) const WALS_DEFAULT: usize = 5;
@@ -61,17 +58,6 @@ pub struct RaftOptions {
     pub snapshot_count: u64,
     /// How many entries a purge keeps for lagging followers.
     pub catchup_entries: u64,
-}
-
-/// How long a running node waits.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Timeouts {
-    /// For a proposal, a read barrier or a membership change.
-    pub(super) request: Duration,
-    pub(super) heartbeat: Duration,
-    pub(super) election: Duration,
-    /// From a member's start, or its last campaign, until it may campaign.
-    pub(super) shortest_election: Duration,
 }
 
 impl RaftOptions {
@@ -125,19 +111,7 @@ impl RaftOptions {
     }
 
     pub(super) fn timeouts(&self) -> Timeouts {
-        Timeouts {
-            // As in etcd: 5 s for queueing and the disk, plus time for an election.
-            request: Duration::from_secs(5) + 2 * self.election,
-            heartbeat: self.heartbeat,
-            election: self.election,
-            shortest_election: Duration::from_millis(self.shortest_election_millis()),
-        }
-    }
-
-    fn shortest_election_millis(&self) -> u64 {
-        let heartbeat = self.heartbeat.as_millis() as u64;
-        let election = self.election.as_millis() as u64;
-        (election * 2 / 5).max(heartbeat + 1)
+        Timeouts::new(self.heartbeat, self.election)
     }
 
     /// openraft's timeouts only bound how late an answer may be; `election/` and `pace.rs` decide
@@ -145,13 +119,14 @@ impl RaftOptions {
     pub(super) fn config(&self) -> Config {
         let heartbeat = self.heartbeat.as_millis() as u64;
         let election = self.election.as_millis() as u64;
+        let late_vote = self.timeouts().late_vote.as_millis() as u64;
         Config {
             cluster_name: self.cluster_id.to_string(),
             // The time for a heartbeat's reply. `peer/transport.rs` gives up a little earlier.
             heartbeat_interval: election + heartbeat,
             // The time for a vote's reply, and openraft's lease, which only its writes still heed.
-            election_timeout_min: LATE_ANSWER_ELECTIONS * election,
-            election_timeout_max: LATE_ANSWER_ELECTIONS * election + 1,
+            election_timeout_min: late_vote,
+            election_timeout_max: late_vote + 1,
             enable_tick: false,
             enable_elect: false,
             // To resume leadership after a restart without an election, the state machine would

@@ -95,7 +95,7 @@ impl RaftNode {
     fn turn_after(&self, wait: Duration) -> Turn {
         Turn {
             not_before: clock::now() + wait,
-            jitter: (self.timeouts.election / 5).mul_f64(rand::random()),
+            jitter: self.timeouts.jitter_max.mul_f64(rand::random()),
         }
     }
 

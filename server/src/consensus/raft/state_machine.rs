@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use ballast_api::MemberId;
 use ballast_api::ballastpeerpb::Landmark;
-use ballast_storage::LogPosition;
 use ballast_storage::activity::WorkingThread;
 use ballast_storage::error::Cause;
 use ballast_storage::mvcc::{IncomingSnapshot, InstallOptions, Store};
 use ballast_storage::schema::{Table, meta};
+use ballast_storage::{LogPosition, assert_in_tests};
 use futures::{Stream, StreamExt};
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -193,6 +193,7 @@ impl StateMachine {
         if self.superseded {
             std::future::pending::<()>().await;
         }
+
         let mut last = None;
         let (mut unsettled, mut settled_at) = (0, clock::now());
         while let Some(next) = entries.next().await {
@@ -208,6 +209,7 @@ impl StateMachine {
             if !self.store.has_room() {
                 self.wait_for_room().await?;
             }
+
             let at = position(&entry.log_id);
             let mut request = None;
             let reply = match entry.payload {
@@ -226,7 +228,11 @@ impl StateMachine {
                     Reply(None)
                 }
             };
-            debug_assert_eq!(self.store.applied(), at, "apply moves the position");
+            assert_in_tests!(
+                self.store.applied() == at,
+                "apply moves the position to {at:?}"
+            );
+
             self.record_entry(at, request.as_deref().map_or(0, request_id), &reply);
             last = Some(at.index);
             // Update the index before responding, so that the client finds it in Status. Waiters
@@ -242,6 +248,7 @@ impl StateMachine {
                 }
                 _ => {}
             }
+
             unsettled += 1;
             if unsettled == SETTLE_ENTRIES || clock::now() > settled_at + SETTLE_TIME {
                 self.apply.finish_batch();
@@ -249,6 +256,7 @@ impl StateMachine {
                 (unsettled, settled_at) = (0, clock::now());
             }
         }
+
         self.apply.finish_batch();
         if let Some(last) = last {
             self.applied.send_replace(last);

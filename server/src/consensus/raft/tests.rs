@@ -422,6 +422,16 @@ async fn a_cancelled_membership_change_is_visible_to_the_next_one() {
 /// have moved on to term 5.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rebuilt_member_drops_its_unreplicated_entries() {
+    start_after_rebuild(LogPosition { term: 3, index: 10 }).await;
+}
+
+/// The same, but the others have lost entries that the member had committed and not yet applied.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rebuilt_member_drops_what_another_history_has_committed() {
+    start_after_rebuild(LogPosition { term: 3, index: 30 }).await;
+}
+
+async fn start_after_rebuild(committed: LogPosition) {
     let dir = tempfile::tempdir().unwrap();
     let options = options(dir.path());
     let begin = LogPosition { term: 3, index: 10 };
@@ -433,6 +443,7 @@ async fn a_rebuilt_member_drops_its_unreplicated_entries() {
         payload: Bytes::new(),
     });
     wal.append(alone.collect(), Box::new(|_| ()));
+    wal.save_committed(committed);
     wal.close().unwrap();
     drop(wal);
     let rebuilt = LogPosition { term: 5, index: 20 };

@@ -7,6 +7,7 @@
 
 use ballast_api::etcdserverpb as pb;
 use ballast_api::{LeaseId, leasepb};
+use ballast_storage::assert_in_tests;
 use ballast_storage::mvcc::WriteTxn;
 use ballast_storage::schema::Table;
 use prost::Message;
@@ -42,7 +43,11 @@ pub(super) fn revoke(
     let id = LeaseId(request.id);
     let keys = lessor.keys(id).ok_or(ApplyError::LeaseNotFound)?;
     for key in &keys {
-        txn.delete_range(key, &[])?;
+        let deleted = txn.delete_range(key, &[])?;
+        assert_in_tests!(
+            matches!(&deleted[..], [only] if only.old_lease == id.0),
+            "the lessor and the index agree on a key's lease: {id:?} has deleted {deleted:?}"
+        );
     }
     txn.table_delete(Table::Lease, &request.id.cast_unsigned().to_be_bytes());
     lessor.remove(id);

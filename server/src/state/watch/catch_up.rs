@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use ballast_storage::mvcc::View;
-use ballast_storage::{MvccError, ReadError};
+use ballast_storage::{MvccError, ReadError, assert_in_tests};
 
 use super::commit::Commit;
 use super::hub::{Core, Hub, wants};
@@ -91,6 +91,7 @@ impl Hub {
     fn begin_round(&self, compact_revision: i64) -> Option<i64> {
         let mut core = self.core.lock();
         core.round += 1;
+
         let compacted: Vec<_> = core
             .unsynced
             .iter()
@@ -106,6 +107,7 @@ impl Hub {
             }
         }
         self.metrics.slow_watchers.set(core.unsynced.len() as i64);
+
         core.unsynced
             .iter()
             .map(|id| &core.watchers[id])
@@ -123,6 +125,7 @@ impl Hub {
                 .commits_from(from, RING_COMMITS_MAX, self.backlog.step_bytes());
             (recent, state.ring.head())
         };
+
         // An event at the compacted revision is sent without `prev_kv`. The ring's copy may already
         // include it, so that revision is read from the store.
         if let Some(commits) = recent.filter(|_| from > view.compact_revision()) {
@@ -142,6 +145,7 @@ impl Hub {
                 is_loaded: false,
             });
         }
+
         let (events, next) = view.events(from, self.backlog.step_bytes())?;
         Ok(History {
             is_loaded: true,
@@ -198,6 +202,8 @@ impl Hub {
         // For a watcher of a future revision, `read_to` is in the future too. Skipping that far
         // would drop other watchers' events.
         self.skip_to(&mut core, read_to.min(history.current));
+
+        // The dispatcher has gone on during the read. A short gap is closed while it must wait.
         let mut commits = history.commits.clone();
         let mut read_to = read_to;
         if (1..=HANDOVER_COMMITS_MAX).contains(&(core.matched - read_to)) {
@@ -221,6 +227,8 @@ impl Hub {
                 commits.push(commit);
             }
         }
+
+        // A watcher is synced once the dispatcher has matched nothing that the watcher still needs.
         let mut by_stream: HashMap<u32, Events> = HashMap::new();
         let mut synced = Vec::new();
         let Core {
@@ -236,6 +244,11 @@ impl Hub {
             let Some(watcher) = watchers.get_mut(&id) else {
                 continue;
             };
+            assert_in_tests!(
+                !watcher.synced && watcher.target.min_revision == catching_up.target.min_revision,
+                "only catch-up advances an unsynced watcher: {id:?} has moved during the read"
+            );
+
             watcher.last_round = *round;
             let target = &mut watcher.target;
             target.min_revision = target.min_revision.max(read_to + 1);
@@ -248,10 +261,20 @@ impl Hub {
             if !catching_up.found.is_empty() {
                 let events = by_stream.entry(target.stream).or_default();
                 for (commit, event) in catching_up.found {
-                    events.push(target.slot, &commits[commit as usize], event as usize);
+                    let commit = &commits[commit as usize];
+                    let due = catching_up.target.min_revision..target.min_revision;
+                    assert_in_tests!(
+                        due.contains(&commit.revision),
+                        "no event is delivered twice: {} is outside {due:?}",
+                        commit.revision
+                    );
+                    events.push(target.slot, commit, event as usize);
                 }
             }
         }
+
+        // The history is queued under `core`, so that no live event comes before it. Only then does
+        // the stream count the watcher as synced, and may report progress.
         self.count_history(&core, &mut by_stream, history);
         for (stream, events) in by_stream {
             core.mailbox(stream)
@@ -267,7 +290,11 @@ impl Hub {
     fn count_history(&self, core: &Core, by_stream: &mut HashMap<u32, Events>, history: &History) {
         let commits = history.commits.iter();
         if history.is_loaded {
-            charge(core, by_stream, commits.map(|it| it.held_bytes()).sum());
+            charge(
+                core,
+                by_stream,
+                commits.map(|commit| commit.held_bytes()).sum(),
+            );
         } else {
             let mut state = self.ring.lock();
             commits.for_each(|commit| state.ring.recount(commit));

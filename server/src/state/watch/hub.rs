@@ -9,8 +9,11 @@
 //! then fills the mailboxes. Under load one step handles many commits, and a watcher's events share
 //! one response. A step that is shorter than the thread's wake-up is taken by apply itself.
 //!
-//!     dispatched   <=   matched    <=   ring head   <=   store's view
-//!     in mailboxes      looked up       notified         published
+//!     dispatched   <=   matched    <=   store's view   >=   ring head
+//!     in mailboxes      looked up       published           notified
+//!
+//! `matched` may be ahead of the ring: apply publishes a revision before it notifies the hub, and
+//! the hub also takes revisions from the view.
 //!
 //! Lock order: turn, core, ring, mailbox. A stream's task holds none of them when it calls the hub.
 //!
@@ -26,7 +29,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering}
 use std::time::Duration;
 
 use ballast_storage::mvcc::{Committed, EventKind, Store};
-use ballast_storage::{MvccError, ReadError};
+use ballast_storage::{MvccError, ReadError, assert_in_tests};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::backlog::Backlog;
@@ -164,7 +167,7 @@ impl Core {
         }
         watcher.target.min_revision = watcher.target.min_revision.max(revision);
         let (range, stream) = (watcher.range.clone(), watcher.target.stream);
-        self.set.remove(&range, |t| t.id == id);
+        self.set.remove(&range, |target| target.id == id);
         self.unsynced.insert(id);
         let mailbox = self.mailbox(stream);
         mailbox.add_unsynced();
@@ -240,8 +243,22 @@ impl Hub {
         if committed.events.is_empty() {
             return;
         }
-        let commit = Arc::new(Commit::new(committed.revision, committed.events.clone()));
-        self.ring.lock().ring.push(commit);
+
+        // A client that gets an event must be able to read its revision.
+        let revision = committed.revision;
+        assert_in_tests!(
+            revision <= self.revision(),
+            "a revision is published before it is notified: {revision} is not"
+        );
+
+        let commit = Arc::new(Commit::new(revision, committed.events.clone()));
+        let ring = &mut self.ring.lock().ring;
+        assert_in_tests!(
+            revision > ring.head(),
+            "the hub gets each revision once, in order: {revision} follows {}",
+            ring.head()
+        );
+        ring.push(commit);
     }
 
     /// Has the queued commits dispatched. Apply calls this once per batch of entries, so that a
@@ -292,12 +309,28 @@ impl Hub {
     /// Must be called with `core` held after `core.set` changes: a newly synced watcher may need
     /// commits for which the dispatcher was not woken.
     pub(super) fn set_changed(&self, core: &Core) {
+        self.assert_consistent(core);
         self.synced.store(core.set.len(), Ordering::SeqCst);
         self.metrics.slow_watchers.set(core.unsynced.len() as i64);
         let state = self.ring.lock();
         if state.ring.head() > core.matched {
             self.wake_dispatcher(state);
         }
+    }
+
+    fn assert_consistent(&self, core: &Core) {
+        let (dispatched, matched) = (self.dispatched.load(Ordering::SeqCst), core.matched);
+        assert_in_tests!(
+            dispatched <= matched && matched <= self.revision(),
+            "dispatched <= matched <= published: they are {dispatched}, {matched} and {}",
+            self.revision()
+        );
+
+        let (synced, unsynced, all) = (core.set.len(), core.unsynced.len(), core.watchers.len());
+        assert_in_tests!(
+            synced + unsynced == all,
+            "a watcher is either synced or unsynced: {synced} and {unsynced} of {all} are"
+        );
     }
 
     /// Skips the commits up to `revision` if there is no synced watcher.
@@ -338,6 +371,7 @@ impl Hub {
     fn dispatch_inline(&self) -> Option<()> {
         let _turn = self.turn.try_lock()?;
         let core = self.core.try_lock()?;
+
         let (from, most) = (core.matched + 1, INLINE_COMMITS_MAX + 1);
         let commits = self.ring.lock().ring.commits_from(from, most, usize::MAX)?;
         let events = commits.iter().flat_map(|commit| commit.events.iter());
@@ -345,6 +379,7 @@ impl Hub {
         if commits.len() > INLINE_COMMITS_MAX || count > INLINE_EVENTS_MAX {
             return None;
         }
+
         // Watchers of other keys cost nothing, however many there are.
         if count * core.set.len() > INLINE_MATCHES_MAX {
             let mut matches = 0;
@@ -355,6 +390,8 @@ impl Hub {
                 }
             }
         }
+
+        // A previous value that is not cached would make apply wait for the disk.
         let (view, prevs) = (self.store.view(), events.filter_map(|event| event.prev));
         let prev_bytes = prevs
             .map(|prev| view.cached_bytes(prev))
@@ -366,6 +403,8 @@ impl Hub {
     fn dispatch_once(&self) {
         let _turn = self.turn.lock();
         let from = self.core.lock().matched + 1;
+
+        // What the ring has evicted is read from the store, without `core`.
         let recent =
             self.ring
                 .lock()
@@ -378,6 +417,7 @@ impl Hub {
                 Err(error) => return self.demote_all(from, &error),
             },
         };
+
         self.dispatch(self.core.lock(), &commits);
     }
 
@@ -386,6 +426,8 @@ impl Hub {
         if matched.demoted {
             self.catch_up.raise();
         }
+
+        // Previous values may come from the disk, so they are loaded after `core` is released.
         if !matched.prevs.is_empty() {
             let view = self.store.view();
             for (commit, event) in matched.prevs {
@@ -393,10 +435,14 @@ impl Hub {
                 self.ring.lock().ring.recount(&commits[commit]);
             }
         }
+
+        // The mailboxes are filled before `dispatched` advances. Otherwise a progress notification
+        // could overtake an event, and a client that resumes from it would miss that event.
         for (mailbox, events) in matched.deliveries {
             mailbox.put_live(events, matched.up_to);
         }
         self.dispatched.fetch_max(matched.up_to, Ordering::SeqCst);
+
         let waiters = std::mem::take(&mut *self.progress_waiters.lock());
         for mailbox in waiters {
             mailbox.wake();
@@ -405,6 +451,12 @@ impl Hub {
 
     /// Matches commits to synced watchers, until [`DISPATCH_MATCHES_MAX`] is exceeded.
     fn match_commits(&self, mut core: MutexGuard<'_, Core>, commits: &[Arc<Commit>]) -> Matched {
+        assert_in_tests!(
+            commits.is_sorted_by(|earlier, later| earlier.revision < later.revision),
+            "commits are matched in order: those after {} are not",
+            core.matched
+        );
+
         let Core {
             set,
             matched,
@@ -415,41 +467,49 @@ impl Hub {
         let mut touched: Vec<u32> = Vec::new();
         let mut behind: Vec<(WatcherId, i64)> = Vec::new();
         let mut matches = 0;
-        for (ci, commit) in commits.iter().enumerate() {
+
+        for (commit_index, commit) in commits.iter().enumerate() {
+            // `skip_to` may have passed this commit since it was read.
             if commit.revision <= *matched {
                 continue;
             }
+            // A step ends only between revisions, so that a watcher gets each one whole.
             if matches > DISPATCH_MATCHES_MAX {
                 break;
             }
-            for (ei, event) in commit.events.iter().enumerate() {
+
+            for (event_index, event) in commit.events.iter().enumerate() {
                 let mut prev_wanted = false;
-                set.visit(&event.kv.key, |t| {
+                set.visit(&event.kv.key, |target| {
                     matches += 1;
-                    if !wants(t, event.kind, commit.revision) {
+                    if !wants(target, event.kind, commit.revision) {
                         return;
                     }
-                    let entry = streams[t.stream as usize]
+
+                    // Nobody waits for a full mailbox. Its watcher reads the history later.
+                    let entry = streams[target.stream as usize]
                         .as_mut()
                         .expect("a watcher's stream is open");
                     let full = *entry.full.get_or_insert_with(|| {
-                        touched.push(t.stream);
+                        touched.push(target.stream);
                         entry.mailbox.is_full()
                     });
                     if full {
-                        behind.push((t.id, commit.revision));
+                        behind.push((target.id, commit.revision));
                     } else {
-                        entry.batch.push(t.slot, commit, ei);
-                        prev_wanted |= t.prev_kv;
+                        entry.batch.push(target.slot, commit, event_index);
+                        prev_wanted |= target.prev_kv;
                     }
                 });
                 if prev_wanted {
-                    out.prevs.push((ci, ei));
+                    out.prevs.push((commit_index, event_index));
                 }
             }
             *matched = commit.revision;
         }
         out.up_to = *matched;
+
+        // Each stream gets one delivery, and is left empty for the next step.
         for stream in touched {
             if let Some(entry) = &mut streams[stream as usize]
                 && entry.full.take() == Some(false)
@@ -458,6 +518,8 @@ impl Hub {
                     .push((entry.mailbox.clone(), std::mem::take(&mut entry.batch)));
             }
         }
+
+        // A watcher may be listed many times. The first counts, with the first revision it missed.
         out.demoted = !behind.is_empty();
         for (id, revision) in behind {
             core.demote(id, revision);
@@ -465,6 +527,8 @@ impl Hub {
         if out.demoted {
             self.set_changed(&core);
         }
+
+        self.assert_consistent(&core);
         out
     }
 

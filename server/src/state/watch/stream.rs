@@ -120,6 +120,8 @@ impl StreamHandle {
         if revision >= target.max(position.floor) {
             return Some(revision);
         }
+
+        // The dispatcher may have advanced before it could see this waiter, hence the second look.
         let mut waiters = self.hub.progress_waiters.lock();
         if !waiters.iter().any(|w| Arc::ptr_eq(w, &self.mailbox)) {
             waiters.push(self.mailbox.clone());
@@ -138,6 +140,8 @@ impl Hub {
         // Read under the lock, so that no later revision has been matched yet.
         let current = self.revision();
         self.skip_to(&mut core, current);
+
+        // The dispatcher never goes back, so a revision that it has matched is left to catch-up.
         let id = WatcherId(core.next_watcher);
         core.next_watcher += 1;
         let synced = create.start_revision == 0 || create.start_revision > core.matched;
@@ -153,6 +157,7 @@ impl Hub {
             no_delete: create.no_delete,
             prev_kv: create.prev_kv,
         };
+
         if synced {
             core.set.insert(&create.range, target);
         } else {
@@ -168,6 +173,7 @@ impl Hub {
                 last_round: 0,
             },
         );
+
         self.metrics.watchers.inc();
         self.set_changed(&core);
         drop(core);

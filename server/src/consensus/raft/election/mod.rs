@@ -2,7 +2,7 @@
 //!
 //! openraft takes one setting for how long it waits for a vote, and for how long a follower stays
 //! loyal to a silent leader. A slow disk needs the first to be long, and a quick failover needs the
-//! second to be short. So its timeouts are long, and the short ones are kept here.
+//! second to be short. So its timeouts are long, and the short ones are kept here (`timeouts.rs`).
 //!
 //! - `vote.rs` answers requests for a vote or a pre-vote.
 //! - `campaign.rs` asks for pre-votes, and starts an election.
@@ -57,7 +57,7 @@ impl RaftNode {
 
     /// Gives the winner of `term` the time to sync its vote, behind another sync, and to call.
     pub(super) fn await_leader(&self, term: u64) {
-        let until = clock::now() + 2 * self.timeouts.election;
+        let until = clock::now() + self.timeouts.new_leader;
         *self.elections.awaited.lock() = Some(AwaitedLeader { term, until });
     }
 
@@ -72,8 +72,7 @@ impl RaftNode {
     }
 
     fn has_live_leader(&self) -> bool {
-        let loyalty = self.timeouts.shortest_election * 3 / 2;
-        self.is_leader() || self.leader_contact_lasts(loyalty).is_some()
+        self.is_leader() || self.leader_contact_lasts(self.timeouts.loyalty).is_some()
     }
 
     fn wants_election(&self) -> bool {

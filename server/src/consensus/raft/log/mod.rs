@@ -1,7 +1,8 @@
 //! Implements openraft's log storage on the write-ahead log (WAL).
 //!
 //! Promises: an entry is synced before it is reported to openraft as flushed. The store learns the
-//! synced index before openraft does, and writes only synced entries to the database.
+//! synced index before openraft does, and writes only synced entries to the database. An entry is
+//! purged only once it is durable there.
 //!
 //! Recent entries are cached decoded, so that applying them needs no disk read and no parsing.
 //!
@@ -22,7 +23,7 @@ use std::time::{Duration, Instant};
 use ballast_api::etcdserverpb::RequestOp;
 use ballast_storage::mvcc::Store;
 use ballast_storage::wal::{Done, Wal};
-use ballast_storage::{LogPosition, StorageError};
+use ballast_storage::{LogPosition, StorageError, assert_always};
 use futures::Stream;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
@@ -90,7 +91,7 @@ impl EntryCache {
         self.bytes += bytes;
         loop {
             let is_full = self.entries.len() > RECENT_ENTRIES_MAX || self.bytes > RECENT_BYTES_MAX;
-            let must_go = |it: &mut Cached| is_full || it.at + RECENT_AGE_MAX < at;
+            let must_go = |cached: &mut Cached| is_full || cached.at + RECENT_AGE_MAX < at;
             let Some(gone) = self.entries.pop_front_if(must_go) else {
                 return;
             };
@@ -100,14 +101,14 @@ impl EntryCache {
 
     fn truncate_after(&mut self, index: u64) {
         self.memberships.retain(|at, _| *at <= index);
-        while let Some(gone) = self.entries.pop_back_if(|it| it.index() > index) {
+        while let Some(gone) = self.entries.pop_back_if(|cached| cached.index() > index) {
             self.bytes -= gone.bytes;
         }
     }
 
     fn purge(&mut self, upto: u64) {
         self.memberships.retain(|at, _| *at > upto);
-        while let Some(gone) = self.entries.pop_front_if(|it| it.index() <= upto) {
+        while let Some(gone) = self.entries.pop_front_if(|cached| cached.index() <= upto) {
             self.bytes -= gone.bytes;
         }
     }
@@ -225,6 +226,15 @@ impl LogStore {
             Bound::Unbounded => self.wal.last().index,
         };
         first.max(self.wal.purged().index + 1)..=last
+    }
+
+    /// Purges whatever the database holds. It is public for openraft's storage suite, which purges
+    /// entries that it has never applied.
+    pub fn purge_unchecked(&self, upto: LogPosition) {
+        self.recent.lock().purge(upto.index);
+        // Do not block openraft's core loop on the sync. The segments stay until it completes.
+        let (done, _) = self.waiter();
+        self.wal.purge(upto, done);
     }
 
     /// The number of completed writes, or None if no write is pending.
@@ -361,6 +371,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 encoded.push(bytes);
             }
         }
+
+        // The store hears of the sync first, so a flush that openraft then asks for can finish.
         let last = encoded.last().map_or(0, |entry| entry.position.index);
         let store = Arc::clone(&self.store);
         let done = self.done(move |result| {
@@ -376,6 +388,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         let index = last_log_id.as_ref().map_or(0, |id| position(id).index);
         self.recent.lock().truncate_after(index);
+
         let (waiter, receiver) = self.waiter();
         let store = Arc::clone(&self.store);
         // The WAL runs callbacks in order: this one runs after the truncated entries were synced,
@@ -390,21 +403,29 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         let upto: LogPosition = position(&upto);
-        self.recent.lock().purge(upto.index);
-        // Do not block openraft's core loop on the sync. The segments stay until it completes.
-        let (done, _) = self.waiter();
-        self.wal.purge(upto, done);
+
+        // Until the database has synced an entry, the log holds this member's only copy.
+        let durable = self.store.purgeable_index();
+        assert_always!(
+            upto.index <= durable,
+            "nothing is purged before it is durable: {upto:?} is after {durable}"
+        );
+
+        self.purge_unchecked(upto);
         Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::panic::AssertUnwindSafe;
+    use std::path::Path;
     use std::time::Duration;
 
     use ballast_storage::backend::EngineKind;
     use ballast_storage::mvcc::StoreOptions;
     use ballast_storage::wal::{Identity, WalOptions};
+    use futures::FutureExt;
 
     use super::*;
     use crate::consensus::raft::tests::ManualDisk;
@@ -446,12 +467,9 @@ mod tests {
         assert_eq!(oldest(&recent), 110);
     }
 
-    #[tokio::test]
-    async fn entries_appended_after_a_truncation_are_synced_before_they_reach_the_database() {
-        let dir = tempfile::tempdir().unwrap();
-        let (log, engine) = (ManualDisk::default(), ManualDisk::default());
+    fn open_on(dir: &Path, log: &ManualDisk, engine: &ManualDisk) -> LogStore {
         let options = StoreOptions {
-            dir: dir.path().join("db"),
+            dir: dir.join("db"),
             engine: EngineKind::Redb,
             value_cache_bytes: 0,
             engine_cache_bytes: 1 << 20,
@@ -460,10 +478,38 @@ mod tests {
             batch_interval: Duration::ZERO,
             batch_limit: 1000,
         };
-        let store = Store::open_on(options, &engine).unwrap();
-        let options = WalOptions::new(dir.path().join("wal"), Identity::default());
-        let wal = Wal::open_on(options, &log).unwrap();
-        let mut logs = LogStore::new(wal, Arc::clone(&store), StopSignal::new());
+        let store = Store::open_on(options, engine).unwrap();
+        let options = WalOptions::new(dir.join("wal"), Identity::default());
+        let wal = Wal::open_on(options, log).unwrap();
+        LogStore::new(wal, store, StopSignal::new())
+    }
+
+    #[tokio::test]
+    async fn an_applied_entry_is_not_purged_before_it_is_durable() {
+        let dir = tempfile::tempdir().unwrap();
+        let (log, engine) = (ManualDisk::default(), ManualDisk::default());
+        let mut logs = open_on(dir.path(), &log, &engine);
+        let id = blank(1, 1).log_id;
+        logs.append([blank(1, 1)], IOFlushed::noop()).await.unwrap();
+        log.work();
+        logs.store.begin(position(&id)).commit();
+
+        let early = AssertUnwindSafe(logs.purge(id)).catch_unwind().await;
+        let message = early.unwrap_err().downcast::<String>().unwrap();
+        assert!(message.contains("nothing is purged before"), "{message}");
+        assert_eq!(logs.wal.purged().index, 0);
+
+        engine.work();
+        logs.purge(id).await.unwrap();
+        assert_eq!(logs.wal.purged().index, 1);
+    }
+
+    #[tokio::test]
+    async fn entries_appended_after_a_truncation_are_synced_before_they_reach_the_database() {
+        let dir = tempfile::tempdir().unwrap();
+        let (log, engine) = (ManualDisk::default(), ManualDisk::default());
+        let mut logs = open_on(dir.path(), &log, &engine);
+        let store = Arc::clone(&logs.store);
         let apply = |term, index| drop(store.begin(LogPosition { term, index }).commit());
 
         let entries = [blank(1, 1), blank(1, 2), blank(1, 3)];

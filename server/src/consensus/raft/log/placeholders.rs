@@ -179,8 +179,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_placeholder_whose_entry_is_gone_stops_the_member() {
         let dir = tempfile::tempdir().unwrap();
-        let (mut log, mut machine, collected) = backlog(dir.path()).await;
-        log.purge(put(1).log_id).await.unwrap();
+        let (log, mut machine, collected) = backlog(dir.path()).await;
+        log.purge_unchecked(position(&put(1).log_id));
 
         let entries = stream::iter(collected).map(|entry| Ok((entry, None)));
         machine.apply(entries).await.unwrap_err();

@@ -24,7 +24,6 @@ use crate::consensus::raft::entry::{TypeConfig, decode_command};
 use crate::consensus::raft::node::RaftNode;
 use crate::consensus::raft::peer::merge_appends::merge_appends;
 use crate::consensus::raft::peer::wire::{self, WireError};
-use crate::consensus::raft::read::lease::promise;
 
 /// Refusals queued for sending.
 const REFUSALS_MAX: usize = 1024;
@@ -117,7 +116,7 @@ impl RaftNode {
         let previous = request.prev_log_id;
         if self.accept_heartbeat(&request).await {
             return Ok(pb::AppendReply {
-                promise_ms: promise(self.timeouts.shortest_election).as_millis() as u32,
+                promise_ms: self.timeouts.promise.as_millis() as u32,
                 ..wire::append_reply_to_pb(&Ok(previous))
             });
         }

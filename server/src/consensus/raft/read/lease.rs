@@ -6,7 +6,7 @@
 //! ```
 //!
 //! While a quorum's promises hold, no other leader can have been elected, so the commit index
-//! covers every acknowledged write. Each follower names its [`promise`] in its reply, because the
+//! covers every acknowledged write. Each follower names its promise in its reply, because the
 //! members' election timeouts may differ. A follower of a release before 0.4.0 promises nothing.
 //!
 //! - A follower neither votes nor stands for 0.6 election timeouts after a heartbeat (`election/`).
@@ -22,7 +22,7 @@
 //! stopped without its kernel's knowledge, as a paused, migrated or restored virtual machine may
 //! be. A stopped process or thread is harmless, because the clock keeps running.
 //!
-//! Not here: ReadIndex rounds (`barrier.rs`).
+//! Not here: ReadIndex rounds (`barrier.rs`), the lengths of these times (`raft/timeouts.rs`).
 //!
 //! etcd: ReadOnlyLeaseBased in its raft library, which the server does not offer and which does not
 //! cover the restarted follower.
@@ -35,20 +35,8 @@ use parking_lot::Mutex;
 use crate::consensus::raft::entry::position;
 use crate::consensus::raft::node::RaftNode;
 use crate::consensus::raft::read::acks::Ack;
+use crate::consensus::raft::timeouts::lease_duration;
 use crate::runtime::clock;
-
-/// The promise at the default election timeout. It is also the shortest wait after a restart.
-const PROMISE_MAX: Duration = Duration::from_millis(400);
-
-/// For how long after a heartbeat a member with this setting votes for no other leader.
-pub(crate) fn promise(shortest_election: Duration) -> Duration {
-    shortest_election.min(PROMISE_MAX)
-}
-
-/// How long the leader relies on a promise, from the send time of the heartbeat.
-pub(crate) fn lease_duration(promise: Duration) -> Duration {
-    promise * 3 / 4
-}
 
 /// The state that decides whether the leader lease is valid.
 #[derive(Debug)]
@@ -120,9 +108,7 @@ pub(crate) struct VoteDelay(Option<tokio::time::Instant>);
 impl VoteDelay {
     /// A member acknowledges a leader before it has stored that leader's term, so every member that
     /// `has_run` waits.
-    pub(crate) fn new(has_run: bool, shortest_election: Duration) -> Self {
-        // A leader of a release before 0.4.0 counts on the whole of `shortest_election`.
-        let delay = shortest_election.max(PROMISE_MAX);
+    pub(crate) fn new(has_run: bool, delay: Duration) -> Self {
         Self(has_run.then(|| tokio::time::Instant::now() + delay))
     }
 

@@ -5,8 +5,11 @@
 //!     expiry:  expired -> LeaseRevoke is proposed             (jobs/lease_expiry.rs)
 //!              due     -> LeaseCheckpoint is proposed         (jobs/lease_expiry.rs)
 //!
-//! A lease's expiry timer is never later than its deadline. A renewal moves only the deadline, and
-//! the timer is corrected when it fires, so a keepalive costs one lookup.
+//! Promises: a lease has a deadline and a timer exactly while this member leads. A lease whose
+//! revocation is proposed is not renewed in that term.
+//!
+//! A renewal moves only the deadline, and the timer is corrected when it fires, so a keepalive
+//! costs one lookup.
 //!
 //! A checkpoint records a long lease's remaining TTL in the log, so that a restart or a new leader
 //! does not reset it to the full TTL. A renewal must first clear the checkpoint.
@@ -18,6 +21,7 @@ use std::collections::{BinaryHeap, HashMap};
 use std::time::{Duration, Instant};
 
 use ballast_api::{LeaseId, etcdserverpb as pb, leasepb};
+use ballast_storage::assert_in_tests;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -84,7 +88,7 @@ struct Leases {
     by_id: HashMap<LeaseId, Lease>,
     /// The memory of their keys.
     keys_memory: usize,
-    /// When to check each lease for expiry: no later than its deadline.
+    /// When to check each lease for expiry.
     expiries: Timers,
     /// When the next checkpoint of each long lease is due.
     checkpoints: Timers,
@@ -93,6 +97,28 @@ struct Leases {
 }
 
 impl Leases {
+    /// A lease without a timer would never expire, and a follower's timer would expire it early.
+    fn assert_consistent(&self) {
+        let (count, timers) = (self.by_id.len(), self.expiries.len());
+        if self.leader_term.is_some() {
+            assert_in_tests!(
+                timers >= count,
+                "a leader has a timer for each lease: it has {timers} for {count}"
+            );
+        } else {
+            assert_in_tests!(
+                timers == 0 && self.checkpoints.is_empty(),
+                "only a leader has timers"
+            );
+        }
+        assert_in_tests!(
+            count > 0 || self.keys_memory == 0,
+            "the keys' memory goes with their leases: {} bytes are left",
+            self.keys_memory
+        );
+    }
+
+    /// Ignores an unknown lease, which a key of imported data may name.
     fn change_keys(&mut self, id: Option<LeaseId>, change: impl FnOnce(&mut LeaseKeys)) {
         if let Some(lease) = id.and_then(|id| self.by_id.get_mut(&id)) {
             self.keys_memory -= lease.keys.memory();
@@ -212,6 +238,8 @@ impl Lessor {
         if leases.by_id.contains_key(&id) {
             return Err(GrantError::Exists);
         }
+
+        // Only the leader reads its clock. The record has no time, so it is equal on all members.
         let mut lease = Lease::new(ttl_secs, 0);
         if leases.leader_term.is_some() {
             let now = clock::now();
@@ -223,6 +251,8 @@ impl Lessor {
         } else {
             leases.by_id.insert(id, lease);
         }
+        leases.assert_consistent();
+
         Ok(leasepb::Lease {
             id: id.0,
             ttl: ttl_secs,
@@ -249,6 +279,7 @@ impl Lessor {
             leases.keys_memory -= lease.keys.memory();
         }
         leases.drop_stale_timers();
+        leases.assert_consistent();
         drop(leases);
         self.changed.notify_waiters();
     }
@@ -303,6 +334,7 @@ impl Lessor {
             let Some(lease) = leases.by_id.get_mut(&id) else {
                 continue;
             };
+
             // Skip a lease that has expired, or whose checkpoint was rescheduled.
             let Some(end) = lease.deadline.filter(|end| *end > now) else {
                 continue;
@@ -310,6 +342,7 @@ impl Lessor {
             if lease.checkpoint_at != Some(at) {
                 continue;
             }
+
             reschedule.push(id);
             let remaining_ttl = (end - now).as_secs_f64().ceil() as i64;
             // A lease that was just renewed needs no checkpoint.
@@ -321,6 +354,7 @@ impl Lessor {
                 });
             }
         }
+
         // A lost proposal is not retried: the next checkpoint supersedes it.
         for id in reschedule {
             leases.schedule_checkpoint(id, now, self.checkpoint_interval);
@@ -367,18 +401,28 @@ impl Lessor {
     pub fn renew(&self, id: LeaseId) -> Renewal {
         let now = clock::now();
         let mut leases = self.leases.lock();
-        if leases.leader_term.is_none() {
+        let Some(term) = leases.leader_term else {
             return Renewal::NotLeading;
-        }
+        };
         let Some(lease) = leases.by_id.get_mut(&id) else {
             return Renewal::Unknown;
         };
-        if lease.deadline.is_some_and(|deadline| deadline <= now) {
+        assert_in_tests!(
+            lease.deadline.is_some(),
+            "a leader has a deadline for each lease: {id:?} has none"
+        );
+
+        // `now` is from before the wait for the lock, during which a revocation may have begun.
+        let is_being_revoked = lease.revoke_term == Some(term);
+        if is_being_revoked || lease.deadline.is_some_and(|deadline| deadline <= now) {
             return Renewal::Expired;
         }
+
+        // A renewal is not in the log, so the next leader would go back to the checkpoint.
         if lease.remaining_secs > 0 || lease.checkpoint_in_flight {
             return Renewal::Checkpointed;
         }
+
         lease.deadline = Some(now + lease.effective_ttl());
         Renewal::Renewed(lease.ttl_secs)
     }
@@ -428,6 +472,8 @@ impl Lessor {
     pub fn expired(&self, count_max: usize) -> Vec<LeaseId> {
         let now = clock::now();
         let mut leases = self.leases.lock();
+        leases.assert_consistent();
+
         let mut expired = Vec::new();
         while expired.len() < count_max {
             match leases.expiries.peek() {
@@ -440,6 +486,8 @@ impl Lessor {
             let Some(deadline) = leases.by_id.get(&id).and_then(|lease| lease.deadline) else {
                 continue;
             };
+
+            // The lease keeps a timer either way: it was renewed, or its revocation may get lost.
             if deadline > now {
                 leases.expiries.push(Reverse((deadline, id)));
             } else {
@@ -475,18 +523,22 @@ impl Lessor {
         let now = clock::now();
         leases.expiries.clear();
         leases.checkpoints.clear();
+
+        // This member has not seen the last leader's renewals, so each lease starts again.
         let mut order: Vec<(Duration, LeaseId)> = leases
             .by_id
             .iter()
             .map(|(id, lease)| (lease.effective_ttl() + extend, *id))
             .collect();
         order.sort_unstable();
+
         // Use three quarters of the rate limit, leaving room for other leases that expire.
         let per_second = REVOKES_PER_SECOND_MAX * 3 / 4;
         let step = Duration::from_secs(1) / u32::try_from(per_second).unwrap_or(1);
         let spread = order.len() >= REVOKES_PER_SECOND_MAX;
         let mut earliest = Duration::ZERO;
         let term = leases.leader_term;
+
         for (after, id) in order {
             let after = if spread { after.max(earliest) } else { after };
             earliest = after + step;

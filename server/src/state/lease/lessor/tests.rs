@@ -81,6 +81,19 @@ fn a_leader_that_regains_quorum_keeps_only_the_revocations_it_proposed() {
 }
 
 #[test]
+fn a_renewal_that_a_revocation_has_overtaken_is_refused() {
+    let (lessor, id) = (lessor(), LeaseId(1));
+    lessor.grant(id, 0).unwrap();
+    lessor.promote(1, Duration::ZERO);
+    assert!(lessor.begin_revoke(id, 1));
+
+    // For a renewal that read the clock long before it got the lock, the deadline is still ahead.
+    let ahead = clock::now() + Duration::from_hours(1);
+    lessor.leases.lock().by_id.get_mut(&id).unwrap().deadline = Some(ahead);
+    assert_eq!(lessor.renew(id), Renewal::Expired);
+}
+
+#[test]
 fn a_renewed_lease_is_not_expired_by_its_old_deadline() {
     let lessor = lessor();
     lessor.promote(1, Duration::ZERO);
