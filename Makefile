@@ -46,10 +46,11 @@ ENGINE ?=
 
 .PHONY: help
 help: ## this list
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
+	@./.ci/make-help Makefile
 
 # ---- run -----------------------------------------------------------------------------------------
 
+##@ Run
 .PHONY: run up down status
 run: packages ## a store on 127.0.0.1:2379 with its data in ./data; takes PORT, and MEMBERS=3 for a cluster
 	@./.ci/run-members --check '$(MEMBERS)' '$(PORT)'
@@ -82,6 +83,7 @@ status: $(E2E) ## the processes of `make up` and their logs
 
 # ---- what a target needs of the machine, checked before anything is compiled ---------------------
 
+##@ Build
 .PHONY: packages needs-test needs-root needs-go needs-node needs-clone
 packages: ## check for what the build needs; as root on Debian, install it
 	@./.ci/packages build
@@ -116,6 +118,7 @@ build-mixed: packages
 build: build-release ## the release builds of the server and the operator, and the harness
 	cargo build --locked --workspace
 
+##@ Package and release
 include packaging/packaging.mk
 
 # ---- check: the inner loop. Never writes into the tree -------------------------------------------
@@ -123,6 +126,7 @@ include packaging/packaging.mk
 CHECK_PROFILE = dev
 CHECKED = $(if $(filter-out dev quick,$(CHECK_PROFILE)),--profile $(CHECK_PROFILE))
 
+##@ Check and generate
 .PHONY: check lint test-cargo test-one fix crds kube-fields kube-values commands
 check: lint ## the lints, the tests of `make test`, and the harness's own tests
 	@$(MAKE) --no-print-directory test-cargo
@@ -161,6 +165,7 @@ commands: ## regenerate the reference pages of the commands and the flags from t
 
 # ---- test: see docs/internals/testing.md ---------------------------------------------------------
 
+##@ Test
 .PHONY: test test-all test-harness lint-scripts flakes test-busy test-full test-wire test-peers test-kube test-install
 test: needs-test ## the products' own tests: real servers, both simulations, the released data
 	./.ci/cargo-test
@@ -209,11 +214,15 @@ test-install: needs-node build ## the Debian package, the image archives and the
 
 # ---- measure -------------------------------------------------------------------------------------
 
+##@ Measure
 include e2e/bench/bench.mk
 
 # These search for new faults. All other targets take a fixed seed.
 administrator archive-rounds diff fuzz nemesis sim stalls: export BALLAST_SEED ?= random
+# These test the release build, in which most assertions are off by default.
+diff nemesis test-full test-kube test-peers test-wire: export BALLAST_ASSERT_ALL ?= 1
 
+##@ Search for faults
 .PHONY: diff nemesis planted sim archive-rounds
 diff: needs-go build ## compare etcd and Ballast on SEEDS random scripts of OPS operations
 	$(E2E) diff --seeds $(SEEDS) --ops $(OPS) $(if $(ENGINE),--engine $(ENGINE))
