@@ -46,6 +46,8 @@ pub mod status {
     pub const CLIENT_COMPACT_SECONDS: &str = "ballast-client-compact-seconds";
     /// The revision of that compaction.
     pub const CLIENT_COMPACT_REVISION: &str = "ballast-client-compact-revision";
+    /// `true` under `--auto-compaction-retention`, otherwise `false`. Absent before 0.5.0.
+    pub const AUTO_COMPACTION: &str = "ballast-auto-compaction";
     /// The estimated memory of all keys, their history and the leases, in decimal. This and the
     /// next are absent in cc67d14 and before.
     pub const INDEX_BYTES: &str = "ballast-index-bytes";
@@ -57,10 +59,22 @@ pub mod status {
     pub const MISMATCHES: &str = "ballast-mismatches-bin";
     /// A `ballast.v1.Losses` with those that nobody has accepted. Absent if there are none.
     pub const LOSSES: &str = "ballast-losses-bin";
+    /// Which clients the member serves: a value of [`super::admission`]. Absent before 0.5.0.
+    pub const ADMISSION: &str = "ballast-admission";
     /// Hexadecimal SHA-256 of the `--cert-file` that the next handshake will use.
     pub const CERT_SHA256: &str = "ballast-cert-sha256";
     /// Hexadecimal SHA-256 of the `--trusted-ca-file` that the next handshake will use.
     pub const CA_SHA256: &str = "ballast-ca-sha256";
+}
+
+/// The values of [`status::ADMISSION`].
+pub mod admission {
+    /// Every client may do everything.
+    pub const ALL: &str = "all";
+    /// Authentication is enabled.
+    pub const BY_PERMISSION: &str = "by-permission";
+    /// The role of `--await-role` does not exist yet.
+    pub const CLOSED: &str = "closed";
 }
 
 /// The timings in the metadata of a Status response. None from etcd and from earlier releases.

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ballast_text::duration;
+use ballast_text::{duration, path};
 
 use super::{Values, flags};
 use crate::runtime::logging::Rotation;
@@ -43,6 +43,8 @@ pub struct AuthOptions {
     pub certificate_users: bool,
     /// `--unsafe-ignore-auth`: this member serves every client as if authentication were disabled.
     pub ignored: bool,
+    /// `--await-role`, or empty.
+    pub awaited_role: String,
     pub audit_file: Option<PathBuf>,
     pub audit_rotation: Rotation,
 }
@@ -60,11 +62,19 @@ pub(super) fn from_values(
         ));
         BCRYPT_COST_DEFAULT
     };
+
+    let awaited_role = values.text(flags::AWAIT_ROLE).to_owned();
+    if !awaited_role.is_empty() && !values.bool(flags::CLIENT_CERT_AUTH) {
+        let why = "--await-role needs --client-cert-auth: only root's certificate can add the role";
+        return Err(why.to_owned());
+    }
+
     Ok(AuthOptions {
         tokens: tokens(values, warnings).map_err(|why| format!("--auth-token: {why}"))?,
         bcrypt_cost,
         certificate_users: values.bool(flags::CLIENT_CERT_AUTH),
         ignored: values.bool(flags::UNSAFE_IGNORE_AUTH),
+        awaited_role,
         audit_file: values.path(flags::AUDIT_LOG_FILE),
         audit_rotation: Rotation::parse(values.text(flags::AUDIT_LOG_ROTATION_CONFIG_JSON))
             .map_err(|why| format!("--audit-log-rotation-config-json: {why}"))?,
@@ -92,11 +102,10 @@ fn tokens(values: &Values, warnings: &mut Vec<String>) -> Result<Tokens<JwtOptio
         )),
         "jwt" => Tokens::Jwt(JwtOptions {
             sign_method: take("sign-method").unwrap_or_default().to_owned(),
-            public_key: take("pub-key").map(PathBuf::from),
-            private_key: take("priv-key").map(PathBuf::from),
+            public_key: take("pub-key").map(path::expand),
+            private_key: take("priv-key").map(path::expand),
             ttl: match take("ttl") {
-                Some(ttl) => duration::strict(ttl)
-                    .ok_or_else(|| format!("ttl {ttl:?} is not a duration such as 5m"))?,
+                Some(ttl) => duration::parse(ttl).map_err(|why| format!("ttl {why}"))?,
                 None => JWT_TTL_DEFAULT,
             },
         }),

@@ -8,9 +8,7 @@
 
 use std::time::Duration;
 
-use ballast_text::duration;
-
-use super::syntax::parse_bytes;
+use ballast_text::{duration, size};
 
 /// A member defragments when its database reaches both the size and the free percentage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,9 +39,9 @@ pub(crate) fn parse(text: &str) -> Result<Option<AutoDefrag>, String> {
         let (name, value) = part.split_once('=').ok_or_else(|| {
             format!("\"{part}\" is neither off nor size=BYTES, free=PERCENT% or interval=TIME")
         })?;
-        let bad = || format!("invalid {name} \"{value}\"");
+        let bad = |why: String| format!("invalid {name}: {why}");
         match name {
-            "size" => rule.size_min_bytes = parse_bytes(value).ok_or_else(bad)?,
+            "size" => rule.size_min_bytes = size::parse(value).map_err(bad)?,
             "free" => {
                 rule.free_min_percent = value
                     .strip_suffix('%')
@@ -51,14 +49,14 @@ pub(crate) fn parse(text: &str) -> Result<Option<AutoDefrag>, String> {
                     .parse()
                     .ok()
                     .filter(|percent| (1..=99).contains(percent))
-                    .ok_or_else(bad)?;
+                    .ok_or_else(|| bad(format!("{value:?} is not from 1% to 99%")))?;
             }
-            "interval" => {
-                rule.interval = duration::strict(value)
-                    .filter(|interval| !interval.is_zero())
-                    .ok_or_else(bad)?;
+            "interval" => rule.interval = duration::positive(value).map_err(bad)?,
+            _ => {
+                return Err(format!(
+                    "unknown part \"{name}\": write size, free or interval"
+                ));
             }
-            _ => return Err(format!("unknown part \"{name}\"")),
         }
     }
     Ok(Some(rule))

@@ -11,8 +11,8 @@
 
 use Effect::{Ignored, Used};
 use Form::{
-    AutoDefrag, AutoUint, Bool, Choice, ClientShare, Duration, Gates, Int, PrefixQuotas, Text,
-    Uint, Uint32, Urls,
+    AutoBytes, AutoDefrag, AutoUint, Bool, Bytes, Choice, ClientShare, Duration, Gates, Int,
+    Mebibytes, Millis, Path, PrefixQuotas, Seconds, SignedBytes, Text, Uint, Uint32, Urls,
 };
 
 /// Declares a constant for each row, and lists them in [`FLAGS`] and [`SECTIONS`]. Code refers to a
@@ -38,9 +38,9 @@ flags! {
     /// The member's name, which must be unique in its cluster.
     NAME = flag("name", "default", Text, Used);
     /// The directory that holds the member's data.
-    DATA_DIR = flag("data-dir", "", Text, Used).default_means("NAME.etcd");
+    DATA_DIR = flag("data-dir", "", Path, Used).default_means("NAME.etcd");
     /// The directory of the write-ahead log (WAL).
-    WAL_DIR = flag("wal-dir", "", Text, Used).default_means("member/wal in the data directory");
+    WAL_DIR = flag("wal-dir", "", Path, Used).default_means("member/wal in the data directory");
     /// Lock the process's memory. This needs a sufficient `ulimit -l`.
     MEMORY_MLOCK = flag("memory-mlock", "false", Bool, Used);
     /// Switch features on or off, as in `Name=true,Other=false`.
@@ -81,9 +81,9 @@ flags! {
     /// A text that makes the IDs of the cluster and its members unique.
     INITIAL_CLUSTER_TOKEN = flag("initial-cluster-token", "etcd-cluster", Text, Used);
     /// The time between the leader's heartbeats, in milliseconds.
-    HEARTBEAT_INTERVAL = flag("heartbeat-interval", "100", Uint, Used);
+    HEARTBEAT_INTERVAL = flag("heartbeat-interval", "100", Millis, Used);
     /// The milliseconds without a heartbeat before an election, from 5 heartbeats to 50000.
-    ELECTION_TIMEOUT = flag("election-timeout", "1000", Uint, Used);
+    ELECTION_TIMEOUT = flag("election-timeout", "1000", Millis, Used);
     /// Refuse a change of members that endangers the quorum.
     STRICT_RECONFIG_CHECK = flag("strict-reconfig-check", "true", Bool, Used);
     /// The most learners that the cluster may have.
@@ -111,11 +111,11 @@ flags! {
     DISCOVERY_INSECURE_SKIP_TLS_VERIFY =
         flag("discovery-insecure-skip-tls-verify", "false", Bool, Used);
     /// The CAs that verify the discovery service's certificate.
-    DISCOVERY_CACERT = flag("discovery-cacert", "", Text, Used);
+    DISCOVERY_CACERT = flag("discovery-cacert", "", Path, Used);
     /// The certificate that the member presents to the discovery service.
-    DISCOVERY_CERT = flag("discovery-cert", "", Text, Used);
+    DISCOVERY_CERT = flag("discovery-cert", "", Path, Used);
     /// The private key of `--discovery-cert`.
-    DISCOVERY_KEY = flag("discovery-key", "", Text, Used);
+    DISCOVERY_KEY = flag("discovery-key", "", Path, Used);
     /// The user who logs in at the discovery service.
     DISCOVERY_USER = flag("discovery-user", "", Text, Used);
     /// The password of `--discovery-user`.
@@ -123,7 +123,7 @@ flags! {
 
     ["Requests"]
     /// The size of the largest request. More than 10 MiB causes a warning.
-    MAX_REQUEST_BYTES = flag("max-request-bytes", "1572864", Uint, Used);
+    MAX_REQUEST_BYTES = flag("max-request-bytes", "1572864", Bytes, Used);
     /// The most operations that a transaction may have.
     MAX_TXN_OPS = flag("max-txn-ops", "128", Uint, Used);
     /// The most calls that one connection may have open.
@@ -156,7 +156,7 @@ flags! {
 
     ["Maintenance"]
     /// The database size at which NOSPACE stops writes. A negative size disables that.
-    QUOTA_BACKEND_BYTES = flag("quota-backend-bytes", "0", Int, Used)
+    QUOTA_BACKEND_BYTES = flag("quota-backend-bytes", "0", SignedBytes, Used)
         .default_means("2 GiB")
         .see("../operate/space.md#quota");
     /// Whether the retention is a time (`periodic`) or a number (`revision`).
@@ -172,7 +172,7 @@ flags! {
         .see("../operate/space.md#when-maintenance-pauses");
     /// Defragment at the start if this much of the database is free.
     BOOTSTRAP_DEFRAG_THRESHOLD_MEGABYTES =
-        flag("bootstrap-defrag-threshold-megabytes", "0", Uint, Used).default_means("never");
+        flag("bootstrap-defrag-threshold-megabytes", "0", Mebibytes, Used).default_means("never");
     /// How often the leader compares the hashes of all members.
     CORRUPT_CHECK_TIME = flag("corrupt-check-time", "0s", Duration, Used)
         .default_means("never")
@@ -182,34 +182,34 @@ flags! {
 
     ["TLS"]
     /// The certificate that the member presents to clients.
-    CERT_FILE = flag("cert-file", "", Text, Used);
+    CERT_FILE = flag("cert-file", "", Path, Used);
     /// The private key of `--cert-file`.
-    KEY_FILE = flag("key-file", "", Text, Used);
+    KEY_FILE = flag("key-file", "", Path, Used);
     /// The CAs that verify client certificates. Clients must then present one.
-    TRUSTED_CA_FILE = flag("trusted-ca-file", "", Text, Used);
+    TRUSTED_CA_FILE = flag("trusted-ca-file", "", Path, Used);
     /// Require a certificate from each client.
     CLIENT_CERT_AUTH = flag("client-cert-auth", "false", Bool, Used);
     /// A client's certificate must contain one of these host names.
     CLIENT_CERT_ALLOWED_HOSTNAME = flag("client-cert-allowed-hostname", "", Text, Used);
     /// A certificate that is only validated, because the gateway opens no connection.
-    CLIENT_CERT_FILE = flag("client-cert-file", "", Text, Used);
+    CLIENT_CERT_FILE = flag("client-cert-file", "", Path, Used);
     /// The private key of `--client-cert-file`.
-    CLIENT_KEY_FILE = flag("client-key-file", "", Text, Used);
+    CLIENT_KEY_FILE = flag("client-key-file", "", Path, Used);
     /// The list of revoked client certificates.
-    CLIENT_CRL_FILE = flag("client-crl-file", "", Text, Used)
+    CLIENT_CRL_FILE = flag("client-crl-file", "", Path, Used)
         .see("../operate/tls.md#revoke-certificates");
     /// Generate a self-signed certificate for clients.
     AUTO_TLS = flag("auto-tls", "false", Bool, Used);
     /// The certificate that the member presents to the other members.
-    PEER_CERT_FILE = flag("peer-cert-file", "", Text, Used);
+    PEER_CERT_FILE = flag("peer-cert-file", "", Path, Used);
     /// The private key of `--peer-cert-file`.
-    PEER_KEY_FILE = flag("peer-key-file", "", Text, Used);
+    PEER_KEY_FILE = flag("peer-key-file", "", Path, Used);
     /// A separate certificate for the connections that this member opens to others.
-    PEER_CLIENT_CERT_FILE = flag("peer-client-cert-file", "", Text, Used);
+    PEER_CLIENT_CERT_FILE = flag("peer-client-cert-file", "", Path, Used);
     /// The private key of `--peer-client-cert-file`.
-    PEER_CLIENT_KEY_FILE = flag("peer-client-key-file", "", Text, Used);
+    PEER_CLIENT_KEY_FILE = flag("peer-client-key-file", "", Path, Used);
     /// The CAs that verify the other members' certificates.
-    PEER_TRUSTED_CA_FILE = flag("peer-trusted-ca-file", "", Text, Used);
+    PEER_TRUSTED_CA_FILE = flag("peer-trusted-ca-file", "", Path, Used);
     /// Require a certificate from each other member.
     PEER_CLIENT_CERT_AUTH = flag("peer-client-cert-auth", "false", Bool, Used);
     /// Another member's certificate must have one of these common names.
@@ -220,7 +220,7 @@ flags! {
     PEER_SKIP_CLIENT_SAN_VERIFICATION =
         flag("peer-skip-client-san-verification", "false", Bool, Used);
     /// The list of revoked certificates of members.
-    PEER_CRL_FILE = flag("peer-crl-file", "", Text, Used);
+    PEER_CRL_FILE = flag("peer-crl-file", "", Path, Used);
     /// Generate a self-signed certificate for the other members.
     PEER_AUTO_TLS = flag("peer-auto-tls", "false", Bool, Used);
     /// The lifetime of a generated certificate, in years.
@@ -236,7 +236,7 @@ flags! {
     /// The kind of login token: `simple` or `jwt,...`. An empty value disables logins.
     AUTH_TOKEN = flag("auth-token", "simple", Text, Used).see("../operate/users.md#credentials");
     /// The seconds after which an unused simple token expires.
-    AUTH_TOKEN_TTL = flag("auth-token-ttl", "300", Uint, Used);
+    AUTH_TOKEN_TTL = flag("auth-token-ttl", "300", Seconds, Used);
     /// The cost of new password hashes, from 4 to 31.
     BCRYPT_COST = flag("bcrypt-cost", "10", Uint, Used);
 
@@ -244,7 +244,7 @@ flags! {
     /// The lowest level to log: `debug`, `info`, `warn`, `error`, `dpanic`, `panic`, `fatal`.
     LOG_LEVEL = flag("log-level", "info",
         Choice(&["debug", "info", "warn", "error", "dpanic", "panic", "fatal"]), Used);
-    /// The format of the log: `json` or `console`.
+    /// The format of the log: `json` or `console`. If it is unset, a terminal gets plain text.
     LOG_FORMAT = flag("log-format", "json", Choice(&["json", "console"]), Used);
     /// Where to log: `stderr`, `stdout`, `systemd/journal` or files.
     LOG_OUTPUTS = flag("log-outputs", "default", Text, Used).default_means("stderr");
@@ -325,22 +325,22 @@ flags! {
     ADOPT_ETCD_DATA = flag("adopt-etcd-data", "false", Bool, Used)
         .see("../server/migration.md#a-single-member");
     /// The member's memory budget. 0 disables it.
-    MEMORY_BYTES = flag("memory-bytes", AUTO, AutoUint, Used)
+    MEMORY_BYTES = flag("memory-bytes", AUTO, AutoBytes, Used)
         .default_means("from the memory limit")
         .see("limits.md#bounds-on-memory");
     /// The largest size of the cache of current values. 0 disables the cache.
-    VALUE_CACHE_BYTES = flag("value-cache-bytes", AUTO, AutoUint, Used)
+    VALUE_CACHE_BYTES = flag("value-cache-bytes", AUTO, AutoBytes, Used)
         .default_means("a share of the budget");
     /// The memory that all large responses may hold together.
-    RESPONSE_MEMORY_BYTES = flag("response-memory-bytes", AUTO, AutoUint, Used)
+    RESPONSE_MEMORY_BYTES = flag("response-memory-bytes", AUTO, AutoBytes, Used)
         .default_means("a share of the budget")
         .see("limits.md#large-responses");
     /// The memory that one write may take on every member. 0 disables the limit.
-    WRITE_MEMORY_BYTES = flag("write-memory-bytes", AUTO, AutoUint, Used)
+    WRITE_MEMORY_BYTES = flag("write-memory-bytes", AUTO, AutoBytes, Used)
         .default_means("a share of the budget")
         .see("limits.md#large-requests");
     /// The memory that all client connections may hold together. 0 disables the limit.
-    CONNECTION_MEMORY_BYTES = flag("connection-memory-bytes", AUTO, AutoUint, Used)
+    CONNECTION_MEMORY_BYTES = flag("connection-memory-bytes", AUTO, AutoBytes, Used)
         .default_means("a share of the budget")
         .see("limits.md#memory");
     /// The most client connections. With 0, only the limit on open files applies.
@@ -370,12 +370,15 @@ flags! {
     BACKUP_CLIENT_CN = flag("backup-client-cn", "", Text, Used)
         .see("../operate/tls.md#maintenance-and-backup-certificates");
     /// The file to which the audit log is written.
-    AUDIT_LOG_FILE = flag("audit-log-file", "", Text, Used)
+    AUDIT_LOG_FILE = flag("audit-log-file", "", Path, Used)
         .default_means("no audit log")
         .see("permissions.md#the-audit-log");
     /// When to rotate the audit log, and how many old files to keep.
     AUDIT_LOG_ROTATION_CONFIG_JSON =
         flag("audit-log-rotation-config-json", r#"{"maxsize": 100, "maxbackups": 10}"#, Text, Used);
+    /// Refuse ordinary clients until the store has a role of this name.
+    AWAIT_ROLE = flag("await-role", "", Text, Used)
+        .see("../operate/users.md#new-and-restored-stores");
     /// Serve the data to every client, although authentication is enabled.
     UNSAFE_IGNORE_AUTH = flag("unsafe-ignore-auth", "false", Bool, Used)
         .see("../operate/users.md#recover-from-a-lost-root-password");
@@ -436,7 +439,21 @@ pub enum Form {
     /// A number, or [`AUTO`].
     AutoUint,
     Int,
+    /// A size.
+    Bytes,
+    /// A size, or [`AUTO`].
+    AutoBytes,
+    /// A size, or a negative number.
+    SignedBytes,
+    /// A size, in which a bare number counts MiB.
+    Mebibytes,
     Duration,
+    /// A duration, in which a bare number counts milliseconds.
+    Millis,
+    /// A duration, in which a bare number counts seconds.
+    Seconds,
+    /// A file or a directory, which may begin with `~`.
+    Path,
     /// Comma-separated URLs.
     Urls,
     Choice(&'static [&'static str]),

@@ -63,7 +63,7 @@ impl MemoryPlan {
             Some(0) => u64::MAX,
             Some(bytes) if bytes < POOL_MIN => {
                 return Err(format!(
-                    "--memory-bytes is {bytes}, but must be auto, 0 or at least {POOL_MIN} bytes"
+                    "--memory-bytes is {bytes}, but must be auto, 0 or at least {POOL_MIN} bytes, such as 512MiB"
                 ));
             }
             Some(bytes) => bytes,

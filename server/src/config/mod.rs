@@ -25,6 +25,7 @@ pub(crate) mod retired;
 mod sources;
 mod syntax;
 pub(crate) mod tls;
+pub(crate) mod units;
 mod validate;
 pub(crate) mod values;
 mod yaml;
@@ -48,8 +49,7 @@ use crate::transport::tls::options::TlsOptions;
 pub use auto_defrag::AutoDefrag;
 use gates::Gate;
 use initial_cluster::InitialCluster;
-pub(crate) use syntax::parse_int;
-pub(crate) use validate::{ELECTION_MS_MAX, QUOTA_BYTES_DEFAULT};
+pub(crate) use validate::{ELECTION_MS_MAX, QUOTA_BYTES_DEFAULT, quota_bytes_of};
 pub use values::{Stop, Values};
 
 /// The request timeout is this plus two election timeouts.
@@ -152,7 +152,8 @@ pub struct Config {
     /// The enabled feature gates.
     pub gates: Vec<Gate>,
     pub log_level: LevelFilter,
-    pub log_format: LogFormat,
+    /// None leaves the choice to the outputs.
+    pub log_format: Option<LogFormat>,
     pub log_outputs: Vec<Target>,
     pub log_rotation: Option<Rotation>,
     pub http_access: HttpAccess,

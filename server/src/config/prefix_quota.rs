@@ -4,7 +4,7 @@
 //!
 //! Not here: enforcing them (`request/admission/prefix_quota.rs`).
 
-use super::syntax::parse_bytes;
+use ballast_text::size;
 
 /// Every write is compared with each rule.
 const RULES_MAX: usize = 64;
@@ -84,7 +84,7 @@ fn parse_rule(text: &str) -> Result<PrefixQuota, String> {
             "in \"{pattern}\", * must be a whole segment that ends in /"
         ));
     }
-    let bytes = parse_bytes(size).filter(|bytes| *bytes > 0);
+    let bytes = size::parse(size).ok().filter(|bytes| *bytes > 0);
     Ok(PrefixQuota {
         pattern: pattern.to_owned(),
         bytes: bytes.ok_or_else(|| format!("\"{size}\" is not a size such as 500Mi or 2G"))?,

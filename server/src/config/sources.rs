@@ -57,9 +57,7 @@ impl Values {
             let form = flag.map(|flag| flag.form).or(retired.map(Retired::form));
             let known = form.is_some() || name == "config-file" || OBSOLETE.contains(&name);
             if !known {
-                return Err(Stop::BadFlag(format!(
-                    "flag provided but not defined: -{name}"
-                )));
+                return Err(unknown_flag(name));
             }
             let value = match inline {
                 Some(value) => value,
@@ -172,7 +170,8 @@ impl Values {
     ) -> Result<(), Stop> {
         let invalid = |why| Stop::BadFlag(format!("invalid value {value:?} for {name}: {why}"));
         // The path of a Unix socket may hold any character. Other forms refuse a comment.
-        let is_free = flag.form == Form::Text || (flag.form == Form::Urls && has_comment(value));
+        let is_free = matches!(flag.form, Form::Text | Form::Path)
+            || (flag.form == Form::Urls && has_comment(value));
         if is_free && let Some(stray) = stray_characters(value) {
             let shown = if flag == flags::DISCOVERY_PASSWORD {
                 "***"
@@ -185,6 +184,14 @@ impl Values {
         }
         self.set(flag, value).map_err(invalid)
     }
+}
+
+fn unknown_flag(name: &str) -> Stop {
+    let known = FLAGS.iter().map(|flag| flag.name);
+    let meant = ballast_text::closest(name, known.chain(["config-file", "help", "version"]));
+    let hint = meant.map(|meant| format!("; did you mean --{meant}?"));
+    let hint = hint.unwrap_or_default();
+    Stop::BadFlag(format!("flag provided but not defined: -{name}{hint}"))
 }
 
 fn utf8<'a>(name: &str, value: &'a OsStr) -> Result<&'a str, Stop> {
@@ -254,7 +261,7 @@ mod tests {
         for (line, expected) in [
             (
                 "--nmae x",
-                Stop::BadFlag("flag provided but not defined: -nmae".to_owned()),
+                Stop::BadFlag("flag provided but not defined: -nmae; did you mean --name?".to_owned()),
             ),
             (
                 "--name",
@@ -262,7 +269,7 @@ mod tests {
             ),
             (
                 "--max-txn-ops=x",
-                Stop::BadFlag("invalid value \"x\" for flag -max-txn-ops: parse error".to_owned()),
+                Stop::BadFlag("invalid value \"x\" for flag -max-txn-ops: parse error: write a number such as 0 or 10".to_owned()),
             ),
             (
                 "---name x",
@@ -290,12 +297,18 @@ mod tests {
             (*other.unwrap_or(&flag.default)).to_owned()
         };
         match flag.form {
-            Form::Text => ("some".to_owned(), None),
+            Form::Text | Form::Path => ("some".to_owned(), None),
             Form::Bool => ((flag.default != "true").to_string(), Some("perhaps")),
-            Form::Uint | Form::AutoUint => ("7".to_owned(), Some("-7")),
+            Form::Uint
+            | Form::AutoUint
+            | Form::Bytes
+            | Form::AutoBytes
+            | Form::Mebibytes
+            | Form::Millis
+            | Form::Seconds => ("7".to_owned(), Some("-7")),
             Form::Uint32 => ("7".to_owned(), Some("4294967296")),
-            Form::Int => ("7".to_owned(), Some("7.5")),
-            Form::Duration => ("7s".to_owned(), Some("7d")),
+            Form::Int | Form::SignedBytes => ("7".to_owned(), Some("7.5")),
+            Form::Duration => ("7s".to_owned(), Some("7y")),
             Form::Urls => ("http://127.0.0.1:7".to_owned(), Some("127.0.0.1:7")),
             Form::Choice(choices) if flag.effect == Effect::Ignored => (other(choices), None),
             Form::Choice(choices) => (other(choices), Some("neither")),

@@ -1,4 +1,4 @@
-//! Parses booleans and integers in Go's syntax, as etcd's flags take them, and sizes with a unit.
+//! Parses booleans and integers in Go's syntax, as etcd's flags take them.
 
 /// Go's `strconv.ParseBool`.
 pub(super) fn parse_bool(text: &str) -> Option<bool> {
@@ -29,7 +29,7 @@ pub(super) fn parse_uint(text: &str) -> Option<u64> {
     u64::from_str_radix(&digits.replace('_', ""), radix).ok()
 }
 
-pub(crate) fn parse_int(text: &str) -> Option<i64> {
+pub(super) fn parse_int(text: &str) -> Option<i64> {
     let (negative, digits) = match text.strip_prefix('-') {
         Some(digits) => (true, digits),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
@@ -38,26 +38,13 @@ pub(crate) fn parse_int(text: &str) -> Option<i64> {
     i64::try_from(if negative { -number } else { number }).ok()
 }
 
-/// `1048576`, `100MiB`, `1.5Gi` or `100MB`.
-pub(super) fn parse_bytes(text: &str) -> Option<u64> {
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.');
-    let (number, unit) = text.split_at(digits.unwrap_or(text.len()));
-    let unit: u128 = match unit.strip_suffix('B').unwrap_or(unit) {
-        "" => 1,
-        "Ki" => 1 << 10,
-        "Mi" => 1 << 20,
-        "Gi" => 1 << 30,
-        "Ti" => 1 << 40,
-        "k" | "K" => 1_000,
-        "M" => 1_000_000,
-        "G" => 1_000_000_000,
-        "T" => 1_000_000_000_000,
-        _ => return None,
-    };
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let scaled = [whole, fraction].concat().parse::<u128>().ok()?;
-    let divisor = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
-    u64::try_from(scaled.checked_mul(unit)? / divisor).ok()
+/// Also accepts `8.589934592e+09`, which is how Helm writes large numbers.
+pub(super) fn whole_number(typed: &str) -> Option<i64> {
+    let digits = typed.replace('_', "");
+    parse_int(&digits).or_else(|| {
+        let number: f64 = digits.parse().ok()?;
+        (number.fract() == 0.0 && number.abs() < i64::MAX as f64).then_some(number as i64)
+    })
 }
 
 #[cfg(test)]

@@ -152,7 +152,7 @@ fn retention_is_hours_a_duration_or_revisions() {
             "{mode} {retention}"
         );
     }
-    for bad in ["1d", "-1", "9999999999999999"] {
+    for bad in ["1x", "-1", "9999999999999999"] {
         assert!(read("periodic", bad).is_err());
     }
     let config = read("revision", "1h").unwrap();

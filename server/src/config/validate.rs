@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ballast_storage::backend::EngineKind;
-use ballast_text::duration;
+use ballast_text::{duration, path};
 use tracing_subscriber::filter::LevelFilter;
 
 use super::flags::{self, Flag};
@@ -243,6 +243,16 @@ fn quota(values: &Values, warnings: &mut Vec<String>) -> i64 {
     quota
 }
 
+/// The quota of a server that is given this `--quota-backend-bytes`. A malformed value counts as
+/// the default, because the server's own start will report it.
+pub(crate) fn quota_bytes_of(given: Option<&str>) -> u64 {
+    let mut values = Values::default();
+    if let Some(given) = given {
+        let _ = values.set(flags::QUOTA_BACKEND_BYTES, given);
+    }
+    u64::try_from(quota(&values, &mut Vec::new())).unwrap_or(u64::MAX)
+}
+
 fn request_bytes_max(values: &Values, warnings: &mut Vec<String>) -> usize {
     let bytes = values.u64(flags::MAX_REQUEST_BYTES);
     if bytes > REQUEST_BYTES_ADVISED_MAX {
@@ -295,16 +305,19 @@ fn auto_compaction(values: &Values, warnings: &mut Vec<String>) -> Result<AutoCo
         "" => Some(0),
         _ => retention.parse::<i64>().ok().filter(|number| *number >= 0),
     };
-    let duration = |text: &str| {
-        duration::strict(text)
-            .ok_or_else(|| format!("error parsing --auto-compaction-retention \"{retention}\""))
-    };
+    let invalid =
+        |why: &str| format!("error parsing --auto-compaction-retention \"{retention}\": {why}");
+    let duration = |text: &str| duration::parse(text).map_err(|why| invalid(&why));
     let chosen = match (mode, number) {
         ("periodic", Some(hours)) => AutoCompaction::Periodic(duration(&format!("{hours}h"))?),
         ("periodic", None) => AutoCompaction::Periodic(duration(retention)?),
         ("revision", Some(revisions)) => AutoCompaction::Revision(revisions),
         ("revision", None) => {
-            let revisions = duration(retention)?.as_nanos() as i64;
+            // A duration is a mistake here, and is taken only as far as etcd takes it.
+            let mistaken = duration::strict(retention).ok_or_else(|| {
+                invalid("write a number such as 10000, or set --auto-compaction-mode=periodic")
+            })?;
+            let revisions = mistaken.as_nanos() as i64;
             warnings.push(format!(
                 "--auto-compaction-retention={retention} keeps {revisions} revisions, one for each nanosecond, as in etcd; a duration needs --auto-compaction-mode=periodic"
             ));
@@ -334,10 +347,12 @@ fn log_level(values: &Values) -> LevelFilter {
     logging::level_of(values.text(flags::LOG_LEVEL)).unwrap_or(LevelFilter::ERROR)
 }
 
-fn log_format(values: &Values) -> LogFormat {
+fn log_format(values: &Values) -> Option<LogFormat> {
     match values.text(flags::LOG_FORMAT) {
-        "console" => LogFormat::Console,
-        _ => LogFormat::Json,
+        "console" => Some(LogFormat::Console),
+        _ => values
+            .is_given(flags::LOG_FORMAT)
+            .then_some(LogFormat::Json),
     }
 }
 
@@ -355,7 +370,7 @@ fn log_outputs(values: &Values) -> Result<(Vec<Target>, Option<Rotation>), Strin
             "default" | "stderr" | "" => Target::Stderr,
             "stdout" => Target::Stdout,
             "systemd/journal" => Target::Journal,
-            path => Target::File(path.strip_prefix("file://").unwrap_or(path).into()),
+            file => Target::File(path::expand(file.strip_prefix("file://").unwrap_or(file))),
         });
     }
     if !values.bool(flags::ENABLE_LOG_ROTATION) {

@@ -4,11 +4,12 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ballast_text::duration;
+use ballast_text::{duration, path};
 
 use super::flags::{self, AUTO, DEPRECATED, FORMER_DEFAULTS, Flag, Form};
 use super::retired::Setting;
 use super::syntax::{parse_bool, parse_int, parse_uint};
+use super::units;
 use crate::transport::net::url::Url;
 
 const FORM_CHECKED: &str = "the value has the flag's form, and the getter matches that form";
@@ -28,7 +29,7 @@ pub enum Stop {
     BadConfig(String),
 }
 
-/// The flags that were set, each as a string in command-line syntax.
+/// The flags that were set, each as a string in the syntax of etcd's command line.
 ///
 /// Values are checked when they are set, so a typed getter panics only if it does not match the
 /// flag's [`Form`].
@@ -61,7 +62,7 @@ impl Values {
     /// None for an empty value.
     pub fn path(&self, flag: &Flag) -> Option<PathBuf> {
         let text = self.text(flag);
-        (!text.is_empty()).then(|| text.into())
+        (!text.is_empty()).then(|| path::expand(text))
     }
 
     pub fn bool(&self, flag: &Flag) -> bool {
@@ -138,32 +139,57 @@ impl Values {
             (flags::LOG_LEVEL, level) => level,
             _ => value,
         };
-        check_form(flag.form, value)
+
+        let value = check_form(flag.form, value)
+            .and_then(|()| units::in_etcd_form(flag.form, value))
             .map_err(|why| format!("invalid value \"{value}\" for flag -{}: {why}", flag.name))?;
+        if let Some(why) = units::doubt(flag.form, &value) {
+            self.doubt(flag, &why);
+        }
+
         let deprecated = DEPRECATED.iter().find(|(old, _)| *old == flag);
-        if self.given.insert(flag.name, value.to_owned()).is_none()
+        if self.given.insert(flag.name, value).is_none()
             && let Some((_, warning)) = deprecated
         {
             self.warnings.push((*warning).to_owned());
         }
         Ok(())
     }
+
+    pub(super) fn doubt(&mut self, flag: &Flag, why: &str) {
+        let warning = format!("a value is ambiguous: --{}: {why}", flag.name);
+        self.warnings.push(warning);
+    }
 }
 
 /// Checks that `value` has the form.
 pub(crate) fn check_form(form: Form, value: &str) -> Result<(), String> {
-    let parse_error = || "parse error".to_owned();
+    let require = |is_valid: bool, expected: &str| {
+        is_valid
+            .then_some(())
+            .ok_or_else(|| format!("parse error: write {expected}"))
+    };
+    let number = parse_uint(value);
     match form {
-        Form::Text => Ok(()),
-        Form::Bool => parse_bool(value).map(|_| ()).ok_or_else(parse_error),
-        Form::AutoUint if value == AUTO => Ok(()),
-        Form::Uint | Form::AutoUint => parse_uint(value).map(|_| ()).ok_or_else(parse_error),
-        Form::Uint32 => parse_uint(value)
-            .filter(|value| u32::try_from(*value).is_ok())
-            .map(|_| ())
-            .ok_or_else(parse_error),
-        Form::Int => parse_int(value).map(|_| ()).ok_or_else(parse_error),
-        Form::Duration => duration::strict(value).map(|_| ()).ok_or_else(parse_error),
+        Form::Text | Form::Path => Ok(()),
+        Form::Bool => require(parse_bool(value).is_some(), "true or false"),
+        Form::Uint => require(number.is_some(), "a number such as 0 or 10"),
+        Form::AutoUint => require(
+            number.is_some() || value == AUTO,
+            "auto, or a number such as 1000",
+        ),
+        Form::Uint32 => require(
+            number.is_some_and(|number| u32::try_from(number).is_ok()),
+            "a number from 0 to 4294967295",
+        ),
+        Form::Int => require(parse_int(value).is_some(), "a number such as 0 or 10"),
+        Form::Bytes
+        | Form::AutoBytes
+        | Form::SignedBytes
+        | Form::Mebibytes
+        | Form::Duration
+        | Form::Millis
+        | Form::Seconds => units::in_etcd_form(form, value).map(|_| ()),
         Form::Urls => Url::parse_list(value).map(|_| ()),
         Form::Choice(choices) => {
             if choices.contains(&value) {

@@ -75,8 +75,25 @@ pub(crate) enum ClientError {
     Unreachable(String),
     #[error("{0}: --command-timeout has expired")]
     Timeout(String),
-    #[error("{endpoint}: {}", .status.message())]
+    #[error("{endpoint}: {}", reason(.status))]
     Call { endpoint: String, status: Status },
+}
+
+/// A port that lacks a service, or does not speak gRPC, refuses a call without a text.
+fn reason(status: &Status) -> String {
+    match (status.message(), status.code()) {
+        ("", Code::Unimplemented) => "this port does not serve the request; it may be a member's \
+            peer port instead of its client port, or belong to an older release"
+            .to_owned(),
+        ("", code) => code.description().to_owned(),
+        (message @ "transport error", _) => format!("{message}: {}", root_cause(status)),
+        (message, _) => message.to_owned(),
+    }
+}
+
+fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    causes.last().unwrap_or(error).to_string()
 }
 
 impl ClientError {
@@ -180,11 +197,7 @@ async fn dial(
 
 /// Names the URL and the root cause, because tonic's own text is only "transport error".
 fn describe(url: &Url, error: &(dyn std::error::Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    let (url, cause) = (
-        format!("{url}: "),
-        causes.last().unwrap_or(error).to_string(),
-    );
+    let (url, cause) = (format!("{url}: "), root_cause(error));
     format!("{url}{}", cause.trim_start_matches(&url))
 }
 

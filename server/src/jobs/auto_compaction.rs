@@ -32,6 +32,8 @@ pub(crate) async fn run(context: Arc<Context>, rule: AutoCompaction, stop: Cance
     let Some(mut schedule) = Schedule::new(rule, clock::now()) else {
         return;
     };
+    context.compactions.note_automatic();
+
     loop {
         schedule.sample(context.store.view().revision());
         tokio::select! {

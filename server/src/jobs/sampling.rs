@@ -1,6 +1,10 @@
 //! Notes this member's revision once a second, for archivers that fall behind and for the
 //! ages in the Status metadata. The sampler also resizes the value cache and the pool's shares.
+//!
+//! Promises: a member that is cut off or catches up takes no samples, because they would date each
+//! write at its arrival here.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,12 +30,14 @@ pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
         };
         let compactions = &context.compactions;
         compactions.observe(revision, compact_revision, key_revision, clock::now());
-        context.samples.add(Sample {
-            // Read second, so that the revision holds no later write.
-            time_ms: ballast_archive::clock::now().as_millisecond(),
-            revision,
-            compact_revision,
-        });
+
+        // The member's start takes the first sample, once the log has been replayed.
+        if !context.samples.is_empty()
+            && stop.run_until_cancelled(is_current(&context)).await == Some(true)
+        {
+            take_sample(&context);
+        }
+
         context.store.age_value_cache();
         context.divide_memory();
         if tick.is_multiple_of(TICKS_PER_TRIM) {
@@ -42,4 +48,38 @@ pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
             return;
         }
     }
+}
+
+/// Notes the present revision. The caller knows that this member is not behind.
+pub(crate) fn take_sample(context: &Context) {
+    let view = context.store.view();
+    context.samples.add(Sample {
+        // Read after the view, so that the revision holds no later write.
+        time_ms: ballast_archive::clock::now().as_millisecond(),
+        revision: view.revision(),
+        compact_revision: view.compact_revision(),
+    });
+}
+
+/// Whether this member has applied all that a quorum has just reported to the probes. A read
+/// barrier would tell that too, but would add requests to an idle cluster.
+async fn is_current(context: &Context) -> bool {
+    let (raft, peers) = (&context.raft, context.raft.peers());
+    let others = context.cluster.other_ids().into_iter();
+    let reported: BTreeMap<_, _> = others
+        .filter(|id| !peers.withholds_keys(*id))
+        .filter_map(|id| Some((id, peers.probed(id)?.recent_index()?)))
+        .collect();
+    if !raft.is_quorum(|id| id == raft.member_id() || reported.contains_key(&id)) {
+        return false;
+    }
+
+    // In a busy store, some peer is always a few entries ahead.
+    let newest = reported.into_values().max().unwrap_or(0);
+    let (mut applied, began) = (raft.applied(), clock::now());
+    let reached = applied.wait_for(|index| *index >= newest);
+    let has_reached = tokio::time::timeout(INTERVAL, reached).await.is_ok();
+
+    // A process that was suspended meanwhile may see no timeout.
+    has_reached && clock::now() - began < INTERVAL
 }

@@ -1,5 +1,6 @@
 //! Binds the URLs that the flags name, picks the TLS of each, and starts serving on them.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
@@ -42,6 +43,9 @@ impl Node {
         };
         let traffic = Traffic::Http(Endpoints::Peer);
         let bind = |url: &Url| Listener::bind(url, config);
+
+        // One URL, such as that of localhost, may have several sockets.
+        let mut logged = BTreeSet::new();
         for bound in Listeners::bind_all(&config.listen_peer_urls, traffic, bind)? {
             let serving = bound.listener.serve(
                 Served::Peer(Box::new(mux.clone())),
@@ -53,7 +57,9 @@ impl Node {
             );
             self.peering.tasks.spawn(serving);
             for url in &bound.urls {
-                traffic.log(url, false);
+                if logged.insert(url.to_string()) {
+                    traffic.log(url, false);
+                }
             }
         }
         Ok(http)
@@ -70,6 +76,9 @@ impl Node {
         let split = !config.listen_client_http_urls.is_empty();
         let routes = Routes::new(&self.context, http, config);
         let settings = client_settings(config);
+
+        // One URL, such as that of localhost, may have several sockets.
+        let mut logged = BTreeSet::new();
         for Bound {
             listener,
             urls,
@@ -90,7 +99,9 @@ impl Node {
             );
             self.serving.tasks.spawn(serving);
             for url in urls {
-                traffic.log(&url, split);
+                if logged.insert(url.to_string()) {
+                    traffic.log(&url, split);
+                }
             }
         }
     }

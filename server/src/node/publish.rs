@@ -9,8 +9,9 @@ use ballast_api::{etcdserverpb as pb, membershippb};
 use super::{Node, StartError};
 use crate::config::Config;
 use crate::consensus::raft::ProposeError;
-use crate::jobs::cluster_version;
+use crate::jobs::{cluster_version, sampling};
 use crate::request::Context;
+use crate::runtime::clock;
 use crate::runtime::version::Version;
 use crate::transport::net::url::Url;
 
@@ -19,6 +20,8 @@ const PUBLISH_RETRY: Duration = Duration::from_millis(100);
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 /// A member that can serve does so after this time, even if it lags too far to be promoted.
 const PROMOTION_PATIENCE: Duration = Duration::from_secs(10);
+/// After a longer wait for a read barrier, the store may have gone far beyond that barrier.
+const BARRIER_STALE_AFTER: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Publishes this member's name and client URLs if they changed. A single member also sets the
@@ -53,7 +56,14 @@ impl Node {
             self.wait_for_leader().await?;
             cluster_version::set(&self.context, Version::own()).await;
         }
+
+        // The times of changes begin here, where the member has caught up and serves nobody yet.
+        let asked_at = clock::now();
         self.wait_for_leader().await?;
+        if clock::now() - asked_at > BARRIER_STALE_AFTER {
+            self.wait_for_leader().await?;
+        }
+        sampling::take_sample(&self.context);
 
         self.wait_to_be_reached(config).await;
         self.wait_for_promotion().await;

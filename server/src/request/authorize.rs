@@ -15,6 +15,7 @@ use futures::stream::FuturesUnordered;
 use tonic::Status;
 
 use super::admission::fair_share::Work;
+use super::gate::Gate;
 use super::{Context, call, status};
 use crate::config::auth::{AuthOptions, Tokens};
 use crate::consensus::peer::Purpose;
@@ -31,6 +32,7 @@ pub struct AuthSettings {
     pub tokens: Tokens<Jwt>,
     pub passwords: Passwords,
     pub ignored: bool,
+    pub(crate) gate: Gate,
     certificate_users: bool,
     pub audit: Option<Arc<AuditLog>>,
 }
@@ -57,6 +59,7 @@ impl AuthSettings {
             tokens,
             passwords: Passwords::new(options.bcrypt_cost),
             ignored: options.ignored,
+            gate: Gate::new(&options.awaited_role),
             certificate_users: options.certificate_users,
             audit: audit.transpose()?.map(Arc::new),
         })

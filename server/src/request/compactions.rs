@@ -23,6 +23,7 @@ struct State {
     key_revision: Option<i64>,
     key_changed: Option<Instant>,
     requested: Option<(i64, Instant)>,
+    is_automatic: bool,
 }
 
 /// The times since what the member saw. Each is None if it saw no such thing.
@@ -71,6 +72,15 @@ impl Compactions {
     /// Notes a compaction that a client asked this member for.
     pub(crate) fn note_request(&self, revision: i64, now: Instant) {
         self.0.lock().requested = Some((revision, now));
+    }
+
+    /// Notes that this member compacts by a rule of its own whenever it leads.
+    pub(crate) fn note_automatic(&self) {
+        self.0.lock().is_automatic = true;
+    }
+
+    pub(crate) fn is_automatic(&self) -> bool {
+        self.0.lock().is_automatic
     }
 
     pub(crate) fn ages(&self, now: Instant) -> Ages {

@@ -8,6 +8,7 @@ mod authorize;
 pub(crate) mod call;
 pub(crate) mod compactions;
 mod delete;
+mod gate;
 pub(crate) mod header;
 pub(crate) mod held_body;
 pub(crate) mod losses;

@@ -8,6 +8,9 @@ use crate::transport::tls::Tls;
 const IGNORES_AUTH: &str = "runs with --unsafe-ignore-auth, and checks no client's permissions; \
     restart it without that flag";
 
+const AWAITS_ROLE: &str = "serves only root until the role of --await-role exists; the operator \
+    adds that role when the accounts match the StoreCluster";
+
 impl Context {
     /// Each text completes a sentence that begins with the member.
     pub(crate) fn reminders(&self) -> Vec<String> {
@@ -15,6 +18,9 @@ impl Context {
         let mut reminders: Vec<_> = expiries.filter_map(|expiry| expiry.reminder()).collect();
         if self.auth_settings.ignored {
             reminders.push(IGNORES_AUTH.to_owned());
+        }
+        if !self.auth_settings.gate.is_open(&self.auth) {
+            reminders.push(AWAITS_ROLE.to_owned());
         }
         reminders
     }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 /// An hour of a store that changes every second. A store at rest adds none.
 const SAMPLES_MAX: usize = 3600;
 
-/// By this time, this member had applied this revision.
+/// At this time, this member had applied this revision, and was not behind its cluster.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sample {
     pub(crate) time_ms: i64,
@@ -31,6 +31,17 @@ impl Samples {
             samples.pop_front();
         }
         samples.push_back(sample);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+
+    /// The time of the last sample that has not passed `revision`.
+    pub(crate) fn unchanged_at_ms(&self, revision: i64) -> Option<i64> {
+        let samples = self.0.lock();
+        let last = samples.iter().rfind(|sample| sample.revision <= revision);
+        last.map(|sample| sample.time_ms)
     }
 
     /// Marks without tables for the samples between two marks.

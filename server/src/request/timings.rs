@@ -65,6 +65,7 @@ impl Context {
             failure: silence.map(|silence| silence.error).unwrap_or_default(),
             peer,
             round_trip_us: round_trips.median().map(micros),
+            applied_index: probed.recent_index(),
             clock_ahead_ms: probed.clock_ahead_ms,
             look_up_us: look_up.map(|it| micros(it.took)),
         });

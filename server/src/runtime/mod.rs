@@ -4,6 +4,7 @@
 
 pub(crate) mod clock;
 pub(crate) mod fatal;
+pub(crate) mod leftovers;
 pub(crate) mod logging;
 pub(crate) mod progress;
 pub(crate) mod signals;

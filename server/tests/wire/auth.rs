@@ -217,6 +217,7 @@ fn a_bad_auth_flag_stops_the_start_and_is_named() {
         (jwt("ES384,priv-key=a.key"), "does not fit ES384"),
         (jwt("ES256,priv-key=a.key,pub-key=ca.crt"), "do not match"),
         ("--audit-log-file=.".to_owned(), "not a regular file"),
+        ("--await-role=a".to_owned(), "needs --client-cert-auth"),
         ("--backup-client-cn=a".to_owned(), "needs --trusted-ca-file"),
     ] {
         let mut command = ballast();

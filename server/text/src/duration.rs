@@ -5,13 +5,15 @@
 
 use std::time::Duration;
 
+use crate::unquoted;
+
 const BILLION: u128 = 1_000_000_000;
 // In nanoseconds.
 const MILLISECOND: u128 = 1_000_000;
 const SECOND: u128 = 1000 * MILLISECOND;
 const DAY: u128 = 86_400 * SECOND;
 
-/// Each unit with Go's names, and with those that only [`lenient`] knows.
+/// Each unit with Go's names, and with those that [`strict`] refuses.
 const UNITS: [(u128, &[&str], &[&str]); 8] = [
     (1, &["ns"], &[]),
     (1000, &["us", "\u{b5}s", "\u{3bc}s"], &[]),
@@ -29,6 +31,26 @@ enum Mode {
     Lenient,
 }
 
+/// The duration of a flag: all that [`strict`] takes, and the days, words and blanks of
+/// [`lenient`].
+pub fn parse(text: &str) -> Result<Duration, String> {
+    if let Some(duration) = strict(unquoted(text)) {
+        return Ok(duration);
+    }
+
+    let nanos = i64::try_from(typed_nanoseconds(text)?)
+        .map_err(|_| format!("{text:?} is too long: write a duration such as 30s or 7d"))?;
+    doubt(text).map_or(Ok(Duration::from_nanos(nanos as u64)), Err)
+}
+
+/// Like [`parse`], for a flag that has no use for 0.
+pub fn positive(text: &str) -> Result<Duration, String> {
+    match parse(text)? {
+        Duration::ZERO => Err("must be a positive duration, such as 500ms, 30s or 1h".to_owned()),
+        duration => Ok(duration),
+    }
+}
+
 /// Go's notation: `1h30m`, `100ms`, `0`, up to 292 years. A negative duration counts as 0.
 pub fn strict(text: &str) -> Option<Duration> {
     let nanos = match text.strip_prefix(['+', '-']).unwrap_or(text) {
@@ -40,13 +62,12 @@ pub fn strict(text: &str) -> Option<Duration> {
 }
 
 /// A positive duration in Go's notation, or with days, weeks, words and blanks: `1 week, 12h`.
+/// It takes a capital M for minutes, so the caller owes its user the [`doubt`].
 pub fn lenient(text: &str) -> Result<Duration, String> {
-    let lower = text.trim().trim_matches(['"', '\'']).to_lowercase();
-    let nanos = nanoseconds(&lower, Mode::Lenient)
-        .ok_or_else(|| format!("{text:?} is not a duration such as 30s, 10m, 1h30m or 7d"))?;
+    let nanos = typed_nanoseconds(text)?;
     if !(MILLISECOND..=100 * 366 * DAY).contains(&nanos) {
         return Err(format!(
-            "{text:?} must be above zero, and at most 100 years"
+            "{text:?} must be above zero, and at most 100 years, such as 30s or 7d"
         ));
     }
     Ok(Duration::from_nanos(nanos as u64))
@@ -55,12 +76,20 @@ pub fn lenient(text: &str) -> Result<Duration, String> {
 /// Like [`lenient`], for how long backups are kept. There a capital M often stands for months.
 pub fn retention(text: &str) -> Result<Duration, String> {
     let duration = lenient(text)?;
-    if (text.split(|c: char| !c.is_alphabetic())).any(|unit| unit == "M") {
-        return Err(format!(
-            "{text:?} could mean months or minutes: write days, as in 180d, or min"
-        ));
-    }
-    Ok(duration)
+    doubt(text).map_or(Ok(duration), Err)
+}
+
+/// Says why a duration, or an age such as `1M-ago`, is ambiguous.
+pub fn doubt(text: &str) -> Option<String> {
+    let mut units = text.split(|letter: char| !letter.is_alphabetic());
+    units
+        .any(|unit| matches!(unit, "M" | "Mago" | "MAgo" | "MAGO"))
+        .then(|| format!("{text:?} could mean months or minutes: write days, as in 180d, or min"))
+}
+
+fn typed_nanoseconds(text: &str) -> Result<u128, String> {
+    nanoseconds(&unquoted(text).to_lowercase(), Mode::Lenient)
+        .ok_or_else(|| format!("{text:?} is not a duration such as 30s, 10m, 1h30m or 7d"))
 }
 
 /// Adds up one or more pairs of a number and a unit. An overflow gives a sum above both limits.
@@ -185,6 +214,7 @@ mod tests {
                 is_go &= go_knows;
             }
             let fits = i64::try_from(sum.as_nanos()).is_ok();
+            assert_eq!(parse(&text).ok(), fits.then_some(sum), "{text}");
             assert_eq!(strict(&text), (is_go && fits).then_some(sum), "{text}");
             assert_eq!(
                 lenient(&text).ok(),

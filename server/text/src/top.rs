@@ -1,9 +1,83 @@
-//! The rows of `ballast top` and `kubectl ballast top`, which are also the plugin's JSON.
+//! The rows of `ballast top` and `kubectl ballast top`, which are also their JSON.
 //!
 //! Not here: asking the members, aligning the columns, and the unit of sizes.
 
+use std::collections::BTreeSet;
+
 use ballast_api::ballast::v1::{self, usage_request::Order};
+use ballast_api::etcdserverpb::StatusResponse;
 use serde::Serialize;
+
+/// An alarm of the cluster, as Status lists it among its errors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Alarm<'a> {
+    /// `NOSPACE` or `CORRUPT`.
+    pub name: &'a str,
+    /// 0 if the alarm blames no member.
+    pub member_id: u64,
+}
+
+impl<'a> Alarm<'a> {
+    /// Reads the texts like `memberID:7 alarm:NOSPACE`. Unlike the Alarm call, Status needs no
+    /// quorum.
+    pub fn all(status: &'a StatusResponse) -> impl Iterator<Item = Self> {
+        status.errors.iter().filter_map(|error| {
+            let field = |name: &str| error.split(' ').find_map(|word| word.strip_prefix(name));
+            Some(Self {
+                name: field("alarm:").filter(|name| !name.is_empty())?,
+                member_id: field("memberID:")
+                    .and_then(|id| id.parse().ok())
+                    .unwrap_or(0),
+            })
+        })
+    }
+}
+
+/// A member's database against its quota, and the alarms.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Space {
+    database_bytes: u64,
+    in_use_bytes: u64,
+    /// None if the quota is switched off.
+    quota_bytes: Option<u64>,
+    alarms: BTreeSet<String>,
+}
+
+impl Space {
+    pub fn new(status: &StatusResponse) -> Self {
+        let alarms = Alarm::all(status).map(|alarm| literal(alarm.name.as_bytes()));
+        Self {
+            database_bytes: status.db_size.unsigned_abs(),
+            in_use_bytes: status.db_size_in_use.unsigned_abs(),
+            quota_bytes: (status.db_size_quota > 0).then_some(status.db_size_quota.unsigned_abs()),
+            alarms: alarms.collect(),
+        }
+    }
+
+    /// Such as `1.9 MB, 1.5 MB in use (75% of the quota of 2.0 MB)`.
+    pub fn sizes(&self, size: fn(u64) -> String) -> String {
+        let share = match self.quota_bytes {
+            Some(quota) => {
+                let percent = self.in_use_bytes.saturating_mul(100) / quota;
+                format!("{percent}% of the quota of {}", size(quota))
+            }
+            None => "no quota".to_owned(),
+        };
+        let (database, in_use) = (size(self.database_bytes), size(self.in_use_bytes));
+        format!("{database}, {in_use} in use ({share})")
+    }
+
+    /// Names the alarms, if there are any.
+    pub fn alarm(&self) -> Option<String> {
+        let names: Vec<_> = self.alarms.iter().map(String::as_str).collect();
+        let text = format!(
+            "Alarm: {}, so the store refuses writes",
+            names.join(" and ")
+        );
+        (!names.is_empty()).then_some(text)
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Sort {

@@ -178,14 +178,12 @@ fn bucket(kind: Kind, path: &str) -> Result<Location, String> {
 }
 
 fn directory(text: &str) -> Result<Location, String> {
-    // A shell does not expand the tilde of `--to=~/archive`, and neither does a unit file.
-    let path = match (text.strip_prefix("~/"), std::env::home_dir()) {
-        (Some(rest), Some(home)) => home.join(rest.trim_start_matches('/')),
-        _ if text.starts_with(['~', '$', '"', '\'']) => {
-            return Err("write the directory's whole path, without ~, $ or a quote".to_owned());
-        }
-        _ => PathBuf::from(text),
-    };
+    let path = ballast_text::path::expand(text);
+    let has_unknown_home = text.starts_with('~') && path.is_relative() && !path.exists();
+    if has_unknown_home || text.starts_with(['$', '"', '\'']) {
+        return Err("write the directory's whole path, without ~, $ or a quote".to_owned());
+    }
+
     let path = path::absolute(path).map_err(|error| format!("has no absolute path: {error}"))?;
     Ok(Location(Place::Directory(path.components().collect())))
 }

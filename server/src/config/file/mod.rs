@@ -14,7 +14,7 @@ use ballast_archive::text_file;
 
 use super::flags::{self, CLIENT_ALLOWED_CN, Effect, Flag, Form};
 use super::retired::{Retired, Setting, Source};
-use super::syntax::parse_int;
+use super::syntax::whole_number;
 use super::values::{Stop, Values};
 use super::yaml::{self, Node};
 
@@ -35,7 +35,7 @@ const EMPTY_IS_A_VALUE: [&Flag; 3] = [
 ];
 
 pub(super) fn read(path: &str) -> Result<Values, Stop> {
-    let bytes = read_bounded(Path::new(path)).map_err(Stop::BadConfig)?;
+    let bytes = read_bounded(&ballast_text::path::expand(path)).map_err(Stop::BadConfig)?;
     let mut values = parse(&bytes).map_err(|why| Stop::BadFlag(format!("{path}: {why}")))?;
     for warning in &mut values.warnings {
         *warning = format!("{path}: {warning}");
@@ -250,6 +250,15 @@ fn set(values: &mut Values, flag: &'static Flag, node: &Node) -> Result<(), Stri
             .push(format!("option \"{name}: {text}\" is ignored"));
         return Ok(());
     }
+
+    // Nobody means less than a millisecond by `corrupt-check-time: 60`.
+    if let (Form::Duration, Node::Scalar(typed)) = (flag.form, node)
+        && let Some(number @ 1..1_000_000) = whole_number(typed)
+    {
+        let why = format!("{number} is read as nanoseconds; write a unit, as in {number}s");
+        values.doubt(flag, &why);
+    }
+
     match node {
         Node::List(_) => values.set_list(flag, items),
         _ => values.set(flag, &text),
@@ -272,15 +281,6 @@ fn as_flag_text(form: Form, typed: &str) -> String {
         _ => None,
     };
     rewritten.unwrap_or_else(|| typed.to_owned())
-}
-
-/// Also accepts `8.589934592e+09`, which is how Helm writes large numbers.
-fn whole_number(typed: &str) -> Option<i64> {
-    let digits = typed.replace('_', "");
-    parse_int(&digits).or_else(|| {
-        let number: f64 = digits.parse().ok()?;
-        (number.fract() == 0.0 && number.abs() < i64::MAX as f64).then_some(number as i64)
-    })
 }
 
 #[cfg(test)]

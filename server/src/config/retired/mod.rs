@@ -143,7 +143,7 @@ impl Setting {
         let is_tiny = |time: Duration| !time.is_zero() && time < Duration::from_millis(1);
         if self.source != Source::Flag
             && form == Form::Duration
-            && duration::strict(value).is_some_and(is_tiny)
+            && duration::parse(value).is_ok_and(is_tiny)
         {
             return Err(format!(
                 "{value} is less than a millisecond; write a unit, such as 60s"

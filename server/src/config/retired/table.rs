@@ -86,11 +86,11 @@ pub(crate) const RETIRED: &[Retired] = &[
         "Ballast does not open the data of etcd in place; import it"),
 
     tuned("discovery-proxy", Form::Text, "there is no v2 discovery"),
-    tuned("proxy-dial-timeout", Form::Uint, NO_V2_PROXY),
-    tuned("proxy-failure-wait", Form::Uint, NO_V2_PROXY),
-    tuned("proxy-read-timeout", Form::Uint, NO_V2_PROXY),
-    tuned("proxy-refresh-interval", Form::Uint, NO_V2_PROXY),
-    tuned("proxy-write-timeout", Form::Uint, NO_V2_PROXY),
+    tuned("proxy-dial-timeout", Form::Millis, NO_V2_PROXY),
+    tuned("proxy-failure-wait", Form::Millis, NO_V2_PROXY),
+    tuned("proxy-read-timeout", Form::Millis, NO_V2_PROXY),
+    tuned("proxy-refresh-interval", Form::Millis, NO_V2_PROXY),
+    tuned("proxy-write-timeout", Form::Millis, NO_V2_PROXY),
 ];
 
 const fn renamed(name: &'static str, successor: &'static Flag) -> Retired {

@@ -1,6 +1,6 @@
 //! Keeps what the probes and the name look-ups have measured of each peer.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ballast_api::MemberId;
 use ballast_api::ballastpeerpb::{DataReport, PingReply};
@@ -10,6 +10,9 @@ use super::{PeerState, Peers};
 use crate::runtime::clock;
 use crate::telemetry::metrics::recent::Recent;
 use crate::transport::net::url::Url;
+
+/// Twice the time between two probes.
+const RECENT_FOR: Duration = Duration::from_secs(2);
 
 /// The results of the last probes of one peer.
 #[derive(Clone, Debug, Default)]
@@ -22,6 +25,8 @@ pub(crate) struct Probed {
     pub(crate) files_gone: bool,
     /// Counts the replies, so that a reader knows a new one.
     pub(crate) replies: u64,
+    /// When the last answered probe was sent. Its reply is no older than that.
+    asked_at: Option<Instant>,
 }
 
 /// A peer that did not answer the last request to it.
@@ -40,6 +45,13 @@ impl Probed {
         self.data.clone_from(&reply.data);
         self.files_gone = reply.files_gone;
         self.replies += 1;
+        self.asked_at = clock::now().checked_sub(took);
+    }
+
+    /// The last entry that the peer has applied, if the peer has said so a moment ago.
+    pub(crate) fn recent_index(&self) -> Option<u64> {
+        let is_recent = clock::now() - self.asked_at? < RECENT_FOR;
+        is_recent.then_some(self.data.as_ref()?.log_index)
     }
 }
 

@@ -63,7 +63,8 @@ impl Rotation {
                 serde_json::error::Category::Data => "invalid log rotation config",
                 _ => "improperly formatted log rotation config",
             };
-            format!("{what}: {error}")
+            let example = r#"{"maxsize": 100, "maxage": 7}"#;
+            format!("{what}: {error}; write numbers of MiB and days, such as {example}")
         })
     }
 

@@ -13,6 +13,7 @@ pub(crate) mod stdio;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt;
+use std::io::IsTerminal as _;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::{Duration, Instant};
@@ -41,6 +42,8 @@ pub enum LogFormat {
     #[default]
     Json,
     Console,
+    /// Sentences for a person. A terminal gets them unless the flag is set.
+    Plain,
 }
 
 /// The current level, as an index into [`LEVELS`].
@@ -167,16 +170,21 @@ fn json(value: impl Into<Value>) -> String {
 /// Logs to stderr with the default level and format, for commands that have no log flags. A command
 /// writes each line itself, in order with what else it prints.
 pub(crate) fn start_default() {
-    install(LevelFilter::INFO, PLAIN_JSON, std::io::stderr);
+    install(LevelFilter::INFO, EtcdFormat::of_tool(), std::io::stderr);
 }
 
 /// Like [`start_default`], for commands that show their progress in another way.
 pub(crate) fn start_quiet() {
-    install(LevelFilter::WARN, PLAIN_JSON, std::io::stderr);
+    install(LevelFilter::WARN, EtcdFormat::of_tool(), std::io::stderr);
 }
 
 /// Starts the server's log, whose lines are queued. Call [`flush`] before the process ends.
-pub(crate) fn start(level: LevelFilter, format: LogFormat, outputs: Outputs) {
+pub(crate) fn start(level: LevelFilter, format: Option<LogFormat>, outputs: Outputs) {
+    let format = format.unwrap_or(if outputs.are_terminals() {
+        LogFormat::Plain
+    } else {
+        LogFormat::Json
+    });
     let colour = format == LogFormat::Console && outputs.are_terminals();
     install(level, EtcdFormat { format, colour }, outputs);
 
@@ -218,10 +226,19 @@ struct EtcdFormat {
     colour: bool,
 }
 
-const PLAIN_JSON: EtcdFormat = EtcdFormat {
-    format: LogFormat::Json,
-    colour: false,
-};
+impl EtcdFormat {
+    fn of_tool() -> Self {
+        let format = if std::io::stderr().is_terminal() {
+            LogFormat::Plain
+        } else {
+            LogFormat::Json
+        };
+        Self {
+            format,
+            colour: false,
+        }
+    }
+}
 
 impl<S, N> FormatEvent<S, N> for EtcdFormat
 where
@@ -246,6 +263,7 @@ where
         let caller = caller(metadata.file(), metadata.line());
         let ts = timestamp();
         match self.format {
+            LogFormat::Plain => writeln!(writer, "{}", fields.into_plain_line(level)),
             LogFormat::Console => {
                 let (on, off) = if self.colour {
                     ("\x1b[1m", "\x1b[0m")
@@ -301,6 +319,19 @@ struct Fields {
 }
 
 impl Fields {
+    /// As in `14:02:00Z info  opened the database  keys=7`.
+    fn into_plain_line(self, level: &str) -> String {
+        let now = jiff::Timestamp::try_from(clock::wall()).unwrap_or_default();
+        let mut line = format!("{} {level:5} {}", now.strftime("%H:%M:%SZ"), self.message);
+        for (name, value) in self.rest {
+            line += &match value {
+                Value::String(text) => format!("  {name}={text}"),
+                other => format!("  {name}={other}"),
+            };
+        }
+        escape_controls(line)
+    }
+
     fn add(&mut self, field: &Field, value: Value) {
         if field.name() == "message" {
             self.message = match value {

@@ -153,6 +153,10 @@ impl Mux {
             let status = self.deny(caller, name.unwrap_or(path));
             return Handling::new(refuse(request, status), call);
         }
+        let gate = &self.context.auth_settings.gate;
+        if let Some(status) = gate.refusal(&self.context.auth, caller) {
+            return Handling::new(refuse(request, status), call);
+        }
         let caller = caller.for_call(name.unwrap_or_default(), request.headers());
         if matches!(request.body(), RequestBody::Right(_)) {
             request.extensions_mut().insert(Recoded);

@@ -21,7 +21,7 @@ use super::key_set::{self, KeySet};
 use crate::telemetry::command::AuthCommand;
 
 /// The user that must exist while authentication is enabled, and the role that may do everything.
-pub(super) const ROOT: &str = "root";
+pub(crate) const ROOT: &str = "root";
 /// The auth revision of a store that never had a user or a role.
 pub(crate) const FIRST_REVISION: u64 = 1;
 
@@ -90,6 +90,10 @@ impl Accounts {
 
     pub fn role_names(&self) -> Vec<String> {
         names(&self.roles)
+    }
+
+    pub fn has_role(&self, name: &str) -> bool {
+        self.roles.contains_key(name.as_bytes())
     }
 
     pub(super) fn account(&self, name: &str) -> Result<&Account, Error> {

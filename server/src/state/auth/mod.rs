@@ -33,7 +33,7 @@ use crate::runtime::clock;
 use crate::state::lease::Lessor;
 use crate::telemetry::command::{AuthCommand, Command};
 use crate::telemetry::metrics::AUTH_REVISION;
-pub(crate) use accounts::{Accounts, FIRST_REVISION};
+pub(crate) use accounts::{Accounts, FIRST_REVISION, ROOT};
 pub(crate) use check::{Access, Need};
 pub(crate) use principal::{Principal, TokenUser};
 use tokens::SimpleTokens;

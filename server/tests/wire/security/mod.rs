@@ -1,5 +1,6 @@
 //! Walks docs/reference/permissions.md: every call and HTTP path with every kind of credential.
 
+mod gate;
 mod logs;
 mod peers;
 mod streams;
@@ -112,19 +113,27 @@ impl Secured {
         ];
         let server = authority.start(&[&flags, more].concat());
         let plain = Session::at(&server.url()).unwrap();
+        let secured = Self {
+            server,
+            plain,
+            authority,
+            tls_port,
+        };
+
+        let awaits_role = more.iter().any(|flag| flag.starts_with("--await-role"));
+        let administrator = if awaits_role {
+            secured.certificate("root")
+        } else {
+            secured.plain.clone()
+        };
         for name in USERS {
             let permission = match name {
                 "user" | "root" => ["READWRITE", "a", "k"],
                 kind => [kind, "k", "l"],
             };
-            plain.add_user(name, &[permission]).await.unwrap();
+            administrator.add_user(name, &[permission]).await.unwrap();
         }
-        Self {
-            server,
-            plain,
-            authority,
-            tls_port,
-        }
+        secured
     }
 
     pub(crate) fn certificate(&self, name: &str) -> Session {

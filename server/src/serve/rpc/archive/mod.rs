@@ -198,6 +198,7 @@ fn open(context: &Context, revision: i64) -> Result<(FollowStart, Option<Feed>),
         index: context.store.applied().index,
         revision: context.store.view().revision(),
         time_ms: now_ms(),
+        unchanged_at_ms: context.samples.unchanged_at_ms(revision).unwrap_or(0),
         ..FollowStart::default()
     };
     let opened = match revision {

@@ -1,13 +1,24 @@
 //! Builds the metadata of a Status response, which tells a supervisor what etcd's fields do not.
 
 use ballast_api::ballast::v1::Losses;
-use ballast_api::supervision::status;
+use ballast_api::supervision::{admission, status};
 use prost::Message as _;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 use crate::consensus::raft::DiskFault;
 use crate::request::Context;
 use crate::runtime::clock;
+
+fn admitted_clients(context: &Context) -> &'static str {
+    let (auth, settings) = (&context.auth, &context.auth_settings);
+    if !settings.gate.is_open(auth) {
+        admission::CLOSED
+    } else if auth.epoch().is_enabled() && !settings.ignored {
+        admission::BY_PERMISSION
+    } else {
+        admission::ALL
+    }
+}
 
 pub(super) async fn status_metadata(context: &Context) -> MetadataMap {
     let mut metadata = MetadataMap::new();
@@ -16,6 +27,7 @@ pub(super) async fn status_metadata(context: &Context) -> MetadataMap {
         metadata.insert(name, value);
     };
     set(status::RELEASE, env!("CARGO_PKG_VERSION"));
+    set(status::ADMISSION, admitted_clients(context));
     let defragmenting = context.defragmenter.is_running();
     set(status::DEFRAGMENTING, &defragmenting.to_string());
     let disk_full = context.raft.disk_fault() == Some(DiskFault::LogFull);
@@ -43,6 +55,8 @@ pub(super) async fn status_metadata(context: &Context) -> MetadataMap {
     set(status::INDEX_LIMIT_BYTES, &index_max.to_string());
     let compact_revision = context.store.view().compact_revision().max(0);
     set(status::COMPACT_REVISION, &compact_revision.to_string());
+    let is_automatic = context.compactions.is_automatic();
+    set(status::AUTO_COMPACTION, &is_automatic.to_string());
     let ages = context.compactions.ages(clock::now());
     if let Some((oldest, newest)) = ages.history {
         set(status::HISTORY_SECONDS, &oldest.as_secs().to_string());
