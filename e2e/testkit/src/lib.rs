@@ -7,6 +7,7 @@ pub mod advice;
 pub mod client;
 pub mod compressed;
 pub mod dynamic;
+pub mod grammar;
 pub mod http;
 pub mod machine;
 pub mod members;

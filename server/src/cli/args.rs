@@ -3,12 +3,12 @@
 //! Not here: the flags that connect a tool to a store (`connect.rs`).
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use anyhow::Result;
 use ballast_api::MemberId;
 use ballast_storage::backend::EngineKind;
-use ballast_text::duration;
+pub(super) use ballast_text::duration::positive as duration;
+use clap::{ValueEnum, ValueHint};
 
 use crate::config::{Config, flags};
 use crate::state::cluster;
@@ -29,12 +29,6 @@ pub(super) fn storage_engine(name: &str) -> Result<EngineKind, String> {
     })
 }
 
-/// Parses a tool's flag that holds a positive duration in Go's syntax.
-pub(super) fn duration(text: &str) -> Result<Duration, &'static str> {
-    let parsed = duration::strict(text).filter(|duration| !duration.is_zero());
-    parsed.ok_or("must be a positive duration, such as 500ms, 30s or 1h")
-}
-
 /// Parses a tool's `--listen`.
 pub(super) fn address(text: &str) -> Result<SocketAddr, &'static str> {
     let text = text
@@ -48,11 +42,41 @@ pub(super) fn address(text: &str) -> Result<SocketAddr, &'static str> {
         .map_err(|_| "must be an address such as 127.0.0.1:2382")
 }
 
+// No doc comments on the groups, which clap would print as the description of each command.
+#[derive(Debug, clap::Args)]
+pub(super) struct FormatArgs {
+    /// The format of the result.
+    #[arg(short, long, value_name = "FORMAT", default_value = "text")]
+    output: Format,
+    /// The same as -o json.
+    #[arg(long, overrides_with = "output")]
+    json: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Format {
+    Text,
+    Json,
+}
+
+impl FormatArgs {
+    pub(super) fn is_json(&self) -> bool {
+        self.json || self.output == Format::Json
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct JsonLinesArgs {
+    /// The format of the result, which is always JSON lines.
+    #[arg(short = 'o', long = "output", value_name = "FORMAT", value_parser = ["json"])]
+    _output: Option<String>,
+}
+
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "The new member")]
 pub(super) struct TargetArgs {
     /// The data directory to create. Defaults to `NAME.etcd`.
-    #[arg(long, default_value = "", hide_default_value = true)]
+    #[arg(long, default_value = "", hide_default_value = true, value_hint = ValueHint::DirPath)]
     data_dir: String,
     /// This member's name.
     #[arg(long, default_value = flags::NAME.default)]

@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Streaming};
 
+use super::args::JsonLinesArgs;
 use super::connect::ClientArgs;
 use super::output::print_error;
 use crate::consensus::client::{self, ClientError};
@@ -40,6 +41,8 @@ pub(super) struct Args {
     /// Resume at this log index instead of starting with the next change.
     #[arg(long)]
     start_index: Option<u64>,
+    #[command(flatten)]
+    _format: JsonLinesArgs,
     #[command(flatten)]
     client: ClientArgs,
 }

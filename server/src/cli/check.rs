@@ -6,8 +6,10 @@ use std::path::PathBuf;
 use anyhow::{Result, anyhow, bail, ensure};
 use ballast_api::{ClusterId, MemberId};
 use ballast_storage::check::Problems;
+use ballast_text::counted;
 use serde_json::{Value, json};
 
+use super::args::FormatArgs;
 use super::output::{EXIT_FAILURE, Reported, print};
 use crate::config::data_dir::DataDirError;
 use crate::tools::offline::check::{Facts, LogEnd, inspect};
@@ -16,9 +18,10 @@ use crate::tools::offline::check::{Facts, LogEnd, inspect};
 #[command(
     about = "Verifies the data of a stopped member without changing it",
     long_about = "Verifies the data of a stopped member without changing it.\n\n\
-        It checks every record and checksum of the log and the database, the consistency of\n\
-        revisions, versions, leases and counters, and that the log matches the database.\n\
-        Each problem is printed with its location. Exit code: 0 no problems, 1 otherwise."
+        It checks every record and checksum of the log and the database, the consistency of \
+        revisions, versions, leases and counters, and that the log matches the database. \
+        Each problem is printed with its location. JSON is printed also if the check fails.\n\n\
+        Exit code: 0 no problems, 1 otherwise."
 )]
 pub(super) struct Args {
     /// The data directory, which must not be in use.
@@ -30,9 +33,8 @@ pub(super) struct Args {
     /// The WAL directory, if it is outside the data directory.
     #[arg(long)]
     wal_dir: Option<PathBuf>,
-    /// Print one JSON object, also if the check fails.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    format: FormatArgs,
 }
 
 pub(super) fn run(args: &Args) -> Result<String> {
@@ -44,7 +46,7 @@ pub(super) fn run(args: &Args) -> Result<String> {
     let facts = inspect(path, wal_dir, LogEnd::Complete, &mut problems);
     let is_in_use = matches!(facts, Err(DataDirError::InUse { .. }));
     let facts = facts.map_err(|error| anyhow!("cannot check {dir}: {error}"));
-    if args.json {
+    if args.format.is_json() {
         let facts = facts.inspect_err(|error| problems.add(error.to_string()));
         print(&format!(
             "{:#}\n",
@@ -61,7 +63,10 @@ pub(super) fn run(args: &Args) -> Result<String> {
     for problem in &problems.messages {
         print(&format!("problem: {problem}\n"));
     }
-    print(&format!("{} problems found in {dir}\n", problems.len()));
+    print(&format!(
+        "{} found in {dir}\n",
+        counted(problems.len(), "problem")
+    ));
     bail!(Reported(EXIT_FAILURE))
 }
 
@@ -86,9 +91,9 @@ fn summary(facts: &Facts) -> String {
     if let Some(log) = &facts.log {
         let _ = write!(
             text,
-            "log      {}: {} segments, entries after {} up to {}",
+            "log      {}: {}, entries after {} up to {}",
             log.dir.display(),
-            log.segments,
+            counted(log.segments, "segment"),
             log.purged.index,
             log.last.index
         );
@@ -114,12 +119,12 @@ fn summary(facts: &Facts) -> String {
             };
             let _ = writeln!(
                 text,
-                "database {}: revision {}, {compaction}, {} records, {} keys, {} leases, applied {}",
+                "database {}: revision {}, {compaction}, {}, {}, {}, applied {}",
                 database.path.display(),
                 database.revision,
-                database.records,
-                database.keys,
-                database.leases,
+                counted(database.records, "record"),
+                counted(database.keys, "key"),
+                counted(database.leases, "lease"),
                 database.applied.index
             );
         }

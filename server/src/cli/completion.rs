@@ -58,8 +58,8 @@ fn describe(flag: &Flag) -> Arg {
     match flag.form {
         Form::Bool => arg.action(ArgAction::SetTrue),
         Form::Choice(choices) => arg.value_parser(PossibleValuesParser::new(choices)),
-        _ if flag.name.ends_with("-dir") => arg.value_hint(ValueHint::DirPath),
-        _ if flag.name.ends_with("-file") => arg.value_hint(ValueHint::FilePath),
+        Form::Path if flag.name.ends_with("-dir") => arg.value_hint(ValueHint::DirPath),
+        Form::Path => arg.value_hint(ValueHint::FilePath),
         _ => arg,
     }
 }

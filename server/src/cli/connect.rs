@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_text::shell_word;
+use ballast_text::{duration, size};
 use clap::builder::BoolishValueParser;
 use clap::{ArgAction, Args as _};
 
@@ -71,25 +73,25 @@ pub(super) struct ClientArgs {
     auth_jwt_token: Option<Secret>,
     /// How long to wait for a connection to one endpoint; 0 for no limit.
     #[arg(long, env = if_set("ETCDCTL_DIAL_TIMEOUT"), hide_env = true)]
-    #[arg(default_value = "5s", value_parser = duration_or_zero)]
+    #[arg(default_value = "5s", value_parser = duration::parse)]
     dial_timeout: Duration,
     /// How long to wait for the answer to a read, or for all of `snapshot save`; 0 for no limit.
     #[arg(long, env = if_set("ETCDCTL_COMMAND_TIMEOUT"), hide_env = true)]
-    #[arg(default_value = "0", value_parser = duration_or_zero)]
+    #[arg(default_value = "0", value_parser = duration::parse)]
     command_timeout: Duration,
     /// The time between pings, at least 10s; 0 for no pings.
     #[arg(long, env = if_set("ETCDCTL_KEEPALIVE_TIME"), hide_env = true)]
-    #[arg(default_value = "10s", value_parser = duration_or_zero)]
+    #[arg(default_value = "10s", value_parser = duration::parse)]
     keepalive_time: Duration,
     /// How long to wait for the answer to a ping; 0 for no pings.
     #[arg(long, env = if_set("ETCDCTL_KEEPALIVE_TIMEOUT"), hide_env = true)]
-    #[arg(default_value = "30s", value_parser = duration_or_zero)]
+    #[arg(default_value = "30s", value_parser = duration::parse)]
     keepalive_timeout: Duration,
     /// Accepted for compatibility with etcdctl; has no effect.
-    #[arg(long)]
+    #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     max_request_bytes: Option<u64>,
     /// Accepted for compatibility with etcdctl; has no effect.
-    #[arg(long)]
+    #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     max_recv_bytes: Option<u64>,
     /// Accepted for compatibility with etcdctl; has no effect.
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true)]
@@ -106,21 +108,17 @@ pub(super) fn if_set(variable: &'static str) -> Option<&'static str> {
 
 /// A variable must not lead a command to another store than the one on its command line.
 fn discovery_variable() -> Option<&'static str> {
-    if_set("ETCDCTL_DISCOVERY_SRV").filter(|_| !has_endpoints_flag())
+    if_set("ETCDCTL_DISCOVERY_SRV").filter(|_| !has_flag("--endpoints"))
 }
 
-fn has_endpoints_flag() -> bool {
-    std::env::args_os().any(|word| word.as_encoded_bytes().starts_with(b"--endpoints"))
-}
-
-fn duration_or_zero(text: &str) -> Result<Duration, &'static str> {
-    ballast_text::duration::strict(text).ok_or("must be a duration, such as 500ms, 30s or 1h")
+fn has_flag(name: &str) -> bool {
+    std::env::args_os().any(|word| word.as_encoded_bytes().starts_with(name.as_bytes()))
 }
 
 impl ClientArgs {
     /// Whether a flag or a variable says where the store is, rather than the default.
     pub(super) fn names_a_store(&self) -> bool {
-        has_endpoints_flag()
+        has_flag("--endpoints")
             || if_set("ETCDCTL_ENDPOINTS").is_some()
             || self.discovery_srv.as_ref().is_some_and(|it| !it.is_empty())
     }
@@ -199,6 +197,53 @@ impl ClientArgs {
             password: self.password.clone().or(text("password")?),
             ..self.clone()
         })
+    }
+
+    /// Completes a command of etcdctl or of a tool, so that it reaches `endpoints` as this one
+    /// does. A password or a token is left to its variable.
+    pub(super) fn command(&self, command: &str, endpoints: &str) -> String {
+        let path = |file: &Option<PathBuf>| Some(file.as_ref()?.display().to_string());
+        let user = match self.credentials() {
+            Ok(Some(Credentials::Login { name, .. })) if has_flag("--user") => Some(name),
+            _ => None,
+        };
+        let is_discovered = if_set("ETCDCTL_DISCOVERY_SRV").is_some();
+        let is_unverified = self.insecure_skip_tls_verify;
+        let settings = [
+            ("endpoints", Some(endpoints.to_owned())),
+            ("discovery-srv", is_discovered.then(String::new)),
+            ("cacert", path(&self.cacert)),
+            ("cert", path(&self.cert)),
+            ("key", path(&self.key)),
+            (
+                "insecure-skip-tls-verify",
+                is_unverified.then(|| "true".to_owned()),
+            ),
+            ("user", user),
+        ];
+
+        let mut line = command.to_owned();
+        for (flag, value) in settings {
+            let Some(value) = value else { continue };
+            let variable = format!("ETCDCTL_{}", flag.to_uppercase().replace('-', "_"));
+            // etcdctl refuses a flag whose variable is set too.
+            match std::env::var(&variable).unwrap_or_default() {
+                set if set == value => {}
+                set if set.is_empty() => line += &format!(" --{flag}={}", shell_word(&value)),
+                _ => line = format!("{variable}={} {line}", shell_word(&value)),
+            }
+        }
+        line
+    }
+
+    /// The variable that a [`Self::command`] needs, because a flag has given its secret.
+    pub(super) fn missing_variable(&self) -> Option<&'static str> {
+        let variable = match self.credentials().ok()?? {
+            Credentials::Token(_) => "ETCDCTL_AUTH_JWT_TOKEN",
+            _ if has_flag("--user") || has_flag("--password") => "ETCDCTL_PASSWORD",
+            Credentials::Login { .. } => return None,
+        };
+        if_set(variable).is_none().then_some(variable)
     }
 
     /// Connects to one of [`Self::urls`].

@@ -12,7 +12,7 @@ use crate::tools::offline::defrag::defragment;
 #[command(
     about = "Defragments the database of a stopped member",
     long_about = "Defragments the database of a stopped member, which returns unused space to the disk.\n\n\
-        It needs disk space for a copy. A crash leaves the old database or the new one.\n\
+        It needs disk space for a copy. A crash leaves the old database or the new one. \
         A running member defragments without a pause: see etcdctl defrag and --auto-defrag."
 )]
 pub(super) struct Args {

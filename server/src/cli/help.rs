@@ -18,6 +18,9 @@ pub(super) const USAGE: &str = "Usage:
   ballast --version
     Print the version.
 
+  ballast help COMMAND
+    Print the flags of one of the commands below, with examples.
+
   ballast archive run|list|verify|prune|release|export [flags]
     Archive a store continuously to a bucket or a directory. Add -h for details.
 
@@ -74,8 +77,15 @@ pub(super) const USAGE: &str = "Usage:
     Print a script with which that shell completes these commands and flags.
 ";
 
+const EXAMPLE: &str = "
+Example:
+
+  ballast --name one --data-dir ~/one --quota-backend-bytes 8GiB
+    Start a store of one member, which serves clients at localhost:2379.
+";
+
 pub(super) fn text() -> String {
-    let mut text = USAGE.to_owned();
+    let mut text = format!("{USAGE}{EXAMPLE}");
     for section in SECTIONS {
         text += &format!("\n{}:\n\n", section.title);
         for flag in section.flags {

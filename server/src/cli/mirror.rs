@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result};
 use ballast_api::ClusterId;
 use ballast_text::slow::milliseconds;
 
-use super::args::{TargetArgs, address, duration};
+use super::args::{FormatArgs, TargetArgs, address, duration};
 use super::connect::ClientArgs;
 use super::output::print;
 use super::successor::SuccessorArgs;
@@ -36,9 +36,8 @@ pub(super) enum Command {
         /// The mirror's directory.
         #[arg(long)]
         data_dir: PathBuf,
-        /// Print JSON.
-        #[arg(long)]
-        json: bool,
+        #[command(flatten)]
+        format: FormatArgs,
     },
     /// Makes etcd refuse writes, and turns the mirror into a member's data directory.
     Cutover(Cutover),
@@ -129,6 +128,7 @@ struct CutoverArgs {
     timeout: Duration,
     /// The quota that the new store will have, unless --server-command or --server-file is given.
     #[arg(long, default_value_t = QUOTA_BYTES_DEFAULT.cast_unsigned())]
+    #[arg(value_name = "SIZE", value_parser = ballast_text::size::parse)]
     quota_backend_bytes: u64,
 }
 
@@ -254,9 +254,9 @@ pub(super) fn run(command: &Command) -> Result<String> {
             watch::run(args.source_cluster_id, endpoints, monitor).await?;
             Ok(String::new())
         }),
-        Command::Report { data_dir, json } => {
+        Command::Report { data_dir, format } => {
             let report = Report::find(data_dir)?;
-            print(&if *json {
+            print(&if format.is_json() {
                 report.to_json()
             } else {
                 report.to_string()

@@ -18,12 +18,14 @@ mod connect;
 mod defrag;
 mod doctor;
 mod etcdutl;
+mod examples;
 mod exit_status;
 mod export;
 mod help;
 mod import;
 mod kubeadm;
 mod mirror;
+mod mistyped;
 mod output;
 mod rebuild;
 mod server;
@@ -35,9 +37,11 @@ mod top;
 mod wal;
 
 use std::ffi::OsString;
+use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
 
 use ballast_api::API_VERSION;
+use ballast_text::{command_line, escape_lines};
 
 use crate::config::{Config, Stop};
 use crate::runtime::fatal::Exit;
@@ -55,14 +59,27 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
     let args = connect::flags_behind_command(args);
     match args.first().map(String::as_str) {
-        Some("help") => report(Stop::Help),
+        Some("help") if args.get(1).is_some_and(|name| tool::exists(name)) => {
+            tool::help(&args[1..])
+        }
+        Some("help") => {
+            // The hint comes last, where the long list of flags does not push it off the screen.
+            let status = report(Stop::Help);
+            if let Some(word) = args.get(1).filter(|word| !word.starts_with('-')) {
+                print_error(&mistyped::explain(word, &tool::parser()));
+            }
+            status
+        }
         Some("version") => report(Stop::Version),
         Some("gateway") => not_supported("gateway", "TCP gateway"),
         Some("grpc-proxy") => not_supported("grpc-proxy", "gRPC proxy"),
         Some(name) if tool::exists(name) => tool::run(&args),
-        _ => {
+        first => {
             let env: Vec<_> = std::env::vars_os().collect();
-            let config = Config::load(&args, &env);
+            let config = match first.filter(|word| !word.starts_with('-')) {
+                Some(word) => Err(Stop::BadConfig(mistyped::explain(word, &tool::parser()))),
+                None => Config::load(&args, &env),
+            };
             Exit::set_detailed(match &config {
                 Ok(config) => config.detailed_exit_status,
                 Err(_) => exit_status::is_requested(&args, &env),
@@ -91,13 +108,17 @@ fn utf8_argument(arg: OsString) -> Result<String, Stop> {
 /// Prints the help, the version or the error, and returns the exit status.
 fn report(stop: Stop) -> ExitCode {
     match stop {
-        Stop::Help => print(&help::text()),
+        Stop::Help => print(&command_line::fit(&help::text())),
         Stop::Version => print(&version()),
         Stop::BadFlag(why) => {
             print_error(&format!(
                 "{why}\nUsage: ballast [flags]; ballast -h lists them"
             ));
             return Exit::Usage.into();
+        }
+        Stop::BadConfig(why) if io::stderr().is_terminal() => {
+            print_error(&format!("Error: {}", escape_lines(&why)));
+            return Exit::BadConfig.into();
         }
         Stop::BadConfig(why) => {
             logging::start_default();

@@ -62,12 +62,6 @@ fn run_member(mut config: Config) -> ExitCode {
     if let Err(code) = prepare(&config) {
         return code;
     }
-    tracing::info!(
-        name = %config.name,
-        data_dir = %config.data_dir.display(),
-        pid = std::process::id(),
-        "starting ballast"
-    );
     let is_given = std::env::var_os("TOKIO_WORKER_THREADS").is_some();
     let threads = match Threads::start((!is_given).then(|| config.memory.worker_threads())) {
         Ok(threads) => threads,
@@ -99,6 +93,15 @@ fn prepare(config: &Config) -> Result<(), ExitCode> {
         }
     };
     logging::start(config.log_level, config.log_format, outputs);
+    tracing::info!(
+        ballast_version = env!("CARGO_PKG_VERSION"),
+        name = %config.name,
+        data_dir = %config.data_dir.display(),
+        pid = std::process::id(),
+        "starting ballast"
+    );
+
+    crate::runtime::fatal::exit_on_broken_invariant();
     // A kernel that uses huge pages unasked would double the memory of an idle store.
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         tracing::debug!(error = %error, "failed to disable transparent huge pages");

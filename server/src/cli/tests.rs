@@ -12,6 +12,7 @@ use crate::config::Values;
 fn parse(advice: &Advice) -> Result<(), String> {
     let arguments = &advice.arguments;
     match arguments[0].as_str() {
+        "help" => Ok(()),
         "rebuild" => parse_server_flags(&arguments[1..]),
         "wal" => {
             let is_name =
@@ -76,4 +77,51 @@ fn an_argument_that_is_not_utf8_is_a_usage_error() {
     let why = utf8_argument(arg.clone()).unwrap_err().to_string();
     assert_eq!(why, r#"argument "/caf\xe9" is not valid UTF-8"#);
     assert_eq!(run(["check".into(), arg]), ExitCode::from(EXIT_USAGE));
+}
+
+#[test]
+fn every_tool_has_an_example_that_it_takes() {
+    let mut tools = tool::parser();
+    for tool in tools.get_subcommands() {
+        let has_own_help = tool.is_disable_help_flag_set();
+        let closing = tool.get_after_help().map(ToString::to_string);
+        assert!(
+            has_own_help || closing.unwrap().contains("Examples:"),
+            "{tool}"
+        );
+    }
+    for example in examples::EXAMPLES {
+        tools
+            .try_get_matches_from_mut(example.split(' '))
+            .expect(example);
+    }
+}
+
+#[test]
+fn every_tool_has_the_same_grammar() {
+    let checked = ballast_testkit::grammar::check(&tool::parser());
+    assert!(checked > 100, "only {checked} arguments were checked");
+}
+
+#[test]
+fn a_mistyped_command_gets_the_right_one() {
+    let tools = tool::parser();
+    let mut slips = vec![
+        ("status".to_owned(), "doctor, or ballast snapshot status"),
+        ("save".to_owned(), "snapshot save"),
+        ("put".to_owned(), "etcdctl put"),
+        ("xyzzy".to_owned(), "lists both"),
+    ];
+    for name in tools.get_subcommands().map(clap::Command::get_name) {
+        for place in 1..name.len() {
+            let mut letters: Vec<char> = name.chars().collect();
+            letters.swap(place - 1, place);
+            slips.push((letters.into_iter().collect(), name));
+        }
+    }
+
+    for (typed, meant) in slips {
+        let said = mistyped::explain(&typed, &tools);
+        assert!(said.contains(meant), "{said}");
+    }
 }

@@ -2,13 +2,16 @@
 //!
 //! A tool returns its output or an error. No tool imports another.
 
+use std::io::{self, IsTerminal as _};
 use std::iter;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use clap::{CommandFactory as _, Parser, Subcommand as _};
+use ballast_text::{command_line, escape_lines};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand as _};
 
 use super::args::BadArgs;
+use super::examples::EXAMPLES;
 use super::output::{
     EXIT_BAD_ARGS, EXIT_FAILURE, EXIT_USAGE, Reported, print, print_error, with_causes,
 };
@@ -16,7 +19,7 @@ use super::{
     accept_loss, archive, changes, check, completion, defrag, doctor, export, import, kubeadm,
     mirror, rebuild, snapshot, top, wal,
 };
-use crate::runtime::logging;
+use crate::runtime::{leftovers, logging};
 
 // No doc comments, which clap would print in place of each tool's own description.
 #[derive(Debug, Parser)]
@@ -88,13 +91,64 @@ impl Tool {
             | Self::Snapshot(snapshot::Command::Prove(_)) => {
                 logging::start_quiet();
             }
+            // These show their progress and their result, which is all that a person needs.
+            Self::Defrag(_) | Self::Export(_) | Self::Import(_) | Self::Snapshot(_)
+                if io::stderr().is_terminal() =>
+            {
+                logging::start_quiet();
+            }
             _ => logging::start_default(),
+        }
+    }
+
+    /// Whether the tool may have temporary files, and handles no signal itself.
+    fn has_leftovers(&self) -> bool {
+        matches!(
+            self,
+            Self::Archive(archive::Command::Verify(_) | archive::Command::Export(_))
+                | Self::Doctor(_)
+                | Self::History(_)
+                | Self::Restore(_)
+                | Self::Snapshot(snapshot::Command::Save(_) | snapshot::Command::Prove(_))
+        )
+    }
+
+    fn warn(&self, doubt: &str) {
+        if matches!(self, Self::Archive(archive::Command::Run(_))) {
+            tracing::warn!(doubt, "a setting of the archiver may not do what was meant");
+        } else {
+            print_error(&format!("warning: {}", escape_lines(doubt)));
         }
     }
 }
 
 pub(super) fn parser() -> clap::Command {
-    Tool::command()
+    command_line::complete(Tool::command(), "ballast", EXAMPLES)
+}
+
+/// Returns the doubts about the tool's arguments too.
+fn parse(args: &[String]) -> Result<(Tool, Vec<String>), clap::Error> {
+    let words = iter::once("ballast").chain(args.iter().map(String::as_str));
+    let mut parser = parser();
+    let matches = parser.try_get_matches_from_mut(words)?;
+    let tool = Tool::from_arg_matches(&matches)?;
+    Ok((tool, command_line::doubts(&parser, &matches)))
+}
+
+/// Prints the help of the command with which `words` begin.
+pub(super) fn help(words: &[String]) -> ExitCode {
+    let tools = parser();
+    let (mut command, mut line) = (&tools, Vec::new());
+    for word in words {
+        let Some(subcommand) = command.find_subcommand(word) else {
+            break;
+        };
+        command = subcommand;
+        line.push(word.clone());
+    }
+
+    line.push("--help".to_owned());
+    run(&line)
 }
 
 pub(super) fn exists(name: &str) -> bool {
@@ -108,12 +162,10 @@ pub(super) fn run(args: &[String]) -> ExitCode {
     } else {
         EXIT_USAGE
     };
-    let words = iter::once("ballast").chain(args.iter().map(String::as_str));
-    let tool = match Tool::try_parse_from(words) {
-        Ok(tool) => tool,
+    let (tool, doubts) = match parse(args) {
+        Ok(parsed) => parsed,
         Err(help_or_error) => {
-            // Nothing can be done about a closed terminal.
-            let _ = help_or_error.print();
+            command_line::print(&help_or_error);
             return ExitCode::from(if help_or_error.use_stderr() {
                 bad_args
             } else {
@@ -121,7 +173,16 @@ pub(super) fn run(args: &[String]) -> ExitCode {
             });
         }
     };
+
     tool.start_logging();
+    for doubt in &doubts {
+        tool.warn(doubt);
+    }
+    if tool.has_leftovers() {
+        // The tool works without this, and its next run removes what a signal has left.
+        let _ = leftovers::watch_signals();
+    }
+
     let error = match tool.run() {
         Ok(output) => {
             print(&output);

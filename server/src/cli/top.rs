@@ -1,4 +1,4 @@
-//! `ballast top`: shows a member's largest prefixes, its busiest writers and its defragmentation.
+//! `ballast top`: shows a member's space and alarms, its largest prefixes and its busiest writers.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -8,9 +8,13 @@ use ballast_api::ballast::v1;
 use ballast_api::ballast::v1::insight_client::InsightClient;
 use ballast_api::ballast::v1::running_defragment::Phase;
 use ballast_api::error::Error;
-use ballast_text::top::{Key, Prefix, Quota, Sort, Writer};
+use ballast_api::etcdserverpb::StatusRequest;
+use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
+use ballast_text::escape_controls;
+use ballast_text::top::{Key, Prefix, Quota, Sort, Space, Writer};
+use serde_json::json;
 
-use super::args::duration;
+use super::args::{FormatArgs, duration};
 use super::connect::ClientArgs;
 use super::output::{human_bytes, print};
 use crate::consensus::client::{self, ClientError, Connection};
@@ -20,8 +24,8 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
 #[derive(Debug, clap::Args)]
 #[command(
-    about = "Shows the size and write rate of each key prefix, and the biggest writers",
-    after_help = "On a terminal the display refreshes until Ctrl-C. Otherwise it is printed once."
+    about = "Shows the quota and alarms, the size and writes of each prefix, and who writes",
+    after_help = "On a terminal the text refreshes until Ctrl-C. Otherwise it is printed once."
 )]
 pub(super) struct Args {
     /// Show only keys with this prefix.
@@ -40,21 +44,23 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
     /// How long writes are counted for each display.
-    #[arg(long, default_value = "2s", value_parser = window_ms)]
+    #[arg(long, default_value = "2s", value_name = "DURATION", value_parser = window_ms)]
     interval: u32,
     /// Print once, also on a terminal.
     #[arg(long)]
     once: bool,
     #[command(flatten)]
+    format: FormatArgs,
+    #[command(flatten)]
     client: ClientArgs,
 }
 
-fn window_ms(text: &str) -> Result<u32, &'static str> {
+fn window_ms(text: &str) -> Result<u32, String> {
     let window = duration(text)?;
     let valid = (Duration::from_millis(1)..=Duration::from_mins(1)).contains(&window);
     valid
         .then_some(window.as_millis() as u32)
-        .ok_or("must be from 1ms to 1m")
+        .ok_or_else(|| "must be from 1ms to 1m".to_owned())
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<String> {
@@ -65,7 +71,12 @@ pub(super) fn run(args: &Args) -> anyhow::Result<String> {
 async fn show(args: &Args) -> Result<String, ClientError> {
     let connection = args.client.connect().await?;
     loop {
-        let screen = screen(&connection, args).await?;
+        let report = ask(&connection, args).await?;
+        if args.format.is_json() {
+            return Ok(report.json(args));
+        }
+
+        let screen = report.screen(args, connection.endpoint());
         if args.once || !io::stdout().is_terminal() {
             return Ok(screen);
         }
@@ -73,7 +84,16 @@ async fn show(args: &Args) -> Result<String, ClientError> {
     }
 }
 
-async fn screen(connection: &Connection, args: &Args) -> Result<String, ClientError> {
+/// What the member reports for one display.
+struct Report {
+    space: Space,
+    defragmentation: v1::DefragmentStatusResponse,
+    /// None if the user may not see the prefixes.
+    usage: Option<v1::UsageResponse>,
+    writers: v1::WritersResponse,
+}
+
+async fn ask(connection: &Connection, args: &Args) -> Result<Report, ClientError> {
     let usage = v1::UsageRequest {
         prefix: args.prefix.clone().into(),
         depth: args.depth,
@@ -92,21 +112,74 @@ async fn screen(connection: &Connection, args: &Args) -> Result<String, ClientEr
         connection.call(async |channel| InsightClient::new(channel).usage(usage.clone()).await),
         connection.call(async |channel| InsightClient::new(channel).writers(writers).await),
     );
-    let writers = writer_table(&writers?);
-    let prefixes = match usage {
+    let writers = writers?;
+    let usage = match usage {
         // A maintenance certificate may see everything else.
-        Err(error) if error.is(Error::PermissionDenied) => "Prefixes: permission denied\n".into(),
-        usage => usage_tables(&usage?, args.keys),
+        Err(error) if error.is(Error::PermissionDenied) => None,
+        usage => Some(usage?),
     };
-    let status = connection.call(async |channel| {
+
+    let defragmentation = connection.call(async |channel| {
         let request = v1::DefragmentStatusRequest {};
         InsightClient::new(channel).defragment_status(request).await
     });
-    Ok([summary(&status.await?), prefixes, writers].join("\n"))
+    let status = async |channel| {
+        MaintenanceClient::new(channel)
+            .status(StatusRequest {})
+            .await
+    };
+    Ok(Report {
+        defragmentation: defragmentation.await?,
+        space: Space::new(&connection.call(status).await?),
+        usage,
+        writers,
+    })
 }
 
-fn summary(status: &v1::DefragmentStatusResponse) -> String {
-    let defragmentation = match (&status.running, &status.last) {
+impl Report {
+    fn screen(&self, args: &Args, endpoint: &str) -> String {
+        let header = self.defragmentation.header.unwrap_or_default();
+        let mut summary = format!(
+            "Member {}, revision {}, database {}\nDefragmentation: {}\n",
+            MemberId(header.member_id),
+            header.revision,
+            self.space.sizes(human_bytes),
+            describe(&self.defragmentation),
+        );
+        if let Some(alarm) = self.space.alarm() {
+            let doctor = args.client.command("ballast doctor", endpoint);
+            summary += &format!("{alarm}; run `{doctor}`\n");
+        }
+
+        let prefixes = match &self.usage {
+            Some(usage) => usage_tables(usage, args.keys),
+            None => "Prefixes: permission denied\n".to_owned(),
+        };
+        [summary, prefixes, writer_table(&self.writers)].join("\n")
+    }
+
+    /// A table that the member does not give is null.
+    fn json(&self, args: &Args) -> String {
+        let header = self.defragmentation.header.unwrap_or_default();
+        let usage = self.usage.as_ref();
+        let mut data = json!({
+            "memberId": MemberId(header.member_id).to_string(),
+            "revision": header.revision,
+            "space": self.space,
+            "defragmentation": describe(&self.defragmentation),
+            "prefixes": usage.map(Prefix::rows),
+            "quotas": usage.map(Quota::rows),
+            "writers": Writer::rows(&self.writers),
+        });
+        if args.keys {
+            data["keys"] = json!(usage.and_then(|usage| Key::rows(usage).ok()));
+        }
+        escape_controls(data.to_string()) + "\n"
+    }
+}
+
+fn describe(status: &v1::DefragmentStatusResponse) -> String {
+    match (&status.running, &status.last) {
         (Some(run), _) => {
             let phase = match run.phase() {
                 Phase::Copy => format!(
@@ -132,15 +205,7 @@ fn summary(status: &v1::DefragmentStatusResponse) -> String {
             run.seconds_ago, run.cause, run.error
         ),
         (None, None) => "none since the member started".to_owned(),
-    };
-    let header = status.header.unwrap_or_default();
-    format!(
-        "Member {}, revision {}, database {}, {} in use\nDefragmentation: {defragmentation}\n",
-        MemberId(header.member_id),
-        header.revision,
-        human_bytes(status.db_size),
-        human_bytes(status.db_size_in_use)
-    )
+    }
 }
 
 fn usage_tables(usage: &v1::UsageResponse, with_keys: bool) -> String {

@@ -4,42 +4,50 @@
 //!
 //! etcd: tools/etcd-dump-logs.
 
-use std::io::{BufWriter, Write};
+use std::io::{BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use ballast_storage::StorageError;
 use ballast_storage::wal::{Wal, WalEntry, dump};
+use ballast_text::{command_line, path};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::output::{EXIT_FAILURE, EXIT_USAGE, Reported, print_error};
 use crate::consensus::raft::entry::{KIND_AUTH, KIND_BLANK, KIND_MEMBERSHIP, KIND_REQUEST};
 
-const USAGE: &str = "Usage: ballast wal dump DIR
+const USAGE: &str = "Usage: ballast wal dump DIR [-o json]
 
-  Prints the log in DIR (a data directory, its member/wal, a --wal-dir, or a copy of one) as
-  one JSON line per entry, in log order:
+  Prints the log in DIR (a data directory, its member/wal, a --wal-dir, or a
+  copy of one) as one JSON line per entry, in log order:
 
     {\"index\":7,\"term\":2,\"type\":\"request\",\"request\":\"...\"}
 
   type     request, blank (a new leader's first entry) or membership
   request  etcd's InternalRaftRequest in base64; empty for the other types
 
-  Entries that a later leader overwrote are omitted. Purged entries appear while their segment
-  exists (--max-wals=0 keeps all). The directory may be a live copy, with its files copied in any
-  order: the output ends at the first incomplete record. Nothing is locked or written.
+  Entries that a later leader overwrote are omitted. Purged entries appear while
+  their segment exists (--max-wals=0 keeps all). The directory may be a live
+  copy, with its files copied in any order: the output ends at the first
+  incomplete record. Nothing is locked or written.
 
   Exit code: 0 success, 1 the log cannot be read, 2 wrong usage.
+
+Examples:
+  ballast wal dump /var/lib/ballast
 ";
 
 pub(super) fn run(words: &[String]) -> anyhow::Result<String> {
     if words.iter().any(|word| word == "-h" || word == "--help") {
-        return Ok(USAGE.to_owned());
+        return Ok(command_line::fit(USAGE));
     }
 
     let (text, status) = match folder_to_dump(words) {
-        Some(dir) => match dump_to(dir, std::io::stdout()) {
+        Some(dir) => match dump_to(&dir, std::io::stdout()) {
             Ok(()) => return Ok(String::new()),
+            Err(DumpError::Output(error)) if error.kind() == ErrorKind::BrokenPipe => {
+                return Ok(String::new());
+            }
             Err(error) => (error.to_string(), EXIT_FAILURE),
         },
         None => (USAGE.to_owned(), EXIT_USAGE),
@@ -49,9 +57,13 @@ pub(super) fn run(words: &[String]) -> anyhow::Result<String> {
 }
 
 /// None if the words are not the tool's one command.
-pub(super) fn folder_to_dump(words: &[String]) -> Option<&Path> {
-    match words {
-        [command, dir] if command == "dump" => Some(Path::new(dir)),
+pub(super) fn folder_to_dump(words: &[String]) -> Option<PathBuf> {
+    let mut words: Vec<&str> = words.iter().map(String::as_str).collect();
+    words.retain(|word| !matches!(*word, "-ojson" | "-o=json" | "--output=json"));
+    match words[..] {
+        ["dump", dir]
+        | ["dump", dir, "-o" | "--output", "json"]
+        | ["dump", "-o" | "--output", "json", dir] => Some(path::expand(dir)),
         _ => None,
     }
 }

@@ -11,6 +11,7 @@ mod authority;
 mod binary;
 mod broken_links;
 mod corrupt;
+mod doctor;
 mod failover;
 mod fair_share;
 mod far_apart;

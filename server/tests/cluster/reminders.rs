@@ -9,10 +9,10 @@ use rustls::pki_types::UnixTime;
 use crate::authority::Authority;
 use crate::harness::Cluster;
 
-const DAY: Duration = Duration::from_hours(24);
+pub(crate) const DAY: Duration = Duration::from_hours(24);
 
 /// Returns the flags for a certificate of this age, which expires in three days.
-fn issue(authority: &Authority, flag_prefix: &str, age: Duration) -> [String; 2] {
+pub(crate) fn issue(authority: &Authority, flag_prefix: &str, age: Duration) -> [String; 2] {
     let now = date_time_ymd(1970, 1, 1) + Duration::from_secs(UnixTime::now().as_secs());
     let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
     (params.not_before, params.not_after) = (now - age, now + 3 * DAY);

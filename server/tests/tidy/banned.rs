@@ -24,7 +24,7 @@ const BANNED: [(&str, &[&str], &str); 3] = [
     ),
     (
         "operator/src/cluster/plan",
-        &["kube::Api", "kube::Client", ".await"],
+        &["kube::Api", "kube::Client", "async "],
         "plan is pure",
     ),
 ];

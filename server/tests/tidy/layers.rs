@@ -45,7 +45,7 @@ const SERVER_FOLDERS: [Layers; 7] = [
     },
     Layers {
         folder: "server/src/runtime/",
-        modules: "fatal logging signals version test_seams tasks threads progress clock",
+        modules: "fatal logging leftovers signals version test_seams tasks threads progress clock",
     },
 ];
 
@@ -59,7 +59,7 @@ const STORAGE: Layers = Layers {
         unsynced backend
         schema revision
         background runner observer disk_waits activity
-        space dirs lock files error clock",
+        space dirs lock files error clock invariant",
 };
 
 const OPERATOR: Layers = Layers {
@@ -88,7 +88,7 @@ const PLANNER: Layers = Layers {
         preflight
         alarms defrag auto_grow volumes
         archive backups bucket
-        leader transport marks network
+        accounts leader transport marks network
         questions headroom
         step in_place_step",
 };

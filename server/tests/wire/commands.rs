@@ -20,15 +20,23 @@ This page describes the tools in the `ballast` binary. `make commands` generates
 `--help`. Without a command, `ballast` starts a server; [Configuration](configuration.md) lists the
 server's flags.
 
-A tool exits with 0 on success, 1 on failure and 2 for a wrong command line (`snapshot` with 128, as
-etcdutl does). Under the name `etcdutl`, the binary runs `snapshot` and `defrag`.
+`ballast help COMMAND` prints a command's section. [Sizes, durations and
+paths](configuration.md#sizes-durations-and-paths) are written as for the server. Every command that
+can print JSON takes `-o json`. Log lines go to stderr: as plain text on a terminal, and as JSON
+elsewhere. Under the name `etcdutl`, the binary runs `snapshot` and `defrag`.
+
+| exit status | meaning |
+|---|---|
+| 0 | The command has succeeded. |
+| 1 | The command has failed, or `ballast` has no such command. Outside `snapshot`, unusable connection flags count as a failure. So do contradictory flags for the new member in `import`, `export` and `mirror`. |
+| 2 | A flag or a subcommand is unknown, an argument is missing, or a value is malformed. |
+| 128 | The same for `snapshot`, as in etcdutl. |
 ";
 
 /// The groups of flags that several tools share: how the group's heading begins in the help, and
 /// its heading on the page.
-const SHARED_GROUPS: [(&str, &str); 5] = [
+const SHARED_GROUPS: [(&str, &str); 4] = [
     ("The bucket", "Bucket flags"),
-    ("The new member", "New member flags"),
     ("The rehearsal", "Rehearsal flags"),
     ("The source", "Source flags"),
     ("Connection", "Connection flags"),
@@ -46,10 +54,6 @@ causes an error instead of a prompt. The certificate of a discovered member must
 host rather than for the domain.
 ";
 
-/// A repeated flag is described again if its description is shorter than this, in bytes, because a
-/// link would be no easier to read.
-const LINKED_DESCRIPTION_MIN: usize = 50;
-
 fn help(command: &str) -> String {
     let mut ballast = crate::binary::ballast();
     let output = ballast.args(command.split_whitespace()).arg("--help");
@@ -64,13 +68,13 @@ fn tools(help: &str) -> Vec<&str> {
         .lines()
         .filter_map(|line| line.strip_prefix("  ballast "));
     let mut names: Vec<_> = usages.filter_map(|usage| usage.split(' ').next()).collect();
-    names.retain(|name| name.starts_with(char::is_alphabetic));
+    names.retain(|name| name.starts_with(char::is_alphabetic) && *name != "help");
     names.dedup();
     names
 }
 
 /// A subcommand, an argument or a flag in a help text.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, PartialEq)]
 struct Entry {
     /// Such as `--to <URL>`.
     usage: String,
@@ -107,7 +111,7 @@ struct Help {
     /// The summary and the usage.
     opening: String,
     groups: Vec<Group>,
-    /// The remarks after the last group.
+    /// The remarks and the examples after the last group.
     closing: String,
 }
 
@@ -117,6 +121,7 @@ impl Help {
 
     fn parse(text: &str) -> Self {
         let mut help = Self::default();
+        let (text, examples) = text.split_at(text.find("\nExamples:").unwrap_or(text.len()));
         for line in text.lines() {
             let is_indented = line.starts_with(' ');
             match help.groups.last_mut() {
@@ -144,6 +149,8 @@ impl Help {
                 }
             }
         }
+
+        help.closing += examples;
         help
     }
 }
@@ -180,8 +187,6 @@ struct Sections {
     text: String,
     /// The groups of `SHARED_GROUPS`, by their headings on the page.
     shared: BTreeMap<&'static str, Group>,
-    /// The command in whose section each flag is described.
-    described: BTreeMap<Entry, String>,
 }
 
 impl Sections {
@@ -196,7 +201,7 @@ impl Sections {
             .iter()
             .find(|group| group.heading == "Commands:")
         {
-            None => self.describe(command, help),
+            None => self.describe(help),
             Some(subcommands) => {
                 let summary = help.opening.lines().next().unwrap();
                 self.text += &format!("\n{summary}.\n");
@@ -209,7 +214,7 @@ impl Sections {
     }
 
     /// Adds a command's help, with links in place of the flags that are described elsewhere.
-    fn describe(&mut self, command: &str, help: Help) {
+    fn describe(&mut self, help: Help) {
         let (mut own_entries, mut links) = (Vec::new(), Vec::new());
         for group in help.groups {
             let mut shared_groups = SHARED_GROUPS.into_iter();
@@ -224,26 +229,13 @@ impl Sections {
         own_entries.retain(|entry| entry.usage != "-h, --help");
 
         let mut text = help.opening;
-        let mut repeated: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for entry in own_entries {
-            let first = self
-                .described
-                .entry(entry.clone())
-                .or_insert_with(|| command.to_owned());
-            let is_long = entry.description.len() >= LINKED_DESCRIPTION_MIN;
-            if first != command && is_long && entry.usage.starts_with("--") {
-                let names = repeated.entry(first.clone()).or_default();
-                names.push(format!("`{}`", entry.name()));
-            } else {
-                text += &entry.text();
-            }
-        }
-        for (first, names) in repeated {
-            let section = link(&format!("ballast {first}"));
-            links.push(format!("{} as in {section}", names.join(", ")));
-        }
+        text.extend(own_entries.iter().map(Entry::text));
 
-        self.text += &code_block(&format!("{}\n\n{}", text.trim_end(), help.closing));
+        self.text += &code_block(&format!(
+            "{}\n\n{}",
+            text.trim_end(),
+            help.closing.trim_start()
+        ));
         if !links.is_empty() {
             self.text += &format!(
                 "\n{}",
@@ -291,7 +283,7 @@ fn assert_current(path: &str, page: &str) {
 fn the_page_holds_the_help_of_every_tool() {
     let page = page();
     assert!(page.contains("### ballast snapshot save\n"), "{page}");
-    for flag in ["--bucket-secrets <", "--identity <", "--check-interval <"] {
+    for flag in ["--bucket-secrets <", "--check-interval <"] {
         assert_eq!(page.matches(flag).count(), 1, "{flag}");
     }
     assert_current(PAGE, &page);

@@ -26,7 +26,7 @@ const FIGURES: &str = "20.00 kB of 80.00 kB, ";
 
 /// A member that sends a quarter of its snapshot, and keeps the connection open until its task is
 /// aborted. Returns the flag that names it.
-async fn stalling_member() -> (String, JoinHandle<()>) {
+pub(crate) async fn stalling_member() -> (String, JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let flag = format!("--endpoints={}", listener.local_addr().unwrap());
     let service = hyper::service::service_fn(|_| async {
@@ -50,7 +50,7 @@ async fn stalling_member() -> (String, JoinHandle<()>) {
 }
 
 /// A pseudo-terminal, and what appears on it until its last user closes it.
-fn terminal() -> (File, mpsc::Receiver<Vec<u8>>) {
+pub(crate) fn terminal() -> (File, mpsc::Receiver<Vec<u8>>) {
     let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
     let mut screen = File::from(openpt(flags).unwrap());
     unlockpt(&screen).unwrap();

@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 
 use super::args::ReadArgs;
-use crate::cli::args::BadArgs;
+use crate::cli::args::{BadArgs, JsonLinesArgs};
 use crate::cli::connect::ClientArgs;
 use crate::cli::output::print_error;
 use crate::consensus::client;
@@ -64,6 +64,8 @@ pub(in crate::cli) struct Args {
     /// The archiver whose segments are followed, if a timeline forks.
     #[arg(long, requires = "archive")]
     writer: Option<Writer>,
+    #[command(flatten)]
+    _format: JsonLinesArgs,
     #[command(flatten)]
     read: ReadArgs,
     #[command(flatten)]
@@ -153,10 +155,21 @@ struct Line<'a> {
     version: i64,
     lease: i64,
     size: usize,
+    /// The same as `value_base64`, for people. Absent unless it is text.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     restored: bool,
+}
+
+/// Binary data, such as a Kubernetes object, can happen to be valid UTF-8.
+fn as_text(value: &[u8]) -> Option<&str> {
+    let is_binary = |letter: char| letter.is_control() && !letter.is_ascii_whitespace();
+    str::from_utf8(value)
+        .ok()
+        .filter(|text| !text.contains(is_binary))
 }
 
 struct Lines {
@@ -179,6 +192,7 @@ impl Output for Lines {
             version: kv.version,
             lease: kv.lease,
             size: kv.value.len(),
+            value: self.has_values.then(|| as_text(&kv.value)).flatten(),
             value_base64: self.has_values.then(|| BASE64_STANDARD.encode(&kv.value)),
             restored: origin == Origin::Restore,
         })?;

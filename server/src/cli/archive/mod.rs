@@ -16,6 +16,7 @@ use ballast_archive::layout::Name;
 use ballast_archive::{clock, discover};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
+use crate::cli::args::FormatArgs;
 use crate::consensus::client;
 use crate::tools::archive::{proof, restore::export};
 use args::{BucketArgs, PointArgs, ReadArgs};
@@ -45,9 +46,8 @@ pub(super) enum Command {
 pub(super) struct List {
     /// s3://BUCKET/FOLDER, gs://, az://, or a directory.
     url: Location,
-    /// Print JSON.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    format: FormatArgs,
     #[command(flatten)]
     bucket: BucketArgs,
 }
@@ -63,9 +63,8 @@ pub(super) struct Verify {
     /// The base snapshot's file name, without the extension. Defaults to the newest.
     #[arg(long)]
     base: Option<Name>,
-    /// Print JSON.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    format: FormatArgs,
     /// Run at a low priority, and end with the parent process.
     #[arg(long, hide = true)]
     child: bool,
@@ -79,9 +78,8 @@ pub(super) struct Export {
     url: Location,
     /// The file to create.
     file: PathBuf,
-    /// Print JSON.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    format: FormatArgs,
     #[command(flatten)]
     point: PointArgs,
     #[command(flatten)]
@@ -105,7 +103,7 @@ pub(super) fn run(command: &Command) -> Result<String> {
                 let archive = args.read.open(&args.url).await?;
                 let scratch = args.read.scratch_dir.as_deref();
                 let restored = export(&archive, args.point.wish(), &args.file, scratch).await?;
-                Ok(if args.json {
+                Ok(if args.format.is_json() {
                     print::json(&restored)
                 } else {
                     print::restored("exported", &restored)
@@ -118,7 +116,7 @@ pub(super) fn run(command: &Command) -> Result<String> {
 async fn list(args: &List) -> Result<String> {
     let bucket = args.bucket.open(&args.url)?;
     let listing = discover::discover(&bucket, clock::now()).await?;
-    Ok(if args.json {
+    Ok(if args.format.is_json() {
         print::json(&listing)
     } else {
         print::listing(&listing, &bucket.uri(""))
@@ -134,5 +132,5 @@ async fn verify(args: &Verify) -> Result<String> {
         Err(error) if error.is::<super::args::BadArgs>() => return Err(error),
         Err(error) => proof::could_not_run(&error, clock::now()),
     };
-    print::proof(&proof, args.json)
+    print::proof(&proof, args.format.is_json())
 }

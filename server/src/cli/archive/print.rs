@@ -3,7 +3,7 @@
 
 use anyhow::{Result, bail};
 use ballast_archive::report::{Listing, Outcome, Proof, Restored, Source, Standing, Summary};
-use ballast_text::escape_lines;
+use ballast_text::{counted, escape_lines};
 use serde::Serialize;
 
 use crate::cli::output::{EXIT_FAILURE, Reported, human_bytes, print};
@@ -83,7 +83,7 @@ fn summary(summary: &Summary) -> String {
         row("gap", &format!("{} to {}", gap.from, gap.to));
     }
     row(
-        "last proof",
+        "last test",
         &summary
             .last_proof
             .as_ref()
@@ -121,7 +121,7 @@ fn verdict(proof: &Proof) -> String {
 
 /// Prints a proof, and fails unless it passed.
 pub(in crate::cli) fn proof(proof: &Proof, as_json: bool) -> Result<String> {
-    let text = escape_lines(&format!("the proof {}", verdict(proof)));
+    let text = escape_lines(&format!("the restore test {}", verdict(proof)));
     match (proof.outcome, as_json) {
         (Outcome::Passed, true) => Ok(json(proof)),
         (Outcome::Passed, false) => Ok(format!("{text}\n")),
@@ -152,8 +152,10 @@ pub(in crate::cli) fn restored(done: &str, restored: &Restored) -> String {
     let time = (restored.source != Source::Snapshot).then(|| format!(" of {time}"));
     let time = time.unwrap_or_default();
     let mut text = format!(
-        "{done} revision {revision}{time}, from {from}: {keys} keys, {leases} leases, {users} \
-         users\n"
+        "{done} revision {revision}{time}, from {from}: {}, {}, {}\n",
+        counted(keys, "key"),
+        counted(leases, "lease"),
+        counted(users, "user")
     );
     text += "note: users, roles and passwords are those of that time, so a user who was deleted since \
              is back, and so is a password that was changed";

@@ -69,10 +69,10 @@ impl ChildProver<'_> {
         // Ours, so that it is removed even if the child is killed.
         let scratch = Scratch::new(&self.read.scratch_or_temp())?;
         let child = self.command(timeline, &scratch).spawn();
-        let child = child.context("cannot start the proof")?;
+        let child = child.context("cannot start the restore test")?;
         let (pid, limit) = (child.id().unwrap_or_default(), memory::limit());
         let output = tokio::select! {
-            output = child.wait_with_output() => output.context("cannot wait for the proof")?,
+            output = child.wait_with_output() => output.context("cannot wait for the restore test")?,
             () = outgrows(pid, limit / 100 * MEMORY_PERCENT_MAX) => bail!(
                 "it needs more memory than the archiver's {} MiB; give the archiver as much as a member",
                 limit >> 20
@@ -82,7 +82,10 @@ impl ChildProver<'_> {
             let stderr = String::from_utf8_lossy(&output.stderr);
             let last = stderr.lines().rfind(|line| line.starts_with("Error: "));
             let why = last.unwrap_or("it may have run out of memory");
-            anyhow!("the proof's process ended with {}: {why}", output.status)
+            anyhow!(
+                "the restore test's process ended with {}: {why}",
+                output.status
+            )
         })
     }
 }

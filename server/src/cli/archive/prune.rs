@@ -10,6 +10,7 @@ use ballast_archive::documents::Lineage;
 use ballast_archive::layout::Name;
 use ballast_archive::records::Record;
 use ballast_archive::retention::{self, Group, Policy, Suspended};
+use ballast_text::counted;
 use ballast_text::escape_lines;
 
 use super::args::{BucketArgs, DEFAULT_POLICY, RetentionArgs};
@@ -62,10 +63,13 @@ pub(super) async fn prune(args: &Prune) -> Result<String> {
     if args.dry_run {
         let keys = groups.concat();
         let uris: String = keys.iter().map(|key| bucket.uri(key) + "\n").collect();
-        return Ok(format!("{uris}would delete {} objects\n", keys.len()));
+        return Ok(format!(
+            "{uris}would delete {}\n",
+            counted(keys.len(), "object")
+        ));
     }
     let pruned = retention::delete(&bucket, &groups).await;
-    let done = format!("deleted {} objects", pruned.deleted);
+    let done = format!("deleted {}", counted(pruned.deleted, "object"));
     match pruned.failure {
         None => Ok(done + "\n"),
         Some(why) if why.is_locked() => Ok(format!(
@@ -123,11 +127,11 @@ fn expired(catalogue: &Catalogue, flags: &RetentionArgs) -> Result<Vec<Group>> {
     }
     match suspended.first() {
         None if heads.is_empty() => bail!(
-            "{} has no complete base, so nothing is deleted",
+            "{} has no complete base snapshot, so nothing is deleted",
             catalogue.uri
         ),
         Some(why) if suspended.len() == heads.len() => bail!(
-            "nothing is deleted, because {why}; `ballast archive verify` proves the newest base"
+            "nothing is deleted, because {why}; `ballast archive verify` tests the newest base snapshot"
         ),
         _ => {}
     }
@@ -158,7 +162,7 @@ pub(super) async fn release(args: &Release) -> Result<String> {
             let is_meant = |known: &&String| key.is_some_and(|key| key.starts_with(known.as_str()));
             // The text is not repeated: it may be a secret key.
             let key = bases.flat_map(|base| &base.keys).find(is_meant).context(
-                "no base is encrypted to that key; `ballast archive list` prints the public keys",
+                "no base snapshot is encrypted to that key; `ballast archive list` prints the public keys",
             )?;
             (
                 Record::KeyReleased(key.clone()),

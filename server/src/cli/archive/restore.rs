@@ -12,7 +12,7 @@ use ballast_storage::mvcc::RestoreOptions;
 
 use super::args::{PointArgs, ReadArgs};
 use super::print;
-use crate::cli::args::{BadArgs, TargetArgs, storage_engine};
+use crate::cli::args::{BadArgs, FormatArgs, TargetArgs, storage_engine};
 use crate::cli::output::print_error;
 use crate::consensus::client;
 use crate::tools::archive::recover::{CandidateArchive, flag_for_all_hosts, recover};
@@ -65,9 +65,8 @@ pub(in crate::cli) struct Args {
     /// The engine of the database: redb or sled.
     #[arg(long, value_parser = storage_engine, default_value_t)]
     storage_engine: EngineKind,
-    /// Print JSON.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    format: FormatArgs,
     #[command(flatten)]
     read: ReadArgs,
     #[command(flatten)]
@@ -100,6 +99,17 @@ pub(in crate::cli) fn run(args: &Args) -> Result<String> {
         scratch: args.read.scratch_dir.as_deref(),
         takes_over: args.take_over,
     };
+
+    // Only what exists tells which of the three kinds of source was meant.
+    if let Some(path) = args.from.directory()
+        && matches!(path.try_exists(), Ok(false))
+    {
+        bail!(
+            "{} does not exist: --from takes a snapshot file, an archive or a data directory",
+            path.display()
+        );
+    }
+
     let survivor = args.from.directory().and_then(data_dir_at);
     let restored = client::runtime()?.block_on(async {
         if let Some(dir) = survivor {
@@ -116,7 +126,7 @@ pub(in crate::cli) fn run(args: &Args) -> Result<String> {
             None => args.restore(plan).await,
         }
     })?;
-    if args.json {
+    if args.format.is_json() {
         return Ok(print::json(&restored));
     }
     let (dir, revision) = (member.data_dir.display(), restored.start_revision);

@@ -178,7 +178,7 @@ impl Args {
             keys::check_recipient(recipient).map_err(|why| BadArgs(why.to_string()))?;
         }
         if !self.recipient.is_empty() && self.read.identity.is_none() {
-            let why = "--recipient needs --identity: the archiver reads its own archive, to continue and to prove it";
+            let why = "--recipient needs --identity: the archiver reads its own archive, to continue and to test it";
             bail!(BadArgs(why.to_owned()));
         }
         let url = self.to.0.to_string();
@@ -197,7 +197,7 @@ impl Args {
                 .map(|why| why + "; until then, nothing expires"),
         );
         if policy.keep < self.base_every {
-            let why = "--keep is shorter than --base-every, and a base stays until the next one is proved";
+            let why = "--keep is shorter than --base-every, and a base snapshot stays until the next one is tested";
             doubts.push(why.to_owned());
         }
         Ok(Settings {

@@ -6,6 +6,7 @@ use anyhow::{Result, anyhow, bail};
 use ballast_storage::StorageError;
 use ballast_storage::bolt::{self, SnapshotStatus};
 use ballast_storage::check::Problems;
+use ballast_text::counted;
 use clap::ValueEnum;
 
 use crate::cli::output::human_bytes;
@@ -14,8 +15,11 @@ use crate::tools::offline::snapshot_file::{FileError, length_of, refuse_packed, 
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct StatusArgs {
+    /// The snapshot.
     file: PathBuf,
+    /// The format of the result.
     #[arg(short, long, value_enum, default_value_t)]
+    #[arg(visible_short_alias = 'o', visible_alias = "output")]
     write_out: Format,
 }
 
@@ -24,6 +28,7 @@ pub(in crate::cli) struct StatusArgs {
     after_help = "Each problem is printed with its location. Exit code: 0 no problems, 1 otherwise."
 )]
 pub(in crate::cli) struct Verify {
+    /// The snapshot.
     file: PathBuf,
     /// Accept a file without a hash, such as a copy of etcd's member/snap/db.
     #[arg(long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true)]
@@ -34,6 +39,7 @@ pub(in crate::cli) struct Verify {
 #[derive(Clone, Copy, Debug, Default, ValueEnum)]
 enum Format {
     #[default]
+    #[value(alias = "text")]
     Simple,
     Fields,
     Json,
@@ -133,17 +139,17 @@ pub(super) fn run_verify(args: &Verify) -> Result<String> {
         && let Some(v) = verified
     {
         return Ok(format!(
-            "{file} is sound: revision {}, {} records, {} keys, {} leases{}\n",
+            "{file} is sound: revision {}, {}, {}, {}{}\n",
             v.revision,
-            v.records,
-            v.keys,
-            v.leases,
+            counted(v.records, "record"),
+            counted(v.keys, "key"),
+            counted(v.leases, "lease"),
             if v.hashed { "" } else { "; it has no hash" }
         ));
     }
     bail!(
-        "{} problems found:\n{}",
-        problems.len(),
+        "{} found:\n{}",
+        counted(problems.len(), "problem"),
         problems.messages.join("\n")
     )
 }

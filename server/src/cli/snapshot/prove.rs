@@ -6,11 +6,13 @@ use anyhow::Result;
 use ballast_archive::documents::Witness;
 
 use crate::cli::archive::print_proof;
+use crate::cli::args::FormatArgs;
 use crate::tools::archive::proof::prove_file;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Exit code: 0 if the test passed, 1 if it failed or could not run.")]
 pub(in crate::cli) struct Prove {
+    /// The snapshot.
     file: PathBuf,
     /// The reference hash that the restored keys must match: a member's HashKV at the file's
     /// revision.
@@ -19,9 +21,8 @@ pub(in crate::cli) struct Prove {
     /// Where to restore. Defaults to $TMPDIR.
     #[arg(long, value_name = "DIR")]
     scratch_dir: Option<PathBuf>,
-    /// Print JSON.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    format: FormatArgs,
 }
 
 fn witness(text: &str) -> Result<Witness, &'static str> {
@@ -42,6 +43,6 @@ pub(super) fn run_prove(args: &Prove) -> Result<String> {
     let scratch = args.scratch_dir.clone().unwrap_or_else(std::env::temp_dir);
     print_proof(
         &prove_file(&args.file, args.witness.as_ref(), &scratch),
-        args.json,
+        args.format.is_json(),
     )
 }

@@ -7,6 +7,7 @@ use ballast_api::MemberId;
 use ballast_storage::backend::EngineKind;
 use ballast_storage::bolt::BoltFile;
 use ballast_storage::mvcc::{RestoreOptions, RestoreReport, restore_with_progress};
+use ballast_text::{counted, path, size};
 
 use crate::cli::args::{BadArgs, TargetArgs, storage_engine};
 use crate::runtime::progress::Progress;
@@ -16,6 +17,7 @@ use crate::tools::offline::staging::{Staging, check_free};
 #[derive(Debug, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(in crate::cli) struct Restore {
+    /// The snapshot.
     file: PathBuf,
     /// The member's WAL directory, which must not exist yet.
     #[arg(long, default_value = "")]
@@ -44,7 +46,7 @@ pub(in crate::cli) struct Restore {
     #[arg(long, value_parser = storage_engine, default_value_t)]
     storage_engine: EngineKind,
     /// Accepted for compatibility with etcdutl; has no effect.
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, default_value_t = 0, value_name = "SIZE", value_parser = size::parse)]
     initial_memory_map_size: u64,
     #[command(flatten)]
     target: TargetArgs,
@@ -57,7 +59,7 @@ pub(super) fn run_restore(args: &Restore) -> Result<String> {
     }
     let target = args.target.resolve();
     let target = target.map_err(|error| BadArgs(error.to_string()))?;
-    if Path::new(&args.wal_dir).exists() {
+    if path::expand(&args.wal_dir).exists() {
         bail!("wal-dir {:?} exists", args.wal_dir);
     }
     let data_dir = &target.data_dir;
@@ -117,8 +119,10 @@ fn explain(failure: FileError, path: &Path) -> anyhow::Error {
 /// Summarizes what was restored and what was dropped.
 fn summary(report: &RestoreReport) -> String {
     let mut text = format!(
-        "restored {} records at revision {}, {} leases\n",
-        report.records, report.revision, report.leases
+        "restored {} at revision {}, {}\n",
+        counted(report.records, "record"),
+        report.revision,
+        counted(report.leases, "lease")
     );
     if report.auth_enabled {
         text.push_str(

@@ -8,12 +8,14 @@ use clap::builder::NonEmptyStringValueParser;
 
 use crate::cli::connect::ClientArgs;
 use crate::consensus::client::{self, ClientError};
+use crate::runtime::leftovers::RemoveOnSignal;
 use crate::tools::migrate::prefix;
 use crate::tools::offline::snapshot_file::{FileError, check_hash};
 use crate::tools::offline::staging;
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Save {
+    /// The file to create.
     file: PathBuf,
     /// Save only the current keys with this prefix, and their leases.
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
@@ -24,6 +26,7 @@ pub(in crate::cli) struct Save {
 
 pub(super) fn run_save(args: &Save) -> Result<String> {
     let part = args.file.with_added_extension("part");
+    let _on_signal = RemoveOnSignal::new(&part);
     let saved = client::runtime()?.block_on(save(args, &part));
     if saved.is_err() {
         // Best effort: a leftover file is harmless, and the next save overwrites it.

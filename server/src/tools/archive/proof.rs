@@ -32,6 +32,7 @@ use super::replay::{Replay, blame};
 use super::scratch::Scratch;
 use super::target::{EVERY_COMPACTION, Target, invent_leases};
 use crate::runtime::clock;
+use crate::runtime::leftovers;
 use crate::tools::offline::snapshot_file;
 
 /// A failure of a proof that no single object is to blame for.
@@ -63,7 +64,7 @@ pub(crate) async fn prove(
         (None, Some(base)) => {
             prove_base(archive, &catalogue, timeline, base, scratch, &mut proof).await
         }
-        (None, None) => bail!("timeline {} has no complete base", timeline.name()),
+        (None, None) => bail!("timeline {} has no complete base snapshot", timeline.name()),
     };
     proof.time = now();
     let mut damaged = Vec::new();
@@ -114,7 +115,7 @@ fn choose(
         } else {
             "complete"
         };
-        bail!("{} has no {such} base", catalogue.uri);
+        bail!("{} has no {such} base snapshot", catalogue.uri);
     };
     let mut bases = found.bases.iter();
     Ok((
@@ -125,6 +126,8 @@ fn choose(
 
 /// Someone who may only read the bucket still gets the result.
 async fn record(archive: &Archive, timeline: Name, document: &ProofDocument) {
+    leftovers::halt_if_signalled();
+
     let time = document.proof.time;
     let writer = Writer::new(time);
     let key = Object::Proof(Name { time, writer }).key(timeline);
@@ -268,6 +271,8 @@ pub(crate) fn prove_file(file: &Path, witness: Option<&Witness>, scratch: &Path)
     let mut restore = || {
         let started = clock::now();
         std::fs::File::open(file).with_context(|| format!("open {}", file.display()))?;
+        // A packed file may be sound, so it has not failed.
+        snapshot_file::refuse_packed(file)?;
         snapshot_file::open_verified(file).map_err(|error| Differs(format!("{error:#}")))?;
         let mut copy = StoreCopy::load(file, 0, Scratch::new(scratch)?)?;
         proof.restore_seconds = (clock::now() - started).as_secs_f64();

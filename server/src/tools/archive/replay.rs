@@ -243,7 +243,7 @@ pub(super) fn blame(archive: &Archive, base: &BaseDocument, why: String) -> Erro
 
 async fn download(archive: &Archive, base: &BaseDocument, to: &Path) -> Result<()> {
     let (mut file, mut hash) = (create_private(to)?, Sha256::new());
-    let progress = Progress::bytes("downloading the base", Some(base.object_bytes));
+    let progress = Progress::bytes("downloading the base snapshot", Some(base.object_bytes));
     let sink = |bytes: &[u8]| {
         hash.update(bytes);
         progress.advance(bytes.len() as u64);
@@ -269,10 +269,10 @@ fn unpack(archive: &Archive, base: &BaseDocument, from: &Path, to: &Path) -> Res
         why: why.to_string(),
     })?;
     let (mut unpacked, mut file) = (unpacked.take(base.snapshot_bytes), create_private(to)?);
-    let progress = Progress::bytes("unpacking the base", Some(base.snapshot_bytes));
+    let progress = Progress::bytes("unpacking the base snapshot", Some(base.snapshot_bytes));
     loop {
         let copied = io::copy(&mut (&mut unpacked).take(UNPACK_STEP_BYTES), &mut file);
-        match copied.with_context(|| format!("unpack the base to {}", to.display()))? {
+        match copied.with_context(|| format!("unpack the base snapshot to {}", to.display()))? {
             0 => return Ok(()),
             bytes => progress.advance(bytes),
         }

@@ -17,6 +17,7 @@ use ballast_archive::route::{Goal, Route, Wish};
 use ballast_archive::timeline::Timeline;
 use ballast_archive::{Error, clock, discover};
 use ballast_storage::mvcc::RestoreOptions;
+use ballast_text::counted;
 
 use super::Archive;
 use super::copy::StoreCopy;
@@ -288,7 +289,7 @@ pub(super) async fn with_contents(
             .rev()
             .find_map(|(_, document)| document.proof.keys);
         if let Some(keys) = proved.filter(|_| is_large) {
-            candidate.contents = Some(format!("{keys} keys at the last proof"));
+            candidate.contents = Some(format!("{} at the last restore test", counted(keys, "key")));
         } else if let Some(goal) = timeline
             .stretches()
             .pop()
@@ -296,7 +297,7 @@ pub(super) async fn with_contents(
             && let Some(route) = Route::shortest(timeline, goal, &archive.keys)
             && let Ok((copy, _)) = Box::pin(attempt(archive, &route, goal, scratch)).await
         {
-            candidate.contents = Some(format!("{} keys at its end", copy.keys()));
+            candidate.contents = Some(format!("{} at its end", counted(copy.keys(), "key")));
         }
     }
     error
@@ -376,7 +377,7 @@ fn doubts(catalogue: &Catalogue, timeline: &Timeline, route: &Route, goal: Goal)
     if let Some(proof) = proof.filter(|proof| proof.outcome == Outcome::Failed) {
         let why = proof.message.as_deref().unwrap_or_default();
         doubts.push(format!(
-            "the base failed its proof at {}: {why}",
+            "the base snapshot failed its restore test at {}: {why}",
             proof.time
         ));
     }

@@ -1,7 +1,7 @@
 //! Gives a restore or a proof a private directory for the store's data in plain text.
 //!
-//! Promises: the directory is removed when it is dropped. If its process is killed, the next one
-//! that makes such a directory in the same place removes it.
+//! Promises: the directory is removed when it is dropped, and at Ctrl-C. If its process is killed,
+//! the next one that makes such a directory in the same place removes it.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -13,6 +13,7 @@ use tempfile::TempDir;
 
 use crate::config::data_dir::DIR_MODE;
 use crate::runtime::clock;
+use crate::runtime::leftovers::RemoveOnSignal;
 
 const PREFIX: &str = "ballast-scratch-";
 /// A younger directory may be about to be locked.
@@ -22,6 +23,7 @@ const STALE_AFTER: Duration = Duration::from_secs(2);
 pub(crate) struct Scratch {
     dir: TempDir,
     _lock: File,
+    _on_signal: RemoveOnSignal,
 }
 
 impl Scratch {
@@ -42,9 +44,14 @@ impl Scratch {
             .permissions(Permissions::from_mode(DIR_MODE))
             .tempdir_in(parent)
             .with_context(failed)?;
+        let on_signal = RemoveOnSignal::new(dir.path());
         let lock = File::open(dir.path()).with_context(failed)?;
         lock.try_lock().with_context(failed)?;
-        Ok(Self { dir, _lock: lock })
+        Ok(Self {
+            dir,
+            _lock: lock,
+            _on_signal: on_signal,
+        })
     }
 
     pub(crate) fn path(&self) -> &Path {

@@ -18,7 +18,7 @@ use super::Archive;
 use super::copy::StoreCopy;
 
 /// A time that lies further than this after its last mark may have writes that no mark dates.
-const MARK_GAP_MAX: Duration = Duration::from_secs(3);
+pub(super) const MARK_GAP_MAX: Duration = Duration::from_secs(3);
 /// The TTL of a lease that began and ended while no archiver followed the store. It is long,
 /// because a key that stays too long is a smaller loss than one that vanishes.
 const UNKNOWN_LEASE_TTL_SECS: i64 = 3600;

@@ -12,6 +12,7 @@ use anyhow::Result;
 use ballast_storage::backend::current;
 use ballast_storage::mvcc::{HashKv, Store, StoreOptions};
 use ballast_storage::schema::Table;
+use ballast_text::counted;
 use bytes::Bytes;
 
 use super::target::Target;
@@ -80,10 +81,10 @@ pub(crate) fn assign(store: &Store, hash: HashKv, target: &Target) -> Result<Str
     save_identity(store, &identity)?;
     store.close()?;
     Ok(format!(
-        "revision {}, hash {}, {} leases, cluster ID {cluster_id}",
+        "revision {}, hash {}, {}, cluster ID {cluster_id}",
         hash.hash_revision,
         hash.hash,
-        leases.len()
+        counted(leases.len(), "lease")
     ))
 }
 

@@ -63,6 +63,11 @@ pub(crate) enum RebuildError {
     #[error("found no leader among the other members: {0}")]
     NoLeader(String),
     #[error(
+        "the store has no other member to copy from; if `ballast check` finds damage in this \
+         directory, restore a backup"
+    )]
+    OnlyMember,
+    #[error(
         "most members do not agree with the leader {leader}, or are unreachable: start them, \
          or move leadership to a healthy member; a rebuild needs at least three members"
     )]
@@ -246,6 +251,10 @@ async fn request_snapshot(
     peers: &Peers,
     others: &[MemberId],
 ) -> Result<(MemberId, Streaming<peerpb::SnapshotPart>), RebuildError> {
+    if others.is_empty() {
+        return Err(RebuildError::OnlyMember);
+    }
+
     let mut refusals = Vec::new();
     for id in others {
         let Some(mut client) = peers.client(*id, Purpose::Snapshot) else {

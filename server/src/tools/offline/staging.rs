@@ -13,6 +13,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
 use crate::config::data_dir::{self, DIR_MODE, RESTORING};
+use crate::runtime::leftovers;
 use crate::runtime::progress::Progress;
 
 const LOCK: &str = "lock";
@@ -220,6 +221,7 @@ pub(crate) fn part_of(path: &Path) -> PathBuf {
 
 /// Renames a file or a directory, and syncs its new name.
 pub(crate) fn rename(from: &Path, to: &Path) -> Result<()> {
+    leftovers::halt_if_signalled();
     fs::rename(from, to).with_context(|| format!("rename to {}", to.display()))?;
     Ok(dirs::sync(parent(to))?)
 }

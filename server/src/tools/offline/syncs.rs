@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use tempfile::NamedTempFile;
 
 use crate::runtime::clock;
+use crate::runtime::leftovers::RemoveOnSignal;
 
 /// About the size of a Kubernetes object.
 const WRITE_BYTES: usize = 2300;
@@ -37,6 +38,7 @@ pub(crate) fn measure(dir: &Path) -> Result<Option<Syncs>> {
     let kind = rustix::fs::statfs(dir).with_context(failed)?.f_type;
     // The file has a name, because some file systems skip the syncs of one without.
     let file = NamedTempFile::with_prefix_in(".ballast-doctor-", dir).with_context(failed)?;
+    let _guard = RemoveOnSignal::new(file.path());
     let written = file.reopen().with_context(failed)?;
     let (sender, results) = mpsc::sync_channel(SYNCS_MAX);
     std::thread::spawn(move || write_and_sync(written, &sender));

@@ -127,7 +127,10 @@ fn a_damaged_base_is_reported_and_the_base_before_it_reaches_the_same_point() {
         assert_proof_fails(&bucket, cause);
 
         let before = bucket.objects();
-        bucket.refuses("archive prune bucket --keep=1s", &["the last proof failed"]);
+        bucket.refuses(
+            "archive prune bucket --keep=1s",
+            &["the last restore test failed"],
+        );
         assert!(bucket.objects() == before);
         Damage::Flipped.apply(&bucket, &first);
         bucket.refuses(RESTORE, &["cannot restore", &first]);

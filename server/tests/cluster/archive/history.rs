@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::process::Stdio;
+use std::time::Duration;
 
 use ballast_api::etcdserverpb as pb;
 use ballast_archive::clock;
@@ -16,7 +17,8 @@ use super::bucket::Bucket;
 use super::sample::{self, LAST, SECOND_BASE};
 use super::{Archiver, NO_PROOFS};
 use crate::authority::Authority;
-use crate::harness::{Cluster, Member};
+use crate::harness::{Cluster, Member, QUICK_ELECTIONS};
+use crate::relay::{self, Relay};
 
 /// The lines that `ballast history` prints, and its warnings.
 #[track_caller]
@@ -199,7 +201,7 @@ async fn the_archive_has_what_is_compacted_and_the_store_what_is_not_archived() 
         "{warnings}"
     );
     assert!(began <= time(2) && time(2) <= between && between <= time(3));
-    let just_before = clock::minus(time(2), std::time::Duration::from_millis(1));
+    let just_before = clock::minus(time(2), Duration::from_millis(1));
     for (flags, expected) in [
         (String::new(), format!("{all} 11:a/x=4 12:a/x").as_str()),
         (format!("--since={between}"), "9:a/x=3 11:a/x=4 12:a/x"),
@@ -380,4 +382,64 @@ async fn a_line_has_the_documented_fields_for_any_key() {
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
     drop(child.stdout.take());
     assert!(child.wait().unwrap().success(), "a closed pipe is no error");
+}
+
+#[tokio::test]
+async fn a_restart_leaves_earlier_changes_without_a_time() {
+    let (mut cluster, bucket) = (Cluster::start(1, &[]).await, Bucket::new());
+    write(&cluster.members[0], "k=before").await;
+    let between = clock::now();
+    cluster.members[0].kill();
+    cluster.run(0, "new");
+    cluster.ready().await;
+    write(&cluster.members[0], "k=after").await;
+
+    let flags = format!("k -o json {}", endpoints(&cluster.members[0]));
+    let (versions, warnings) = lines(&bucket, &format!("{flags} --since={between}"));
+    assert!(
+        versions[0]["time"].is_null() && versions[1]["time"].is_string(),
+        "{versions:?}"
+    );
+    assert_eq!(versions[1]["value"], "after");
+    assert!(
+        warnings.contains("whether revision 2 was written"),
+        "{warnings}"
+    );
+    bucket.refuses(
+        &format!("history {flags} --at={between}"),
+        &["does not know"],
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_a_follower_gets_late_has_no_time_there_or_in_its_archive() {
+    /// Longer than a probe counts as recent, together with the longest gap between dated marks.
+    const OUTAGE: Duration = Duration::from_millis(5100);
+
+    let (cluster, mut relays) = relay::start(Duration::ZERO, &[QUICK_ELECTIONS]).await;
+    let (leader, bucket) = (cluster.leader().await, Bucket::new());
+    let late = (leader + 1) % 3;
+    let follower = &cluster.members[late];
+    let mut archiver = Archiver::start(&bucket, [follower], &[NO_PROOFS]).await;
+
+    relays[late].close().await;
+    cluster.members[leader].put_eventually("k", "missed").await;
+    tokio::time::sleep(OUTAGE).await;
+    let during = clock::now();
+    relays[late] = Relay::open(follower, relays[late].port, Duration::ZERO).await;
+    follower.get_eventually("k").await;
+    archiver.reaches(follower.hash().await.unwrap().1).await;
+
+    for source in [endpoints(follower), "--archive=bucket".to_owned()] {
+        let (versions, _) = lines(&bucket, &format!("k {source}"));
+        assert!(versions[0]["time"].is_null(), "{source}: {versions:?}");
+        bucket.refuses(
+            &format!("history k {source} --at={during}"),
+            &["from revision:1 to"],
+        );
+        assert_eq!(
+            history(&bucket, &format!("other {source} --at={during}")),
+            ""
+        );
+    }
 }

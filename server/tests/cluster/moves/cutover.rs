@@ -88,7 +88,8 @@ async fn a_learner_that_lets_nobody_log_in_stops_neither_a_mirror_nor_its_cutove
     };
     eventually("the learner", || async { learner.status().await.ok() }).await;
     let endpoints = format!("{},{}", learner.client_url(), voter.client_url());
-    let session = Session::at(&voter.client_url()).unwrap();
+    let voter_url = voter.client_url();
+    let session = Session::at(&voter_url).unwrap();
     session.enable_auth().await.unwrap();
     let user = format!("--user=root:{}", password("root"));
 
@@ -98,6 +99,10 @@ async fn a_learner_that_lets_nobody_log_in_stops_neither_a_mirror_nor_its_cutove
         .await;
     mirror.interrupt();
     mirror.succeeds().await;
+
+    // The message begins with the member that has refused the password, and not with a quorum.
+    let refused = world.spawn_cutover(&voter_url, &["--user=root:wrong", "--dry-run"]);
+    refused.fails_with(&format!("Error: {voter_url}")).await;
 
     let mut cutover = world.spawn_cutover(&endpoints, &[&user]);
     cutover.asks_for_stop().await;

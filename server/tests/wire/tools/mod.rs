@@ -4,6 +4,7 @@ mod connection;
 mod doctor;
 mod export;
 mod kine;
+mod people;
 mod snapshot;
 mod unsupported;
 

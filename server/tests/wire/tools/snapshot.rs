@@ -29,6 +29,7 @@ fn a_cut_or_packed_snapshot_is_called_so() {
         let mut shell = Command::new("sh");
         shell.args(["-c", script]).current_dir(dir);
         assert!(shell.status().unwrap().success());
+        fails(dir, "snapshot prove packed", &["could not run", packing]);
         for tool in [
             "snapshot restore",
             "snapshot restore --skip-hash-check",

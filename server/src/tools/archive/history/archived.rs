@@ -313,6 +313,8 @@ impl Pass<'_> {
             progress.advance(1);
             let writer = segment.name().writer;
             let mut reader = segment.open(&archive.keys)?;
+            // The segment with the mark before this one's events may not have been read.
+            collector.unchanged_at = Some(reader.tip.time);
 
             // The segments of two writers may overlap, so this one can repeat known revisions. It
             // is checked at its start and after each revision, before its events are used.

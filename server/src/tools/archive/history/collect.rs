@@ -4,12 +4,17 @@
 //! turn. An added event waits until it is settled, because only the next mark gives it a time, and
 //! so tells whether it is before the point. An event before the point only updates the state. When
 //! the point is passed, that state is put out, and after it each later event if changes are wanted.
+//!
+//! A mark says only that its events are not later. They get its time if the mark before them is
+//! close, which it is not after a restart or an outage, or where the marks begin.
 
+use std::ops::RangeInclusive;
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use ballast_api::mvccpb::event::EventType;
 use ballast_api::mvccpb::{Event, KeyValue};
+use ballast_archive::clock;
 use ballast_archive::point::Point;
 use ballast_archive::segment::revision_of;
 use ballast_storage::Revision;
@@ -19,6 +24,7 @@ use prost::Message as _;
 
 use super::spool::{Order, RestoreChange, Spool};
 use super::{Origin, Output, Question, Selection};
+use crate::tools::archive::target::MARK_GAP_MAX;
 
 /// What a source knows about the time of the events that it settles.
 #[derive(Clone, Copy, Debug)]
@@ -30,15 +36,6 @@ pub(super) enum When {
     Earlier,
     /// The time is unknown. If the point is a time, the events count as after it.
     Unknown,
-}
-
-impl When {
-    fn time(self) -> Option<Timestamp> {
-        match self {
-            Self::Mark(time) => Some(time),
-            Self::Earlier | Self::Unknown => None,
-        }
-    }
 }
 
 pub(super) struct Collector<'a> {
@@ -54,6 +51,8 @@ pub(super) struct Collector<'a> {
     /// The revision at which the old store ended. It is set only while the first records of a
     /// restored store are being added.
     restored_after: Option<i64>,
+    /// A time at which the store had none of the events that are yet to be settled.
+    pub(super) unchanged_at: Option<Timestamp>,
     answer: Answer<'a>,
 }
 
@@ -64,6 +63,33 @@ struct Answer<'a> {
 }
 
 impl Answer<'_> {
+    /// Says that the `undated` revisions may be on either side of `point`. A list of changes goes
+    /// on, but the state at that point is refused.
+    fn admit_doubt(
+        &mut self,
+        question: Question,
+        point: Timestamp,
+        undated: RangeInclusive<i64>,
+    ) -> Result<()> {
+        let (first, last) = undated.into_inner();
+        let which = if first == last {
+            format!("revision {first} was")
+        } else {
+            format!("revisions {first} to {last} were")
+        };
+        let doubt = format!("nothing says whether {which} written before or after {point}");
+
+        if !question.wants_changes() {
+            let before = first - 1;
+            bail!(
+                "{doubt}; in place of that time, give a point from revision:{before} to revision:{last}"
+            );
+        }
+        self.output
+            .note(&format!("{doubt}, so the list may begin too early"));
+        Ok(())
+    }
+
     /// Puts out the state, unless that has been done.
     fn pass_point(&mut self, spool: &Spool, question: Question) -> Result<()> {
         if self.is_past_point {
@@ -96,6 +122,7 @@ impl<'a> Collector<'a> {
             spool: Spool::create(scratch)?,
             newest_waiting: 0,
             restored_after: None,
+            unchanged_at: None,
             answer: Answer {
                 output,
                 is_past_point: false,
@@ -118,6 +145,7 @@ impl<'a> Collector<'a> {
         // A store that was never compacted holds everything from its first revision, which is 1.
         let compacted = compacted.max(1);
         let reached = self.reached;
+        self.unchanged_at = None;
 
         let Some(previous_cluster) = self.cluster.replace(cluster.to_owned()) else {
             // A question for all that is kept begins at the oldest state of the first source.
@@ -235,6 +263,9 @@ impl<'a> Collector<'a> {
         if self.newest_waiting <= revision {
             self.newest_waiting = 0;
         }
+        if let When::Mark(time) = when {
+            self.unchanged_at = Some(time);
+        }
 
         // If the next revision is after the point, the state is final. Waiting for a selected key
         // to change could mean reading the whole source.
@@ -244,23 +275,46 @@ impl<'a> Collector<'a> {
         Ok(())
     }
 
+    /// The time of the events that are being settled, if two close marks enclose them.
+    fn time_of(&self, when: When) -> Option<Timestamp> {
+        let (When::Mark(time), Some(earlier)) = (when, self.unchanged_at) else {
+            return None;
+        };
+        // After a clock has stepped back, an archive's marks all keep one time.
+        (earlier < time && clock::between(earlier, time) <= MARK_GAP_MAX).then_some(time)
+    }
+
+    /// The question's time, if the events that are being settled may lie on either side of it.
+    fn doubtful_point(&self, when: When) -> Option<Timestamp> {
+        let (When::Mark(time), Some(Point::Time(point))) = (when, self.question.point()) else {
+            return None;
+        };
+        let is_after_marks = self.unchanged_at.is_none_or(|earlier| earlier < point);
+        (is_after_marks && point < time && self.time_of(when).is_none()).then_some(point)
+    }
+
     /// Moves each waiting event up to `revision` into the state, and puts out those after the
     /// point.
     fn take_waiting(&mut self, revision: i64, when: When) -> Result<()> {
         let question = self.question;
+        let (time, doubtful_point) = (self.time_of(when), self.doubtful_point(when));
         let spool = &self.spool;
         let answer = &mut self.answer;
 
         spool.take(revision, |event| {
             if !answer.is_past_point && is_up_to_point(question, revision_of(&event), when) {
-                return spool.apply(&event, when.time());
+                return spool.apply(&event, time);
+            }
+
+            if let Some(point) = doubtful_point.filter(|_| !answer.is_past_point) {
+                answer.admit_doubt(question, point, revision_of(&event)..=revision)?;
             }
 
             answer.pass_point(spool, question)?;
             if question.wants_changes() {
                 // The state is kept up to date, because a later restore is compared with it.
-                spool.apply(&event, when.time())?;
-                answer.output.version(event, when.time(), Origin::Write)?;
+                spool.apply(&event, time)?;
+                answer.output.version(event, time, Origin::Write)?;
             }
             Ok(())
         })

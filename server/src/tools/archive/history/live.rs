@@ -153,7 +153,7 @@ impl<'a> Live<'a> {
         if self.may_follow {
             let (start, chunks) = self.follow(from).await?;
             ensure!(start.continues, OVERTAKEN);
-            followed = Some(chunks);
+            followed = Some((start, chunks));
         }
 
         // Unless the archive has led up to `from`, the state at that revision is read first.
@@ -164,7 +164,10 @@ impl<'a> Live<'a> {
         }
 
         // Only the stream has times. A user who may not follow it gets the changes from a watch.
-        if let Some(chunks) = followed {
+        if let Some((start, chunks)) = followed {
+            if start.unchanged_at_ms > 0 {
+                collector.unchanged_at = Some(clock::at(start.unchanged_at_ms));
+            }
             let unchecked_point = question.point().filter(|_| joint == Joint::First);
             self.add_chunks(collector, chunks, from, unchecked_point, has_archive)
                 .await

@@ -140,7 +140,7 @@ pub(crate) enum Origin {
 
 /// Where the answer goes.
 pub(crate) trait Output {
-    /// `time` is that of the first mark at or after the event, if that is known.
+    /// `time` is that of the first mark after the event, if the mark before it is close.
     fn version(&mut self, event: Event, time: Option<Timestamp>, origin: Origin) -> io::Result<()>;
     /// Says what the answer lacks.
     fn note(&mut self, text: &str);

@@ -24,6 +24,7 @@ use ballast_api::mvccpb::KeyValue;
 use ballast_storage::Revision;
 use ballast_storage::bolt::{BoltFile, KeysSnapshot};
 use ballast_storage::mvcc::Store;
+use ballast_text::counted;
 use bytes::Bytes;
 use prost::Message as _;
 use rusqlite::{Connection, Row};
@@ -85,7 +86,8 @@ pub(super) fn load(source: &Path, import: &mut Import) -> Result<Arc<Store>> {
         .finish(&leases, history.compact_revision, false)?;
     let (keys, from) = (history.live.len(), history.compact_revision);
     import.notes.push(format!(
-        "read {keys} keys, with their history from revision {from}"
+        "read {}, with their history from revision {from}",
+        counted(keys, "key")
     ));
     drop(history.live);
     import.load(&BoltFile::open(&snapshot)?)

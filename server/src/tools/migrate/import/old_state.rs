@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
+use ballast_text::counted;
 use prost::Message;
 use serde::Deserialize;
 
@@ -153,17 +154,15 @@ impl OldState {
                 .collect();
             let more = if tops.len() > NAMES_MAX { ", ..." } else { "" };
             lines.push(format!(
-                "warning: did not import {} keys of the v2 API, under {}{more}; Ballast does not \
+                "warning: did not import {} of the v2 API, under {}{more}; Ballast does not \
                  serve that API, so keep etcd's directory if you need them",
-                keys.len(),
+                counted(keys.len(), "key"),
                 names.join(", ")
             ));
         }
         if !users.is_empty() {
-            let users = users.len();
-            lines.push(format!(
-                "warning: did not import {users} users of the v2 API"
-            ));
+            let users = counted(users.len(), "user");
+            lines.push(format!("warning: did not import {users} of the v2 API"));
         }
         lines
     }

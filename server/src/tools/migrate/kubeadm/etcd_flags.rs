@@ -7,8 +7,11 @@
 use anyhow::{Result, bail, ensure};
 
 use super::manifest::Manifest;
-use crate::config::flags::{BACKEND_BBOLT_FREELIST_TYPE, FEATURE_GATES, is_own};
+use crate::config::flags::{
+    AUTO_COMPACTION_RETENTION, BACKEND_BBOLT_FREELIST_TYPE, FEATURE_GATES, FLAGS, Form, is_own,
+};
 use crate::config::retired::{Fate, RETIRED, Retired};
+use crate::config::units::in_etcd_form;
 use crate::runtime::version::Version;
 
 /// The first release of etcd with feature gates, and with today's names for its experimental flags.
@@ -19,6 +22,24 @@ const WITHOUT_RETIRED_FLAGS: Version = Version { major: 3, minor: 7 };
 fn release(manifest: &Manifest) -> Option<Version> {
     let (_, tag) = manifest.image().rsplit_once("/etcd:")?;
     Version::parse(tag.trim_start_matches('v').split(['-', '@']).next()?)
+}
+
+/// Rewrites the sizes and durations that only Ballast takes, such as `8GiB` and `7d`.
+pub(super) fn rewrite_units(manifest: &mut Manifest) {
+    let current = FLAGS.iter().map(|flag| (flag.name, flag.form));
+    let retired = RETIRED.iter().map(|retired| (retired.name, retired.form()));
+    // A bare retention is no duration, and so it stays.
+    let retention = (AUTO_COMPACTION_RETENTION.name, Form::Duration);
+
+    for (name, form) in current.chain(retired).chain([retention]) {
+        if !is_own(name)
+            && let Some(value) = manifest.setting(name)
+            && let Ok(rewritten) = in_etcd_form(form, &value)
+            && rewritten != value
+        {
+            manifest.set(name, Some(&rewritten));
+        }
+    }
 }
 
 /// Gives settings the names that they have in etcd 3.5, if the image is of that release.
@@ -102,6 +123,7 @@ mod tests {
         let container = json!({"command": command, "image": format!("example.test/etcd:{tag}")});
         let pod = json!({"spec": {"containers": [container]}});
         let mut manifest = Manifest { pod };
+        rewrite_units(&mut manifest);
         rename_for_release(&mut manifest);
         manifest
     }
@@ -109,6 +131,19 @@ mod tests {
     #[test]
     fn the_server_takes_the_flags_of_etcd_3_5() {
         Config::load(&OLD_FLAGS.map(str::to_owned), &[]).unwrap();
+    }
+
+    #[test]
+    fn etcd_gets_sizes_and_durations_in_its_own_form() {
+        for (flag, typed, expected) in [
+            ("quota-backend-bytes", "8GiB", "8589934592"),
+            ("election-timeout", "5s", "5000"),
+            ("auto-compaction-retention", "1d", "86400s"),
+            ("auto-compaction-retention", "8", "8"),
+        ] {
+            let manifest = going_back_to("v3.6.4", &[&format!("--{flag}={typed}")]);
+            assert_eq!(manifest.arguments(), [format!("--{flag}={expected}")]);
+        }
     }
 
     #[test]

@@ -15,9 +15,9 @@ use serde_json::json;
 use super::api::{Api, ImageFields};
 use super::manifest::Manifest;
 use super::{Request, Store, etcd_flags, in_time};
-use crate::config::QUOTA_BYTES_DEFAULT;
 use crate::config::data_dir::DIR_MODE;
 use crate::config::flags::env_name;
+use crate::config::quota_bytes_of;
 use crate::consensus::client::{Endpoints, Options};
 use crate::tools::migrate::mirror::survey::{self, Survey};
 use crate::tools::migrate::mirror::{Monitor, Seal, write_block};
@@ -305,10 +305,7 @@ impl Machine {
     /// The new store's quota. As in etcd, 0 means the default and a negative number no limit.
     pub(super) fn quota_bytes(&self) -> u64 {
         let given = self.record.new.setting("quota-backend-bytes");
-        match given.and_then(|text| text.parse::<i64>().ok()) {
-            None | Some(0) => QUOTA_BYTES_DEFAULT.cast_unsigned(),
-            Some(bytes) => u64::try_from(bytes).unwrap_or(u64::MAX),
-        }
+        quota_bytes_of(given.as_deref())
     }
 
     /// The user to whom the new member's data must belong. A move cannot see the user that an image
@@ -452,6 +449,7 @@ impl NewPod {
         let mut manifest = old.clone();
         manifest.set_image(image);
         if request.to == Store::Etcd {
+            etcd_flags::rewrite_units(&mut manifest);
             etcd_flags::rename_for_release(&mut manifest);
         }
         Ok(Self {

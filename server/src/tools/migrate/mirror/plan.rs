@@ -7,6 +7,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use ballast_api::error::Error as EtcdError;
 use ballast_api::etcdserverpb::AuthRoleListRequest;
 use ballast_api::etcdserverpb::auth_client::AuthClient;
 use ballast_storage::space;
@@ -227,8 +228,12 @@ pub(super) async fn find_source(survey: &Survey<'_>, report: &Report) -> Result<
 
     let is_source = |cluster_id| report.is_source(cluster_id);
     let Some(source) = survey.quorum(is_source).await else {
-        let mut reasons = vec!["no endpoint leads to a member with a quorum".to_owned()];
-        reasons.extend(survey.failures());
+        // A member that refuses the password says nothing about its quorum.
+        let mut reasons = survey.failures();
+        let wrong_password = EtcdError::AuthFailed.text();
+        if !reasons.iter().any(|why| why.contains(wrong_password)) {
+            reasons.push("no endpoint leads to a member with a quorum".to_owned());
+        }
         bail!(reasons.join("; "));
     };
     Ok(source)

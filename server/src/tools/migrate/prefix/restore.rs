@@ -15,6 +15,7 @@ use ballast_api::leasepb::Lease;
 use ballast_api::mvccpb::KeyValue;
 use ballast_storage::Revision;
 use ballast_storage::bolt::{BoltFile, etcd};
+use ballast_text::counted;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use pb::compare::{CompareTarget, TargetUnion};
@@ -55,8 +56,8 @@ pub(crate) async fn restore(
     let found = writer.store.call(count).await?;
     ensure!(
         found.count == 0,
-        "the store has {} keys with the prefix {dest:?}: delete them, or pass --dest-prefix",
-        found.count
+        "the store has {} with the prefix {dest:?}: delete them, or pass --dest-prefix",
+        counted(found.count, "key")
     );
 
     signals::survive_hangup()?;
@@ -79,7 +80,10 @@ pub(crate) async fn restore(
             Err(why) => format!("delete the prefix {dest:?}, which may be partly restored ({why})"),
         }));
     }
-    let mut text = format!("restored {} keys with the prefix {dest:?}\n", newest.len());
+    let mut text = format!(
+        "restored {} with the prefix {dest:?}\n",
+        counted(newest.len(), "key")
+    );
     let revision = found.header.unwrap_or_default().revision;
     if revision < saved_at {
         text += &format!(

@@ -16,6 +16,7 @@ use ballast_api::error::Error as EtcdError;
 use ballast_api::etcdserverpb::RangeRequest;
 use ballast_storage::Revision;
 use ballast_storage::bolt::KeysSnapshot;
+use ballast_text::counted;
 use prost::Message as _;
 
 use crate::consensus::client::{Connection, FIRST_PAGE_KEYS, range_of};
@@ -85,7 +86,9 @@ pub(crate) async fn save(member: &Connection, prefix: &str, path: &Path) -> Resu
     snapshot.finish(&leases, request.revision, true)?;
     let (keys, leases) = (records.len(), leases.len());
     Ok(format!(
-        "{keys} keys and {leases} leases at revision {}\n",
+        "{} and {} at revision {}\n",
+        counted(keys, "key"),
+        counted(leases, "lease"),
         request.revision
     ))
 }

@@ -20,6 +20,15 @@ impl Server {
         let lines = || text.lines().map(str::trim);
         let sets_variable = |line: &str| assignment(line.trim_start_matches("export ")).is_some();
 
+        // Such a file would be read as a single line. Only YAML knows these line ends.
+        let mut hidden_lines = lines().flat_map(|line| line.split('\r').skip(1));
+        if lines().count() == 1 && hidden_lines.any(sets_variable) {
+            bail!(
+                "the lines of {} end in a bare carriage return (CR): save it with Unix line ends",
+                path.display()
+            );
+        }
+
         if lines().any(|line| line == "[Service]") {
             return unit::read(path, &text).with_context(|| path.display().to_string());
         }
@@ -115,6 +124,15 @@ fn read_value(letters: &mut Peekable<Chars<'_>>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bare_carriage_returns_are_named_as_the_cause() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "# etcd\rETCD_NAME=a\rETCD_DATA_DIR=/d\r").unwrap();
+        let server = Server::of_program("/bin/sh".into()).unwrap();
+        let why = server.with_file(file.path()).map(drop).unwrap_err();
+        assert!(why.to_string().contains("carriage return"), "{why}");
+    }
 
     #[test]
     fn variables_are_read_as_systemd_reads_them() {

@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, bail};
 
 use super::{Server, server_file};
 use crate::config::flags::{self, Flag, Form};
-use crate::config::{QUOTA_BYTES_DEFAULT, file, parse_int};
+use crate::config::{file, quota_bytes_of};
 use crate::transport::net::url::{Endpoint, Url};
 
 /// The flags whose URLs the server binds.
@@ -92,11 +92,7 @@ impl Settings {
 
     /// A negative quota is no limit. A value that is no number fails the rehearsal anyway.
     pub(crate) fn quota_bytes(&self) -> u64 {
-        let given = self
-            .get(flags::QUOTA_BACKEND_BYTES.name)
-            .and_then(parse_int);
-        let quota = given.filter(|&bytes| bytes != 0);
-        u64::try_from(quota.unwrap_or(QUOTA_BYTES_DEFAULT)).unwrap_or(u64::MAX)
+        quota_bytes_of(self.get(flags::QUOTA_BACKEND_BYTES.name))
     }
 
     /// The URLs of a flag, or its default.
@@ -138,6 +134,8 @@ impl Settings {
         Ok(())
     }
 
+    /// A tilde stays, because the server may be etcd, or have another home than this process. A
+    /// cut-over then sees that the data directories differ, instead of guessing.
     pub(super) fn resolve(&self, path: &str) -> PathBuf {
         self.working_dir.join(path)
     }

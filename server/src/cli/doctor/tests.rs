@@ -1,0 +1,126 @@
+//! Tests the findings for states that a test cannot cheaply give a real member.
+
+use ballast_api::ballast::v1::Timings;
+use ballast_api::supervision::status;
+use clap::{Args as _, FromArgMatches as _};
+
+use super::*;
+
+const INDEX: u64 = 9;
+
+/// Judges a sound leader and its follower after `change`, and lists the findings.
+fn findings(change: impl FnOnce(&mut [Answer])) -> String {
+    findings_of_survey(|survey| change(&mut survey.answers))
+}
+
+fn findings_of_survey(change: impl FnOnce(&mut Survey<'_>)) -> String {
+    let answers = [1, 2].map(|id| {
+        let mut answer = Answer {
+            name: format!("m{id}"),
+            timings: Some(Timings::default()),
+            ..Answer::default()
+        };
+        answer.header.member_id = id;
+        (answer.status.leader, answer.status.raft_applied_index) = (1, INDEX);
+        answer.status.db_size_quota = 1000;
+        report(&mut answer, status::RELEASE, "0.5.0");
+        answer
+    });
+
+    let parser = ClientArgs::augment_args(clap::Command::new("doctor"));
+    let client = ClientArgs::from_arg_matches(&parser.get_matches_from(["doctor"])).unwrap();
+    let mut survey = Survey {
+        client: &client,
+        answers: answers.into(),
+        failures: Vec::new(),
+        own_reminders: Vec::new(),
+        committed_index: INDEX,
+    };
+    change(&mut survey);
+
+    let mut verdict = Verdict::default();
+    members::judge(&survey, &mut verdict);
+    space::judge(&survey, &mut verdict);
+
+    let printed = verdict.to_json();
+    let found = printed["findings"].as_array().unwrap().iter();
+    let found = found.map(|finding| format!("{} {}", finding["severity"], finding["kind"]));
+    found.collect::<Vec<_>>().join(", ").replace('"', "")
+}
+
+fn report(answer: &mut Answer, key: &'static str, value: &str) {
+    answer.metadata.insert(key, value.parse().unwrap());
+}
+
+#[test]
+fn a_member_that_is_behind_or_older_is_only_a_warning() {
+    assert_eq!(findings(|_| ()), "");
+    let behind = findings(|all| all[1].status.raft_applied_index -= 1);
+    assert_eq!(behind, "warning MemberBehind");
+    let older = findings(|all| report(&mut all[1], status::RELEASE, "0.4.0"));
+    assert_eq!(older, "warning Settings");
+}
+
+#[test]
+fn what_is_full_is_a_problem_only_if_writes_are_refused() {
+    let disk = |index: usize| findings(|all| report(&mut all[index], status::DISK_FULL, "true"));
+    assert_eq!([0, 1].map(disk), ["problem DiskFull", "warning DiskFull"]);
+    let free = |bytes| findings(|all| report(&mut all[0], status::DISK_FREE, bytes));
+    assert_eq!(
+        ["0", "9000000"].map(free),
+        ["warning DiskFull", "warning LowDiskSpace"]
+    );
+
+    let database = |in_use| {
+        findings(|all| (all[1].status.db_size, all[1].status.db_size_in_use) = (1000, in_use))
+    };
+    assert_eq!(
+        [500, 850, 990].map(database),
+        ["", "warning NearQuota", "problem NoSpace"]
+    );
+
+    let memory = |bytes| {
+        findings(|all| {
+            report(&mut all[0], status::INDEX_LIMIT_BYTES, "100");
+            report(&mut all[0], status::INDEX_BYTES, bytes);
+        })
+    };
+    assert_eq!(
+        ["90", "100"].map(memory),
+        ["warning MemoryFull", "problem MemoryFull"]
+    );
+}
+
+#[test]
+fn a_restarted_member_that_never_answers_points_to_the_quorum() {
+    let found = findings_of_survey(|survey| {
+        survey.answers.clear();
+        survey.failures.push(survey::Failure {
+            url: "http://m1:2379".to_owned(),
+            error: None,
+        });
+    });
+    assert_eq!(found, "problem NoQuorum, problem Unreachable");
+}
+
+#[test]
+fn a_peer_with_an_expired_certificate_is_not_said_to_be_down() {
+    let found = findings(|all| {
+        all[0].timings.as_mut().unwrap().peers.push(PeerTimings {
+            peer: "m3".to_owned(),
+            failure: "x509: certificate has expired or is not yet valid".to_owned(),
+            ..PeerTimings::default()
+        });
+    });
+    assert_eq!(found, "problem CertificateExpired");
+}
+
+#[test]
+fn the_alarm_of_etcd_comes_before_its_lack_of_timings() {
+    let found = findings(|all| {
+        all[0].timings = None;
+        all[0].metadata.clear();
+        all[0].status.errors = vec!["memberID:1  alarm:NOSPACE ".to_owned()];
+    });
+    assert_eq!(found, "problem NoSpace, problem NoTimings");
+}

@@ -1,0 +1,333 @@
+//! The first finding of `ballast doctor` is the true cause, and a sound store has none.
+
+use ballast_api::etcdserverpb as pb;
+use ballast_testkit::dynamic::{Session, password};
+use ballast_testkit::process::READY;
+use ballast_testkit::wait::eventually;
+use pb::alarm_request::AlarmAction;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::authority::Authority;
+use crate::corrupt::{ALTERED, ONLY_WARN, cluster_with_altered_member};
+use crate::harness::{Cluster, Member, run_tool, tool};
+use crate::reminders::{DAY, issue};
+
+const SMALL_QUOTA: &str = "--quota-backend-bytes=4000000";
+
+#[derive(Debug, Deserialize)]
+struct Finding {
+    severity: String,
+    kind: String,
+    message: String,
+    commands: Vec<String>,
+}
+
+fn endpoints(cluster: &Cluster) -> String {
+    let urls: Vec<_> = cluster.members.all.iter().map(Member::client_url).collect();
+    format!("--endpoints={}", urls.join(","))
+}
+
+/// The findings about all members, but for those that a busy machine causes.
+fn findings(cluster: &Cluster, flags: &[&str]) -> Vec<Finding> {
+    let endpoints = endpoints(cluster);
+    let (has_succeeded, printed) = tool(&[&["doctor", "-o", "json", &endpoints], flags].concat());
+    let report: Value = serde_json::from_str(&printed).expect(&printed);
+    let mut findings = Vec::<Finding>::deserialize(&report["findings"]).unwrap();
+
+    let are_warnings = findings.iter().all(|finding| finding.severity == "warning");
+    assert_eq!(has_succeeded, are_warnings, "{printed}");
+    findings.retain(|finding| !["Slow", "Timeouts"].contains(&finding.kind.as_str()));
+    findings
+}
+
+/// Returns the first finding, which must have this severity and kind, and these words.
+#[track_caller]
+fn assert_first(cluster: &Cluster, expected: &str, words: &str) -> Finding {
+    let mut findings = findings(cluster, &[]);
+    let is_expected = findings.first().is_some_and(|first| {
+        format!("{} {}", first.severity, first.kind) == expected && first.message.contains(words)
+    });
+    assert!(is_expected, "{expected}, {words}: {findings:#?}");
+    findings.remove(0)
+}
+
+#[track_caller]
+fn assert_sound(cluster: &Cluster, flags: &[&str]) {
+    let findings = findings(cluster, flags);
+    assert!(findings.is_empty(), "{findings:#?}");
+}
+
+/// Makes the calls that etcdctl would make for a finding's commands.
+async fn follow(cluster: &Cluster, finding: &Finding) {
+    let member = &cluster.members[0];
+    for command in &finding.commands {
+        let words = shlex::split(command).unwrap();
+        assert!(words.contains(&endpoints(cluster)), "{command}");
+        match &words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+            ["etcdctl", "compaction", revision, ..] => {
+                member.compact(revision.parse().unwrap()).await;
+            }
+            ["etcdctl", "defrag", ..] => {
+                member
+                    .maintenance()
+                    .defragment(pb::DefragmentRequest {})
+                    .await
+                    .unwrap();
+            }
+            ["etcdctl", "alarm", "disarm", ..] => {
+                for alarm in [pb::AlarmType::Nospace, pb::AlarmType::Corrupt] {
+                    set_alarm(member, AlarmAction::Deactivate, alarm).await;
+                }
+            }
+            _ => panic!("unknown command: {command}"),
+        }
+    }
+}
+
+async fn set_alarm(member: &Member, action: AlarmAction, alarm: pb::AlarmType) {
+    let request = pb::AlarmRequest {
+        action: action.into(),
+        member_id: member.id().await,
+        alarm: alarm.into(),
+    };
+    member.maintenance().alarm(request).await.unwrap();
+}
+
+/// Writes large values under the keys that `key_of` gives, until the store refuses one for space.
+async fn fill(member: &Member, key_of: fn(u32) -> String) {
+    let value = "x".repeat(100_000);
+    for round in 0..1000 {
+        let put = member.put(&key_of(round), &value).await;
+        if put.is_err_and(|status| status.code() == tonic::Code::ResourceExhausted) {
+            return;
+        }
+    }
+    panic!("the store takes every write");
+}
+
+async fn restart_with(cluster: &mut Cluster, flag: &str) {
+    cluster.stop(0).await;
+    cluster.add_flag(flag);
+    cluster.run(0, "new");
+    cluster.ready().await;
+}
+
+#[tokio::test]
+async fn a_new_store_has_no_finding_and_neither_has_one_with_data_users_and_a_learner() {
+    let mut cluster =
+        Cluster::start(3, &["--bcrypt-cost=4", "--strict-reconfig-check=false"]).await;
+    assert_sound(&cluster, &[]);
+
+    for value in ["1", "2", "3"] {
+        cluster.members[0].put("k", value).await.unwrap();
+    }
+    let learner = cluster.members.add_unstarted(true).await.unwrap();
+    cluster.run(learner, "existing");
+    cluster.members[learner].wait_for_log(READY).await;
+    let session = Session::at(&cluster.members[0].client_url()).unwrap();
+    session.enable_auth().await.unwrap();
+    assert_sound(&cluster, &[&format!("--user=root:{}", password("root"))]);
+    assert_first(&cluster, "problem Unreachable", "--user");
+}
+
+#[tokio::test]
+async fn a_store_full_of_history_is_named_by_doctor_and_top_and_the_commands_cure_it() {
+    let cluster = Cluster::start(1, &[SMALL_QUOTA]).await;
+    assert_sound(&cluster, &[]);
+    fill(&cluster.members[0], |_| "k".to_owned()).await;
+
+    let top = |format| run_tool(&["top", "--interval=1ms", "-o", format, &endpoints(&cluster)]);
+    let text = top("text");
+    assert!(
+        text.contains("quota of 4.0 MB") && text.contains("Alarm: NOSPACE"),
+        "{text}"
+    );
+    let data: Value = serde_json::from_str(&top("json")).unwrap();
+    assert_eq!(data["space"]["alarms"], json!(["NOSPACE"]));
+
+    follow(
+        &cluster,
+        &assert_first(&cluster, "problem NoSpace", "old versions"),
+    )
+    .await;
+    cluster.members[0].put("k", "v").await.unwrap();
+    assert_sound(&cluster, &[]);
+}
+
+#[tokio::test]
+async fn a_store_full_of_live_data_gets_a_larger_quota() {
+    let mut cluster = Cluster::start(1, &[SMALL_QUOTA]).await;
+    fill(&cluster.members[0], |round| format!("k{round}")).await;
+    let finding = assert_first(&cluster, "problem NoSpace", "live data fills it");
+
+    let mut words = finding.message.split(' ');
+    restart_with(
+        &mut cluster,
+        words.find(|word| word.starts_with("--quota")).unwrap(),
+    )
+    .await;
+    assert_first(&cluster, "problem NoSpace", "there is room now");
+    follow(&cluster, &finding).await;
+    cluster.members[0].put("k", "v").await.unwrap();
+    assert_sound(&cluster, &[]);
+}
+
+#[tokio::test]
+async fn a_missing_compaction_is_a_warning_until_the_store_compacts_itself() {
+    let mut cluster = Cluster::start(1, &[]).await;
+    let put = |number: u8| pb::RequestOp {
+        request: Some(pb::request_op::Request::RequestPut(pb::PutRequest {
+            key: vec![b'k', number].into(),
+            ..Default::default()
+        })),
+    };
+    let rewrite = pb::TxnRequest {
+        success: (0..125).map(put).collect(),
+        ..Default::default()
+    };
+    for _ in 0..42 {
+        cluster.members[0].kv().txn(rewrite.clone()).await.unwrap();
+    }
+
+    let flag = "--auto-compaction-retention=1h";
+    let finding = assert_first(&cluster, "warning NoCompaction", flag);
+    restart_with(&mut cluster, flag).await;
+    assert_sound(&cluster, &[]);
+    follow(&cluster, &finding).await;
+}
+
+#[tokio::test]
+async fn a_member_that_is_down_comes_first_until_the_quorum_is_lost() {
+    let mut cluster = Cluster::start(3, &[]).await;
+    let (id, name) = (
+        cluster.members[2].id().await,
+        cluster.members[2].name.clone(),
+    );
+    cluster.members[2].kill();
+    let down = assert_first(&cluster, "problem MemberDown", &format!("{name} is down"));
+    assert!(
+        down.message.contains(&format!("member remove {id:x} ")),
+        "{down:?}"
+    );
+
+    cluster.members[1].kill();
+    assert_first(&cluster, "problem NoQuorum", &name);
+}
+
+#[tokio::test]
+async fn a_member_with_other_data_is_named() {
+    let (mut cluster, _) =
+        cluster_with_altered_member(&["--corrupt-check-time=1s", ONLY_WARN]).await;
+    cluster.run(ALTERED, "new");
+    cluster.members[ALTERED].wait_for_log(READY).await;
+    eventually("the alarm", || async {
+        let status = cluster.members[0].status().await.ok()?;
+        status.errors.concat().contains("CORRUPT").then_some(())
+    })
+    .await;
+
+    // The members' own comparison finds the difference too, and needs a moment for a majority.
+    let first = eventually("a decision", || async {
+        let first = findings(&cluster, &[]).remove(0);
+        (!first.message.contains("neither has a majority")).then_some(first)
+    })
+    .await;
+    let stop = format!("stop {}", cluster.members[ALTERED].name);
+    assert!(
+        ["Corrupt", "DataMismatch"].contains(&first.kind.as_str()),
+        "{first:?}"
+    );
+    assert!(
+        first.message.contains(&stop) && first.message.contains("rebuild"),
+        "{first:?}"
+    );
+}
+
+#[tokio::test]
+async fn an_expiring_certificate_comes_first_until_something_worse_happens() {
+    let authority = Authority::new();
+    let [cert, key] = issue(&authority, "peer-", 362 * DAY);
+    let cluster = Cluster::start(1, &[&cert, &key]).await;
+    assert_first(
+        &cluster,
+        "problem CertificateExpires",
+        "renew --peer-cert-file",
+    );
+
+    set_alarm(
+        &cluster.members[0],
+        AlarmAction::Activate,
+        pb::AlarmType::Corrupt,
+    )
+    .await;
+    assert_first(&cluster, "problem Corrupt", "ballast check");
+}
+
+#[tokio::test]
+async fn a_prefix_over_its_quota_is_named() {
+    let cluster = Cluster::start(1, &["--prefix-quota=/a/=200KiB"]).await;
+    fill(&cluster.members[0], |_| "/a/k".to_owned()).await;
+
+    follow(
+        &cluster,
+        &assert_first(&cluster, "problem PrefixQuota", "under /a/"),
+    )
+    .await;
+    cluster.members[0].put("/a/other", "v").await.unwrap();
+    assert_sound(&cluster, &[]);
+}
+
+#[tokio::test]
+async fn a_prefix_full_of_keys_is_a_problem_also_beside_a_directory_that_cannot_be_measured() {
+    let cluster = Cluster::start(1, &["--prefix-quota=/a/=201000"]).await;
+    fill(&cluster.members[0], |round| format!("/a/{round}")).await;
+
+    assert_first(&cluster, "problem PrefixQuota", "the keys under /a/");
+    let found = findings(&cluster, &["/dev/null"]);
+    assert!(found[1].message.contains("cannot measure"), "{found:?}");
+}
+
+#[test]
+fn an_expired_certificate_of_the_client_comes_first() {
+    let authority = Authority::new();
+    let mut params = rcgen::CertificateParams::default();
+    params.not_after = rcgen::date_time_ymd(2020, 1, 1);
+    let key = rcgen::KeyPair::generate().unwrap();
+    let certificate = params.signed_by(&key, &authority.issuer).unwrap();
+    let [cert, key] =
+        [("cert", certificate.pem()), ("key", key.serialize_pem())].map(|(flag, pem)| {
+            std::fs::write(authority.file(flag), pem).unwrap();
+            format!("--{flag}={}", authority.file(flag).display())
+        });
+
+    // This stands for a member that closes the connection without saying why.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoints = format!("--endpoints=https://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || drop(listener.accept()));
+
+    let (_, printed) = tool(&[
+        "doctor",
+        &endpoints,
+        &cert,
+        &key,
+        "--insecure-skip-tls-verify",
+    ]);
+    let first = printed
+        .lines()
+        .find(|line| line.starts_with("  - "))
+        .expect(&printed);
+    assert!(
+        first.contains("expired at 2020") && first.contains("renew --cert "),
+        "{printed}"
+    );
+}
+
+#[tokio::test]
+async fn the_tools_recognize_a_peer_port() {
+    let cluster = Cluster::start(1, &[]).await;
+    for name in ["top", "doctor", "changes"] {
+        let (has_succeeded, printed) = tool(&[name, "--endpoints", &cluster.members[0].peer_url()]);
+        assert!(!has_succeeded && printed.contains("peer port"), "{printed}");
+    }
+}
