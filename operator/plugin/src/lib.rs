@@ -35,6 +35,7 @@ mod tool;
 mod top;
 mod verify;
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -43,7 +44,9 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use ballast_operator_core::objects::Objects;
 use ballast_operator_core::quantity;
-use clap::{ArgAction, Args, Parser, Subcommand};
+use ballast_text::command_line;
+use clap::{ArgAction, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 
@@ -51,6 +54,35 @@ use self::objects::{diff, history, undelete};
 use self::output::Format;
 pub use self::proxy::readable_no_proxy;
 use self::session::Session;
+
+/// Each ends the help of the command that it runs.
+pub const EXAMPLES: &[&str] = &[
+    "kubectl ballast status prod",
+    "kubectl ballast fleet -A",
+    "kubectl ballast members prod -o json",
+    "kubectl ballast top prod",
+    "kubectl ballast move-leader prod",
+    "kubectl ballast restart prod --timeout 30m",
+    "kubectl ballast fence prod 2",
+    "kubectl ballast unfence prod 2",
+    "kubectl ballast defrag prod",
+    "kubectl ballast replace prod 2",
+    "kubectl ballast backup prod --name before-upgrade",
+    "kubectl ballast backups prod",
+    "kubectl ballast verify prod",
+    "kubectl ballast restore prod --in-place --at 10m-ago",
+    "kubectl ballast restore copy --from before-upgrade --size 16Gi",
+    "kubectl ballast move prod --from https://etcd:2379 --secret etcd-client",
+    "kubectl ballast move prod --cutover --stop statefulset/etcd",
+    "kubectl ballast recover prod",
+    "kubectl ballast accept-loss prod",
+    "kubectl ballast history prod shop/deployment/web --since 2d",
+    "kubectl ballast history prod --deleted",
+    "kubectl ballast diff prod shop/deployment/web --from 1h",
+    "kubectl ballast undelete prod namespace/shop --into tenant.kubeconfig",
+    "kubectl ballast shell prod -- etcdctl endpoint status",
+    "kubectl ballast report prod --logs",
+];
 
 /// Inspects and maintains Ballast stores.
 #[derive(Debug, Parser)]
@@ -151,6 +183,30 @@ enum Command {
 }
 
 impl Cli {
+    /// The derived parser, with the examples and the paths that it shares with the server's tools.
+    pub fn parser() -> clap::Command {
+        command_line::complete(Self::command(), "kubectl ballast", EXAMPLES)
+    }
+
+    /// Reads the arguments of this process, and warns of ambiguous ones. Exits after printing the
+    /// help or a mistake.
+    pub fn of_process() -> Self {
+        let mut parser = Self::parser();
+        let matches = parser.try_get_matches_from_mut(std::env::args_os());
+        let parsed = matches.and_then(|matches| {
+            // A global option is found both before and behind its command.
+            for doubt in BTreeSet::from_iter(command_line::doubts(&parser, &matches)) {
+                output::note(&format!("warning: {doubt}"));
+            }
+            Self::from_arg_matches(&matches)
+        });
+
+        parsed.unwrap_or_else(|stop| {
+            command_line::print(&stop);
+            std::process::exit(stop.exit_code())
+        })
+    }
+
     /// A client for the Kubernetes cluster that kubectl would use with the same flags.
     pub async fn connect(&self) -> Result<Client> {
         let (path, context) = (&self.options.kubeconfig, &self.options.context);
@@ -281,8 +337,30 @@ async fn load_config(path: Option<&PathBuf>, context: Option<&String>) -> Result
     Ok(config)
 }
 
-fn duration(text: &str) -> Result<Duration, &'static str> {
-    let secs = quantity::seconds(text).filter(|secs| *secs > 0);
-    secs.map(|secs| Duration::from_secs(secs.unsigned_abs()))
-        .ok_or("must be a positive duration such as 90s or 1h30m")
+/// Kubernetes takes deadlines in whole seconds.
+fn duration(text: &str) -> Result<Duration, String> {
+    match ballast_text::duration::parse(text)?.as_secs() {
+        0 => Err("must be a duration of at least 1s, such as 90s or 1h30m".to_owned()),
+        seconds => Ok(Duration::from_secs(seconds)),
+    }
+}
+
+/// The size of a volume as a quantity. One that Kubernetes takes stays as it was typed.
+fn volume_size(text: &str) -> Result<String, String> {
+    let typed = Quantity(text.trim().to_owned());
+    let (bytes, size) = if let Ok(bytes) = quantity::bytes(&typed) {
+        (bytes, typed)
+    } else {
+        let bytes = i64::try_from(ballast_text::size::parse(text)?).unwrap_or(i64::MAX);
+        (bytes, quantity::exact(bytes))
+    };
+
+    // To Kubernetes, `8` is eight bytes and `500m` is half of one.
+    if bytes < 1 << 20 {
+        let read = quantity::human(bytes);
+        output::note(&format!(
+            "warning: --size: {text:?} is read as {read}; write a size such as 500Mi or 8Gi"
+        ));
+    }
+    Ok(size.0)
 }

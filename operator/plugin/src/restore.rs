@@ -58,7 +58,7 @@ pub(super) struct RestoreArgs {
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
     replicas: Option<u8>,
     /// Size of each member's volume. Required if neither a store nor an archive has a spec to copy.
-    #[arg(long)]
+    #[arg(long, value_parser = super::volume_size)]
     size: Option<String>,
     /// Image of the new store.
     #[arg(long)]

@@ -9,9 +9,11 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail};
 use ballast_api::ballast::v1::insight_client::InsightClient;
 use ballast_api::ballast::v1::{UsageRequest, UsageResponse, WritersRequest, WritersResponse};
+use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
+use ballast_api::etcdserverpb::{StatusRequest, StatusResponse};
 use ballast_operator_core::quantity::human;
 use ballast_operator_core::store::{endpoint, root_cause};
-use ballast_text::top::{Key, Prefix, Quota, Sort, Writer};
+use ballast_text::top::{Key, Prefix, Quota, Sort, Space, Writer};
 use clap::Args;
 use futures::future::join_all;
 use serde_json::json;
@@ -45,7 +47,7 @@ pub(super) struct TopArgs {
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u32).range(1..=5000))]
     limit: u32,
     /// How long writes are counted, up to 1m.
-    #[arg(long, default_value = "2s", value_parser = interval)]
+    #[arg(long, default_value = "2s", value_name = "DURATION", value_parser = interval)]
     interval: Duration,
     /// The Secret with the client certificate. Defaults to STORE-client.
     #[arg(long)]
@@ -75,7 +77,7 @@ pub(super) async fn top(session: &Session<'_>, args: &TopArgs) -> Result<Output>
             Err(error) => failures.push(format!("{}: {error:#}", member.name)),
         }
     }
-    let usages = answered.iter().map(|(usage, _)| usage);
+    let usages = answered.iter().map(|answer| &answer.usage);
     let Some(usage) = usages.max_by_key(|usage| usage.header.map(|header| header.revision)) else {
         failures.push(format!("see `kubectl ballast status {}`", store.name));
         bail!("no member answered; {}", failures.join("; "));
@@ -84,7 +86,7 @@ pub(super) async fn top(session: &Session<'_>, args: &TopArgs) -> Result<Output>
         note(&format!("warning: its writers are missing: {failure}"));
     }
     let prefixes = Prefix::rows(usage);
-    let writers = writers(answered.iter().map(|(_, writers)| writers), args);
+    let writers = writers(answered.iter().map(|answer| &answer.writers), args);
     let mut tables = vec![prefix_table(&prefixes)];
     let mut data = json!({ "prefixes": prefixes, "writers": writers });
     let quotas = Quota::rows(usage);
@@ -101,11 +103,32 @@ pub(super) async fn top(session: &Session<'_>, args: &TopArgs) -> Result<Output>
         data["keys"] = json!(keys);
     }
     tables.push(writer_table(&writers));
+
+    // The fullest member is the one that raises the alarm.
+    let statuses = answered.iter().map(|answer| &answer.status);
+    if let Some(fullest) = statuses.max_by_key(|status| status.db_size_in_use) {
+        let (space, name) = (Space::new(fullest), &store.name);
+        tables.push(format!("Database: {}", space.sizes(size)));
+        tables.extend(
+            space
+                .alarm()
+                .map(|alarm| format!("{alarm}; see `kubectl ballast status {name}`")),
+        );
+        data["space"] = json!(space);
+    }
     Ok(Output::new(tables.join("\n\n"), data))
 }
 
-async fn ask(tunnel: &Tunnel, args: &TopArgs) -> Result<(UsageResponse, WritersResponse)> {
-    let mut client = InsightClient::new(endpoint(&tunnel.target)?.connect_lazy());
+/// What one member reports.
+struct Answer {
+    usage: UsageResponse,
+    writers: WritersResponse,
+    status: StatusResponse,
+}
+
+async fn ask(tunnel: &Tunnel, args: &TopArgs) -> Result<Answer> {
+    let channel = endpoint(&tunnel.target)?.connect_lazy();
+    let mut client = InsightClient::new(channel.clone());
     let (mut second, window_ms) = (client.clone(), args.interval.as_millis() as u32);
     let usage = client.usage(UsageRequest {
         prefix: args.prefix.clone().into(),
@@ -122,7 +145,14 @@ async fn ask(tunnel: &Tunnel, args: &TopArgs) -> Result<(UsageResponse, WritersR
         by_requests: args.sort == Sort::Writes,
     });
     let (usage, writers) = tokio::try_join!(usage, writers).map_err(|status| explain(&status))?;
-    Ok((usage.into_inner(), writers.into_inner()))
+    let status = MaintenanceClient::new(channel)
+        .status(StatusRequest {})
+        .await;
+    Ok(Answer {
+        usage: usage.into_inner(),
+        writers: writers.into_inner(),
+        status: status.map_err(|status| explain(&status))?.into_inner(),
+    })
 }
 
 fn explain(status: &Status) -> anyhow::Error {

@@ -62,11 +62,11 @@ async fn of_archive(
     let cause = naming_key_secret(&pod, proof.message.as_deref().unwrap_or_default());
     ensure!(
         proof.outcome != Outcome::Failed,
-        "the proof of {uri} failed: {cause}"
+        "the restore test of {uri} failed: {cause}"
     );
     ensure!(
         proof.outcome == Outcome::Passed,
-        "the proof of {uri} could not run: {cause}"
+        "the restore test of {uri} could not run: {cause}"
     );
     let text = format!(
         "{uri}: restored revision {} in {:.1}s{}",
@@ -99,13 +99,15 @@ fn progress(backup: &StoreBackup, request: &str) -> Result<Progress> {
         .filter(|p| p.request.as_deref() == Some(request));
     let Some(proof) = answer else {
         return Ok(Progress::Waiting(format!(
-            "waiting for the proof of backup {name}"
+            "waiting for the restore test of backup {name}"
         )));
     };
     let cause = proof.message.as_deref().unwrap_or_default();
     match proof.outcome {
-        ProofOutcome::Failed => bail!("the proof of backup {name} failed: {cause}"),
-        ProofOutcome::CouldNotRun => bail!("the proof of backup {name} could not run: {cause}"),
+        ProofOutcome::Failed => bail!("the restore test of backup {name} failed: {cause}"),
+        ProofOutcome::CouldNotRun => {
+            bail!("the restore test of backup {name} could not run: {cause}")
+        }
         ProofOutcome::Passed => Ok(Progress::Done(format!(
             "restored in {}s{}",
             proof.duration_seconds.unwrap_or_default(),

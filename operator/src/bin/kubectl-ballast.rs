@@ -7,7 +7,6 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use ballast_plugin::{Cli, completion, readable_no_proxy};
-use clap::Parser;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
@@ -19,7 +18,7 @@ async fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
 
-    run(Cli::parse()).await.unwrap_or_else(|error| {
+    run(Cli::of_process()).await.unwrap_or_else(|error| {
         let _ = writeln!(io::stderr(), "error: {error:#}");
         ExitCode::FAILURE
     })

@@ -65,3 +65,33 @@ fn only_the_name_of_a_command_may_lack_arguments() {
         assert_eq!(result.is_ok(), is_accepted, "{text}: {result:?}");
     }
 }
+
+#[test]
+fn the_plugin_takes_its_examples_and_the_grammar_of_the_tools() {
+    let mut plugin = ballast_plugin::Cli::parser();
+    assert!(ballast_testkit::grammar::check(&plugin) >= 10);
+
+    for example in ballast_plugin::EXAMPLES {
+        let words = example.split(' ').skip(1);
+        plugin.try_get_matches_from_mut(words).expect(example);
+    }
+}
+
+#[test]
+fn the_plugin_hands_a_size_on_as_a_quantity() {
+    for (typed, quantity) in [("8GiB", "8Gi"), ("1.5Gi", "1.5Gi"), ("2GB", "2000000000")] {
+        let words = [
+            "plugin",
+            "restore",
+            "copy",
+            "--from=backup",
+            "--size",
+            typed,
+        ];
+        let matches = ballast_plugin::Cli::parser()
+            .try_get_matches_from(words)
+            .unwrap();
+        let restore = matches.subcommand_matches("restore").unwrap();
+        assert_eq!(restore.get_one::<String>("size").unwrap(), quantity);
+    }
+}

@@ -49,7 +49,7 @@ pub(super) struct MoveArgs {
     #[arg(long, requires = "from")]
     secret: Option<String>,
     /// Size of each member's volume, of which the quota is 45%. Defaults to 8Gi.
-    #[arg(long, requires = "from")]
+    #[arg(long, requires = "from", value_parser = super::volume_size)]
     size: Option<String>,
     /// A YAML file with further fields of the spec, such as `replicas` or `tls`.
     #[arg(long, value_name = "FILE", requires = "from")]

@@ -121,7 +121,7 @@ pub struct Query {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version {
     pub revision: i64,
-    /// None if the write is older than what the source has times for.
+    /// None if the source does not know when the write was made.
     pub time: Option<Timestamp>,
     pub deleted: bool,
     /// A restore has brought this version back, or has removed the key.
