@@ -1,8 +1,8 @@
 //! Writes the manual's page of all fields, from the schemas of the CRDs.
 //!
 //! Most defaults are the operator's and not the schema's. A field's description states such a
-//! default in a sentence that begins with "Defaults to" or "If omitted,". The page adds such a
-//! sentence for each default that only the schema has.
+//! default in a sentence that begins with "Defaults to", which moves to the column of defaults. A
+//! sentence that begins with "If omitted," describes a behaviour, and stays in the description.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,8 +17,9 @@ This page lists every field of the three custom resources, as `kubectl explain` 
 generates it. [Stores](../operate/stores.md) has examples, and [Operator](operator.md) describes
 the conditions, labels and annotations.
 
-Fields of the same type link to one section. The type `{name}` refers to an object in the same
-namespace, as in `credentialsSecretRef: {name: s3-credentials}`.
+Each object has one table, under its path. Objects of the same type link to the same table. The type
+`{name}` refers to an object in the same namespace, as in
+`credentialsSecretRef: {name: s3-credentials}`.
 
 A field is required, and its default applies, only if the object around it is present. The defaults
 of `defragmentation`, `repair`, `security`, `tls` and `update` also apply if the whole section is
@@ -26,26 +27,18 @@ omitted, except that an existing store then keeps TLS on or off as it is. A fiel
 default is unset, or empty.
 ";
 const PARTS: [&str; 2] = ["spec", "status"];
-const COLUMNS_MAX: usize = 100;
+const SPEC_HEADER: &str =
+    "| field | type | required | default | description |\n|---|---|---|---|---|\n";
+const STATUS_HEADER: &str = "| field | type | description |\n|---|---|---|\n";
 
 /// Where Kubernetes describes the type of `status.conditions`.
 const CONDITION_URL: &str = "https://pkg.go.dev/k8s.io/apimachinery/pkg/apis/meta/v1#Condition";
 
-/// A type that only one field has is listed below that field, unless it has more fields than this.
-const INLINE_FIELDS_MAX: usize = 7;
-
 /// The page, in Markdown.
 pub fn page() -> String {
     let (mut contents, mut sections) = (String::new(), String::new());
-    let definitions = definitions();
     let mut types = Types::default();
-    for crd in &definitions {
-        for part in PARTS {
-            types.count_uses(part, schema_of(crd, part));
-        }
-    }
-
-    for crd in &definitions {
+    for crd in &definitions() {
         let (kind, names) = (text(&crd["spec"]["names"]["kind"]), &crd["spec"]["names"]);
         let version = &crd["spec"]["versions"][0];
         let [spec, status] = PARTS.map(|part| format!("{kind} {part}"));
@@ -57,11 +50,13 @@ pub fn page() -> String {
             link("spec", &spec),
             link("status", &status),
         );
+
         for part in PARTS {
             let fields = types.sections(part, schema_of(crd, part));
             sections += &format!("\n## {kind} {part}\n\n{fields}");
         }
     }
+
     let header = "| kind | API version | short name | you write | the operator writes |\n|---|---|---|---|---|";
     format!("{INTRODUCTION}\n{header}\n{contents}{sections}")
 }
@@ -74,8 +69,6 @@ fn schema_of<'a>(crd: &'a Value, part: &str) -> &'a Value {
 /// same type if their fields are the same in every respect.
 #[derive(Default)]
 struct Types {
-    /// The number of listed fields that have each type.
-    uses: BTreeMap<String, usize>,
     /// The heading of each type that has been given a section.
     headings: BTreeMap<String, String>,
 }
@@ -84,19 +77,8 @@ struct Types {
 type Queue<'a> = VecDeque<(String, &'a Value)>;
 
 impl Types {
-    fn count_uses(&mut self, path: &str, schema: &Value) {
-        for field in children(path, schema) {
-            let Some(shape) = field.shape() else { continue };
-            let uses = self.uses.entry(shape).or_default();
-            *uses += 1;
-            if *uses == 1 {
-                self.count_uses(&field.path, field.schema);
-            }
-        }
-    }
-
-    /// The fields of a spec or a status, and a section for each large or shared type that is new in
-    /// it. The walk is breadth-first, so that a shared type stands under a short path.
+    /// The table of a spec or a status, and a section for each type that is new in it. The walk is
+    /// breadth-first, so that a shared type stands under a short path.
     fn sections(&mut self, part: &str, schema: &Value) -> String {
         let mut sections = BTreeMap::new();
         let mut queue = Queue::from([(part.to_owned(), schema)]);
@@ -105,41 +87,51 @@ impl Types {
             if path != part {
                 section += &format!("\n### {path}\n\n");
             }
-            section += &self.list(&path, schema, &mut queue);
+            section += &self.table(&path, schema, &mut queue);
             sections.insert(path, section);
         }
         sections.into_values().collect()
     }
 
-    /// A list item for each field. The fields of a small type follow; any other type is linked.
-    fn list<'a>(&mut self, path: &str, schema: &'a Value, queue: &mut Queue<'a>) -> String {
-        let mut list = String::new();
+    /// The fields of one object. Only the operator writes a status, so its table says nothing of
+    /// required fields and defaults.
+    fn table<'a>(&mut self, path: &str, schema: &'a Value, queue: &mut Queue<'a>) -> String {
+        let is_spec = path.starts_with("spec");
+        let mut table = String::from(if is_spec { SPEC_HEADER } else { STATUS_HEADER });
         for field in children(path, schema) {
-            let type_ = type_of(field.schema);
-            let is_small = children(&field.path, field.schema).len() <= INLINE_FIELDS_MAX;
-            match field.shape() {
-                None if field.is_conditions() => {
-                    list += &field.item(&format!("list of [Condition]({CONDITION_URL})"));
-                }
-                None => list += &field.item(&type_),
-                Some(shape) if is_small && self.uses[&shape] == 1 => {
-                    list += &field.item(&type_);
-                    list += &self.list(&field.path, field.schema, queue);
-                }
-                Some(shape) => {
-                    let heading = self.headings.entry(shape).or_insert_with(|| {
-                        queue.push_back((field.path.clone(), field.schema));
-                        field.path.clone()
-                    });
-                    list += &field.item(&link(&type_, heading));
-                }
-            }
+            let (name, type_) = (field.name, self.linked_type(&field, queue));
+            let details = if is_spec {
+                let required = if field.required { "yes" } else { "" };
+                let (default, description) = field.default_and_description();
+                format!("{required} | {default} | {description}")
+            } else {
+                field.description()
+            };
+            table += &format!("| `{name}` | {type_} | {details} |\n");
         }
-        list
+        table
+    }
+
+    /// The field's type, with a link to the type's own fields. A new type joins the queue.
+    fn linked_type<'a>(&mut self, field: &Field<'a>, queue: &mut Queue<'a>) -> String {
+        if field.path == "status.conditions" {
+            return format!("list of [Condition]({CONDITION_URL})");
+        }
+        let type_ = type_of(field.schema);
+        let Some(shape) = field.shape() else {
+            return type_;
+        };
+
+        let heading = self.headings.entry(shape).or_insert_with(|| {
+            queue.push_back((field.path.clone(), field.schema));
+            field.path.clone()
+        });
+        link(&type_, heading)
     }
 }
 
 struct Field<'a> {
+    name: &'a str,
     /// Such as `spec.clients[].name`.
     path: String,
     required: bool,
@@ -154,6 +146,7 @@ fn children<'a>(path: &str, schema: &'a Value) -> Vec<Field<'a>> {
     let properties = schema["properties"].as_object().into_iter().flatten();
     properties
         .map(|(name, schema)| Field {
+            name,
             path: format!("{path}.{name}"),
             required: required().any(|other| other == name),
             schema,
@@ -166,7 +159,7 @@ impl Field<'_> {
     fn shape(&self) -> Option<String> {
         let object = self.schema.get("items").unwrap_or(self.schema);
         let is_of_a_pod = POD_FIELDS.contains(&self.path.trim_start_matches("spec."));
-        if is_of_a_pod || self.is_conditions() || is_reference(object) {
+        if is_of_a_pod || is_reference(object) {
             return None;
         }
         Some(format!(
@@ -176,44 +169,31 @@ impl Field<'_> {
         ))
     }
 
-    fn is_conditions(&self) -> bool {
-        self.path == "status.conditions"
-    }
-
-    fn item(&self, type_: &str) -> String {
-        let is_required = self.required && self.path.starts_with("spec");
-        let required = if is_required { ", required" } else { "" };
-        let (path, description) = (&self.path, self.description());
-        list_item(&format!("`{path}` ({type_}{required}): {description}"))
-    }
-
-    /// The description, with the schema's default unless the description states one.
+    /// The description as a cell of a table, which a line break or a bare bar would end.
     fn description(&self) -> String {
-        let description = text(&self.schema["description"]);
-        let description = description.split_whitespace().collect::<Vec<_>>().join(" ");
-        if description.contains("Defaults to ") || description.contains("If omitted, ") {
-            return description;
-        }
-        match &self.schema["default"] {
-            // The default of an object is made of the defaults of its fields.
-            Value::Null | Value::Object(_) => description,
-            Value::String(value) => format!("{description} Defaults to `{value}`."),
-            value => format!("{description} Defaults to `{value}`."),
-        }
+        let words = text(&self.schema["description"]).split_whitespace();
+        words.collect::<Vec<_>>().join(" ").replace('|', "\\|")
     }
-}
 
-/// An item of a Markdown list, broken between words.
-fn list_item(text: &str) -> String {
-    let (mut item, mut line) = (String::new(), "-".to_owned());
-    for word in text.split_whitespace() {
-        if line.len() + 1 + word.len() > COLUMNS_MAX {
-            item += &format!("{line}\n");
-            line = String::from(" ");
+    /// The default, and the description without the sentence that states it.
+    fn default_and_description(&self) -> (String, String) {
+        let description = self.description();
+        if let Some((before, rest)) = description.split_once(" Defaults to ") {
+            return match rest.split_once(". ") {
+                Some((default, after)) => (default.to_owned(), format!("{before} {after}")),
+                None => (rest.trim_end_matches('.').to_owned(), before.to_owned()),
+            };
         }
-        line += &format!(" {word}");
+
+        let default = match &self.schema["default"] {
+            _ if description.contains("If omitted, ") => "see description".to_owned(),
+            // The default of an object is made of the defaults of its fields.
+            Value::Null | Value::Object(_) => String::new(),
+            Value::String(value) => format!("`{value}`"),
+            value => format!("`{value}`"),
+        };
+        (default, description)
     }
-    format!("{item}{line}\n")
 }
 
 fn is_reference(schema: &Value) -> bool {

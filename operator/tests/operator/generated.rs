@@ -78,51 +78,62 @@ fn no_list_or_map_has_a_rule_on_an_int_or_string() {
     }
 }
 
-/// A field as the page lists it. The path has no `[]`.
-struct Item {
-    path: String,
-    type_: String,
-    description: String,
+/// The cells of one field, by the titles of their columns.
+type Row<'a> = BTreeMap<&'a str, &'a str>;
+
+/// The page's tables of fields, by the anchors of their headings.
+type Tables<'a> = BTreeMap<String, Vec<Row<'a>>>;
+
+fn tables(page: &str) -> Tables<'_> {
+    let mut tables = Tables::new();
+    for section in page.split("\n#").skip(1) {
+        let (heading, table) = section.split_once('\n').unwrap();
+        let heading = heading.replace(['#', '.', '[', ']'], "").to_lowercase();
+        let anchor = heading.trim().replace(' ', "-");
+        assert!(
+            tables.insert(anchor, rows(table)).is_none(),
+            "{heading} twice"
+        );
+    }
+    tables
 }
 
-fn items(text: &str) -> Vec<Item> {
-    let unwrapped = text.replace("\n  ", " ");
-    let items = unwrapped
+fn rows(table: &str) -> Vec<Row<'_>> {
+    let mut lines = table
         .lines()
-        .filter_map(|line| line.strip_prefix("- `"));
-    let parse = |item: &str| {
-        let (path, rest) = item.split_once("` (").expect(item);
-        let (type_, description) = rest.split_once("):").expect(item);
-        Item {
-            path: path.replace("[]", ""),
-            type_: type_.to_owned(),
-            description: description.to_owned(),
-        }
-    };
-    items.map(parse).collect()
+        .filter_map(|line| line.strip_prefix("| ")?.strip_suffix(" |"))
+        .map(|line| line.split(" | ").collect::<Vec<_>>());
+    let titles = lines.next().unwrap();
+    lines
+        .map(|cells| {
+            assert_eq!(cells.len(), titles.len(), "{cells:?}");
+            titles.iter().copied().zip(cells).collect()
+        })
+        .collect()
+}
+
+fn row_of<'a>(tables: &'a Tables<'a>, anchor: &str, name: &str) -> &'a Row<'a> {
+    tables[anchor]
+        .iter()
+        .find(|row| row["field"].trim_matches('`') == name)
+        .unwrap_or_else(|| panic!("{anchor} lacks {name}"))
 }
 
 /// A list, a name or a reference may simply be absent. A number or a choice always has a value.
 #[test]
 fn the_page_gives_a_default_for_every_optional_number_and_choice() {
+    let page = crdgen::page();
+    let rows = tables(&page).into_values().flatten();
     let mut checked = 0;
-    for Item {
-        path,
-        type_,
-        description,
-    } in items(&crdgen::page())
-    {
-        if !path.starts_with("spec.") {
-            continue;
-        }
-        assert!(!description.is_empty(), "{path} has no description");
+    for row in rows.filter(|row| row.contains_key("default")) {
+        assert!(!row["description"].is_empty(), "{row:?} has no description");
+        assert!(!row["description"].contains("Defaults to"), "{row:?}");
+
         let has_value = ["integer", "boolean", "`"]
             .iter()
-            .any(|start| type_.starts_with(start));
-        if has_value && type_ != "`{name}`" && !type_.ends_with(", required") {
-            let has_default =
-                description.contains("Defaults to ") || description.contains("If omitted, ");
-            assert!(has_default, "{path} states no default");
+            .any(|start| row["type"].starts_with(start));
+        if has_value && row["type"] != "`{name}`" && row["required"].is_empty() {
+            assert!(!row["default"].is_empty(), "{row:?} states no default");
             checked += 1;
         }
     }
@@ -130,52 +141,58 @@ fn the_page_gives_a_default_for_every_optional_number_and_choice() {
 }
 
 #[test]
+fn the_page_has_columns_for_defaults_and_required_fields() {
+    let page = crdgen::page();
+    let tables = tables(&page);
+    for (anchor, name, required, default) in [
+        ("storecluster-spec", "replicas", "", "`1`"),
+        ("storecluster-spec", "spread", "", "see description"),
+        ("specstorage", "size", "yes", ""),
+        ("spectlsissuerref", "group", "", "`cert-manager.io`"),
+    ] {
+        let row = row_of(&tables, anchor, name);
+        assert_eq!((row["required"], row["default"]), (required, default));
+    }
+
+    // This default stands between two other sentences, and both remain.
+    let class = row_of(&tables, "specstorage", "storageClassName");
+    assert_eq!(class["default"], "the cluster's default class");
+    assert!(class["description"].contains("volumes. Another class"));
+}
+
+#[test]
 fn the_page_leads_to_every_field_and_has_each_type_once() {
     let page = crdgen::page();
-    let mut sections = BTreeMap::new();
-    for section in page.split("\n#").skip(1) {
-        let (heading, list) = section.split_once('\n').unwrap();
-        let heading = heading.replace(['#', '.', '[', ']'], "").to_lowercase();
-        let anchor = heading.trim().replace(' ', "-");
-        assert!(
-            sections.insert(anchor, items(list)).is_none(),
-            "{heading} twice"
-        );
-    }
+    let tables = tables(&page);
     for crd in crdgen::definitions() {
         let kind = crd["spec"]["names"]["singular"].as_str().unwrap();
         let parts = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"];
         for part in ["spec", "status"] {
-            follow(&sections, &format!("{kind}-{part}"), part, &parts[part]);
+            follow(&tables, &format!("{kind}-{part}"), &parts[part]);
         }
     }
-    for field in [".kmsKeyID` (", ".noProxy` (", ".storeNamespace` ("] {
-        assert_eq!(page.matches(field).count(), 1, "{field}");
+
+    for name in ["kmsKeyID", "noProxy", "storeNamespace"] {
+        let start = format!("\n| `{name}` |");
+        assert_eq!(page.matches(&start).count(), 1, "{name}");
     }
 }
 
-/// Finds each field of `schema` as a reader does, from the section at `anchor` through its links.
-/// In that section, the fields' paths begin with `parent`.
-fn follow(
-    sections: &BTreeMap<String, Vec<Item>>,
-    anchor: &str,
-    parent: &str,
-    schema: &serde_json::Value,
-) {
+/// Finds each field of `schema` as a reader does, from the table at `anchor` through its links.
+fn follow(tables: &Tables<'_>, anchor: &str, schema: &serde_json::Value) {
     for (name, field) in schema["properties"].as_object().unwrap() {
-        let path = format!("{parent}.{name}");
-        let item = sections[anchor].iter().find(|item| item.path == path);
-        let Item { type_, .. } = item.unwrap_or_else(|| panic!("{anchor} lacks {path}"));
-
+        let type_ = row_of(tables, anchor, name)["type"];
         let object = field.get("items").unwrap_or(field);
-        let is_of_kubernetes = crdgen::POD_FIELDS.contains(&&**name) || type_.contains("](https:");
-        let is_reference = type_.starts_with("`{name}`");
         if let Some((_, link)) = type_.split_once("](#") {
-            let (anchor, _) = link.split_once(')').unwrap();
-            let (parent, _) = sections[anchor][0].path.rsplit_once('.').unwrap();
-            follow(sections, anchor, parent, object);
-        } else if object["properties"].is_object() && !is_of_kubernetes && !is_reference {
-            follow(sections, anchor, &path, object);
+            follow(tables, link.trim_end_matches(')'), object);
+        } else if object["properties"].is_object() {
+            let is_of_kubernetes =
+                crdgen::POD_FIELDS.contains(&&**name) || type_.contains("](https:");
+            let is_reference = type_.ends_with("`{name}`");
+            assert!(
+                is_of_kubernetes || is_reference,
+                "{anchor} does not link the fields of {name}"
+            );
         }
     }
 }
