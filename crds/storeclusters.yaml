@@ -469,6 +469,22 @@ spec:
                         type: array
                     type: object
                 type: object
+              auth:
+                description: |-
+                  Authentication, which needs TLS and members of 0.5.0 or later. If omitted, the operator
+                  neither enables nor disables it, and changes no user.
+                properties:
+                  mode:
+                    description: |-
+                      Enabled limits each client to its permissions, also after a restore. Disabled lets every
+                      client use all keys, and deletes no user.
+                    enum:
+                    - Enabled
+                    - Disabled
+                    type: string
+                required:
+                - mode
+                type: object
               backup:
                 description: Destination, schedule and retention of backups. Defaults to no backups.
                 properties:
@@ -2181,14 +2197,48 @@ spec:
                       maxLength: 63
                       pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
                       type: string
+                    permissions:
+                      description: |-
+                        The keys that the client may use while `auth.mode` is Enabled. If omitted, the client needs
+                        a user that somebody else has made.
+                      items:
+                        description: What a client may do with the keys under a prefix.
+                        properties:
+                          access:
+                            description: What the client may do with those keys. A kube-apiserver needs ReadWrite.
+                            enum:
+                            - ReadWrite
+                            - Read
+                            - Write
+                            type: string
+                          prefix:
+                            description: The text with which the keys begin, such as `/team-a/`. It has no wildcards.
+                            maxLength: 512
+                            minLength: 1
+                            type: string
+                        required:
+                        - access
+                        - prefix
+                        type: object
+                      maxItems: 16
+                      minItems: 1
+                      type: array
+                      x-kubernetes-list-map-keys:
+                      - prefix
+                      x-kubernetes-list-type: map
                   required:
                   - name
                   type: object
-                maxItems: 32
+                maxItems: 128
                 type: array
                 x-kubernetes-list-map-keys:
                 - name
                 x-kubernetes-list-type: map
+                x-kubernetes-validations:
+                - message: a client with permissions must not have the common name root, which may do everything, nor ballast-member, ballast-operator or ballast-backup
+                  rule: 'self.all(a, !has(a.permissions) || !((has(a.commonName) ? a.commonName : a.name) in [''root'', ''ballast-member'', ''ballast-operator'', ''ballast-backup'']))'
+                - message: a client with permissions must not share its common name with another client, since both would be one user
+                  rule: 'self.all(a, !has(a.permissions) || self.exists_one(b, (has(a.commonName) ? a.commonName : a.name) == (has(b.commonName) ? b.commonName : b.name)))'
               compaction:
                 description: |-
                   Automatic compaction. Omit it under a kube-apiserver, which compacts the store itself.
@@ -2853,6 +2903,10 @@ spec:
               rule: '!has(self.bootstrap) || has(oldSelf.bootstrap)'
             - message: cutover must come with bootstrap.mirror, and be removed with it
               rule: '!has(self.cutover) || (has(self.bootstrap) && has(self.bootstrap.mirror))'
+            - message: 'auth would lock out clients without a certificate: tls.mode must be Enabled, and tls.plaintext must be Refused'
+              rule: '!has(self.auth) || self.auth.mode != ''Enabled'' || !has(self.tls) || ((!has(self.tls.mode) || self.tls.mode != ''Disabled'') && (!has(self.tls.plaintext) || self.tls.plaintext != ''Allowed''))'
+            - message: 'auth would lock out the operator: tls.secrets.client must name a certificate whose common name is root'
+              rule: '!has(self.auth) || self.auth.mode != ''Enabled'' || !has(self.tls) || (!has(self.tls.secrets) || has(self.tls.secrets.client))'
           status:
             default:
               observedGeneration: -1
@@ -2940,6 +2994,35 @@ spec:
                     type: string
                 required:
                 - uri
+                type: object
+              auth:
+                description: Whether authentication is enabled, and the clients' users.
+                properties:
+                  enabled:
+                    description: Whether the store checks its clients' permissions.
+                    type: boolean
+                  users:
+                    description: The users of present and removed clients. Updated only while `spec.auth.mode` is Enabled.
+                    items:
+                      description: The user of a client.
+                      properties:
+                        managed:
+                          description: Whether the operator keeps this user, and deletes it with its client.
+                          type: boolean
+                        name:
+                          description: The client's common name.
+                          type: string
+                        removedTime:
+                          description: When the client was removed, if its user remains.
+                          format: date-time
+                          type: string
+                      required:
+                      - managed
+                      - name
+                      type: object
+                    type: array
+                required:
+                - enabled
                 type: object
               bucketCheck:
                 description: The last test of `spec.backup.storage.s3`.
@@ -3037,10 +3120,10 @@ spec:
                 default: []
                 description: |-
                   Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; ClientRestartNeeded,
-                  CertificateWarning, Slow, LowMemory, Concentrated, WritesLost, Reconciling and Stalled while
-                  they are true; Archiving and BackupVerified if the spec asks for an archive or for restore
-                  tests; Compacting once members that report their compactions have answered; Mirroring with
-                  `bootstrap.mirror`.
+                  CertificateWarning, AuthWarning, Slow, LowMemory, Concentrated, WritesLost, Reconciling and
+                  Stalled while they are true; Archiving and BackupVerified if the spec asks for an archive or
+                  for restore tests; Compacting and Authenticated once members have reported on them;
+                  Mirroring with `bootstrap.mirror`.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:

@@ -231,6 +231,16 @@
       stops, but either may hold the only copy of some writes.{{ end }}
     description: >-
       Delete no volume claim until you know which member has the right data.
+- alert: BallastStoreOpenToAllClients
+  expr: ballast_operator_cluster_open_to_all_clients == 1
+  for: 2m
+  labels: {severity: warning}
+  annotations:
+    summary: >-
+      Every client of store {{ $labels.namespace }}/{{ $labels.name }} can read and write all keys.
+    description: >-
+      The spec asks for authentication, gives permissions or lists several clients, but
+      authentication is off.
 - alert: BallastStoreWritesLost
   # Every member and the operator report a loss, and one alert is enough.
   expr: |-

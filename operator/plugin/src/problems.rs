@@ -52,6 +52,7 @@ pub(super) async fn find(session: &Session<'_>, store: &Store) -> Vec<Problem> {
         (ARCHIVING, "False"),
         (BACKUP_VERIFIED, "False"),
         (COMPACTING, "False"),
+        (conditions::AUTH_WARNING, "True"),
     ] {
         if let Some(condition) = conditions::get(&store.status.conditions, type_)
             && condition.status == bad
@@ -91,6 +92,12 @@ fn with_command(store: &Store, condition: &Condition) -> Problem {
         known if has_advice(known) => String::new(),
         reason::INVALID_SPEC | reason::INVALID_SCHEDULE | reason::QUOTA_REACHED => {
             format!("; change the spec with `kubectl edit stc {name}`")
+        }
+        other
+            if other == Reason::AuthRefused.name()
+                || condition.type_ == conditions::AUTH_WARNING =>
+        {
+            format!("; see the spec with `kubectl edit stc {name}`")
         }
         _ => format!("; see `kubectl describe stc {name}`"),
     };

@@ -218,6 +218,10 @@ fn store_rows(namespace: &str, store: &Store, live: &Live) -> Vec<Row> {
             "Encryption:",
             condition(ENCRYPTED).map(|c| c.reason.clone()),
         ),
+        (
+            "Access:",
+            condition(conditions::AUTHENTICATED).map(|found| found.message.clone()),
+        ),
         ("Database:", database),
         (
             "Volumes:",

@@ -37,6 +37,7 @@ pub fn resolve(view: &View, running: Option<&Pod>) -> Desired {
     keep_quota_above_data(&mut desired, &running);
     compaction(&mut desired, &running);
     tls(&mut desired, view);
+    keep_tls_under_auth(&mut desired, view);
     desired
 }
 
@@ -74,6 +75,23 @@ fn tls(desired: &mut Desired, view: &View) {
         desired.tls.enabled = None;
         let why = "tls needs release 0.2 or later: raise spec.version first; keeping plain text";
         desired.findings.push(Reason::InvalidSpec.because(why));
+    }
+}
+
+/// Members know the operator and the clients only by their certificates.
+fn keep_tls_under_auth(desired: &mut Desired, view: &View) {
+    let mut transports = view.volumes().filter_map(|volume| volume.marks.transport);
+    let is_enabled = (view.last_status.auth.as_ref()).is_some_and(|auth| auth.enabled);
+
+    if desired.tls.enabled == Some(false)
+        && transports.any(Transport::has_tls)
+        && (is_enabled || view.has_awaiting_volume())
+    {
+        desired.tls.enabled = Some(true);
+        desired.findings.push(Reason::InvalidSpec.because(
+            "without TLS, authentication would lock out the operator and the clients: set \
+             spec.auth.mode to Disabled first; keeping TLS",
+        ));
     }
 }
 

@@ -176,6 +176,9 @@ impl StoreMemory {
             // The store refuses these for seconds after any change, and then accepts them.
             _ if step.changes_group() && count <= QUICK_RETRIES => 1,
             _ if step.changes_group() => URGENT_BACKOFF_SECS_MAX,
+            // Meanwhile the store is closed, or a removed client is served.
+            _ if step.changes_accounts() && count <= QUICK_RETRIES => 1,
+            _ if step.changes_accounts() => URGENT_BACKOFF_SECS_MAX,
             Step::CreatePod { .. }
             | Step::LabelPod(..)
             | Step::DeletePod(..)

@@ -25,8 +25,8 @@ use crate::cluster::view::Defragmentation;
 use crate::cluster::wait::Reason;
 use crate::cluster::{cleanup, observe, status};
 use crate::crd::conditions::{
-    self, ARCHIVING, BACKUP_VERIFIED, CERTIFICATE_WARNING, CLIENT_RESTART_NEEDED, COMPACTING,
-    DEGRADED, LOW_MEMORY, NO_SPACE, READY, SLOW, WRITES_LOST,
+    self, ARCHIVING, AUTH_WARNING, BACKUP_VERIFIED, CERTIFICATE_WARNING, CLIENT_RESTART_NEEDED,
+    COMPACTING, DEGRADED, LOW_MEMORY, NO_SPACE, READY, SLOW, WRITES_LOST,
 };
 use crate::crd::labels::CLUSTER_FINALIZER;
 use crate::crd::{StoreCluster, StoreClusterStatus};
@@ -278,6 +278,7 @@ async fn publish_condition_changes(
         (DEGRADED, true),
         (CLIENT_RESTART_NEEDED, true),
         (CERTIFICATE_WARNING, true),
+        (AUTH_WARNING, true),
         (LOW_MEMORY, true),
         (SLOW, true),
         (WRITES_LOST, true),

@@ -46,7 +46,17 @@ struct Chores<'a> {
 /// A gauge's name, its help, and its value. Without a value the store has no such series.
 type Gauge = (&'static str, &'static str, fn(&Chores<'_>) -> Option<i64>);
 
-const CHORE_GAUGES: [Gauge; 15] = [
+const CHORE_GAUGES: [Gauge; 16] = [
+    (
+        "ballast_operator_cluster_open_to_all_clients",
+        "1 while authentication is off; absent unless the spec suggests that it should be on.",
+        |store| {
+            let condition = conditions::get(&store.status.conditions, conditions::AUTHENTICATED)?;
+            let is_open = condition.reason == conditions::reason::OPEN_TO_ALL_CLIENTS;
+            let desired = &store.view.desired;
+            (desired.auth.expects_separation() && desired.replicas > 0).then_some(is_open.into())
+        },
+    ),
     (
         "ballast_operator_cluster_writes_lost",
         "1 while the store lacks writes that it once had, and nobody has accepted that.",

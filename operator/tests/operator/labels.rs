@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 const DEFINITIONS: &str = "core/src/crd/labels.rs";
 const PAGE: &str = "../docs/reference/operator.md";
 
-/// The values of the constants in a source file that begin with `ballast.dev/`.
+/// The values of the constants in a source file that have a name after `ballast.dev/`.
 fn names(file: &Path) -> Vec<String> {
     let source = fs::read_to_string(file).unwrap();
     let rests = source.split("&str = \"ballast.dev/").skip(1);
     rests
+        .filter(|rest| !rest.starts_with('"'))
         .map(|rest| format!("ballast.dev/{}", rest.split('"').next().unwrap()))
         .collect()
 }

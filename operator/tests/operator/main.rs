@@ -5,6 +5,7 @@
 mod advice;
 mod agent;
 mod archive;
+mod auth;
 mod backups;
 mod build_golden;
 mod cel;

@@ -47,7 +47,7 @@ async fn a_slow_member_is_named_with_its_cause_and_nothing_else_changes() {
 
 #[tokio::test]
 async fn a_raised_election_timeout_gives_the_readiness_probe_more_time() {
-    for (millis, seconds) in [("500", 5), ("1000", 5), ("2500", 15)] {
+    for (millis, seconds) in [("500", 5), ("1000", 5), ("2500", 15), ("2.5s", 15)] {
         let options = json!({ "options": { "election-timeout": millis } });
         let pod = World::running(options).await.pod("sample-0");
         let probe = &pod["spec"]["containers"][0]["readinessProbe"];

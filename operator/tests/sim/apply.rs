@@ -14,6 +14,7 @@ use ballast_operator::cluster::plan::{
 };
 use ballast_operator::cluster::view::{MemberPod, PodMarks, Presence, View, Volume, VolumeMarks};
 use ballast_operator::crd::{StoreBackup, WhenDeleted};
+use ballast_operator::store::accounts::AccountChange;
 use ballast_operator::store::{Alarm, AlarmType, Change, Member};
 use kube::ResourceExt;
 
@@ -163,6 +164,13 @@ impl World {
                 .leaves
                 .retain(|holder, _| desired.secret(holder) != *name),
 
+            Step::UpdateAccounts(changes) => self.change_accounts(view, changes)?,
+            Step::EnableAuth => self.change_accounts(view, &[AccountChange::Enable])?,
+            Step::DisableAuth => self.change_accounts(view, &[AccountChange::Disable])?,
+            Step::ConfirmAccounts(role) => {
+                self.change_accounts(view, &[AccountChange::AddRole(role.clone())])?;
+            }
+
             Step::Defragment(n, cause) => self.defragment(*n, *cause)?,
             Step::Compact(revision) => self.change(Change::Compact(*revision))?,
             Step::ReportLoss(seen_revision) => self.change(Change::ReportLoss {
@@ -267,6 +275,7 @@ impl World {
             volume_bytes: volume.capacity.or(Some(volume.requested)),
             image: inputs.image.clone(),
             transport: view.transport,
+            awaited_role: view.awaits_confirmation().then(|| view.confirmation()),
             inputs: inputs.hash.clone(),
             ..MemberPod::default()
         };

@@ -22,7 +22,7 @@ use serde_json::json;
 use crate::adversary::FAULTS;
 use crate::model::World;
 use crate::model::restore::bootstrap;
-use crate::{in_place, moves, obstacles};
+use crate::{accounts, in_place, moves, obstacles};
 
 const HISTORIES: u64 = 100;
 /// A run of this many, as by `make histories`, must reach every kind of step.
@@ -305,6 +305,12 @@ fn random_histories_with_an_outvoted_member_end_with_the_chosen_side() {
 #[test]
 fn random_histories_with_obstacles_stop_nothing_in_vain_and_name_the_cause() {
     run_histories(obstacles::play, obstacles::KINDS, 3);
+}
+
+/// Each history creates its store, and each pass writes the status.
+#[test]
+fn random_histories_of_accounts_lock_nobody_out_and_let_nobody_in() {
+    run_histories(accounts::play, accounts::KINDS, 5);
 }
 
 /// Each pass builds the archiver's pod, so there are fewer of these.

@@ -103,8 +103,9 @@ impl World {
             Step::MarkVolume(n, marks) => {
                 let Claim { facts, disk, .. } = claim(&view.slots[n].volume.as_ref().unwrap().name);
                 let owner = facts.marks.member_id.or(disk.id);
+                let is_unchanged = marks.member_id == facts.marks.member_id;
                 ensure(
-                    owner.is_none() || owner == marks.member_id,
+                    is_unchanged || owner.is_none() || owner == marks.member_id,
                     "a claim is given to another ID",
                 )
             }

@@ -10,6 +10,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod accounts;
 mod adversary;
 mod apply;
 mod cases;

@@ -100,6 +100,7 @@ impl World {
         view.check = self.observe_check(&view);
         view.holdups = self.holdups();
         view.certificates = self.observe_secrets(&view);
+        view.accounts_read = self.read_accounts(&view);
         let service = |which| presence(self.services.contains(&which).then_some(true));
         view.peer_service = service(Singleton::PeerService);
         view.client_service = service(Singleton::ClientService);
@@ -168,6 +169,7 @@ impl World {
             mismatches: self.raft.mismatches_of(process.id),
             stopped: self.raft.sides.is_stopped(process.id),
             losses: self.raft.sides.losses.clone(),
+            admission: self.admission(pod),
         })
     }
 

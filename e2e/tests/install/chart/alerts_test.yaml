@@ -317,6 +317,18 @@ tests:
         summary: >-
           Members of ballast-etcd/a/d hold different data: m0 had revision 700 with 499 keys, and
           m2 had revision 700 with 500 keys. They differ in their content. Neither has a majority.
+- name: authentication
+  interval: 1m
+  input_series:
+  - series: ballast_operator_cluster_open_to_all_clients{namespace="a", name="open"}
+    values: 1x30
+  - series: ballast_operator_cluster_open_to_all_clients{namespace="a", name="closed"}
+    values: 1x10 0x20
+  promql_expr_test:
+  - expr: count by (name) (ALERTS{alertname="BallastStoreOpenToAllClients", alertstate="firing"})
+    eval_time: 30m
+    exp_samples:
+    - {labels: '{name="open"}', value: 1}
 - name: lost writes
   interval: 1m
   input_series:

@@ -73,8 +73,11 @@ fn lose_two_volumes(store: &Store<'_>) -> Result<()> {
 }
 
 fn explained(store: &Store<'_>) -> Result<()> {
-    let last_cell = format!("| `{}` |", store.namespace);
-    let row = PAGE.lines().find_map(|line| line.strip_suffix(&last_cell));
+    // Each row names its scenario in a comment, which readers of the page do not see.
+    let mark = format!("<!-- {} -->", store.namespace);
+    let row = PAGE
+        .lines()
+        .find_map(|line| line.split_once(&mark)?.1.strip_suffix('|'));
     let cells = row
         .context("the page has no row for this situation")?
         .rsplit('|');

@@ -39,6 +39,11 @@ pub fn compares_no_data(release: &str) -> bool {
     minor(release).is_some_and(|minor| minor < (0, 4))
 }
 
+/// Whether members of this release are known to lack `--await-role`.
+pub fn lacks_gate(release: &str) -> bool {
+    minor(release).is_some_and(|minor| minor < (0, 5))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

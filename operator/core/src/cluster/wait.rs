@@ -6,6 +6,8 @@ pub const DEADLINE_SECS: i64 = 300;
 const RESIZE_DEADLINE_SECS: i64 = 3600;
 /// The same for work whose duration grows with the data.
 const COPY_DEADLINE_SECS: i64 = 6 * 3600;
+/// How many findings a message spells out.
+const SHOWN_MAX: usize = 3;
 
 /// How a wait ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +52,7 @@ macro_rules! reasons {
 
 reasons! {
     Soon: LearnerCatchingUp, Soaking, LoadingCertificates, StoreClosed, SavingHistory,
-        CuttingOver;
+        CuttingOver, ReadingAccounts;
     Eventually: ObjectTerminating, RestoreSourceNotReady, Restoring, PodStarting, StoreUnreachable,
         VolumeResizing, CheckingUpdate, WaitingForBackup, WaitingForMembers,
         WaitingForDefragmentation, WaitingForCertificate, RotatingAuthority, RestoringInPlace,
@@ -62,7 +64,7 @@ reasons! {
         PodFailing, UpdateCheckFailed, RollStopped, WrongCluster, Corrupt, QuorumLost, MemberDown,
         MemberLost, UnknownMember, CertificateInvalid, CertificateExpiring, AuthorityLost,
         ReplicasNotSupported, LowDiskSpace, VolumeAtMaxSize, MirrorFailed, CutoverRefused,
-        OldStoreAnswers, FencedByMirror, DataMismatch;
+        OldStoreAnswers, FencedByMirror, DataMismatch, AuthRefused;
 }
 
 /// Why the store is not in its desired state, and what the user can do about it.
@@ -95,6 +97,15 @@ impl Reason {
             reason: self,
             message: message.into(),
         }
+    }
+}
+
+/// Joins the findings into a message whose length does not grow with the number of clients.
+pub fn first_few(findings: &[String]) -> String {
+    let (shown, others) = findings.split_at(findings.len().min(SHOWN_MAX));
+    match others.len() {
+        0 => shown.join("; "),
+        count => format!("{}; and {count} more", shown.join("; ")),
     }
 }
 

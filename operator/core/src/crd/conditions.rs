@@ -25,6 +25,10 @@ pub const COMPACTING: &str = "Compacting";
 pub const DEGRADED: &str = "Degraded";
 /// Every member requires TLS.
 pub const ENCRYPTED: &str = "Encrypted";
+/// The members limit each client to its permissions.
+pub const AUTHENTICATED: &str = "Authenticated";
+/// The permissions probably do not work as their author intends. Present only while true.
+pub const AUTH_WARNING: &str = "AuthWarning";
 /// Clients that read `ca.crt` only at startup must restart. Present only while true.
 pub const CLIENT_RESTART_NEEDED: &str = "ClientRestartNeeded";
 /// The certificates work, but probably not as their owner intends. Present only while true.
@@ -53,6 +57,16 @@ pub mod reason {
     pub const MUTUAL_TLS: &str = "MutualTLS";
     pub const PLAINTEXT_ALLOWED: &str = "PlaintextAllowed";
     pub const PLAINTEXT: &str = "Plaintext";
+    pub const ACCOUNTS_MATCH: &str = "AccountsMatch";
+    pub const ACCOUNTS_PENDING: &str = "AccountsPending";
+    pub const AWAITING_ACCOUNTS: &str = "AwaitingAccounts";
+    pub const ENABLED_UNMANAGED: &str = "EnabledUnmanaged";
+    pub const OPEN_TO_ALL_CLIENTS: &str = "OpenToAllClients";
+    pub const PERMISSIONS_NOT_APPLIED: &str = "PermissionsNotApplied";
+    pub const USER_REMAINS: &str = "UserRemains";
+    pub const PREFIXES_OVERLAP: &str = "PrefixesOverlap";
+    pub const DOUBTFUL_PREFIX: &str = "DoubtfulPrefix";
+    pub const NO_COMPACTION: &str = "NoCompaction";
     pub const OUTLIVES_AUTHORITY: &str = "OutlivesAuthority";
     pub const TRUSTS_WHOLE_ROOT: &str = "TrustsWholeRoot";
     pub const UP_TO_DATE: &str = "UpToDate";

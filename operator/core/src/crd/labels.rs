@@ -72,6 +72,8 @@ pub const CLUSTER_ID_ANNOTATION: &str = "ballast.dev/cluster-id";
 pub const MEMBER_ID_ANNOTATION: &str = "ballast.dev/member-id";
 /// On a claim: whether its member is a learner.
 pub const LEARNER_ANNOTATION: &str = "ballast.dev/learner";
+/// On a claim: its member must refuse clients until the operator has confirmed the accounts.
+pub const AWAITS_ACCOUNTS_ANNOTATION: &str = "ballast.dev/awaits-accounts";
 /// On a claim: `storage.storageClassName` when the claim was first annotated.
 pub const STORAGE_CLASS_ANNOTATION: &str = "ballast.dev/storage-class";
 /// On a claim: `<time>/<bytes>` of its last expansion by `storage.autoGrow`.

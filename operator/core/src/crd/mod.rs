@@ -4,6 +4,7 @@
 //! from these types (`crdgen/`), and a test fails when they are stale.
 
 mod archive_status;
+mod auth;
 mod backup_spec;
 mod bucket_spec;
 pub mod conditions;
@@ -20,6 +21,7 @@ mod store_restore;
 mod tls_spec;
 
 pub use archive_status::{ArchiveGap, ArchiveProof, ArchiveStatus, RestoredPoint};
+pub use auth::{Access, AuthMode, AuthSpec, AuthStatus, PermissionSpec, UserStatus};
 pub use backup_spec::{
     ArchiveSpec, BackupSpec, BackupStorage, Compression, EncryptionSpec, PvcTarget, RetentionSpec,
     SecretRef, VerifySpec,

@@ -17,6 +17,7 @@ use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::auth::{self, AuthSpec};
 use super::{
     AutoGrowSpec, BackupSpec, BootstrapSpec, ClientSpec, PrefixQuotaSpec, RepairSpec,
     StoreClusterStatus, TlsSpec, UpdateSpec, quantities_schema, size_rule, size_schema,
@@ -103,7 +104,9 @@ fn quota_rule() -> kube::core::Rule {
 #[x_kube(
     validation = Rule::new("has(self.version) || has(self.image)").message("must set version or image"),
     validation = Rule::new("!has(self.bootstrap) || has(oldSelf.bootstrap)").message("bootstrap must not be added after creation"),
-    validation = Rule::new("!has(self.cutover) || (has(self.bootstrap) && has(self.bootstrap.mirror))").message("cutover must come with bootstrap.mirror, and be removed with it")
+    validation = Rule::new("!has(self.cutover) || (has(self.bootstrap) && has(self.bootstrap.mirror))").message("cutover must come with bootstrap.mirror, and be removed with it"),
+    validation = auth::needs_tls_rule(),
+    validation = auth::needs_root_rule()
 )]
 pub struct StoreClusterSpec {
     /// Number of voting members. An even number adds no fault tolerance. 0 hibernates the store:
@@ -201,8 +204,8 @@ pub struct StoreClusterSpec {
     #[schemars(length(max = 64), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["prefix"]))]
     pub prefix_quotas: Option<Vec<PrefixQuotaSpec>>,
 
-    /// Automatic compaction. Omit it under a kube-apiserver, which compacts the store itself.
-    /// Defaults to no automatic compaction.
+    /// Automatic compaction. Omit it under a kube-apiserver, which compacts the store itself,
+    /// unless `auth` limits that client to a prefix. Defaults to no automatic compaction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compaction: Option<CompactionSpec>,
 
@@ -233,9 +236,15 @@ pub struct StoreClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsSpec>,
 
+    /// Authentication, which needs TLS and members of 0.5.0 or later. If omitted, the operator
+    /// neither enables nor disables it, and changes no user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub auth: Option<AuthSpec>,
+
     /// Further clients, each with its own certificate in the Secret `<store>-client-<name>`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 32), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]))]
+    #[schemars(length(max = 128), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]))]
+    #[x_kube(validation = auth::reserved_user_rule(), validation = auth::distinct_user_rule())]
     pub clients: Option<Vec<ClientSpec>>,
 
     /// Further flags of the server, without dashes, such as `log-level: debug`.

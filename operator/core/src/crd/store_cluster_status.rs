@@ -18,10 +18,10 @@ pub struct StoreClusterStatus {
     pub observed_generation: Option<i64>,
 
     /// Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; ClientRestartNeeded,
-    /// CertificateWarning, Slow, LowMemory, Concentrated, WritesLost, Reconciling and Stalled while
-    /// they are true; Archiving and BackupVerified if the spec asks for an archive or for restore
-    /// tests; Compacting once members that report their compactions have answered; Mirroring with
-    /// `bootstrap.mirror`.
+    /// CertificateWarning, AuthWarning, Slow, LowMemory, Concentrated, WritesLost, Reconciling and
+    /// Stalled while they are true; Archiving and BackupVerified if the spec asks for an archive or
+    /// for restore tests; Compacting and Authenticated once members have reported on them;
+    /// Mirroring with `bootstrap.mirror`.
     #[serde(default)]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
@@ -53,6 +53,10 @@ pub struct StoreClusterStatus {
     /// The store's cluster ID, hexadecimal. Once it is set, no member starts on an empty volume.
     #[serde(default, rename = "clusterID", skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
+
+    /// Whether authentication is enabled, and the clients' users.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub auth: Option<super::AuthStatus>,
 
     /// The zones of the members' nodes, in a store of three or more.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -8,6 +8,8 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::auth::PermissionSpec;
+
 const OBJECT_NAME: &str = "^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$";
 
 /// Mutual TLS. The operator issues the certificates, unless `issuerRef` or `secrets` is set.
@@ -136,4 +138,9 @@ pub struct ClientSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64))]
     pub common_name: Option<String>,
+    /// The keys that the client may use while `auth.mode` is Enabled. If omitted, the client needs
+    /// a user that somebody else has made.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 16), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["prefix"]))]
+    pub permissions: Option<Vec<PermissionSpec>>,
 }

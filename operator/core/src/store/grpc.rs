@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use ballast_api::ballast::v1::archive_client::ArchiveClient;
 use ballast_api::ballast::v1::{AcceptLossRequest, Loss, Losses, ReportLossRequest};
 use ballast_api::error::Error;
-use ballast_api::supervision::{self, status as metadata};
+use ballast_api::supervision::{self, admission, status as metadata};
 use ballast_api::{ClusterId, MemberId, etcdserverpb as pb};
 use ballast_archive::report::State;
 use pb::alarm_request::AlarmAction;
@@ -18,15 +18,18 @@ use pb::maintenance_client::MaintenanceClient;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use super::accounts::{self, AccountChange, Accounts};
 use super::pool::Pool;
 use super::{
-    Alarm, Change, Group, History, Member, MemberReport, MirrorState, Progress, StoreClient,
-    StoreError, Target, Usage, tool_state, usage,
+    Admission, Alarm, Change, Group, History, Member, MemberReport, MirrorState, Progress,
+    StoreClient, StoreError, Target, Usage, tool_state, usage,
 };
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// For calls that need a quorum; long enough for an election.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+/// Reading the accounts takes several rounds, each of which needs a quorum.
+const ACCOUNTS_TIMEOUT: Duration = Duration::from_secs(10);
 /// A longer defragmentation counts as failed; later passes still observe the resulting size.
 const DEFRAGMENT_TIMEOUT: Duration = Duration::from_hours(1);
 const NOT_YET: [Error; 4] = [
@@ -79,6 +82,19 @@ impl StoreClient for GrpcStoreClient {
             }
             result => result,
         }
+    }
+
+    async fn accounts(&self, voter: &Target) -> Result<Accounts, StoreError> {
+        self.call(voter, ACCOUNTS_TIMEOUT, accounts::read).await
+    }
+
+    async fn change_account(
+        &self,
+        voter: &Target,
+        change: AccountChange,
+    ) -> Result<(), StoreError> {
+        let send = |channel| accounts::send(channel, change);
+        self.call(voter, QUORUM_TIMEOUT, send).await
     }
 
     async fn defragment(&self, member: &Target) -> Result<(), StoreError> {
@@ -184,6 +200,11 @@ async fn status(channel: Channel) -> Result<MemberReport, Status> {
         mismatches: compared.mismatches,
         stopped: compared.stopped,
         losses,
+        admission: extra(metadata::ADMISSION).map(|value| match value.as_str() {
+            admission::CLOSED => Admission::Closed,
+            admission::BY_PERMISSION => Admission::ByPermission,
+            _ => Admission::All,
+        }),
     })
 }
 

@@ -1,7 +1,9 @@
 //! The calls that the operator makes to the members of a store, its archiver and its mirror.
 //!
-//! None of them reads or writes a key, and the operator's certificate permits no others.
+//! None of them reads or writes a key. The operator's certificate permits no others, and not those
+//! about accounts either.
 
+pub mod accounts;
 mod grpc;
 mod pool;
 mod progress;
@@ -26,6 +28,7 @@ pub use pool::endpoint;
 pub use progress::Progress;
 pub use usage::{History, Usage};
 
+use self::accounts::{AccountChange, Accounts};
 use crate::crd::StoreSizes;
 use crate::tls::Credentials;
 
@@ -77,6 +80,15 @@ pub enum StoreError {
     Refused(String),
 }
 
+/// Which clients a member serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    All,
+    ByPermission,
+    /// Only root and the store's own certificates, until the operator has confirmed the accounts.
+    Closed,
+}
+
 /// A member's response to Status. A member answers once it has caught up with a leader, and from
 /// then on also without a quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -122,6 +134,8 @@ pub struct MemberReport {
     pub stopped: bool,
     /// The losses of writes that nobody has accepted. Releases before 0.5.0 report nothing.
     pub losses: Vec<Loss>,
+    /// Releases before 0.5.0 report nothing.
+    pub admission: Option<Admission>,
 }
 
 impl MemberReport {
@@ -232,6 +246,10 @@ pub trait StoreClient: Send + Sync {
     /// Reads the group linearizably from a voter, so success proves a quorum.
     async fn group(&self, voter: &Target) -> Result<Group, StoreError>;
     async fn change(&self, voter: &Target, change: Change) -> Result<(), StoreError>;
+    /// Reads the users and roles linearizably. The target must have the certificate of root.
+    async fn accounts(&self, voter: &Target) -> Result<Accounts, StoreError>;
+    async fn change_account(&self, voter: &Target, change: AccountChange)
+    -> Result<(), StoreError>;
     /// Returns the database's free space to the file system, and waits for the end.
     async fn defragment(&self, member: &Target) -> Result<(), StoreError>;
     /// Reads which resources fill the store.

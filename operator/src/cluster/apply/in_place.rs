@@ -7,7 +7,7 @@ use serde_json::json;
 use super::{Applied, Applier, required};
 use crate::clock;
 use crate::cluster::build::in_place::{build_fill_pod, build_survey_pod};
-use crate::cluster::build::marks::{present, retention_text, volume_annotations};
+use crate::cluster::build::marks::{present, retention_text, volume_annotations_patch};
 use crate::cluster::build::volume::build_data_volume;
 use crate::cluster::desired::names::Ordinal;
 use crate::cluster::plan::InPlaceStep;
@@ -65,7 +65,7 @@ impl Applier<'_> {
                 marks,
                 retention,
             } => {
-                let mut annotations = json!(volume_annotations(marks));
+                let mut annotations = volume_annotations_patch(marks);
                 annotations[OLD_VOLUMES_ANNOTATION] = json!(retention_text(*retention));
                 self.annotate(claim(name)?, annotations).await
             }

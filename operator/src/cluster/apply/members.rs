@@ -9,6 +9,7 @@ use crate::cluster::memory::{DefragmentationResult, StoreMemory};
 use crate::cluster::plan::DefragCause;
 use crate::crd::LastDefragmentation;
 use crate::crd::labels::DEFRAGMENT_REQUEST;
+use crate::store::accounts::AccountChange;
 use crate::store::{AlarmType, Change, MemberReport, StoreClient, StoreError, Target};
 
 impl Applier<'_> {
@@ -24,6 +25,15 @@ impl Applier<'_> {
             .store
             .change(required(self.live.targets.get(&voter.ordinal))?, change)
             .await?)
+    }
+
+    /// Stops at the first failure, because each call relies on those before it.
+    pub(super) async fn change_accounts(&self, changes: &[AccountChange]) -> Applied {
+        let target = required(self.live.root_target.as_ref())?;
+        for change in changes {
+            self.store.change_account(target, change.clone()).await?;
+        }
+        Ok(())
     }
 
     pub(super) async fn disarm_no_space(&self) -> Applied {

@@ -20,7 +20,7 @@ use super::build::archive::{build_archive_restore_pod, build_archiver};
 use super::build::backup::{build_backup, build_scheduled_backup, build_survivor_backup};
 use super::build::budget::build_budget;
 use super::build::helper::{build_bucket_pod, build_restore_pod};
-use super::build::marks::volume_annotations;
+use super::build::marks::volume_annotations_patch;
 use super::build::service::{build_client_service, build_peer_service};
 use super::build::volume::build_data_volume;
 use super::desired::names::Ordinal;
@@ -30,6 +30,7 @@ use super::plan::{Singleton, Step, comeback};
 use super::view::{Slot, View, Volume};
 use crate::crd::labels::{DELETE_FILE_REQUEST, LEAD_REQUEST};
 use crate::objects::{Kind, Objects, RequestError};
+use crate::store::accounts::AccountChange;
 use crate::store::{Alarm, AlarmType, Change, StoreClient, StoreError};
 
 /// A failure to apply a step.
@@ -105,7 +106,7 @@ impl Applier<'_> {
                     .await
             }
             Step::MarkVolume(ordinal, marks) => {
-                self.annotate(self.claim(*ordinal)?, json!(volume_annotations(marks)))
+                self.annotate(self.claim(*ordinal)?, volume_annotations_patch(marks))
                     .await
             }
             Step::RecordProgress(ordinal) => self.record_progress(*ordinal).await,
@@ -149,6 +150,14 @@ impl Applier<'_> {
             Step::IssueCertificate(holder) => self.issue_certificate(holder).await,
             Step::UpdateSecret(holder) => self.update_secret(holder).await,
             Step::DeleteSecret(name) => self.delete_secret(name).await,
+
+            Step::UpdateAccounts(changes) => self.change_accounts(changes).await,
+            Step::EnableAuth => self.change_accounts(&[AccountChange::Enable]).await,
+            Step::DisableAuth => self.change_accounts(&[AccountChange::Disable]).await,
+            Step::ConfirmAccounts(role) => {
+                self.change_accounts(&[AccountChange::AddRole(role.clone())])
+                    .await
+            }
 
             Step::Defragment(ordinal, cause) => self.defragment(*ordinal, *cause, memory).await,
             Step::Compact(revision) => self.change(Change::Compact(*revision)).await,

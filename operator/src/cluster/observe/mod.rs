@@ -6,6 +6,7 @@
 //!
 //! Reads go to the API server, not to a cache: a stale cache makes an operator create twice.
 
+mod accounts;
 mod archive;
 mod backups;
 mod claims;
@@ -50,6 +51,8 @@ pub(crate) struct Live {
     pub secrets: Secrets,
     /// How to reach each member whose pod is running.
     pub targets: BTreeMap<Ordinal, Target>,
+    /// How to reach, as root, the member from which the accounts were read.
+    pub root_target: Option<Target>,
     pub routes: Routes,
 }
 
@@ -103,6 +106,7 @@ pub(crate) async fn observe(
     placement::observe(objects, &mut view).await;
     pods::observe_check(objects, &mut view, &mut live).await?;
     view.certificates = live.secrets.observe(objects, &view).await?;
+    view.accounts_read = accounts::observe(store, &view, &mut live).await;
     network::observe(objects, &mut view, &mut live).await?;
     archive::observe(objects, store, &mut view, &mut live).await?;
     mirror::observe(objects, store, &mut view, &mut live).await?;

@@ -8,7 +8,7 @@ use crate::cluster::build::check::check_hash;
 use crate::cluster::build::helper::Helper;
 use crate::cluster::build::inputs::PodInputs;
 use crate::cluster::build::neighbours::eviction_changes;
-use crate::cluster::build::pod::STORE_CONTAINER;
+use crate::cluster::build::pod::{AWAIT_ROLE_FLAG, STORE_CONTAINER};
 use crate::cluster::desired::Desired;
 use crate::cluster::desired::names::{Ordinal, ordinal_of, parse_volume_name};
 use crate::cluster::ownership::{has_metadata, is_ours, presence};
@@ -83,6 +83,7 @@ fn summarise(desired: &Desired, wanted: &PodInputs, pod: &Pod) -> MemberPod {
         transport: annotation(TRANSPORT_ANNOTATION)
             .and_then(|name| Transport::parse(name))
             .unwrap_or_default(),
+        awaited_role: flag(AWAIT_ROLE_FLAG).map(str::to_owned),
         inputs: inputs.hash,
         needs_check: inputs.needs_check,
         lacks_pull_secret: lacks_pull_secret(desired, pod),

@@ -6,7 +6,7 @@
 //!
 //! `marks.rs` takes the last two steps.
 
-use super::questions::{has_certificates, is_unsuitable, may_create};
+use super::questions::{has_certificates, is_unsuitable, lacks_mark_of_closing, may_create};
 use super::{Step, StopCause, blocker, marks, mirror, restore};
 use crate::cluster::build::pod::Start;
 use crate::cluster::desired::names::Ordinal;
@@ -48,7 +48,11 @@ pub(super) fn pod(view: &View) -> Option<Step> {
     }
 
     let volume = slot.usable_volume()?;
-    if slot.pod.is_some() || view.is_fenced(slot) || !has_certificates(view, slot) {
+    if slot.pod.is_some()
+        || view.is_fenced(slot)
+        || !has_certificates(view, slot)
+        || lacks_mark_of_closing(view)
+    {
         return None;
     }
     Some(Step::CreatePod {

@@ -21,6 +21,7 @@ pub(super) fn of_new_volume(view: &View) -> VolumeMarks {
         inputs: inputs_of_new_member(view),
         size: Some(view.desired.storage_bytes),
         class: Some(class_in_spec(view)),
+        awaits_accounts: view.awaits_confirmation(),
         ..VolumeMarks::default()
     }
 }
@@ -63,8 +64,11 @@ pub(super) fn volume(view: &View, slot: &Slot) -> Option<Step> {
         return (wanted != volume.marks).then_some(Step::MarkVolume(slot.ordinal, wanted));
     }
 
-    // Without a quorum the annotations are the best that is known, so they stay as they are.
-    let group = view.group.as_ref()?;
+    // Without a quorum the other annotations are the best that is known, so they stay as they are.
+    wanted.awaits_accounts = view.awaits_confirmation();
+    let Some(group) = &view.group else {
+        return (wanted != volume.marks).then_some(Step::MarkVolume(slot.ordinal, wanted));
+    };
     wanted.epoch = view.in_place.epoch;
     wanted.transport = Some(view.transport);
 

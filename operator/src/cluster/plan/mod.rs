@@ -6,6 +6,7 @@
 //!
 //! docs/internals/operator.md explains the design.
 
+mod accounts;
 mod alarms;
 mod archive;
 mod auto_grow;
@@ -41,6 +42,7 @@ mod step;
 mod transport;
 mod volumes;
 
+pub(crate) use accounts::{etcdctl, shell_name};
 pub use alarms::{is_nearly_full, usage_source};
 pub use auto_grow::{grown_size, is_short_of_room};
 pub use backups::{active_backup, expired_backups, next_backup};
@@ -96,6 +98,8 @@ const PROCEDURES: &[Procedure] = &[
     PerSlot(marks::pod),
     // A move out of this store waits for its stop, so that comes before all other work.
     Single(pods::hibernate),
+    // A store is closed to a client before the client gets its certificate.
+    Several(accounts::plan),
     // Members need their Services and certificates in order to start.
     Several(network::plan),
     Several(certificates::plan),

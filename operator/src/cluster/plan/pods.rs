@@ -8,7 +8,9 @@
 
 use ballast_api::supervision::exit;
 
-use super::questions::{evidence_of_loss, has_certificates, is_outdated, needs_remount};
+use super::questions::{
+    evidence_of_loss, has_certificates, is_outdated, lacks_mark_of_closing, needs_remount,
+};
 use super::{Step, StopCause, backups};
 use crate::cluster::build::pod::Start;
 use crate::cluster::quorum;
@@ -91,7 +93,7 @@ fn create(view: &View, slot: &Slot, volume: &Volume) -> Option<Step> {
     // A claim gets its member's ID before the member writes to it, or it would later pass for an
     // empty one. Only a quorum can tell that ID, so without one the pod must not wait for it.
     let awaits_member_id = view.group.is_some() && volume.marks.member_id.is_none();
-    if awaits_member_id {
+    if awaits_member_id || lacks_mark_of_closing(view) {
         return None;
     }
 

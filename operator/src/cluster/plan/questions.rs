@@ -3,16 +3,20 @@
 use ballast_api::supervision::exit;
 
 use crate::cluster::desired::names::{Holder, Ordinal};
-use crate::cluster::view::{MemberPod, PodState, Slot, View, Volume};
-use crate::crd::Standing;
+use crate::cluster::view::{AccountsRead, MemberPod, PodState, Slot, View, Volume};
+use crate::crd::{AuthMode, Standing};
 use crate::store::{Alarm, AlarmType};
 
 /// A file system that has not been expanded online after this long needs a new mount.
 const ONLINE_RESIZE_SECS: i64 = 300;
 
-/// Whether a new store may be created. It must own both of its Services first.
+/// Whether a new store may be created. It must own both of its Services first, and must not
+/// start open if it should be closed.
 pub(super) fn may_create(view: &View) -> bool {
-    view.desired.replicas > 0 && view.peer_service.is_usable() && view.client_service.is_usable()
+    view.desired.replicas > 0
+        && view.auth_refusal().is_none()
+        && view.peer_service.is_usable()
+        && view.client_service.is_usable()
 }
 
 /// Whether the member's pod must be replaced.
@@ -33,6 +37,25 @@ pub fn is_outdated(view: &View, slot: &Slot) -> bool {
         || pod.lacks_pull_secret
         || needs_remount(view, slot)
         || could_split_store
+        || awaits_in_vain(view, slot, pod)
+}
+
+/// Whether only a new pod can open the member, as `spec.auth` asks: the operator lacks the
+/// certificate with which it confirms accounts, or the image does not know `--await-role`.
+fn awaits_in_vain(view: &View, slot: &Slot, pod: &MemberPod) -> bool {
+    if pod.awaited_role.is_none() || view.desired.auth.mode != Some(AuthMode::Disabled) {
+        return false;
+    }
+    match slot.report() {
+        Some(_) => view.is_closed() && view.accounts_read == AccountsRead::NoCertificate,
+        None => matches!(pod.state, PodState::Failing { .. }),
+    }
+}
+
+/// Whether the claims have yet to record that the store starts closed. No member may start before
+/// that, because nothing else would tell its next pod.
+pub(super) fn lacks_mark_of_closing(view: &View) -> bool {
+    view.awaits_confirmation() && !view.has_awaiting_volume()
 }
 
 /// Whether each wanted ordinal has a member that serves with the spec's inputs.

@@ -10,9 +10,10 @@ use crate::cluster::build::pod::Start;
 use crate::cluster::desired::Desired;
 use crate::cluster::desired::names::{Holder, Ordinal};
 use crate::cluster::view::{PodMarks, Slot, View, VolumeMarks};
-use crate::cluster::wait::{Ends, Reason, Wait};
+use crate::cluster::wait::{Ends, Reason, Wait, first_few};
 use crate::quantity::human;
 use crate::store::Scheme;
+use crate::store::accounts::AccountChange;
 
 /// An object of which a store has one, and which the operator applies as a whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,6 +154,13 @@ pub enum Step {
     UpdateSecret(Holder),
     DeleteSecret(String),
 
+    /// Makes these calls, one after the other.
+    UpdateAccounts(Vec<AccountChange>),
+    EnableAuth,
+    DisableAuth,
+    /// Adds the role for which the members of a new or restored store wait.
+    ConfirmAccounts(String),
+
     Defragment(Ordinal, DefragCause),
     /// Compacts the history to this revision, in order to end NOSPACE.
     Compact(i64),
@@ -256,6 +264,10 @@ impl Step {
             Self::IssueCertificate(_) => "IssueCertificate",
             Self::UpdateSecret(_) => "UpdateSecret",
             Self::DeleteSecret(_) => "DeleteSecret",
+            Self::UpdateAccounts(_) => "UpdateAccounts",
+            Self::EnableAuth => "EnableAuth",
+            Self::DisableAuth => "DisableAuth",
+            Self::ConfirmAccounts(_) => "ConfirmAccounts",
             Self::Defragment(..) => "Defragment",
             Self::Compact(_) => "Compact",
             Self::DisarmNoSpace => "DisarmNoSpace",
@@ -356,6 +368,13 @@ impl Step {
             }
             Self::UpdateSecret(holder) => format!("updating Secret {}", secret(holder)),
             Self::DeleteSecret(name) => format!("deleting unused Secret {name}"),
+            Self::UpdateAccounts(changes) => {
+                let calls: Vec<String> = changes.iter().map(AccountChange::describe).collect();
+                first_few(&calls)
+            }
+            Self::EnableAuth => AccountChange::Enable.describe(),
+            Self::DisableAuth => AccountChange::Disable.describe(),
+            Self::ConfirmAccounts(_) => "the accounts match the spec: admitting clients".into(),
             Self::Defragment(ordinal, cause) => {
                 format!("defragmenting {}: {}", member(ordinal), cause.describe())
             }
@@ -416,6 +435,16 @@ impl Step {
                 | Self::RemoveMember(..)
                 | Self::SetPeerUrl { .. }
                 | Self::MoveLeader(_)
+        )
+    }
+
+    pub fn changes_accounts(&self) -> bool {
+        matches!(
+            self,
+            Self::UpdateAccounts(_)
+                | Self::EnableAuth
+                | Self::DisableAuth
+                | Self::ConfirmAccounts(_)
         )
     }
 

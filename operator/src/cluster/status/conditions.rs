@@ -4,7 +4,9 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::backups::backup_ready;
-use super::{archive, certificates, loss, memory, mirror, overdue, proofs, slow, space, stalled};
+use super::{
+    archive, auth, certificates, loss, memory, mirror, overdue, proofs, slow, space, stalled,
+};
 use crate::clock;
 use crate::cluster::desired::names::Holder;
 use crate::cluster::plan::{
@@ -57,6 +59,8 @@ pub(super) fn record(
     let no_space = no_space(view, &space::largest(status, view));
     let compacting = space::compacting(status, view);
     let writes_lost = loss::condition(status, view);
+    let authenticated = auth::authenticated(status, view, decision);
+    let auth_warning = auth::warning(status, view);
     let (archiving, verified) = (archive::archiving(view), proofs::verified(status, view));
     let (short, message) =
         summary(&ready, &progressing, &degraded, &no_space).unwrap_or_else(|| {
@@ -75,7 +79,7 @@ pub(super) fn record(
     status.message = Some(message);
 
     let all = &mut status.conditions;
-    let ready_generation = ready_generation(view, &ready);
+    let ready_generation = ready_generation(view, decision, &ready);
     conditions::set(all, conditions::READY, ready, ready_generation, &now);
 
     let (reconciling, stalled) = if problems.is_empty() {
@@ -101,6 +105,8 @@ pub(super) fn record(
         (conditions::COMPACTING, compacting),
         (conditions::DEGRADED, Some(degraded)),
         (conditions::ENCRYPTED, Some(encrypted(view))),
+        (conditions::AUTHENTICATED, authenticated),
+        (conditions::AUTH_WARNING, auth_warning),
         (
             conditions::CLIENT_RESTART_NEEDED,
             certificates::client_restart_needed(view),
@@ -120,13 +126,13 @@ pub(super) fn record(
     }
 }
 
-/// Until the members match the spec, a true Ready has an earlier generation, so that `kubectl wait`
-/// still waits.
-fn ready_generation(view: &View, ready: &ConditionState) -> Option<i64> {
+/// Until the members and accounts match the spec, a true Ready has an earlier generation, so that
+/// `kubectl wait` still waits.
+fn ready_generation(view: &View, decision: &Decision, ready: &ConditionState) -> Option<i64> {
     let current = view.desired.generation;
     let old = conditions::get(&view.last_status.conditions, conditions::READY);
-    let Some(old) = old.filter(|_| ready.status == Status::True && !members_match_spec(view))
-    else {
+    let is_applied = members_match_spec(view) && !auth::is_unapplied(decision);
+    let Some(old) = old.filter(|_| ready.status == Status::True && !is_applied) else {
         return current;
     };
 
@@ -161,6 +167,7 @@ fn ready(
         && (lacks_secret || (view.stable_inputs.is_none() && !is_rolled_out(view)));
     let serves = (status.ready_replicas > 0 || is_being_adopted(status, view))
         && view.client_service.is_usable()
+        && !view.is_closed()
         && !view.has_alarm(AlarmType::Corrupt);
     if serves && !is_forming {
         return ConditionState::new(

@@ -7,6 +7,7 @@
 //! after a significant change; otherwise every pass would write.
 
 pub(crate) mod archive;
+mod auth;
 mod backups;
 mod certificates;
 mod conditions;
@@ -60,6 +61,7 @@ pub fn compute(
     }
     members::record(&mut status, view, done);
     loss::record(&mut status, view, done);
+    auth::record(&mut status, view);
     backups::record(&mut status, view);
     archive::record(&mut status, view);
     status.placement.clone_from(&view.placement);

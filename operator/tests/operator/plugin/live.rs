@@ -284,6 +284,7 @@ async fn top_shows_the_prefixes_once_and_adds_up_the_writers_of_all_members() {
     store.serve("sample-0", 0xabc, 7).await;
     store.serve("sample-2", 0xabc, 7).await;
     let top = store.run("top sample").await.unwrap();
+    assert_has(&top, "3.0 KiB in use (0% of the quota of 1.0 GiB)\n");
     assert_has(
         &top,
         "PREFIX\n2.0 MiB 0 B 7 900 5.0 0 B /events\\n/\n2.0 MiB",

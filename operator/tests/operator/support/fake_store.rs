@@ -13,12 +13,15 @@ use ballast_api::{ClusterId, MemberId};
 use ballast_archive::report;
 use ballast_operator::clock;
 use ballast_operator::cluster::desired::names::PEER_PORT;
+use ballast_operator::cluster::version::lacks_gate;
+use ballast_operator::store::accounts::{AccountChange, Accounts, ROOT};
 use ballast_operator::store::{
-    Alarm, AlarmType, Change, Group, History, Member, MemberReport, MirrorState, Progress, Scheme,
-    StoreClient, StoreError, Target, Usage,
+    Admission, Alarm, AlarmType, Change, Group, History, Member, MemberReport, MirrorState,
+    Progress, Scheme, StoreClient, StoreError, Target, Usage,
 };
 use ballast_operator::tls::{self, Credentials};
 
+use super::auth_service;
 use crate::mismatch::with_mismatches;
 
 /// What all members report.
@@ -59,6 +62,7 @@ impl StoreReport {
             mismatches: Vec::new(),
             stopped: false,
             losses: Vec::new(),
+            admission: None,
         }
     }
 
@@ -107,6 +111,9 @@ pub(crate) struct State {
     /// What a linearizable read reaches, in place of the members' own revision.
     pub(crate) revision: Option<i64>,
     pub(crate) losses: Vec<Loss>,
+    pub(crate) accounts: Accounts,
+    /// The `--await-role` of the member of each host.
+    pub(crate) awaited_roles: BTreeMap<String, Option<String>>,
 }
 
 #[derive(Default)]
@@ -161,6 +168,23 @@ pub(crate) fn handshake(
 }
 
 impl State {
+    fn admission(&self, host: &str) -> Option<Admission> {
+        self.release
+            .as_ref()
+            .filter(|release| !lacks_gate(release))?;
+        Some(match self.awaited_roles.get(host) {
+            Some(Some(role)) if !self.accounts.roles.contains_key(role) => Admission::Closed,
+            _ if self.accounts.enabled => Admission::ByPermission,
+            _ => Admission::All,
+        })
+    }
+
+    fn require_root(&self, target: &Target) -> Result<(), StoreError> {
+        let (own, host) = (target.credentials.as_ref().unwrap(), &target.host);
+        handshake(own, ROOT, &self.loaded[host], host)
+            .map_err(|error| StoreError::Unreachable(error.to_string()))
+    }
+
     fn add(&mut self, peer_url: String, learner: bool) {
         self.last_id += 1;
         self.members.push(Member {
@@ -212,6 +236,7 @@ impl StoreClient for FakeStore {
             stopped: report.stopped && !state.only_warns,
             learner: member.learner,
             losses: state.losses.clone(),
+            admission: state.admission(&target.host),
             index_memory: state.index_memory,
             slow: state.slow.get(&member.id).cloned().unwrap_or_default(),
             release: state.release.clone(),
@@ -279,6 +304,24 @@ impl StoreClient for FakeStore {
             }
         }
         Ok(())
+    }
+
+    async fn accounts(&self, target: &Target) -> Result<Accounts, StoreError> {
+        let state = self.state();
+        state.require_root(target)?;
+        Ok(state.accounts.clone())
+    }
+
+    async fn change_account(
+        &self,
+        target: &Target,
+        change: AccountChange,
+    ) -> Result<(), StoreError> {
+        let mut state = self.state();
+        state.require_root(target)?;
+        state.calls.push("change an account");
+        let refused = StoreError::Refused(change.describe());
+        auth_service::apply(&mut state.accounts, change).ok_or(refused)
     }
 
     async fn defragment(&self, _: &Target) -> Result<(), StoreError> {

@@ -51,6 +51,11 @@ impl World {
                 && self.kube.get(SECRETS, secret).is_some()
             {
                 let host = format!("{name}.sample.default.svc");
+                let awaited = self.flag(&name, "--await-role");
+                self.store
+                    .state()
+                    .awaited_roles
+                    .insert(host.clone(), awaited);
                 self.store
                     .state()
                     .loaded

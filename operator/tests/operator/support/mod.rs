@@ -1,5 +1,7 @@
 //! Shared fixtures: a sample StoreCluster and its healthy state, which each test then changes.
 
+#[path = "../../sim/model/auth_service.rs"]
+pub(crate) mod auth_service;
 pub(crate) mod fake_kube;
 pub(crate) mod fake_store;
 mod kubelet;

@@ -217,6 +217,7 @@ impl World {
             live: DATA_BYTES,
             ..Raft::default()
         };
+        self.restore_accounts();
         let Claim { facts, disk, .. } = &mut self.claims[index];
         (disk.id, disk.applied) = (Some(id), LOG_END);
         let url = self.desired.peer_url(facts.ordinal, scheme);

@@ -1,6 +1,8 @@
 //! Models what surrounds the operator: a store's objects, their nodes and its members.
 
+pub(crate) mod accounts;
 pub(crate) mod archiver;
+pub(crate) mod auth_service;
 pub(crate) mod group;
 pub(crate) mod in_place;
 pub(crate) mod kubelet;
@@ -25,6 +27,7 @@ use rand::prelude::*;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use self::accounts::Auth;
 use self::archiver::Archiver;
 use self::group::Raft;
 use self::in_place::InPlace;
@@ -139,6 +142,7 @@ pub(crate) struct World {
     /// A member with a lower memory limit is killed before it has opened its data.
     pub memory_needed: i64,
     pub raft: Raft,
+    pub auth: Auth,
     pub operator: Operator,
     /// The steps that were carried out, and when.
     pub steps: Vec<(i64, Step)>,
@@ -183,6 +187,7 @@ impl World {
             sandboxes_fail: false,
             memory_needed: 0,
             raft: Raft::default(),
+            auth: Auth::default(),
             operator: Operator::default(),
             steps: Vec::new(),
             violation: None,
@@ -225,6 +230,7 @@ impl World {
         self.probe_pods();
         self.run_backups();
         self.run_archiver();
+        self.check_admission();
     }
 
     fn run_backups(&mut self) {

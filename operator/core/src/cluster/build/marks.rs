@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use ballast_api::{ClusterId, MemberId};
+use serde_json::{Value, json};
 
 use crate::cluster::view::{Retention, Transport, VolumeMarks};
 use crate::crd::labels::{
-    CLUSTER_ID_ANNOTATION, EPOCH_ANNOTATION, INPUTS_ANNOTATION, LEARNER_ANNOTATION,
-    MEMBER_ID_ANNOTATION, OTHER_CLUSTER_ANNOTATION, RESTORED_FROM_ANNOTATION,
+    AWAITS_ACCOUNTS_ANNOTATION, CLUSTER_ID_ANNOTATION, EPOCH_ANNOTATION, INPUTS_ANNOTATION,
+    LEARNER_ANNOTATION, MEMBER_ID_ANNOTATION, OTHER_CLUSTER_ANNOTATION, RESTORED_FROM_ANNOTATION,
     STORAGE_CLASS_ANNOTATION, TRANSPORT_ANNOTATION, VOLUME_SIZE_ANNOTATION,
 };
 
@@ -44,7 +45,20 @@ pub fn volume_annotations(marks: &VolumeMarks) -> BTreeMap<String, String> {
             OTHER_CLUSTER_ANNOTATION,
             marks.other_cluster.map(|id| id.to_string()),
         ),
+        (
+            AWAITS_ACCOUNTS_ANNOTATION,
+            marks.awaits_accounts.then(|| true.to_string()),
+        ),
     ])
+}
+
+/// The same as a merge patch. It removes the one annotation that does not last.
+pub fn volume_annotations_patch(marks: &VolumeMarks) -> Value {
+    let mut patch = json!(volume_annotations(marks));
+    if !marks.awaits_accounts {
+        patch[AWAITS_ACCOUNTS_ANNOTATION] = Value::Null;
+    }
+    patch
 }
 
 pub fn volume_marks(annotations: &BTreeMap<String, String>) -> VolumeMarks {
@@ -69,6 +83,7 @@ pub fn volume_marks(annotations: &BTreeMap<String, String>) -> VolumeMarks {
         class: annotations.get(STORAGE_CLASS_ANNOTATION).cloned(),
         restored_from: annotations.get(RESTORED_FROM_ANNOTATION).cloned(),
         other_cluster: hex(OTHER_CLUSTER_ANNOTATION).map(ClusterId),
+        awaits_accounts: annotations.contains_key(AWAITS_ACCOUNTS_ANNOTATION),
     }
 }
 

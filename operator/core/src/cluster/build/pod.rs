@@ -29,6 +29,8 @@ use crate::crd::labels::{
 pub const STORE_BINARY: &str = "/usr/local/bin/ballast";
 /// The container that runs the store.
 pub const STORE_CONTAINER: &str = "store";
+/// Makes a member refuse its clients until the operator has confirmed the accounts.
+pub const AWAIT_ROLE_FLAG: &str = "--await-role";
 /// Mount point of a pod's certificate Secret.
 pub const TLS_MOUNT: &str = "/etc/ballast/tls";
 pub const DATA_MOUNT: &str = "/var/lib/ballast";
@@ -50,7 +52,14 @@ pub enum Start {
 /// The pod of the member that uses `volume`.
 pub fn build_pod(view: &View, volume: &view::Volume, inputs: &PodInputs, start: Start) -> Pod {
     let (desired, ordinal) = (&view.desired, volume.ordinal);
-    let mut container = store_container(ordinal, inputs, member_args(view, ordinal, inputs));
+
+    // An older release refuses this flag, whereas it would ignore a variable and serve everybody.
+    let mut args = member_args(view, ordinal, inputs);
+    if view.awaits_confirmation() {
+        args.push(format!("{AWAIT_ROLE_FLAG}={}", view.confirmation()));
+    }
+
+    let mut container = store_container(ordinal, inputs, args);
     container.readiness_probe = Some(Probe {
         timeout_seconds: Some(PROBE_TIMEOUT_SECS * desired.timeout_factor() as i32),
         ..probe("/readyz", 3, 3)

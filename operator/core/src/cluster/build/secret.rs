@@ -16,6 +16,7 @@ use crate::cluster::desired::names::Holder;
 use crate::cluster::desired::{Desired, Source};
 use crate::cluster::view::View;
 use crate::crd::IssuerRef;
+use crate::store::accounts::ROOT;
 use crate::tls::{BACKUP_NAME, Chain, Credentials, MEMBER_NAME, OPERATOR_NAME, Subject};
 
 /// The values of `TRUST_ANNOTATION`.
@@ -28,8 +29,6 @@ const ROOTS_KEY: &str = "roots.crt";
 const REISSUE_PAUSE_SECS: i64 = 300;
 const KEYS: [&str; 3] = ["ca.crt", "tls.crt", "tls.key"];
 const HYPERSHIFT_KEYS: [&str; 3] = ["etcd-client-ca.crt", "etcd-client.crt", "etcd-client.key"];
-/// etcd's administrator, so that the default client keeps working when auth is enabled.
-const DEFAULT_CLIENT_NAME: &str = "root";
 
 pub type SecretData = BTreeMap<String, ByteString>;
 
@@ -71,7 +70,8 @@ pub fn subject(desired: &Desired, holder: &Holder) -> Subject {
         Holder::Member(_) => MEMBER_NAME,
         Holder::Operator => OPERATOR_NAME,
         Holder::Backup => BACKUP_NAME,
-        Holder::Client => DEFAULT_CLIENT_NAME,
+        // The default client keeps working when authentication is enabled.
+        Holder::Client => ROOT,
         Holder::NamedClient(name) => {
             let client = desired.tls.clients.iter().find(|(other, _)| other == name);
             client.map_or(name, |(_, common_name)| common_name)

@@ -15,8 +15,8 @@ use self::names::Ordinal;
 use self::pod_settings::PodSettings;
 use super::wait::Wait;
 use crate::crd::{
-    BucketTarget, CompactionSpec, CutoverSpec, EncryptionSpec, ExtraMetadata, IssuerRef,
-    MirrorSpec, PvcTarget, RestoreSpec, StorageSpec, TlsSecrets, Trust,
+    AuthMode, BucketTarget, CompactionSpec, CutoverSpec, EncryptionSpec, ExtraMetadata, IssuerRef,
+    MirrorSpec, PermissionSpec, PvcTarget, RestoreSpec, StorageSpec, TlsSecrets, Trust,
 };
 use crate::schedule::Schedule;
 
@@ -66,6 +66,7 @@ pub struct Desired {
     pub options: BTreeMap<String, String>,
     pub metadata: ExtraMetadata,
     pub tls: DesiredTls,
+    pub auth: DesiredAuth,
     pub update: DesiredUpdate,
     pub repair: DesiredRepair,
     /// Ordinals of the members that are kept stopped.
@@ -207,6 +208,27 @@ pub struct DesiredTls {
     pub clients: Vec<(String, String)>,
 }
 
+/// `spec.auth`, and the permissions in `spec.clients`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct DesiredAuth {
+    /// None leaves the store's accounts as they are.
+    pub mode: Option<AuthMode>,
+    /// The permissions by common name. Without any, somebody else keeps that user.
+    pub clients: BTreeMap<String, Vec<PermissionSpec>>,
+}
+
+impl DesiredAuth {
+    pub fn is_enabled(&self) -> bool {
+        self.mode == Some(AuthMode::Enabled)
+    }
+
+    /// Whether the spec suggests that its clients should not see each other's keys.
+    pub fn expects_separation(&self) -> bool {
+        let has_permissions = self.clients.values().any(|all| !all.is_empty());
+        self.is_enabled() || (self.mode.is_none() && (self.clients.len() > 1 || has_permissions))
+    }
+}
+
 impl Desired {
     /// The bucket that backups go to.
     pub fn bucket(&self) -> Option<&BucketTarget> {
@@ -220,7 +242,10 @@ impl Desired {
     /// it has slow machines, so the probes and the operator wait longer too.
     pub fn timeout_factor(&self) -> u32 {
         let millis = self.options.get("election-timeout");
-        let millis = millis.and_then(|text| text.trim().parse::<u16>().ok());
+        let millis = millis.and_then(|text| match ballast_text::duration::parse(text) {
+            Ok(timeout) => u16::try_from(timeout.as_millis()).ok(),
+            Err(_) => u16::try_from(text.trim().parse::<f64>().ok()? as u64).ok(),
+        });
         millis.unwrap_or(0).div_ceil(1000).max(1).into()
     }
 

@@ -135,6 +135,7 @@ fn portable(store: &StoreClusterSpec) -> Value {
         "replicas",
         "quota",
         "prefixQuotas",
+        "auth",
         "compaction",
         "resources",
         "tolerations",

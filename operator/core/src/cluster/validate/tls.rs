@@ -1,10 +1,22 @@
-//! Validates `spec.tls` and `spec.clients`.
+//! Validates `spec.tls`, `spec.auth` and `spec.clients`.
 
-use crate::cluster::desired::{DesiredTls, Source};
+use crate::cluster::desired::{DesiredAuth, DesiredTls, Source};
 use crate::crd::{Plaintext, StoreClusterSpec, TlsMode};
 use crate::tls::RESERVED_NAMES;
 
 const DAY_SECS: i64 = 86_400;
+
+pub(super) fn auth(spec: &StoreClusterSpec) -> DesiredAuth {
+    let clients = spec.clients.iter().flatten().filter_map(|client| {
+        let user = client.common_name.as_ref().unwrap_or(&client.name);
+        let permissions = client.permissions.clone().unwrap_or_default();
+        (!RESERVED_NAMES.contains(&user.as_str())).then(|| (user.clone(), permissions))
+    });
+    DesiredAuth {
+        mode: spec.auth.as_ref().map(|auth| auth.mode),
+        clients: clients.collect(),
+    }
+}
 
 pub(super) fn validate(spec: &StoreClusterSpec, invalid: &mut Vec<String>) -> DesiredTls {
     let tls = spec.tls.clone().unwrap_or_default();
@@ -16,12 +28,13 @@ pub(super) fn validate(spec: &StoreClusterSpec, invalid: &mut Vec<String>) -> De
             invalid.push(format!(
                 "clients: the common name {common_name} is reserved"
             ));
-        } else if tls.secrets.is_some() {
+        } else if tls.secrets.is_none() {
+            clients.push((name.clone(), common_name.clone()));
+        } else if client.permissions.is_none() {
+            // A client with permissions gets its user, and brings its own certificate.
             invalid.push(format!(
                 "clients: with tls.secrets, the operator cannot issue a certificate for {name}"
             ));
-        } else {
-            clients.push((name.clone(), common_name.clone()));
         }
     }
     DesiredTls {

@@ -50,6 +50,8 @@ pub struct VolumeMarks {
     pub restored_from: Option<String>,
     /// The member on this volume reported this cluster ID, which was not the store's.
     pub other_cluster: Option<ClusterId>,
+    /// The data is new or restored, and the operator has yet to confirm its accounts.
+    pub awaits_accounts: bool,
 }
 
 /// A data claim.
@@ -161,6 +163,8 @@ pub struct MemberPod {
     pub volume_bytes: Option<i64>,
     pub image: String,
     pub transport: Transport,
+    /// The pod's `--await-role`.
+    pub awaited_role: Option<String>,
     /// Hash of the pod's `PodInputs`.
     pub inputs: String,
     /// The spec differs from the pod in more than quota and compaction.

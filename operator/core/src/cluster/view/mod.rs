@@ -6,6 +6,7 @@
 //! View::new -> set_volumes, slot_mut -> set_group -> the planner
 //! ```
 
+mod accounts;
 mod chores;
 mod facts;
 mod holdup;
@@ -18,6 +19,7 @@ mod transport;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub use accounts::AccountsRead;
 use ballast_api::ClusterId;
 use ballast_archive::report::State;
 pub use chores::{Chore, Chores};
@@ -76,6 +78,7 @@ pub struct View {
     pub class_is_missing: bool,
     pub placement: Option<PlacementStatus>,
     pub certificates: Certificates,
+    pub accounts_read: AccountsRead,
     pub check: Option<Check>,
     pub holdups: Vec<Holdup>,
     pub node_wait: Option<NodeWait>,
@@ -155,6 +158,7 @@ impl View {
             class_is_missing: false,
             placement: None,
             certificates: Certificates::default(),
+            accounts_read: AccountsRead::NotAsked,
             check: None,
             holdups: Vec::new(),
             node_wait: None,

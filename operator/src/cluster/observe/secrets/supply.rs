@@ -131,8 +131,9 @@ impl Secrets {
         let files = credentials(self.found.get(name)?);
 
         // Members recognize each other, the operator and the backup pods by their common names. A
-        // client may have any other name.
-        let common_name = (!holder.is_client()).then(|| subject(desired, holder).common_name);
+        // client may have any other name, unless that name is its user.
+        let name_matters = !holder.is_client() || desired.auth.is_enabled();
+        let common_name = name_matters.then(|| subject(desired, holder).common_name);
         let hosts = required_hosts(desired, holder);
 
         let supply = match tls::verify(&files, common_name.as_deref(), &hosts, view.now) {

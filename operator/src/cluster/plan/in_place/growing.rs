@@ -12,7 +12,7 @@ pub(super) fn report(restore: &Restore<'_>, attempts: &[Attempt]) -> Option<Step
     let replicas = view.desired.replicas;
 
     // A store that was restored again, or that hibernates, will not grow any further.
-    if is_superseded(restore) || replicas == 0 || is_rolled_out(view) {
+    if is_superseded(restore) || replicas == 0 || (is_rolled_out(view) && !view.is_closed()) {
         return Some(restore.enter(Done, restore.outcome()));
     }
 
@@ -48,6 +48,11 @@ fn progress(view: &View) -> String {
     let replicas = view.desired.replicas;
     match view.slots.values().filter(|slot| slot.is_serving()).count() {
         0 => "starting the restored store".to_owned(),
+        _ if view.is_closed() => format!(
+            "the restored store refuses its clients until the accounts match the spec; if this \
+             lasts, see `kubectl ballast status {}`",
+            view.desired.name
+        ),
         1 => format!(
             "the restored store serves with 1 of {replicas} voters, and survives no failure yet"
         ),

@@ -159,6 +159,9 @@ fn objection(restore: &Restore<'_>, active: Option<&Restore<'_>>) -> Option<Stri
             "{origin} has handed this object back, and a restore never runs unasked"
         ));
     }
+    if let Some(why) = view.auth_refusal() {
+        return Some(format!("the restored store could not be closed: {why}"));
+    }
     if view.desired.fenced.contains(&Ordinal::FIRST) {
         let name = view.desired.member_name(Ordinal::FIRST);
         return Some(format!(

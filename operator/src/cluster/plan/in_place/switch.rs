@@ -99,6 +99,7 @@ fn commit(restore: &Restore<'_>, staged: &FilledVolume<'_>, closed_at: i64) -> S
         // A manifest with `bootstrap.restore` that is applied again adopts only the claims that
         // name its source.
         restored_from: bootstrap.and_then(RestoreSpec::source_name),
+        awaits_accounts: view.starts_closed() || view.awaits_confirmation(),
         ..staged.volume.marks.clone()
     };
 

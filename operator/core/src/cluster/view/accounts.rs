@@ -1,0 +1,146 @@
+//! What the planner knows of a store's accounts: whose they are, and whether members await them.
+//!
+//! A new or restored store has no accounts, or old ones. Its members therefore start with
+//! `--await-role`, and refuse ordinary clients until the operator adds that role as its
+//! *confirmation*. The role is replicated, so a restart needs no operator. Its name has the
+//! StoreCluster's UID and the epoch, so the confirmation in a backup counts for no other store.
+
+use super::{Slot, Transport, View};
+use crate::cluster::version::{image_tag, lacks_gate};
+use crate::crd::{AuthMode, UserStatus};
+use crate::store::Admission;
+use crate::store::accounts::{Accounts, CONFIRMATION_PREFIX, ROLE_PREFIX, ROOT};
+
+/// The result of reading a store's accounts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum AccountsRead {
+    /// They are not needed, or the store has no quorum.
+    #[default]
+    NotAsked,
+    /// The client Secret has no certificate of root.
+    NoCertificate,
+    Failed(String),
+    Found(Accounts),
+}
+
+impl View {
+    pub fn accounts(&self) -> Option<&Accounts> {
+        match &self.accounts_read {
+            AccountsRead::Found(accounts) => Some(accounts),
+            _ => None,
+        }
+    }
+
+    /// The member that gets the calls about accounts, if any should be made.
+    pub fn accounts_source(&self) -> Option<&Slot> {
+        let healthy = self.voters().filter(|slot| slot.healthy);
+        let source = healthy.max_by_key(|slot| self.is_leader(slot))?;
+
+        // Members before 0.5.0 do not report whether authentication is enabled.
+        let auth = &self.desired.auth;
+        let is_unknown = source.report()?.admission.is_none() && !auth.clients.is_empty();
+        (auth.mode.is_some() || self.has_awaiting_volume() || is_unknown).then_some(source)
+    }
+
+    /// Whether authentication is enabled. None if this pass could not tell.
+    pub fn auth_is_enabled(&self) -> Option<bool> {
+        if let Some(accounts) = self.accounts() {
+            return Some(accounts.enabled);
+        }
+        match self.leader()?.report()?.admission? {
+            Admission::Closed => None,
+            admission => Some(admission == Admission::ByPermission),
+        }
+    }
+
+    /// Whether the operator may change and delete this user.
+    pub fn manages_user(&self, accounts: &Accounts, user: &str) -> bool {
+        let Some(held) = accounts.users.get(user).filter(|_| user != ROOT) else {
+            return false;
+        };
+        let role = format!("{ROLE_PREFIX}{user}");
+
+        // A user has no role while the operator creates it, or after somebody has deleted its role.
+        let was_managed = || self.recorded_user(user).is_some_and(|user| user.managed);
+        held.contains(&role)
+            || (held.is_empty() && (accounts.roles.contains_key(&role) || was_managed()))
+    }
+
+    pub fn recorded_user(&self, name: &str) -> Option<&UserStatus> {
+        let users = &self.last_status.auth.as_ref()?.users;
+        users.iter().find(|user| user.name == name)
+    }
+
+    /// The name of the role that confirms the accounts of this creation or restore.
+    pub fn confirmation(&self) -> String {
+        let (uid, epoch) = (&self.desired.uid, self.in_place.epoch);
+        format!("{CONFIRMATION_PREFIX}{uid}-{epoch}")
+    }
+
+    /// Whether a member that starts now must await the confirmation. Omitting `spec.auth` does not
+    /// end that, because a reverted manifest must not open a store.
+    pub fn awaits_confirmation(&self) -> bool {
+        let is_new = self.last_status.cluster_id.is_none() && self.pods().next().is_none();
+        let is_confirmed = |accounts: &Accounts| accounts.roles.contains_key(&self.confirmation());
+
+        (self.has_awaiting_volume() || (is_new && self.starts_closed()))
+            && self.desired.auth.mode != Some(AuthMode::Disabled)
+            && !self.accounts().is_some_and(is_confirmed)
+    }
+
+    pub fn has_awaiting_volume(&self) -> bool {
+        self.volumes().any(|volume| volume.marks.awaits_accounts)
+    }
+
+    /// Whether new or restored data must be kept from the clients. Without TLS, members could not
+    /// tell the operator from a client.
+    pub fn starts_closed(&self) -> bool {
+        self.desired.auth.is_enabled() && self.transport.has_tls() && !self.image_lacks_gate()
+    }
+
+    /// Whether the members refuse ordinary clients, or will when they start.
+    pub fn is_closed(&self) -> bool {
+        match self.leader().and_then(Slot::report) {
+            Some(report) => report.admission == Some(Admission::Closed),
+            None => self.awaits_confirmation(),
+        }
+    }
+
+    /// Why this store cannot have the authentication that its spec asks for, whatever its accounts.
+    pub fn auth_refusal(&self) -> Option<&'static str> {
+        if !self.desired.auth.is_enabled() {
+            return None;
+        }
+
+        if self.image_lacks_gate() {
+            return Some(
+                "spec.auth needs members of release 0.5.0 or later, because older ones would be \
+                 open after a restore: raise spec.version, or remove spec.auth",
+            );
+        }
+        (self.final_transport() != Transport::Tls).then_some(
+            "spec.auth would lock out the clients that use plain text: once all clients have \
+             certificates, set spec.tls to {mode: Enabled, plaintext: Refused}, or remove spec.auth",
+        )
+    }
+
+    /// Whether the spec's image is known to lack `--await-role`. If it is not known, a member that
+    /// gets that flag fails to start, so the store is not open either.
+    fn image_lacks_gate(&self) -> bool {
+        let (image, status) = (&self.desired.image, &self.last_status);
+        let runs_it_without_gate = |slot: &Slot| {
+            slot.usable_pod().is_some_and(|pod| pod.image == *image)
+                && (slot.report()).is_some_and(|report| report.admission.is_none())
+        };
+
+        // A store without a quorum may have no member that answers.
+        let mut releases = status.members.iter().flat_map(|member| &member.release);
+        let ran_it_without_gate = status.image.as_ref() == Some(image)
+            && !self.is_updating()
+            && releases.any(|release| lacks_gate(release));
+
+        image_tag(image).is_some_and(lacks_gate)
+            || self.slots.values().any(runs_it_without_gate)
+            || ran_it_without_gate
+    }
+}

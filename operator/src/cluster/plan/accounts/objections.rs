@@ -1,0 +1,71 @@
+//! Finds the clients whose accounts cannot be made to match the spec, and words the advice.
+
+use std::collections::BTreeSet;
+
+use crate::cluster::view::View;
+use crate::store::accounts::{Accounts, ROLE_PREFIX, ROOT};
+
+pub(super) fn all(view: &View, accounts: &Accounts) -> Vec<String> {
+    let clients = view.desired.auth.clients.iter();
+    clients
+        .filter(|(user, _)| *user != ROOT)
+        .filter_map(|(user, permissions)| {
+            if permissions.is_empty() {
+                lockout(view, accounts, user)
+            } else {
+                clash(view, accounts, user)
+            }
+        })
+        .collect()
+}
+
+/// A client without permissions needs a user that somebody else keeps.
+fn lockout(view: &View, accounts: &Accounts, user: &str) -> Option<String> {
+    let problem = if view.manages_user(accounts, user) {
+        "would be locked out without permissions, so its user keeps the earlier ones"
+    } else if accounts.users.get(user).is_none_or(BTreeSet::is_empty) {
+        "has neither permissions nor a user with a role, so authentication locks it out"
+    } else {
+        return None;
+    };
+    Some(format!(
+        "the client {user:?} {problem}: give it permissions in spec.clients, or remove it there"
+    ))
+}
+
+/// A client with permissions must not have a user that somebody else keeps.
+fn clash(view: &View, accounts: &Accounts, user: &str) -> Option<String> {
+    if !accounts.users.contains_key(user) || view.manages_user(accounts, user) {
+        return None;
+    }
+
+    let name = shell_name(user);
+    let mut commands = Vec::new();
+    if !accounts.roles.contains_key(&format!("{ROLE_PREFIX}{user}")) {
+        commands.push(etcdctl(view, &format!("role add {ROLE_PREFIX}{name}")));
+    }
+    let grant = format!("user grant-role {name} {ROLE_PREFIX}{name}");
+    commands.push(etcdctl(view, &grant));
+
+    Some(format!(
+        "somebody else keeps the user {user:?}, so its client's permissions are not applied: \
+         remove them from spec.clients or, to let the operator replace that user's roles, run {}",
+        commands.join(" and then ")
+    ))
+}
+
+/// The quoted command that runs etcdctl as root.
+pub(crate) fn etcdctl(view: &View, arguments: &str) -> String {
+    let store = &view.desired.name;
+    format!("`kubectl ballast shell {store} -- etcdctl {arguments}`")
+}
+
+/// The user's name for a command, or a placeholder if a shell or etcdctl could misread that name.
+pub(crate) fn shell_name(user: &str) -> &str {
+    let is_plain = |letter: char| letter.is_alphanumeric() || "-_.:/@".contains(letter);
+    if user.chars().all(is_plain) && !user.starts_with('-') {
+        user
+    } else {
+        "USER"
+    }
+}

@@ -1,0 +1,203 @@
+//! Records the state of authentication, and computes the conditions Authenticated and AuthWarning.
+
+use crate::clock;
+use crate::cluster::plan::{Decision, Step, etcdctl, shell_name};
+use crate::cluster::view::View;
+use crate::cluster::wait::{Reason, first_few};
+use crate::crd::conditions::{ConditionState, Status, reason};
+use crate::crd::{AuthMode, StoreClusterStatus, UserStatus};
+use crate::store::accounts::{Accounts, ROOT};
+
+pub(super) fn record(status: &mut StoreClusterStatus, view: &View) {
+    let Some(enabled) = view.auth_is_enabled() else {
+        return;
+    };
+    let recorded = status.auth.get_or_insert_default();
+    recorded.enabled = enabled;
+
+    if let Some(accounts) = view.accounts().filter(|_| view.desired.auth.is_enabled()) {
+        let names = accounts.users.keys();
+        recorded.users = names
+            .filter_map(|name| user(view, accounts, name))
+            .collect();
+    }
+}
+
+/// A user is listed for as long as a client's certificate may be valid for it.
+fn user(view: &View, accounts: &Accounts, name: &str) -> Option<UserStatus> {
+    let removed_time = if view.desired.auth.clients.contains_key(name) {
+        None
+    } else {
+        let recorded = view.recorded_user(name)?.removed_time.clone();
+        let time = recorded.unwrap_or_else(|| clock::at(view.now));
+        if view.now - time.0.as_second() > view.desired.tls.validity_secs {
+            return None;
+        }
+        Some(time)
+    };
+
+    Some(UserStatus {
+        name: name.to_owned(),
+        managed: view.manages_user(accounts, name),
+        removed_time,
+    })
+}
+
+/// None while nothing is known of a store that does not declare authentication.
+pub(super) fn authenticated(
+    status: &StoreClusterStatus,
+    view: &View,
+    decision: &Decision,
+) -> Option<ConditionState> {
+    let state = |status, reason, message| Some(ConditionState::new(status, reason, message));
+    let mode = view.desired.auth.mode;
+
+    if view.is_closed() {
+        let message = "the members refuse their clients until the accounts match the spec";
+        return state(Status::False, reason::AWAITING_ACCOUNTS, message);
+    }
+    if mode == Some(AuthMode::Enabled) && view.auth_is_enabled().is_none() {
+        let message = "the store is not running or is unreachable";
+        return state(Status::Unknown, reason::STORE_UNREACHABLE, message);
+    }
+
+    if !status.auth.as_ref()?.enabled {
+        let message = match mode {
+            None => "every client can read and write all keys: set spec.auth to limit them",
+            Some(AuthMode::Disabled) => {
+                "every client can read and write all keys, as spec.auth asks"
+            }
+            Some(AuthMode::Enabled) => {
+                "every client can read and write all keys until spec.auth is applied"
+            }
+        };
+        return state(Status::False, reason::OPEN_TO_ALL_CLIENTS, message);
+    }
+    if mode.is_none() {
+        let message = "authentication is enabled, but without spec.auth a restore may disable it";
+        return state(Status::True, reason::ENABLED_UNMANAGED, message);
+    }
+
+    // `kubectl wait` must not end before a removed client is out.
+    if view.accounts().is_none() || view.desired.paused || is_unapplied(decision) {
+        let message = "authentication is enabled, but the accounts are not known to match the spec";
+        return state(Status::Unknown, reason::ACCOUNTS_PENDING, message);
+    }
+    let message = "each client is limited to its permissions";
+    state(Status::True, reason::ACCOUNTS_MATCH, message)
+}
+
+/// Whether a part of `spec.auth` or of the permissions is pending or refused.
+pub(super) fn is_unapplied(decision: &Decision) -> bool {
+    decision.pending.iter().any(|step| match step {
+        Step::Wait(wait) => wait.reason == Reason::AuthRefused,
+        _ => step.changes_accounts(),
+    })
+}
+
+/// What works as declared, but probably not as intended. The reason is that of the worst finding.
+pub(super) fn warning(status: &StoreClusterStatus, view: &View) -> Option<ConditionState> {
+    let desired = &view.desired;
+    let prefixes: Vec<Prefix<'_>> = (desired.auth.clients.iter())
+        .flat_map(|(user, permissions)| {
+            permissions.iter().map(move |permission| Prefix {
+                user,
+                text: &permission.prefix,
+            })
+        })
+        .collect();
+
+    if desired.auth.mode.is_none() && !prefixes.is_empty() {
+        return Some(ConditionState::new(
+            Status::True,
+            reason::PERMISSIONS_NOT_APPLIED,
+            "the operator neither applies permissions nor deletes the users of removed clients: \
+             set spec.auth.mode to Enabled",
+        ));
+    }
+    if !desired.auth.is_enabled() {
+        return None;
+    }
+
+    let no_compaction = (desired.compaction.is_none() && !prefixes.is_empty()).then(|| {
+        "only root may compact, so the history grows unless a client is root: set spec.compaction"
+            .to_owned()
+    });
+    let mut kinds = vec![
+        (reason::USER_REMAINS, remaining_users(status, view)),
+        (reason::PREFIXES_OVERLAP, overlaps(&prefixes)),
+        (reason::DOUBTFUL_PREFIX, doubtful(&prefixes)),
+        (reason::NO_COMPACTION, Vec::from_iter(no_compaction)),
+    ];
+    kinds.retain(|(_, findings)| !findings.is_empty());
+
+    let (worst, _) = kinds.first()?;
+    let messages: Vec<String> = kinds.iter().map(|(_, found)| first_few(found)).collect();
+    Some(ConditionState::new(
+        Status::True,
+        worst,
+        messages.join("; "),
+    ))
+}
+
+/// A prefix on which a client has a permission.
+#[derive(Clone, Copy)]
+struct Prefix<'a> {
+    user: &'a str,
+    text: &'a str,
+}
+
+fn remaining_users(status: &StoreClusterStatus, view: &View) -> Vec<String> {
+    let users = status.auth.iter().flat_map(|auth| &auth.users);
+    users
+        .filter(|user| user.removed_time.is_some() && !user.managed)
+        .map(|UserStatus { name, .. }| {
+            let remedy = if name == ROOT {
+                "replace the store's CA, unless you have done so since".to_owned()
+            } else {
+                let command = etcdctl(view, &format!("user delete {}", shell_name(name)));
+                format!("run {command}")
+            };
+            format!(
+                "a removed client's certificate still works, because the operator does not manage \
+                 its user {name:?}: to shut it out, {remedy}"
+            )
+        })
+        .collect()
+}
+
+/// One finding for each prefix that contains another client's.
+fn overlaps(prefixes: &[Prefix<'_>]) -> Vec<String> {
+    // In sorted order, the prefixes that one contains follow it directly.
+    let mut sorted = prefixes.to_vec();
+    sorted.sort_by_key(|prefix| prefix.text);
+
+    let mut findings = Vec::new();
+    for (index, outer) in sorted.iter().enumerate() {
+        let mut contained =
+            (sorted[index + 1..].iter()).take_while(|inner| inner.text.starts_with(outer.text));
+        if let Some(inner) = contained.find(|inner| inner.user != outer.user) {
+            findings.push(format!(
+                "the prefix {:?} of {:?} covers the prefix {:?} of {:?}",
+                outer.text, outer.user, inner.text, inner.user
+            ));
+        }
+    }
+    findings
+}
+
+fn doubtful(prefixes: &[Prefix<'_>]) -> Vec<String> {
+    let finding = |Prefix { user, text }: &Prefix<'_>| {
+        let doubt = if text.contains('*') {
+            "has a star, which is no wildcard here"
+        } else if text.trim() != *text {
+            "begins or ends with white space, which is part of it"
+        } else if !text.ends_with('/') {
+            "lacks a final slash, so it also covers longer names"
+        } else {
+            return None;
+        };
+        Some(format!("the prefix {text:?} of {user:?} {doubt}"))
+    };
+    prefixes.iter().filter_map(finding).collect()
+}

@@ -1,0 +1,259 @@
+//! Tests `spec.auth` and the clients' permissions: objects, conditions and refusals.
+//!
+//! Not here: crashes, restores and random edits of the accounts, which `tests/sim` covers.
+
+use ballast_operator::store::accounts::{AccountChange, Accounts};
+use kube::core::cel::validate_cel;
+use serde_json::{Value, json};
+
+use crate::support::printed::assert_commands_parse;
+use crate::support::world::{CLAIMS, PODS, World};
+use crate::support::{auth_service, cluster_with, merge, report};
+
+fn client(name: &str, prefix: &str) -> Value {
+    json!({ "name": name, "permissions": [{ "prefix": prefix, "access": "ReadWrite" }] })
+}
+
+/// A store of one member with authentication and two clients, and `change` merged into its spec.
+async fn shared(change: Value) -> World {
+    let mut spec = json!({
+        "version": "0.5.0",
+        "backup": null,
+        "compaction": { "mode": "Periodic", "retention": "5m" },
+        "auth": { "mode": "Enabled" },
+        "clients": [client("a", "/a/"), client("b", "/b/")],
+    });
+    merge(&mut spec, change);
+
+    let world = World::new();
+    world.store.state().release = spec["version"].as_str().map(str::to_owned);
+    world.store.set_report(Some(report()));
+    world.apply(spec);
+    world.converge().await;
+    world
+}
+
+impl World {
+    fn accounts(&self) -> Accounts {
+        self.store.state().accounts.clone()
+    }
+
+    fn by_hand(&self, change: AccountChange) {
+        auth_service::apply(&mut self.store.state().accounts, change).unwrap();
+    }
+
+    fn give_new_role(&self, user: &str, role: &str) {
+        let (user, role) = (user.to_owned(), role.to_owned());
+        self.by_hand(AccountChange::AddRole(role.clone()));
+        self.by_hand(AccountChange::GrantRole { user, role });
+    }
+
+    async fn change_to(&self, spec: Value) {
+        self.edit(spec);
+        self.converge().await;
+    }
+
+    #[track_caller]
+    fn assert_says(&self, type_: &str, state: &str, fragment: &str) {
+        let condition = self.condition(type_);
+        let message = condition["message"].as_str().expect(type_);
+        assert_eq!(self.status_and_reason(type_), state, "{message}");
+        assert!(message.contains(fragment), "{message}");
+        assert_commands_parse(message);
+    }
+}
+
+#[tokio::test]
+async fn only_the_first_pod_of_a_new_store_awaits_the_accounts() {
+    let world = shared(json!({})).await;
+    world.assert_up_to_date();
+    world.assert_says("Authenticated", "True AccountsMatch", "limited");
+    assert_eq!(world.condition("AuthWarning"), Value::Null);
+    let awaited = world.flag("sample-0", "--await-role").unwrap();
+    assert!(world.accounts().roles.contains_key(&awaited));
+
+    world.store.calls();
+    world.change_to(json!({ "replicas": 3 })).await;
+    assert_eq!(world.flag("sample-1", "--await-role"), None);
+    assert!(world.store.calls().is_empty());
+}
+
+#[tokio::test]
+async fn a_closed_store_is_opened_by_disabled_and_not_by_a_reverted_manifest() {
+    let world = shared(json!({ "clients": [{ "name": "a" }] })).await;
+    world.assert_says(
+        "Ready",
+        "False AuthRefused",
+        "neither permissions nor a user",
+    );
+    world.assert_says("Authenticated", "False AwaitingAccounts", "refuse");
+    assert_eq!(world.accounts(), Accounts::default());
+
+    world.change_to(json!({ "auth": null })).await;
+    world.assert_says("Degraded", "True AuthRefused", "spec.auth was removed");
+
+    world
+        .change_to(json!({ "auth": { "mode": "Disabled" } }))
+        .await;
+    world.assert_up_to_date();
+    world.assert_says(
+        "Authenticated",
+        "False OpenToAllClients",
+        "as spec.auth asks",
+    );
+}
+
+#[tokio::test]
+async fn a_serving_store_says_that_it_is_open_and_is_closed_without_a_restart() {
+    let world = shared(json!({ "auth": null })).await;
+    let gauge =
+        |value| format!(r#"open_to_all_clients{{name="sample",namespace="default"}} {value}"#);
+    world.assert_up_to_date();
+    world.assert_says("Authenticated", "False OpenToAllClients", "all keys");
+    world.assert_says("AuthWarning", "True PermissionsNotApplied", "Enabled");
+    assert!(world.ctx.metrics.render().contains(&gauge(1)));
+    assert_eq!(world.accounts(), Accounts::default());
+
+    let pods = world.pod_uids();
+    world
+        .change_to(json!({ "auth": { "mode": "Enabled" } }))
+        .await;
+    assert!(world.ctx.metrics.render().contains(&gauge(0)));
+    assert_eq!(world.pod_uids(), pods);
+
+    // A reverted manifest deletes no user, and cannot take the certificates away.
+    let accounts = world.accounts();
+    let reverted = json!({ "auth": null, "clients": null, "tls": { "mode": "Disabled" } });
+    world.change_to(reverted).await;
+    world.assert_says("Authenticated", "True EnabledUnmanaged", "restore");
+    world.assert_says("Degraded", "True InvalidSpec", "keeping TLS");
+    assert_eq!((world.accounts(), world.pod_uids()), (accounts, pods));
+}
+
+#[tokio::test]
+async fn a_store_that_could_not_be_closed_is_neither_created_nor_changed() {
+    let world = shared(json!({ "version": "0.4.0" })).await;
+    world.assert_says("Degraded", "True AuthRefused", "0.5.0 or later");
+    assert!(world.kube.names(PODS).is_empty() && world.kube.names(CLAIMS).is_empty());
+
+    let world = shared(json!({ "auth": null, "tls": { "mode": "Disabled" } })).await;
+    world
+        .change_to(json!({ "auth": { "mode": "Enabled" }, "tls": null }))
+        .await;
+    world.assert_says("Degraded", "True AuthRefused", "plain text");
+    assert_eq!(world.accounts(), Accounts::default());
+}
+
+#[tokio::test]
+async fn an_older_store_with_clients_also_says_that_it_is_open() {
+    let world = shared(json!({ "version": "0.4.0", "auth": null })).await;
+    world.assert_says("Authenticated", "False OpenToAllClients", "all keys");
+}
+
+#[tokio::test]
+async fn a_strangers_user_is_reported_and_kept_until_it_is_handed_over() {
+    let world = shared(json!({})).await;
+    world.by_hand(AccountChange::AddUser("c".to_owned()));
+    world.give_new_role("c", "own");
+
+    // The clash does not keep the removed clients in.
+    let clash = json!({ "clients": [client("c", "/c/")] });
+    world.change_to(clash.clone()).await;
+    world.assert_says(
+        "Degraded",
+        "True AuthRefused",
+        "grant-role c ballast.dev/c`",
+    );
+    assert!(world.accounts().users.keys().eq(["c", "root"]));
+
+    world.change_to(json!({ "clients": null })).await;
+    world.assert_says("AuthWarning", "True UserRemains", "user delete c`");
+    assert!(world.accounts().users["c"].iter().eq(["own"]));
+
+    world.change_to(clash).await;
+    world.give_new_role("c", "ballast.dev/c");
+    world.converge().await;
+    world.assert_up_to_date();
+    assert!(world.accounts().users["c"].iter().eq(["ballast.dev/c"]));
+    assert!(world.accounts().roles.contains_key("own"));
+}
+
+#[tokio::test]
+async fn a_deleted_role_comes_back_and_omitted_permissions_stay() {
+    let world = shared(json!({})).await;
+    let accounts = world.accounts();
+
+    world.by_hand(AccountChange::DeleteRole("ballast.dev/a".to_owned()));
+    world.by_hand(AccountChange::Disable);
+    world.converge().await;
+    assert_eq!(world.accounts(), accounts);
+
+    world
+        .change_to(json!({ "clients": [client("a", "/a/"), { "name": "b" }] }))
+        .await;
+    world.assert_says("Degraded", "True AuthRefused", r#""b" would be locked out"#);
+    assert_eq!(world.accounts(), accounts);
+}
+
+#[tokio::test]
+async fn doubtful_prefixes_are_applied_as_text_with_a_warning() {
+    let world = shared(json!({ "compaction": null })).await;
+    world.assert_says("AuthWarning", "True NoCompaction", "spec.compaction");
+
+    for (prefix, reason, fragment) in [
+        ("/", "PrefixesOverlap", r#"covers the prefix "/b/" of "b""#),
+        ("/\u{e4}", "DoubtfulPrefix", "final slash"),
+        ("/*/", "DoubtfulPrefix", "no wildcard"),
+        ("/a/\n", "DoubtfulPrefix", r#""/a/\n""#),
+    ] {
+        world
+            .change_to(json!({ "clients": [client("a", prefix), client("b", "/b/")] }))
+            .await;
+        world.assert_says("AuthWarning", &format!("True {reason}"), fragment);
+        assert_eq!(
+            world.accounts().roles["ballast.dev/a"][0].key,
+            prefix.as_bytes()
+        );
+    }
+}
+
+#[test]
+fn the_api_server_refuses_what_would_lock_somebody_out_or_in() {
+    let secrets = json!({ "member": "m", "operator": "o", "backup": "b" });
+    let twin = json!({ "name": "twin", "commonName": "a" });
+
+    for (mut spec, fragment) in [
+        (
+            json!({ "clients": [client("a", "/a/"), { "name": "root" }] }),
+            None,
+        ),
+        (json!({ "clients": [{ "name": "a" }, twin] }), None),
+        (
+            json!({ "clients": [client("a", "/a/"), twin] }),
+            Some("must not share"),
+        ),
+        (
+            json!({ "clients": [client("root", "/a/")] }),
+            Some("common name root"),
+        ),
+        (
+            json!({ "tls": { "mode": "Disabled" } }),
+            Some("lock out clients"),
+        ),
+        (
+            json!({ "tls": { "plaintext": "Allowed" } }),
+            Some("lock out clients"),
+        ),
+        (
+            json!({ "tls": { "secrets": secrets } }),
+            Some("lock out the operator"),
+        ),
+    ] {
+        spec["auth"] = json!({ "mode": "Enabled" });
+        match (validate_cel(&cluster_with(spec.clone())), fragment) {
+            (Ok(()), None) => {}
+            (Err(error), Some(fragment)) if error.to_string().contains(fragment) => {}
+            (result, _) => panic!("{spec}: {result:?}"),
+        }
+    }
+}
