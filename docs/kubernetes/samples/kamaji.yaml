@@ -46,11 +46,14 @@ spec:
     requests: {cpu: 100m, memory: 1Gi}
   tls:
     issuerRef: {name: shared}
+  # Kamaji makes the tenants' users, and the operator leaves them alone.
+  auth: {mode: Enabled}
   # Kamaji turns off the compaction of its API servers.
   compaction: {mode: Periodic, retention: 5m}
-  # Each tenant gets a quota of its own.
+  # Each tenant gets a quota, and a fair share of the requests in progress.
   prefixQuotas:
     - {prefix: /*/, size: 256Mi}
+  options: {client-share: "on"}
   backup:
     storage:
       s3: # Yours.
@@ -61,54 +64,12 @@ spec:
     encryption:
       identitySecretRef: {name: backup-key}
 ---
-# Enables authentication. Running it again changes nothing.
-apiVersion: batch/v1
-kind: Job
-metadata:
-  name: shared-enable-auth
-  annotations:
-    argocd.argoproj.io/hook: Sync
-    argocd.argoproj.io/sync-wave: "1"
-    kustomize.toolkit.fluxcd.io/force: enabled
-spec:
-  backoffLimit: 20
-  template:
-    spec:
-      restartPolicy: OnFailure
-      automountServiceAccountToken: false
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        seccompProfile: {type: RuntimeDefault}
-      containers:
-        - name: etcdctl
-          image: ballast.dev/etcd:3.7.5-ballast.0.5.0-shell # Yours: any image with sh and etcdctl.
-          command:
-            - sh
-            - -ec
-            - |
-              etcdctl user get root || etcdctl user add root --no-password
-              etcdctl user grant-role root root
-              etcdctl auth enable
-          env:
-            - {name: ETCDCTL_ENDPOINTS, value: "https://shared-client.stores.svc:2379"}
-            - {name: ETCDCTL_CACERT, value: /store/ca.crt}
-            - {name: ETCDCTL_CERT, value: /store/tls.crt}
-            - {name: ETCDCTL_KEY, value: /store/tls.key}
-          resources: {requests: {cpu: 10m, memory: 32Mi}}
-          securityContext:
-            allowPrivilegeEscalation: false
-            capabilities: {drop: [ALL]}
-          volumeMounts: [{name: store, mountPath: /store}]
-      volumes:
-        - {name: store, secret: {secretName: shared-client}}
----
 apiVersion: kamaji.clastix.io/v1alpha1
 kind: DataStore
 metadata:
   name: shared
   annotations:
-    argocd.argoproj.io/sync-wave: "2"
+    argocd.argoproj.io/sync-wave: "1"
 spec:
   driver: etcd
   # The store's status.endpoints, without their scheme.

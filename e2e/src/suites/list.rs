@@ -280,7 +280,7 @@ pub(super) const SUITES: &[Suite] = {
     suite(Long, "kube_small_members", Kube, 900, Tests("kube/small_members")),
     suite(Long, "kube_events", Kube, 600, Tests("kube/events")),
     suite(Long, "kube_restores", Kube, 400, Tests("kube/restores")),
-    long("operator_scenarios_long", Kube, 7_800, "operator/scenarios"),
+    long("operator_scenarios_long", Kube, 9_000, "operator/scenarios"),
     Suite {
         environment: &[("BALLAST_STEPS", "archive"), ("BALLAST_E2E_IPV6", "1")],
         ..suite(Long, "operator_ipv6", Kube, 900, Tests("operator/scenarios"))

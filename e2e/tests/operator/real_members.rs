@@ -10,17 +10,20 @@ use ballast_e2e::faults::network::{Links, Network};
 use ballast_e2e::faults::power_cut_fs::{Names, PowerCutFs};
 use ballast_e2e::progress::say;
 use ballast_e2e::servers::members::{Members, Setup};
-use ballast_e2e::servers::store_server::Program;
+use ballast_e2e::servers::store_server::{Program, StoreServer};
 use ballast_e2e::wait::{self, Retry};
 use ballast_operator::cluster::desired::names::{METRICS_PORT, Ordinal};
 use ballast_operator::cluster::view::{PodState, Response};
+use ballast_operator::store::accounts::{Accounts, ROOT};
 use ballast_operator::store::{GrpcStoreClient, MemberReport, StoreClient as _, Target};
-use ballast_testkit::http;
+use ballast_testkit::{http, seed};
+use rand::prelude::*;
 use serde_json::json;
 
 use crate::sim::adversary::Fault;
-use crate::sim::model::World;
+use crate::sim::model::accounts::random_change;
 use crate::sim::model::kubelet::{Defect, Node};
+use crate::sim::model::{World, auth_service};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 /// The `timeoutSeconds` of a member's probes, shortened.
@@ -319,4 +322,37 @@ fn the_members_of_the_model_answer_as_real_members_do() -> Result<()> {
         full_disks(&mut real).await?;
         lost_quorum(&mut real).await
     })
+}
+
+#[tokio::test]
+async fn the_model_keeps_accounts_as_a_real_member_does() -> Result<()> {
+    // With this flag, a client without a certificate acts as root.
+    let server = StoreServer::start(&Program::under_test()?, &["--unsafe-ignore-auth"]).await?;
+    let client = GrpcStoreClient::default();
+    let target = Target {
+        address: server.endpoint().parse()?,
+        host: String::new(),
+        credentials: None,
+        timeout_factor: 10,
+    };
+
+    let mut rng = SmallRng::seed_from_u64(seed::one());
+    let mut model = Accounts::default();
+    for _ in 0..400 {
+        let change = random_change(
+            &mut rng,
+            &[ROOT, "\u{e4} b"],
+            &[ROOT, "ballast.dev/\u{e4} b"],
+        );
+        let real = client.change_account(&target, change.clone()).await;
+        let modelled = auth_service::apply(&mut model, change.clone());
+        ensure!(real.is_ok() == modelled.is_some(), "{change:?}: {real:?}");
+
+        // The operator reads the permissions of its own roles only.
+        let mut expected = model.clone();
+        expected.roles.entry(ROOT.to_owned()).and_modify(Vec::clear);
+        let found = client.accounts(&target).await?;
+        ensure!(found == expected, "{change:?}: {found:?}, not {expected:?}");
+    }
+    Ok(())
 }

@@ -28,7 +28,7 @@ fn kubeconfig(store: &Store<'_>) -> PathBuf {
 }
 
 /// Provides the image and the Secret that the sample API server needs. Returns its certificates.
-pub(super) fn prepare_api_server(store: &Store<'_>) -> Result<Pki> {
+pub(super) fn prepare_api_server(store: &Store<'_>, secret: &str) -> Result<Pki> {
     let cluster = &store.world.cluster;
     operator::import_tool(cluster, "kube-apiserver")?;
     let pki = Pki::open(&cluster.state().join("pki"));
@@ -42,7 +42,7 @@ pub(super) fn prepare_api_server(store: &Store<'_>) -> Result<Pki> {
     let files = files.map(|file| pki.file(file).display().to_string());
     let files = files.join(",");
     store.kubectl(&format!(
-        "create secret generic tenant-pki --from-file={files}"
+        "create secret generic {secret} --from-file={files}"
     ))?;
     Ok(pki)
 }
@@ -54,7 +54,7 @@ pub(crate) fn create(store: &Store<'_>) -> Result<()> {
         super::cert_manager::start(store)?;
     }
     store.apply(&STORES.replace("512Mi", "64Mi"))?;
-    let pki = prepare_api_server(store)?;
+    let pki = prepare_api_server(store, "tenant-pki")?;
     store.settle()?;
     events(store).settle()?;
 

@@ -99,7 +99,7 @@ pub(crate) fn idle(scenario: &Store<'_>) -> Result<()> {
 }
 
 /// The API server's counters of write requests, with or without effect, and the stores' events.
-fn writes(scenario: &Store<'_>) -> Result<Vec<String>> {
+pub(super) fn writes(scenario: &Store<'_>) -> Result<Vec<String>> {
     let has = |line: &str, label: &str, values: &[&str]| {
         values
             .iter()

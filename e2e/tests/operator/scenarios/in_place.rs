@@ -63,7 +63,7 @@ fn manifest(name: &str, spec: &Value) -> String {
 }
 
 /// Prints a time. Only the long run, which has the machine to itself, holds it to its bound.
-fn report(store: &Store<'_>, what: &str, time: Duration, bound: Duration) -> Result<()> {
+pub(super) fn report(store: &Store<'_>, what: &str, time: Duration, bound: Duration) -> Result<()> {
     let line = format!("{what}: {time:.1?}, of at most {bound:?}");
     store.say(&line);
     ensure!(time <= bound || !is_long(), line);

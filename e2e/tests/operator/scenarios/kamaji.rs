@@ -6,26 +6,25 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::host::command::stdout;
-use ballast_e2e::host::{paths, shell, tools};
+use ballast_e2e::host::{paths, tools};
 use ballast_e2e::kubernetes::cluster::ADDRESS;
 use ballast_e2e::kubernetes::{addons, forward, s3};
 use ballast_e2e::{images, markdown};
-use ballast_packaging::etcd_image;
 use ballast_packaging::platform::Platform;
+use ballast_packaging::{RELEASE, etcd_image};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
+use super::hosting::{PAGE, adapted, folder, prepare, run, shared, shell};
 use super::store::Store;
 use super::world::{is, list, text, until};
 use super::{archive, events};
 
-const PAGE: &str = include_str!("../../../../docs/setups/hosted-control-planes.md");
 const SAMPLE: &str = include_str!("../../../../docs/kubernetes/samples/kamaji.yaml");
+const SAMPLE_WITH_JOB: &str = include_str!("kamaji-0.4.0.yaml");
 const API_SERVER: &str = include_str!("../../../../docs/kubernetes/samples/apiserver.yaml");
 const TENANT: &str = "deployment/tenant-apiserver";
 /// A key of another tenant, whose name begins like that of `team-a`.
@@ -46,68 +45,60 @@ spec:
     schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
 ";
 
-fn shared<'a>(scenario: &Store<'a>) -> Store<'a> {
-    Store::new(scenario.world, scenario.namespace, "shared")
-}
-
-/// The working directory of the page's commands.
-fn folder(store: &Store<'_>) -> PathBuf {
-    store.world.cluster.state().join("kamaji")
-}
-
-/// A shell for commands that are written for the page's namespace.
-fn shell(store: &Store<'_>, script: &str) -> Result<Command> {
-    let script = script.replace("-n stores", &format!("-n {}", store.namespace));
-    let mut shell = shell::command(&folder(store), &script)?;
-    shell.env("KUBECONFIG", store.world.cluster.kubeconfig(0));
-    Ok(shell)
-}
-
-/// Runs the page's block of commands that contains `part`.
-fn run(store: &Store<'_>, part: &str) -> Result<String> {
-    stdout(&mut shell(store, markdown::commands(PAGE, part)?)?)
-}
-
 /// Runs etcdctl with the certificate in a Secret.
 fn etcdctl(store: &Store<'_>, secret: &str, line: &str) -> Result<String> {
     store.plugin(&format!("shell shared --secret {secret} -- etcdctl {line}"))
 }
 
-/// Applies the sample twice, with this cluster's bucket and smaller members.
-pub(crate) fn create(scenario: &Store<'_>) -> Result<()> {
-    let (store, cluster) = (&shared(scenario), &scenario.world.cluster);
-    if cluster.process("cert-manager").is_err() {
+/// Installs what the sample needs, and saves it under the name that the page uses.
+fn save_sample(store: &Store<'_>, sample: &str) -> Result<()> {
+    if store.world.cluster.process("cert-manager").is_err() {
         super::cert_manager::start(store)?;
     }
     store.apply(DATA_STORE_DEFINITION)?;
     store.kubectl("wait --for=condition=Established crd/datastores.kamaji.clastix.io")?;
-    let (server, client) = (paths::server_binary(), tools::path("etcdctl")?);
-    let image = etcd_image::with_shell(&Platform::native(), &server, &client)?;
-    for node in cluster.initial_nodes()? {
-        node.import(&images::cached(&image)?)?;
-    }
 
-    let sample = SAMPLE
-        .replace(".stores.svc", &format!(".{}.svc", store.namespace))
-        .replace(
-            "namespace: stores",
-            &format!("namespace: {}", store.namespace),
-        )
-        .replace("region: eu-west-1", &format!("endpoint: {}", s3::ENDPOINT))
-        .replace("16Gi", "1Gi")
-        .replace("memory: 1Gi", "memory: 128Mi");
-    fs::create_dir_all(folder(store))?;
-    fs::write(folder(store).join("kamaji.yaml"), sample)?;
-    fs::write(folder(store).join("backup.key"), archive::IDENTITY)?;
-    let key = "kubectl -n stores create secret generic backup-key --from-file=identity=backup.key";
-    stdout(&mut shell(store, key)?)?;
+    prepare(store)?;
+    Ok(fs::write(
+        folder(store).join("kamaji.yaml"),
+        adapted(store, sample),
+    )?)
+}
 
-    run(store, "apply -f kamaji.yaml")?;
-    // Argo CD runs the Job again at every sync.
-    store.kubectl("delete job/shared-enable-auth")?;
+pub(crate) fn create(scenario: &Store<'_>) -> Result<()> {
+    let store = &shared(scenario);
+    save_sample(store, SAMPLE)?;
     run(store, "apply -f kamaji.yaml")?;
     store.settle()?;
     store.wait_status("the archive is current", |status| is(status, "Archiving"))?;
+    Ok(())
+}
+
+/// The sample of release 0.4.0, whose Job enables authentication, works with `spec.auth` and
+/// without it.
+pub(crate) fn run_released_job(scenario: &Store<'_>) -> Result<()> {
+    let store = &shared(scenario);
+    let (server, client) = (paths::server_binary(), tools::path("etcdctl")?);
+    let image = etcd_image::with_shell(&Platform::native(), &server, &client)?;
+    for node in store.world.cluster.initial_nodes()? {
+        node.import(&images::cached(&image)?)?;
+    }
+    save_sample(store, &SAMPLE_WITH_JOB.replace("0.4.0", RELEASE))?;
+
+    // Argo CD runs the Job again at every sync.
+    let sync = || {
+        stdout(&mut shell(store, "kubectl -n stores apply -f kamaji.yaml")?)?;
+        store.kubectl("wait job/shared-enable-auth --for=condition=Complete --timeout=5m")?;
+        store.wait_status("authentication", |status| is(status, "Authenticated"))?;
+        store.kubectl("delete job/shared-enable-auth")?;
+        store.settle()
+    };
+    sync()?;
+
+    let containers = store.containers()?;
+    store.change("auth: {mode: Enabled}")?;
+    sync()?;
+    ensure!(store.containers()? == containers, "a member was restarted");
     Ok(())
 }
 
@@ -172,7 +163,7 @@ pub(crate) fn add_tenant(scenario: &Store<'_>) -> Result<()> {
 /// Starts the sample API server with the flags that Kamaji sets, and writes its kubeconfig.
 fn start_api_server(store: &Store<'_>) -> Result<()> {
     let cluster = &store.world.cluster;
-    let pki = events::prepare_api_server(store)?;
+    let pki = events::prepare_api_server(store, "tenant-pki")?;
 
     let (deployment, service) = API_SERVER.split_once("---").context("no Service")?;
     let mut deployment: Value = yaml_serde::from_str(deployment)?;
@@ -222,7 +213,7 @@ pub(crate) fn roll_back(scenario: &Store<'_>) -> Result<()> {
     ]))?;
     store.kubectl(&format!("scale {TENANT} --replicas=0"))?;
     store.kubectl("wait pod -l app=tenant-apiserver --for=delete --timeout=4m")?;
-    run(store, "snapshot save")?;
+    run(store, "snapshot save present.db")?;
     run(store, "restore-prefix")?;
     store.kubectl(&format!("scale {TENANT} --replicas=1"))?;
 

@@ -12,6 +12,7 @@ mod crashes;
 pub(crate) mod data;
 mod events;
 mod first_release;
+mod hosting;
 mod hundred;
 mod in_place;
 mod kamaji;
@@ -27,6 +28,7 @@ mod situations;
 mod slow;
 mod space;
 pub(crate) mod store;
+mod tenants;
 pub(crate) mod updates;
 pub(crate) mod world;
 pub(crate) mod writer;
@@ -384,6 +386,56 @@ const SCENARIOS: &[Scenario] = &[
             ("add-tenant", kamaji::add_tenant),
             ("roll-back-tenant", kamaji::roll_back),
         ],
+        load: false,
+        operator: Operator::Exclusive,
+        long_only: true,
+    },
+    Scenario {
+        name: "kamaji-job",
+        policies: Policies::Labels,
+        create: |_| Ok(()),
+        steps: &[("released-job", kamaji::run_released_job)],
+        load: false,
+        operator: Operator::Exclusive,
+        long_only: true,
+    },
+    Scenario {
+        name: "accounts",
+        create: tenants::create_single,
+        steps: &[("widen-and-remove", tenants::widen_and_remove)],
+        load: false,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "intruder",
+        create: tenants::create,
+        steps: &[
+            ("closed-update", tenants::update),
+            ("closed-recovery", tenants::recover),
+            ("closed-restore", tenants::restore_open_data),
+        ],
+        load: false,
+        long_only: true,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "hoster",
+        policies: Policies::Labels,
+        create: tenants::guide::create,
+        steps: &[
+            ("keep-apart", tenants::guide::keep_apart),
+            ("serve-outside", tenants::guide::serve_outside),
+            ("move-out", tenants::guide::move_out),
+        ],
+        load: false,
+        long_only: true,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "crowded",
+        policies: Policies::None,
+        create: tenants::create_crowded,
+        steps: &[("idle-accounts", tenants::idle)],
         load: false,
         operator: Operator::Exclusive,
         long_only: true,

@@ -1,0 +1,129 @@
+# A store that Kamaji's tenants share: see docs/setups/hosted-control-planes.md.
+# Apply it in the namespace `stores`, and adapt the lines marked "Yours".
+#
+# Kamaji signs a certificate for each tenant, so it needs the key of the store's CA.
+apiVersion: cert-manager.io/v1
+kind: Issuer
+metadata:
+  name: self-signed
+spec:
+  selfSigned: {}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: shared-authority
+spec:
+  isCA: true
+  commonName: shared-authority
+  secretName: shared-authority
+  duration: 87600h
+  issuerRef: {name: self-signed}
+---
+apiVersion: cert-manager.io/v1
+kind: Issuer
+metadata:
+  name: shared
+spec:
+  ca: {secretName: shared-authority}
+---
+apiVersion: ballast.dev/v1alpha1
+kind: StoreCluster
+metadata:
+  name: shared
+  annotations:
+    # Removing this manifest from Git must not delete every tenant's data.
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
+spec:
+  version: 0.4.0
+  replicas: 3
+  storage:
+    size: 16Gi
+    whenDeleted: Retain
+  quota: 45%
+  resources:
+    requests: {cpu: 100m, memory: 1Gi}
+  tls:
+    issuerRef: {name: shared}
+  # Kamaji turns off the compaction of its API servers.
+  compaction: {mode: Periodic, retention: 5m}
+  # Each tenant gets a quota of its own.
+  prefixQuotas:
+    - {prefix: /*/, size: 256Mi}
+  backup:
+    storage:
+      s3: # Yours.
+        bucket: backups
+        region: eu-west-1
+        credentialsSecretRef: {name: s3-credentials}
+    archive: {keep: 7d}
+    encryption:
+      identitySecretRef: {name: backup-key}
+---
+# Enables authentication. Running it again changes nothing.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: shared-enable-auth
+  annotations:
+    argocd.argoproj.io/hook: Sync
+    argocd.argoproj.io/sync-wave: "1"
+    kustomize.toolkit.fluxcd.io/force: enabled
+spec:
+  backoffLimit: 20
+  template:
+    spec:
+      restartPolicy: OnFailure
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: etcdctl
+          image: ballast.dev/etcd:3.7.5-ballast.0.4.0-shell # Yours: any image with sh and etcdctl.
+          command:
+            - sh
+            - -ec
+            - |
+              etcdctl user get root || etcdctl user add root --no-password
+              etcdctl user grant-role root root
+              etcdctl auth enable
+          env:
+            - {name: ETCDCTL_ENDPOINTS, value: "https://shared-client.stores.svc:2379"}
+            - {name: ETCDCTL_CACERT, value: /store/ca.crt}
+            - {name: ETCDCTL_CERT, value: /store/tls.crt}
+            - {name: ETCDCTL_KEY, value: /store/tls.key}
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+          volumeMounts: [{name: store, mountPath: /store}]
+      volumes:
+        - {name: store, secret: {secretName: shared-client}}
+---
+apiVersion: kamaji.clastix.io/v1alpha1
+kind: DataStore
+metadata:
+  name: shared
+  annotations:
+    argocd.argoproj.io/sync-wave: "2"
+spec:
+  driver: etcd
+  # The store's status.endpoints, without their scheme.
+  endpoints:
+    - shared-client.stores.svc:23790
+    - shared-client.stores.svc:23791
+    - shared-client.stores.svc:23792
+  tlsConfig:
+    certificateAuthority:
+      certificate:
+        secretReference: {namespace: stores, name: shared-authority, keyPath: tls.crt}
+      privateKey:
+        secretReference: {namespace: stores, name: shared-authority, keyPath: tls.key}
+    # This certificate belongs to the user root.
+    clientCertificate:
+      certificate:
+        secretReference: {namespace: stores, name: shared-client, keyPath: tls.crt}
+      privateKey:
+        secretReference: {namespace: stores, name: shared-client, keyPath: tls.key}
