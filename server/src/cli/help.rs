@@ -59,7 +59,7 @@ pub(super) const USAGE: &str = "Usage:
     Replace the data of a stopped member with the leader's.
 
   ballast doctor [DIR] [--endpoints URLS] [flags]
-    Measure a disk or a running store, and say whether the timeouts suit it.
+    Say what is wrong with a running store or a disk, and what to do about it.
 
   ballast top [PREFIX] [flags]
     Show the size and write rate of each key prefix, and the biggest writers.
@@ -78,10 +78,8 @@ pub(super) const USAGE: &str = "Usage:
 ";
 
 const EXAMPLE: &str = "
-Example:
-
+Examples:
   ballast --name one --data-dir ~/one --quota-backend-bytes 8GiB
-    Start a store of one member, which serves clients at localhost:2379.
 ";
 
 pub(super) fn text() -> String {

@@ -216,6 +216,27 @@ async fn a_member_that_is_down_comes_first_until_the_quorum_is_lost() {
 }
 
 #[tokio::test]
+async fn a_survivor_that_has_restarted_points_to_the_quorum_with_and_without_tls() {
+    let mut cluster = Cluster::start(2, &[]).await;
+    cluster.members[0].kill();
+    cluster.members[1].kill();
+    cluster.run(0, "new");
+
+    // The member answers nothing, so it need not have a certificate.
+    let plain = cluster.members[0].client_url();
+    for url in [plain.replace("http:", "https:"), plain] {
+        let flags = "doctor --insecure-skip-tls-verify --dial-timeout=1s --command-timeout=1s";
+        let words: Vec<_> = flags.split(' ').chain(["--endpoints", &url]).collect();
+        eventually("the finding", || async {
+            let (_, printed) = tool(&words);
+            let first = printed.lines().find(|line| line.starts_with("  - "))?;
+            first.contains("until it has a quorum").then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
 async fn a_member_with_other_data_is_named() {
     let (mut cluster, _) =
         cluster_with_altered_member(&["--corrupt-check-time=1s", ONLY_WARN]).await;

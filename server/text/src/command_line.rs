@@ -132,7 +132,7 @@ fn wrap(help: &str, columns: usize) -> String {
             break_line(line, columns).join("\n")
         };
         wrapped.push('\n');
-        is_example |= line == "Examples:";
+        is_example = line == "Examples:" || (is_example && !line.is_empty());
     }
     wrapped
 }

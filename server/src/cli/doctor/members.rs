@@ -21,7 +21,7 @@ const REGAIN_QUORUM: &str = "start the missing members, or repair the network be
 
 pub(super) fn judge(survey: &Survey<'_>, verdict: &mut Verdict) {
     // The leaders and the indexes of different histories cannot be compared.
-    if !verdict.has(Kind::DataMismatch) && !verdict.has(Kind::TwoStores) {
+    if !is_split(verdict) {
         judge_quorum(survey, verdict);
         judge_progress(survey, verdict);
     }
@@ -30,6 +30,10 @@ pub(super) fn judge(survey: &Survey<'_>, verdict: &mut Verdict) {
     judge_failures(survey, &down, verdict);
     judge_settings(survey, verdict);
     note_unasked(survey, &down, verdict);
+}
+
+fn is_split(verdict: &Verdict) -> bool {
+    verdict.has(Kind::DataMismatch) || verdict.has(Kind::TwoStores)
 }
 
 /// Explains the endpoints that gave no status, except those of members that are known to be down.
@@ -53,10 +57,7 @@ fn judge_failures(survey: &Survey<'_>, down: &[&Member], verdict: &mut Verdict) 
     }
 
     // As in etcd, a member that has started serves no client until it has reached a majority.
-    let silent = survey
-        .failures
-        .iter()
-        .find(|failure| failure.error.is_none());
+    let silent = survey.failures.iter().find(|failure| failure.is_mute);
     if let Some(Failure { url, .. }) = silent.filter(|_| !verdict.has(Kind::NoQuorum)) {
         let message = format!(
             "no endpoint serves, and {url} accepts connections without answering, as a member \
@@ -170,6 +171,10 @@ fn judge_links<'a>(survey: &'a Survey<'_>, verdict: &mut Verdict) -> Vec<&'a Mem
                 );
                 verdict.add(Finding::problem(Kind::CertificateExpired, message));
             } else if running.contains(name) {
+                // Members of different stores refuse each other, and their network is sound.
+                if is_split(verdict) {
+                    continue;
+                }
                 let message = format!(
                     "{silence}; {name} is running, so check the firewall, the peer certificates, \
                      and its peer URL in this list:"
@@ -232,7 +237,10 @@ fn unreachable(survey: &Survey<'_>, failure: &Failure) -> Finding {
     let (kind, advice) = if lacks_leader {
         (Kind::NoLeader, "check that member's links to the others")
     } else if tells_of_expiry(&text) {
-        (Kind::CertificateExpired, "renew that certificate")
+        (
+            Kind::CertificateExpired,
+            "renew that certificate, or correct the clock",
+        )
     } else if text.to_lowercase().contains("certificate") {
         (Kind::Unreachable, "check --cacert, --cert and --key")
     } else if failure.is(Error::UserEmpty) || failure.is(Error::AuthFailed) {

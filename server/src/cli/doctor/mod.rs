@@ -77,6 +77,14 @@ pub(super) fn run(args: &Args) -> Result<String> {
             .filter_map(|answer| answer.timings.clone())
             .collect();
         speed.add_members(&timings, &mut verdict);
+
+        if verdict.has_commands() && answers.iter().all(|answer| answer.usage.is_none()) {
+            verdict.note(
+                "if authentication is enabled, run these commands with the user or the \
+                 certificate of root"
+                    .to_owned(),
+            );
+        }
         if let Some(variable) = args
             .client
             .missing_variable()

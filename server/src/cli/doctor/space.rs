@@ -236,7 +236,9 @@ fn judge_compaction(
     );
 
     // A second compaction to the same revision would fail.
-    let is_advised = verdict.has(Kind::NoSpace) || verdict.has(Kind::NearQuota);
+    let is_advised = [Kind::NoSpace, Kind::NearQuota, Kind::MemoryFull]
+        .into_iter()
+        .any(|kind| verdict.has(kind));
     let command = compaction(survey).filter(|_| !is_advised);
     if command.is_some() {
         message += ". This keeps every key and drops the old versions now:";
@@ -291,9 +293,9 @@ fn judge_memory(survey: &Survey<'_>, answer: &Answer, verdict: &mut Verdict) {
     }
 
     let is_full = used >= 100;
-    let message = format!(
+    let mut message = format!(
         "{} {} new keys: the keys and their history take {used}% of their {} of memory; raise its \
-         memory limit (--memory-bytes), or delete keys that `{}` shows and compact",
+         memory limit (--memory-bytes), or delete keys that `{}` shows and ask doctor again",
         answer.name,
         if is_full {
             "refuses"
@@ -303,11 +305,16 @@ fn judge_memory(survey: &Survey<'_>, answer: &Answer, verdict: &mut Verdict) {
         human_bytes(limit),
         survey.command("ballast top --sort revisions"),
     );
-    verdict.add(Finding::new(
-        Severity::problem_if(is_full),
-        Kind::MemoryFull,
-        message,
-    ));
+
+    // A deleted key keeps its memory until a compaction.
+    let total = answer.usage.as_ref().and_then(|usage| usage.total.as_ref());
+    let has_history = total.is_none_or(|total| total.revisions > total.keys);
+    let command = compaction(survey).filter(|_| has_history && !verdict.has(Kind::MemoryFull));
+    if command.is_some() {
+        message += ". This keeps every key and drops the old versions:";
+    }
+    let severity = Severity::problem_if(is_full);
+    verdict.add(Finding::new(severity, Kind::MemoryFull, message).with(command));
 }
 
 fn judge_disk(survey: &Survey<'_>, answer: &Answer, verdict: &mut Verdict) {

@@ -16,6 +16,7 @@ use ballast_api::etcdserverpb::{
 };
 use ballast_api::supervision::{self, status};
 use futures::future::join_all;
+use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tonic::Response;
 use tonic::metadata::MetadataMap;
@@ -30,6 +31,8 @@ pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 /// The time that a sound store gets for an election, its first probes, or the entries in flight.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// How tokio words the end of `--dial-timeout`.
+const DIAL_TIMED_OUT: &str = "deadline has elapsed";
 
 /// What one member says of itself.
 #[derive(Default)]
@@ -116,9 +119,33 @@ pub(super) struct Failure {
     pub(super) url: String,
     /// None if it did not answer in time.
     pub(super) error: Option<ClientError>,
+    /// The port accepts connections, but answers neither a request nor a TLS handshake.
+    pub(super) is_mute: bool,
 }
 
 impl Failure {
+    async fn new(url: &Url, error: Option<ClientError>) -> Self {
+        // A host that drops packets times out too, and only a bare connection tells the two apart.
+        let has_timed_out = (error.as_ref()).is_none_or(|error| {
+            matches!(error, ClientError::Timeout(_)) || error.to_string().ends_with(DIAL_TIMED_OUT)
+        });
+        let is_mute = match url.host().zip(url.port()) {
+            Some(address) if has_timed_out => {
+                matches!(
+                    timeout(SETTLE_TIME, TcpStream::connect(address)).await,
+                    Ok(Ok(_))
+                )
+            }
+            _ => has_timed_out,
+        };
+
+        Self {
+            url: url.to_string(),
+            error,
+            is_mute,
+        }
+    }
+
     pub(super) fn is(&self, refusal: Error) -> bool {
         self.error.as_ref().is_some_and(|error| error.is(refusal))
     }
@@ -274,14 +301,11 @@ async fn ask(endpoints: &Endpoints, url: &Url) -> Result<Reached, Failure> {
         let connection = endpoints.connect_to(url).await?;
         answer.refresh(&connection).await.map(|()| connection)
     };
-    let failure = |error| Failure {
-        url: url.to_string(),
-        error,
+    let connection = match timeout(ANSWER_TIMEOUT, Box::pin(connect)).await {
+        Ok(Ok(connection)) => connection,
+        Ok(Err(error)) => return Err(Failure::new(url, Some(error)).await),
+        Err(_) => return Err(Failure::new(url, None).await),
     };
-    let connected = timeout(ANSWER_TIMEOUT, Box::pin(connect))
-        .await
-        .map_err(|_| failure(None))?;
-    let connection = connected.map_err(|error| failure(Some(error)))?;
 
     // The status is worth having even if these are refused, or never come.
     let details = async {

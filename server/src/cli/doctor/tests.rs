@@ -10,11 +10,7 @@ const INDEX: u64 = 9;
 
 /// Judges a sound leader and its follower after `change`, and lists the findings.
 fn findings(change: impl FnOnce(&mut [Answer])) -> String {
-    findings_of_survey(|survey| change(&mut survey.answers))
-}
-
-fn findings_of_survey(change: impl FnOnce(&mut Survey<'_>)) -> String {
-    let answers = [1, 2].map(|id| {
+    let mut answers = [1, 2].map(|id| {
         let mut answer = Answer {
             name: format!("m{id}"),
             timings: Some(Timings::default()),
@@ -26,17 +22,17 @@ fn findings_of_survey(change: impl FnOnce(&mut Survey<'_>)) -> String {
         report(&mut answer, status::RELEASE, "0.5.0");
         answer
     });
+    change(&mut answers);
 
     let parser = ClientArgs::augment_args(clap::Command::new("doctor"));
     let client = ClientArgs::from_arg_matches(&parser.get_matches_from(["doctor"])).unwrap();
-    let mut survey = Survey {
+    let survey = Survey {
         client: &client,
         answers: answers.into(),
         failures: Vec::new(),
         own_reminders: Vec::new(),
         committed_index: INDEX,
     };
-    change(&mut survey);
 
     let mut verdict = Verdict::default();
     members::judge(&survey, &mut verdict);
@@ -89,18 +85,6 @@ fn what_is_full_is_a_problem_only_if_writes_are_refused() {
         ["90", "100"].map(memory),
         ["warning MemoryFull", "problem MemoryFull"]
     );
-}
-
-#[test]
-fn a_restarted_member_that_never_answers_points_to_the_quorum() {
-    let found = findings_of_survey(|survey| {
-        survey.answers.clear();
-        survey.failures.push(survey::Failure {
-            url: "http://m1:2379".to_owned(),
-            error: None,
-        });
-    });
-    assert_eq!(found, "problem NoQuorum, problem Unreachable");
 }
 
 #[test]

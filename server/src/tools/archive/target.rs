@@ -242,12 +242,9 @@ impl MarksAround {
 
         (has_changed && is_pause).then(|| {
             format!(
-                "nothing says when revisions {} to {} were written between {} and {}, so none of \
-                 them is restored; --at=revision:N can choose among them",
-                target.position.revision + 1,
-                next.revision,
-                target.time,
-                next.time,
+                "nothing says when the writes after revision {} and up to {} were made between {} \
+                 and {}, so none of them is restored; --at=revision:N can choose among them",
+                target.position.revision, next.revision, target.time, next.time,
             )
         })
     }
