@@ -2241,8 +2241,8 @@ spec:
                   rule: 'self.all(a, !has(a.permissions) || self.exists_one(b, (has(a.commonName) ? a.commonName : a.name) == (has(b.commonName) ? b.commonName : b.name)))'
               compaction:
                 description: |-
-                  Automatic compaction. Omit it under a kube-apiserver, which compacts the store itself.
-                  Defaults to no automatic compaction.
+                  Automatic compaction. Omit it under a kube-apiserver, which compacts the store itself,
+                  unless `auth` limits that client to a prefix. Defaults to no automatic compaction.
                 properties:
                   mode:
                     description: Whether history is retained by age (Periodic) or by number of revisions (Revision).
@@ -3001,11 +3001,17 @@ spec:
                   enabled:
                     description: Whether the store checks its clients' permissions.
                     type: boolean
+                  hibernated:
+                    description: Whether the store has hibernated since. It then starts closed under `spec.auth`.
+                    type: boolean
                   users:
                     description: The users of present and removed clients. Updated only while `spec.auth.mode` is Enabled.
                     items:
                       description: The user of a client.
                       properties:
+                        exists:
+                          description: Whether the store has this user. A deleted one stays listed, since a restore can revive it.
+                          type: boolean
                         managed:
                           description: Whether the operator keeps this user, and deletes it with its client.
                           type: boolean
@@ -3013,10 +3019,11 @@ spec:
                           description: The client's common name.
                           type: string
                         removedTime:
-                          description: When the client was removed, if its user remains.
+                          description: When the client was removed.
                           format: date-time
                           type: string
                       required:
+                      - exists
                       - managed
                       - name
                       type: object

@@ -191,7 +191,13 @@ async fn model(
             "with --at, --from names a store or its archive's URL, and there is no store {from}: \
              find the URL with `kubectl ballast backups --from s3://BUCKET`"
         ),
-        (None, None) if args.size.is_some() => minimal(backup.cloned()),
+        (None, None) if args.size.is_some() => {
+            note(
+                "the new store gets the default spec: if the old one had more, such as auth, \
+                 clients or a quota, add that to what --dry-run prints",
+            );
+            minimal(backup.cloned())
+        }
         (None, None) if args.at.is_some() => recorded(session, args, from).await?,
         (None, None) => {
             bail!("there is no store to copy the spec from: give --size, or --like STORE")
@@ -227,7 +233,17 @@ async fn recorded(session: &Session<'_>, args: &RestoreArgs, from: &str) -> Resu
          options or a placement, add that to what --dry-run prints",
         list(recorded.keys().cloned())
     ));
+    if recorded
+        .get("auth")
+        .is_some_and(|auth| auth["mode"] == "Enabled")
+    {
+        note(
+            "under spec.auth, the operator deletes the users of the old clients, and keeps their \
+             keys: list the clients in the new store's spec.clients to give them access again",
+        );
+    }
     spec.extend(recorded);
+
     // The Secrets have been made anew, and may have other names than the recorded ones.
     if let Some(backup) = spec.get_mut("backup") {
         args.bucket.adapt(backup, &place);

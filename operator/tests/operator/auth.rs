@@ -7,7 +7,7 @@ use kube::core::cel::validate_cel;
 use serde_json::{Value, json};
 
 use crate::support::printed::assert_commands_parse;
-use crate::support::world::{CLAIMS, PODS, World};
+use crate::support::world::{CLAIMS, PODS, SECRETS, World};
 use crate::support::{auth_service, cluster_with, merge, report};
 
 fn client(name: &str, prefix: &str) -> Value {
@@ -51,6 +51,13 @@ impl World {
     async fn change_to(&self, spec: Value) {
         self.edit(spec);
         self.converge().await;
+    }
+
+    /// Lets the store start closed on these accounts, as it does after a restore.
+    async fn wake_with(&self, accounts: Accounts) {
+        self.change_to(json!({ "replicas": 0 })).await;
+        self.store.state().accounts = accounts;
+        self.change_to(json!({ "replicas": 1 })).await;
     }
 
     #[track_caller]
@@ -126,6 +133,7 @@ async fn a_serving_store_says_that_it_is_open_and_is_closed_without_a_restart() 
     let reverted = json!({ "auth": null, "clients": null, "tls": { "mode": "Disabled" } });
     world.change_to(reverted).await;
     world.assert_says("Authenticated", "True EnabledUnmanaged", "restore");
+    world.assert_says("AuthWarning", "True PermissionsNotApplied", "removed");
     world.assert_says("Degraded", "True InvalidSpec", "keeping TLS");
     assert_eq!((world.accounts(), world.pod_uids()), (accounts, pods));
 }
@@ -184,6 +192,10 @@ async fn a_deleted_role_comes_back_and_omitted_permissions_stay() {
     let accounts = world.accounts();
 
     world.by_hand(AccountChange::DeleteRole("ballast.dev/a".to_owned()));
+    world.by_hand(AccountChange::GrantRole {
+        user: "a".to_owned(),
+        role: "root".to_owned(),
+    });
     world.by_hand(AccountChange::Disable);
     world.converge().await;
     assert_eq!(world.accounts(), accounts);
@@ -193,6 +205,76 @@ async fn a_deleted_role_comes_back_and_omitted_permissions_stay() {
         .await;
     world.assert_says("Degraded", "True AuthRefused", r#""b" would be locked out"#);
     assert_eq!(world.accounts(), accounts);
+}
+
+#[tokio::test]
+async fn a_store_wakes_closed_and_its_earlier_confirmation_does_not_open_it() {
+    let world = shared(json!({})).await;
+    let before = world.accounts();
+
+    world.wake_with(before.clone()).await;
+    let awaited = world.flag("sample-0", "--await-role").unwrap();
+    assert!(!before.roles.contains_key(&awaited));
+    world.assert_up_to_date();
+}
+
+#[tokio::test]
+async fn accounts_from_before_a_hand_over_revive_no_removed_client_and_keep_nobody_waiting() {
+    let world = shared(json!({ "clients": null })).await;
+    let add_by_hand = |user: &str| {
+        world.by_hand(AccountChange::AddUser(user.to_owned()));
+        world.give_new_role(user, user);
+    };
+    ["a", "b", "own"].into_iter().for_each(add_by_hand);
+    let backup = world.accounts();
+
+    world.give_new_role("a", "ballast.dev/a");
+    world.give_new_role("b", "ballast.dev/b");
+    let handed_over = [
+        client("a", "/a/"),
+        client("b", "/b/"),
+        json!({ "name": "own" }),
+    ];
+    let store = json!({ "clients": handed_over });
+    world.change_to(store).await;
+
+    add_by_hand("late");
+    world
+        .change_to(json!({ "clients": [client("a", "/a/"), { "name": "late" }] }))
+        .await;
+    world.by_hand(AccountChange::DeleteUser("own".to_owned()));
+    world.converge().await;
+    assert_eq!(world.condition("AuthWarning"), Value::Null);
+
+    world.wake_with(backup).await;
+    assert!(world.accounts().users.keys().eq(["a", "own", "root"]));
+    assert!(world.accounts().users["a"].iter().eq(["ballast.dev/a"]));
+    assert_eq!(world.condition("Ready")["status"], "True");
+    world.assert_says("Degraded", "True AuthRefused", "create that user");
+    world.assert_says("AuthWarning", "True UserRemains", "user delete own`");
+
+    // The name of a removed client is free again.
+    world.by_hand(AccountChange::AddUser("b".to_owned()));
+    world.converge().await;
+    assert!(world.accounts().users.contains_key("b"));
+}
+
+#[tokio::test]
+async fn a_new_client_gets_no_certificate_while_a_refused_spec_leaves_the_store_open() {
+    let world = shared(json!({ "auth": null, "clients": null })).await;
+    let has_certificate =
+        || (world.kube.names(SECRETS).iter()).any(|name| name == "sample-client-a");
+
+    let clients = [client("a", "/a/"), json!({ "name": "forgotten" })];
+    world
+        .change_to(json!({ "auth": { "mode": "Enabled" }, "clients": clients }))
+        .await;
+    assert!(!has_certificate());
+
+    world
+        .change_to(json!({ "clients": [client("a", "/a/")] }))
+        .await;
+    assert!(has_certificate());
 }
 
 #[tokio::test]

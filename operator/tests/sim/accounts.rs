@@ -107,8 +107,8 @@ impl World {
                 let epoch = self.raft.epoch;
                 self.run_until(|world| world.raft.epoch > epoch);
             }
-            17 if has_run => {
-                let replicas = self.pick(&[0, 1, 3]);
+            17 | 19 if has_run => {
+                let replicas = self.pick(&[0, 0, 1, 3]);
                 self.edit(json!({ "replicas": replicas }));
             }
             18 => self.operator.refused = Some(self.pick(&["MarkVolume", "UpdateAccounts"])),

@@ -30,7 +30,8 @@ const BACKUP_SLACK_SECS: i64 = 120;
 const WARNINGS_BYTES_MAX: usize = 2000;
 const CANDIDATES_MAX: usize = 5;
 const USERS_WARNING: &str = "users, roles and passwords are those of that time: a user who was \
-    deleted since is back, and so is a password that was changed";
+    deleted since is back, and so is a password that was changed. Only the users that spec.auth \
+    manages follow the spec";
 
 /// What the operator gives the archiver as `--note`. Later releases read it from the bucket.
 #[derive(Debug, Default, Serialize, Deserialize)]

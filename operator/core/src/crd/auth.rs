@@ -48,6 +48,9 @@ pub enum Access {
 pub struct AuthStatus {
     /// Whether the store checks its clients' permissions.
     pub enabled: bool,
+    /// Whether the store has hibernated since. It then starts closed under `spec.auth`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hibernated: bool,
     /// The users of present and removed clients. Updated only while `spec.auth.mode` is Enabled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub users: Vec<UserStatus>,
@@ -61,7 +64,9 @@ pub struct UserStatus {
     pub name: String,
     /// Whether the operator keeps this user, and deletes it with its client.
     pub managed: bool,
-    /// When the client was removed, if its user remains.
+    /// Whether the store has this user. A deleted one stays listed, since a restore can revive it.
+    pub exists: bool,
+    /// When the client was removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub removed_time: Option<Time>,
 }

@@ -40,6 +40,9 @@ pub(super) fn plan(view: &View) -> Vec<Step> {
         steps.extend(plan_authority(view, authority));
     }
     for (holder, leaf) in &certificates.leaves {
+        if is_withheld(view, holder, leaf) {
+            continue;
+        }
         steps.extend(plan_supply(holder, leaf));
         steps.extend(plan_leaf(view, holder, leaf));
     }
@@ -52,6 +55,16 @@ pub(super) fn plan(view: &View) -> Vec<Step> {
     // Members that share a Secret of the user's also share its problem, which is reported once.
     steps.dedup();
     steps
+}
+
+/// A new client gets no certificate while `spec.auth` is pending or refused, because it could read
+/// everything. Clients that still use plain text need theirs first.
+fn is_withheld(view: &View, holder: &Holder, leaf: &Leaf) -> bool {
+    matches!(holder, Holder::NamedClient(_))
+        && leaf.certificate.is_none()
+        && view.is_open_against_spec()
+        && view.pods().all(|pod| pod.transport == Transport::Tls)
+        && recorded_end(view, &view.desired.secret(holder)).is_none()
 }
 
 /// The next step for the authority's Secret: the start of a rotation, its end, or a wait between.

@@ -1,5 +1,8 @@
 //! Records the state of authentication, and computes the conditions Authenticated and AuthWarning.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
 use crate::clock;
 use crate::cluster::plan::{Decision, Step, etcdctl, shell_name};
 use crate::cluster::view::View;
@@ -8,7 +11,15 @@ use crate::crd::conditions::{ConditionState, Status, reason};
 use crate::crd::{AuthMode, StoreClusterStatus, UserStatus};
 use crate::store::accounts::{Accounts, ROOT};
 
+/// The most users that the status lists. The clients that were removed longest ago give way.
+const USERS_MAX: usize = 1000;
+
 pub(super) fn record(status: &mut StoreClusterStatus, view: &View) {
+    if let Some(recorded) = &mut status.auth {
+        let is_stopped = view.pods().next().is_none();
+        recorded.hibernated = is_stopped && (recorded.hibernated || view.desired.replicas == 0);
+    }
+
     let Some(enabled) = view.auth_is_enabled() else {
         return;
     };
@@ -16,10 +27,15 @@ pub(super) fn record(status: &mut StoreClusterStatus, view: &View) {
     recorded.enabled = enabled;
 
     if let Some(accounts) = view.accounts().filter(|_| view.desired.auth.is_enabled()) {
-        let names = accounts.users.keys();
-        recorded.users = names
+        let known = recorded.users.iter().map(|user| &user.name);
+        let names: BTreeSet<&String> = accounts.users.keys().chain(known).collect();
+        let mut users: Vec<UserStatus> = (names.into_iter())
             .filter_map(|name| user(view, accounts, name))
             .collect();
+
+        users.sort_by_key(|user| user.removed_time.as_ref().map(|time| Reverse(time.0)));
+        users.truncate(USERS_MAX);
+        recorded.users = users;
     }
 }
 
@@ -36,9 +52,17 @@ fn user(view: &View, accounts: &Accounts, name: &str) -> Option<UserStatus> {
         Some(time)
     };
 
+    let exists = accounts.users.contains_key(name);
+    let managed = if exists {
+        view.manages_user(accounts, name)
+    } else {
+        view.recorded_user(name)?.managed
+    };
+
     Some(UserStatus {
         name: name.to_owned(),
-        managed: view.manages_user(accounts, name),
+        managed,
+        exists,
         removed_time,
     })
 }
@@ -79,11 +103,17 @@ pub(super) fn authenticated(
     }
 
     // `kubectl wait` must not end before a removed client is out.
-    if view.accounts().is_none() || view.desired.paused || is_unapplied(decision) {
+    let is_held = view.desired.paused || view.is_fenced_by_move();
+    if view.accounts().is_none() || is_held || is_unapplied(decision) {
         let message = "authentication is enabled, but the accounts are not known to match the spec";
         return state(Status::Unknown, reason::ACCOUNTS_PENDING, message);
     }
-    let message = "each client is limited to its permissions";
+
+    let message = if view.desired.auth.clients.contains_key(ROOT) {
+        "each client is limited to its permissions, but the one named root may do everything"
+    } else {
+        "each client is limited to its permissions"
+    };
     state(Status::True, reason::ACCOUNTS_MATCH, message)
 }
 
@@ -107,7 +137,10 @@ pub(super) fn warning(status: &StoreClusterStatus, view: &View) -> Option<Condit
         })
         .collect();
 
-    if desired.auth.mode.is_none() && !prefixes.is_empty() {
+    let enforced = status.auth.iter().filter(|auth| auth.enabled);
+    let mut users = enforced.flat_map(|auth| &auth.users);
+    let has_abandoned_users = users.any(|user| user.managed && user.exists);
+    if desired.auth.mode.is_none() && (!prefixes.is_empty() || has_abandoned_users) {
         return Some(ConditionState::new(
             Status::True,
             reason::PERMISSIONS_NOT_APPLIED,
@@ -150,7 +183,7 @@ struct Prefix<'a> {
 fn remaining_users(status: &StoreClusterStatus, view: &View) -> Vec<String> {
     let users = status.auth.iter().flat_map(|auth| &auth.users);
     users
-        .filter(|user| user.removed_time.is_some() && !user.managed)
+        .filter(|user| user.removed_time.is_some() && user.exists && !user.managed)
         .map(|UserStatus { name, .. }| {
             let remedy = if name == ROOT {
                 "replace the store's CA, unless you have done so since".to_owned()

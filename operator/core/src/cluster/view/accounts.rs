@@ -1,15 +1,15 @@
 //! What the planner knows of a store's accounts: whose they are, and whether members await them.
 //!
-//! A new or restored store has no accounts, or old ones. Its members therefore start with
-//! `--await-role`, and refuse ordinary clients until the operator adds that role as its
-//! *confirmation*. The role is replicated, so a restart needs no operator. Its name has the
-//! StoreCluster's UID and the epoch, so the confirmation in a backup counts for no other store.
+//! A new store has no accounts, and one that was restored or has hibernated has old ones. Its
+//! members therefore start with `--await-role`, and refuse ordinary clients until the operator adds
+//! that role as its *confirmation*. The role is replicated, so a restart needs no operator. Its
+//! name has the StoreCluster's UID, the epoch and the generation, so no earlier one counts.
 
 use super::{Slot, Transport, View};
 use crate::cluster::version::{image_tag, lacks_gate};
 use crate::crd::{AuthMode, UserStatus};
-use crate::store::Admission;
 use crate::store::accounts::{Accounts, CONFIRMATION_PREFIX, ROLE_PREFIX, ROOT};
+use crate::store::{Admission, Alarm};
 
 /// The result of reading a store's accounts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -60,10 +60,22 @@ impl View {
         };
         let role = format!("{ROLE_PREFIX}{user}");
 
-        // A user has no role while the operator creates it, or after somebody has deleted its role.
-        let was_managed = || self.recorded_user(user).is_some_and(|user| user.managed);
-        held.contains(&role)
-            || (held.is_empty() && (accounts.roles.contains_key(&role) || was_managed()))
+        // A user has no role while the operator creates it.
+        if held.contains(&role) || (held.is_empty() && accounts.roles.contains_key(&role)) {
+            return true;
+        }
+
+        // Somebody may have taken the role away, or a restore has gone back to before a hand-over.
+        let Some(recorded) = self.recorded_user(user).filter(|recorded| recorded.managed) else {
+            return false;
+        };
+        match self.desired.auth.clients.get(user) {
+            // On a store that serves, a removed client's name is free for anybody.
+            _ if recorded.removed_time.is_some() => self.is_closed(),
+            // A client without permissions can be handed back, by giving its user another role.
+            Some(permissions) if permissions.is_empty() => held.is_empty(),
+            _ => true,
+        }
     }
 
     pub fn recorded_user(&self, name: &str) -> Option<&UserStatus> {
@@ -71,19 +83,26 @@ impl View {
         users.iter().find(|user| user.name == name)
     }
 
-    /// The name of the role that confirms the accounts of this creation or restore.
+    /// The name of the role that confirms the accounts. The first pod fixes it for the others.
     pub fn confirmation(&self) -> String {
         let (uid, epoch) = (&self.desired.uid, self.in_place.epoch);
-        format!("{CONFIRMATION_PREFIX}{uid}-{epoch}")
+        let stem = format!("{CONFIRMATION_PREFIX}{uid}-{epoch}-");
+
+        let mut awaited = self.pods().filter_map(|pod| pod.awaited_role.clone());
+        let fixed = awaited.find(|role| role.starts_with(&stem));
+        fixed.unwrap_or_else(|| format!("{stem}{}", self.desired.generation.unwrap_or(0)))
     }
 
     /// Whether a member that starts now must await the confirmation. Omitting `spec.auth` does not
     /// end that, because a reverted manifest must not open a store.
     pub fn awaits_confirmation(&self) -> bool {
-        let is_new = self.last_status.cluster_id.is_none() && self.pods().next().is_none();
+        let status = &self.last_status;
+        let is_waking =
+            self.desired.replicas > 0 && status.auth.as_ref().is_some_and(|auth| auth.hibernated);
+        let begins = (status.cluster_id.is_none() || is_waking) && self.pods().next().is_none();
         let is_confirmed = |accounts: &Accounts| accounts.roles.contains_key(&self.confirmation());
 
-        (self.has_awaiting_volume() || (is_new && self.starts_closed()))
+        (self.has_awaiting_volume() || (begins && self.starts_closed()))
             && self.desired.auth.mode != Some(AuthMode::Disabled)
             && !self.accounts().is_some_and(is_confirmed)
     }
@@ -104,6 +123,20 @@ impl View {
             Some(report) => report.admission == Some(Admission::Closed),
             None => self.awaits_confirmation(),
         }
+    }
+
+    /// A move compares this store with its copy, accounts included, once it has fenced it.
+    pub fn is_fenced_by_move(&self) -> bool {
+        let mut alarms = self.group.iter().flat_map(|group| &group.alarms);
+        alarms.any(Alarm::is_write_block)
+    }
+
+    /// Whether the spec asks for authentication, and yet any certificate can use all keys.
+    pub fn is_open_against_spec(&self) -> bool {
+        let recorded = self.last_status.auth.as_ref().map(|auth| auth.enabled);
+        self.desired.auth.is_enabled()
+            && self.auth_is_enabled().or(recorded) == Some(false)
+            && !self.is_closed()
     }
 
     /// Why this store cannot have the authentication that its spec asks for, whatever its accounts.

@@ -19,7 +19,6 @@ use crate::cluster::desired::names::Holder;
 use crate::cluster::view::{AccountsRead, Transport, View};
 use crate::cluster::wait::{Reason, first_few};
 use crate::crd::AuthMode;
-use crate::store::Alarm;
 use crate::store::accounts::{AccountChange, Accounts, CONFIRMATION_PREFIX};
 
 /// The most calls of one step, so that a pass stays short.
@@ -30,11 +29,7 @@ pub(super) fn plan(view: &View) -> Vec<Step> {
         return vec![Reason::AuthRefused.wait(why)];
     }
 
-    // A move compares this store with its copy, accounts included, once it has fenced it.
-    let Some(group) = view.group.as_ref().filter(|_| view.desired.replicas > 0) else {
-        return Vec::new();
-    };
-    if group.alarms.iter().any(Alarm::is_write_block) {
+    if view.group.is_none() || view.desired.replicas == 0 || view.is_fenced_by_move() {
         return Vec::new();
     }
 
@@ -67,7 +62,7 @@ fn wait_for_accounts(view: &View) -> Option<Step> {
             Reason::ReadingAccounts.wait(format!("cannot read the users and roles: {why}"))
         }
         AccountsRead::NoCertificate => Reason::WaitingForCertificate.wait(format!(
-            "spec.auth needs TLS, and a certificate with the common name root in Secret {secret}"
+            "waiting for a certificate with the common name root in Secret {secret}, for spec.auth"
         )),
         AccountsRead::NotAsked | AccountsRead::Found(_) => Reason::ReadingAccounts
             .wait("waiting for a healthy member, to read the users and roles"),
@@ -76,9 +71,16 @@ fn wait_for_accounts(view: &View) -> Option<Step> {
 
 fn enforce(view: &View, accounts: &Accounts) -> Vec<Step> {
     let objections = objections::all(view, accounts);
-    let is_refused = !objections.is_empty();
-    let mut steps =
-        Vec::from_iter(is_refused.then(|| Reason::AuthRefused.wait(first_few(&objections))));
+    let messages: Vec<String> = objections
+        .iter()
+        .map(|objection| objection.message.clone())
+        .collect();
+    let refusal = (!messages.is_empty()).then(|| Reason::AuthRefused.wait(first_few(&messages)));
+    let mut steps = Vec::from_iter(refusal);
+
+    // A closed store keeps a client without a user out as well, so an outage would gain nothing.
+    let is_outage = view.is_closed() && has_earlier_data(view);
+    let is_refused = (objections.iter()).any(|objection| !(is_outage && objection.lacks_user));
 
     // Somebody has disabled authentication. That is undone first, whatever else is wrong.
     if !accounts.enabled && was_in_force(view) && !view.is_closed() {
@@ -109,6 +111,11 @@ fn enforce(view: &View, accounts: &Accounts) -> Vec<Step> {
     steps
 }
 
+/// Whether the store was restored or has served, so that tenants wait for it.
+fn has_earlier_data(view: &View) -> bool {
+    view.in_place.epoch > 0 || view.desired.restore.is_some() || was_in_force(view)
+}
+
 /// Whether the clients were limited to their permissions when the store last answered.
 fn was_in_force(view: &View) -> bool {
     let recorded = view.last_status.auth.as_ref();
@@ -128,7 +135,7 @@ fn confirm(view: &View, accounts: &Accounts) -> Option<Step> {
     Some(Step::ConfirmAccounts(missing))
 }
 
-/// Deletes the confirmations that a restore has brought along from earlier stores.
+/// Deletes the confirmations that no pod needs, such as those that a restore has brought along.
 fn old_confirmations(view: &View, accounts: &Accounts) -> Vec<AccountChange> {
     let mut kept = needed_confirmations(view);
     kept.insert(view.confirmation());

@@ -5,16 +5,27 @@ use std::collections::BTreeSet;
 use crate::cluster::view::View;
 use crate::store::accounts::{Accounts, ROLE_PREFIX, ROOT};
 
-pub(super) fn all(view: &View, accounts: &Accounts) -> Vec<String> {
+pub(super) struct Objection {
+    pub(super) message: String,
+    /// The client can do nothing. Otherwise it may be able to do more than it should.
+    pub(super) lacks_user: bool,
+}
+
+pub(super) fn all(view: &View, accounts: &Accounts) -> Vec<Objection> {
     let clients = view.desired.auth.clients.iter();
     clients
         .filter(|(user, _)| *user != ROOT)
         .filter_map(|(user, permissions)| {
-            if permissions.is_empty() {
-                lockout(view, accounts, user)
+            let message = if permissions.is_empty() {
+                lockout(view, accounts, user)?
             } else {
-                clash(view, accounts, user)
-            }
+                clash(view, accounts, user)?
+            };
+            let lacks_user = accounts.users.get(user).is_none_or(BTreeSet::is_empty);
+            Some(Objection {
+                message,
+                lacks_user,
+            })
         })
         .collect()
 }
@@ -22,14 +33,15 @@ pub(super) fn all(view: &View, accounts: &Accounts) -> Vec<String> {
 /// A client without permissions needs a user that somebody else keeps.
 fn lockout(view: &View, accounts: &Accounts, user: &str) -> Option<String> {
     let problem = if view.manages_user(accounts, user) {
-        "would be locked out without permissions, so its user keeps the earlier ones"
+        "would be locked out without permissions, so its user keeps the earlier ones:"
     } else if accounts.users.get(user).is_none_or(BTreeSet::is_empty) {
-        "has neither permissions nor a user with a role, so authentication locks it out"
+        "has neither permissions nor a user with a role, so authentication locks it out: create \
+         that user,"
     } else {
         return None;
     };
     Some(format!(
-        "the client {user:?} {problem}: give it permissions in spec.clients, or remove it there"
+        "the client {user:?} {problem} give it permissions in spec.clients, or remove it there"
     ))
 }
 
