@@ -191,7 +191,9 @@ pub(crate) fn idle(store: &Store<'_>) -> Result<()> {
     let written = || {
         let status =
             store.call(AuthClient::new(store.connect()?).auth_status(pb::AuthStatusRequest {}))?;
-        anyhow::Ok((status.auth_revision, hundred::writes(store)?))
+        let mut lines = hundred::writes(store)?;
+        lines.push(format!("the accounts' revision {}", status.auth_revision));
+        anyhow::Ok(lines)
     };
 
     wait_for_passes(2.0)?;
@@ -199,6 +201,9 @@ pub(crate) fn idle(store: &Store<'_>) -> Result<()> {
     wait_for_passes(3.0)?;
     let mean = (passes("sum")? - seconds) / (passes("count")? - count);
     store.say(&format!("a pass takes {mean:.2} s"));
-    ensure!(written()? == before, "an idle store causes writes");
+
+    let mut new = written()?;
+    new.retain(|line| !before.contains(line));
+    ensure!(new.is_empty(), "an idle store causes writes: {new:#?}");
     Ok(())
 }
