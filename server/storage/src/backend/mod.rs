@@ -25,6 +25,7 @@ mod redb;
 mod sled;
 mod tally;
 
+pub(crate) use self::redb::{Unpacker, pack_uncompressed};
 pub use tally::Tally;
 pub(crate) use tally::{Digest, mix64};
 
@@ -38,12 +39,16 @@ pub struct Batch {
     pub ops: Vec<(Bytes, Option<Bytes>)>,
     /// The digests of deleted values that the caller has just read, by ascending key.
     known: Vec<(Bytes, Digest)>,
+    /// The packed form of records that are compressed already, by ascending key.
+    packed: Pairs,
 }
 
 impl From<Vec<(Bytes, Option<Bytes>)>> for Batch {
     fn from(ops: Vec<(Bytes, Option<Bytes>)>) -> Self {
-        let known = Vec::new();
-        Self { ops, known }
+        Self {
+            ops,
+            ..Self::default()
+        }
     }
 }
 
@@ -61,6 +66,19 @@ impl Batch {
     pub(crate) fn delete_known(&mut self, key: Bytes, digest: Digest) {
         self.known.push((key.clone(), digest));
         self.delete(key);
+    }
+
+    /// Offers the packed form of a record that this batch puts, so that the engine need not
+    /// compress it. The engine must have inherited its dictionary, and the keys must ascend.
+    pub(crate) fn offer_packed(&mut self, key: Bytes, packed: Bytes) {
+        self.packed.push((key, packed));
+    }
+
+    fn packed_form(&self, key: &[u8]) -> Option<&[u8]> {
+        let found = self
+            .packed
+            .binary_search_by_key(&key, |(offered, _)| &offered[..]);
+        found.ok().map(|index| &self.packed[index].1[..])
     }
 
     fn known_digest(&self, key: &[u8]) -> Option<Digest> {
@@ -160,9 +178,35 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
             .map(|(key, value)| (all.split_to(key), all.split_to(value)))
             .collect())
     }
+    /// Like [`Self::scan`], for revision records in their *packed* form: with a checksum, and
+    /// compressed if the engine stores them so.
+    fn scan_packed(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        bytes_max: usize,
+    ) -> Result<Pairs, StorageError> {
+        self.scan(start, end, bytes_max).map(pack_all_uncompressed)
+    }
+    /// The dictionaries of all records that have been written so far, oldest first.
+    fn dictionaries(&self) -> Result<Vec<Bytes>, StorageError> {
+        Ok(Vec::new())
+    }
+    /// Adds the next of another database's [`Self::dictionaries`] to a database that has no records
+    /// yet. An engine that does not compress ignores it.
+    fn inherit(&self, _dictionary: &[u8]) -> Result<(), StorageError> {
+        Ok(())
+    }
     fn size(&self) -> Result<EngineSize, StorageError>;
     /// The checksum of all stored pairs, to verify a full scan; None if the engine keeps none.
     fn tally(&self) -> Result<Option<Tally>, StorageError>;
+}
+
+fn pack_all_uncompressed(mut records: Pairs) -> Pairs {
+    for (key, record) in &mut records {
+        *record = pack_uncompressed(key, record);
+    }
+    records
 }
 
 /// A storage engine. Its name is the extension of the database's file or directory.

@@ -224,9 +224,16 @@ pub(super) struct RecordScan {
     next: Vec<u8>,
     end: Bytes,
     chunk: std::vec::IntoIter<(Bytes, Bytes)>,
-    /// Whether the records of a chunk share one allocation.
-    contiguous: bool,
+    reading: Reading,
     done: bool,
+}
+
+/// Which of the engine's scans reads a chunk.
+#[derive(Clone, Copy, Debug)]
+enum Reading {
+    Separate,
+    Contiguous,
+    Packed,
 }
 
 impl RecordScan {
@@ -236,7 +243,7 @@ impl RecordScan {
             next: Table::Key.key(&from.to_bytes()),
             end: record_key(Revision::new(until, 0)),
             chunk: Vec::new().into_iter(),
-            contiguous: false,
+            reading: Reading::Separate,
             done: from.main >= until,
         }
     }
@@ -244,17 +251,25 @@ impl RecordScan {
     /// Uses one allocation per chunk, for callers that do not keep the records.
     pub(super) fn contiguous(self) -> Self {
         Self {
-            contiguous: true,
+            reading: Reading::Contiguous,
+            ..self
+        }
+    }
+
+    /// Leaves the records packed, for another database.
+    pub(super) fn packed(self) -> Self {
+        Self {
+            reading: Reading::Packed,
             ..self
         }
     }
 
     fn read(&self) -> Result<Pairs, StorageError> {
         let (start, end) = (&self.next, &self.end);
-        if self.contiguous {
-            self.engine.scan_contiguous(start, end, SCAN_CHUNK_BYTES)
-        } else {
-            self.engine.scan(start, end, SCAN_CHUNK_BYTES)
+        match self.reading {
+            Reading::Separate => self.engine.scan(start, end, SCAN_CHUNK_BYTES),
+            Reading::Contiguous => self.engine.scan_contiguous(start, end, SCAN_CHUNK_BYTES),
+            Reading::Packed => self.engine.scan_packed(start, end, SCAN_CHUNK_BYTES),
         }
     }
 }

@@ -31,11 +31,16 @@ use crate::committer::{decode_position, encode_position};
 use crate::disk_waits;
 use crate::error::StorageError;
 use crate::index_file;
+use crate::mvcc::bulk_load::BulkLoader;
 use crate::mvcc::pages::Pages;
-use crate::mvcc::restore::{self, BulkLoader, SMALL_BATCH_BYTES};
+use crate::mvcc::restore;
+use crate::mvcc::snapshot::Form;
 use crate::mvcc::store::{Shared, Store};
 use crate::schema::{Table, meta};
 use crate::space;
+
+/// Batches are small, because the syncs of a running member queue behind each one.
+const BATCH_BYTES: usize = 512 << 10;
 
 /// The Raft state at which a snapshot was taken.
 #[derive(Clone, Debug)]
@@ -83,8 +88,8 @@ const RECEIVED: &str = "received";
 impl Store {
     /// Starts to receive a snapshot page by page; pages without records go into `file`. Fails while
     /// another snapshot is in progress. Blocking.
-    pub fn receive_pages(&self, file: &Path) -> Result<IncomingSnapshot, StorageError> {
-        let mut receiving = self.receive(file)?;
+    pub fn receive_pages(&self, file: &Path, form: Form) -> Result<IncomingSnapshot, StorageError> {
+        let mut receiving = self.begin_receiving(file, form)?;
         if let Some((receiver, _)) = &mut receiving.parts {
             receiver.skip_metas();
         }
@@ -93,6 +98,10 @@ impl Store {
 
     /// Like [`Self::receive_pages`], for a snapshot sent as a plain file.
     pub fn receive(&self, file: &Path) -> Result<IncomingSnapshot, StorageError> {
+        self.begin_receiving(file, Form::Plain)
+    }
+
+    fn begin_receiving(&self, file: &Path, form: Form) -> Result<IncomingSnapshot, StorageError> {
         let options = &self.shared.options;
         let permit = ReceivePermit::take(&self.shared.is_receiving).ok_or_else(|| {
             StorageError::Refused {
@@ -111,7 +120,7 @@ impl Store {
         Ok(IncomingSnapshot {
             parts: Some((
                 PageReceiver::new(file)?,
-                BulkLoader::open(kind, &database, SMALL_BATCH_BYTES)?,
+                BulkLoader::open(kind, &database, BATCH_BYTES, form)?,
             )),
             kind,
             file: file.to_owned(),
@@ -242,6 +251,7 @@ impl IncomingSnapshot {
                 receiver.write_records(bytes, &mut |key, value| loader.record(path, key, value))
             }
             Pages::Metas(bytes) => receiver.write_metas(bytes),
+            Pages::Dictionary(bytes) => loader.inherit(&self.file, bytes),
         }
     }
 

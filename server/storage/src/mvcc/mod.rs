@@ -5,6 +5,7 @@
 //!
 //! etcd: server/storage/mvcc.
 
+mod bulk_load;
 mod compact;
 mod completeness;
 mod cursor;
@@ -39,7 +40,7 @@ pub use pacing::Hurry;
 pub use pages::{PageStream, Pages};
 pub use read::is_worth_caching;
 pub use restore::{RestoreOptions, RestoreReport, restore, restore_with_progress};
-pub use snapshot::SnapshotStream;
+pub use snapshot::{Form, SnapshotStream};
 pub use store::{
     Committed, Compaction, DefragPhase, DefragProgress, DefragReport, Event, EventKind, HashKv,
     IncomingSnapshot, InstallOptions, Pace, RangeOptions, RangeResult, Sizes, Span, Store,

@@ -3,7 +3,7 @@
 //!     pin -> pages as they fill, tagged as records or other -> the meta pages
 //!
 //! The pages form the same file as in `snapshot.rs`, but its size is unknown until the end and it
-//! has no SHA-256. The transport checksums each chunk.
+//! has no SHA-256. The transport checksums each chunk. The records in the pages may be packed.
 //!
 //! Promises: those of `snapshot.rs`. The meta pages are sent only if every indexed record was read,
 //! and the file is invalid without them.
@@ -17,7 +17,7 @@ use bytes::{Bytes, BytesMut};
 use crate::LogPosition;
 use crate::bolt::Writer;
 use crate::error::StorageError;
-use crate::mvcc::snapshot::{Entries, Pinned, Step, split_chunk};
+use crate::mvcc::snapshot::{Entries, Form, Pinned, Step, split_chunk};
 use crate::mvcc::store::Store;
 
 /// A stream of snapshot pages. Blocking; may be dropped at any time.
@@ -46,13 +46,15 @@ pub enum Pages {
     Records(Bytes),
     Other(Bytes),
     Metas(Bytes),
+    /// No part of the file: a dictionary of packed records, all of which come later.
+    Dictionary(Bytes),
 }
 
 impl Store {
     /// Starts a page stream of the newest state. Blocks briefly.
-    pub fn pages(&self) -> Result<PageStream, StorageError> {
+    pub fn pages(&self, form: Form) -> Result<PageStream, StorageError> {
         let pinned = Pinned::new(&self.shared)?;
-        let entries = Entries::new(&self.shared, pinned);
+        let entries = Entries::new(&self.shared, pinned, form);
         Ok(PageStream {
             entries,
             stage: Stage::Writing(Box::new(Writer::without_plan())),
@@ -82,6 +84,9 @@ impl PageStream {
     pub fn next_pages(&mut self, bytes_max: usize) -> Result<Option<Pages>, StorageError> {
         let bytes_max = bytes_max.max(1);
         loop {
+            if let Some(dictionary) = self.entries.next_dictionary() {
+                return Ok(Some(Pages::Dictionary(dictionary)));
+            }
             match &mut self.stage {
                 Stage::Writing(writer) => {
                     let ready = writer.out_mut();

@@ -1,4 +1,4 @@
-//! Builds a database from a snapshot file written by etcd or Ballast.
+//! Builds a database from a snapshot file written by etcd or Ballast, or from an open store.
 //!
 //!     key, lease, auth*                copied unchanged
 //!     alarm                            kept only for members of the new cluster
@@ -17,29 +17,28 @@
 //! etcd: Restore in etcdutl/snapshot/v3_snapshot.go, and its way of bumping the revision.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use ballast_api::etcdserverpb::{AlarmMember, Member};
 use bytes::Bytes;
 use prost::Message;
 
 use crate::backend::current::{self, Name};
-use crate::backend::{Batch, Engine, EngineKind, contents};
+use crate::backend::{EngineKind, contents};
 use crate::bolt::check::Share;
 use crate::bolt::etcd::{self, MetaEntry};
 use crate::bolt::{BoltFile, Bucket, StreamedLeaves, Value, check};
 use crate::error::StorageError;
-use crate::index_file::{self, IndexFile};
-use crate::record::Entry;
+use crate::index_file;
+use crate::mvcc::bulk_load::BulkLoader;
+use crate::mvcc::snapshot::{Entries, Form, Item, Pinned};
+use crate::mvcc::store::Store;
 use crate::revision::Revision;
 use crate::schema::{Table, declared_format, meta};
 
-/// Batches are large, because sled syncs each one.
-const BATCH_BYTES: usize = 8 << 20;
-/// The batch size in a running member, where other syncs queue behind each batch.
-pub(super) const SMALL_BATCH_BYTES: usize = 512 << 10;
-/// The engine's cache during the load holds so many batches.
-const CACHED_BATCHES: u64 = 8;
+/// A restore must fit into the memory of the smallest member.
+const REDB_BATCH_BYTES: usize = 1 << 20;
+/// These are large, because sled syncs each batch.
+const SLED_BATCH_BYTES: usize = 8 << 20;
 
 /// The identity and settings of the restored member.
 #[derive(Clone, Debug, Default)]
@@ -90,6 +89,49 @@ pub fn restore_with_progress(
 ) -> Result<RestoreReport, StorageError> {
     let share = Share::after_check(file)?;
     check_buckets(file)?;
+    build(file.path(), dir, options, Form::Plain, |restore| {
+        restore.buckets(file, &mut |key, value| advance(share.of(key, value)))
+    })
+}
+
+impl Store {
+    /// Gives the same data as [`restore`] of a snapshot of this store, without that file. The new
+    /// database inherits the dictionaries. `advance` gets parts of about [`Self::data_bytes`].
+    pub fn restore_into(
+        &self,
+        dir: &Path,
+        options: &RestoreOptions,
+        advance: &mut dyn FnMut(u64),
+    ) -> Result<RestoreReport, StorageError> {
+        let source = self.database_path();
+        let mut entries = Entries::new(&self.shared, Pinned::new(&self.shared)?, Form::Packed);
+
+        build(&source, dir, options, Form::Packed, |restore| {
+            let mut bucket = "";
+            while let Some(item) = entries.next_item()? {
+                let loaded_before = restore.loader.bytes;
+                match item {
+                    Item::Bucket(name) => bucket = name,
+                    Item::Entry { key, value } => restore.entry(bucket.as_bytes(), &key, value)?,
+                }
+                while let Some(dictionary) = entries.next_dictionary() {
+                    restore.loader.inherit(&source, &dictionary)?;
+                }
+                advance(restore.loader.bytes - loaded_before);
+            }
+            Ok(())
+        })
+    }
+}
+
+/// Creates a database in `dir`, has `fill` load it from `source`, and publishes it.
+fn build(
+    source: &Path,
+    dir: &Path,
+    options: &RestoreOptions,
+    form: Form,
+    fill: impl FnOnce(&mut Restore<'_>) -> Result<(), StorageError>,
+) -> Result<RestoreReport, StorageError> {
     crate::dirs::make(dir, 0o700)?;
     if let current::Found::Database(_) = current::recover(dir)? {
         return Err(StorageError::Refused {
@@ -97,91 +139,21 @@ pub fn restore_with_progress(
             why: "it holds a database already".to_owned(),
         });
     }
+
     let name = Name::first(options.engine);
     let database = name.unpublished_path(dir);
-    let loader = BulkLoader::open(name.kind, &database, BATCH_BYTES)?;
-    let mut restore = Restore::new(file, loader, options);
-    restore.buckets(&mut |key, value| advance(share.of(key, value)))?;
+    let batch_bytes = match name.kind {
+        EngineKind::Redb => REDB_BATCH_BYTES,
+        EngineKind::Sled => SLED_BATCH_BYTES,
+    };
+    let loader = BulkLoader::open(name.kind, &database, batch_bytes, form)?;
+    let mut restore = Restore::new(source, loader, options);
+    fill(&mut restore)?;
     let report = restore.finish(Vec::new())?;
+
     index_file::rename(&database, &name.path(dir));
     current::publish(dir, name)?.finish()?;
     Ok(report)
-}
-
-/// Loads a new database in batches, and writes its index file.
-#[derive(Debug)]
-pub(super) struct BulkLoader {
-    engine: Arc<dyn Engine>,
-    format: u64,
-    batch: Batch,
-    batch_bytes: usize,
-    batch_bytes_max: usize,
-    index: IndexFile,
-    /// The revision of the last record.
-    last: Revision,
-    records: u64,
-}
-
-impl BulkLoader {
-    /// Creates the database.
-    pub(super) fn open(
-        kind: EngineKind,
-        path: &Path,
-        batch_bytes_max: usize,
-    ) -> Result<Self, StorageError> {
-        Ok(Self {
-            engine: kind.create_for_bulk_load(path, CACHED_BATCHES * batch_bytes_max as u64)?,
-            format: kind.format(),
-            batch: Batch::default(),
-            batch_bytes: 0,
-            batch_bytes_max,
-            index: IndexFile::create(path),
-            last: Revision::default(),
-            records: 0,
-        })
-    }
-
-    fn put(&mut self, table: Table, key: &[u8], value: Bytes) -> Result<(), StorageError> {
-        self.batch_bytes += key.len() + value.len();
-        self.batch.put(table.key(key), value);
-        if self.batch_bytes >= self.batch_bytes_max {
-            let batch = std::mem::take(&mut self.batch);
-            self.engine.write_unpublished(&batch)?;
-            self.batch_bytes = 0;
-        }
-        Ok(())
-    }
-
-    /// Validates and adds a record. Records must ascend. `path` names their source in errors.
-    pub(super) fn record(
-        &mut self,
-        path: &Path,
-        key: &Bytes,
-        value: Bytes,
-    ) -> Result<(), StorageError> {
-        let damaged = |what: String| StorageError::DamagedRecord {
-            path: path.to_owned(),
-            record: key.escape_ascii().to_string(),
-            what,
-        };
-        let Some((revision, _)) = Revision::from_bytes(key) else {
-            return Err(damaged("its key is not a revision".to_owned()));
-        };
-        if self.records > 0 && revision <= self.last {
-            return Err(damaged("it is out of order".to_owned()));
-        }
-        self.index.add(&Entry::of(key, &value, path)?);
-        self.last = revision;
-        self.records += 1;
-        self.put(Table::Key, key, value)
-    }
-
-    /// Syncs the database, after which it may be published.
-    fn finish(mut self) -> Result<(), StorageError> {
-        self.engine.write(&self.batch)?;
-        self.index.flush();
-        Ok(())
-    }
 }
 
 /// Completes an unpublished database from a snapshot of the same cluster, keeping its members and
@@ -197,10 +169,10 @@ pub(super) fn complete_install(
     }
     check_buckets(file)?;
     let options = RestoreOptions::default();
-    let mut restore = Restore::new(file, loader, &options);
+    let mut restore = Restore::new(file.path(), loader, &options);
     restore.keeps_members = true;
     restore.streamed = Some(streamed).filter(|streamed| streamed.count > 0);
-    restore.buckets(&mut |_, _| ())?;
+    restore.buckets(file, &mut |_, _| ())?;
     restore.finish(more)
 }
 
@@ -216,11 +188,16 @@ fn check_buckets(file: &BoltFile) -> Result<(), StorageError> {
     Ok(())
 }
 
+fn lists_members(bucket: &[u8]) -> bool {
+    bucket == etcd::MEMBERS.as_bytes() || bucket == etcd::MEMBERS_REMOVED.as_bytes()
+}
+
 /// Is told the key and the value of each record that is loaded.
 type OnRecord<'a> = &'a mut dyn FnMut(&[u8], &[u8]);
 
 struct Restore<'a> {
-    file: &'a BoltFile,
+    /// The snapshot or database that is read, for errors.
+    source: &'a Path,
     loader: BulkLoader,
     options: &'a RestoreOptions,
     /// Leaves whose records are already loaded.
@@ -233,9 +210,9 @@ struct Restore<'a> {
 }
 
 impl<'a> Restore<'a> {
-    fn new(file: &'a BoltFile, loader: BulkLoader, options: &'a RestoreOptions) -> Self {
+    fn new(source: &'a Path, loader: BulkLoader, options: &'a RestoreOptions) -> Self {
         Self {
-            file,
+            source,
             loader,
             options,
             streamed: None,
@@ -246,81 +223,90 @@ impl<'a> Restore<'a> {
         }
     }
 
-    fn buckets(&mut self, on_record: OnRecord<'_>) -> Result<(), StorageError> {
-        let mut buckets = self.file.cursor(&self.file.root());
+    fn buckets(&mut self, file: &BoltFile, on_record: OnRecord<'_>) -> Result<(), StorageError> {
+        let mut buckets = file.cursor(&file.root());
         while let Some((name, value)) = buckets.next()? {
-            let Value::Bucket(bucket) = value else {
-                self.unknown(name.escape_ascii().to_string())?;
-                continue;
-            };
-            self.bucket(&name, &bucket, on_record)?;
+            match value {
+                Value::Bucket(bucket) if etcd::BUCKETS.iter().any(|known| name == known) => {
+                    self.bucket(file, &name, &bucket, on_record)?;
+                }
+                _ => self.unknown(name.escape_ascii().to_string())?,
+            }
         }
         Ok(())
     }
 
     fn bucket(
         &mut self,
+        file: &BoltFile,
         name: &Bytes,
         bucket: &Bucket,
         on_record: OnRecord<'_>,
     ) -> Result<(), StorageError> {
-        if name == etcd::MEMBERS || name == etcd::MEMBERS_REMOVED {
-            return if self.keeps_members {
-                self.members(name, bucket)
-            } else {
-                Ok(())
-            };
+        if lists_members(name) && !self.keeps_members {
+            return Ok(());
         }
-        let table = etcd::table_of(name);
-        if table.is_none() && name != etcd::META && name != etcd::CLUSTER {
-            return self.unknown(name.escape_ascii().to_string());
-        }
-        if table == Some(Table::Key)
+        let has_records = name == etcd::KEY;
+        if has_records
             && let Some(streamed) = self.streamed
-            && let Some(has_all) = self.file.has_leaves(bucket, streamed)?
+            && let Some(has_all) = file.has_leaves(bucket, streamed)?
         {
-            let missing = || {
-                self.file
-                    .damaged(0, "streamed records do not match the file's branches")
-            };
+            let missing = || self.damaged("streamed records do not match the file's branches");
             return if has_all { Ok(()) } else { Err(missing()) };
         }
-        let mut entries = self.file.cursor(bucket);
+
+        let mut entries = file.cursor(bucket);
         while let Some((key, value)) = entries.next()? {
-            let unknown = || format!("{}/{}", name.escape_ascii(), key.escape_ascii());
             let Value::Bytes(value) = value else {
-                self.unknown(unknown())?;
+                self.unknown_entry(name, &key)?;
                 continue;
             };
-            match table {
-                Some(Table::Key) => {
-                    on_record(&key, &value);
-                    self.loader.record(self.file.path(), &key, value)?;
-                }
-                Some(Table::Alarm) if !self.keeps_members => self.alarm(&key, value)?,
-                Some(Table::Auth) if etcd::enables_auth(name, &key, &value) => {
-                    self.report.auth_enabled = !self.options.disable_auth;
-                    let enabled = vec![u8::from(self.report.auth_enabled)];
-                    self.put(Table::Auth, &key, enabled.into())?;
-                }
-                Some(table) => {
-                    self.report.leases += u64::from(table == Table::Lease);
-                    self.put(table, &key, value)?;
-                }
-                None if name == etcd::META => self.meta(&key, &value)?,
-                None if etcd::is_cluster_version(&key) => {
-                    self.put(Table::Meta, meta::CLUSTER_VERSION, value)?;
-                }
-                // A downgrade belongs to its cluster, so a restore drops it.
-                None if etcd::is_downgrade(&key) => {
-                    if self.keeps_members {
-                        self.put(Table::Meta, meta::DOWNGRADE, value)?;
-                    }
-                }
-                None => self.unknown(unknown())?,
+            if has_records {
+                on_record(&key, &value);
             }
+            self.entry(name, &key, value)?;
         }
         Ok(())
+    }
+
+    /// Loads an entry of one of etcd's buckets.
+    fn entry(&mut self, bucket: &[u8], key: &Bytes, value: Bytes) -> Result<(), StorageError> {
+        match etcd::table_of(bucket) {
+            Some(Table::Key) => self.loader.record(self.source, key, value),
+            Some(Table::Alarm) if !self.keeps_members => self.alarm(key, value),
+            Some(Table::Auth) if etcd::enables_auth(bucket, key, &value) => {
+                self.report.auth_enabled = !self.options.disable_auth;
+                let enabled = vec![u8::from(self.report.auth_enabled)];
+                self.put(Table::Auth, key, enabled.into())
+            }
+            Some(table) => {
+                self.report.leases += u64::from(table == Table::Lease);
+                self.put(table, key, value)
+            }
+            None if bucket == etcd::META.as_bytes() => self.meta(key, &value),
+            // The members and a downgrade belong to their cluster, so a restore drops them.
+            None if (lists_members(bucket) || etcd::is_downgrade(key)) && !self.keeps_members => {
+                Ok(())
+            }
+            None if lists_members(bucket) => self.member(bucket, key, &value),
+            None if etcd::is_downgrade(key) => self.put(Table::Meta, meta::DOWNGRADE, value),
+            None if etcd::is_cluster_version(key) => {
+                self.put(Table::Meta, meta::CLUSTER_VERSION, value)
+            }
+            None => self.unknown_entry(bucket, key),
+        }
+    }
+
+    fn damaged(&self, what: impl Into<String>) -> StorageError {
+        StorageError::Damaged {
+            path: self.source.to_owned(),
+            offset: 0,
+            what: what.into(),
+        }
+    }
+
+    fn unknown_entry(&mut self, bucket: &[u8], key: &[u8]) -> Result<(), StorageError> {
+        self.unknown(format!("{}/{}", bucket.escape_ascii(), key.escape_ascii()))
     }
 
     /// Refuses the snapshot, unless the caller has chosen to do without what this release does not
@@ -328,7 +314,7 @@ impl<'a> Restore<'a> {
     fn unknown(&mut self, name: String) -> Result<(), StorageError> {
         if !self.options.skip_unknown {
             let what = format!("the bucket or entry {name}");
-            return Err(StorageError::newer(self.file.path(), &what));
+            return Err(StorageError::newer(self.source, &what));
         }
         self.report.unknown.push(name);
         Ok(())
@@ -337,7 +323,7 @@ impl<'a> Restore<'a> {
     /// Drops an alarm whose member is not in the new cluster: it would block writes for no reason.
     fn alarm(&mut self, key: &[u8], value: Bytes) -> Result<(), StorageError> {
         let alarm = AlarmMember::decode(key)
-            .map_err(|error| self.file.damaged(0, format!("invalid alarm: {error}")))?;
+            .map_err(|error| self.damaged(format!("invalid alarm: {error}")))?;
         let members = &self.options.members;
         if members.iter().any(|member| member.id == alarm.member_id) {
             return self.put(Table::Alarm, key, value);
@@ -346,45 +332,33 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
-    fn members(&mut self, name: &Bytes, bucket: &Bucket) -> Result<(), StorageError> {
-        let mut entries = self.file.cursor(bucket);
-        while let Some((key, value)) = entries.next()? {
-            let Value::Bytes(value) = value else {
-                let unknown = format!("{}/{}", name.escape_ascii(), key.escape_ascii());
-                self.unknown(unknown)?;
-                continue;
-            };
-            if name == etcd::MEMBERS {
-                let member = etcd::member(&value).map_err(|what| self.file.damaged(0, what))?;
-                for field in etcd::unknown_member_fields(&value) {
-                    self.unknown(format!("{}/{:x}/{field}", etcd::MEMBERS, member.id))?;
-                }
-                let bytes = member.encode_to_vec().into();
-                self.put(Table::Member, &member.id.to_be_bytes(), bytes)?;
-            } else {
-                let id = etcd::removed_id(&key).map_err(|what| self.file.damaged(0, what))?;
-                self.put(Table::MemberRemoved, &id.to_be_bytes(), Bytes::new())?;
-            }
+    fn member(&mut self, bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(), StorageError> {
+        if bucket == etcd::MEMBERS_REMOVED.as_bytes() {
+            let id = etcd::removed_id(key).map_err(|what| self.damaged(what))?;
+            return self.put(Table::MemberRemoved, &id.to_be_bytes(), Bytes::new());
         }
-        Ok(())
+
+        let member = etcd::member(value).map_err(|what| self.damaged(what))?;
+        for field in etcd::unknown_member_fields(value) {
+            self.unknown(format!("{}/{:x}/{field}", etcd::MEMBERS, member.id))?;
+        }
+        let bytes = member.encode_to_vec().into();
+        self.put(Table::Member, &member.id.to_be_bytes(), bytes)
     }
 
     fn meta(&mut self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
-        let entry = etcd::meta_entry(key, value).map_err(|what| self.file.damaged(0, what))?;
+        let entry = etcd::meta_entry(key, value).map_err(|what| self.damaged(what))?;
         match entry {
             MetaEntry::ScheduledCompact(revision) => self.scheduled = revision,
             MetaEntry::FinishedCompact(revision) => self.finished = revision,
             MetaEntry::Replaced => {}
-            MetaEntry::Unknown => {
-                let unknown = format!("{}/{}", etcd::META, key.escape_ascii());
-                self.unknown(unknown)?;
-            }
+            MetaEntry::Unknown => self.unknown_entry(etcd::META.as_bytes(), key)?,
         }
         Ok(())
     }
 
     fn put(&mut self, table: Table, key: &[u8], value: Bytes) -> Result<(), StorageError> {
-        contents::refuse_unknown_field(&table.key(key), &value, self.file.path())?;
+        contents::refuse_unknown_field(&table.key(key), &value, self.source)?;
         self.loader.put(table, key, value)
     }
 
@@ -405,13 +379,13 @@ impl<'a> Restore<'a> {
                 .ok()
                 .and_then(|bump| revision.checked_add(bump))
                 .ok_or_else(|| StorageError::Refused {
-                    path: self.file.path().to_owned(),
+                    path: self.source.to_owned(),
                     why: format!("bumping revision {revision} would overflow"),
                 })?;
             // Write an empty record as etcdutl does, so that HashKV matches an etcd restored from
             // the same file.
             let key = Bytes::copy_from_slice(&Revision::new(revision, 0).to_bytes());
-            self.loader.record(self.file.path(), &key, Bytes::new())?;
+            self.loader.plain_record(self.source, &key, Bytes::new())?;
             self.scheduled = revision;
         }
         let be = |number: i64| Bytes::copy_from_slice(&number.to_be_bytes());

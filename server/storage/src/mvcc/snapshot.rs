@@ -21,6 +21,7 @@ use bytes::{Bytes, BytesMut};
 use prost::Message;
 
 use crate::LogPosition;
+use crate::backend::pack_uncompressed;
 use crate::background::{self, Priority};
 use crate::bolt::{Plan, Planner, Sha256, WriteError, Writer, etcd};
 use crate::committer::PendingRecord;
@@ -69,7 +70,7 @@ impl Store {
         };
         Ok(Some(SnapshotStream {
             size: plan.file_len(),
-            entries: Entries::new(shared, pinned),
+            entries: Entries::new(shared, pinned, Form::Plain),
             stage: Stage::Writing(Box::new(Writer::new(plan))),
             hash: Some(Sha256::start()),
         }))
@@ -204,13 +205,23 @@ fn failed(shared: &Shared, error: &WriteError) -> StorageError {
     StorageError::engine("snapshot", &shared.options.dir, Cause::Other, error)
 }
 
-/// Feeds the file's buckets and entries to a writer, one at a time.
+/// The form in which records travel from one database to another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    /// As in etcd's file.
+    Plain,
+    /// As they are stored, after their dictionaries. Neither side has to compress them.
+    Packed,
+}
+
+/// Yields the file's buckets and entries, one at a time.
 #[derive(Debug)]
 pub(super) struct Entries {
     shared: Arc<Shared>,
     pinned: Pinned,
     buckets: std::vec::IntoIter<etcd::SmallBucket>,
     feed: Feed,
+    form: Form,
     completeness: CompletenessCheck,
 }
 
@@ -219,6 +230,17 @@ pub(super) struct Entries {
 enum Feed {
     Entries(std::vec::IntoIter<(Bytes, Bytes)>),
     Records(Box<Records>),
+}
+
+/// The next part of the file.
+#[derive(Debug)]
+pub(super) enum Item {
+    /// The entries that follow belong to the bucket of this name.
+    Bucket(&'static str),
+    Entry {
+        key: Bytes,
+        value: Bytes,
+    },
 }
 
 /// What one step passed to the writer.
@@ -234,8 +256,9 @@ pub(super) enum Step {
 }
 
 impl Entries {
-    pub(super) fn new(shared: &Arc<Shared>, mut pinned: Pinned) -> Self {
+    pub(super) fn new(shared: &Arc<Shared>, mut pinned: Pinned, form: Form) -> Self {
         Self {
+            form,
             shared: Arc::clone(shared),
             buckets: std::mem::take(&mut pinned.buckets).into_iter(),
             completeness: CompletenessCheck::new(
@@ -248,31 +271,50 @@ impl Entries {
         }
     }
 
-    /// Writes one entry or starts the next bucket. At the end, checks that no record was missing.
-    pub(super) fn step(&mut self, writer: &mut Writer) -> Result<Step, StorageError> {
+    /// Returns None at the end, after checking that no record was missing.
+    pub(super) fn next_item(&mut self) -> Result<Option<Item>, StorageError> {
         let entry = match &mut self.feed {
             Feed::Entries(entries) => entries.next(),
             Feed::Records(records) => records.next(&self.shared, &mut self.completeness)?,
         };
-        let failed = |error| failed(&self.shared, &error);
         if let Some((key, value)) = entry {
-            writer.entry(key, value).map_err(failed)?;
-            return Ok(Step::Entry);
+            return Ok(Some(Item::Entry { key, value }));
         }
+
         let Some((name, entries)) = self.buckets.next() else {
             self.check_complete()?;
-            return Ok(Step::End);
+            return Ok(None);
         };
-        let has_records = name == etcd::KEY;
-        self.feed = if has_records {
+        self.feed = if name == etcd::KEY {
             let revision = self.pinned.keyspace.revision;
-            Feed::Records(Box::new(Records::new(&self.shared, revision)))
+            Feed::Records(Box::new(Records::new(&self.shared, revision, self.form)?))
         } else {
             Feed::Entries(entries.into_iter())
         };
-        let name = Bytes::from_static(name.as_bytes());
-        writer.begin_bucket(name).map_err(failed)?;
-        Ok(Step::Bucket { has_records })
+        Ok(Some(Item::Bucket(name)))
+    }
+
+    /// The next dictionary of packed records. They are known once the records' bucket has begun.
+    pub(super) fn next_dictionary(&mut self) -> Option<Bytes> {
+        match &mut self.feed {
+            Feed::Entries(_) => None,
+            Feed::Records(records) => records.dictionaries.next(),
+        }
+    }
+
+    /// Passes the next item to `writer`.
+    pub(super) fn step(&mut self, writer: &mut Writer) -> Result<Step, StorageError> {
+        let written = match self.next_item()? {
+            Some(Item::Entry { key, value }) => writer.entry(key, value).map(|()| Step::Entry),
+            Some(Item::Bucket(name)) => {
+                let has_records = name == etcd::KEY;
+                writer
+                    .begin_bucket(name.into())
+                    .map(|()| Step::Bucket { has_records })
+            }
+            None => Ok(Step::End),
+        };
+        written.map_err(|error| self.failed(&error))
     }
 
     /// Stops the store if a record was missing: the snapshot would otherwise look complete.
@@ -389,21 +431,34 @@ pub(super) fn split_chunk(ready: &mut BytesMut, bytes_max: usize) -> Bytes {
     bytes
 }
 
-/// All records up to a revision, ascending, in etcd's encoding.
+/// All records up to a revision, ascending.
 #[derive(Debug)]
 struct Records {
+    form: Form,
+    dictionaries: std::vec::IntoIter<Bytes>,
     written: RecordScan,
     pending: std::vec::IntoIter<PendingRecord>,
 }
 
 impl Records {
-    fn new(shared: &Shared, revision: i64) -> Self {
+    fn new(shared: &Shared, revision: i64, form: Form) -> Result<Self, StorageError> {
         let from = Revision::default();
         let (pending, until) = shared.pending_records(from, revision);
-        Self {
-            written: RecordScan::new(shared.committer.engine(), from, until).contiguous(),
+
+        // The dictionaries are read last, so that they cover every record that is not pending. They
+        // come from the engine of the scan, because a defragmentation brings others.
+        let engine = shared.committer.engine();
+        let scan = RecordScan::new(Arc::clone(&engine), from, until);
+        let (written, dictionaries) = match form {
+            Form::Plain => (scan.contiguous(), Vec::new()),
+            Form::Packed => (scan.packed(), engine.dictionaries()?),
+        };
+        Ok(Self {
+            form,
+            dictionaries: dictionaries.into_iter(),
+            written,
             pending: pending.into_iter(),
-        }
+        })
     }
 
     fn next(
@@ -422,7 +477,12 @@ impl Records {
             if record.tombstone {
                 key.push(b't');
             }
-            (key.into(), record.kv.encode_to_vec().into())
+            let encoded = record.kv.encode_to_vec();
+            let value = match self.form {
+                Form::Plain => encoded.into(),
+                Form::Packed => pack_uncompressed(&Table::Key.key(&key), &encoded),
+            };
+            (key.into(), value)
         }))
     }
 }

@@ -15,6 +15,7 @@ mod engine;
 mod entries;
 mod format;
 mod model;
+mod packed;
 mod race;
 mod snapshot;
 mod stall;

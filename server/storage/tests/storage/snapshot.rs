@@ -9,15 +9,15 @@ use ballast_api::etcdserverpb::Member;
 use ballast_storage::backend::EngineKind;
 use ballast_storage::bolt::{BoltFile, Planner, Trailer, Writer, check, status, verify_trailer};
 use ballast_storage::mvcc::{
-    HashKv, IncomingSnapshot, InstallOptions, Pace, Pages, RangeOptions, RestoreOptions, Store,
-    StoreOptions, WriteTxn, restore,
+    Form, HashKv, IncomingSnapshot, InstallOptions, Pace, Pages, RangeOptions, RestoreOptions,
+    Store, StoreOptions, WriteTxn, restore,
 };
 use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, ReadError, StorageError};
 use bytes::Bytes;
 use prost::Message;
 
-fn open(kind: EngineKind, dir: &Path) -> Arc<Store> {
+pub(crate) fn open(kind: EngineKind, dir: &Path) -> Arc<Store> {
     Store::open(StoreOptions {
         dir: dir.to_owned(),
         engine: kind,
@@ -32,13 +32,13 @@ fn open(kind: EngineKind, dir: &Path) -> Arc<Store> {
 }
 
 /// Applies entries to a store with consecutive log indexes.
-struct Log {
+pub(crate) struct Log {
     store: Arc<Store>,
     index: u64,
 }
 
 impl Log {
-    fn new(store: &Arc<Store>) -> Self {
+    pub(crate) fn new(store: &Arc<Store>) -> Self {
         Self {
             index: store.applied().index,
             store: Arc::clone(store),
@@ -58,23 +58,23 @@ impl Log {
         out
     }
 
-    fn put(&mut self, key: &str, value: &[u8], lease: i64) {
+    pub(crate) fn put(&mut self, key: &str, value: &[u8], lease: i64) {
         let (key, value) = (Bytes::from(key.to_owned()), Bytes::copy_from_slice(value));
         self.entry(|txn| txn.put(key, value, lease).unwrap());
     }
 
-    fn delete(&mut self, key: &str) {
+    pub(crate) fn delete(&mut self, key: &str) {
         self.entry(|txn| txn.delete_range(key.as_bytes(), b"").unwrap());
     }
 
-    fn compact(&mut self, revision: i64) {
+    pub(crate) fn compact(&mut self, revision: i64) {
         let compaction = self.entry(|txn| txn.compact(revision)).unwrap();
         compaction.wait().unwrap();
     }
 }
 
 /// Writes values of all sizes, deletes, a lease, a member and a user, and compacts part of them.
-fn fill(store: &Arc<Store>) -> Log {
+pub(crate) fn fill(store: &Arc<Store>) -> Log {
     let mut log = Log::new(store);
     for i in 0..2_000_usize {
         let value = vec![b'v'; i % 90 + usize::from(i % 500 == 7) * 20_000];
@@ -123,7 +123,7 @@ fn member(id: u64) -> Member {
 }
 
 /// Saves a snapshot as a client would. Returns its size without the hash.
-fn save(store: &Store, path: &Path, chunk_bytes: usize) -> u64 {
+pub(crate) fn save(store: &Store, path: &Path, chunk_bytes: usize) -> u64 {
     let mut stream = store.snapshot(&|| true).unwrap().unwrap();
     let mut file = Vec::new();
     let mut last = 0;
@@ -137,7 +137,7 @@ fn save(store: &Store, path: &Path, chunk_bytes: usize) -> u64 {
     stream.size()
 }
 
-fn options(engine: EngineKind, bump: u64) -> RestoreOptions {
+pub(crate) fn options(engine: EngineKind, bump: u64) -> RestoreOptions {
     RestoreOptions {
         cluster_id: 5,
         member_id: 6,
@@ -492,7 +492,7 @@ fn receive_snapshot(
     let path = dir.join("snapshot.received");
     let receiving = match transfer {
         Transfer::InPages => {
-            let mut receiving = to.receive_pages(&path).unwrap();
+            let mut receiving = to.receive_pages(&path, Form::Plain).unwrap();
             for pages in all_pages(from, chunk_bytes) {
                 receiving.take_pages(&pages).unwrap();
             }
@@ -518,7 +518,7 @@ fn receive_snapshot(
 }
 
 fn all_pages(from: &Store, chunk_bytes: usize) -> Vec<Pages> {
-    let mut stream = from.pages().unwrap();
+    let mut stream = from.pages(Form::Plain).unwrap();
     assert_eq!(stream.applied(), from.applied());
     let mut all = Vec::new();
     while let Some(pages) = stream.next_pages(chunk_bytes).unwrap() {
@@ -529,7 +529,10 @@ fn all_pages(from: &Store, chunk_bytes: usize) -> Vec<Pages> {
 
 fn bytes_of(pages: &Pages) -> &Bytes {
     match pages {
-        Pages::Records(bytes) | Pages::Other(bytes) | Pages::Metas(bytes) => bytes,
+        Pages::Records(bytes)
+        | Pages::Other(bytes)
+        | Pages::Metas(bytes)
+        | Pages::Dictionary(bytes) => bytes,
     }
 }
 
@@ -682,7 +685,7 @@ fn install_of(
     pages: &[Pages],
     options: &InstallOptions,
 ) -> Result<(), StorageError> {
-    let mut receiving = store.receive_pages(&dir.join("snapshot.received"))?;
+    let mut receiving = store.receive_pages(&dir.join("snapshot.received"), Form::Plain)?;
     for pages in pages {
         receiving.take_pages(pages)?;
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use ballast_api::etcdserverpb::{InternalRaftRequest, PutRequest};
 use ballast_api::{MemberId, ballastpeerpb as pb};
 use ballast_storage::LogPosition;
+use ballast_storage::mvcc::Form;
 use futures::{FutureExt, StreamExt, stream};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use openraft::network::RPCOption;
@@ -181,7 +182,7 @@ async fn a_snapshot_is_acknowledged_only_once_it_is_installed() {
         let received = follower
             .member
             .store
-            .receive_pages(&dir.path().join("next"));
+            .receive_pages(&dir.path().join("next"), Form::Packed);
         reply.map(|_| received.unwrap_err().to_string())
     });
     let replies = futures::future::join_all(copies).await;

@@ -27,7 +27,7 @@ use ballast_api::MemberId;
 use ballast_api::ballastpeerpb as pb;
 use ballast_api::ballastpeerpb::snapshot_part::Holds;
 use ballast_storage::background::Throttle;
-use ballast_storage::mvcc::{IncomingSnapshot, PageStream, Pages, Store};
+use ballast_storage::mvcc::{Form, IncomingSnapshot, PageStream, Pages, Store};
 use ballast_storage::{LogPosition, StorageError};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
@@ -52,8 +52,10 @@ const FORMAT_SEQUENTIAL: u32 = 0;
 /// Format 1 sends pages in checksummed chunks, with the two meta pages last. Format 2 compresses
 /// each chunk.
 const FORMAT_COMPRESSED: u32 = 2;
+/// Format 3 leaves the records in the pages packed, and the follower inherits their dictionaries.
+const FORMAT_PACKED: u32 = 3;
 /// The newest format that this release sends and accepts; it supports all earlier ones.
-pub(crate) const FORMAT: u32 = FORMAT_COMPRESSED;
+pub(crate) const FORMAT: u32 = FORMAT_PACKED;
 const CHUNK_BYTES: usize = 256 << 10;
 /// Chunks read ahead: from the disk on the sender, from the connection on the receiver.
 const CHUNKS_AHEAD_MAX: usize = 8;
@@ -221,7 +223,15 @@ fn head(
     }
 }
 
-/// Sends the store in format 1 or 2. Stops early if the receiver is dropped.
+fn form_of_records(format: u32) -> Form {
+    if format >= FORMAT_PACKED {
+        Form::Packed
+    } else {
+        Form::Plain
+    }
+}
+
+/// Sends the store in format 1 or a later one. Stops early if the receiver is dropped.
 async fn read_pages(
     store: Arc<Store>,
     from: Sender,
@@ -229,7 +239,7 @@ async fn read_pages(
     sender: &Parts,
 ) -> Result<(), StorageError> {
     // Runs at normal priority, because it briefly blocks writers.
-    let Ok(pages) = blocking(move || store.pages()).await else {
+    let Ok(pages) = blocking(move || store.pages(form_of_records(format))).await else {
         return Ok(()); // the runtime is shutting down
     };
     let mut pages = pages?;
@@ -272,10 +282,11 @@ fn fill(
             Some(Pages::Other(chunk)) => (chunk, Holds::Other),
             Some(Pages::Records(chunk)) => (chunk, Holds::Records),
             Some(Pages::Metas(chunk)) => (chunk, Holds::Metas),
+            Some(Pages::Dictionary(chunk)) => (chunk, Holds::Dictionary),
             None => return Ok(false),
         };
         let chunk = match format {
-            FORMAT_COMPRESSED => chunk::compress(&chunk),
+            FORMAT_COMPRESSED.. => chunk::compress(&chunk),
             _ => chunk,
         };
         let sender = permit.send(pb::SnapshotPart {
@@ -479,9 +490,12 @@ impl Incoming {
         } else {
             let verifier = Verifier::Pages {
                 ended: false,
-                is_compressed: head.format == FORMAT_COMPRESSED,
+                is_compressed: head.format >= FORMAT_COMPRESSED,
             };
-            (store.receive_pages(file)?, verifier)
+            (
+                store.receive_pages(file, form_of_records(head.format))?,
+                verifier,
+            )
         };
         Ok(Self {
             receiving,
@@ -537,6 +551,7 @@ impl Incoming {
                 let pages = match part.holds() {
                     Holds::Other => Pages::Other(chunk),
                     Holds::Records => Pages::Records(chunk),
+                    Holds::Dictionary => Pages::Dictionary(chunk),
                     Holds::Metas => {
                         *ended = true;
                         Pages::Metas(chunk)

@@ -43,14 +43,14 @@ async fn take(
 async fn a_follower_gets_the_same_data_in_the_newest_format_it_supports() {
     let dir = tempfile::tempdir().unwrap();
     let leader = filled(&dir.path().join("leader"));
-    for (format_max, format) in [(0, 0), (1, 1), (2, 2), (9, 2)] {
+    for (format_max, format) in [(0, 0), (1, 1), (2, 2), (3, 3), (9, 3)] {
         let follower_dir = dir.path().join(format!("behind-{format_max}"));
         let to = store(&follower_dir);
         let sent = sent(&leader, format_max).await;
         assert_eq!(sent.0.format, format);
         assert_eq!(sent.0.size > 0, format == FORMAT_SEQUENTIAL);
         let bytes: usize = sent.1.iter().map(|part| part.chunk.len()).sum();
-        assert_eq!(bytes < 100_000, format == FORMAT_COMPRESSED, "{bytes}");
+        assert_eq!(bytes < 100_000, format >= FORMAT_COMPRESSED, "{bytes}");
         let options = InstallOptions {
             applied: leader.applied(),
             membership: Bytes::new(),
@@ -140,7 +140,7 @@ async fn a_corrupt_truncated_or_overlong_snapshot_is_rejected() {
     let leader = filled(&dir.path().join("leader"));
     let follower_dir = dir.path().join("behind");
     let to = store(&follower_dir);
-    for format_max in [0, 1, 2] {
+    for format_max in 0..=FORMAT {
         let whole = sent(&leader, format_max).await;
         let mut flipped = whole.clone();
         let mut chunk = flipped.1[1].chunk.to_vec();

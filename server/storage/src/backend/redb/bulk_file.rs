@@ -24,7 +24,7 @@ use rustix::fs::{Advice, OFlags};
 use rustix::io::Errno;
 
 /// The size of each buffer; more than one batch needs.
-const BUFFER_BYTES: usize = 16 << 20;
+const BUFFER_BYTES: usize = 4 << 20;
 /// The longest write, give or take a page. Syncs of other files on this disk queue behind it, and
 /// client writes wait for those syncs.
 const WRITE_BYTES_MAX: u64 = 256 << 10;

@@ -24,6 +24,9 @@ const DISTINCT_BYTES_MAX: u32 = 84;
 /// The last dictionary is trained after a terabyte. Number 0 means no dictionary.
 const DICTIONARIES_MAX: usize = 24;
 const FIRST_PERIOD_BYTES: u64 = 128 << 10;
+/// A bulk load leaves out every other dictionary before this one, whose period is 128 MiB. Most of
+/// the earlier ones take longer to train than their periods take to compress.
+const BULK_LOAD_SKIPS_BEFORE: u8 = 10;
 /// Bytes sampled evenly over a period. Training on them takes the committer tens of milliseconds.
 const SAMPLES_BYTES: u64 = 512 << 10;
 const SAMPLE_BYTES_MAX: usize = 16 << 10;
@@ -72,9 +75,14 @@ pub(super) struct Compressor {
     seen: u64,
     samples: Vec<u8>,
     sample_lens: Vec<usize>,
+    is_bulk_load: bool,
 }
 
 impl Compressor {
+    pub(super) fn expect_bulk_load(&mut self) {
+        self.is_bulk_load = true;
+    }
+
     /// Compresses with this dictionary from now on. Returns None if it is invalid.
     pub(super) fn adopt(&mut self, number: u8, dictionary: &[u8]) -> Option<()> {
         self.dictionary = Some(CDict::try_create(dictionary, LEVEL)?);
@@ -123,7 +131,9 @@ impl Compressor {
         // If training fails, the current dictionary stays in use.
         let trained =
             zstd::dict::from_continuous(&samples, &lens, (bytes - PAGE_SPARE_BYTES) as usize);
-        Some((self.number + 1, trained.ok()?))
+
+        let skips_one = self.is_bulk_load && self.number + 1 < BULK_LOAD_SKIPS_BEFORE;
+        Some((self.number + 1 + u8::from(skips_one), trained.ok()?))
     }
 }
 

@@ -51,11 +51,12 @@ use redb::{
 use self::blocks::Fault;
 use self::bulk_file::BulkFile;
 use self::records::Records;
+pub(crate) use self::records::{Unpacker, pack_uncompressed};
 use super::overlay::Overlay;
 use super::tally::Digest;
 use super::{
     Batch, Engine, EngineSize, Pairs, RESERVED_PREFIX, SIZE_MIN, STAT_BLOCK_BYTES, Tally,
-    catch_panic,
+    catch_panic, pack_all_uncompressed,
 };
 use crate::error::{Cause, StorageError};
 use crate::schema::{self, Table};
@@ -149,7 +150,12 @@ impl Redb {
             builder.create_with_backend(bulk_file)
         })?;
         engine.must_sync = Some(must_sync);
-        engine.with_new_tables()
+
+        let engine = engine.with_new_tables()?;
+        if let Some(records) = &engine.records {
+            records.expect_bulk_load();
+        }
+        Ok(engine)
     }
 
     /// Verifies every page checksum. Any repair after an unclean shutdown happens in memory.
@@ -273,13 +279,7 @@ impl Redb {
             return Err(self.error(op, &format!("stopped after: {first}")));
         }
         match catch_panic(work) {
-            Ok(Ok(done)) => Ok(done),
-            Ok(Err(Fault::Engine(error))) => Err(engine_error(op, &self.path, &error)),
-            Ok(Err(Fault::Damaged { key, what })) => Err(StorageError::DamagedRecord {
-                path: self.path.clone(),
-                record: schema::name_of(&key),
-                what: what.to_owned(),
-            }),
+            Ok(result) => result.map_err(|fault| error_of(fault, op, &self.path)),
             Err(reason) => Err(self.error(op, self.broken.get_or_init(|| reason))),
         }
     }
@@ -309,7 +309,7 @@ impl Redb {
             .map(|(key, value)| (&key[..], value.as_ref()));
         let (packed, plain): (Vec<_>, Vec<_>) = ops.partition(|(key, _)| self.is_packed(key));
         if let Some(records) = &self.records {
-            records.write(&txn, packed, |key| batch.known_digest(key), written)?;
+            records.write(&txn, packed, batch, written)?;
         }
         let mut tree = txn.open_table(TABLE)?;
         for run in plain.chunk_by(|a, b| a.1.is_some() && b.1.is_some() && a.0 < b.0) {
@@ -509,6 +509,42 @@ impl Engine for Redb {
         self.run("scan", || self.pairs(start, end, bytes_max, each))
     }
 
+    fn scan_packed(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        bytes_max: usize,
+    ) -> Result<Pairs, StorageError> {
+        if self.records.is_none() {
+            return self.scan(start, end, bytes_max).map(pack_all_uncompressed);
+        }
+        self.run("scan", || {
+            records::scan_packed(&self.database().begin_read()?, (start, end), bytes_max)
+        })
+    }
+
+    fn dictionaries(&self) -> Result<Vec<Bytes>, StorageError> {
+        if self.records.is_none() {
+            return Ok(Vec::new());
+        }
+        self.run("scan", || {
+            records::dictionaries(&self.database().begin_read()?)
+        })
+    }
+
+    fn inherit(&self, dictionary: &[u8]) -> Result<(), StorageError> {
+        let Some(records) = &self.records else {
+            return Ok(());
+        };
+        self.run("write", || {
+            // The dictionary becomes durable with the next batch.
+            let mut txn = self.database().begin_write()?;
+            txn.set_durability(Durability::None)?;
+            records.inherit(&txn, dictionary)?;
+            Ok(txn.commit()?)
+        })
+    }
+
     fn size(&self) -> Result<EngineSize, StorageError> {
         let meta = self
             .file
@@ -524,6 +560,17 @@ impl Engine for Redb {
 
     fn tally(&self) -> Result<Option<Tally>, StorageError> {
         Ok(Some(*self.tally.lock()))
+    }
+}
+
+fn error_of(fault: Fault, op: &'static str, path: &Path) -> StorageError {
+    match fault {
+        Fault::Engine(error) => engine_error(op, path, &error),
+        Fault::Damaged { key, what } => StorageError::DamagedRecord {
+            path: path.to_owned(),
+            record: schema::name_of(&key),
+            what: what.to_owned(),
+        },
     }
 }
 

@@ -3,13 +3,17 @@
 //!     stored   body | form u8 | CRC32C over body, form and key, little-endian
 //!     form     255: the body is the record; otherwise the dictionary number of a zstd frame
 //!
-//! Promises: a dictionary is written in the transaction that first uses it and never changes. zstd
+//! A record in this form is *packed*. A new database can take packed records from another one,
+//! together with their dictionaries.
+//!
+//! Promises: a dictionary is written no later than its first record, and never changes. zstd
 //! sees only data with a valid checksum. The tally covers the uncompressed records, so it is the
 //! same in all formats.
 //!
 //! Not here: blocks (blocks.rs), which records to compress (compress.rs), other tables (mod.rs).
 
 use std::ops::ControlFlow;
+use std::path::Path;
 
 use bytes::Bytes;
 use crc32c::{crc32c, crc32c_append};
@@ -18,8 +22,10 @@ use redb::{ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
 
 use super::blocks::{self, Fault, Reader};
 use super::compress::{Compressor, Dictionaries};
-use super::{CHECKSUM_BYTES, Totals};
+use super::{CHECKSUM_BYTES, Totals, error_of};
 use crate::backend::tally::Digest;
+use crate::backend::{Batch, Pairs};
+use crate::error::StorageError;
 use crate::schema::Table;
 
 /// Dictionaries by number. Each is checksummed like a record whose key is [`DICTIONARY`] and whose
@@ -54,19 +60,31 @@ impl Records {
         Ok(records)
     }
 
+    pub(super) fn expect_bulk_load(&self) {
+        self.compressor.lock().expect_bulk_load();
+    }
+
+    /// Stores another database's dictionary, and compresses with it from now on.
+    pub(super) fn inherit(&self, txn: &WriteTransaction, stored: &[u8]) -> Result<(), Fault> {
+        let (dictionary, number) = verify_checksum(DICTIONARY, stored)?;
+        self.adopt(&mut self.compressor.lock(), number, dictionary)?;
+        txn.open_table(DICTIONARIES)?.insert(number, stored)?;
+        Ok(())
+    }
+
     fn adopt(&self, compressor: &mut Compressor, number: u8, bytes: &[u8]) -> Result<(), Fault> {
         self.dictionaries
             .add(number, bytes)
             .and_then(|()| compressor.adopt(number, bytes))
-            .ok_or_else(|| Fault::damaged(DICTIONARY, "zstd cannot use it"))
+            .ok_or_else(unusable_dictionary)
     }
 
-    /// Applies puts and deletes; the last write to a key wins.
+    /// Applies the puts and deletes `ops` of `batch`; the last write to a key wins.
     pub(super) fn write(
         &self,
         txn: &WriteTransaction,
         mut ops: Vec<(&[u8], Option<&Bytes>)>,
-        known_digest: impl Fn(&[u8]) -> Option<Digest>,
+        batch: &Batch,
         written: &mut Totals,
     ) -> Result<(), Fault> {
         if ops.is_empty() {
@@ -82,9 +100,9 @@ impl Records {
         let mut table = txn.open_table(blocks::TABLE)?;
         blocks::change(&mut table, &ops, |&(key, record), old, stored| {
             if let Some(old) = old {
-                let digest = match known_digest(key) {
+                let digest = match batch.known_digest(key) {
                     Some(digest) => digest,
-                    None => Digest::of(self.unpack(key, old, &mut buffer)?),
+                    None => Digest::of(unpack(&self.dictionaries, key, old, &mut buffer)?),
                 };
                 written.tally.remove(key, digest);
                 written.saved = written.saved.saturating_sub(saved(digest, old));
@@ -97,7 +115,9 @@ impl Records {
                     .insert(number, &dictionary[..])?;
             }
             let digest = Digest::of(record);
-            if let Some(form) = compressor.compress(record, stored) {
+            if let Some(packed) = batch.packed_form(key) {
+                packed.clone_into(stored);
+            } else if let Some(form) = compressor.compress(record, stored) {
                 add_checksum(key, form, crc32c(stored), stored);
             } else {
                 record[..].clone_into(stored);
@@ -118,8 +138,7 @@ impl Records {
         let mut buffer = Vec::new();
         keys.map(|key| {
             reader.get(key, |stored| {
-                self.unpack(key, stored, &mut buffer)
-                    .map(Bytes::copy_from_slice)
+                unpack(&self.dictionaries, key, stored, &mut buffer).map(Bytes::copy_from_slice)
             })
         })
         .collect()
@@ -145,27 +164,124 @@ impl Records {
                 // Verify the checksum, or a damaged key could end the scan early.
                 return verify_checksum(key, stored).map(|_| ControlFlow::Break(()));
             }
-            flow = each(key, self.unpack(key, stored, &mut buffer)?);
+            flow = each(key, unpack(&self.dictionaries, key, stored, &mut buffer)?);
             Ok(flow)
         })?;
         Ok(flow)
     }
+}
 
-    /// Verifies and decompresses a stored record.
-    fn unpack<'a>(
-        &self,
-        key: &[u8],
-        stored: &'a [u8],
-        buffer: &'a mut Vec<u8>,
-    ) -> Result<&'a [u8], Fault> {
-        match verify_checksum(key, stored)? {
-            (record, UNCOMPRESSED) => Ok(record),
-            (frame, number) => match self.dictionaries.decompress(number, frame, buffer) {
-                Some(_) => Ok(buffer),
-                None => Err(Fault::damaged(key, "it cannot be decompressed")),
-            },
+/// Returns the packed records with `start <= key < end`, up to the first past `bytes_max`.
+pub(super) fn scan_packed(
+    txn: &ReadTransaction,
+    (start, end): (&[u8], &[u8]),
+    bytes_max: usize,
+) -> Result<Pairs, Fault> {
+    let (mut pairs, mut bytes) = (Pairs::new(), 0);
+    Reader::new(txn.open_table(blocks::TABLE)?).visit(start, |key, stored| {
+        // Damage must stop the member that has it, and not the one that receives it.
+        verify_checksum(key, stored)?;
+        if key >= end {
+            return Ok(ControlFlow::Break(()));
         }
+
+        pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(stored)));
+        bytes += key.len() + stored.len();
+        Ok(if bytes < bytes_max {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        })
+    })?;
+    Ok(pairs)
+}
+
+/// The dictionaries as they are stored, oldest first.
+pub(super) fn dictionaries(txn: &ReadTransaction) -> Result<Vec<Bytes>, Fault> {
+    let mut all = Vec::new();
+    for entry in txn.open_table(DICTIONARIES)?.iter()? {
+        let (_, stored) = entry?;
+        verify_checksum(DICTIONARY, stored.value())?;
+        all.push(Bytes::copy_from_slice(stored.value()));
     }
+    Ok(all)
+}
+
+/// Packs a record that has not been compressed. `key` is its key in the engine.
+pub(crate) fn pack_uncompressed(key: &[u8], record: &[u8]) -> Bytes {
+    let trailer = checksum(key, UNCOMPRESSED, crc32c(record));
+    [record, &[UNCOMPRESSED], &trailer].concat().into()
+}
+
+/// Reads the packed records of another database. `source` names that database in errors.
+#[derive(Default)]
+pub(crate) struct Unpacker(Dictionaries);
+
+/// A record whose checksum was right.
+pub(crate) struct Unpacked {
+    pub(crate) record: Bytes,
+    pub(crate) was_compressed: bool,
+}
+
+impl Unpacker {
+    pub(crate) fn add_dictionary(&self, source: &Path, stored: &[u8]) -> Result<(), StorageError> {
+        let added = verify_checksum(DICTIONARY, stored).and_then(|(dictionary, number)| {
+            self.0
+                .add(number, dictionary)
+                .ok_or_else(unusable_dictionary)
+        });
+        added.map_err(|fault| error_of(fault, "unpack", source))
+    }
+
+    pub(crate) fn unpack(
+        &self,
+        source: &Path,
+        key: &[u8],
+        packed: &Bytes,
+    ) -> Result<Unpacked, StorageError> {
+        let mut buffer = Vec::new();
+        let record = unpack(&self.0, key, packed, &mut buffer);
+        let length = record
+            .map_err(|fault| error_of(fault, "unpack", source))?
+            .len();
+
+        let was_compressed = !buffer.is_empty();
+        let record = if was_compressed {
+            buffer.into()
+        } else {
+            packed.slice(..length)
+        };
+        Ok(Unpacked {
+            record,
+            was_compressed,
+        })
+    }
+}
+
+impl std::fmt::Debug for Unpacker {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Unpacker").finish_non_exhaustive()
+    }
+}
+
+/// Verifies a stored record, and decompresses it into `buffer` if it is compressed.
+fn unpack<'a>(
+    dictionaries: &Dictionaries,
+    key: &[u8],
+    stored: &'a [u8],
+    buffer: &'a mut Vec<u8>,
+) -> Result<&'a [u8], Fault> {
+    match verify_checksum(key, stored)? {
+        (record, UNCOMPRESSED) => Ok(record),
+        (frame, number) => match dictionaries.decompress(number, frame, buffer) {
+            Some(_) => Ok(buffer),
+            None => Err(Fault::damaged(key, "it cannot be decompressed")),
+        },
+    }
+}
+
+fn unusable_dictionary() -> Fault {
+    Fault::damaged(DICTIONARY, "zstd cannot use it")
 }
 
 fn saved(record: Digest, stored: &[u8]) -> u64 {
