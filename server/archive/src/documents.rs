@@ -8,11 +8,11 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use crate::bucket::Bucket;
 use crate::layout::{Name, Object, Position};
 use crate::report::Proof;
+use crate::sha256::Sha256;
 use crate::{Error, FORMAT};
 
 const BYTES_MAX: u64 = 4 << 20;
@@ -135,7 +135,7 @@ pub fn encode(content: &impl Serialize) -> Bytes {
 
 /// `rest` is a JSON object without its opening brace.
 fn seal(rest: &str) -> Bytes {
-    format!("{OPENING}{}\",{rest}", hex::encode(Sha256::digest(rest))).into()
+    format!("{OPENING}{}\",{rest}", hex::encode(Sha256::of(rest))).into()
 }
 
 /// None if there is no such object.

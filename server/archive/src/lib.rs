@@ -33,6 +33,7 @@ pub mod report;
 pub mod retention;
 pub mod route;
 pub mod segment;
+pub mod sha256;
 mod succession;
 mod summary;
 pub mod tables;

@@ -17,12 +17,12 @@ use ballast_api::mvccpb::Event;
 use bytes::Bytes;
 use jiff::Timestamp;
 use prost::Message;
-use sha2::{Digest as _, Sha256};
 
 use crate::bucket::Bucket;
 use crate::keys::Keys;
 use crate::layout::{Name, Position, SegmentName, Writer};
 use crate::pack::{self, Packer, UnpackError};
+use crate::sha256::Sha256;
 use crate::{Error, FORMAT, clock};
 
 const MAGIC: &[u8; 8] = b"BLSTSEG\n";
@@ -49,7 +49,7 @@ impl RevisionDigest {
     }
 
     pub fn finish(self) -> Bytes {
-        Bytes::copy_from_slice(&self.0.finalize())
+        Bytes::copy_from_slice(&self.0.finish())
     }
 }
 
@@ -117,8 +117,10 @@ impl Tip {
         if let Some(digest) = self.partial.take() {
             self.position.revision += 1;
             self.digest = digest.finish();
-            let chain = Sha256::new().chain_update(&self.chain);
-            self.chain = Bytes::copy_from_slice(&chain.chain_update(&self.digest).finalize());
+            let mut chain = Sha256::default();
+            chain.update(&self.chain);
+            chain.update(&self.digest);
+            self.chain = Bytes::copy_from_slice(&chain.finish());
             completed(self);
         }
     }
@@ -173,7 +175,7 @@ impl SegmentWriter {
         let mut segment = Self {
             packer: Packer::new(packed.clone(), keys)?,
             packed,
-            hash: Sha256::new(),
+            hash: Sha256::default(),
             hashed: 0,
             from: tip.position,
             writer,
@@ -210,11 +212,11 @@ impl SegmentWriter {
     }
 
     /// Ends the segment at `tip`.
-    pub fn finish(self, tip: &Tip) -> io::Result<(SegmentName, Bytes)> {
+    pub fn finish(mut self, tip: &Tip) -> io::Result<(SegmentName, Bytes)> {
         debug_assert!(tip.is_between_revisions());
         let mut bytes = self.packer.finish()?.take();
-        let hash = self.hash.chain_update(&bytes[self.hashed..]).finalize();
-        bytes.extend_from_slice(&hash);
+        self.hash.update(&bytes[self.hashed..]);
+        bytes.extend_from_slice(&self.hash.finish());
         bytes.shrink_to_fit();
         let name = SegmentName {
             time: tip.time,
@@ -279,7 +281,7 @@ impl Segment {
         if !begins_as_one {
             return Err(segment.damaged("is damaged, or is not a segment: its start is wrong"));
         }
-        if content.len() < HEAD_BYTES || Sha256::digest(content)[..] != *hash {
+        if content.len() < HEAD_BYTES || Sha256::of(content)[..] != *hash {
             return Err(segment.damaged("is damaged or cut short: its checksum is wrong"));
         }
         match (content[MAGIC.len()], content[MAGIC.len() + 1]) {

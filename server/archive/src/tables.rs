@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use ballast_api::ballast::v1::TableChanges;
 use bytes::Bytes;
-use sha2::{Digest as _, Sha256};
+
+use crate::sha256::Sha256;
 
 /// The tables at one index of the log. A row is known by its table's prefix and its key.
 #[derive(Clone, Debug, Default)]
@@ -62,7 +63,7 @@ impl Tables {
 
 /// The checksum of rows that ascend by table and key.
 pub fn checksum<'a>(rows: impl Iterator<Item = (u8, &'a [u8], &'a [u8])>) -> Bytes {
-    let mut sum = Sha256::new();
+    let mut sum = Sha256::default();
     for (table, key, value) in rows {
         sum.update([table]);
         for part in [key, value] {
@@ -70,5 +71,5 @@ pub fn checksum<'a>(rows: impl Iterator<Item = (u8, &'a [u8], &'a [u8])>) -> Byt
             sum.update(part);
         }
     }
-    Bytes::copy_from_slice(&sum.finalize())
+    Bytes::copy_from_slice(&sum.finish())
 }

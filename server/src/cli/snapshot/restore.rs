@@ -11,7 +11,9 @@ use ballast_text::{counted, path, size};
 
 use crate::cli::args::{BadArgs, TargetArgs, storage_engine};
 use crate::runtime::progress::Progress;
-use crate::tools::offline::snapshot_file::{FileError, check_hash, open_complete, refuse_packed};
+use crate::tools::offline::snapshot_file::{
+    FileError, open_complete, refuse_packed, while_hashing,
+};
 use crate::tools::offline::staging::{Staging, check_free};
 
 #[derive(Debug, clap::Args)]
@@ -65,10 +67,7 @@ pub(super) fn run_restore(args: &Restore) -> Result<String> {
     let data_dir = &target.data_dir;
     check_free(data_dir)?;
     refuse_packed(&args.file)?;
-    if !args.skip_hash_check {
-        check_hash(&args.file).map_err(|why| explain(why, &args.file))?;
-    }
-    let file = BoltFile::open(&args.file)?;
+
     let cluster_id = target.cluster_id(&[]);
     let options = RestoreOptions {
         cluster_id: cluster_id.0,
@@ -79,18 +78,28 @@ pub(super) fn run_restore(args: &Restore) -> Result<String> {
         disable_auth: args.disable_auth,
         skip_unknown: args.skip_unknown,
     };
-    tracing::info!(
-        path = %args.file.display(),
-        data_dir = %data_dir.display(),
-        %cluster_id,
-        "restoring snapshot"
-    );
-    let staging = Staging::temporary(data_dir)?;
-    let progress = Progress::bytes("restoring", Some(file.size()));
-    let advance = &mut |bytes| progress.advance(bytes);
-    let report = restore_with_progress(&file, &staging.join("db"), &options, advance)?;
+
+    let load = || {
+        let file = BoltFile::open(&args.file)?;
+        tracing::info!(
+            path = %args.file.display(),
+            data_dir = %data_dir.display(),
+            %cluster_id,
+            "restoring snapshot"
+        );
+        let staging = Staging::temporary(data_dir)?;
+        let progress = Progress::bytes("restoring", Some(file.size()));
+        let advance = &mut |bytes| progress.advance(bytes);
+        let report = restore_with_progress(&file, &staging.join("db"), &options, advance)?;
+        anyhow::Ok((staging, report))
+    };
+    let (staging, report) = if args.skip_hash_check {
+        load()
+    } else {
+        while_hashing(&args.file, load).map_err(|why| explain(why, &args.file))?
+    }?;
+
     staging.publish()?;
-    drop(progress);
     tracing::info!(
         path = %args.file.display(),
         data_dir = %data_dir.display(),

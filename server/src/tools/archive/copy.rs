@@ -34,18 +34,27 @@ const FILE_MODE: u32 = 0o600;
 #[derive(Debug)]
 pub(super) struct StoreCopy {
     store: Arc<Store>,
-    /// These reach the database only with [`Self::write_snapshot`].
+    /// These reach the database only with [`Self::settle`].
     pub(super) tables: Tables,
     compaction: Option<Compaction>,
     /// Dropped after the store.
-    scratch: Scratch,
+    _scratch: Scratch,
 }
 
 impl StoreCopy {
     /// Loads a snapshot that was taken at the log's `index`.
     pub(super) fn load(snapshot: &Path, index: u64, scratch: Scratch) -> Result<Self> {
         let db = scratch.path().join("db");
-        load_database(snapshot, &db, &RestoreOptions::default())?;
+        snapshot_file::read_verified(snapshot, |file| {
+            let progress = Progress::bytes("loading the snapshot", Some(file.size()));
+            let mut advance = |bytes| progress.advance(bytes);
+            Ok(restore_with_progress(
+                &file,
+                &db,
+                &RestoreOptions::default(),
+                &mut advance,
+            )?)
+        })?;
         Self::of(database::open(&db)?, index, scratch)
     }
 
@@ -64,7 +73,7 @@ impl StoreCopy {
             store,
             tables,
             compaction: None,
-            scratch,
+            _scratch: scratch,
         })
     }
 
@@ -157,8 +166,8 @@ impl StoreCopy {
         keys.filter(|key| !has(key)).collect()
     }
 
-    /// Writes a snapshot in etcd's format, and removes the copy.
-    pub(super) fn write_snapshot(self, path: &Path) -> Result<File> {
+    /// Puts the tables into the store, and waits for its last compaction.
+    fn settle(&self) -> Result<()> {
         for table in DATA_TABLES {
             database::replace_table(&self.store, table, self.tables.table(table.prefix()))?;
         }
@@ -166,6 +175,12 @@ impl StoreCopy {
             self.store.flush()?;
             compaction.wait()?;
         }
+        Ok(())
+    }
+
+    /// Writes a snapshot in etcd's format, and removes the copy.
+    pub(super) fn write_snapshot(self, path: &Path) -> Result<File> {
+        self.settle()?;
         let mut file = create_private(path)?;
         let stream = self.store.snapshot(&|| true)?;
         let mut stream = stream.expect("the snapshot is never cancelled");
@@ -185,18 +200,13 @@ impl StoreCopy {
         db: &Path,
         options: &RestoreOptions,
     ) -> Result<RestoreReport> {
-        let beside = Scratch::new(self.scratch.path().parent().unwrap_or(Path::new(".")))?;
-        let snapshot = beside.path().join("snapshot.db");
-        self.write_snapshot(&snapshot)?;
-        load_database(&snapshot, db, options)
+        self.settle()?;
+        // A record that is still pending would be compressed for both databases.
+        self.store.flush()?;
+        let progress = Progress::bytes("building the database", Some(self.store.data_bytes()));
+        let mut advance = |bytes| progress.advance(bytes);
+        Ok(self.store.restore_into(db, options, &mut advance)?)
     }
-}
-
-fn load_database(snapshot: &Path, db: &Path, options: &RestoreOptions) -> Result<RestoreReport> {
-    let file = snapshot_file::open_verified(snapshot)?;
-    let progress = Progress::bytes("building the database", Some(file.size()));
-    let mut advance = |bytes| progress.advance(bytes);
-    Ok(restore_with_progress(&file, db, options, &mut advance)?)
 }
 
 pub(super) fn create_private(path: &Path) -> Result<File> {

@@ -6,7 +6,8 @@
 //!     recover   does so from a stopped member, or from the archive if that is newer
 //!     snapshot  does so from a snapshot file
 //!     history   reads the versions of keys, from the archive and from a running store
-//!     target, replay, copy   find that point in the segments; read up to it; apply what is read
+//!     target    finds that point in the segments
+//!     fetch, replay, copy   download objects; read up to the point; apply what is read
 //!
 //! Promises: restoring to a mark gives the keys, leases and users that the store had there. A
 //! restore reaches its point exactly, or publishes nothing. The archiver is only a client of the
@@ -16,6 +17,7 @@
 //! (`rpc/archive`), arguments and output (`cli/archive`).
 
 mod copy;
+mod fetch;
 pub(crate) mod history;
 pub(crate) mod proof;
 pub(crate) mod recover;

@@ -28,7 +28,8 @@ use jiff::Timestamp;
 
 use super::Archive;
 use super::copy::StoreCopy;
-use super::replay::{Replay, blame};
+use super::fetch::blame;
+use super::replay::Replay;
 use super::scratch::Scratch;
 use super::target::{EVERY_COMPACTION, Target, invent_leases};
 use crate::runtime::clock;

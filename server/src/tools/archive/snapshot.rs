@@ -10,6 +10,7 @@ use ballast_archive::bucket::Bucket;
 use ballast_archive::keys::Keys;
 use ballast_archive::report::{Restored, Source};
 use ballast_archive::{clock, unpack};
+use ballast_storage::bolt::BoltFile;
 use ballast_storage::mvcc::restore_with_progress;
 use ballast_storage::space;
 use jiff::Timestamp;
@@ -89,41 +90,26 @@ pub(crate) async fn restore(
     let staging = Staging::temporary(&plan.member.data_dir)?;
     let beside = staging.scratch()?;
     let scratch = Scratch::new(plan.scratch.unwrap_or(&beside))?;
-    let open = async {
+    let db = staging.join("db");
+
+    // Only an error of the file itself gets the snapshot's name as its context.
+    let read = async {
         let path = snapshot.fetch(keys, scratch.path()).await?;
+        let build = |file| Ok(build_database(&file, snapshot.time(), &db, plan));
         if checks_hash {
-            snapshot_file::open_verified(&path)
+            snapshot_file::read_verified(&path, build)
         } else {
-            snapshot_file::open_complete(&path)
+            snapshot_file::open_complete(&path).and_then(build)
         }
     };
-    let file = open
+    let built = read
         .await
         .with_context(|| format!("cannot restore {}", snapshot.name()))?;
-    let revision = snapshot_file::revision_of(&file)?;
-    if plan.member.members.len() > 1 && matches!(plan.start, Start::Floor { .. }) {
-        return Ok(Err(plan.start.above(revision).flag()));
-    }
-    let mut restored = Restored {
-        revision,
-        source: Source::Snapshot,
-        time: snapshot.time(),
-        ..Restored::default()
+    let restored = match built? {
+        Ok(restored) => restored,
+        Err(flag) => return Ok(Err(flag)),
     };
-    plan.start.apply(&mut restored)?;
-    let compacted = snapshot_file::compact_revision_of(&file)?;
-    let (options, db) = (
-        plan.options_for(&mut restored, &[compacted]),
-        staging.join("db"),
-    );
-    let progress = Progress::bytes("building the database", Some(file.size()));
-    let report = restore_with_progress(&file, &db, &options, &mut |bytes| progress.advance(bytes))?;
-    drop((progress, file));
-    for alarm in &report.dropped_alarms {
-        let (kind, member) = (alarm.alarm().as_str_name(), MemberId(alarm.member_id));
-        let warning = format!("dropped the alarm {kind} of member {member}");
-        restored.warnings.push(warning);
-    }
+
     let counted =
         StoreCopy::of(database::open(&db)?, 0, scratch)?.describe(String::new(), restored.time);
     staging.publish()?;
@@ -131,7 +117,39 @@ pub(crate) async fn restore(
         keys: counted.keys,
         leases: counted.leases,
         users: counted.users,
-        auth_enabled: report.auth_enabled,
         ..restored
     }))
+}
+
+/// Loads a snapshot of this `time` into `db`, or returns the flag that several members need.
+fn build_database(
+    file: &BoltFile,
+    time: Timestamp,
+    db: &Path,
+    plan: Plan<'_>,
+) -> Result<Result<Restored, String>> {
+    let revision = snapshot_file::revision_of(file)?;
+    if plan.member.members.len() > 1 && matches!(plan.start, Start::Floor { .. }) {
+        return Ok(Err(plan.start.above(revision).flag()));
+    }
+
+    let mut restored = Restored {
+        revision,
+        source: Source::Snapshot,
+        time,
+        ..Restored::default()
+    };
+    plan.start.apply(&mut restored)?;
+    let compacted = snapshot_file::compact_revision_of(file)?;
+    let options = plan.options_for(&mut restored, &[compacted]);
+
+    let progress = Progress::bytes("building the database", Some(file.size()));
+    let report = restore_with_progress(file, db, &options, &mut |bytes| progress.advance(bytes))?;
+    restored.auth_enabled = report.auth_enabled;
+    for alarm in &report.dropped_alarms {
+        let (kind, member) = (alarm.alarm().as_str_name(), MemberId(alarm.member_id));
+        let warning = format!("dropped the alarm {kind} of member {member}");
+        restored.warnings.push(warning);
+    }
+    Ok(Ok(restored))
 }

@@ -4,7 +4,10 @@
 
 use std::fs::File;
 use std::io::Read as _;
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::thread;
 
 use anyhow::{Context as _, bail};
 use ballast_storage::bolt::etcd::{self, MetaEntry};
@@ -26,6 +29,7 @@ const MARKS: [(&str, usize, &[u8]); 8] = [
     ("tar", 257, b"ustar"),
 ];
 const HEAD_BYTES: u64 = 512;
+const HASHING: &str = "checking the hash";
 
 /// Why a file is refused. The texts about its hash are etcdutl's.
 #[derive(Debug, thiserror::Error)]
@@ -42,16 +46,23 @@ pub(crate) enum FileError {
 
 /// Opens a file that is a snapshot and has the right hash.
 pub(crate) fn open_verified(path: &Path) -> anyhow::Result<BoltFile> {
+    read_verified(path, Ok)
+}
+
+/// Like [`open_verified`], but has `read` work on the file [`while_hashing`] it.
+pub(crate) fn read_verified<T>(
+    path: &Path,
+    read: impl FnOnce(BoltFile) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     refuse_packed(path)?;
     let file = open_complete(path)?;
-    match check_hash(path) {
+    match while_hashing(path, || read(file)) {
         Err(FileError::MissingHash) => bail!(
             "{} has no hash: it is truncated, or is etcd's database without its log",
             path.display()
         ),
         checked => checked.with_context(|| format!("{} is damaged", path.display()))?,
     }
-    Ok(file)
 }
 
 /// Opens a file that has all of its pages, with or without a hash.
@@ -89,7 +100,48 @@ pub(crate) fn compact_revision_of(file: &BoltFile) -> anyhow::Result<i64> {
 
 /// Verifies the SHA-256 hash at the end of the file.
 pub(crate) fn check_hash(file: &Path) -> Result<(), FileError> {
-    match trailer(file)? {
+    judge(&trailer(file)?)
+}
+
+/// Verifies the hash of `file` on another thread during `work`, whose result is dropped unless the
+/// hash is right. So `work` must expect any damage, and must publish nothing.
+pub(crate) fn while_hashing<T>(file: &Path, work: impl FnOnce() -> T) -> Result<T, FileError> {
+    let length = length_of(file);
+    if !length.is_some_and(bolt::has_trailer) {
+        return check_hash(file).map(|()| work());
+    }
+
+    // Until it is done, the work shows its own progress.
+    let is_work_done = AtomicBool::new(false);
+    let hash = || {
+        let (mut progress, mut unreported) = (None, 0);
+        bolt::verify_trailer_with_progress(file, &mut |bytes| {
+            unreported += bytes;
+            if is_work_done.load(Relaxed) {
+                let shown = progress.get_or_insert_with(|| Progress::bytes(HASHING, length));
+                shown.advance(std::mem::take(&mut unreported));
+            }
+        })
+    };
+
+    thread::scope(|scope| {
+        let hashing = thread::Builder::new()
+            .name("verify".to_owned())
+            .spawn_scoped(scope, hash);
+        let result = work();
+        is_work_done.store(true, Relaxed);
+
+        let trailer = match hashing {
+            Ok(thread) => thread.join().unwrap_or_else(|panic| resume_unwind(panic)),
+            // The process may not start another thread.
+            Err(_) => hash(),
+        };
+        judge(&trailer?).map(|()| result)
+    })
+}
+
+fn judge(trailer: &Trailer) -> Result<(), FileError> {
+    match trailer {
         Trailer::Good => Ok(()),
         Trailer::Missing => Err(FileError::MissingHash),
         Trailer::Bad { expected, got } => Err(FileError::WrongHash {
@@ -101,7 +153,7 @@ pub(crate) fn check_hash(file: &Path) -> Result<(), FileError> {
 
 /// Reads the whole file, and compares it with its hash if it has one.
 pub(crate) fn trailer(file: &Path) -> Result<Trailer, StorageError> {
-    let progress = Progress::bytes("checking the hash", length_of(file));
+    let progress = Progress::bytes(HASHING, length_of(file));
     bolt::verify_trailer_with_progress(file, &mut |bytes| progress.advance(bytes))
 }
 

@@ -34,7 +34,9 @@ pub use create::{FileWriter, KeysSnapshot};
 pub use read::{BoltFile, Bucket, Cursor, Value};
 pub use receive::{PageReceiver, StreamedLeaves};
 pub(crate) use sha256::Sha256;
-pub use status::{SnapshotStatus, Trailer, status, verify_trailer, verify_trailer_with_progress};
+pub use status::{
+    SnapshotStatus, Trailer, has_trailer, status, verify_trailer, verify_trailer_with_progress,
+};
 pub use verify::{Verified, verify, verify_with_progress};
 pub use write::{META_PAGES, Plan, Planner, WriteError, Writer};
 

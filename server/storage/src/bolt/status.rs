@@ -97,6 +97,11 @@ pub enum Trailer {
     },
 }
 
+/// Whether a snapshot file of this length ends in a hash.
+pub fn has_trailer(file_len: u64) -> bool {
+    file_len % SECTOR_BYTES == SHA256_BYTES
+}
+
 /// Reads the whole file and compares the hash at its end, if there is one.
 pub fn verify_trailer(path: &Path) -> Result<Trailer, StorageError> {
     verify_trailer_with_progress(path, &mut |_| ())
@@ -110,7 +115,7 @@ pub fn verify_trailer_with_progress(
     let io = |source| StorageError::io("read", path, source);
     let mut file = File::open(path).map_err(|source| StorageError::io("open", path, source))?;
     let len = file.metadata().map_err(io)?.len();
-    if len % SECTOR_BYTES != SHA256_BYTES {
+    if !has_trailer(len) {
         return Ok(Trailer::Missing);
     }
 

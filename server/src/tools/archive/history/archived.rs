@@ -24,7 +24,8 @@ use super::search::Found;
 use super::{Output, Question};
 use crate::runtime::progress::Progress;
 use crate::tools::archive::Archive;
-use crate::tools::archive::replay::{fetch_base, fetch_segments, fork};
+use crate::tools::archive::fetch::{fetch_base, fetch_segments};
+use crate::tools::archive::replay::fork;
 
 /// An archive, and the user's choice of a timeline, and of one side if that forks.
 #[derive(Debug)]

@@ -20,7 +20,7 @@ use super::collect::each_record;
 use super::pieces::Piece;
 use crate::runtime::progress::Progress;
 use crate::tools::archive::Archive;
-use crate::tools::archive::replay::fetch_base;
+use crate::tools::archive::fetch::fetch_base;
 
 /// What a search is to find.
 #[derive(Clone, Copy, Debug)]

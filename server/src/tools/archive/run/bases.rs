@@ -15,13 +15,13 @@ use ballast_archive::documents::{self, BaseDocument, Witness};
 use ballast_archive::layout::{Name, Object, Position};
 use ballast_archive::pack::Packer;
 use ballast_archive::segment::SharedBuffer;
+use ballast_archive::sha256::Sha256;
 use ballast_archive::timeline::Moment;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::{self, Either, LocalBoxFuture};
 use futures::stream::LocalBoxStream;
 use jiff::Timestamp;
-use sha2::{Digest as _, Sha256};
 
 use super::status::Part;
 use super::{Backoff, Ending, Tenure};
@@ -214,7 +214,7 @@ impl<S: Source> Tenure<'_, S> {
         // The packer's output is passed on after each blob, so the snapshot is never in memory.
         let packed = SharedBuffer::default();
         let mut packer = Packer::new(packed.clone(), &archive.keys)?;
-        let mut hash = Sha256::new();
+        let mut hash = Sha256::default();
         let mut pass_on = async || -> Result<()> {
             let bytes = packed.take();
             hash.update(&bytes);
@@ -239,7 +239,7 @@ impl<S: Source> Tenure<'_, S> {
         packer.finish()?;
         pass_on().await?;
 
-        base.object_sha256 = hex::encode(hash.finalize());
+        base.object_sha256 = hex::encode(hash.finish());
         Ok(upload.finish().await?)
     }
 
