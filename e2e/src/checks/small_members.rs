@@ -9,7 +9,7 @@ use crate::servers::members::{Members, Setup};
 use crate::servers::store_server::{Client, Program};
 use crate::wait::now;
 
-const LIMIT_MIB: u64 = 256;
+const LIMIT_MIB: u64 = 128;
 /// The small client's lease lives this long without a renewal.
 const GAP_MAX: Duration = Duration::from_secs(10);
 

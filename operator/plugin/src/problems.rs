@@ -137,6 +137,7 @@ fn has_advice(name: &str) -> bool {
         reason::KEYS_NEAR_LIMIT,
         reason::KEYS_REFUSED,
         reason::LAST_BACKUP_FAILED,
+        reason::MEMORY_LIMIT_TOO_LOW,
         reason::PROOF_FAILED,
         reason::PROOF_OVERDUE,
         reason::WRITES_LOST,

@@ -26,6 +26,25 @@ async fn keys_that_fill_the_memory_are_reported_before_they_are_refused() {
 }
 
 #[tokio::test]
+async fn a_memory_limit_below_the_supported_one_is_reported() {
+    for (memory, is_too_low) in [
+        ("127Mi", true),
+        ("128M", true),
+        ("128Mi", false),
+        ("1Gi", false),
+    ] {
+        let world =
+            World::running(json!({ "resources": { "limits": { "memory": memory } } })).await;
+        let status = world.cluster()["status"].to_string();
+        assert_eq!(
+            status.contains("MemoryLimitTooLow"),
+            is_too_low,
+            "{memory}: {status}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn quotas_for_prefixes_reach_the_members_and_their_use_the_status() {
     let quotas = json!([
         { "prefix": "/registry/events/", "size": "0.5Gi" },

@@ -4,14 +4,25 @@
 //!                                          | large responses | connections | watch queues |
 //!
 //! The pool is what the index leaves. The value cache borrows the part of it that is not in use.
+//! Below a memory limit of 256 MiB, all fixed sizes but the program's own shrink together.
 //!
 //! Not here: applying the shares (`request/admission/memory.rs`).
+
+use ballast_storage::mvcc::RECENT_BYTES_MAX;
 
 use super::{Values, flags, memory};
 
 const MIB: u64 = 1 << 20;
-/// The program, and the caches that every member has: of the engine, the log and recent events.
-const FIXED_BYTES: u64 = 72 * MIB;
+/// The smallest memory limit under which no ordinary client gets a member killed.
+const SUPPORTED_LIMIT_MIN: u64 = 128 * MIB;
+const BUDGET_MIN: u64 = 32 * MIB;
+/// From this budget on, the fixed sizes below apply in full.
+const FULL_SIZE_BUDGET: u64 = budget_within(256 * MIB);
+/// They never shrink to less than this fraction.
+const SHRINK_DIVISOR_MAX: u64 = 4;
+const PROGRAM_BYTES: u64 = 32 * MIB;
+/// The caches that every member has: of the engine, the log and recent events.
+const CACHES_BYTES: u64 = 40 * MIB;
 /// New keys are refused before the index leaves a smaller pool.
 const POOL_MIN: u64 = 32 * MIB;
 /// More than this gains little for any part of the pool.
@@ -44,6 +55,11 @@ pub struct Shares {
     pub watch_queues: u64,
 }
 
+/// The rest of the memory limit is for the allocator, the stacks and the kernel.
+const fn budget_within(limit: u64) -> u64 {
+    limit / 5 * 4
+}
+
 impl MemoryPlan {
     pub fn new(total: u64) -> Self {
         Self {
@@ -56,22 +72,34 @@ impl MemoryPlan {
         }
     }
 
-    /// The rest of the memory limit is for the allocator, the stacks and the kernel.
-    pub(super) fn from_values(values: &Values) -> Result<Self, String> {
+    /// The default for a memory limit.
+    pub fn within(limit: u64) -> Self {
+        Self::new(budget_within(limit))
+    }
+
+    pub(super) fn from_values(values: &Values, warnings: &mut Vec<String>) -> Result<Self, String> {
         let total = match values.bytes(flags::MEMORY_BYTES) {
-            None => memory::limit() / 5 * 4,
+            None => budget_within(memory::limit()),
             Some(0) => u64::MAX,
-            Some(bytes) if bytes < POOL_MIN => {
+            Some(bytes) if bytes < BUDGET_MIN => {
                 return Err(format!(
-                    "--memory-bytes is {bytes}, but must be auto, 0 or at least {POOL_MIN} bytes, such as 512MiB"
+                    "--memory-bytes is {bytes}, but must be auto, 0 or at least {BUDGET_MIN} bytes, such as 512MiB"
                 ));
             }
             Some(bytes) => bytes,
         };
+        if total < budget_within(SUPPORTED_LIMIT_MIN) {
+            warnings.push(format!(
+                "the member has less memory than is supported: its budget is {} MiB; give it a memory limit of at least {} MiB, and leave --memory-bytes at auto",
+                total / MIB,
+                SUPPORTED_LIMIT_MIN / MIB
+            ));
+        }
+
         let limit = |flag| {
             values
                 .bytes(flag)
-                .map(|it| if it == 0 { u64::MAX } else { it })
+                .map(|bytes| if bytes == 0 { u64::MAX } else { bytes })
         };
         let auto = Self::new(total);
         Ok(Self {
@@ -93,31 +121,61 @@ impl MemoryPlan {
         self.cores().min(WORKER_THREADS_MAX)
     }
 
+    /// A fixed size, in proportion to what a small budget leaves beside the program.
+    fn shrunk(&self, bytes: u64) -> u64 {
+        let room = self
+            .total
+            .min(FULL_SIZE_BUDGET)
+            .saturating_sub(PROGRAM_BYTES);
+        (bytes * room / (FULL_SIZE_BUDGET - PROGRAM_BYTES)).max(bytes / SHRINK_DIVISOR_MAX)
+    }
+
+    /// The engine's page cache; current values have a separate cache. Half of it is for dirty
+    /// pages, enough for all but the largest batches. A miss is served by the kernel's cache.
+    pub fn engine_cache(&self) -> u64 {
+        self.shrunk(8 * MIB)
+    }
+
+    /// The newest writes that stay in memory for watchers. The log keeps twice as much.
+    pub fn recent_writes(&self) -> u64 {
+        self.shrunk(RECENT_BYTES_MAX as u64)
+    }
+
+    fn pool_min(&self) -> u64 {
+        self.shrunk(POOL_MIN)
+    }
+
+    /// This floor shrinks later than the others, because exceeding it disconnects a client.
+    fn connections_min(&self) -> u64 {
+        self.shrunk(2 * POOL_MIN).min(POOL_MIN)
+    }
+
     /// The applied writes that may wait for the database.
     pub fn pending_writes(&self) -> u64 {
-        (self.total / 16).clamp(16 * MIB, 64 * MIB)
+        (self.total / 16).clamp(self.shrunk(16 * MIB), 64 * MIB)
     }
 
     /// The large writes that a member may have proposed and not yet applied.
     pub fn proposed_writes(&self) -> u64 {
-        (self.total / 32).clamp(4 * MIB, 64 * MIB)
+        (self.total / 32).clamp(self.shrunk(4 * MIB), 64 * MIB)
     }
 
     fn beside_buffers(&self) -> u64 {
         // A proposed write is in memory as a request and as an entry.
-        let buffers = FIXED_BYTES + self.pending_writes() + 2 * self.proposed_writes();
+        let writes = self.pending_writes() + 2 * self.proposed_writes();
+        let buffers = PROGRAM_BYTES + self.shrunk(CACHES_BYTES) + writes;
         self.total.saturating_sub(buffers)
     }
 
     /// The size of the index from which new keys are refused. A very small member seldom fills all
     /// its buffers at once, and so gets some keys anyway.
     pub fn index_max(&self) -> u64 {
-        (self.beside_buffers().saturating_sub(POOL_MIN)).max(self.total / 4)
+        (self.beside_buffers().saturating_sub(self.connections_min())).max(self.total / 4)
     }
 
     /// The size from which updates are refused too.
     pub fn index_max_for_updates(&self) -> u64 {
-        self.index_max().saturating_add(POOL_MIN / 2)
+        self.index_max().saturating_add(self.pool_min() / 2)
     }
 
     /// `resident_bytes` is what the process really holds. Above the budget it shrinks the pool, to
@@ -126,12 +184,12 @@ impl MemoryPlan {
         let margin = self.total / 8;
         let left = margin.saturating_sub(resident_bytes.saturating_sub(self.total));
         let planned = self.beside_buffers().saturating_sub(index_bytes);
-        let pool = (planned / 100 * (left / (margin / 100))).max(POOL_MIN);
+        let pool = (planned / 100 * (left / (margin / 100))).max(self.pool_min());
         Shares {
             pool,
             responses: self.responses.unwrap_or((pool / 2).min(SHARE_MAX)),
-            // Its floor is high, because exceeding it disconnects a client.
-            connections: (self.connections).unwrap_or((pool / 8 * 3).clamp(POOL_MIN, SHARE_MAX)),
+            connections: (self.connections)
+                .unwrap_or((pool / 8 * 3).clamp(self.connections_min(), SHARE_MAX)),
             watch_queues: (pool / 8).min(SHARE_MAX),
         }
     }
@@ -141,26 +199,25 @@ impl MemoryPlan {
 mod tests {
     use super::*;
 
-    fn within(limit: u64) -> MemoryPlan {
-        MemoryPlan::new(limit / 5 * 4)
-    }
-
     #[test]
-    fn from_256_mib_on_all_parts_fit_the_limit_beside_any_index() {
-        for limit in (256..20_000).step_by(7).map(|mib| mib * MIB) {
-            let plan = within(limit);
+    fn from_128_mib_on_all_parts_fit_the_limit_beside_any_index() {
+        for limit in (128..20_000).step_by(7).map(|mib| mib * MIB) {
+            let plan = MemoryPlan::within(limit);
             for index in [0, plan.index_max() / 2, plan.index_max_for_updates()] {
-                let it = plan.shares(index, 0);
-                let work = it.responses + it.connections + it.watch_queues;
+                let shares = plan.shares(index, 0);
+                let work = shares.responses + shares.connections + shares.watch_queues;
                 let buffers = plan.total - plan.beside_buffers();
-                assert!(buffers + index + work <= limit, "{limit} {index} {it:?}");
+                assert!(
+                    buffers + index + work <= limit,
+                    "{limit} {index} {shares:?}"
+                );
             }
         }
     }
 
     #[test]
     fn the_pool_shrinks_as_the_process_outgrows_the_budget() {
-        let plan = within(1000 * MIB);
+        let plan = MemoryPlan::within(1000 * MIB);
         let pool = |resident| plan.shares(0, resident * MIB).pool;
         assert_eq!(pool(800), pool(0));
         assert_eq!(pool(850), pool(0) / 2);
@@ -174,7 +231,7 @@ mod tests {
     #[test]
     fn a_store_that_was_sized_by_the_earlier_rule_is_not_refused() {
         for index in (0..50_000).step_by(97).map(|mib| mib * MIB) {
-            assert!(within(2 * (400 * MIB + index)).index_max() > index / 3 * 4);
+            assert!(MemoryPlan::within(2 * (400 * MIB + index)).index_max() > index / 3 * 4);
         }
     }
 }

@@ -99,7 +99,7 @@ fn read_fields(values: &Values, warnings: &mut Vec<String>) -> Result<Config, St
         compaction_batch_limit: values.positive_u64(flags::COMPACTION_BATCH_LIMIT) as usize,
         compaction_sleep: values.positive_duration(flags::COMPACTION_SLEEP_INTERVAL),
         storage_engine: engine(values.text(flags::STORAGE_ENGINE))?,
-        memory: MemoryPlan::from_values(values)?,
+        memory: MemoryPlan::from_values(values, warnings)?,
         auto_compaction: auto_compaction(values, warnings)?,
         txn_ops_max: values.u64(flags::MAX_TXN_OPS) as usize,
         request_bytes_max: request_bytes_max(values, warnings),

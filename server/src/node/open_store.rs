@@ -10,16 +10,12 @@ use super::StartError;
 use crate::config::Config;
 use crate::telemetry::metrics;
 
-/// The engine's page cache; current values have a separate cache. Half of it is for dirty pages,
-/// enough for all but the committer's largest batches. A miss is served by the kernel's cache.
-const ENGINE_CACHE_BYTES: u64 = 8 << 20;
-
 pub(crate) async fn open_store(config: &Config, db: &Path) -> Result<Arc<Store>, StartError> {
     let options = StoreOptions {
         dir: db.to_owned(),
         engine: config.storage_engine,
         value_cache_bytes: config.memory.value_cache,
-        engine_cache_bytes: ENGINE_CACHE_BYTES,
+        engine_cache_bytes: config.memory.engine_cache(),
         compaction_batch_limit: config.compaction_batch_limit,
         compaction_sleep: config.compaction_sleep,
         batch_interval: config.batch_interval,
@@ -36,6 +32,7 @@ pub(crate) async fn open_store(config: &Config, db: &Path) -> Result<Arc<Store>,
     .await
     .map_err(|error| StartError::Stopped(error.to_string()))??;
     store.limit_pending(config.memory.pending_writes());
+    store.limit_recent(config.memory.recent_writes());
     store.set_observer(Arc::new(metrics::disk::StoreMetrics));
     Ok(store)
 }

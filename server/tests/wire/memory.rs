@@ -86,6 +86,11 @@ async fn keys_that_would_not_fit_are_refused_until_some_are_deleted_and_compacte
     }
     let (_, metrics) = http_get(&server, "/metrics").await;
     assert!(metrics.contains("\nballast_index_limit_bytes 8388608\n"));
+    assert!(
+        server
+            .log()
+            .contains("the member has less memory than is supported: its budget is 32 MiB")
+    );
 
     server.kill_and_restart();
     let mut kv = server.kv().await;

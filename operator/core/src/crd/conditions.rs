@@ -102,6 +102,7 @@ pub mod reason {
     pub const WAITING_FOR_FIRST_PROOF: &str = "WaitingForFirstProof";
     pub const DEFRAGMENTATION_FAILING: &str = "DefragmentationFailing";
     pub const KEYS_NEAR_LIMIT: &str = "KeysNearLimit";
+    pub const MEMORY_LIMIT_TOO_LOW: &str = "MemoryLimitTooLow";
     pub const KEYS_REFUSED: &str = "KeysRefused";
     pub const SLOW_DISK: &str = "SlowDisk";
     pub const SLOW_LINK: &str = "SlowLink";

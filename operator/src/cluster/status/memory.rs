@@ -1,10 +1,13 @@
 //! Reports members that lack memory. No procedure acts on that: the owner sets the memory limit.
 
+use crate::cluster::desired::pod_settings;
 use crate::cluster::view::{PodState, View};
 use crate::cluster::wait::Reason;
 use crate::crd::conditions::{ConditionState, Status, reason};
 use crate::quantity::human;
 
+/// Below this memory limit, ordinary clients can get a member killed.
+const SUPPORTED_MIB_MIN: i64 = 128;
 const NEARLY_FULL_PERCENT: i64 = 80;
 /// The kubelet, too, takes a container for stable only when it has run for so long.
 const STABLE_SECS: i64 = 600;
@@ -34,9 +37,35 @@ pub(super) fn recent_kill(view: &View) -> Option<ConditionState> {
     ))
 }
 
+/// The condition `LowMemory`, if it is true.
+pub(super) fn condition(view: &View) -> Option<ConditionState> {
+    keys_near_limit(view).or_else(|| limit_too_low(view))
+}
+
+fn limit_too_low(view: &View) -> Option<ConditionState> {
+    let resources = view.desired.pod.resources.as_ref()?;
+    let bytes = pod_settings::limit(resources, "memory")? / 1000;
+    // Kubernetes takes a limit of 0 for none.
+    if bytes == 0 || bytes >= SUPPORTED_MIB_MIN << 20 {
+        return None;
+    }
+
+    let message = format!(
+        "clients can get a member with {} of memory killed; raise spec.resources.limits.memory to \
+         at least {SUPPORTED_MIB_MIN}Mi with `kubectl edit stc {}`",
+        human(bytes),
+        view.desired.name
+    );
+    Some(ConditionState::new(
+        Status::True,
+        reason::MEMORY_LIMIT_TOO_LOW,
+        message,
+    ))
+}
+
 /// Names the fullest member. The message omits its use, each change of which would rewrite the
 /// status.
-pub(super) fn condition(view: &View) -> Option<ConditionState> {
+fn keys_near_limit(view: &View) -> Option<ConditionState> {
     let members = view.slots.values().filter_map(|slot| {
         let (bytes, limit) = slot.report()?.index_memory?;
         Some((bytes.saturating_mul(100).checked_div(limit)?, limit, slot))

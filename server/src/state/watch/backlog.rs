@@ -6,8 +6,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use super::ring::RING_BYTES_MAX;
-
 /// A step of catching up takes an eighth of the limit, within these bounds.
 const STEP_BYTES_MIN: usize = 1 << 20;
 const STEP_BYTES_MAX: usize = 8 << 20;
@@ -16,29 +14,29 @@ const STEP_BYTES_MAX: usize = 8 << 20;
 pub struct Backlog {
     bytes: AtomicUsize,
     bytes_max: AtomicUsize,
+    ring_bytes: usize,
 }
 
 /// Counts until it is dropped.
 #[derive(Debug)]
 pub(super) struct Counted(Arc<Backlog>, usize);
 
-impl Default for Backlog {
-    fn default() -> Self {
+impl Backlog {
+    pub(super) fn new(ring_bytes: usize) -> Self {
         Self {
             bytes: AtomicUsize::new(0),
             bytes_max: AtomicUsize::new(usize::MAX),
+            ring_bytes,
         }
     }
-}
 
-impl Backlog {
     pub fn limit(&self, bytes_max: u64) {
         self.bytes_max.store(bytes_max as usize, Relaxed);
     }
 
     /// What the streams hold, beyond what the ring might hold anyway.
     pub fn bytes(&self) -> usize {
-        self.bytes.load(Relaxed).saturating_sub(RING_BYTES_MAX)
+        self.bytes.load(Relaxed).saturating_sub(self.ring_bytes)
     }
 
     pub(super) fn is_full(&self) -> bool {

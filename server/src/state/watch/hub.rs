@@ -189,10 +189,12 @@ impl Hub {
     /// Starts the dispatcher and catch-up threads, which run until [`close`](Self::close).
     pub fn new(store: Arc<Store>, metrics: WatchMetrics) -> Arc<Self> {
         let revision = store.view().revision();
+        // The ring shares its events with the store's recent history.
+        let ring_bytes = store.recent_bytes_max();
         let hub = Arc::new(Self {
             store,
             ring: Mutex::new(RingState {
-                ring: Ring::new(revision),
+                ring: Ring::new(revision, ring_bytes),
                 dispatcher_sleeps: false,
             }),
             ring_changed: Condvar::new(),
@@ -212,7 +214,7 @@ impl Hub {
             progress_waiters: Mutex::default(),
             read_progress: ReadProgress::default(),
             prev_bytes_max: AtomicU64::new(u64::MAX),
-            backlog: Arc::default(),
+            backlog: Arc::new(Backlog::new(ring_bytes)),
             catch_up: Signal::default(),
             stopping: AtomicBool::new(false),
             metrics,

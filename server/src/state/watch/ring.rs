@@ -9,21 +9,22 @@ use super::commit::Commit;
 
 /// Enough that a watcher reconnecting after a brief network fault finds all the commits it missed.
 const RING_COMMITS_MAX: usize = 8192;
-/// Memory that the ring's commits may keep alive.
-pub(super) const RING_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct Ring {
     /// Each commit with its share of `bytes`.
     commits: VecDeque<(Arc<Commit>, usize)>,
     bytes: usize,
+    /// Memory that the commits may keep alive.
+    bytes_max: usize,
     /// The newest revision pushed, even if its commit has been evicted.
     head: i64,
 }
 
 impl Ring {
-    pub(crate) fn new(head: i64) -> Self {
+    pub(crate) fn new(head: i64, bytes_max: usize) -> Self {
         Self {
+            bytes_max,
             head,
             ..Self::default()
         }
@@ -55,7 +56,7 @@ impl Ring {
 
     fn evict(&mut self) {
         // A commit larger than the whole ring is evicted too, and read from the store.
-        while (self.commits.len() > RING_COMMITS_MAX || self.bytes > RING_BYTES_MAX)
+        while (self.commits.len() > RING_COMMITS_MAX || self.bytes > self.bytes_max)
             && let Some((_, share)) = self.commits.pop_front()
         {
             self.bytes -= share;
@@ -101,6 +102,7 @@ impl Ring {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ballast_storage::mvcc::RECENT_BYTES_MAX;
 
     fn commit(revision: i64) -> Arc<Commit> {
         Arc::new(Commit::new(revision, Arc::new([])))
@@ -112,7 +114,7 @@ mod tests {
 
     #[test]
     fn old_commits_are_evicted_without_leaving_a_gap() {
-        let mut ring = Ring::new(1);
+        let mut ring = Ring::new(1, RECENT_BYTES_MAX);
         let last = RING_COMMITS_MAX as i64 + 11;
         for revision in 2..=last {
             ring.push(commit(revision));
@@ -135,11 +137,11 @@ mod tests {
 
     #[test]
     fn previous_values_count_towards_the_bound() {
-        let mut ring = Ring::new(1);
+        let mut ring = Ring::new(1, RECENT_BYTES_MAX);
         for revision in 2..=101 {
             let deletion = commit(revision);
             ring.push(Arc::clone(&deletion));
-            deletion.count_prev(RING_BYTES_MAX as u64 / 10);
+            deletion.count_prev(RECENT_BYTES_MAX as u64 / 10);
             ring.recount(&deletion);
             ring.recount(&deletion);
         }
@@ -148,7 +150,7 @@ mod tests {
 
     #[test]
     fn a_skipped_revision_empties_the_ring() {
-        let mut ring = Ring::new(1);
+        let mut ring = Ring::new(1, RECENT_BYTES_MAX);
         ring.push(commit(2));
         ring.push(commit(9));
         assert_eq!(ring.first(), 9);

@@ -23,6 +23,8 @@ use bytes::Bytes;
 use jiff::Timestamp;
 
 use super::scratch::Scratch;
+use crate::config::memory;
+use crate::config::memory_plan::MemoryPlan;
 use crate::runtime::progress::Progress;
 use crate::serve::rpc::archive::feed;
 use crate::tools::offline::{database, snapshot_file};
@@ -55,7 +57,13 @@ impl StoreCopy {
                 &mut advance,
             )?)
         })?;
-        Self::of(database::open(&db)?, index, scratch)
+
+        // A replay outruns the database. It gets the buffers of a member with the same memory.
+        let store = database::open(&db)?;
+        let memory = MemoryPlan::within(memory::limit());
+        store.limit_pending(memory.pending_writes());
+        store.limit_recent(memory.recent_writes());
+        Self::of(store, index, scratch)
     }
 
     /// Takes over a store that lies in `scratch`, and holds the log up to `index`.
@@ -201,8 +209,6 @@ impl StoreCopy {
         options: &RestoreOptions,
     ) -> Result<RestoreReport> {
         self.settle()?;
-        // A record that is still pending would be compressed for both databases.
-        self.store.flush()?;
         let progress = Progress::bytes("building the database", Some(self.store.data_bytes()));
         let mut advance = |bytes| progress.advance(bytes);
         Ok(self.store.restore_into(db, options, &mut advance)?)

@@ -231,9 +231,8 @@ impl Committer {
         **self.size.load()
     }
 
-    /// Leaves room for at least two batches: one that is written, and one that fills.
     pub fn limit_pending(&self, bytes: usize) {
-        self.state.lock().bytes_max = bytes.clamp(2 * BATCH_BYTES_MAX, PENDING_BYTES_MAX);
+        self.state.lock().bytes_max = bytes.min(PENDING_BYTES_MAX);
     }
 
     /// Whether [`Self::wait_for_room`] would return at once.
@@ -694,8 +693,13 @@ impl State {
         }
     }
 
+    /// Leaves room for at least two batches: one that is written, and one that fills.
+    fn batch_bytes_max(&self) -> usize {
+        BATCH_BYTES_MAX.min(self.bytes_max / 2)
+    }
+
     fn is_full(&self, batch_limit: usize) -> bool {
-        self.bytes >= BATCH_BYTES_MAX || self.ops >= batch_limit
+        self.bytes >= self.batch_bytes_max() || self.ops >= batch_limit
     }
 
     /// How many entries at the front may be written together now.
@@ -707,7 +711,7 @@ impl State {
                 break;
             }
             bytes += entry.bytes;
-            if count > 0 && bytes > BATCH_BYTES_MAX {
+            if count > 0 && bytes > self.batch_bytes_max() {
                 break;
             }
             count += 1;

@@ -46,3 +46,4 @@ pub use store::{
     IncomingSnapshot, InstallOptions, Pace, RangeOptions, RangeResult, Sizes, Span, Store,
     StoreOptions, Touched, View, WriteTxn,
 };
+pub use values::RECENT_BYTES_MAX;

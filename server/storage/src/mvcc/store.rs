@@ -306,6 +306,17 @@ impl Store {
         self.shared.committer.limit_pending(bytes as usize);
     }
 
+    /// Limits the newest writes that stay in memory. Call it before the store is shared.
+    pub fn limit_recent(&self, bytes: u64) {
+        let limit = &self.shared.values.recent_bytes_max;
+        limit.store(bytes as usize, Ordering::Relaxed);
+    }
+
+    /// That limit. Other caches of the same writes derive their sizes from it.
+    pub fn recent_bytes_max(&self) -> usize {
+        self.shared.values.recent_bytes_max.load(Ordering::Relaxed)
+    }
+
     pub fn sizes(&self) -> Sizes {
         self.shared.sizes()
     }

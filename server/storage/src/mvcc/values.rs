@@ -11,6 +11,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use ballast_api::mvccpb::KeyValue;
 use parking_lot::{Mutex, RwLock};
@@ -37,13 +38,11 @@ const CACHE_STEP_BYTES: u64 = 1 << 20;
 const MISS_LIFE: u64 = 32;
 /// Events kept for watches that are a little behind.
 const RECENT_EVENTS_MAX: usize = 8192;
-/// The limit on the bytes that those events keep alive.
-const RECENT_BYTES_MAX: usize = 8 << 20;
+/// The limit on the bytes that those events keep alive, unless it is lowered.
+pub const RECENT_BYTES_MAX: usize = 8 << 20;
 /// Creations and deletions kept for counting keys at an earlier revision. Updates, which are most
 /// writes, are not kept.
 const CHANGES_MAX: usize = 32_768;
-/// The limit on the total length of their keys.
-const CHANGES_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone, Debug)]
 struct ByBytes;
@@ -64,6 +63,8 @@ pub(super) struct Values {
     cache: Cache<Revision, Arc<KeyValue>, ByBytes>,
     size: Mutex<CacheSize>,
     recent: RwLock<Recent>,
+    /// The keys in `changes` may take half as much.
+    pub(super) recent_bytes_max: AtomicUsize,
     changes: RwLock<Changes>,
 }
 
@@ -130,6 +131,7 @@ impl Values {
         Self {
             cache: Cache::with_options(options, ByBytes, <_>::default(), <_>::default()),
             size: Mutex::new(size),
+            recent_bytes_max: RECENT_BYTES_MAX.into(),
             recent: RwLock::new(Recent {
                 txns: VecDeque::new(),
                 complete_from: revision + 1,
@@ -193,7 +195,11 @@ impl Values {
 
     /// Records a transaction's events. Must be called in revision order.
     pub(super) fn remember(&self, revision: i64, events: &Arc<[Event]>) {
-        self.changes.write().remember(revision, events);
+        let bytes_max = self.recent_bytes_max.load(Relaxed);
+        self.changes
+            .write()
+            .remember(revision, events, bytes_max / 2);
+
         let bytes = events.iter().map(|event| weight(&event.kv)).sum::<usize>();
         let mut recent = self.recent.write();
         while recent.replaced_bytes > REPLACED_BYTES_MAX {
@@ -204,7 +210,7 @@ impl Values {
         recent.replaced_bytes += replaced_bytes(events);
         recent.events += events.len();
         recent.bytes += bytes;
-        while recent.events > RECENT_EVENTS_MAX || recent.bytes > RECENT_BYTES_MAX {
+        while recent.events > RECENT_EVENTS_MAX || recent.bytes > bytes_max {
             if recent.replacing == recent.txns.len() {
                 self.drop_oldest_replaced(&mut recent);
             }
@@ -266,7 +272,7 @@ impl Values {
 }
 
 impl Changes {
-    fn remember(&mut self, revision: i64, events: &[Event]) {
+    fn remember(&mut self, revision: i64, events: &[Event], bytes_max: usize) {
         for event in events {
             let created = match event.kind {
                 EventKind::Put if event.prev.is_some() => continue,
@@ -282,12 +288,12 @@ impl Changes {
                 key,
             });
             // Within the loop, so that a large delete does not grow the queue.
-            self.evict();
+            self.evict(bytes_max);
         }
     }
 
-    fn evict(&mut self) {
-        while self.queue.len() > CHANGES_MAX || self.bytes > CHANGES_BYTES_MAX {
+    fn evict(&mut self, bytes_max: usize) {
+        while self.queue.len() > CHANGES_MAX || self.bytes > bytes_max {
             let Some(gone) = self.queue.pop_front() else {
                 return;
             };

@@ -170,7 +170,7 @@ async fn the_default_budget_fits_a_ulimit() {
     kv.put(put("k", vec![b'v'; LARGE_BYTES])).await.unwrap();
     let reads = nested(vec![Request::RequestRange(get("k")); 120]);
     let response = kv.txn(txn([reads])).await;
-    assert_exhausted(response, "would exceed 16");
+    assert_exhausted(response, "would exceed 20");
 }
 
 #[tokio::test]

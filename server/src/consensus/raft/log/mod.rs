@@ -41,7 +41,6 @@ use crate::state::apply::txn;
 
 /// The size of the entry cache: enough for the entries between append and apply.
 const RECENT_ENTRIES_MAX: usize = 2048;
-const RECENT_BYTES_MAX: usize = 16 << 20;
 /// An entry keeps its request's buffers alive, so at an ordinary rate it leaves much sooner.
 const RECENT_AGE_MAX: Duration = Duration::from_secs(2);
 /// A pause between two entries ages the others by at most this. A new leader and its followers need
@@ -54,6 +53,7 @@ const READ_BYTES_MAX: usize = 1 << 20;
 struct EntryCache {
     entries: VecDeque<Cached>,
     bytes: usize,
+    bytes_max: usize,
     /// The membership entries that were appended since the start, by index. They are few, and stay
     /// for as long as the log has them (`placeholders.rs`).
     memberships: BTreeMap<u64, Entry>,
@@ -77,6 +77,13 @@ impl Cached {
 }
 
 impl EntryCache {
+    fn new(bytes_max: usize) -> Self {
+        Self {
+            bytes_max,
+            ..Self::default()
+        }
+    }
+
     fn push(&mut self, entry: Entry, bytes: usize, now: Instant) {
         if matches!(entry.payload, EntryPayload::Membership(_)) {
             let index = position(&entry.log_id).index;
@@ -90,7 +97,7 @@ impl EntryCache {
         self.entries.push_back(Cached { entry, bytes, at });
         self.bytes += bytes;
         loop {
-            let is_full = self.entries.len() > RECENT_ENTRIES_MAX || self.bytes > RECENT_BYTES_MAX;
+            let is_full = self.entries.len() > RECENT_ENTRIES_MAX || self.bytes > self.bytes_max;
             let must_go = |cached: &mut Cached| is_full || cached.at + RECENT_AGE_MAX < at;
             let Some(gone) = self.entries.pop_front_if(must_go) else {
                 return;
@@ -169,8 +176,8 @@ impl LogStore {
         Self {
             committed: Arc::new(AtomicU64::new(wal.committed().index)),
             wal,
+            recent: Arc::new(Mutex::new(EntryCache::new(2 * store.recent_bytes_max()))),
             store,
-            recent: Arc::default(),
             writes: Arc::default(),
             stop,
         }
@@ -439,7 +446,7 @@ mod tests {
 
     #[test]
     fn a_cached_read_is_limited_by_bytes_but_returns_at_least_one_entry() {
-        let mut recent = EntryCache::default();
+        let mut recent = EntryCache::new(usize::MAX);
         for index in 1..=10 {
             recent.push(blank(1, index), 100, clock::now());
         }
@@ -452,7 +459,7 @@ mod tests {
 
     #[test]
     fn entries_leave_the_cache_with_age_but_not_for_the_pause_of_an_election() {
-        let (mut recent, began) = (EntryCache::default(), clock::now());
+        let (mut recent, began) = (EntryCache::new(usize::MAX), clock::now());
         let oldest = |recent: &EntryCache| recent.entries[0].index();
         for index in 1..=300 {
             recent.push(
