@@ -276,6 +276,11 @@ archive-rounds: packages ## restore an archive to 100 random points, prove 100 b
 	BALLAST_ARCHIVE_SEEDS=$${BALLAST_ARCHIVE_SEEDS:-24} cargo test --locked $(CHECKED) \
 		-p ballast-features -p ballast-server --lib archive::tests::people
 
+.PHONY: archive-requests
+archive-requests: packages ## count an archiver's requests on the eighth day of a simulated clock
+	cargo test --locked -p ballast-features -p ballast-server --lib archive::tests::listings -- \
+		--ignored --nocapture
+
 FUZZ_SCALE ?= 50
 .PHONY: fuzz
 fuzz: packages ## fuzz the parsers FUZZ_SCALE times as long as `check` does, with a random seed

@@ -1,19 +1,23 @@
 //! Looks at the bucket again and again, for what others have done to it.
 //!
-//! Promises: within a minute, the archiver notices that objects of its newest point are gone, that
-//! a copy of the store writes to its lineage, and that an older archiver makes it needless.
+//! Promises: within a minute, the archiver notices that its newest base or its newest segment is
+//! gone, that a copy of the store writes to its lineage, and that an older archiver makes it
+//! needless. The segments in between are listed the more rarely the more there are, so that the
+//! listings of an hour do not grow with the time since the base.
 
 use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::Result;
+use ballast_archive::bucket::Listed;
 use ballast_archive::catalogue::{Depth, load_timeline, recent_segments, timeline_names};
 use ballast_archive::clock;
 use ballast_archive::documents::{self, TimelineDocument};
-use ballast_archive::layout::{Name, Object};
+use ballast_archive::layout::{Name, Object, SegmentName, Writer};
 use ballast_archive::records::Records;
 use ballast_archive::timeline::{DEFAULT_INTERVAL, Moment, SILENCE_MAX, Timeline};
 use jiff::Timestamp;
+use tokio::time::Instant;
 
 use super::compare::CURRENT_REVISION;
 use super::standby::LOOK_INTERVAL;
@@ -24,6 +28,11 @@ use crate::tools::archive::source::Source;
 /// without asking who else writes to it, and these looks find out.
 const FIRST_LOOKS: usize = 8;
 pub(super) const LATER_LOOK_INTERVAL: Duration = Duration::from_secs(45);
+/// The segments since the newest base are listed again after so long for each of them. Those of six
+/// hours are then listed every 36 minutes.
+const PAUSE_PER_SEGMENT: Duration = Duration::from_millis(500);
+/// A glance makes a request for each hour, so it is no saving after a long silence.
+const GLANCE_SPAN_MAX: Duration = Duration::from_hours(2);
 /// Two archivers that start together may each begin a timeline, at most this far apart.
 const TWIN_TIMELINES: Duration = Duration::from_mins(10);
 
@@ -43,6 +52,15 @@ struct Outline {
     records: usize,
 }
 
+/// What one look leaves for the next.
+#[derive(Default)]
+struct Seen {
+    outline: Option<Outline>,
+    /// As of the last look at all segments since the newest base.
+    base_and_proofs: Vec<Listed>,
+    next_thorough_look: Option<Instant>,
+}
+
 impl<S: Source> Tenure<'_, S> {
     pub(super) async fn keep_looking(&self) -> Infallible {
         // Only segments after `since` show that another archiver is at work. What the previous
@@ -50,7 +68,7 @@ impl<S: Source> Tenure<'_, S> {
         let mut since = *self.uploaded.borrow();
         since.time = since.time.max((self.archiver.now)());
 
-        let mut last_outline = None;
+        let mut seen = Seen::default();
         for looks in 0.. {
             let pause = if looks < FIRST_LOOKS {
                 LOOK_INTERVAL
@@ -61,7 +79,7 @@ impl<S: Source> Tenure<'_, S> {
 
             // A look that fails needs no report. The log reports a failing bucket or store, and the
             // next survey finds the work of a newer release.
-            let _ = self.look(since, &mut last_outline).await;
+            let _ = self.look(since, &mut seen).await;
 
             // The next look starts a little before this archiver's last upload. While the store is
             // at rest, another archiver may have uploaded only once since then.
@@ -75,13 +93,24 @@ impl<S: Source> Tenure<'_, S> {
     }
 
     /// Looks once, with a few short listings, and ends the tenure if it should not go on.
-    async fn look(&self, since: Moment, last_outline: &mut Option<Outline>) -> Result<()> {
+    async fn look(&self, since: Moment, seen: &mut Seen) -> Result<()> {
         let archiver = self.archiver;
         let bucket = &archiver.archive.bucket;
 
+        // A glance decides nothing. Whatever it finds unusual gets the thorough look.
         let expected = self.expected();
-        let own = load_timeline(bucket, self.name(), Depth::Newest(1)).await?;
-        self.check_end(own.as_ref(), expected);
+        let base_and_proofs = self.list_base_and_proofs(expected).await?;
+        let is_glance_enough = seen
+            .next_thorough_look
+            .is_some_and(|due| clock::monotonic() < due)
+            && base_and_proofs == seen.base_and_proofs
+            && self.is_end_undisturbed(since, expected).await?;
+        let mut own = None;
+        if !is_glance_enough {
+            seen.next_thorough_look = None;
+            own = load_timeline(bucket, self.name(), Depth::Newest(1)).await?;
+            self.check_end(own.as_ref(), expected);
+        }
 
         // A new timeline, record or proof can close this lineage, or change what may expire. Only a
         // survey reads enough to tell.
@@ -90,8 +119,8 @@ impl<S: Source> Tenure<'_, S> {
             timelines: names.clone(),
             records: Records::names(bucket).await?.len(),
         });
-        let is_changed = outline != *last_outline;
-        *last_outline = outline;
+        let is_changed = outline != seen.outline;
+        seen.outline = outline;
         if is_changed || own.as_ref().is_some_and(|own| self.has_new_proof(own)) {
             self.wants_survey.set(true);
             self.wake_upkeep.notify_one();
@@ -100,7 +129,10 @@ impl<S: Source> Tenure<'_, S> {
         // Another archiver may write to this timeline, or to a twin: a timeline of the same lineage
         // that began at about the same time, or later.
         if let Some(own) = own {
+            let pause = PAUSE_PER_SEGMENT * own.segments.len() as u32;
             self.check_other_writers(own, since).await?;
+            seen.base_and_proofs = base_and_proofs;
+            seen.next_thorough_look = Some(clock::monotonic() + pause);
         }
         let twins_from = clock::minus(self.name().time, TWIN_TIMELINES);
         let may_be_twin = |name: &Name| name.time >= twins_from && *name != self.name();
@@ -115,6 +147,51 @@ impl<S: Source> Tenure<'_, S> {
         let (start, _chunks) = archiver.source.follow(CURRENT_REVISION).await?;
         archiver.compare_clocks(&start);
         Ok(())
+    }
+
+    /// Lists the objects of the expected base, and all later bases and proofs.
+    async fn list_base_and_proofs(&self, expected: Expected) -> Result<Vec<Listed>> {
+        let bucket = &self.archiver.archive.bucket;
+        let before_base = Name {
+            time: expected.base.unwrap_or_default(),
+            writer: Writer(0),
+        };
+
+        let mut objects = Vec::new();
+        for first in [Object::Base(before_base), Object::Proof(before_base)] {
+            let after = first.key(self.name());
+            let (folder, _) = after.rsplit_once('/').unwrap_or_default();
+            match bucket.list(folder, Some(&after), Some).await {
+                // As in a thorough look, the credentials may exclude the proofs.
+                Err(error) if error.is_refusal() && matches!(first, Object::Proof(_)) => {}
+                listed => objects.extend(listed?),
+            }
+        }
+        objects.sort_by(|one, other| one.key.cmp(&other.key));
+        Ok(objects)
+    }
+
+    /// Whether the segments from `since` on are all this archiver's, and lead to its last upload.
+    async fn is_end_undisturbed(&self, since: Moment, expected: Expected) -> Result<bool> {
+        let from = since.time.min(expected.uploaded.time);
+        let until = clock::plus((self.archiver.now)(), SILENCE_MAX);
+        if clock::between(from, until) > GLANCE_SPAN_MAX {
+            return Ok(false);
+        }
+
+        let bucket = &self.archiver.archive.bucket;
+        let mut segments = recent_segments(bucket, self.name(), from, until).await?;
+        segments.sort_by_key(SegmentName::order);
+
+        let mut reached = since.position;
+        for segment in &segments {
+            if segment.writer != self.writer || !reached.reaches(segment.from) {
+                return Ok(false);
+            }
+            reached = reached.join(segment.to);
+        }
+        let last = segments.last();
+        Ok(last.is_some_and(|last| last.to.reaches(expected.uploaded.position)))
     }
 
     /// What a listing that begins now must show.

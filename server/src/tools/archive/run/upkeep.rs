@@ -18,9 +18,11 @@ use tokio::time::Instant;
 use super::{Ending, Tenure};
 use crate::tools::archive::source::Source;
 
-/// A survey lists every object, so a week's archive takes over a hundred requests.
 const SURVEY_INTERVAL_MAX: Duration = Duration::from_hours(1);
 const SURVEY_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// A survey lists every object. Between two bases, a large archive is therefore surveyed only after
+/// so long for each of its segments, which for a week's is nearly seven hours.
+const PAUSE_PER_SEGMENT: Duration = Duration::from_millis(200);
 /// How soon a prune that has failed is first repeated.
 const PRUNE_PAUSE_MIN: Duration = Duration::from_secs(5);
 const SURVEYS_PER_BASE: u32 = 6;
@@ -29,17 +31,20 @@ const FAILED_TIMELINE_MIN: Duration = Duration::from_mins(1);
 /// An archiver that starts with an unproved base waits this many times the base's age.
 const PAUSE_PER_AGE: u32 = 3;
 
-/// What the bucket says of a timeline's proofs.
+/// What a survey has found.
 #[derive(Default)]
-struct ListedProofs {
+struct Surveyed {
     /// The outcome of the newest proof, whoever ran it.
     last_outcome: Option<Outcome>,
     /// The time of the newest base, if that has no proof.
     unproved_base: Option<Timestamp>,
+    /// The number of segments in all timelines.
+    segments: usize,
 }
 
-impl ListedProofs {
-    fn of(timeline: &Timeline) -> Self {
+impl Surveyed {
+    /// The proofs are those of `timeline`.
+    fn of(catalogue: &Catalogue, timeline: &Timeline) -> Self {
         let last_proof = timeline.proofs.last();
         let newest_base = timeline.bases.last();
         Self {
@@ -47,6 +52,11 @@ impl ListedProofs {
             unproved_base: newest_base
                 .filter(|base| timeline.outcome_of(base.name).is_none())
                 .map(|base| base.name.time),
+            segments: catalogue
+                .timelines
+                .iter()
+                .map(|listed| listed.segments.len())
+                .sum(),
         }
     }
 }
@@ -76,7 +86,6 @@ impl<S: Source> Tenure<'_, S> {
             // whoever ran it: a person may have found damage, or repaired it.
             if self.wants_survey.take() || has_failed || clock::monotonic() >= next_survey {
                 let listed = self.survey().await?;
-                next_survey = clock::monotonic() + self.pause_after_survey(survey_interval);
                 if let Some(outcome) = listed.last_outcome {
                     has_failed = outcome == Outcome::Failed;
                 }
@@ -87,6 +96,13 @@ impl<S: Source> Tenure<'_, S> {
                     }
                     _ => None,
                 };
+
+                // Only a survey schedules another attempt at a proof, so it is not put off then.
+                let mut interval = survey_interval;
+                if next_proof.is_none() && !has_failed {
+                    interval = interval.max(PAUSE_PER_SEGMENT * listed.segments as u32);
+                }
+                next_survey = clock::monotonic() + self.pause_after_survey(interval);
             }
             status.note_proof(has_failed);
 
@@ -142,7 +158,7 @@ impl<S: Source> Tenure<'_, S> {
     }
 
     /// Lists the whole archive, checks that the tenure may go on, updates the status, and prunes.
-    async fn survey(&self) -> Result<ListedProofs> {
+    async fn survey(&self) -> Result<Surveyed> {
         let archiver = self.archiver;
         let lineage = &self.about.lineage;
 
@@ -157,7 +173,9 @@ impl<S: Source> Tenure<'_, S> {
         };
         let mut catalogue = archiver.patiently(load).await?;
         let own = catalogue.timeline(self.name());
-        let proofs = own.map(ListedProofs::of).unwrap_or_default();
+        let surveyed = own
+            .map(|own| Surveyed::of(&catalogue, own))
+            .unwrap_or_default();
 
         self.check_end(own, expected);
         // A person has replaced or released this lineage, so the store needs a new one.
@@ -166,7 +184,7 @@ impl<S: Source> Tenure<'_, S> {
         }
         // An archiver that has lost its place must not delete anything, or vouch for the listing.
         if self.ended.is_cancelled() {
-            return Ok(proofs);
+            return Ok(surveyed);
         }
 
         // Pruning can take long, so the status is updated both before and after it.
@@ -175,7 +193,7 @@ impl<S: Source> Tenure<'_, S> {
         if self.prune(&mut catalogue).await {
             status.surveyed(&catalogue, lineage, (archiver.now)());
         }
-        Ok(proofs)
+        Ok(surveyed)
     }
 
     /// Deletes what has expired. Returns true if there was something, and all of it has gone from

@@ -1,12 +1,12 @@
 //! A bucket in memory whose requests are slow, fail, or take effect and report a failure. It can
-//! also be write-once.
+//! also be write-once, and counts what a provider would bill.
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::BoxStream;
-use futures::{FutureExt as _, StreamExt as _};
+use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{
@@ -28,10 +28,37 @@ pub(super) struct Faults {
     pub(super) stalls_bases: bool,
 }
 
+/// S3 lists so many objects with one request.
+const PAGE_OBJECTS: u64 = 1_000;
+/// The XML with which S3 surrounds a page, and each key in it.
+const PAGE_BYTES: u64 = 300;
+const OBJECT_BYTES: u64 = 190;
+
+/// The requests so far.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Counts {
+    pub(super) puts: u64,
+    pub(super) gets: u64,
+    pub(super) listings: u64,
+    pub(super) listed_bytes: u64,
+}
+
+impl Counts {
+    fn add_listing<'a>(&mut self, keys: impl Iterator<Item = &'a Path>) {
+        let sizes: Vec<u64> = keys
+            .map(|key| key.as_ref().len() as u64 + OBJECT_BYTES)
+            .collect();
+        let pages = (sizes.len() as u64).div_ceil(PAGE_OBJECTS).max(1);
+        self.listings += pages;
+        self.listed_bytes += pages * PAGE_BYTES + sizes.iter().sum::<u64>();
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct FaultyBucket {
     pub(super) inner: Arc<InMemory>,
     pub(super) faults: Arc<Mutex<Faults>>,
+    pub(super) counts: Arc<Mutex<Counts>>,
 }
 
 impl FaultyBucket {
@@ -45,6 +72,7 @@ impl FaultyBucket {
         Self {
             inner: Arc::new(InMemory::new()),
             faults: Arc::new(Mutex::new(faults)),
+            counts: Arc::default(),
         }
     }
 
@@ -92,6 +120,7 @@ impl ObjectStore for FaultyBucket {
         while key.as_ref().contains("/base/") && self.faults.lock().stalls_bases {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
+        self.counts.lock().puts += 1;
         self.protect(key).await?;
         self.disturb(self.inner.put_opts(key, bytes, how)).await
     }
@@ -105,6 +134,7 @@ impl ObjectStore for FaultyBucket {
     }
 
     async fn get_opts(&self, key: &Path, how: GetOptions) -> Result<GetResult> {
+        self.counts.lock().gets += 1;
         self.disturb(self.inner.get_opts(key, how)).await
     }
 
@@ -126,18 +156,33 @@ impl ObjectStore for FaultyBucket {
     }
 
     fn list(&self, folder: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (bucket, folder) = (self.clone(), folder.cloned());
+        self.list_with_offset(folder, &Path::default())
+    }
+
+    fn list_with_offset(
+        &self,
+        folder: Option<&Path>,
+        offset: &Path,
+    ) -> BoxStream<'static, Result<ObjectMeta>> {
+        let (bucket, folder, offset) = (self.clone(), folder.cloned(), offset.clone());
         let list = async move {
-            match bucket.disturb(async { Ok(()) }).await {
-                Ok(()) => bucket.inner.list(folder.as_ref()),
-                Err(error) => futures::stream::iter([Err(error)]).boxed(),
-            }
+            bucket.disturb(async { Ok(()) }).await?;
+            let objects = bucket.inner.list_with_offset(folder.as_ref(), &offset);
+            let objects: Vec<_> = objects.try_collect().await?;
+            let keys = objects.iter().map(|object| &object.location);
+            bucket.counts.lock().add_listing(keys);
+            Result::<_>::Ok(futures::stream::iter(objects).map(Ok))
         };
-        list.flatten_stream().boxed()
+        list.try_flatten_stream().boxed()
     }
 
     async fn list_with_delimiter(&self, folder: Option<&Path>) -> Result<ListResult> {
-        self.disturb(self.inner.list_with_delimiter(folder)).await
+        let listed = self.disturb(self.inner.list_with_delimiter(folder)).await?;
+        let keys = listed.objects.iter().map(|object| &object.location);
+        self.counts
+            .lock()
+            .add_listing(keys.chain(&listed.common_prefixes));
+        Ok(listed)
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, how: CopyOptions) -> Result<()> {

@@ -4,9 +4,11 @@
 //! `BALLAST_ARCHIVE_SEEDS=N` tries N seeds, and `BALLAST_ARCHIVE_SEED=S` begins at one.
 
 mod faulty_bucket;
+mod listings;
 mod people;
 mod world;
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::rc::Rc;
@@ -166,6 +168,9 @@ fn paused_runtime() -> tokio::runtime::Runtime {
 
 struct Run {
     seed: u64,
+    settings: Settings,
+    /// The test has damaged the archive, so a proof may fail.
+    is_damaged: Cell<bool>,
     world: Rc<World>,
     faulty: FaultyBucket,
     scratch: tempfile::TempDir,
@@ -218,9 +223,8 @@ impl Prover for Run {
             let proof = proved
                 .await
                 .unwrap_or_else(|error| proof::could_not_run(&error, now()));
-            assert_ne!(
-                proof.outcome,
-                Outcome::Failed,
+            assert!(
+                proof.outcome != Outcome::Failed || self.is_damaged.get(),
                 "seed {}: {proof:?}",
                 self.seed
             );
@@ -233,6 +237,16 @@ impl Run {
     fn new(seed: u64) -> Self {
         Self {
             seed,
+            settings: Settings {
+                interval: Some(Duration::from_secs(1 + seed % 2 * 4)),
+                base_every: Duration::from_secs(50),
+                policy: POLICY,
+                name: "seeded".to_owned(),
+                note: None,
+                replaces: Vec::new(),
+                doubts: Vec::new(),
+            },
+            is_damaged: Cell::new(false),
             world: World::new(seed),
             faulty: FaultyBucket::new(seed),
             scratch: tempfile::tempdir().unwrap(),
@@ -252,20 +266,8 @@ impl Run {
         Duration::from_millis(self.world.below(limit * 1000))
     }
 
-    fn settings(&self) -> Settings {
-        Settings {
-            interval: Some(Duration::from_secs(1 + self.seed % 2 * 4)),
-            base_every: Duration::from_secs(50),
-            policy: POLICY,
-            name: "seeded".to_owned(),
-            note: None,
-            replaces: Vec::new(),
-            doubts: Vec::new(),
-        }
-    }
-
     fn new_status(&self) -> Arc<Status> {
-        Arc::new(Status::new(String::new(), &self.settings()))
+        Arc::new(Status::new(String::new(), &self.settings))
     }
 
     async fn archiver(&self) {
@@ -277,7 +279,7 @@ impl Run {
             archive: archive_in(Arc::new(self.faulty.clone())),
             source: Rc::clone(&self.world),
             status: Arc::clone(status),
-            settings: self.settings(),
+            settings: self.settings.clone(),
             prover: self,
             now: &|| self.world.now(),
         };

@@ -193,7 +193,7 @@ impl World {
         self.commit(|txn| drop(txn.compact(txn.revision())));
     }
 
-    fn commit(&self, change: impl FnOnce(&mut WriteTxn<'_>)) {
+    pub(super) fn commit(&self, change: impl FnOnce(&mut WriteTxn<'_>)) {
         let index = self.store.applied().index + 1;
         let mut txn = self.store.begin(LogPosition { term: 1, index });
         change(&mut txn);
