@@ -18,9 +18,9 @@ LATENCY_TABLE ?= --write $(REPORTS)/latency.md
 BENCH = $(CARGO_TARGET_DIR)/release/ballast-bench
 MEASURE = BALLAST_BIN=$(PROFILE_DIR)/ballast $(BENCH)
 
-.PHONY: bench bench-archive bench-nodes bench-slow latency shares build-bench build-measure
+.PHONY: bench bench-archive bench-nodes bench-slow latency results shares build-bench build-measure
 # The benchmarks measure the build that is packaged.
-bench bench-archive bench-nodes latency shares build-measure: PROFILE = fastest
+bench bench-archive bench-nodes latency results shares build-measure: PROFILE = fastest
 
 bench bench-archive bench-nodes bench-slow latency: | $(REPORTS)
 $(REPORTS):
@@ -31,6 +31,10 @@ build-bench: packages
 
 build-measure: build-bench
 	$(BUILD) --bin ballast
+
+results: needs-node needs-clone build-measure ## measure this commit beside etcd, and write the page of results; resumes
+	$(MEASURE) results --rounds $(ROUNDS) --write docs/benchmarks/results.md \
+		--commit $$(git describe --always --dirty --abbrev=8 --exclude '*')
 
 STARTS_KUBERNETES = $(if $(ROWS),$(findstring apiserver-list,$(ROWS))$(findstring disk-objects,$(ROWS)),$(filter 1,$(MEMBERS)))
 bench: $(if $(STARTS_KUBERNETES),needs-node,needs-go) build-measure ## compare with etcd; takes ROUNDS, MEMBERS=3, ROWS=a,b

@@ -14,8 +14,10 @@ mod nodes;
 mod page;
 mod page_cache;
 mod pods;
+mod results;
 mod shares;
 mod slow;
+mod svg;
 mod table;
 mod train;
 
@@ -40,6 +42,8 @@ enum Command {
     BenchSlow(slow::Args),
     /// Compare request latency with real etcd's during compaction and defragmentation.
     Latency(latency::Args),
+    /// Measure all that the page of results shows, and write that page and its chart.
+    Results(results::Args),
     /// Measure a modest client beside a flood, with and without `--client-share`.
     Shares(shares::Args),
     /// Run the mix of requests on which the guided build is trained.
@@ -63,6 +67,7 @@ fn run(command: &Command) -> Result<()> {
         Command::BenchNodes(args) => nodes::run(args),
         Command::BenchSlow(args) => slow::run(args),
         Command::Latency(args) => Runtime::new()?.block_on(latency::run(args)),
+        Command::Results(args) => results::run(args),
         Command::Shares(args) => Runtime::new()?.block_on(shares::run(args)),
         Command::Train => train::run(),
     }

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 
+use serde::{Deserialize, Serialize};
+
 use crate::cost::{Cost, MIB};
 
 /// Renders a Markdown table.
@@ -34,7 +36,7 @@ pub(crate) fn bold_if(missed: bool, cell: String) -> String {
 }
 
 /// A measured quantity. Tables list them in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Metric {
     Throughput,
     /// The rate of background writes during the measurement.
@@ -104,7 +106,7 @@ impl Metric {
         }
     }
 
-    fn unit(self) -> &'static str {
+    pub(crate) fn unit(self) -> &'static str {
         match self {
             Metric::Throughput | Metric::Writes | Metric::WakeUps => "/s",
             Metric::P50
@@ -138,7 +140,7 @@ impl Metric {
 pub(crate) type Results = Vec<(&'static str, Samples)>;
 
 /// The values of one workload on one server in one round.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Samples(Vec<(Metric, f64)>);
 
 impl Samples {
@@ -148,6 +150,11 @@ impl Samples {
 
     pub(crate) fn of(metric: Metric, value: f64) -> Self {
         Self(vec![(metric, value)])
+    }
+
+    pub(crate) fn get(&self, metric: Metric) -> Option<f64> {
+        let found = self.0.iter().find(|(measured, _)| *measured == metric);
+        found.map(|(_, value)| *value)
     }
 
     /// Adds the CPU time and disk writes between two readings, and the memory at the second.
@@ -282,7 +289,7 @@ impl Spread {
     }
 
     /// The ratio of the medians, and the lowest and highest ratio of any two values.
-    fn divided_by(&self, other: &Self) -> Self {
+    pub(crate) fn divided_by(&self, other: &Self) -> Self {
         Self {
             median: self.median / other.median,
             min: self.min / other.max,
@@ -291,7 +298,7 @@ impl Spread {
     }
 
     /// Renders `median (min - max)`, or only the median if the values print alike.
-    fn cell(&self, format: fn(f64) -> String) -> String {
+    pub(crate) fn cell(&self, format: fn(f64) -> String) -> String {
         if !self.median.is_finite() {
             return String::new();
         }
@@ -304,7 +311,7 @@ impl Spread {
     }
 }
 
-fn ratio(value: f64) -> String {
+pub(crate) fn ratio(value: f64) -> String {
     if value < 0.005 {
         "<0.01".to_owned()
     } else {

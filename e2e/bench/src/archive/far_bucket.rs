@@ -26,16 +26,16 @@ const ROOT: &str = "/far";
 const WRITTEN: [&str; 2] = ["2100-01-01T00:00:00.000Z", "Fri, 01 Jan 2100 00:00:00 GMT"];
 
 #[derive(Clone, Default)]
-pub(super) struct FarBucket(Arc<RwLock<BTreeMap<String, Bytes>>>);
+pub(crate) struct FarBucket(Arc<RwLock<BTreeMap<String, Bytes>>>);
 
 impl FarBucket {
-    pub(super) fn put(&self, key: &str, content: Bytes) {
+    pub(crate) fn put(&self, key: &str, content: Bytes) {
         let mut objects = self.0.write().expect("no holder panics");
         objects.insert(key.to_owned(), content);
     }
 
     /// Serves until the runtime ends. The archive is at the bucket's top.
-    pub(super) async fn serve(self, delay: Duration) -> Result<Archive> {
+    pub(crate) async fn serve(self, delay: Duration) -> Result<Archive> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let variables = vec![
             (

@@ -11,7 +11,7 @@
 
 mod costs;
 mod disasters;
-mod far_bucket;
+pub(crate) mod far_bucket;
 mod week;
 mod writes;
 

@@ -4,15 +4,17 @@
 //!
 //! Not here: what these operations cost other clients (`kube.rs`, `learner.rs`, `latency.rs`).
 
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use ballast_e2e::diff::prefix_end;
+use ballast_e2e::host::{command, tools};
 use ballast_e2e::load::closed_loop;
 use ballast_e2e::load::requests::{compact, current_revision, defragment, snapshot};
 use ballast_e2e::servers::members::{Members, Setup};
-use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
+use ballast_e2e::servers::store_server::{Client, Program, StoreServer, etcdctl};
 use ballast_e2e::wait;
 use tokio_stream::StreamExt as _;
 
@@ -33,6 +35,7 @@ One member holds 100,000 pods of 4 KB, and does one thing at a time.
 - `long-watch`: a watcher gets the last third of the history, with `prev_kv`.
 - `long-compaction`: a physical compaction removes two thirds of the records.
 - `long-defragment`, `long-hash`, `long-snapshot`: Defragment, HashKV and Snapshot, after that.
+- `long-restore`: `snapshot restore` of that snapshot, until a new member serves all pods.
 - `long-learner`: a new learner starts, beside one put a second, until it serves all pods. etcd's
   may wait 7 s for a request to time out, which makes the ratio better than the transfer is.";
 
@@ -41,7 +44,7 @@ const WRITES_PER_POD: u64 = 3;
 /// A prime, so that its multiples visit every pod once.
 const STRIDE: u64 = 104_729;
 const CONNECTIONS: usize = 8;
-const QUOTA: &str = "--quota-backend-bytes=8589934592";
+pub(super) const QUOTA: &str = "--quota-backend-bytes=8589934592";
 const STEP_TIMEOUT: Duration = Duration::from_mins(5);
 /// The leader is idle for most of the time between two puts.
 const PUT_INTERVAL: Duration = Duration::from_secs(1);
@@ -83,6 +86,7 @@ pub(crate) async fn run(program: &Program, flags: &[&str], divide: u64) -> Resul
     let _cached = page_cache::lock(&[server.data_dir()]).await;
     results.push(("long-hash", timed(server, hash(&client)).await?));
     results.push(("long-snapshot", download(server, &client).await?));
+    results.push(("long-restore", restore(server, pods).await?));
     results.push(("long-learner", add_learner(&mut members, pods).await?));
     Ok(results)
 }
@@ -98,7 +102,8 @@ async fn timed(server: &StoreServer, work: impl Future<Output = Result<()>>) -> 
     Ok(samples)
 }
 
-async fn fill(server: &StoreServer, count: u64) -> Result<()> {
+/// Writes each of `count` pods three times.
+pub(super) async fn fill(server: &StoreServer, count: u64) -> Result<()> {
     let pods = Pods::new(count);
     let clients: Vec<Client> = (0..CONNECTIONS)
         .map(|_| server.client())
@@ -204,6 +209,42 @@ async fn download(server: &StoreServer, client: &Client) -> Result<Samples> {
     Ok(samples)
 }
 
+async fn restore(server: &StoreServer, pods: u64) -> Result<Samples> {
+    let (program, snapshot) = (server.program(), server.folder().join("snapshot.db"));
+    etcdctl(server, &["snapshot", "save", "snapshot.db"], "")?.ok()?;
+
+    let restored = StoreServer::prepare(program, &[QUOTA])?;
+    let tool = if program.is_etcd() {
+        tools::path("etcdutl")?
+    } else {
+        program.path.clone()
+    };
+    let mut restoring = Command::new(tool);
+    restoring
+        .args(["snapshot", "restore"])
+        .arg(snapshot)
+        .args(restored.restore_flags());
+    restore_and_start(restoring, restored, pods).await
+}
+
+/// The time for `restoring` to create the data of `member`, and for that to serve all pods.
+pub(super) async fn restore_and_start(
+    mut restoring: Command,
+    mut member: StoreServer,
+    pods: u64,
+) -> Result<Samples> {
+    let started = wait::now();
+    tokio::task::spawn_blocking(move || command::stdout(&mut restoring)).await??;
+    member.spawn()?;
+    member.wait_ready(STEP_TIMEOUT).await?;
+    let served = tokio::time::timeout(STEP_TIMEOUT, wait_for_pods(member.client()?, pods));
+    served.await.context("the restored member lacks pods")?;
+    Ok(Samples::of(
+        Metric::Seconds,
+        started.elapsed().as_secs_f64(),
+    ))
+}
+
 async fn add_learner(members: &mut Members, pods: u64) -> Result<Samples> {
     let index = members.add_unstarted(true).await?;
     let started = wait::now();
@@ -234,7 +275,7 @@ async fn keep_writing(mut leader: Client) -> Result<()> {
     }
 }
 
-async fn wait_for_pods(mut learner: Client, pods: u64) {
+async fn wait_for_pods(mut member: Client, pods: u64) {
     let counting = pb::RangeRequest {
         serializable: true,
         count_only: true,
@@ -247,7 +288,7 @@ async fn wait_for_pods(mut learner: Client, pods: u64) {
     };
 
     loop {
-        let response = learner.kv.range(counting.clone()).await;
+        let response = member.kv.range(counting.clone()).await;
         if response.is_ok_and(|response| has_all(response.into_inner())) {
             return;
         }

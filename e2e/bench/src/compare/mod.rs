@@ -13,6 +13,7 @@ pub(crate) mod long_operations;
 mod members;
 pub(crate) mod objects;
 mod open_loop;
+mod replay;
 mod size;
 mod tool;
 
@@ -75,17 +76,7 @@ struct Row {
 /// Runs the selected rows and prints their results.
 pub(crate) async fn run(args: &Args) -> Result<()> {
     let mut rows = select_rows(args)?;
-    tools::ensure(&["etcd"], &Progress::new())?;
-    page_cache::prepare();
-    let uses_tool = |row: &Row| row.name == tool::MEMORY_ROW || Workload::named(row.name).is_some();
-    if args.members > 1 || rows.iter().any(uses_tool) {
-        tools::ensure(&["benchmark"], &Progress::new())?;
-    }
-    let baseline = args
-        .other
-        .as_deref()
-        .map_or_else(Program::etcd, Program::other)?;
-    let programs = [baseline, Program::under_test()?];
+    let programs = prepare(args, &rows)?;
     let setup = describe_setup(args, &programs[1])?;
     let mut failures = Vec::new();
     for round in 1..=args.rounds {
@@ -127,6 +118,28 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
+/// Runs one round of the first selected row.
+pub(crate) async fn one_round(args: &Args) -> Result<[Results; 2]> {
+    let rows = select_rows(args)?;
+    Box::pin(measure_both(args, &prepare(args, &rows)?, rows[0].name)).await
+}
+
+/// Installs what the rows need. Returns the baseline and the server under test.
+fn prepare(args: &Args, rows: &[Row]) -> Result<[Program; 2]> {
+    tools::ensure(&["etcd", "etcdctl"], &Progress::new())?;
+    page_cache::prepare();
+    let uses_tool = |row: &Row| row.name == tool::MEMORY_ROW || Workload::named(row.name).is_some();
+    if args.members > 1 || rows.iter().any(uses_tool) {
+        tools::ensure(&["benchmark"], &Progress::new())?;
+    }
+
+    let baseline = args
+        .other
+        .as_deref()
+        .map_or_else(Program::etcd, Program::other)?;
+    Ok([baseline, Program::under_test()?])
+}
+
 /// Returns the rows that `--rows` and `--members` select, in the order in which they run.
 fn select_rows(args: &Args) -> Result<Vec<Row>> {
     let row = |name, method: &str| Row {
@@ -162,6 +175,7 @@ fn select_rows(args: &Args) -> Result<Vec<Row>> {
             row("objects", objects::METHOD),
             row("kube", kube::METHOD),
             row(long_operations::ROW, long_operations::METHOD),
+            row(replay::ROW, replay::METHOD),
             row("apiserver-list", apiserver::METHOD),
             row("disk-values", disk::VALUES_METHOD),
             row("disk-objects", disk::OBJECTS_METHOD),
@@ -279,6 +293,7 @@ async fn measure_single(
         "objects" => objects::run(program, flags, divide).await,
         "kube" => Box::pin(kube::run(program, flags, divide)).await,
         long_operations::ROW => Box::pin(long_operations::run(program, flags, divide)).await,
+        replay::ROW => Box::pin(replay::run(program, flags, divide)).await,
         "apiserver-list" => Box::pin(apiserver::quiet_list(program, divide)).await,
         "disk-values" => disk::values(program, flags, divide).await,
         "disk-objects" => disk::objects(program, flags, divide).await,

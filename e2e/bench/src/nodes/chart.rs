@@ -1,10 +1,9 @@
 //! Draws a ladder as an SVG: each store's highest p99 against the number of nodes.
-//!
-//! The chart has no background, and only colours that can be read on white and on black.
 
 use super::count;
 use super::ladder::Steps;
 use super::verdict::P99_MAX;
+use crate::svg::{self, COLOURS, GREY, label};
 
 const WIDTH: f64 = 720.0;
 const HEIGHT: f64 = 400.0;
@@ -15,8 +14,6 @@ const TOP: f64 = 50.0;
 const BOTTOM: f64 = HEIGHT - 55.0;
 /// The vertical axis is logarithmic, from 1 ms to this power of ten.
 const DECADES: u32 = 4;
-const GREY: &str = "#7a828c";
-const COLOURS: [&str; 2] = ["#d1650f", "#2f81f7"];
 
 /// Draws one line for each store. A hollow point is a size that failed.
 pub(super) fn draw(title: &str, lines: [(&str, &Steps); 2]) -> String {
@@ -25,10 +22,7 @@ pub(super) fn draw(title: &str, lines: [(&str, &Steps); 2]) -> String {
     let tick = tick(most);
     let end = most.next_multiple_of(tick);
     let x = |nodes: u64| LEFT + (RIGHT - LEFT) * nodes as f64 / end as f64;
-    let mut svg = format!(
-        "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 {WIDTH} {HEIGHT}' width='{WIDTH}' \
-         font-family='sans-serif' font-size='14' role='img'>\n<title>{title}</title>\n"
-    );
+    let mut svg = svg::begin(title, WIDTH, HEIGHT);
     let heading = format!("{title}: p99 in ms; a hollow point failed");
     svg += &label(LEFT, 25.0, "start", GREY, &heading);
     svg += &label(
@@ -89,10 +83,6 @@ fn tick(most: u64) -> u64 {
         .into_iter()
         .find(|tick| 8 * tick >= most)
         .unwrap_or(20 * power)
-}
-
-fn label(x: f64, y: f64, anchor: &str, colour: &str, text: &str) -> String {
-    format!("<text x='{x:.1}' y='{y:.1}' text-anchor='{anchor}' fill='{colour}'>{text}</text>\n")
 }
 
 #[cfg(test)]

@@ -220,6 +220,19 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
+/// Runs one round of the first selected row. Fails if a run is void, or if the server under test
+/// makes a mistake.
+pub(crate) fn one_round(args: &Args) -> Result<[Results; 2]> {
+    let (bench, row) = (Bench::new(args)?, args.rows[0]);
+    let run = |side| {
+        let Outcome { results, verdict } = bench.measure(row.plan(args), side, &row.name())?;
+        let counts = verdict.void().is_none() && (side == 0 || verdict.faults.is_empty());
+        ensure!(counts, "the run of {} {verdict}", bench.name(side));
+        Ok(results)
+    };
+    Ok([run(0)?, run(1)?])
+}
+
 /// Sends three members a minute of ordinary traffic, with objects that need no kube-apiserver. The
 /// run may miss its bounds.
 pub(crate) fn play_ordinary_load(server: &Program) -> Result<()> {

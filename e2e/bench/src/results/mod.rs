@@ -1,0 +1,268 @@
+//! Measures one build beside etcd, and writes the page of results and its chart.
+//!
+//! Promises: each finished round is saved, so an interrupted command resumes. Rounds of another
+//! build or machine are never mixed in. The page changes only when all rounds have finished, and it
+//! shows every planned line, whichever store wins.
+
+mod chart;
+mod plan;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use ballast_e2e::host::{paths, tools};
+use ballast_e2e::markdown::{self, wrap};
+use ballast_e2e::progress::{Progress, say};
+use ballast_e2e::servers::store_server::Program;
+use clap::{Parser as _, value_parser};
+use sha2::{Digest as _, Sha256};
+use tokio::runtime::Runtime;
+
+use self::plan::{Line, SECTIONS};
+use crate::table::{Metric, Samples, Spread, bold_if, figure, ratio, render};
+use crate::{Command, compare, machine, nodes};
+
+/// Arguments of `ballast-bench results`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The Markdown page whose measured sections are replaced. The chart is written beside it.
+    #[arg(long)]
+    write: PathBuf,
+    /// The commit from which the server was built.
+    #[arg(long)]
+    commit: String,
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u64).range(1..))]
+    rounds: u64,
+    /// Divides the requests, the keys and the measured times, to try the command.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u64).range(1..=100))]
+    divide: u64,
+}
+
+/// For how long each run of Kubernetes' traffic is measured.
+const TRAFFIC_SECONDS: u64 = 120;
+const TRAFFIC_SECONDS_MIN: u64 = 4;
+
+/// etcd's samples and Ballast's, by workload.
+type Round = [BTreeMap<String, Samples>; 2];
+
+/// A line of the page, with its figures.
+struct Measured {
+    line: &'static Line,
+    etcd: Spread,
+    ballast: Spread,
+}
+
+impl Measured {
+    fn of(line: &'static Line, rounds: &[Round]) -> Result<Self> {
+        let [etcd, ballast] = [0, 1].map(|side| {
+            let value = |round: &Round| round[side].get(line.workload)?.get(line.metric);
+            rounds.iter().filter_map(value).collect::<Vec<_>>()
+        });
+        ensure!(
+            ballast.len() == rounds.len(),
+            "a round has no figure for: {}",
+            line.label
+        );
+        Ok(Self {
+            line,
+            etcd: Spread::of(&etcd),
+            ballast: Spread::of(&ballast),
+        })
+    }
+
+    fn ratio(&self) -> Spread {
+        self.ballast.divided_by(&self.etcd)
+    }
+
+    fn is_lost(&self) -> bool {
+        match self.line.metric {
+            Metric::Throughput => self.ballast.median < self.etcd.median,
+            _ => self.ballast.median > self.etcd.median,
+        }
+    }
+
+    fn cells(&self) -> [String; 4] {
+        [
+            format!("{} ({})", self.line.label, self.line.metric.unit()),
+            self.etcd.cell(figure),
+            self.ballast.cell(figure),
+            bold_if(self.is_lost(), self.ratio().cell(ratio)),
+        ]
+    }
+}
+
+pub(crate) fn run(args: &Args) -> Result<()> {
+    // A mistyped path must not be found only after an hour.
+    let mut page = fs::read_to_string(&args.write)
+        .with_context(|| format!("read {}", args.write.display()))?;
+    tools::ensure(&["etcd"], &Progress::new())?;
+    let server = Program::under_test()?;
+    let setup = format!(
+        "etcd {} and {}",
+        machine::etcd_version(&Program::etcd()?)?,
+        machine::describe(&server, &[])?
+    );
+
+    let identity = Sha256::new()
+        .chain_update(fs::read(&server.path)?)
+        .chain_update(&setup);
+    let saved = paths::cache()?
+        .join("bench-results")
+        .join(hex::encode(&identity.finalize()[..8]));
+    fs::create_dir_all(&saved)?;
+    say(&format!("Finished rounds are kept in {}.", saved.display()));
+    let rounds = measure_all(args, &saved)?;
+
+    page = markdown::with_section(&page, "The run", &describe_run(args, &setup));
+    let mut charted = Vec::new();
+    for section in SECTIONS {
+        let lines = section
+            .lines
+            .iter()
+            .map(|line| Measured::of(line, &rounds[line.command]));
+        let lines = lines.collect::<Result<Vec<_>>>()?;
+        let table = render(
+            ["", "etcd", "Ballast", "ratio"],
+            lines.iter().map(Measured::cells),
+        );
+        page = markdown::with_section(
+            &page,
+            section.title,
+            &format!("{}\n\n{table}", wrap(section.text)),
+        );
+        charted.extend(
+            lines
+                .into_iter()
+                .filter(|measured| measured.line.is_charted),
+        );
+    }
+
+    fs::write(args.write.with_extension("svg"), chart::draw(&charted))?;
+    markdown::update(&args.write, |_| page)
+}
+
+fn describe_run(args: &Args, setup: &str) -> String {
+    let scale = match args.divide {
+        1 => String::new(),
+        divide => format!(" All sizes and times were divided by {divide}."),
+    };
+    wrap(&format!(
+        "`make results` measured commit {} with {setup}. Rounds: {}.{scale} A ratio is bold where \
+         etcd is ahead.\n",
+        args.commit, args.rounds
+    ))
+}
+
+/// The rounds of each command. A failure does not keep the other rounds from running.
+fn measure_all(args: &Args, saved: &Path) -> Result<BTreeMap<&'static str, Vec<Round>>> {
+    let lines = SECTIONS.iter().flat_map(|section| section.lines);
+    let mut all: BTreeMap<_, _> = lines.map(|line| (line.command, Vec::new())).collect();
+
+    // A command's rounds lie far apart, so that a slow spell of the machine spoils only one.
+    let mut failures = Vec::new();
+    for number in 1..=args.rounds {
+        for (command, rounds) in &mut all {
+            let command = scaled(command, args.divide);
+            say(&format!("Round {number} of {}: {command}", args.rounds));
+            let file = saved.join(format!("{}.{number}.json", command.replace(' ', "_")));
+            match load_or_measure(&file, || measure(&command)) {
+                Ok(round) => rounds.push(round),
+                Err(error) => failures.push(format!("round {number} of {command}: {error:#}")),
+            }
+        }
+    }
+
+    ensure!(
+        failures.is_empty(),
+        "these rounds failed, and the next run repeats only them:\n{}",
+        failures.join("\n")
+    );
+    Ok(all)
+}
+
+fn scaled(command: &str, divide: u64) -> String {
+    if command.starts_with("bench-nodes") {
+        let seconds = (TRAFFIC_SECONDS / divide).max(TRAFFIC_SECONDS_MIN);
+        return format!("{command} --divide {divide} --seconds {seconds}");
+    }
+    format!("{command} --divide {divide}")
+}
+
+fn parse(command: &str) -> Result<Command> {
+    let words = std::iter::once("ballast-bench").chain(command.split(' '));
+    Ok(Command::try_parse_from(words)?)
+}
+
+fn measure(command: &str) -> Result<Round> {
+    let sides = match parse(command)? {
+        Command::Bench(args) => Runtime::new()?.block_on(compare::one_round(&args))?,
+        Command::BenchNodes(args) => nodes::one_round(&args)?,
+        _ => bail!("the command does not run in rounds"),
+    };
+    let owned = |(workload, samples): (&str, Samples)| (workload.to_owned(), samples);
+    Ok(sides.map(|results| results.into_iter().map(owned).collect()))
+}
+
+fn load_or_measure(file: &Path, measure: impl FnOnce() -> Result<Round>) -> Result<Round> {
+    // A file that an interruption has cut short counts as missing.
+    let saved = fs::read(file).ok();
+    if let Some(round) = saved.and_then(|bytes| serde_json::from_slice(&bytes).ok()) {
+        return Ok(round);
+    }
+
+    let round = measure()?;
+    fs::write(file, serde_json::to_vec(&round)?)?;
+    Ok(round)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lines() -> impl Iterator<Item = &'static Line> {
+        SECTIONS.iter().flat_map(|section| section.lines)
+    }
+
+    fn round(line: &Line, values: [f64; 2]) -> Round {
+        values.map(|value| [(line.workload.to_owned(), Samples::of(line.metric, value))].into())
+    }
+
+    #[test]
+    fn every_planned_command_parses_at_any_scale() {
+        for (line, divide) in lines().flat_map(|line| [(line, 1), (line, 100)]) {
+            assert!(
+                parse(&scaled(line.command, divide)).is_ok(),
+                "{}",
+                line.command
+            );
+        }
+    }
+
+    #[test]
+    fn a_higher_figure_is_a_loss_unless_it_is_a_throughput() {
+        for (metric, expected) in [
+            (Metric::Seconds, "**2.00 (0.75 - 5.00)**"),
+            (Metric::Throughput, "2.00 (0.75 - 5.00)"),
+        ] {
+            let line = lines().find(|line| line.metric == metric).unwrap();
+            let rounds = [[1.0, 4.0], [2.0, 3.0], [4.0, 5.0]].map(|values| round(line, values));
+            assert_eq!(Measured::of(line, &rounds).unwrap().cells()[3], expected);
+            assert!(Measured::of(line, &[Round::default()]).is_err());
+        }
+    }
+
+    #[test]
+    fn only_a_round_that_was_saved_whole_is_not_measured_again() {
+        let (file, line) = (
+            tempfile::NamedTempFile::new().unwrap(),
+            lines().next().unwrap(),
+        );
+        fs::write(&file, "[{").unwrap();
+        for measured in [7.0, 8.0] {
+            let got = load_or_measure(file.path(), || Ok(round(line, [1.0, measured]))).unwrap();
+            assert_eq!(got[1][line.workload].get(line.metric), Some(7.0));
+        }
+    }
+}

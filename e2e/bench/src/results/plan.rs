@@ -1,0 +1,131 @@
+//! Lists the lines of the page of results, and the commands that measure them.
+
+use crate::table::Metric::{
+    self, Anonymous, Cpu, CpuShare, File, P50, P99, P999, Rss, Seconds, Throughput,
+};
+
+pub(super) struct Section {
+    pub(super) title: &'static str,
+    pub(super) text: &'static str,
+    pub(super) lines: &'static [Line],
+}
+
+pub(super) struct Line {
+    /// Arguments of `ballast-bench`. Lines with the same command share its rounds.
+    pub(super) command: &'static str,
+    pub(super) workload: &'static str,
+    pub(super) metric: Metric,
+    pub(super) label: &'static str,
+    pub(super) is_charted: bool,
+}
+
+const fn line(
+    command: &'static str,
+    workload: &'static str,
+    metric: Metric,
+    label: &'static str,
+) -> Line {
+    Line {
+        command,
+        workload,
+        metric,
+        label,
+        is_charted: false,
+    }
+}
+
+impl Line {
+    /// Only for a cost, because the chart says that less is better.
+    const fn charted(self) -> Self {
+        Self {
+            is_charted: true,
+            ..self
+        }
+    }
+}
+
+const NODES: &str = "bench-nodes --rows three --nodes 1000";
+const API_SERVER: &str = "bench --rows apiserver-list";
+const DISK: &str = "bench --rows disk-objects";
+const PUT: &str = "bench --rows put";
+const PUT_THREE: &str = "bench --rows put --members 3";
+const READ: &str = "bench --rows range-linearizable";
+const OBJECTS: &str = "bench --rows objects";
+const WATCH: &str = "bench --rows watch-latency";
+const LONG: &str = "bench --rows long-operations";
+const KUBE: &str = "bench --rows kube";
+const REPLAY: &str = "bench --rows replay";
+
+#[rustfmt::skip]
+pub(super) const SECTIONS: &[Section] = &[
+    Section {
+        title: "Kubernetes' traffic",
+        text: "Three members under mutual TLS get the store's traffic of 1,000 nodes for two \
+               minutes, beginning with a compaction.",
+        lines: &[
+            line(NODES, "members", CpuShare, "1,000 nodes: CPU of all members").charted(),
+            line(NODES, "members", Anonymous, "1,000 nodes: memory of all members").charted(),
+            line(NODES, "members", File, "1,000 nodes: a member's database").charted(),
+            line(NODES, "writes", P50, "1,000 nodes: a write, p50"),
+            line(NODES, "writes", P99, "1,000 nodes: a write, p99").charted(),
+            line(NODES, "reads", P99, "1,000 nodes: a read, p99"),
+            line(NODES, "events", P99, "1,000 nodes: a watch event, p99"),
+            line(API_SERVER, "apiserver-list", P50, "a real API server's consistent LIST, p50"),
+            line(DISK, "disk-objects", File, "the database of 500 applications"),
+        ],
+    },
+    Section {
+        title: "Requests",
+        text: "Clients saturate one member, unless a line says otherwise. For a throughput, a \
+               higher ratio is better.",
+        lines: &[
+            line(PUT, "put", Throughput, "puts from 1,000 clients"),
+            line(PUT, "put", Cpu, "puts: CPU").charted(),
+            line(PUT, "put", Rss, "puts: RSS").charted(),
+            line(PUT_THREE, "put", Throughput, "puts on three members"),
+            line(PUT_THREE, "put", Cpu, "puts on three members: CPU"),
+            line(READ, "range-linearizable", Throughput, "linearizable reads"),
+            line(READ, "range-linearizable", Cpu, "linearizable reads: CPU").charted(),
+            line(OBJECTS, "kube-create", Throughput, "Kubernetes' creates"),
+            line(OBJECTS, "kube-create", Rss, "Kubernetes' creates: RSS"),
+            line(OBJECTS, "kube-update", Throughput, "Kubernetes' updates"),
+            line(WATCH, "watch-latency", P50, "from a put's response to its event, p50"),
+        ],
+    },
+    Section {
+        title: "Long operations",
+        text: "An idle member holds 100,000 pods of 4 KB, each written three times.",
+        lines: &[
+            line(LONG, "long-list-500", Seconds, "list in pages of 500"),
+            line(LONG, "long-list-10000", Seconds, "list in pages of 10,000").charted(),
+            line(LONG, "long-watch", Seconds, "watch of 100,000 past events"),
+            line(LONG, "long-compaction", Seconds, "compaction").charted(),
+            line(LONG, "long-defragment", Seconds, "defragmentation").charted(),
+            line(LONG, "long-hash", Seconds, "HashKV").charted(),
+            line(LONG, "long-snapshot", Seconds, "snapshot"),
+        ],
+    },
+    Section {
+        title: "Maintenance beside clients",
+        text: "Maintenance gives way to requests. One member holds 200,000 keys of 1 KiB.",
+        lines: &[
+            line(KUBE, "kube-compaction", Seconds, "compaction"),
+            line(KUBE, "kube-compaction", P999, "requests during the compaction, p99.9"),
+            line(KUBE, "kube-defragment", Seconds, "defragmentation"),
+            line(KUBE, "kube-defragment", P999, "requests during the defragmentation, p99.9"),
+        ],
+    },
+    Section {
+        title: "Recovery",
+        text: "The store holds the 100,000 pods of the long operations. The archive, which etcd \
+               lacks, holds 200,000 such pods with their history. Each time ends when all pods \
+               are served.",
+        lines: &[
+            line(LONG, "long-restart", Seconds, "restart after a kill").charted(),
+            line(LONG, "long-restore", Seconds, "restore of a snapshot").charted(),
+            line(LONG, "long-learner", Seconds, "a learner's first copy").charted(),
+            line(REPLAY, "replay-folder", Seconds, "restore from an archive in a folder"),
+            line(REPLAY, "replay-far", Seconds, "restore from a bucket 50 ms away"),
+        ],
+    },
+];
