@@ -278,6 +278,64 @@ async fn a_new_client_gets_no_certificate_while_a_refused_spec_leaves_the_store_
 }
 
 #[tokio::test]
+async fn no_client_gets_a_certificate_for_a_foreign_user_before_the_hand_over() {
+    let mut renamed = client("b", "/q/");
+    renamed["commonName"] = "q".into();
+
+    for (claimant, secret) in [
+        (client("q", "/q/"), "sample-client-q"),
+        (renamed, "sample-client-b"),
+    ] {
+        let world = shared(json!({})).await;
+        let certificate = || {
+            world
+                .kube
+                .get(SECRETS, secret)
+                .map(|found| found["data"]["tls.crt"].clone())
+        };
+        let before = certificate();
+        world.by_hand(AccountChange::AddUser("q".to_owned()));
+        world.give_new_role("q", "theirs");
+
+        world.change_to(json!({ "clients": [claimant] })).await;
+        assert_eq!(certificate(), before, "{secret}");
+
+        world.give_new_role("q", "ballast.dev/q");
+        world.converge().await;
+        assert_ne!(certificate(), before, "{secret}");
+    }
+}
+
+#[tokio::test]
+async fn a_user_that_a_restore_returns_to_the_operator_can_be_taken_back_again() {
+    let world = shared(json!({})).await;
+    let backup = world.accounts();
+    let take_back = async || {
+        world.assert_says(
+            "Degraded",
+            "True AuthRefused",
+            "revoke-role b ballast.dev/b`",
+        );
+        world.give_new_role("b", "own");
+        let (user, role) = ("b".to_owned(), "ballast.dev/b".to_owned());
+        world.by_hand(AccountChange::RevokeRole { user, role });
+        world.converge().await;
+        assert_eq!(
+            world.status_and_reason("Authenticated"),
+            "True AccountsMatch"
+        );
+        assert!(world.accounts().users["b"].iter().eq(["own"]));
+    };
+
+    world
+        .change_to(json!({ "clients": [client("a", "/a/"), { "name": "b" }] }))
+        .await;
+    take_back().await;
+    world.wake_with(backup).await;
+    take_back().await;
+}
+
+#[tokio::test]
 async fn doubtful_prefixes_are_applied_as_text_with_a_warning() {
     let world = shared(json!({ "compaction": null })).await;
     world.assert_says("AuthWarning", "True NoCompaction", "spec.compaction");

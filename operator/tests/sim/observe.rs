@@ -265,6 +265,7 @@ impl World {
                 let files = secrets.leaves.get(&holder);
                 let usable = files.filter(|f| f.signer & in_use != 0);
                 let leaf = Leaf {
+                    is_renamed: false,
                     presence: presence(files.map(|f| f.trust == live.trust)),
                     certificate: usable.map(|f| f.serial.to_string()),
                     not_after: usable.map(|f| f.not_after),

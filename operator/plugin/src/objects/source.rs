@@ -351,7 +351,9 @@ impl Source {
         if why.contains("the archive does not hold that point") {
             return anyhow!("{why}; `history --since` begins with the oldest version that is kept");
         }
-        let advice = if self.has_archive && self.pod.is_some() {
+        let advice = if why.contains("--await-role") {
+            "\nThe store is still closed; `kubectl ballast status STORE` says what opens it."
+        } else if self.has_archive && self.pod.is_some() {
             "\nIf the bucket is at fault, --ignore-archive reads the store's own last minutes."
         } else {
             ""

@@ -13,7 +13,7 @@
 //! A *leaf* is the Secret of one holder: a member, a client, the operator or the backup pods. A
 //! leaf has *switched* once its certificate comes from the authority that should sign from now on.
 
-use super::{Next, ReasonExt, Step, blocker, repair, roll, shrink, transport};
+use super::{Next, ReasonExt, Step, accounts, blocker, repair, roll, shrink, transport};
 use crate::clock;
 use crate::cluster::desired::Source;
 use crate::cluster::desired::names::Holder;
@@ -57,14 +57,21 @@ pub(super) fn plan(view: &View) -> Vec<Step> {
     steps
 }
 
-/// A new client gets no certificate while `spec.auth` is pending or refused, because it could read
-/// everything. Clients that still use plain text need theirs first.
+/// A client gets no first certificate that could do more than its permissions allow.
 fn is_withheld(view: &View, holder: &Holder, leaf: &Leaf) -> bool {
-    matches!(holder, Holder::NamedClient(_))
-        && leaf.certificate.is_none()
-        && view.is_open_against_spec()
-        && view.pods().all(|pod| pod.transport == Transport::Tls)
-        && recorded_end(view, &view.desired.secret(holder)).is_none()
+    let Holder::NamedClient(client) = holder else {
+        return false;
+    };
+    let is_new =
+        leaf.certificate.is_none() && recorded_end(view, &view.desired.secret(holder)).is_none();
+
+    // While `spec.auth` is pending or refused, any certificate reads everything. But clients that
+    // still use plain text need theirs first.
+    let is_open =
+        view.is_open_against_spec() && view.pods().all(|pod| pod.transport == Transport::Tls);
+
+    (is_new && is_open)
+        || ((is_new || leaf.is_renamed) && accounts::may_get_foreign_rights(view, client))
 }
 
 /// The next step for the authority's Secret: the start of a rotation, its end, or a wait between.

@@ -299,6 +299,8 @@ pub struct Leaf {
     pub not_after: Option<i64>,
     /// The certificate is missing, old, or not the one that the spec or the issuer calls for.
     pub due: bool,
+    /// The certificate was issued for other names than the spec now calls for.
+    pub is_renamed: bool,
     /// Since when the certificates have come from the current authority.
     pub switched_at: Option<i64>,
     pub supply: Supply,

@@ -267,15 +267,13 @@ impl Secrets {
         // A certificate that cannot be used counts as missing, so it is replaced at once.
         let chain = self.usable_chain(holder, &held);
         let validity = tls::validity(&held.certificate).filter(|_| chain.is_some());
+        let issued_for = annotation(secret, SUBJECT_ANNOTATION);
+        let has_other_subject = issued_for != Some(hash(&subject(desired, holder)));
         let due = match validity {
             None => true,
             // Another issuer decides when to renew, and the operator copies the result.
             Some(_) if self.supplied.contains_key(holder) => !self.is_supplied(holder, &held),
-            Some(validity) => {
-                let wanted_subject = hash(&subject(desired, holder));
-                view.now >= validity.renew_at
-                    || annotation(secret, SUBJECT_ANNOTATION) != Some(wanted_subject)
-            }
+            Some(validity) => view.now >= validity.renew_at || has_other_subject,
         };
 
         // `held` keeps the Secret's own certificate if the holder needs one, so one that is only
@@ -290,6 +288,7 @@ impl Secrets {
             certificate: validity.map(|_| tls::digest(&held.certificate)),
             not_after: chain.map(|chain| chain.first_to_end().not_after),
             due,
+            is_renamed: issued_for.is_some() && has_other_subject,
             switched_at: annotation(secret, AUTHORITY_SINCE_ANNOTATION).filter(|_| has_switched),
             supply,
         }

@@ -42,6 +42,30 @@ pub(super) fn plan(view: &View) -> Vec<Step> {
     }
 }
 
+/// Whether a certificate for this client may log in as a user that somebody else keeps, although
+/// the client declares permissions of its own.
+pub(super) fn may_get_foreign_rights(view: &View, client: &str) -> bool {
+    let auth = &view.desired.auth;
+    let listed = view
+        .desired
+        .tls
+        .clients
+        .iter()
+        .find(|(name, _)| name == client);
+    let Some((_, user)) = listed else {
+        return false;
+    };
+    if !auth.is_enabled() || auth.clients.get(user).is_none_or(Vec::is_empty) {
+        return false;
+    }
+
+    match view.accounts() {
+        Some(accounts) => objections::is_foreign(view, accounts, user),
+        // A hibernated store wakes closed, and stays so until the accounts match.
+        None => was_in_force(view) && view.desired.replicas > 0,
+    }
+}
+
 fn stays_closed() -> Step {
     Reason::AuthRefused.wait(
         "the store refuses its clients, because spec.auth was removed before the accounts were \

@@ -32,11 +32,22 @@ pub(super) fn all(view: &View, accounts: &Accounts) -> Vec<Objection> {
 
 /// A client without permissions needs a user that somebody else keeps.
 fn lockout(view: &View, accounts: &Accounts, user: &str) -> Option<String> {
+    let name = shell_name(user);
+    let grant = etcdctl(view, &format!("user grant-role {name} ROLE"));
     let problem = if view.manages_user(accounts, user) {
-        "would be locked out without permissions, so its user keeps the earlier ones:"
+        let revoke = etcdctl(
+            view,
+            &format!("user revoke-role {name} {ROLE_PREFIX}{name}"),
+        );
+        format!(
+            "would be locked out without permissions, so its user keeps the earlier ones: to keep \
+             that user yourself, run {grant} and then {revoke}; otherwise"
+        )
     } else if accounts.users.get(user).is_none_or(BTreeSet::is_empty) {
-        "has neither permissions nor a user with a role, so authentication locks it out: create \
-         that user,"
+        format!(
+            "has neither permissions nor a user with a role, so authentication locks it out: \
+             create that user and run {grant},"
+        )
     } else {
         return None;
     };
@@ -45,9 +56,14 @@ fn lockout(view: &View, accounts: &Accounts, user: &str) -> Option<String> {
     ))
 }
 
+/// Whether the user exists, and somebody else keeps it.
+pub(super) fn is_foreign(view: &View, accounts: &Accounts, user: &str) -> bool {
+    accounts.users.contains_key(user) && !view.manages_user(accounts, user)
+}
+
 /// A client with permissions must not have a user that somebody else keeps.
 fn clash(view: &View, accounts: &Accounts, user: &str) -> Option<String> {
-    if !accounts.users.contains_key(user) || view.manages_user(accounts, user) {
+    if !is_foreign(view, accounts, user) {
         return None;
     }
 
