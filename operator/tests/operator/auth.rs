@@ -300,9 +300,19 @@ async fn no_client_gets_a_certificate_for_a_foreign_user_before_the_hand_over() 
         world.change_to(json!({ "clients": [claimant] })).await;
         assert_eq!(certificate(), before, "{secret}");
 
+        // Without the Secret, nothing shows that the client had another name.
+        if before.is_some() {
+            world.kube.force_delete(SECRETS, secret);
+            world.converge().await;
+            assert_eq!(certificate(), None, "{secret}");
+        }
+
         world.give_new_role("q", "ballast.dev/q");
         world.converge().await;
-        assert_ne!(certificate(), before, "{secret}");
+        assert!(
+            certificate().is_some() && certificate() != before,
+            "{secret}"
+        );
     }
 }
 

@@ -57,7 +57,7 @@ pub(super) fn plan(view: &View) -> Vec<Step> {
     steps
 }
 
-/// A client gets no first certificate that could do more than its permissions allow.
+/// A client gets no new certificate that could do more than its permissions allow.
 fn is_withheld(view: &View, holder: &Holder, leaf: &Leaf) -> bool {
     let Holder::NamedClient(client) = holder else {
         return false;
@@ -70,8 +70,10 @@ fn is_withheld(view: &View, holder: &Holder, leaf: &Leaf) -> bool {
     let is_open =
         view.is_open_against_spec() && view.pods().all(|pod| pod.transport == Transport::Tls);
 
-    (is_new && is_open)
-        || ((is_new || leaf.is_renamed) && accounts::may_get_foreign_rights(view, client))
+    // Only the certificate that a client holds shows that it could log in as its user before.
+    let gains_user = leaf.certificate.is_none() || leaf.is_renamed;
+
+    (is_new && is_open) || (gains_user && accounts::may_get_foreign_rights(view, client))
 }
 
 /// The next step for the authority's Secret: the start of a rotation, its end, or a wait between.

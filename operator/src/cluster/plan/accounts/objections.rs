@@ -41,12 +41,12 @@ fn lockout(view: &View, accounts: &Accounts, user: &str) -> Option<String> {
         );
         format!(
             "would be locked out without permissions, so its user keeps the earlier ones: to keep \
-             that user yourself, run {grant} and then {revoke}; otherwise"
+             that user yourself, create a role, run {grant} and then {revoke}; otherwise"
         )
     } else if accounts.users.get(user).is_none_or(BTreeSet::is_empty) {
         format!(
             "has neither permissions nor a user with a role, so authentication locks it out: \
-             create that user and run {grant},"
+             create that user and a role and run {grant},"
         )
     } else {
         return None;
@@ -76,8 +76,9 @@ fn clash(view: &View, accounts: &Accounts, user: &str) -> Option<String> {
     commands.push(etcdctl(view, &grant));
 
     Some(format!(
-        "somebody else keeps the user {user:?}, so its client's permissions are not applied: \
-         remove them from spec.clients or, to let the operator replace that user's roles, run {}",
+        "somebody else keeps the user {user:?}, so its client's permissions are not applied, \
+         and a missing certificate is not issued: remove the permissions from spec.clients or, to \
+         let the operator replace that user's roles, run {}",
         commands.join(" and then ")
     ))
 }
