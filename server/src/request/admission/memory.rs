@@ -116,7 +116,7 @@ impl Context {
         }
         self.divide_memory();
         account.admit()?;
-        let _charge = account.charge_response(bytes);
+        let _charge = account.charge_request(bytes);
         let waiting = window().acquire_many_owned(permits);
         // Boxed, so that small writes do not carry this future.
         match Box::pin(tokio::time::timeout(self.limits.request_timeout, waiting)).await {

@@ -3,7 +3,8 @@
 //! A connection is charged for open calls, watchers, partly received requests and unsent responses.
 //! Above half of `--connection-memory-bytes` it may start nothing new. When all connections
 //! together exceed the limit, the largest is closed. Making clients wait instead would let one that
-//! never reads block all others.
+//! never reads block all others. If unsent responses cause the shortage, only they count, so that a
+//! busy writer does not pay for many small watchers that have stopped reading.
 //!
 //! Promises: a charge touches shared state only when its connection crosses a multiple of
 //! [`UNIT_BYTES`], so small requests do not contend.
@@ -40,6 +41,8 @@ const LARGE_REQUESTS_DIVISOR: usize = 8;
 const SMALL_CALLS_DIVISOR: usize = 16;
 /// A connection that holds less than this fraction of the limit is no cause of a shortage.
 const BUSY_DIVISOR: usize = 64;
+/// Unsent responses are the cause of a shortage if all else holds at most this fraction of the limit.
+const REQUESTS_DIVISOR: usize = 4;
 
 /// The accounts of all client connections.
 #[derive(Debug)]
@@ -63,6 +66,8 @@ struct State {
     bytes: AtomicUsize,
     /// The part of `bytes` that was read from the socket and has not reached a handler.
     unparsed: AtomicUsize,
+    /// The part of `bytes` that is responses.
+    unsent: AtomicUsize,
     /// Not a `CancellationToken`, which takes a lock to be read: every response reads this.
     evicted: AtomicBool,
     connection: AtomicWaker,
@@ -76,6 +81,7 @@ struct State {
 pub struct Charge {
     account: Account,
     bytes: usize,
+    is_response: bool,
 }
 
 impl MemoryAccounts {
@@ -98,6 +104,7 @@ impl MemoryAccounts {
             id: self.next_id.fetch_add(1, Relaxed),
             bytes: AtomicUsize::new(0),
             unparsed: AtomicUsize::new(0),
+            unsent: AtomicUsize::new(0),
             evicted: AtomicBool::new(false),
             connection: AtomicWaker::new(),
             unread: Mutex::default(),
@@ -147,14 +154,37 @@ impl MemoryAccounts {
             .collect()
     }
 
-    fn evict_largest(&self) {
+    /// The connections that count towards the limit. An evicted one is about to free its memory.
+    fn holders(&self) -> Vec<Arc<State>> {
         let mut states = self.states();
-        // The memory of an evicted connection is about to be freed.
         states.retain(|state| state.units() > 0 && !state.evicted.load(Relaxed));
-        let units: usize = states.iter().map(|state| state.units()).sum();
-        if units > self.bytes_max() / UNIT_BYTES
-            && let Some(largest) = states.iter().max_by_key(|state| state.units())
-        {
+        states
+    }
+
+    /// Whether these connections hold little besides their unsent responses.
+    fn are_responses_the_cause(&self, holders: &[Arc<State>]) -> bool {
+        let besides_responses = holders.iter().map(|state| {
+            let bytes = state.bytes.load(Relaxed);
+            bytes.saturating_sub(state.unsent.load(Relaxed))
+        });
+        besides_responses.sum::<usize>() <= self.bytes_max() / REQUESTS_DIVISOR
+    }
+
+    fn evict_largest(&self) {
+        let holders = self.holders();
+        let units: usize = holders.iter().map(|state| state.units()).sum();
+        if units <= self.bytes_max() / UNIT_BYTES {
+            return;
+        }
+
+        let largest = if self.are_responses_the_cause(&holders) {
+            holders
+                .iter()
+                .max_by_key(|state| state.unsent.load(Relaxed))
+        } else {
+            holders.iter().max_by_key(|state| state.units())
+        };
+        if let Some(largest) = largest {
             largest.evicted.store(true, Relaxed);
             largest.connection.wake();
         }
@@ -209,19 +239,28 @@ impl Account {
         let mut charge = Charge {
             account: self.clone(),
             bytes: 0,
+            is_response: false,
         };
         charge.set(bytes);
         charge
     }
 
-    /// Charges a response, but at most a quarter of the limit, so that any single response can be
-    /// delivered.
     pub fn charge_response(&self, bytes: usize) -> Charge {
-        self.charge(
-            self.0
-                .as_ref()
-                .map_or(0, |state| bytes.min(state.all.bytes_max() / 4)),
-        )
+        let mut charge = self.charge(0);
+        charge.is_response = true;
+        charge.set(self.capped(bytes));
+        charge
+    }
+
+    /// Charges a request that has arrived whole, and waits.
+    pub(crate) fn charge_request(&self, bytes: usize) -> Charge {
+        self.charge(self.capped(bytes))
+    }
+
+    /// A message counts as at most a quarter of the limit, so that any single one can pass.
+    fn capped(&self, bytes: usize) -> usize {
+        let state = self.0.as_ref();
+        state.map_or(0, |state| bytes.min(state.all.bytes_max() / 4))
     }
 
     /// The sum of this connection's charges.
@@ -280,7 +319,10 @@ impl Account {
         state.admit_holding(others + bytes_max / SMALL_CALLS_DIVISOR)?;
 
         // The bursts of several connections lose some requests, before one loses its connection.
-        if state.all.rough_bytes() > bytes_max / 4 * 3 && others > bytes_max / BUSY_DIVISOR {
+        if state.all.rough_bytes() > bytes_max / 4 * 3
+            && others > bytes_max / BUSY_DIVISOR
+            && !state.all.are_responses_the_cause(&state.all.holders())
+        {
             return Err(Status::resource_exhausted(
                 "ballast: client connections hold over three quarters of --connection-memory-bytes, and this one has many requests in flight",
             ));
@@ -369,10 +411,16 @@ impl Charge {
 
     pub fn set(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
-        match &self.account.0 {
-            Some(state) if bytes > before => state.add(bytes - before),
-            Some(state) if bytes < before => state.subtract(before - bytes),
-            _ => {}
+        let Some(state) = &self.account.0 else { return };
+
+        // This goes first, because `add` may choose whom to evict. The sum wraps to subtract.
+        if self.is_response {
+            state.unsent.fetch_add(bytes.wrapping_sub(before), Relaxed);
+        }
+        if bytes > before {
+            state.add(bytes - before);
+        } else if bytes < before {
+            state.subtract(before - bytes);
         }
     }
 }
@@ -405,6 +453,27 @@ mod tests {
 
         assert_eq!((turns.len(), waiting.len(), refused), (4, 193, 803));
         assert!(!accounts.iter().any(Account::is_evicted));
+    }
+
+    #[test]
+    fn a_writer_is_neither_refused_nor_evicted_for_smaller_connections_that_do_not_read() {
+        let all = MemoryAccounts::new(100 * UNIT_BYTES, Duration::MAX);
+        let writer = all.open();
+        drop(writer.charge_response(10 * UNIT_BYTES));
+        let mut requests = writer.charge(20 * UNIT_BYTES);
+
+        let stalled: Vec<_> = (0..50)
+            .map(|_| all.open().charge_response(2 * UNIT_BYTES))
+            .collect();
+        let evicted = stalled
+            .iter()
+            .filter(|charge| charge.account().is_evicted());
+        assert_eq!(evicted.count(), 10);
+        assert!(!writer.is_evicted() && writer.admit_large_request(0).is_ok());
+
+        // With over a quarter of the limit, the writer is part of the shortage.
+        requests.add(6 * UNIT_BYTES);
+        assert!(writer.is_evicted());
     }
 
     #[test]
