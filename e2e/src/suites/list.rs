@@ -206,6 +206,7 @@ pub(super) const SUITES: &[Suite] = {
     suite(Ci, "cases", Wire, 240, Tests("wire/reports")),
     suite(Ci, "fault_convert", Wire, 240, Tests("fault/convert")),
     suite(Ci, "fault_overload", Wire, 400, Tests("fault/overload")),
+    suite(Ci, "fault_small_restore", Wire, 300, Tests("fault/small_restore")),
     suite(Ci, "fault_clock", Wire, 240, Tests("fault/clock")),
     suite(Ci, "wire_discovery", Wire, 240, Tests("wire/discovery")),
     suite(Ci, "nemesis_short", Wire, 300, Subcommand("nemesis --minutes 1")),

@@ -12,3 +12,4 @@ mod overload;
 mod power_cut;
 mod seeded_moves;
 mod slow;
+mod small_restore;

@@ -43,6 +43,8 @@ use std::process::ExitCode;
 use ballast_api::API_VERSION;
 use ballast_text::{command_line, escape_lines};
 
+use crate::config::memory;
+use crate::config::memory_plan::MemoryPlan;
 use crate::config::{Config, Stop};
 use crate::runtime::fatal::Exit;
 use crate::runtime::logging;
@@ -55,6 +57,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(stop) => return report(stop),
     };
     if etcdutl::is_program_name() {
+        fit_tool_into_memory();
         return etcdutl::run(&args);
     }
     let args = connect::flags_behind_command(args);
@@ -73,7 +76,10 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Some("version") => report(Stop::Version),
         Some("gateway") => not_supported("gateway", "TCP gateway"),
         Some("grpc-proxy") => not_supported("grpc-proxy", "gRPC proxy"),
-        Some(name) if tool::exists(name) => tool::run(&args),
+        Some(name) if tool::exists(name) => {
+            fit_tool_into_memory();
+            tool::run(&args)
+        }
         first => {
             let env: Vec<_> = std::env::vars_os().collect();
             let config = match first.filter(|word| !word.starts_with('-')) {
@@ -86,6 +92,15 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             });
             config.map_or_else(report, server::run)
         }
+    }
+}
+
+/// Restores and restore tests run in pods with a member's memory limit.
+fn fit_tool_into_memory() {
+    if MemoryPlan::within(memory::limit()).is_small() {
+        ballast_allocator::be_frugal();
+        // Where the kernel refuses this, the tool only needs more memory.
+        let _ = rustix::thread::disable_transparent_huge_pages(true);
     }
 }
 

@@ -34,8 +34,6 @@ use crate::tools::migrate::import::adopt;
 /// Set when the process has re-executed itself: one-time start options must not apply again.
 const REEXECED: &str = "BALLAST_REEXECED";
 const OPEN_SNAPSHOT: &str = "open the installed snapshot";
-/// Up to this `--memory-bytes`, freed memory is returned at once, which costs some CPU.
-const SMALL_BUDGET_BYTES: u64 = 512 << 20;
 /// How long the exit waits for blocking tasks that are still running.
 const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -55,7 +53,7 @@ fn run_member(mut config: Config) -> ExitCode {
     if std::env::var_os(REEXECED).is_some() && !forcing::has_acted(&config.data_dir) {
         config.force_new_cluster = false;
     }
-    if config.memory.total <= SMALL_BUDGET_BYTES {
+    if config.memory.is_small() {
         ballast_allocator::be_frugal();
     }
     restore_process_name();

@@ -4,7 +4,8 @@
 //!                                          | large responses | connections | watch queues |
 //!
 //! The pool is what the index leaves. The value cache borrows the part of it that is not in use.
-//! Below a memory limit of 256 MiB, all fixed sizes but the program's own shrink together.
+//! Below a memory limit of 256 MiB, all fixed sizes but the program's own shrink, that of the
+//! connections last.
 //!
 //! Not here: applying the shares (`request/admission/memory.rs`).
 
@@ -16,6 +17,7 @@ const MIB: u64 = 1 << 20;
 /// The smallest memory limit under which no ordinary client gets a member killed.
 const SUPPORTED_LIMIT_MIN: u64 = 128 * MIB;
 const BUDGET_MIN: u64 = 32 * MIB;
+const SMALL_BUDGET_MAX: u64 = 512 * MIB;
 /// From this budget on, the fixed sizes below apply in full.
 const FULL_SIZE_BUDGET: u64 = budget_within(256 * MIB);
 /// They never shrink to less than this fraction.
@@ -109,6 +111,11 @@ impl MemoryPlan {
             responses: values.bytes(flags::RESPONSE_MEMORY_BYTES),
             connections: limit(flags::CONNECTION_MEMORY_BYTES),
         })
+    }
+
+    /// Whether freed memory should be returned at once, which costs some CPU.
+    pub(crate) fn is_small(&self) -> bool {
+        self.total <= SMALL_BUDGET_MAX
     }
 
     /// The cores that the budget has room for.

@@ -30,7 +30,7 @@ use crate::config::memory;
 use crate::runtime::progress::Progress;
 
 /// A large segment has about 8 MiB. One is downloaded ahead for each so much of the memory limit.
-const MEMORY_PER_LARGE_SEGMENT: u64 = 64 << 20;
+const MEMORY_PER_LARGE_SEGMENT: u64 = 96 << 20;
 const LARGE_SEGMENTS_AHEAD_MAX: u64 = 8;
 /// Most segments are small, and their requests take the time. So more of those are fetched ahead.
 const SMALL_SEGMENTS_PER_LARGE: usize = 12;

@@ -16,6 +16,8 @@ use ballast_text::counted;
 use bytes::Bytes;
 
 use super::target::Target;
+use crate::config::memory;
+use crate::config::memory_plan::MemoryPlan;
 use crate::consensus::bootstrap::{Identity, save_identity};
 
 pub(crate) const AUTH_TABLES: [Table; 3] = [Table::Auth, Table::AuthUser, Table::AuthRole];
@@ -26,7 +28,7 @@ pub(crate) fn open(dir: &Path) -> Result<Arc<Store>> {
         dir: dir.to_owned(),
         engine: current::find(dir)?.0,
         value_cache_bytes: 0,
-        engine_cache_bytes: 16 << 20,
+        engine_cache_bytes: 2 * MemoryPlan::within(memory::limit()).engine_cache(),
         compaction_batch_limit: 10_000,
         compaction_sleep: Duration::ZERO,
         batch_interval: Duration::from_secs(1),

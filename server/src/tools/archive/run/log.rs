@@ -4,6 +4,7 @@
 //! is tried. While the bucket is away, up to [`QUEUE_BYTES_MAX`] of segments wait, and then reading
 //! stops. What was read from a member that fails is uploaded at once.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
@@ -20,11 +21,13 @@ use tokio::time::Instant;
 use super::compare::divergence;
 use super::status::Part;
 use super::{Backoff, Ending, RETRY_PAUSE_MAX, Tenure};
+use crate::config::memory;
 use crate::tools::archive::source::{Chunks, Source};
 
 /// A segment of this size is closed after its current revision, without waiting for the interval.
 const SEGMENT_BYTES: usize = 8 << 20;
-const QUEUE_BYTES_MAX: usize = 64 << 20;
+static QUEUE_BYTES_MAX: LazyLock<usize> =
+    LazyLock::new(|| (memory::limit() / 4).min(64 << 20) as usize);
 /// This many small segments cover almost six hours, at the default interval.
 const QUEUE_SEGMENTS_MAX: usize = 4096;
 /// Marks come about a second apart. One that is this much early still closes its segment.
@@ -89,7 +92,7 @@ impl<S: Source> Tenure<'_, S> {
         chunks: Chunks,
         interval: Duration,
     ) -> Result<()> {
-        let room = Semaphore::new(QUEUE_BYTES_MAX);
+        let room = Semaphore::new(*QUEUE_BYTES_MAX);
         let (sender, receiver) = mpsc::channel(QUEUE_SEGMENTS_MAX);
         let reader = Reader {
             tenure: self,
@@ -320,7 +323,7 @@ impl<S: Source> Reader<'_, S> {
         self.tenure.wants_segment.set(false);
 
         // A segment that is larger than the queue waits until it has all of it.
-        let permits = bytes.len().min(QUEUE_BYTES_MAX) as u32;
+        let permits = bytes.len().min(*QUEUE_BYTES_MAX) as u32;
         let room = self.room.acquire_many(permits).await?;
         let status = &self.tenure.archiver.status;
         status.update(|facts| facts.queued_bytes += bytes.len() as u64);
