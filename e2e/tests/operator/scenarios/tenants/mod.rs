@@ -157,8 +157,10 @@ pub(crate) fn create_crowded(store: &Store<'_>) -> Result<()> {
     let all: Vec<_> = (0..128)
         .map(|n| (format!("t{n}"), format!("/t{n}/")))
         .collect();
+    // A compaction changes the status, so none may fall into the time in which `idle` counts.
+    let auth = AUTH.replace("5m", "24h");
     let start = now();
-    store.create(&format!("replicas: 3, {AUTH}, {}", clients(&all)))?;
+    store.create(&format!("replicas: 3, {auth}, {}", clients(&all)))?;
     store.say(&format!("settled after {:.0?}", start.elapsed()));
 
     put(store, &connect_as(store, "t127")?, "/t127/key")?;
@@ -193,6 +195,11 @@ pub(crate) fn idle(store: &Store<'_>) -> Result<()> {
             store.call(AuthClient::new(store.connect()?).auth_status(pb::AuthStatusRequest {}))?;
         let mut lines = hundred::writes(store)?;
         lines.push(format!("the accounts' revision {}", status.auth_revision));
+
+        // These show what a write of the status has changed.
+        let status = store.status()?;
+        let fields = status.as_object().into_iter().flatten();
+        lines.extend(fields.map(|(name, value)| format!("status.{name} is {value}")));
         anyhow::Ok(lines)
     };
 
