@@ -1,4 +1,4 @@
-//! Starts a real kube-apiserver on three members of 256 MiB that hold 1 GiB of Secrets, while a
+//! Starts a real kube-apiserver on three members of 128 MiB that hold 1 GiB of Secrets, while a
 //! fourth joins by snapshot. No member may exceed its memory, and no lease may be lost.
 
 use std::time::Duration;

@@ -26,6 +26,7 @@ mod rights;
 mod set_back;
 mod situations;
 mod slow;
+mod small;
 mod space;
 pub(crate) mod store;
 mod tenants;
@@ -294,6 +295,15 @@ const SCENARIOS: &[Scenario] = &[
         name: "rollbacks",
         create: |_| Ok(()),
         steps: &[("three-rollbacks", in_place::roll_back_tenant)],
+        load: false,
+        operator: Operator::Exclusive,
+        long_only: true,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "small",
+        create: |_| Ok(()),
+        steps: &[("fifty-nodes", small::serve_control_plane)],
         load: false,
         operator: Operator::Exclusive,
         long_only: true,
