@@ -50,6 +50,13 @@ pub fn products() -> Result<Vec<PathBuf>> {
     ])
 }
 
+/// Writes a store's image with another server and tag, and returns its archive.
+pub fn store_with(server: &Path, tag: &str) -> Result<PathBuf> {
+    let mut image = store_image(&Platform::native(), server)?;
+    image.reference = image.reference.replace(ballast_packaging::RELEASE, tag);
+    cached(&image)
+}
+
 /// Writes the image that stands in for etcd's, and returns its archive.
 pub fn etcd() -> Result<PathBuf> {
     cached(&etcd_image::plain(

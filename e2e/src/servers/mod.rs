@@ -4,4 +4,5 @@ pub mod archiver;
 pub mod buckets;
 pub mod members;
 pub mod names;
+pub mod released;
 pub mod store_server;

@@ -23,7 +23,7 @@ pub(crate) fn image(store: &Store<'_>) -> Result<()> {
     all_containers_mention(store, "ballast:next")
 }
 
-fn all_containers_mention(store: &Store<'_>, fragment: &str) -> Result<()> {
+pub(crate) fn all_containers_mention(store: &Store<'_>, fragment: &str) -> Result<()> {
     for pod in store.pods()? {
         let container = pod["spec"]["containers"][0].to_string();
         ensure!(

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::kubernetes::operator;
 use ballast_e2e::wait::wait_for_blocking;
+use ballast_packaging::RELEASE;
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -29,6 +30,13 @@ pub(super) struct Event {
 }
 
 pub(super) const EVENTS: &[Event] = &[
+    // This comes first, so that all other events meet the working tree.
+    Event {
+        name: "upgrade",
+        day: 0,
+        alerts: &[],
+        run: upgrade,
+    },
     Event {
         name: "growth",
         day: 1,
@@ -65,10 +73,10 @@ pub(super) const EVENTS: &[Event] = &[
     },
     // The first certificates have expired by now, so each new connection needs a renewed one.
     Event {
-        name: "upgrade",
+        name: "new-image",
         day: 28,
         alerts: &[],
-        run: upgrade,
+        run: new_image,
     },
 ];
 
@@ -212,20 +220,30 @@ fn lost_node(soak: &Soak<'_>, event: &Event) -> Result<String> {
     held.map(|()| format!("{} was replaced on a new node", text(&member["name"])))
 }
 
-/// The new image is the same build under another tag.
+/// The store has begun on the previous release.
 fn upgrade(soak: &Soak<'_>, _: &Event) -> Result<String> {
+    let image = format!("ballast:{RELEASE}");
+    soak.store
+        .change(&format!("version: {RELEASE}, image: null"))?;
+    updates::all_containers_mention(soak.store, &image)?;
+    wait_for_archiver(soak, &image)
+}
+
+/// The new image is the same build under another tag.
+fn new_image(soak: &Soak<'_>, _: &Event) -> Result<String> {
     let store = soak.store;
     for name in members::own_nodes(store)? {
         operator::tag_store_image(&store.world.cluster.node(&name)?, "next")?;
     }
     updates::image(store)?;
+    wait_for_archiver(soak, "ballast:next")
+}
+
+fn wait_for_archiver(soak: &Soak<'_>, new_image: &str) -> Result<String> {
     until("the archiver has the new image too", || {
-        let pod = store.get("pods/store-archive")?;
+        let pod = soak.store.get("pods/store-archive")?;
         let image = &pod["spec"]["containers"][0]["image"];
-        ensure!(
-            image == "ballast:next" && is(&pod["status"], "Ready"),
-            "{image}"
-        );
-        Ok("three members and the archiver run the new image".to_owned())
+        ensure!(image == new_image && is(&pod["status"], "Ready"), "{image}");
+        Ok(format!("three members and the archiver run {new_image}"))
     })
 }

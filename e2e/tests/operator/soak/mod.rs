@@ -11,10 +11,13 @@ mod report;
 mod tenant;
 mod verdict;
 
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use ballast_e2e::images;
 use ballast_e2e::kubernetes::{operator, s3};
+use ballast_e2e::servers::released::{self, FIFTH};
 use ballast_e2e::wait::now;
 use serde_json::json;
 
@@ -52,6 +55,8 @@ struct Soak<'a> {
 struct Plan {
     days: u64,
     events: Vec<&'static Event>,
+    /// The archive of the previous release's image, if the month begins with an upgrade.
+    first_image: Option<PathBuf>,
 }
 
 /// An event, or the quiet time between two.
@@ -87,10 +92,13 @@ impl Plan {
                 known.join(",")
             );
         }
-        let events = EVENTS.iter().filter(|it| names.contains(&it.name));
+
+        let events = EVENTS.iter().filter(|event| names.contains(&event.name));
+        let previous = || images::store_with(&released::optimised_server(FIFTH)?.path, FIFTH);
         Ok(Self {
             days,
             events: events.collect(),
+            first_image: names.contains(&"upgrade").then(previous).transpose()?,
         })
     }
 }
@@ -107,7 +115,7 @@ fn a_month_passes_without_a_person() -> Result<()> {
 }
 
 /// Creates the store, with a member on each shared node and one on a node that events may break.
-fn create(store: &Store<'_>) -> Result<()> {
+fn create(store: &Store<'_>, first_image: Option<&Path>) -> Result<()> {
     members::add_own_node(store, 3)?;
     let affinity = json!({
         "podAntiAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": [{
@@ -125,7 +133,7 @@ fn create(store: &Store<'_>) -> Result<()> {
         }] },
     });
     let daily = format!("@every {DAY_SECS}s");
-    let spec = json!({
+    let mut spec = json!({
         "replicas": 3,
         "affinity": affinity,
         "tolerations": [{ "key": RESERVED, "value": store.namespace }],
@@ -151,6 +159,19 @@ fn create(store: &Store<'_>) -> Result<()> {
             } },
         },
     });
+
+    if let Some(archive) = first_image {
+        let cluster = &store.world.cluster;
+        for node in cluster.initial_nodes()? {
+            node.import(archive)?;
+        }
+        for name in members::own_nodes(store)? {
+            cluster.node(&name)?.import(archive)?;
+        }
+        spec["version"] = "0.4.0".into();
+        spec["image"] = format!("ballast:{FIFTH}").into();
+    }
+
     let spec = spec.to_string();
     store.create(&spec[1..spec.len() - 1])
 }
@@ -165,7 +186,7 @@ impl<'a> Soak<'a> {
             .kubectl(&format!("set env {deployment} {waits}"), "")?;
         let rollout = format!("rollout status {deployment} --timeout=4m");
         store.world.kubectl(&rollout, "")?;
-        create(store)?;
+        create(store, plan.first_image.as_deref())?;
         store.say("the store is ready");
         let tenant = Tenant::start(store)?;
         store.say("the tenant's control plane is ready");

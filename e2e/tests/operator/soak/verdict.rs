@@ -128,7 +128,7 @@ fn unattended(soak: &Soak<'_>) -> Result<String> {
         .plan
         .events
         .iter()
-        .filter(|it| it.name == "upgrade")
+        .filter(|event| ["upgrade", "new-image"].contains(&event.name))
         .count();
     let generation = &status["observedGeneration"];
     ensure!(
@@ -136,7 +136,7 @@ fn unattended(soak: &Soak<'_>) -> Result<String> {
         "the spec has generation {generation}"
     );
     Ok(format!(
-        "edits of the spec: {upgrades}, for the upgrade; the store is ready"
+        "edits of the spec: {upgrades}, for new images; the store is ready"
     ))
 }
 

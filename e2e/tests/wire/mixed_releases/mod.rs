@@ -1,6 +1,5 @@
 //! Runs clusters whose members are the real servers of all releases and of the working tree.
 
-mod released;
 mod restores;
 
 use std::process::Command;
@@ -14,12 +13,12 @@ use ballast_api::etcdserverpb::ResponseHeader;
 use ballast_e2e::host::command;
 use ballast_e2e::load::leases;
 use ballast_e2e::servers::archiver::{Archive, output};
+use ballast_e2e::servers::released::{self, FIFTH, FIRST, FOURTH, SECOND, THIRD};
 use ballast_e2e::servers::store_server::{MemberConfig, Program, StoreServer};
 use ballast_e2e::wait::{TIMEOUT, wait_for};
 use ballast_testkit::client::peer_request;
 use ballast_testkit::dynamic::{Session, password};
 use ballast_testkit::process::READY;
-use released::{FIFTH, FIRST, FOURTH, SECOND, THIRD};
 use serde_json::{Value, json};
 
 /// A member that misses a round of [`Mixed::write`] needs a snapshot.

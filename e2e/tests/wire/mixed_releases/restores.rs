@@ -5,11 +5,11 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use ballast_e2e::host::command;
+use ballast_e2e::servers::released::{self, FIFTH, FOURTH};
 use ballast_e2e::servers::store_server::Program;
 use serde_json::json;
 
 use super::Mixed;
-use super::released::{self, FIFTH, FOURTH};
 
 const STOPPED: &str = "data mismatch; this member serves no keys";
 

@@ -5,34 +5,52 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
-use ballast_e2e::host::{command, paths};
-use ballast_e2e::servers::store_server::Program;
+
+use super::store_server::Program;
+use crate::host::{command, paths};
 
 /// Release 0.1.0, which has no authentication.
-pub(crate) const FIRST: &str = "118d90e";
+pub const FIRST: &str = "118d90e";
 /// The early 0.2.0.
-pub(crate) const SECOND: &str = "7e08721";
+pub const SECOND: &str = "7e08721";
 /// The late 0.2.0.
-pub(crate) const THIRD: &str = "cc67d14";
+pub const THIRD: &str = "cc67d14";
 /// Release 0.3.0.
-pub(crate) const FOURTH: &str = "6dd4223a";
+pub const FOURTH: &str = "6dd4223a";
 /// Release 0.4.0, the previous one.
-pub(crate) const FIFTH: &str = "fb144e13";
+pub const FIFTH: &str = "fb144e13";
 
-pub(crate) fn server(commit: &str) -> Result<Program> {
+/// The dev build of a release.
+pub fn server(commit: &str) -> Result<Program> {
+    cached(commit, false)
+}
+
+/// The `release` build, for tests with bounds on time.
+pub fn optimised_server(commit: &str) -> Result<Program> {
+    cached(commit, true)
+}
+
+fn cached(commit: &str, is_optimised: bool) -> Result<Program> {
     let releases = paths::cache()?.join("releases");
-    let path = releases.join(commit).join("ballast");
+    let (name, built) = if is_optimised {
+        ("ballast-optimised", "release/ballast")
+    } else {
+        ("ballast", "debug/ballast")
+    };
+    let path = releases.join(commit).join(name);
     fs::create_dir_all(releases.join(commit))?;
+
     // The releases share a target folder, and so the dependencies that they have in common. The
     // lock keeps one build from taking the program of another.
     let lock = fs::File::create(releases.join("lock"))?;
     lock.lock()?;
     if !path.exists() {
         let target = releases.join("target");
-        build(commit, &target).with_context(|| format!("build the server of {commit}"))?;
+        build(commit, &target, is_optimised)
+            .with_context(|| format!("build the server of {commit}"))?;
         // Cargo's file is a hard link to one that the next build writes again.
         let copy = path.with_extension("new");
-        fs::copy(target.join("debug/ballast"), &copy)?;
+        fs::copy(target.join(built), &copy)?;
         fs::rename(copy, &path)?;
     }
     Ok(Program {
@@ -41,7 +59,7 @@ pub(crate) fn server(commit: &str) -> Result<Program> {
     })
 }
 
-fn build(commit: &str, target: &Path) -> Result<()> {
+fn build(commit: &str, target: &Path, is_optimised: bool) -> Result<()> {
     let sources = tempfile::tempdir()?;
     let archive = sources.path().join("tar");
     let mut git = Command::new("git");
@@ -60,6 +78,7 @@ fn build(commit: &str, target: &Path) -> Result<()> {
             "--package=ballast-server",
             "--bin=ballast",
         ])
+        .args(is_optimised.then_some("--release"))
         .env("CARGO_TARGET_DIR", target)
         .env("CARGO_PROFILE_DEV_DEBUG", "false")
         .env("CARGO_INCREMENTAL", "0");
