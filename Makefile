@@ -277,7 +277,7 @@ archive-rounds: packages ## restore an archive to 100 random points, prove 100 b
 		-p ballast-features -p ballast-server --lib archive::tests::people
 
 .PHONY: archive-requests
-archive-requests: packages ## count an archiver's requests on the eighth day of a simulated clock
+archive-requests: packages ## count an archiver's requests beside a week of segments, on a simulated clock
 	cargo test --locked -p ballast-features -p ballast-server --lib archive::tests::listings -- \
 		--ignored --nocapture
 

@@ -1,6 +1,7 @@
 //! A bucket in memory whose requests are slow, fail, or take effect and report a failure. It can
 //! also be write-once, and counts what a provider would bill.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,6 +60,8 @@ pub(super) struct FaultyBucket {
     pub(super) inner: Arc<InMemory>,
     pub(super) faults: Arc<Mutex<Faults>>,
     pub(super) counts: Arc<Mutex<Counts>>,
+    /// Objects that only appear in listings. `inner` would scan them all for each list of folders.
+    pub(super) filler: Arc<Mutex<BTreeMap<Path, ObjectMeta>>>,
 }
 
 impl FaultyBucket {
@@ -73,7 +76,19 @@ impl FaultyBucket {
             inner: Arc::new(InMemory::new()),
             faults: Arc::new(Mutex::new(faults)),
             counts: Arc::default(),
+            filler: Arc::default(),
         }
+    }
+
+    fn list_filler(&self, folder: Option<&Path>, offset: &Path) -> Vec<ObjectMeta> {
+        let folder = folder.cloned().unwrap_or_default();
+        let filler = self.filler.lock();
+        let later = filler.range(offset.max(&folder)..);
+        later
+            .take_while(|(key, _)| key.prefix_matches(&folder))
+            .filter(|(key, _)| *key != offset)
+            .map(|(_, object)| object.clone())
+            .collect()
     }
 
     /// Answers as Google Cloud Storage does under a retention policy.
@@ -168,7 +183,10 @@ impl ObjectStore for FaultyBucket {
         let list = async move {
             bucket.disturb(async { Ok(()) }).await?;
             let objects = bucket.inner.list_with_offset(folder.as_ref(), &offset);
-            let objects: Vec<_> = objects.try_collect().await?;
+            let mut objects: Vec<_> = objects.try_collect().await?;
+            objects.extend(bucket.list_filler(folder.as_ref(), &offset));
+            objects.sort_by(|one, other| one.location.cmp(&other.location));
+
             let keys = objects.iter().map(|object| &object.location);
             bucket.counts.lock().add_listing(keys);
             Result::<_>::Ok(futures::stream::iter(objects).map(Ok))

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use ballast_archive::layout::Writer;
+use ballast_archive::clock;
+use ballast_archive::layout::{SegmentName, Writer};
 use ballast_archive::report::Role;
 use ballast_archive::segment::{Segment, SegmentWriter};
 use ballast_archive::timeline::{DEFAULT_INTERVAL, Timeline};
+use object_store::{ObjectMeta, ObjectStoreExt as _};
 use tokio::time::sleep;
 
 use super::faulty_bucket::Counts;
@@ -13,6 +15,7 @@ use super::{Archive, Run, Status, archive_in, load, paused_runtime};
 
 const MINUTE: Duration = Duration::from_mins(1);
 const DAY: Duration = Duration::from_hours(24);
+const BASE_EVERY: Duration = Duration::from_hours(6);
 /// With a segment each second, a thorough look is then over two minutes after the one before.
 const LONG_AFTER_THE_BASE: Duration = Duration::from_mins(7);
 
@@ -21,7 +24,7 @@ fn beside_archiver(interval: Duration, steps: impl AsyncFnOnce(&Run, &Status)) {
     paused_runtime().block_on(Box::pin(async {
         let mut run = Run::new(1);
         run.settings.interval = Some(interval);
-        run.settings.base_every = Duration::from_hours(6);
+        run.settings.base_every = BASE_EVERY;
         run.settings.policy.keep = 7 * DAY;
         let status = run.new_status();
 
@@ -119,17 +122,51 @@ fn an_older_archiver_is_noticed_in_a_minute() {
     });
 }
 
+/// Lists as many further segments as a week leaves, all within the timeline's first minutes.
+async fn fill_window(run: &Run, interval: Duration) {
+    let (_, timeline) = newest(run).await;
+    let first = timeline.segments[0];
+    let model = run
+        .faulty
+        .inner
+        .head(&first.key(timeline.name()).into())
+        .await
+        .unwrap();
+
+    for number in 1..=(7 * DAY).as_secs() / interval.as_secs() {
+        let name = SegmentName {
+            time: clock::plus(first.time, Duration::from_millis(number)),
+            from: first.to,
+            ..first
+        };
+        let object = ObjectMeta {
+            location: name.key(timeline.name()).into(),
+            ..model.clone()
+        };
+        run.faulty
+            .filler
+            .lock()
+            .insert(object.location.clone(), object);
+    }
+}
+
 /// Prints the counts behind the bucket's cost in docs/operate/sizing.md.
 #[test]
-#[ignore = "simulates over two weeks; `make archive-requests` runs it"]
+#[ignore = "takes minutes; `make archive-requests` runs it"]
 #[expect(clippy::print_stdout, reason = "the counts are its result")]
 fn a_day_with_a_full_window_lists_under_300_mb() {
     for interval in [MINUTE, DEFAULT_INTERVAL] {
         beside_archiver(interval, async |run, _| {
-            sleep(7 * DAY).await;
-            let day = count(run, DAY).await;
-            println!("a day with an interval of {interval:?}: {day:?}");
-            assert!(day.listed_bytes < 300_000_000);
+            // After the second base, only surveys list the first minutes. The next survey comes
+            // within an hour, and finds the window full.
+            sleep(BASE_EVERY + 5 * MINUTE).await;
+            fill_window(run, interval).await;
+            sleep(60 * MINUTE).await;
+
+            // The archiver's work repeats with each base.
+            let quarter = count(run, BASE_EVERY).await;
+            println!("six hours with an interval of {interval:?}: {quarter:?}");
+            assert!(4 * quarter.listed_bytes < 300_000_000);
         });
     }
 }
