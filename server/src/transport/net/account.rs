@@ -41,7 +41,7 @@ const LARGE_REQUESTS_DIVISOR: usize = 8;
 const SMALL_CALLS_DIVISOR: usize = 16;
 /// A connection that holds less than this fraction of the limit is no cause of a shortage.
 const BUSY_DIVISOR: usize = 64;
-/// Unsent responses are the cause of a shortage if all else holds at most this fraction of the limit.
+/// Unsent responses cause a shortage if all else holds at most this fraction of the limit.
 const REQUESTS_DIVISOR: usize = 4;
 
 /// The accounts of all client connections.
