@@ -163,10 +163,9 @@ fn a_day_with_a_full_window_lists_under_300_mb() {
             fill_window(run, interval).await;
             sleep(60 * MINUTE).await;
 
-            // The archiver's work repeats with each base.
-            let quarter = count(run, BASE_EVERY).await;
-            println!("six hours with an interval of {interval:?}: {quarter:?}");
-            assert!(4 * quarter.listed_bytes < 300_000_000);
+            let day = count(run, DAY).await;
+            println!("a day with an interval of {interval:?}: {day:?}");
+            assert!(day.listed_bytes < 300_000_000);
         });
     }
 }
