@@ -119,7 +119,7 @@ pub(super) const SECTIONS: &[Section] = &[
         title: "Recovery",
         text: "The store holds the 100,000 pods of the long operations. The archive, which etcd \
                lacks, holds 200,000 such pods with their history. Each time ends when all pods \
-               are served. A new member of etcd often waits seven seconds, whatever the size.",
+               are served. A new member of etcd can take seven seconds even for a small store.",
         lines: &[
             line(LONG, "long-restart", Seconds, "restart after a kill").charted(),
             line(LONG, "long-restore", Seconds, "restore of a snapshot").charted(),

@@ -150,7 +150,7 @@ async fn fill_window(run: &Run, interval: Duration) {
     }
 }
 
-/// Prints the counts behind the bucket's cost in docs/operate/sizing.md.
+/// Prints the counts behind the bucket's cost in docs/operate/backup.md.
 #[test]
 #[ignore = "takes minutes; `make archive-requests` runs it"]
 #[expect(clippy::print_stdout, reason = "the counts are its result")]
