@@ -6,11 +6,15 @@
 //! of its own. The added bytes are never touched, and so take address space but no memory.
 //!
 //! `ulimit -d` and `-v` count address space, of which the shared pages would waste even more. Under
-//! those limits the block is aligned until it gets a mapping of its own, which costs system calls.
+//! those limits the block gets a mapping of its own, which costs system calls.
+//!
+//! Never ask mimalloc 3.3 for an alignment above 64 KiB. It enters such a block into its map of
+//! pages with one slice too many. It then forgets the neighbour, whose bytes a `realloc` loses.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::{c_int, c_long};
 use std::ops::RangeInclusive;
+use std::ptr::null_mut;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use mimalloc::MiMalloc;
@@ -19,8 +23,8 @@ use rustix::process::{Resource, getrlimit};
 /// The sizes that share large pages, by mimalloc's `MI_MEDIUM_MAX_OBJ_SIZE` and
 /// `MI_LARGE_MAX_OBJ_SIZE`. The first is rounded down to a size class.
 const SHARING_SIZES: RangeInclusive<usize> = (80 << 10) + 1..=512 << 10;
-/// Above `MI_PAGE_MAX_OVERALLOC_ALIGN`, mimalloc maps a block directly.
-const MAPPED_ALIGN: usize = 128 << 10;
+/// Every mapping has at least this alignment.
+const MAPPING_ALIGN: usize = 4096;
 /// `mi_option_purge_delay`, which the bindings do not name.
 const PURGE_DELAY: c_int = 15;
 
@@ -29,6 +33,7 @@ static HAS_ULIMIT: AtomicBool = AtomicBool::new(false);
 
 unsafe extern "C" {
     fn mi_option_set(option: c_int, value: c_long);
+    fn mi_is_in_heap_region(block: *const u8) -> bool;
 }
 
 /// From now on, returns freed memory at once. That costs page faults for each large block. Call it
@@ -40,7 +45,8 @@ pub fn be_frugal() {
     }
 
     let is_limited = |resource| getrlimit(resource).current.is_some();
-    HAS_ULIMIT.store(
+    // This is never taken back, because mapped blocks may exist.
+    HAS_ULIMIT.fetch_or(
         is_limited(Resource::Data) || is_limited(Resource::As),
         Relaxed,
     );
@@ -56,28 +62,50 @@ pub fn trim() {
     }
 }
 
-/// The layout with which a block shares no page. None if the block is allocated as it is.
+/// Whether a new block of this size must share no page.
 #[inline]
-fn isolated(size: usize, align: usize) -> Option<Layout> {
-    if !SHARING_SIZES.contains(&size) || !IS_FRUGAL.load(Relaxed) {
-        None
-    } else if HAS_ULIMIT.load(Relaxed) {
-        Layout::from_size_align(size, align.max(MAPPED_ALIGN)).ok()
-    } else {
-        Layout::from_size_align(SHARING_SIZES.end() + 1, align).ok()
+fn needs_isolation(size: usize, align: usize) -> bool {
+    SHARING_SIZES.contains(&size) && align <= MAPPING_ALIGN && IS_FRUGAL.load(Relaxed)
+}
+
+/// Allocates a block that [`needs_isolation`]. Returns null if there is no memory.
+fn allocate_isolated(size: usize, align: usize) -> *mut u8 {
+    if !HAS_ULIMIT.load(Relaxed) {
+        let enlarged = Layout::from_size_align(SHARING_SIZES.end() + 1, align);
+        // SAFETY: the size is not zero.
+        return enlarged.map_or(null_mut(), |layout| unsafe { MiMalloc.alloc(layout) });
     }
+
+    let access = libc::PROT_READ | libc::PROT_WRITE;
+    let kind = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
+    // SAFETY: the kernel chooses the address, so no other mapping changes.
+    match unsafe { libc::mmap(null_mut(), size, access, kind, -1, 0) } {
+        libc::MAP_FAILED => null_mut(),
+        block => block.cast(),
+    }
+}
+
+/// Whether the block has a mapping of its own. One from before [`be_frugal`] has none.
+#[inline]
+fn is_mapped(block: *mut u8, size: usize) -> bool {
+    // SAFETY: mimalloc looks up the address, and does not read from it.
+    SHARING_SIZES.contains(&size)
+        && HAS_ULIMIT.load(Relaxed)
+        && !unsafe { mi_is_in_heap_region(block) }
 }
 
 #[derive(Debug)]
 pub struct Allocator;
 
-// SAFETY: every block comes from mimalloc, with at least its alignment and its size. mimalloc frees
-// and resizes a block by its address alone, so it does not matter whether that one was isolated.
+// SAFETY: every block has at least its alignment and its size, and returns to where it came from.
+// mimalloc frees and resizes a block by its address alone, so it may have been enlarged.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        let layout = isolated(layout.size(), layout.align()).unwrap_or(layout);
-        // SAFETY: the size is the caller's or larger, so it is not zero.
+        if needs_isolation(layout.size(), layout.align()) {
+            return allocate_isolated(layout.size(), layout.align());
+        }
+        // SAFETY: the caller's size is not zero.
         unsafe { MiMalloc.alloc(layout) }
     }
 
@@ -85,10 +113,10 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as in `alloc`. Only the caller's bytes are written, and only to a block.
         unsafe {
-            let Some(isolated) = isolated(layout.size(), layout.align()) else {
+            if !needs_isolation(layout.size(), layout.align()) {
                 return MiMalloc.alloc_zeroed(layout);
-            };
-            let block = MiMalloc.alloc(isolated);
+            }
+            let block = allocate_isolated(layout.size(), layout.align());
             if !block.is_null() {
                 block.write_bytes(0, layout.size());
             }
@@ -98,22 +126,30 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        // SAFETY: the caller has the block from this allocator.
-        unsafe { MiMalloc.dealloc(block, layout) }
+        // SAFETY: the caller has the block from this allocator, and a mapping is never resized.
+        unsafe {
+            if is_mapped(block, layout.size()) {
+                libc::munmap(block.cast(), layout.size());
+            } else {
+                MiMalloc.dealloc(block, layout);
+            }
+        }
     }
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: as above. The copy is between two blocks, and fits the smaller one.
+        // SAFETY: as above. The caller promises that the new layout is valid. The copy is between
+        // two blocks, and fits the smaller one.
         unsafe {
-            let Some(isolated) = isolated(size, layout.align()) else {
+            if !needs_isolation(size, layout.align()) && !is_mapped(block, layout.size()) {
                 return MiMalloc.realloc(block, layout, size);
-            };
+            }
+
             // mimalloc would copy the old block's added bytes too, which makes them resident.
-            let moved = MiMalloc.alloc(isolated);
+            let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
             if !moved.is_null() {
                 moved.copy_from_nonoverlapping(block, layout.size().min(size));
-                MiMalloc.dealloc(block, layout);
+                self.dealloc(block, layout);
             }
             moved
         }
