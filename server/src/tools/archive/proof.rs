@@ -274,6 +274,7 @@ pub(crate) fn prove_file(file: &Path, witness: Option<&Witness>, scratch: &Path)
         std::fs::File::open(file).with_context(|| format!("open {}", file.display()))?;
         // A packed file may be sound, so it has not failed.
         snapshot_file::refuse_packed(file)?;
+        // Loading checks the hash again, but would not tell damage from a fault of the machine.
         snapshot_file::open_verified(file).map_err(|error| Differs(format!("{error:#}")))?;
         let mut copy = StoreCopy::load(file, 0, Scratch::new(scratch)?)?;
         proof.restore_seconds = (clock::now() - started).as_secs_f64();

@@ -23,6 +23,8 @@ use crate::error::StorageError;
 
 /// Even a binary tree of 2^64 pages is shallower than this.
 const DEPTH_MAX: usize = 64;
+/// A longer page is read only if its elements need it. This much holds any table of elements.
+const TRUSTED_PAGE_BYTES: usize = 2 << 20;
 /// The page sizes, 512 bytes to 1 MiB, at which to look for the second meta page if the first is
 /// damaged.
 const PAGE_SIZE_SHIFTS: std::ops::RangeInclusive<u32> = 9..=20;
@@ -287,15 +289,38 @@ impl BoltFile {
             let what = format!("page {id} is marked as page {}", u64_at(&bytes, 0));
             return Err(self.damaged(offset, what));
         }
-        if overflow >= self.meta.high_water - id {
+        let length = ((overflow + 1) * size) as usize;
+        if overflow >= self.meta.high_water - id || !self.is_plausible(offset, length)? {
             let what = format!("page {id} with {overflow} overflow pages");
             return Err(self.damaged(offset, what));
         }
         if overflow > 0 {
-            bytes.resize(((overflow + 1) * size) as usize, 0);
+            bytes.resize(length, 0);
             self.read(&mut bytes[size as usize..], offset + size)?;
         }
         Page::parse(Bytes::from(bytes), offset).map_err(|what| self.damaged(offset, what))
+    }
+
+    /// Whether the page at `offset` can have this length. Otherwise one wrong bit in its header
+    /// would have much of the file read into memory.
+    fn is_plausible(&self, offset: u64, length: usize) -> Result<bool, StorageError> {
+        if length <= TRUSTED_PAGE_BYTES {
+            return Ok(true);
+        }
+        let mut head = vec![0; TRUSTED_PAGE_BYTES];
+        self.read(&mut head, offset)?;
+
+        // The last element's position and lengths say where the contents end.
+        let last = PAGE_HEADER + usize::from(u16_at(&head, 10)).saturating_sub(1) * ELEMENT;
+        let field = |number: usize| u32_at(&head, last + 4 * number) as usize;
+        let needed = match u16_at(&head, 8) {
+            FLAG_LEAF => last + field(1) + field(2) + field(3),
+            FLAG_BRANCH => last + field(0) + field(1),
+            // A free list names each page at most once.
+            FLAG_FREELIST => length.min(self.meta.high_water as usize * size_of::<u64>()),
+            _ => 0,
+        };
+        Ok((length / 2..=length).contains(&needed))
     }
 
     fn read(&self, bytes: &mut [u8], offset: u64) -> Result<(), StorageError> {

@@ -87,6 +87,25 @@ fn buckets_of_every_size_come_back_and_pass_the_check() {
 }
 
 #[test]
+fn a_long_page_is_read_only_if_its_elements_need_it() {
+    let buckets = Buckets::from([
+        (b"a".to_vec(), sequential(30, 100)),
+        (b"b".to_vec(), sequential(2, 3 << 20)),
+    ]);
+    let mut bytes = build(&buckets);
+    let file = open(&bytes).unwrap();
+    assert!(dump(&file).unwrap() == buckets);
+
+    let leaf = file.bucket(b"a").unwrap().unwrap().root_page().unwrap();
+    // The overflow count is damaged first, and then the count of elements too.
+    for (offset, bit) in [(13, 4), (10, 64)] {
+        bytes[leaf as usize * PAGE_SIZE + offset] ^= bit;
+        let error = dump(&open(&bytes).unwrap()).map(drop).unwrap_err();
+        assert!(error.to_string().contains("1024 overflow pages"), "{error}");
+    }
+}
+
+#[test]
 fn a_bucket_is_inline_up_to_a_quarter_of_a_page() {
     for (value_len, inline) in [(988, true), (989, false)] {
         let mut buckets = Buckets::new();
