@@ -1,5 +1,8 @@
 //! What a member reports to a supervisor, such as the operator, beyond etcd's API.
 
+/// The smallest memory limit, in MiB, under which no ordinary client gets a member killed.
+pub const MEMORY_MIB_MIN: u32 = 128;
+
 /// Exit statuses under `--detailed-exit-status`. Without that flag a member exits as etcd does.
 pub mod exit {
     /// A flag, a variable or a file that a flag names is invalid.

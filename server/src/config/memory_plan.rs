@@ -9,13 +9,12 @@
 //!
 //! Not here: applying the shares (`request/admission/memory.rs`).
 
+use ballast_api::supervision::MEMORY_MIB_MIN;
 use ballast_storage::mvcc::RECENT_BYTES_MAX;
 
 use super::{Values, flags, memory};
 
 const MIB: u64 = 1 << 20;
-/// The smallest memory limit under which no ordinary client gets a member killed.
-const SUPPORTED_LIMIT_MIN: u64 = 128 * MIB;
 const BUDGET_MIN: u64 = 32 * MIB;
 const SMALL_BUDGET_MAX: u64 = 512 * MIB;
 /// From this budget on, the fixed sizes below apply in full.
@@ -90,11 +89,11 @@ impl MemoryPlan {
             }
             Some(bytes) => bytes,
         };
-        if total < budget_within(SUPPORTED_LIMIT_MIN) {
+        if total < budget_within(u64::from(MEMORY_MIB_MIN) * MIB) {
             warnings.push(format!(
                 "the member has less memory than is supported: its budget is {} MiB; give it a memory limit of at least {} MiB, and leave --memory-bytes at auto",
                 total / MIB,
-                SUPPORTED_LIMIT_MIN / MIB
+                MEMORY_MIB_MIN
             ));
         }
 

@@ -1,13 +1,13 @@
 //! Reports members that lack memory. No procedure acts on that: the owner sets the memory limit.
 
+use ballast_api::supervision::MEMORY_MIB_MIN;
+
 use crate::cluster::desired::pod_settings;
 use crate::cluster::view::{PodState, View};
 use crate::cluster::wait::Reason;
 use crate::crd::conditions::{ConditionState, Status, reason};
 use crate::quantity::human;
 
-/// Below this memory limit, ordinary clients can get a member killed.
-const SUPPORTED_MIB_MIN: i64 = 128;
 const NEARLY_FULL_PERCENT: i64 = 80;
 /// The kubelet, too, takes a container for stable only when it has run for so long.
 const STABLE_SECS: i64 = 600;
@@ -46,13 +46,13 @@ fn limit_too_low(view: &View) -> Option<ConditionState> {
     let resources = view.desired.pod.resources.as_ref()?;
     let bytes = pod_settings::limit(resources, "memory")? / 1000;
     // Kubernetes takes a limit of 0 for none.
-    if bytes == 0 || bytes >= SUPPORTED_MIB_MIN << 20 {
+    if bytes == 0 || bytes >= i64::from(MEMORY_MIB_MIN) << 20 {
         return None;
     }
 
     let message = format!(
         "clients can get a member with {} of memory killed; raise spec.resources.limits.memory to \
-         at least {SUPPORTED_MIB_MIN}Mi with `kubectl edit stc {}`",
+         at least {MEMORY_MIB_MIN}Mi with `kubectl edit stc {}`",
         human(bytes),
         view.desired.name
     );
