@@ -1,42 +1,75 @@
-//! Restores an archive of full segments with the least memory that a member may have.
+//! Restores archives with the least memory that a member may have.
 
 use std::os::unix::fs::PermissionsExt as _;
 
 use anyhow::{Result, ensure};
 use ballast_api::etcdserverpb as pb;
-use ballast_e2e::load::requests::current_revision;
+use ballast_e2e::load::requests::{compact, current_revision, key, write_all};
 use ballast_e2e::servers::archiver::{Archive, json};
-use ballast_e2e::servers::store_server::{Program, StoreServer};
+use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
 use rand::rngs::StdRng;
 use rand::{RngCore as _, SeedableRng as _};
 
-const KEYS: u64 = 1_500;
+const LARGE_KEYS: u64 = 1_500;
 const VALUE_BYTES: usize = 100_000;
+const SMALL_KEYS: u64 = 30_000;
+const GENERATIONS: u64 = 20;
 /// The program takes half of this for its memory limit.
 const ULIMIT_KIB: u64 = 256 << 10;
 
 #[tokio::test]
 async fn an_archive_that_is_larger_than_the_memory_restores() -> Result<()> {
+    let mut rng = StdRng::seed_from_u64(1);
+    archive_and_restore(1, LARGE_KEYS, async |client, _| {
+        let pairs = (0..LARGE_KEYS).map(|number| {
+            let mut value = vec![0; VALUE_BYTES];
+            rng.fill_bytes(&mut value);
+            (key("/", number), value.into())
+        });
+        write_all(client, pairs).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn an_archive_restores_whose_keys_never_fit_the_memory_together() -> Result<()> {
+    archive_and_restore(GENERATIONS, SMALL_KEYS, async |client, generation| {
+        let everything = pb::DeleteRangeRequest {
+            key: "/".into(),
+            range_end: "0".into(),
+            ..Default::default()
+        };
+        client.kv.clone().delete_range(everything).await?;
+
+        // A compaction keeps the deletions of its own revision.
+        let prefix = format!("/{generation:090}");
+        let mut pairs = (0..SMALL_KEYS).map(|number| (key(&prefix, number), "value".into()));
+        write_all(client, pairs.by_ref().take(1)).await?;
+        compact(client.clone(), current_revision(client).await?).await?;
+        write_all(client, pairs).await
+    })
+    .await
+}
+
+/// Archives some rounds of writes, and expects the restored store to have so many `keys`.
+async fn archive_and_restore(
+    rounds: u64,
+    keys: u64,
+    mut write: impl AsyncFnMut(&Client, u64) -> Result<()>,
+) -> Result<()> {
     let (program, folder) = (Program::under_test()?, tempfile::tempdir()?);
     let mut archive = Archive::in_directory(folder.path())?;
     let member = StoreServer::start(&program, &[]).await?;
-    let mut archiver = archive.start(&member.endpoint(), &["--no-proofs"])?;
+    let mut archiver = archive.start(&member.endpoint(), &["--no-proofs", "--interval=1s"])?;
     archiver.wait_for_revision(1).await?;
 
-    let (mut client, mut rng) = (member.client()?, StdRng::seed_from_u64(1));
-    for number in 0..KEYS {
-        let mut value = vec![0; VALUE_BYTES];
-        rng.fill_bytes(&mut value);
-        let put = pb::PutRequest {
-            key: number.to_string().into(),
-            value: value.into(),
-            ..Default::default()
-        };
-        client.kv.put(put).await?;
+    let client = member.client()?;
+    for round in 0..rounds {
+        write(&client, round).await?;
+        archiver
+            .wait_for_revision(current_revision(&client).await?)
+            .await?;
     }
-    archiver
-        .wait_for_revision(current_revision(&client).await?)
-        .await?;
     drop((archiver, member));
 
     let limited = tempfile::NamedTempFile::new()?.into_temp_path();
@@ -48,6 +81,6 @@ async fn an_archive_that_is_larger_than_the_memory_restores() -> Result<()> {
 
     let successor = StoreServer::prepare(&program, &[])?;
     let restored = json(archive.restore_command(&successor)).await?;
-    ensure!(restored["keys"] == KEYS, "{restored}");
+    ensure!(restored["keys"] == keys, "{restored}");
     Ok(())
 }

@@ -39,6 +39,8 @@ pub(super) struct StoreCopy {
     /// These reach the database only with [`Self::settle`].
     pub(super) tables: Tables,
     compaction: Option<Compaction>,
+    /// With a larger index, writes wait for a running compaction.
+    large_index_bytes: u64,
     /// Dropped after the store.
     _scratch: Scratch,
 }
@@ -58,12 +60,7 @@ impl StoreCopy {
             )?)
         })?;
 
-        // A replay outruns the database. It gets the buffers of a member with the same memory.
-        let store = database::open(&db)?;
-        let memory = MemoryPlan::within(memory::limit());
-        store.limit_pending(memory.pending_writes());
-        store.limit_recent(memory.recent_writes());
-        Self::of(store, index, scratch)
+        Self::of(database::open(&db)?, index, scratch)
     }
 
     /// Takes over a store that lies in `scratch`, and holds the log up to `index`.
@@ -81,6 +78,7 @@ impl StoreCopy {
             store,
             tables,
             compaction: None,
+            large_index_bytes: MemoryPlan::within(memory::limit()).index_max() / 2,
             _scratch: scratch,
         })
     }
@@ -129,6 +127,12 @@ impl StoreCopy {
 
     /// Writes the events of the next revision. Returns whether they came out as they were archived.
     pub(super) fn apply(&mut self, events: &[Event]) -> Result<bool> {
+        // A replay outruns its compactions, and would hold keys that no member held at one time.
+        if self.compaction.is_some() && self.store.index_bytes() > self.large_index_bytes {
+            self.wait_for_compaction()?;
+            self.compaction = None;
+        }
+
         let mut txn = self.store.begin(self.store.applied());
         for event in events {
             let kv = event.kv.clone().unwrap_or_default();
@@ -179,6 +183,10 @@ impl StoreCopy {
         for table in DATA_TABLES {
             database::replace_table(&self.store, table, self.tables.table(table.prefix()))?;
         }
+        self.wait_for_compaction()
+    }
+
+    fn wait_for_compaction(&self) -> Result<()> {
         if let Some(compaction) = &self.compaction {
             self.store.flush()?;
             compaction.wait()?;

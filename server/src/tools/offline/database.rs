@@ -24,17 +24,22 @@ pub(crate) const AUTH_TABLES: [Table; 3] = [Table::Auth, Table::AuthUser, Table:
 
 /// Opens the existing database in `dir`, with small caches.
 pub(crate) fn open(dir: &Path) -> Result<Arc<Store>> {
+    let memory = MemoryPlan::within(memory::limit());
     let store = Store::open(StoreOptions {
         dir: dir.to_owned(),
         engine: current::find(dir)?.0,
         value_cache_bytes: 0,
-        engine_cache_bytes: 2 * MemoryPlan::within(memory::limit()).engine_cache(),
+        engine_cache_bytes: 2 * memory.engine_cache(),
         compaction_batch_limit: 10_000,
         compaction_sleep: Duration::ZERO,
         batch_interval: Duration::from_secs(1),
         batch_limit: 10_000,
     })?;
     store.set_log_synced(store.applied().index);
+
+    // A tool outruns the database. It gets the buffers of a member with the same memory.
+    store.limit_pending(memory.pending_writes());
+    store.limit_recent(memory.recent_writes());
     Ok(store)
 }
 

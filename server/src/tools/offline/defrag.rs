@@ -17,9 +17,11 @@ use ballast_storage::backend::current;
 use ballast_storage::mvcc::{DefragReport, Pace, Store, StoreOptions};
 
 use crate::config::data_dir::{DataDir, DataDirError};
+use crate::config::memory;
 
-/// The storage engine's cache. The value cache is disabled.
-const ENGINE_CACHE_BYTES: u64 = 64 << 20;
+/// The old and the new database each have a cache, of at most this fraction of the memory limit.
+const ENGINE_CACHE_DIVISOR: u64 = 32;
+const ENGINE_CACHE_BYTES_MAX: u64 = 64 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DefragError {
@@ -44,7 +46,7 @@ pub(crate) fn defragment(
         dir: data_dir.db.clone(),
         engine,
         value_cache_bytes: 0,
-        engine_cache_bytes: ENGINE_CACHE_BYTES,
+        engine_cache_bytes: (memory::limit() / ENGINE_CACHE_DIVISOR).min(ENGINE_CACHE_BYTES_MAX),
         compaction_batch_limit: 1_000,
         compaction_sleep: Duration::ZERO,
         batch_interval: Duration::ZERO,
