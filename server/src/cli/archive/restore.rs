@@ -7,7 +7,9 @@ use anyhow::{Result, bail, ensure};
 use ballast_archive::bucket::Location;
 use ballast_archive::point::Point;
 use ballast_archive::report::{Restored, Source};
+use ballast_storage::StorageError;
 use ballast_storage::backend::EngineKind;
+use ballast_storage::error::Cause;
 use ballast_storage::mvcc::RestoreOptions;
 
 use super::args::{PointArgs, ReadArgs};
@@ -125,7 +127,9 @@ pub(in crate::cli) fn run(args: &Args) -> Result<String> {
             Some(snapshot) => args.restore_snapshot(&snapshot, plan).await,
             None => args.restore(plan).await,
         }
-    })?;
+    });
+    let restored = restored.map_err(advise_on_full_disk)?;
+
     if args.format.is_json() {
         return Ok(print::json(&restored));
     }
@@ -147,6 +151,21 @@ pub(in crate::cli) fn run(args: &Args) -> Result<String> {
         print::restored("restored", &restored),
         drill.unwrap_or_default(),
     ))
+}
+
+/// Only the size of a snapshot is checked beforehand, and that check gives its own advice.
+fn advise_on_full_disk(error: anyhow::Error) -> anyhow::Error {
+    let is_full = error.chain().any(|source| match source.downcast_ref() {
+        Some(StorageError::NoRoom { .. }) => false,
+        Some(failure) => failure.cause() == Cause::DiskFull,
+        None => source.downcast_ref().map(Cause::of_io) == Some(Cause::DiskFull),
+    });
+    if !is_full {
+        return error;
+    }
+    error.context(
+        "the disk is too full; free some space, or put --scratch-dir or --data-dir on another disk",
+    )
 }
 
 /// How the archive learns that the new store is the successor.
