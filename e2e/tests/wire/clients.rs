@@ -158,7 +158,7 @@ fn python_etcd3_works() -> Result<()> {
 
 #[test]
 fn rust_etcd_client_works() -> Result<()> {
-    packages::ensure_named(&["protobuf-compiler"])?;
+    packages::ensure_named(&["libprotobuf-dev", "protobuf-compiler"])?;
     let target = cached("rust")?;
     stdout(
         Command::new("cargo")
