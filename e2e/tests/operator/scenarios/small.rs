@@ -22,16 +22,21 @@ const WRITES_PER_POD: usize = 3;
 const CLIENTS: usize = 16;
 
 pub(crate) fn serve_control_plane(scenario: &Store<'_>) -> Result<()> {
-    let (runtime, cluster) = (&scenario.world.runtime, &scenario.world.cluster);
     let store = Store::new(scenario.world, "default", "store");
+    let outcome = start_and_serve(&store);
+    store.kubectl("delete deployment/tenant-apiserver stc/store --ignore-not-found")?;
+    outcome
+}
+
+fn start_and_serve(store: &Store<'_>) -> Result<()> {
+    let (runtime, cluster) = (&store.world.runtime, &store.world.cluster);
     store.apply(MANIFEST)?;
     store.settle()?;
     runtime.block_on(sample::start_tenant(cluster, store.name, &[]))?;
     let controllers = sample::start_controllers(cluster)?;
 
-    let outcome = fill_and_list(&store);
+    let outcome = fill_and_list(store);
     controllers.kill()?;
-    store.kubectl("delete deployment/tenant-apiserver stc/store")?;
     outcome
 }
 
