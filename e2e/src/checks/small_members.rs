@@ -42,6 +42,16 @@ pub fn check_memory(members: &Members) -> Result<u64> {
     Ok(most)
 }
 
+/// Returns the highest memory that a member has had in this time.
+pub async fn watch_memory(members: &Members, time: Duration) -> Result<u64> {
+    let (started, mut peak) = (now(), 0);
+    while started.elapsed() < time {
+        peak = peak.max(check_memory(members)?);
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    Ok(peak)
+}
+
 /// Writes a key of its lease and renews that, through each member in turn. Ends only if it is not
 /// served for the life of the lease.
 pub async fn small_client(endpoints: Vec<String>) -> Result<()> {

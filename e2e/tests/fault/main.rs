@@ -13,3 +13,4 @@ mod power_cut;
 mod seeded_moves;
 mod slow;
 mod small_restore;
+mod small_watchers;

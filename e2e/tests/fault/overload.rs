@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use ballast_api::etcdserverpb as pb;
-use ballast_e2e::checks::small_members::{self, check_memory, small_client};
+use ballast_e2e::checks::small_members::{self, small_client, watch_memory};
 use ballast_e2e::progress::say;
 use ballast_e2e::servers::members::Members;
 use ballast_e2e::servers::store_server::Client;
@@ -275,16 +275,6 @@ impl Heavy {
         }
         Ok(Some(Box::new((stream, client))))
     }
-}
-
-/// Returns the highest memory that a member has had in this time.
-async fn watch_memory(members: &Members, time: Duration) -> Result<u64> {
-    let (started, mut peak) = (now(), 0);
-    while started.elapsed() < time {
-        peak = peak.max(check_memory(members)?);
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    Ok(peak)
 }
 
 /// Whether all members have applied what the leader had a moment before.

@@ -143,6 +143,20 @@ async fn a_websocket_carries_requests_and_answers_in_turn() {
         next(&mut watch).await["result"]["events"][0]["kv"]["mod_revision"],
         "2"
     );
+
+    // A large response comes in fragments, and is still one message.
+    let value = BASE64_STANDARD.encode(vec![7; 200_000]);
+    post(
+        &server,
+        "kv/put",
+        &json!({"key": "aw==", "value": value}).to_string(),
+    )
+    .await;
+    assert!(next(&mut watch).await["result"]["events"][0]["kv"]["value"] == value);
+    let mut unary = connect(&server, "kv/range").await;
+    unary.send(KEY.into()).await.unwrap();
+    assert!(next(&mut unary).await["kvs"][0]["value"] == value);
+
     watch.send(r#"{"cancel_request":{}}"#.into()).await.unwrap();
     assert_eq!(next(&mut watch).await["result"]["canceled"], true);
     watch.send(Message::Ping("there?".into())).await.unwrap();

@@ -36,8 +36,10 @@ use crate::request::call::within_budget;
 use crate::serve::rpc::mux::{Mux, RequestBody};
 use crate::serve::rpc::wire::deadline::{self, TIMEOUT};
 use crate::serve::rpc::wire::direct::InPieces;
-use crate::serve::rpc::wire::messages::{Part, Reader, recode};
+use crate::serve::rpc::wire::messages::{Part, Reader};
+use crate::serve::rpc::wire::recode;
 use crate::transport::caller::Caller;
+use crate::transport::net::account::Account;
 use encoder::{Encoder, PIECE_BYTES};
 use objects::Objects;
 pub(crate) use routes::covers;
@@ -98,6 +100,7 @@ impl Gateway {
         }
         let mut responses = JsonResponses {
             reader: Reader::new(body, usize::MAX),
+            account: caller.account.clone(),
             method,
         };
         // The first message decides the HTTP status, even for a stream.
@@ -139,7 +142,7 @@ fn in_pieces(body: Body, encoder: Encoder) -> Response<Body> {
 /// Builds the body of the gRPC call. A stream's requests are read only as the service polls them.
 async fn requests(mut objects: Objects, method: &'static MethodDescriptor) -> Result<Body, Status> {
     let encode = move |object| {
-        recode(object, move |object| {
+        recode::request(object, move |object| {
             json::to_grpc(&object, &method.input())
         })
     };
@@ -200,21 +203,19 @@ fn check_status(headers: &HeaderMap) -> Result<(), Status> {
 /// Reads a call's response messages as JSON.
 struct JsonResponses {
     reader: Reader,
+    account: Account,
     method: &'static MethodDescriptor,
 }
 
 impl JsonResponses {
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        let (method, Some(message)) = (self.method, self.next_message().await?) else {
-            return Ok(None);
-        };
-        recode(message, |message| json::from_grpc(message, method))
-            .await
-            .map(Some)
+        let method = self.method;
+        let work = |message| json::from_grpc(message, method);
+        Self::message_of(recode::next_response(&mut self.reader, &self.account, work).await?)
     }
 
-    async fn next_message(&mut self) -> Result<Option<Bytes>, Status> {
-        match self.reader.next().await? {
+    fn message_of(part: Option<Part>) -> Result<Option<Bytes>, Status> {
+        match part {
             Some(Part::Message { bytes, .. }) => Ok(Some(bytes)),
             Some(Part::Trailers(trailers)) => check_status(&trailers).map(|()| None),
             None => Ok(None),
@@ -223,7 +224,7 @@ impl JsonResponses {
 
     /// Sends the response of a unary call.
     async fn into_single(mut self) -> Result<Response<Body>, Status> {
-        let message = self.next_message().await?;
+        let message = Self::message_of(self.reader.next().await?)?;
         let message = message
             .ok_or_else(|| Status::internal("ballast: the call ended without a response"))?;
         if message.len() <= PIECE_BYTES {

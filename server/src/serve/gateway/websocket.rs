@@ -12,7 +12,7 @@ use futures::stream::SplitSink;
 use futures::{SinkExt, Stream, StreamExt};
 use http::header::{AUTHORIZATION, COOKIE, HOST, ORIGIN, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri};
-use http_body::Frame;
+use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
@@ -20,6 +20,8 @@ use tokio::sync::{Mutex, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame as Fragment;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tonic::Status;
@@ -27,9 +29,12 @@ use tonic::body::Body;
 
 use super::{Gateway, routes};
 use crate::transport::caller::Caller;
+use crate::transport::net::account::Account;
 
 /// Stream requests are small, and tungstenite's default is 128 KiB per connection.
 const READ_BUFFER_BYTES: usize = 4096;
+/// tungstenite copies each frame into a buffer that never shrinks.
+const FRAGMENT_BYTES_MAX: usize = 32 * 1024;
 /// The header of a client's ping or pong, with its mask.
 const CONTROL_HEADER_BYTES: usize = 6;
 
@@ -130,7 +135,7 @@ async fn serve(
     let answer = gateway.answer(request.map(|()| Body::new(StreamBody::new(frames))), caller);
     tokio::select! {
         received = receive(inbound, &outbound, requests) => received?,
-        sent = async { send(answer.await.into_body(), &outbound).await } => sent?,
+        sent = async { send(answer.await.into_body(), &outbound, &caller.account).await } => sent?,
     }
     outbound.into_inner().close().await
 }
@@ -156,22 +161,42 @@ async fn receive(
 }
 
 /// Sends each line of the response as one message. A line always ends at the end of a chunk.
-async fn send(answer: Body, outbound: &Outbound) -> Result<(), Error> {
-    let mut chunks = answer.into_data_stream();
-    let mut line = Vec::new();
-    while let Some(chunk) = chunks.next().await {
-        line.extend_from_slice(&chunk.map_err(std::io::Error::other)?);
-        if line.pop_if(|last| *last == b'\n').is_some() {
-            send_line(std::mem::take(&mut line), outbound).await?;
+async fn send(mut answer: Body, outbound: &Outbound, account: &Account) -> Result<(), Error> {
+    let mut kind = Data::Text;
+    while let Some(frame) = answer.frame().await {
+        let Ok(mut chunk) = frame.map_err(std::io::Error::other)?.into_data() else {
+            break;
+        };
+        let _unsent = account.charge_response(chunk.len());
+        let ends_line = chunk.ends_with(b"\n");
+        chunk.truncate(chunk.len() - usize::from(ends_line));
+        // A unary response has no line break.
+        let ends_message = ends_line || answer.is_end_stream();
+
+        while chunk.len() > FRAGMENT_BYTES_MAX {
+            send_fragment(chunk.split_to(FRAGMENT_BYTES_MAX), kind, false, outbound).await?;
+            kind = Data::Continue;
         }
+        send_fragment(chunk, kind, ends_message, outbound).await?;
+        kind = if ends_message {
+            Data::Text
+        } else {
+            Data::Continue
+        };
     }
-    if !line.is_empty() {
-        send_line(line, outbound).await?;
+
+    if kind == Data::Continue {
+        send_fragment(Bytes::new(), kind, true, outbound).await?;
     }
     Ok(())
 }
 
-async fn send_line(line: Vec<u8>, outbound: &Outbound) -> Result<(), Error> {
-    let message = Message::Text(line.try_into()?);
-    outbound.lock().await.send(message).await
+async fn send_fragment(
+    bytes: Bytes,
+    kind: Data,
+    is_last: bool,
+    outbound: &Outbound,
+) -> Result<(), Error> {
+    let fragment = Fragment::message(bytes, OpCode::Data(kind), is_last);
+    outbound.lock().await.send(Message::Frame(fragment)).await
 }

@@ -129,7 +129,10 @@ impl Mux {
                 let limit = self.message_bytes_max;
                 let request =
                     request.map(|body| RequestBody::Right(gzip::inflate(Body::new(body), limit)));
-                let handler = self.answer_plain(request, caller).map_ok(gzip::compress);
+                let account = caller.account.clone();
+                let handler = self
+                    .answer_plain(request, caller)
+                    .map_ok(|response| gzip::compress(response, account));
                 Handling::new(Box::pin(handler), None)
             }
             Err(status) => Handling::new(refuse(request, status), None),

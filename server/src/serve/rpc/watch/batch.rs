@@ -82,6 +82,9 @@ pub(super) struct ResponseSettings {
     pub(super) term: u64,
     pub(super) leader: Option<MemberId>,
     pub(super) fragment_bytes: usize,
+    /// Whether a chunk ends after the head of a large response. The conversion to gzip or JSON can
+    /// then wait for its turn, before any event has been copied.
+    pub(super) announces_large: bool,
 }
 
 impl Batch {
@@ -174,8 +177,9 @@ impl Batch {
                 watcher.idle = false;
                 let (watch_id, prev_kv, fragment) =
                     (watcher.watch_id, watcher.prev_kv, watcher.fragment);
-                self.begin_response(out, settings, watch_id, prev_kv, fragment);
-                if !self.finish_response(out, settings)? {
+                let bytes = self.begin_response(out, settings, watch_id, prev_kv, fragment);
+                let is_announced = settings.announces_large && bytes > bytes_max;
+                if is_announced || !self.finish_response(out, settings)? {
                     return Ok(false);
                 }
             } else {
@@ -233,7 +237,7 @@ impl Batch {
         }
     }
 
-    /// Begins the response that starts at the cursor.
+    /// Begins the response that starts at the cursor, and returns its size.
     fn begin_response(
         &mut self,
         out: &mut BytesMut,
@@ -241,7 +245,7 @@ impl Batch {
         watch_id: i64,
         prev_kv: bool,
         fragment: bool,
-    ) {
+    ) -> usize {
         let (end, last_revision, bytes) = self.measure(prev_kv);
         let head = Head {
             revision: self.history.unwrap_or(0).max(last_revision),
@@ -265,6 +269,7 @@ impl Batch {
             self.begin_fragment(out, settings, &mut response);
         }
         self.unfinished = Some(response);
+        size
     }
 
     fn begin_fragment(&self, out: &mut BytesMut, settings: ResponseSettings, of: &mut Response) {

@@ -236,7 +236,7 @@ impl Session {
                 return Ok(());
             }
             self.write_events(out)?;
-            if out.len() >= CHUNK_BYTES || self.is_paused(cx) {
+            if out.len() >= CHUNK_BYTES || self.is_within_response() || self.is_paused(cx) {
                 return Ok(());
             }
             if self
@@ -620,6 +620,7 @@ impl Session {
             term: raft.term,
             leader: raft.leader,
             fragment_bytes: self.shared.config.fragment_bytes,
+            announces_large: self.is_recoded,
         }
     }
 }

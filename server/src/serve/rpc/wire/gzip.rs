@@ -13,14 +13,18 @@ use std::io::Read;
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::bufread::{GzEncoder, MultiGzDecoder};
+use futures::stream::try_unfold;
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use http_body::{Body as _, Frame};
 use http_body_util::StreamBody;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::messages::{Part, Reader, framed, recode};
+use super::messages::{Part, Reader, framed};
+use super::recode;
+use crate::request::admission::budget::Share;
 use crate::request::call::within_budget;
+use crate::transport::net::account::Account;
 
 static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
@@ -47,27 +51,43 @@ pub(in crate::serve::rpc) fn take_encoding(headers: &mut HeaderMap) -> Result<bo
 
 /// Inflates the messages of a request body.
 pub(in crate::serve::rpc) fn inflate(body: Body, bytes_max: usize) -> Body {
-    map_messages(Reader::new(body, bytes_max), move |compressed, message| {
-        // The client decides for each message whether to compress it.
-        if !compressed {
-            return Ok(framed(false, message));
-        }
-        let mut plain = Vec::new();
-        let mut decoder = MultiGzDecoder::new(message).take(bytes_max as u64 + 1);
-        decoder.read_to_end(&mut plain).map_err(|error| {
-            Status::internal(format!("grpc: failed to decompress the message: {error}"))
-        })?;
-        if plain.len() > bytes_max {
-            return Err(Status::resource_exhausted(format!(
-                "grpc: received message after decompression larger than max {bytes_max}"
-            )));
-        }
-        Ok(framed(false, &plain))
-    })
+    let frames = try_unfold(Reader::new(body, bytes_max), move |mut reader| async move {
+        let frame = match reader.next().await? {
+            None => return Ok::<_, Status>(None),
+            Some(Part::Trailers(trailers)) => Frame::trailers(trailers),
+            Some(Part::Message { compressed, bytes }) => {
+                let work = move |message: Bytes| inflate_message(compressed, &message, bytes_max);
+                Frame::data(recode::request(bytes, work).await?)
+            }
+        };
+        Ok(Some((frame, reader)))
+    });
+    Body::new(StreamBody::new(frames))
+}
+
+fn inflate_message(compressed: bool, message: &[u8], bytes_max: usize) -> Result<Bytes, Status> {
+    // The client decides for each message whether to compress it.
+    if !compressed {
+        return Ok(framed(false, message));
+    }
+    let mut plain = Vec::new();
+    let mut decoder = MultiGzDecoder::new(message).take(bytes_max as u64 + 1);
+    decoder.read_to_end(&mut plain).map_err(|error| {
+        Status::internal(format!("grpc: failed to decompress the message: {error}"))
+    })?;
+    if plain.len() > bytes_max {
+        return Err(Status::resource_exhausted(format!(
+            "grpc: received message after decompression larger than max {bytes_max}"
+        )));
+    }
+    Ok(framed(false, &plain))
 }
 
 /// Compresses the messages of a response.
-pub(in crate::serve::rpc) fn compress(mut response: Response<Body>) -> Response<Body> {
+pub(in crate::serve::rpc) fn compress(
+    mut response: Response<Body>,
+    mut account: Account,
+) -> Response<Body> {
     // A trailers-only error must remain a single HEADERS frame that ends the stream.
     if response.body().is_end_stream() {
         return response;
@@ -78,28 +98,29 @@ pub(in crate::serve::rpc) fn compress(mut response: Response<Body>) -> Response<
     response
         .headers_mut()
         .insert(&ENCODING, HeaderValue::from_static("gzip"));
-    within_budget(response.map(|body| {
-        map_messages(Reader::new(body, usize::MAX), |_, message| {
-            let mut compressed = Vec::new();
-            GzEncoder::new(message, Compression::fast()).read_to_end(&mut compressed)?;
-            Ok(framed(true, &compressed))
-        })
-    }))
+
+    // A response that has a share of the budget is paid for.
+    if response.extensions().get::<Share>().is_some() {
+        account = Account::default();
+    }
+    within_budget(response.map(|body| compress_body(body, account)))
 }
 
-fn map_messages(
-    reader: Reader,
-    map: impl Fn(bool, &[u8]) -> Result<Bytes, Status> + Copy + Send + 'static,
-) -> Body {
-    let frames = futures::stream::try_unfold(reader, move |mut reader| async move {
-        let frame = match reader.next().await? {
+fn compress_body(body: Body, account: Account) -> Body {
+    let work = |message: Bytes| {
+        let mut compressed = Vec::new();
+        GzEncoder::new(&message[..], Compression::fast()).read_to_end(&mut compressed)?;
+        Ok(framed(true, &compressed))
+    };
+
+    let reader = Reader::new(body, usize::MAX);
+    let frames = try_unfold((reader, account), move |(mut reader, account)| async move {
+        let frame = match recode::next_response(&mut reader, &account, work).await? {
             None => return Ok::<_, Status>(None),
             Some(Part::Trailers(trailers)) => Frame::trailers(trailers),
-            Some(Part::Message { compressed, bytes }) => {
-                Frame::data(recode(bytes, move |bytes| map(compressed, &bytes)).await?)
-            }
+            Some(Part::Message { bytes, .. }) => Frame::data(bytes),
         };
-        Ok(Some((frame, reader)))
+        Ok(Some((frame, (reader, account))))
     });
     Body::new(StreamBody::new(frames))
 }

@@ -1,21 +1,16 @@
 //! Reads and writes length-prefixed gRPC messages, for the parts of a call that bypass tonic.
 
+use std::ops::ControlFlow;
+
 use bytes::{Buf, Bytes, BytesMut};
 use http::HeaderMap;
 use http_body::Frame;
 use http_body_util::BodyExt;
-use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
 
 use super::limit::too_large;
 use crate::transport::net::grpc_frames::FRAME_HEADER_BYTES;
-
-/// A larger message is recoded on a blocking thread, so that it does not delay other calls.
-const INLINE_BYTES_MAX: usize = 16 * 1024;
-
-/// Recoding takes several times the size of a message, so few large ones are recoded at once.
-static RECODING: Semaphore = Semaphore::const_new(8);
 
 /// One element of a gRPC body.
 #[derive(Debug)]
@@ -47,24 +42,53 @@ impl<B: http_body::Body<Data = Bytes, Error = Status> + Unpin> Reader<B> {
             if let Some(message) = self.take_message()? {
                 return Ok(Some(message));
             }
-            let Some(frame) = self.body.frame().await else {
-                if self.buffer.is_empty() {
-                    return Ok(None);
-                }
-                return Err(Status::internal("unexpected EOF"));
-            };
-            match frame?.into_data() {
-                Ok(data) => self.buffer.extend_from_slice(&data),
-                Err(frame) => return Ok(frame.into_trailers().ok().map(Part::Trailers)),
+            if let ControlFlow::Break(end) = self.read_frame().await? {
+                return Ok(end);
             }
         }
     }
 
+    /// Reads only until the length of the next message is known. If no message follows, breaks with
+    /// what [`Self::next`] would have returned.
+    pub(super) async fn peek(&mut self) -> Result<ControlFlow<Option<Part>, usize>, Status> {
+        loop {
+            if let Some((_, length)) = self.prefix() {
+                return Ok(ControlFlow::Continue(length));
+            }
+            if let ControlFlow::Break(end) = self.read_frame().await? {
+                return Ok(ControlFlow::Break(end));
+            }
+        }
+    }
+
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.buffer.len()
+    }
+
+    /// Breaks at the trailers, or at the end of the body.
+    async fn read_frame(&mut self) -> Result<ControlFlow<Option<Part>>, Status> {
+        let trailers = match self.body.frame().await.transpose()?.map(Frame::into_data) {
+            Some(Ok(data)) => {
+                self.buffer.extend_from_slice(&data);
+                return Ok(ControlFlow::Continue(()));
+            }
+            Some(Err(frame)) => frame.into_trailers().ok(),
+            None if self.buffer.is_empty() => None,
+            None => return Err(Status::internal("unexpected EOF")),
+        };
+        Ok(ControlFlow::Break(trailers.map(Part::Trailers)))
+    }
+
+    /// The next message's flag of compression, and its length.
+    fn prefix(&self) -> Option<(u8, usize)> {
+        let &[flag, length @ ..] = self.buffer.first_chunk::<FRAME_HEADER_BYTES>()?;
+        Some((flag, u32::from_be_bytes(length) as usize))
+    }
+
     fn take_message(&mut self) -> Result<Option<Part>, Status> {
-        let Some(&[flag, length @ ..]) = self.buffer.first_chunk::<FRAME_HEADER_BYTES>() else {
+        let Some((flag, length)) = self.prefix() else {
             return Ok(None);
         };
-        let length = u32::from_be_bytes(length) as usize;
         if length > self.message_bytes_max {
             return Err(too_large(length, self.message_bytes_max));
         }
@@ -103,21 +127,4 @@ pub(in crate::serve::rpc) fn status_frame(status: &Status) -> Result<Frame<Bytes
     let mut trailers = HeaderMap::new();
     status.add_header(&mut trailers)?;
     Ok(Frame::trailers(trailers))
-}
-
-/// Runs `work` on a message, on a blocking thread if the message is large.
-pub async fn recode(
-    message: Bytes,
-    work: impl FnOnce(Bytes) -> Result<Bytes, Status> + Send + 'static,
-) -> Result<Bytes, Status> {
-    if message.len() <= INLINE_BYTES_MAX {
-        return work(message);
-    }
-    let permit = RECODING.acquire().await;
-    let done = tokio::task::spawn_blocking(move || {
-        let _permit = permit;
-        work(message)
-    })
-    .await;
-    done.map_err(|_| ballast_api::error::Error::Stopped)?
 }

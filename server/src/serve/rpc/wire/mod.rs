@@ -1,6 +1,7 @@
 //! Handles what gRPC calls have in common, below the services: framing, limits and refusals.
 //!
 //! - `messages.rs` frames messages, and `direct.rs` and `batches.rs` serve KV and Lease calls.
+//! - `recode.rs` bounds the memory for converting messages to gzip or JSON.
 //! - `gzip.rs`, `limit.rs`, `deadline.rs` and `require_leader.rs` apply to every client call.
 
 pub(super) mod batches;
@@ -9,6 +10,7 @@ pub(crate) mod direct;
 pub(super) mod gzip;
 pub(super) mod limit;
 pub mod messages;
+pub(in crate::serve) mod recode;
 pub(super) mod require_leader;
 
 use std::convert::Infallible;
