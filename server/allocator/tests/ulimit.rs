@@ -1,45 +1,51 @@
-//! Tests the frugal mode under `ulimit -d`. That needs a process of its own.
+//! Tests the frugal mode under `ulimit -d`.
 
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::process::Command;
+use std::{env, thread};
 
 #[global_allocator]
 static ALLOCATOR: ballast_allocator::Allocator = ballast_allocator::Allocator;
 
-/// With this mimalloc maps each page separately, as it does once a limit refuses it a new arena.
-const WITHOUT_ARENAS: &str = "MIMALLOC_DISALLOW_ARENA_ALLOC";
-const BLOCKS: usize = 200;
-const STEPS: usize = 10_000;
+/// Is set in the process that has the limit.
+const LIMITED: &str = "BALLAST_TEST_LIMITED";
+const THREADS: usize = 16;
+/// One size of each class that mimalloc would give a page of 4 MiB.
+const SIZES_KIB: [usize; 11] = [96, 112, 128, 160, 192, 224, 256, 320, 384, 448, 512];
 
+/// The threads keep 45 MiB. Shared pages for those blocks would take 704 MiB.
 #[test]
-fn blocks_keep_their_bytes_while_their_neighbours_come_and_go() {
-    if std::env::var_os(WITHOUT_ARENAS).is_none() {
-        let child = Command::new("sh")
-            .args(["-c", r#"ulimit -d 500000; exec "$0""#])
-            .arg(std::env::current_exe().unwrap())
-            .env(WITHOUT_ARENAS, "1")
-            .output()
-            .unwrap();
-        assert!(child.status.success(), "{child:?}");
-        return;
+fn many_threads_that_keep_a_few_large_blocks_fit_a_small_limit() {
+    if env::var_os(LIMITED).is_some() {
+        ballast_allocator::be_frugal();
+        return keep_blocks(THREADS);
     }
 
-    // Some blocks are older than the frugal mode.
-    let filler = |number: usize| number as u8 + 1;
-    let mut blocks: Vec<_> = (0..BLOCKS)
-        .map(|number| vec![filler(number); number << 10])
-        .collect();
-    ballast_allocator::be_frugal();
+    // The limit must hold from the start, when mimalloc reserves its first arena.
+    let limited = Command::new("/bin/sh")
+        .args(["-c", r#"ulimit -d 327680 && exec "$0""#])
+        .arg(env::current_exe().unwrap())
+        .env(LIMITED, "1")
+        .env("RUST_BACKTRACE", "0")
+        .output()
+        .unwrap();
+    assert!(limited.status.success(), "{limited:?}");
+}
 
-    let hasher = BuildHasherDefault::<DefaultHasher>::default();
-    for step in 0..STEPS {
-        let [number, bits, size] = [0, 1, 2].map(|draw| hasher.hash_one((step, draw)) as usize);
-        let (number, size) = (number % BLOCKS, size % (1 << (12 + bits % 9)));
-        let (block, expected) = (&mut blocks[number], vec![filler(number); size]);
+/// Keeps a block of each size while the remaining threads do the same.
+fn keep_blocks(threads: usize) {
+    let blocks = SIZES_KIB.map(|kib| vec![0_u8; kib << 10]);
+    if threads > 1 {
+        let next = thread::spawn(move || keep_blocks(threads - 1));
+        next.join().unwrap();
+    }
 
+    for mut block in blocks {
+        let size = block.len();
+        assert!(block == vec![0; size]);
+        block.fill(7);
+        block.resize(2 * size, 1);
         block.truncate(size);
-        block.extend_from_slice(&expected[block.len()..]);
         block.shrink_to_fit();
-        assert!(*block == expected, "block {number} changed in step {step}");
+        assert!(block == vec![7; size]);
     }
 }
