@@ -20,7 +20,8 @@ const ULIMIT_KIB: u64 = 256 << 10;
 #[tokio::test]
 async fn an_archive_that_is_larger_than_the_memory_restores() -> Result<()> {
     let mut rng = StdRng::seed_from_u64(1);
-    archive_and_restore(1, LARGE_KEYS, async |client, _| {
+    // With the default interval the segments become full.
+    archive_and_restore(&["--no-proofs"], 1, LARGE_KEYS, async |client, _| {
         let pairs = (0..LARGE_KEYS).map(|number| {
             let mut value = vec![0; VALUE_BYTES];
             rng.fill_bytes(&mut value);
@@ -33,26 +34,33 @@ async fn an_archive_that_is_larger_than_the_memory_restores() -> Result<()> {
 
 #[tokio::test]
 async fn an_archive_restores_whose_keys_never_fit_the_memory_together() -> Result<()> {
-    archive_and_restore(GENERATIONS, SMALL_KEYS, async |client, generation| {
-        let everything = pb::DeleteRangeRequest {
-            key: "/".into(),
-            range_end: "0".into(),
-            ..Default::default()
-        };
-        client.kv.clone().delete_range(everything).await?;
+    let flags = ["--no-proofs", "--interval=1s"];
+    archive_and_restore(
+        &flags,
+        GENERATIONS,
+        SMALL_KEYS,
+        async |client, generation| {
+            let everything = pb::DeleteRangeRequest {
+                key: "/".into(),
+                range_end: "0".into(),
+                ..Default::default()
+            };
+            client.kv.clone().delete_range(everything).await?;
 
-        // A compaction keeps the deletions of its own revision.
-        let prefix = format!("/{generation:090}");
-        let mut pairs = (0..SMALL_KEYS).map(|number| (key(&prefix, number), "value".into()));
-        write_all(client, pairs.by_ref().take(1)).await?;
-        compact(client.clone(), current_revision(client).await?).await?;
-        write_all(client, pairs).await
-    })
+            // A compaction keeps the deletions of its own revision.
+            let prefix = format!("/{generation:090}");
+            let mut pairs = (0..SMALL_KEYS).map(|number| (key(&prefix, number), "value".into()));
+            write_all(client, pairs.by_ref().take(1)).await?;
+            compact(client.clone(), current_revision(client).await?).await?;
+            write_all(client, pairs).await
+        },
+    )
     .await
 }
 
 /// Archives some rounds of writes, and expects the restored store to have so many `keys`.
 async fn archive_and_restore(
+    archiver_flags: &[&str],
     rounds: u64,
     keys: u64,
     mut write: impl AsyncFnMut(&Client, u64) -> Result<()>,
@@ -60,7 +68,7 @@ async fn archive_and_restore(
     let (program, folder) = (Program::under_test()?, tempfile::tempdir()?);
     let mut archive = Archive::in_directory(folder.path())?;
     let member = StoreServer::start(&program, &[]).await?;
-    let mut archiver = archive.start(&member.endpoint(), &["--no-proofs", "--interval=1s"])?;
+    let mut archiver = archive.start(&member.endpoint(), archiver_flags)?;
     archiver.wait_for_revision(1).await?;
 
     let client = member.client()?;
