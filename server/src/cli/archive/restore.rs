@@ -7,9 +7,7 @@ use anyhow::{Result, bail, ensure};
 use ballast_archive::bucket::Location;
 use ballast_archive::point::Point;
 use ballast_archive::report::{Restored, Source};
-use ballast_storage::StorageError;
 use ballast_storage::backend::EngineKind;
-use ballast_storage::error::Cause;
 use ballast_storage::mvcc::RestoreOptions;
 
 use super::args::{PointArgs, ReadArgs};
@@ -19,6 +17,7 @@ use crate::cli::output::print_error;
 use crate::consensus::client;
 use crate::tools::archive::recover::{CandidateArchive, flag_for_all_hosts, recover};
 use crate::tools::archive::restore::{Plan, Start, flags_for_all_hosts, restore};
+use crate::tools::archive::scratch::DiskFull;
 use crate::tools::archive::snapshot::{self, Snapshot};
 use crate::tools::offline::check::LogEnd;
 use crate::tools::offline::staging;
@@ -128,7 +127,7 @@ pub(in crate::cli) fn run(args: &Args) -> Result<String> {
             None => args.restore(plan).await,
         }
     });
-    let restored = restored.map_err(advise_on_full_disk)?;
+    let restored = restored.map_err(|error| DiskFull::ScratchOrData.advise(error))?;
 
     if args.format.is_json() {
         return Ok(print::json(&restored));
@@ -151,21 +150,6 @@ pub(in crate::cli) fn run(args: &Args) -> Result<String> {
         print::restored("restored", &restored),
         drill.unwrap_or_default(),
     ))
-}
-
-/// Only the size of a snapshot is checked beforehand, and that check gives its own advice.
-fn advise_on_full_disk(error: anyhow::Error) -> anyhow::Error {
-    let is_full = error.chain().any(|source| match source.downcast_ref() {
-        Some(StorageError::NoRoom { .. }) => false,
-        Some(failure) => failure.cause() == Cause::DiskFull,
-        None => source.downcast_ref().map(Cause::of_io) == Some(Cause::DiskFull),
-    });
-    if !is_full {
-        return error;
-    }
-    error.context(
-        "the disk is too full; free some space, or put --scratch-dir or --data-dir on another disk",
-    )
 }
 
 /// How the archive learns that the new store is the successor.

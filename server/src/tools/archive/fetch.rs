@@ -19,13 +19,13 @@ use ballast_archive::layout::{Name, SegmentName, Writer};
 use ballast_archive::segment::{Segment, Tip};
 use ballast_archive::sha256::Sha256;
 use ballast_archive::{Error, pack};
-use ballast_storage::space;
 use futures::{FutureExt as _, Stream, StreamExt as _, future, stream};
 use tokio::sync::mpsc;
 use tokio::task::JoinError;
 
 use super::Archive;
 use super::copy::create_private;
+use super::scratch::check_room;
 use crate::config::memory;
 use crate::runtime::progress::Progress;
 
@@ -134,8 +134,7 @@ pub(super) async fn fetch_base(
     dir: &Path,
 ) -> Result<PathBuf> {
     // The snapshot will lie beside a database that is at least as large as the object.
-    let room = space::check(dir, base.snapshot_bytes + base.object_bytes);
-    room.context("the disk is too full; free some space, or give --scratch-dir")?;
+    check_room(dir, base.snapshot_bytes + base.object_bytes)?;
     let snapshot = dir.join("base.db");
     let file = create_private(&snapshot)?;
 

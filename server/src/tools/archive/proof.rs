@@ -30,7 +30,7 @@ use super::Archive;
 use super::copy::StoreCopy;
 use super::fetch::blame;
 use super::replay::Replay;
-use super::scratch::Scratch;
+use super::scratch::{DiskFull, Scratch};
 use super::target::{EVERY_COMPACTION, Target, invent_leases};
 use crate::runtime::clock;
 use crate::runtime::leftovers;
@@ -80,6 +80,7 @@ pub(crate) async fn prove(
             _ if error.is::<Differs>() => Outcome::Failed,
             _ => Outcome::CouldNotRun,
         };
+        let error = DiskFull::Scratch.advise(error);
         (proof.outcome, proof.message) = (outcome, Some(format!("{error:#}")));
     }
     if proof.outcome != Outcome::CouldNotRun {
@@ -293,7 +294,7 @@ pub(crate) fn prove_file(file: &Path, witness: Option<&Witness>, scratch: &Path)
         } else {
             Outcome::CouldNotRun
         };
-        proof.message = Some(format!("{error:#}"));
+        proof.message = Some(format!("{:#}", DiskFull::Scratch.advise(error)));
     }
     proof.time = ballast_archive::clock::now();
     proof

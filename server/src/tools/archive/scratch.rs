@@ -9,6 +9,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use ballast_storage::error::Cause;
+use ballast_storage::{StorageError, space};
 use tempfile::TempDir;
 
 use crate::config::data_dir::DIR_MODE;
@@ -69,11 +71,54 @@ fn remove_if_stale(dir: &Path) -> Result<()> {
     Ok(())
 }
 
+/// The advice for a full disk, by what the command writes.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DiskFull {
+    #[error("the disk is too full; free some space, or give --scratch-dir")]
+    Scratch,
+    #[error(
+        "the disk is too full; free some space, or put --scratch-dir or --data-dir on another disk"
+    )]
+    ScratchOrData,
+}
+
+impl DiskFull {
+    /// Adds this advice to an error that a full disk has caused, unless it has advice already.
+    pub(crate) fn advise(self, error: anyhow::Error) -> anyhow::Error {
+        let is_full = error.chain().any(|source| {
+            let cause = source.downcast_ref().map(StorageError::cause);
+            cause.or_else(|| source.downcast_ref().map(Cause::of_io)) == Some(Cause::DiskFull)
+        });
+        if is_full && !error.is::<Self>() {
+            return error.context(self);
+        }
+        error
+    }
+}
+
+/// Fails unless `bytes` fit into the scratch directory `dir`.
+pub(super) fn check_room(dir: &Path, bytes: u64) -> Result<()> {
+    space::check(dir, bytes).map_err(|error| DiskFull::Scratch.advise(error.into()))
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::SystemTime;
 
     use super::*;
+
+    #[test]
+    fn only_a_full_disk_gets_the_advice_and_gets_it_once() {
+        let dir = tempfile::tempdir().unwrap();
+        for (error, count) in [
+            (check_room(dir.path(), 1 << 60), 1),
+            (fs::write("/dev/full", "data").context("write"), 1),
+            (fs::write(dir.path(), "data").context("write"), 0),
+        ] {
+            let text = format!("{:#}", DiskFull::ScratchOrData.advise(error.unwrap_err()));
+            assert_eq!(text.matches("--scratch-dir").count(), count, "{text}");
+        }
+    }
 
     #[test]
     fn what_a_killed_process_left_is_removed_and_what_is_in_use_is_not() {

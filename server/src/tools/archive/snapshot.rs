@@ -12,12 +12,11 @@ use ballast_archive::report::{Restored, Source};
 use ballast_archive::{clock, unpack};
 use ballast_storage::bolt::BoltFile;
 use ballast_storage::mvcc::restore_with_progress;
-use ballast_storage::space;
 use jiff::Timestamp;
 
 use super::copy::{StoreCopy, create_private};
 use super::restore::{Plan, Start};
-use super::scratch::Scratch;
+use super::scratch::{Scratch, check_room};
 use crate::runtime::progress::Progress;
 use crate::tools::offline::staging::{Staging, check_free};
 use crate::tools::offline::{database, snapshot_file};
@@ -43,8 +42,7 @@ impl Snapshot {
         let packed = match self {
             Self::File(path) => path,
             Self::Object(bucket, key, bytes) => {
-                let room = space::check(scratch, *bytes);
-                room.context("the disk is too full; free some space, or give --scratch-dir")?;
+                check_room(scratch, *bytes)?;
                 let mut file = create_private(&downloaded)?;
                 let progress = Progress::bytes("downloading the snapshot", Some(*bytes));
                 let sink = |bytes: &[u8]| {

@@ -23,7 +23,6 @@ use ballast_api::mvccpb::{Event, KeyValue};
 use ballast_archive::clock;
 use ballast_archive::point::Point;
 use ballast_archive::segment::revision_of;
-use ballast_storage::space;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use tonic::{Code, Streaming};
@@ -32,6 +31,7 @@ use super::collect::{Collector, When};
 use super::{Question, Selection};
 use crate::consensus::client::{Channel, ClientError, Connection, FIRST_PAGE_KEYS};
 use crate::tools::archive::copy::create_private;
+use crate::tools::archive::scratch::check_room;
 use crate::tools::offline::snapshot_file;
 
 /// A watch says only on request that it has caught up.
@@ -387,7 +387,7 @@ impl<'a> Live<'a> {
         let mut responses = self.member.call(call).await?;
         let start = self.next(&mut responses).await?.start.context(ENDED)?;
         ensure!(start.compact_revision <= revision, OVERTAKEN);
-        space::check(scratch, start.bytes)?;
+        check_room(scratch, start.bytes)?;
 
         let path = scratch.join("live.db");
         let mut file = create_private(&path)?;
