@@ -17,6 +17,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use ballast_api::etcdserverpb::{
     CompactionRequest, DefragmentRequest, HashKvRequest, RangeRequest, SnapshotRequest,
+    StatusRequest,
 };
 use bytes::Bytes;
 use rand::Rng as _;
@@ -26,6 +27,7 @@ use tokio::task::JoinHandle;
 use crate::checks::kill_history::{Attempt, Change, Workload, check_history, history, write};
 use crate::faults::power_cut_fs::PowerCutFs;
 use crate::servers::store_server::{Client, StoreServer};
+use crate::wait::wait_for;
 
 const CLIENTS: [Workload; 9] = [
     Workload::Puts,
@@ -42,6 +44,13 @@ const CLIENTS: [Workload; 9] = [
 const MAINTENANCE_PAUSE_MS: std::ops::Range<u64> = 5..80;
 /// A maintenance request that takes longer counts as hung.
 const MAINTENANCE_TIMEOUT: Duration = Duration::from_mins(1);
+/// One round in this many is long; see `outlast_maintenance`.
+const LONG_ROUND_EVERY: usize = 5;
+const LONG_ROUND_REVISIONS_MIN: i64 = 100;
+/// A defragmentation gives way to writers that saturate the machine, so a round may end without it.
+const LONG_ROUND_REVISIONS_MAX: i64 = 2_000;
+/// A series of at most this many rounds has no time to wait for defragmentations.
+const SHORT_SERIES_ROUNDS: usize = 20;
 
 /// Kills a running server under load at least `rounds` times, then stops it cleanly, and checks it
 /// after every restart. With `disk`, each kill is a power cut. Returns a summary.
@@ -68,6 +77,9 @@ pub async fn crash_rounds(
         let seed = first_seed + number as u64;
         let round = async {
             let mixed = MixedLoad::start(server, &format!("r{number}"), witness.checked, &counts)?;
+            if number % LONG_ROUND_EVERY == 2 {
+                outlast_maintenance(&server.client()?, &counts, rounds).await?;
+            }
             mixed.run().await;
             if let Some(disk) = disk {
                 disk.ask("off")?;
@@ -98,6 +110,29 @@ pub async fn crash_rounds(
         .await
         .context("after a clean stop")?;
     Ok(format!("{number} crashes, {}", witness.summary(&counts)))
+}
+
+/// Waits for more writes, and in a long series for a defragmentation. A round that only waits for
+/// the clock may end before the log is purged or the database is replaced.
+async fn outlast_maintenance(client: &Client, counts: &Counts, rounds: usize) -> Result<()> {
+    let defragmentations = || counts.defragmentations.load(Ordering::Relaxed);
+    let (before, first_revision) = (defragmentations(), current_revision(client).await?);
+
+    wait_for("the writes go on", MAINTENANCE_TIMEOUT, || async {
+        let goal = if rounds > SHORT_SERIES_ROUNDS && defragmentations() == before {
+            LONG_ROUND_REVISIONS_MAX
+        } else {
+            LONG_ROUND_REVISIONS_MIN
+        };
+        let written = current_revision(client).await? - first_revision;
+        Ok((written >= goal).then_some(()))
+    })
+    .await
+}
+
+async fn current_revision(client: &Client) -> Result<i64> {
+    let status = client.maintenance.clone().status(StatusRequest {}).await?;
+    Ok(status.into_inner().header.context("no header")?.revision)
 }
 
 /// Counts the maintenance requests that succeeded.

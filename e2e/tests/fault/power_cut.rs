@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::checks::crash_rounds::{Witness, crash_rounds};
 use ballast_e2e::faults::power_cut_fs::{Names, PowerCutFs};
 use ballast_e2e::progress::say;
@@ -18,10 +18,11 @@ use rand::{Rng as _, SeedableRng as _};
 const REDB: &str = "--storage-engine=redb";
 const SLED: &str = "--storage-engine=sled";
 
-/// A short log, so that it is purged in most rounds.
+/// Until the log is purged, it makes up for whatever the database loses. The count begins anew at
+/// each start, so it must be below the writes of one round.
 const FLAGS: [&str; 3] = [
-    "--snapshot-count=500",
-    "--snapshot-catchup-entries=100",
+    "--snapshot-count=20",
+    "--snapshot-catchup-entries=5",
     "--max-wals=1",
 ];
 
@@ -91,6 +92,8 @@ async fn sled_with_its_sync_as_published_does_not_survive() -> Result<()> {
         .await
         .expect_err("sled's own sync should lose data");
     let text = format!("{failure:#}");
+    let is_loss = text.contains(": round ") && !text.contains("timed out after");
+    ensure!(is_loss, "the test has failed for another reason: {text}");
     say(&format!(
         "sled as published: {}",
         text.chars().take(600).collect::<String>()
