@@ -4,6 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use anyhow::{Result, ensure};
 use ballast_api::etcdserverpb as pb;
+use ballast_e2e::faults::memory_limit::MemoryLimit;
 use ballast_e2e::load::requests::{compact, current_revision, key, write_all};
 use ballast_e2e::servers::archiver::{Archive, json};
 use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
@@ -14,28 +15,41 @@ const LARGE_KEYS: u64 = 1_500;
 const VALUE_BYTES: usize = 100_000;
 const SMALL_KEYS: u64 = 30_000;
 const GENERATIONS: u64 = 20;
-/// The program takes half of this for its memory limit.
-const ULIMIT_KIB: u64 = 256 << 10;
+const MEMORY_BYTES: u64 = 128 << 20;
 
 #[tokio::test]
 async fn an_archive_that_is_larger_than_the_memory_restores() -> Result<()> {
     let mut rng = StdRng::seed_from_u64(1);
+    // The program takes half of a ulimit for its memory limit.
+    let limit = format!("ulimit -d {}", 2 * MEMORY_BYTES / 1024);
+
     // With the default interval the segments become full.
-    archive_and_restore(&["--no-proofs"], 1, LARGE_KEYS, async |client, _| {
-        let pairs = (0..LARGE_KEYS).map(|number| {
-            let mut value = vec![0; VALUE_BYTES];
-            rng.fill_bytes(&mut value);
-            (key("/", number), value.into())
-        });
-        write_all(client, pairs).await
-    })
+    archive_and_restore(
+        &limit,
+        &["--no-proofs"],
+        1,
+        LARGE_KEYS,
+        async |client, _| {
+            let pairs = (0..LARGE_KEYS).map(|number| {
+                let mut value = vec![0; VALUE_BYTES];
+                rng.fill_bytes(&mut value);
+                (key("/", number), value.into())
+            });
+            write_all(client, pairs).await
+        },
+    )
     .await
 }
 
 #[tokio::test]
 async fn an_archive_restores_whose_keys_never_fit_the_memory_together() -> Result<()> {
+    // A ulimit would also count the address space of keys that were freed.
+    let cgroup = MemoryLimit::create(MEMORY_BYTES)?;
+    let limit = format!("echo $$ >'{}'", cgroup.processes().display());
+
     let flags = ["--no-proofs", "--interval=1s"];
     archive_and_restore(
+        &limit,
         &flags,
         GENERATIONS,
         SMALL_KEYS,
@@ -59,7 +73,9 @@ async fn an_archive_restores_whose_keys_never_fit_the_memory_together() -> Resul
 }
 
 /// Archives some rounds of writes, and expects the restored store to have so many `keys`.
+/// `limit` is the shell command that limits the memory of the restore.
 async fn archive_and_restore(
+    limit: &str,
     archiver_flags: &[&str],
     rounds: u64,
     keys: u64,
@@ -82,7 +98,7 @@ async fn archive_and_restore(
 
     let limited = tempfile::NamedTempFile::new()?.into_temp_path();
     let server = program.path.display();
-    let script = format!("#!/bin/sh\nulimit -d {ULIMIT_KIB} && exec '{server}' \"$@\"\n");
+    let script = format!("#!/bin/sh\n{limit} && exec '{server}' \"$@\"\n");
     std::fs::write(&limited, script)?;
     std::fs::set_permissions(&limited, std::fs::Permissions::from_mode(0o700))?;
     archive.program = limited.to_path_buf();
