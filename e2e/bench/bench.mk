@@ -9,7 +9,6 @@ TOGETHER ?=
 SIZE_MIB ?= 8192
 SIZE_KEYS ?= 5000000
 KEYS ?= 1000000
-# The folder of the reports. `e2e/bench/tables` turns one into the CSV of docs/benchmarks.
 REPORTS = $(BALLAST_CACHE)/benchmarks
 SLOW_TABLE ?= --write $(REPORTS)/slow-machines.md
 LATENCY_TABLE ?= --write $(REPORTS)/latency.md

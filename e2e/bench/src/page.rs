@@ -1,7 +1,6 @@
 //! Renders the report of a benchmark: a Markdown page with one section for each row.
 //!
 //! Each section states its own conditions, so one row can be measured again without the others.
-//! `e2e/bench/tables` turns a report into the CSV of docs/benchmarks.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Benchmarks the store on one engine, for docs/benchmarks/results.md.
+//! Benchmarks the store on one engine; see docs/benchmarks/method.md.
 //!
 //!     cargo run --release -p ballast-storage --example engines -- redb|sled [keys]
 //!
