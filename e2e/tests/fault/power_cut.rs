@@ -18,8 +18,8 @@ use rand::{Rng as _, SeedableRng as _};
 const REDB: &str = "--storage-engine=redb";
 const SLED: &str = "--storage-engine=sled";
 
-/// Until the log is purged, it makes up for whatever the database loses. The count begins anew at
-/// each start, so it must be below the writes of one round.
+/// A log that was not purged makes up for whatever the database loses. A member counts entries anew
+/// at each start, so the snapshot count must be below the writes of one round.
 const FLAGS: [&str; 3] = [
     "--snapshot-count=20",
     "--snapshot-catchup-entries=5",
@@ -80,7 +80,7 @@ async fn power_cuts_lose_no_acknowledged_write_and_tear_no_transaction() -> Resu
 
 /// Shows that sled's sync needs its replacement, and that this suite detects a missing sync.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "only in the long run: sled may survive dozens of power cuts by luck"]
+#[ignore = "only in the long run: whether a power cut loses data depends on timing"]
 async fn sled_with_its_sync_as_published_does_not_survive() -> Result<()> {
     let plan = Plan {
         engine: SLED,
