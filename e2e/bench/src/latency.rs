@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::host::tools;
-use ballast_e2e::load::requests::{NO_AUTO_DEFRAG, compact, current_revision, defragment, fill};
+use ballast_e2e::load::requests::{NO_AUTO_DEFRAG, compact, defragment, fill};
 use ballast_e2e::load::{Load, Measured, load_during, milliseconds, quantile};
 use ballast_e2e::markdown::wrap;
 use ballast_e2e::progress::{Progress, say};
@@ -120,7 +120,7 @@ async fn measure_round(round: u64, args: &Args, server: &StoreServer) -> Result<
     fill(server, PREFIX, 0..args.keys).await?;
     fill(server, PREFIX, 0..args.keys / 2).await?;
     let client = server.client()?;
-    let revision = current_revision(&client).await?;
+    let revision = client.current_revision().await?;
 
     let cached = page_cache::lock(&[server.data_dir()]).await;
     let pause = async {
@@ -146,7 +146,7 @@ async fn measure_round(round: u64, args: &Args, server: &StoreServer) -> Result<
         results.extend(names.into_iter().zip([puts, gets]));
     }
     if round == args.pairs {
-        compact(client.clone(), current_revision(&client).await?).await?;
+        compact(client.clone(), client.current_revision().await?).await?;
         defragment(client).await?;
         let size = Samples::of(Metric::Defragmented, database_mib(server)?);
         results.push((DATABASE, size));

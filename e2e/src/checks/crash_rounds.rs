@@ -17,7 +17,6 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use ballast_api::etcdserverpb::{
     CompactionRequest, DefragmentRequest, HashKvRequest, RangeRequest, SnapshotRequest,
-    StatusRequest,
 };
 use bytes::Bytes;
 use rand::Rng as _;
@@ -116,7 +115,7 @@ pub async fn crash_rounds(
 /// the clock may end before the log is purged or the database is replaced.
 async fn outlast_maintenance(client: &Client, counts: &Counts, rounds: usize) -> Result<()> {
     let defragmentations = || counts.defragmentations.load(Ordering::Relaxed);
-    let (before, first_revision) = (defragmentations(), current_revision(client).await?);
+    let (before, first_revision) = (defragmentations(), client.current_revision().await?);
 
     wait_for("the writes go on", MAINTENANCE_TIMEOUT, || async {
         let goal = if rounds > SHORT_SERIES_ROUNDS && defragmentations() == before {
@@ -124,15 +123,10 @@ async fn outlast_maintenance(client: &Client, counts: &Counts, rounds: usize) ->
         } else {
             LONG_ROUND_REVISIONS_MIN
         };
-        let written = current_revision(client).await? - first_revision;
+        let written = client.current_revision().await? - first_revision;
         Ok((written >= goal).then_some(()))
     })
     .await
-}
-
-async fn current_revision(client: &Client) -> Result<i64> {
-    let status = client.maintenance.clone().status(StatusRequest {}).await?;
-    Ok(status.into_inner().header.context("no header")?.revision)
 }
 
 /// Counts the maintenance requests that succeeded.

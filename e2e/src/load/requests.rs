@@ -185,12 +185,6 @@ pub async fn commit(mut client: Client, txn: TxnRequest) -> Result<i64> {
     }
 }
 
-/// Returns the store's current revision.
-pub async fn current_revision(client: &Client) -> Result<i64> {
-    let response = client.kv.clone().range(get("/".into())).await?.into_inner();
-    Ok(response.header.context("no response header")?.revision)
-}
-
 /// Compacts to `revision` and waits until the old records are removed from the database.
 pub async fn compact(client: Client, revision: i64) -> Result<()> {
     client

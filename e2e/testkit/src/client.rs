@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use ballast_api::{CLUSTER_VERSION, etcdserverpb as pb};
 use pb::cluster_client::ClusterClient;
 use pb::kv_client::KvClient;
@@ -67,6 +67,16 @@ impl Client {
             .status(pb::StatusRequest {})
             .await?;
         Ok(response.into_inner())
+    }
+
+    /// The store's revision, from a linearizable read.
+    pub async fn current_revision(&self) -> Result<i64> {
+        let request = pb::RangeRequest {
+            key: "/".into(),
+            ..Default::default()
+        };
+        let response = self.kv.clone().range(request).await?.into_inner();
+        Ok(response.header.context("no response header")?.revision)
     }
 
     /// Sends a linearizable read, as `etcdctl endpoint health` does.

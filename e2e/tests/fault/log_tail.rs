@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::checks::kill_history::{Attempt, Workload, check_history, history, write};
-use ballast_e2e::load::requests::current_revision;
 use ballast_e2e::progress::say;
 use ballast_e2e::servers::store_server::{Program, StoreServer};
 use ballast_e2e::wait::wait_for;
@@ -101,7 +100,7 @@ async fn write_and_kill(server: &mut StoreServer) -> Result<Vec<Attempt>> {
     }
     let client = server.client()?;
     wait_for("the log has grown", Duration::from_mins(1), || async {
-        Ok((current_revision(&client).await? > WRITES_MIN).then_some(()))
+        Ok((client.current_revision().await? > WRITES_MIN).then_some(()))
     })
     .await?;
     server.kill()?;

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use anyhow::{Result, ensure};
 use ballast_api::etcdserverpb as pb;
 use ballast_e2e::faults::memory_limit::MemoryLimit;
-use ballast_e2e::load::requests::{compact, current_revision, key, write_all};
+use ballast_e2e::load::requests::{compact, key, write_all};
 use ballast_e2e::servers::archiver::{Archive, json};
 use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
 use rand::rngs::StdRng;
@@ -65,7 +65,7 @@ async fn an_archive_restores_whose_keys_never_fit_the_memory_together() -> Resul
             let prefix = format!("/{generation:090}");
             let mut pairs = (0..SMALL_KEYS).map(|number| (key(&prefix, number), "value".into()));
             write_all(client, pairs.by_ref().take(1)).await?;
-            compact(client.clone(), current_revision(client).await?).await?;
+            compact(client.clone(), client.current_revision().await?).await?;
             write_all(client, pairs).await
         },
     )
@@ -91,7 +91,7 @@ async fn archive_and_restore(
     for round in 0..rounds {
         write(&client, round).await?;
         archiver
-            .wait_for_revision(current_revision(&client).await?)
+            .wait_for_revision(client.current_revision().await?)
             .await?;
     }
     drop((archiver, member));

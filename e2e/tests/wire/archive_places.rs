@@ -11,7 +11,7 @@ use ballast_api::mvccpb::KeyValue;
 use ballast_e2e::host::command::stdout;
 use ballast_e2e::host::netns::NetworkNamespace;
 use ballast_e2e::host::{packages, paths, tools};
-use ballast_e2e::load::requests::{current_revision, fill};
+use ballast_e2e::load::requests::fill;
 use ballast_e2e::progress::Progress;
 use ballast_e2e::servers::archiver::{Archive, json, output};
 use ballast_e2e::servers::buckets::BucketServer;
@@ -59,7 +59,7 @@ async fn write_archive(archive: &Archive) -> Result<Vec<KeyValue>> {
     let escrow = "--recipient=age1h0l0pfuxykesx7ts93nh0xvy439cesyh2ljyg82uw58kdxjreamqu2xqq3";
     for (flag, segments) in [("--name=first", 1), (escrow, SEGMENTS)] {
         let mut archiver = archive.start(&member.endpoint(), &["--interval=1s", flag])?;
-        let revision = current_revision(&client).await?;
+        let revision = client.current_revision().await?;
         let is_new = |state: &Value| state["lastProof"]["revision"] == revision;
         let state = archiver.wait_until("a new proof", is_new).await?;
         assert_eq!(state["lastProof"]["outcome"], "Passed", "{state}");
@@ -70,7 +70,7 @@ async fn write_archive(archive: &Archive) -> Result<Vec<KeyValue>> {
                 ..PutRequest::default()
             };
             client.kv.put(put).await?;
-            let revision = current_revision(&client).await?;
+            let revision = client.current_revision().await?;
             archiver.wait_for_revision(revision).await?;
         }
         archiver.stop().await?;

@@ -6,7 +6,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use ballast_e2e::load::requests::current_revision;
 use ballast_e2e::load::{closed_loop, milliseconds};
 use ballast_e2e::servers::archiver::{Archive, output};
 use ballast_e2e::servers::members::Members;
@@ -127,7 +126,7 @@ pub(super) async fn memory(bench: &Bench) -> Result<Vec<Figure>> {
         let mut archiver = archive.start(&member.endpoint(), &["--no-proofs"])?;
         writes::during(std::slice::from_ref(&client), bench.period(), async {
             archiver.wait_for_revision(1).await?;
-            let revision = current_revision(&client).await?;
+            let revision = client.current_revision().await?;
             archiver.wait_for_revision(revision).await
         })
         .await?;
@@ -157,7 +156,7 @@ pub(super) async fn objects(bench: &Bench) -> Result<Vec<Figure>> {
         .buffer_unordered(256)
         .try_for_each(async |_| Ok(()))
         .await?;
-    let revision = current_revision(&client).await?;
+    let revision = client.current_revision().await?;
     archiver.wait_for_revision(revision).await?;
     let ratio = segment_bytes(&directory)? as f64 / bytes as f64;
     ensure!(ratio > 0.0, "found no segment in {}", directory.display());
@@ -193,7 +192,7 @@ pub(super) async fn restore(bench: &Bench) -> Result<Vec<Figure>> {
         writes::put(client, writes::pair(n)).await.map(drop)
     })
     .await?;
-    let revision = current_revision(&client).await?;
+    let revision = client.current_revision().await?;
     archiver.wait_for_revision(revision).await?;
     drop((archiver, member));
     let listed = archive.list().await?;

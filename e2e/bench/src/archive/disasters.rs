@@ -7,7 +7,6 @@ use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb::{CompactionRequest, RangeRequest};
 use ballast_e2e::diff::prefix_end;
 use ballast_e2e::load::milliseconds;
-use ballast_e2e::load::requests::current_revision;
 use ballast_e2e::servers::archiver::{Archive, json};
 use ballast_e2e::servers::buckets::BucketServer;
 use ballast_e2e::servers::store_server::{Client, StoreServer};
@@ -108,12 +107,12 @@ pub(super) async fn standby(bench: &Bench) -> Result<Vec<Figure>> {
             .await?;
         // The standby waits longest if the other dies just after an upload.
         active
-            .wait_for_revision(current_revision(&clients[0]).await?)
+            .wait_for_revision(clients[0].current_revision().await?)
             .await?;
         active.process.kill()?;
         let killed = wait::now();
         standby
-            .wait_for_revision(current_revision(&clients[0]).await? + 1)
+            .wait_for_revision(clients[0].current_revision().await? + 1)
             .await?;
         Ok(killed.elapsed().as_secs_f64())
     })
@@ -138,7 +137,7 @@ pub(super) async fn outage(bench: &Bench) -> Result<Vec<Figure>> {
         compact_for(&clients[0], OUTAGE / bench.divide).await?;
         bucket.restart()?;
         let returned = wait::now();
-        let revision = current_revision(&clients[0]).await?;
+        let revision = clients[0].current_revision().await?;
         archiver.wait_for_revision(revision).await?;
         Ok((returned.elapsed().as_secs_f64(), revision))
     })
@@ -163,7 +162,7 @@ pub(super) async fn outage(bench: &Bench) -> Result<Vec<Figure>> {
 async fn compact_for(client: &Client, time: Duration) -> Result<()> {
     let started = wait::now();
     for period in 1..=OUTAGE_COMPACTIONS {
-        let revision = current_revision(client).await?;
+        let revision = client.current_revision().await?;
         tokio::time::sleep_until((started + time * period / OUTAGE_COMPACTIONS).into()).await;
         let request = CompactionRequest {
             revision,

@@ -22,7 +22,6 @@ use ballast_archive::timeline::DEFAULT_INTERVAL;
 use ballast_e2e::host::paths;
 use ballast_e2e::kubernetes::control_plane::StoreKind;
 use ballast_e2e::load::closed_loop;
-use ballast_e2e::load::requests::current_revision;
 use ballast_e2e::progress::say;
 use ballast_e2e::servers::store_server::{Client, StoreServer};
 use ballast_e2e::wait;
@@ -207,7 +206,7 @@ impl<'a> Log<'a> {
         segments: u64,
     ) -> Result<Self> {
         let time = clock::minus(clock::now(), DEFAULT_INTERVAL * segments as u32);
-        let (revision, writer) = (current_revision(client).await?, Writer::new(time));
+        let (revision, writer) = (client.current_revision().await?, Writer::new(time));
         let mut log = Self {
             client: client.clone(),
             bucket,
@@ -228,7 +227,7 @@ impl<'a> Log<'a> {
     }
 
     async fn add_segments(&mut self) -> Result<()> {
-        let until = current_revision(&self.client).await?;
+        let until = self.client.current_revision().await?;
         let request_union = Some(RequestUnion::CreateRequest(pb::WatchCreateRequest {
             key: "\0".into(),
             range_end: "\0".into(),

@@ -8,9 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use ballast_api::etcdserverpb::{PutRequest, RangeRequest};
 use ballast_e2e::diff::prefix_end;
-use ballast_e2e::load::requests::{
-    compact, current_revision, defragment, fill, key, snapshot, value,
-};
+use ballast_e2e::load::requests::{compact, defragment, fill, key, snapshot, value};
 use ballast_e2e::load::{Load, Measured, closed_loop, load_during, milliseconds, quantile};
 use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
 use ballast_e2e::wait;
@@ -96,7 +94,7 @@ async fn maintenance(
     .await?;
     results.push(("kube-quiet", latencies(&quiet.0)));
 
-    let current_revision = current_revision(client).await?;
+    let current_revision = client.current_revision().await?;
     let compacting = load_during(
         &clients,
         load(keys),

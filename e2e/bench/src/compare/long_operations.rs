@@ -12,7 +12,7 @@ use ballast_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use ballast_e2e::diff::prefix_end;
 use ballast_e2e::host::{command, tools};
 use ballast_e2e::load::closed_loop;
-use ballast_e2e::load::requests::{compact, current_revision, defragment, snapshot};
+use ballast_e2e::load::requests::{compact, defragment, snapshot};
 use ballast_e2e::servers::members::{Members, Setup};
 use ballast_e2e::servers::store_server::{Client, Program, StoreServer, etcdctl};
 use ballast_e2e::wait;
@@ -68,7 +68,7 @@ pub(crate) async fn run(program: &Program, flags: &[&str], divide: u64) -> Resul
     for (name, limit) in [("long-list-500", 500), ("long-list-10000", 10_000)] {
         results.push((name, timed(server, list(&client, pods, limit)).await?));
     }
-    let revision = current_revision(&client).await?;
+    let revision = client.current_revision().await?;
     let watched = timed(server, watch(&client, revision, pods)).await?;
     results.push(("long-watch", watched));
 

@@ -4,7 +4,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
-use ballast_e2e::load::requests::current_revision;
 use ballast_e2e::servers::archiver::Archive;
 use ballast_e2e::servers::store_server::{Program, StoreServer};
 use ballast_e2e::wait;
@@ -39,7 +38,7 @@ pub(crate) async fn run(program: &Program, flags: &[&str], divide: u64) -> Resul
     fill(&member, pods).await?;
     let written = Samples::of(Metric::Seconds, started.elapsed().as_secs_f64());
     archiver
-        .wait_for_revision(current_revision(&member.client()?).await?)
+        .wait_for_revision(member.client()?.current_revision().await?)
         .await?;
     drop((archiver, member));
 

@@ -10,9 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest};
 use ballast_e2e::diff::prefix_end;
 use ballast_e2e::load::closed_loop;
-use ballast_e2e::load::requests::{
-    compact, current_revision, key, random_bytes, snapshot, write_all,
-};
+use ballast_e2e::load::requests::{compact, key, random_bytes, snapshot, write_all};
 use ballast_e2e::progress::say;
 use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
 use ballast_e2e::wait;
@@ -173,7 +171,7 @@ impl LargeStore {
         for _ in 0..times {
             self.write((0..records).map(|n| n * stride + rand::random_range(0..stride)))
                 .await?;
-            revisions.push(current_revision(&self.client).await?);
+            revisions.push(self.client.current_revision().await?);
         }
         settle(&self.server).await?;
         let last = revisions.pop().context("no compaction")?;

@@ -4,7 +4,7 @@
 
 use anyhow::{Result, ensure};
 use ballast_api::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, TxnRequest};
-use ballast_e2e::load::requests::{TXN_PUTS_MAX, commit, current_revision};
+use ballast_e2e::load::requests::{TXN_PUTS_MAX, commit};
 use ballast_e2e::servers::store_server::Client;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
@@ -89,7 +89,7 @@ pub(super) async fn fill(
         filler.write(&due, 0).await?;
     }
     filler.history(oldest, middle).await?;
-    let revision = current_revision(client).await?;
+    let revision = client.current_revision().await?;
     filler.history(middle, until).await?;
     // The leases' time runs from now on, so the Events that expire first are written last.
     let mut lease = EventLease::default();

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use ballast_e2e::host::{paths, tools};
 use ballast_e2e::kubernetes::control_plane::StoreKind;
-use ballast_e2e::load::requests::{current_revision, get};
+use ballast_e2e::load::requests::get;
 use ballast_e2e::servers::store_server::Client;
 use http::Method;
 use serde::{Deserialize, Serialize};
@@ -142,7 +142,7 @@ impl Maker {
             None => format!("/registry/{resource}/{name}"),
         };
         let mut request = get(key.clone().into());
-        for revision in (1..=current_revision(&self.store).await?).rev() {
+        for revision in (1..=self.store.current_revision().await?).rev() {
             request.revision = revision;
             let response = self.store.kv.clone().range(request.clone()).await?;
             if let Some(stored) = response.into_inner().kvs.pop() {
