@@ -4,7 +4,6 @@
 //!
 //! etcd: etcdutl/ctl.go.
 
-use std::path::Path;
 use std::process::ExitCode;
 
 use ballast_api::API_VERSION;
@@ -18,11 +17,6 @@ const USAGE: &str = "This is Ballast's etcdutl. Add -h to a command for its flag
   etcdutl defrag --data-dir DIR
   etcdutl version
 ";
-
-pub(super) fn is_program_name() -> bool {
-    let program = std::env::args_os().next().unwrap_or_default();
-    Path::new(&program).ends_with("etcdutl")
-}
 
 pub(super) fn run(args: &[String]) -> ExitCode {
     let args = resolve_global_flags(args);

@@ -47,7 +47,7 @@ use crate::config::memory;
 use crate::config::memory_plan::MemoryPlan;
 use crate::config::{Config, Stop};
 use crate::runtime::fatal::Exit;
-use crate::runtime::logging;
+use crate::runtime::{logging, program};
 use output::{EXIT_USAGE, print, print_error};
 
 /// Runs the command in `args`, which exclude the program's name.
@@ -56,7 +56,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(args) => args,
         Err(stop) => return report(stop),
     };
-    if etcdutl::is_program_name() {
+    if program::name() == "etcdutl" {
         fit_tool_into_memory();
         return etcdutl::run(&args);
     }

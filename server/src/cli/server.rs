@@ -5,7 +5,6 @@
 //! etcd: server/etcdmain/etcd.go, pkg/osutil.
 
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -26,8 +25,8 @@ use crate::consensus::bootstrap::forcing;
 use crate::consensus::raft::End;
 use crate::node::{Node, Resources, StartError};
 use crate::runtime::fatal::{Exit, exit_now};
-use crate::runtime::logging;
 use crate::runtime::threads::Threads;
+use crate::runtime::{logging, program};
 use crate::serve::connections::Ports;
 use crate::tools::migrate::import::adopt;
 
@@ -273,8 +272,8 @@ fn restore_process_name() {
     if !std::fs::read("/proc/self/comm").is_ok_and(|name| name == b"exe\n") {
         return;
     }
-    let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
-    if let Some(name) = program.file_name()
+    let name = program::name();
+    if !name.is_empty()
         && let Err(error) = std::fs::write("/proc/self/comm", name.as_encoded_bytes())
     {
         tracing::debug!(%error, "failed to set the process name");

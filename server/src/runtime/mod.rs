@@ -6,6 +6,7 @@ pub(crate) mod clock;
 pub(crate) mod fatal;
 pub(crate) mod leftovers;
 pub(crate) mod logging;
+pub(crate) mod program;
 pub(crate) mod progress;
 pub(crate) mod signals;
 pub(crate) mod tasks;

@@ -25,12 +25,10 @@ impl Journal {
             io::Error::other(format!("can't find journal at {}: {error}", path.display()))
         })?;
         let socket = UnixDatagram::unbound()?;
-        let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
-        let name = program.file_name().unwrap_or_default();
         Ok(Self {
             socket,
             path: path.to_owned(),
-            identifier: name.as_encoded_bytes().to_vec(),
+            identifier: crate::runtime::program::name().into_encoded_bytes(),
         })
     }
 

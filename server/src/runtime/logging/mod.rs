@@ -30,7 +30,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::{Layer, Registry, reload};
 
-use crate::runtime::clock;
+use crate::runtime::{clock, program};
 pub(crate) use file::Rotation;
 pub(crate) use output::{Outputs, Target};
 pub(crate) use queue::flush;
@@ -44,6 +44,18 @@ pub enum LogFormat {
     Console,
     /// Sentences for a person. A terminal gets them unless the flag is set.
     Plain,
+}
+
+impl LogFormat {
+    /// Whatever starts this program under one of etcd's names expects JSON, also on a terminal.
+    fn unless_set(is_terminal: bool) -> Self {
+        let stands_in_for_etcd = matches!(program::name().to_str(), Some("etcd" | "etcdutl"));
+        if is_terminal && !stands_in_for_etcd {
+            Self::Plain
+        } else {
+            Self::Json
+        }
+    }
 }
 
 /// The current level, as an index into [`LEVELS`].
@@ -180,11 +192,7 @@ pub(crate) fn start_quiet() {
 
 /// Starts the server's log, whose lines are queued. Call [`flush`] before the process ends.
 pub(crate) fn start(level: LevelFilter, format: Option<LogFormat>, outputs: Outputs) {
-    let format = format.unwrap_or(if outputs.are_terminals() {
-        LogFormat::Plain
-    } else {
-        LogFormat::Json
-    });
+    let format = format.unwrap_or_else(|| LogFormat::unless_set(outputs.are_terminals()));
     let colour = format == LogFormat::Console && outputs.are_terminals();
     install(level, EtcdFormat { format, colour }, outputs);
 
@@ -228,13 +236,8 @@ struct EtcdFormat {
 
 impl EtcdFormat {
     fn of_tool() -> Self {
-        let format = if std::io::stderr().is_terminal() {
-            LogFormat::Plain
-        } else {
-            LogFormat::Json
-        };
         Self {
-            format,
+            format: LogFormat::unless_set(std::io::stderr().is_terminal()),
             colour: false,
         }
     }

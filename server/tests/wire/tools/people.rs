@@ -1,7 +1,7 @@
 //! Tests what a person meets in the tools: help, a terminal, a tilde, a pipe and Ctrl-C.
 
 use std::fs;
-use std::os::unix::process::ExitStatusExt as _;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::Path;
 
 use ballast_testkit::process::ServerProcess;
@@ -26,8 +26,13 @@ fn with_snapshot() -> TempDir {
 
 /// What `line` shows on a terminal of 80 columns.
 fn on_terminal(dir: &Path, line: &str) -> String {
+    on_terminal_as("ballast", dir, line)
+}
+
+fn on_terminal_as(program_name: &str, dir: &Path, line: &str) -> String {
     let (terminal, mut output) = terminal();
     let mut child = ballast()
+        .arg0(program_name)
         .args(line.split(' '))
         .env("TERM", "dumb")
         .env_remove("CLICOLOR_FORCE")
@@ -79,6 +84,8 @@ fn only_a_terminal_gets_a_log_without_json() {
     let json = r#"{"level":"info""#;
     assert!(on_terminal(dir, "--initial-cluster=? --log-format=json").starts_with(json));
     assert!(succeeds(dir, "defrag --data-dir=a").contains(json));
+    assert!(on_terminal_as("/usr/bin/etcd", dir, "--initial-cluster=?").starts_with(json));
+    assert!(on_terminal_as("etcdutl", dir, "defrag --data-dir=a").contains(json));
 }
 
 #[test]
