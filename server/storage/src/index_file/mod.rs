@@ -253,7 +253,11 @@ pub(crate) fn rename(from: &Path, to: &Path) {
 }
 
 fn give_up(path: Option<&Path>, error: &io::Error) {
-    tracing::warn!(?path, %error, "failed to write the index file; the next start reads all records");
+    tracing::warn!(
+        path = path.map(|path| tracing::field::display(path.display())),
+        %error,
+        "failed to write the index file; the next start reads all records"
+    );
     remove(path);
 }
 
