@@ -219,6 +219,7 @@ pub(super) const SUITES: &[Suite] = {
     suite(Ci, "fault_kill", Wire, 300, Tests("fault/kill")),
     suite(Ci, "wire_etcdctl", Wire, 180, Tests("wire/etcdctl")),
     suite(Ci, "diff_kv", Wire, 240, Tests("wire/diff_kv")),
+    suite(Ci, "fault_full_tools", Wire, 240, Tests("fault/full_tools")),
     suite(Ci, "fault_log_tail", Wire, 240, Tests("fault/log_tail")),
     suite(Ci, "snapshot_hundred", Wire, 240, Tests("wire/snapshot_hundred")),
     suite(Ci, "seeded_moves", Wire, 900, Tests("fault/seeded_moves")),

@@ -20,6 +20,7 @@ use super::{
     mirror, rebuild, snapshot, top, wal,
 };
 use crate::runtime::{leftovers, logging};
+use crate::tools::archive::scratch::DiskFull;
 
 // No doc comments, which clap would print in place of each tool's own description.
 #[derive(Debug, Parser)]
@@ -188,7 +189,7 @@ pub(super) fn run(args: &[String]) -> ExitCode {
             print(&output);
             return ExitCode::SUCCESS;
         }
-        Err(error) => error,
+        Err(error) => DiskFull::Other.advise(error),
     };
     if let Some(Reported(status)) = error.downcast_ref() {
         return ExitCode::from(*status);

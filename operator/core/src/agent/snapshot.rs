@@ -92,6 +92,8 @@ impl SnapshotArgs {
             unpacked,
             &|| self.identity.keys(&[]),
             &self.identity.name(),
+            // Kubernetes itself says so if this pod runs out of memory.
+            None,
         )?;
         verified_hash(unpacked)?;
         Ok(unpacked)
@@ -102,7 +104,7 @@ impl From<FileError> for AgentError {
     fn from(error: FileError) -> Self {
         match error {
             FileError::Damaged(why) => Self::Damaged(why),
-            FileError::Lacking(why) => Self::Snapshot(why),
+            FileError::Lacking(why) | FileError::NoRoom(why) => Self::Snapshot(why),
         }
     }
 }

@@ -22,15 +22,24 @@ const DATABASE_MAGIC: &[u8] = b"\xed\xda\x0c\xed";
 const DEPTH_MAX: u32 = 4;
 /// The rest of the free disk is left to others.
 const FREE_DISK_PERCENT: u64 = 75;
+/// The windows of zstd's ordinary levels and of its `--long`, as powers of two.
+const WINDOW_LOG_MIN: u32 = 23;
+const WINDOW_LOG_MAX: u32 = 27;
+const MEMORY_BESIDE_WINDOW: u64 = 32 << 20;
+/// The zstd crate tells its errors apart only by their text.
+const WINDOW_TOO_LARGE: &str = "Frame requires too much memory for decoding";
 
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     /// The file holds no snapshot.
     #[error("{0}")]
     Damaged(String),
-    /// A key, room or a working disk is missing, which says nothing about the file.
+    /// A key, memory or a working disk is missing, which says nothing about the file.
     #[error("{0}")]
     Lacking(String),
+    /// The disk has no room for the unpacked snapshot.
+    #[error("{0}")]
+    NoRoom(String),
 }
 
 /// Reads the keys, or says why not. It is called only for a file that is encrypted.
@@ -128,6 +137,7 @@ pub fn unpack(
     to: &Path,
     keys: ReadKeys<'_>,
     keys_name: &str,
+    memory_limit: Option<u64>,
 ) -> Result<(), FileError> {
     let file = File::open(packed).map_err(unreadable(packed))?;
     let (format, _) = recognise(&mut &file).map_err(unreadable(packed))?;
@@ -138,6 +148,7 @@ pub fn unpack(
         let mut search = Search::new(
             BufWriter::with_capacity(1 << 20, out),
             room,
+            memory_limit,
             (keys, keys_name),
         );
         (&file).rewind()?;
@@ -149,11 +160,11 @@ pub fn unpack(
     };
     search().map_err(|error| {
         let why = format!("{} cannot be unpacked: {error}", packed.display());
-        let lacks = [ErrorKind::PermissionDenied, ErrorKind::StorageFull];
-        if lacks.contains(&error.kind()) || error.raw_os_error().is_some() {
-            FileError::Lacking(why)
-        } else {
-            FileError::Damaged(why)
+        match error.kind() {
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => FileError::NoRoom(why),
+            ErrorKind::PermissionDenied | ErrorKind::OutOfMemory => FileError::Lacking(why),
+            _ if error.raw_os_error().is_some() => FileError::Lacking(why),
+            _ => FileError::Damaged(why),
         }
     })
 }
@@ -175,6 +186,7 @@ fn recognise(content: &mut dyn Read) -> io::Result<(Format, Vec<u8>)> {
 struct Search<'a, W> {
     out: W,
     room: u64,
+    window_log_max: u32,
     identity: (ReadKeys<'a>, &'a str),
     found: Option<String>,
     /// What the last other file was, for the message if there is no database.
@@ -182,10 +194,22 @@ struct Search<'a, W> {
 }
 
 impl<'a, W: Write> Search<'a, W> {
-    fn new(out: W, room: u64, identity: (ReadKeys<'a>, &'a str)) -> Self {
+    fn new(
+        out: W,
+        room: u64,
+        memory_limit: Option<u64>,
+        identity: (ReadKeys<'a>, &'a str),
+    ) -> Self {
+        let for_window = memory_limit
+            .unwrap_or(u64::MAX)
+            .saturating_sub(MEMORY_BESIDE_WINDOW);
         Self {
             out,
             room,
+            window_log_max: for_window
+                .max(1)
+                .ilog2()
+                .clamp(WINDOW_LOG_MIN, WINDOW_LOG_MAX),
             identity,
             found: None,
             other: None,
@@ -204,7 +228,7 @@ impl<'a, W: Write> Search<'a, W> {
             Format::Age => return self.decrypt(name, &mut content, inner),
             Format::Gzip => return self.visit(name, &mut MultiGzDecoder::new(content), inner),
             Format::Zlib => return self.visit(name, &mut ZlibDecoder::new(content), inner),
-            Format::Zstd => return self.visit(name, &mut zstd::Decoder::new(content)?, inner),
+            Format::Zstd => return self.decode_zstd(name, &mut content, inner),
             Format::Tar => {
                 return tar::Archive::new(content).entries()?.try_for_each(|entry| {
                     let mut entry = entry?;
@@ -215,6 +239,24 @@ impl<'a, W: Write> Search<'a, W> {
         };
         self.other = Some(format!("{name} is {what}"));
         Ok(())
+    }
+
+    /// The file chooses the decoder's window, which is refused if it would not fit the memory.
+    fn decode_zstd(&mut self, name: &str, content: &mut dyn Read, depth: u32) -> io::Result<()> {
+        let mut decoder = zstd::Decoder::new(content)?;
+        decoder.window_log_max(self.window_log_max)?;
+
+        match self.visit(name, &mut decoder, depth) {
+            Err(error) if error.to_string() == WINDOW_TOO_LARGE => {
+                let mib = (1_u64 << self.window_log_max) >> 20;
+                let why = format!(
+                    "its zstd window needs more than {mib} MiB of memory: unpack it first with \
+                     `zstd -d --long=31`, where there is enough memory"
+                );
+                Err(io::Error::new(ErrorKind::OutOfMemory, why))
+            }
+            other => other,
+        }
     }
 
     fn decrypt(&mut self, name: &str, content: &mut dyn Read, depth: u32) -> io::Result<()> {
@@ -273,17 +315,42 @@ mod tests {
 
     #[test]
     fn unpacking_stops_when_the_room_is_used_up() {
-        let mut search = Search::new(Vec::new(), 4096, NO_KEYS);
+        let mut search = Search::new(Vec::new(), 4096, None, NO_KEYS);
         let error = search.visit("a", &mut &pack(&database(1 << 20))[..], 0);
         assert!(error.unwrap_err().to_string().contains("has room for"));
         assert_eq!(search.out.len(), 4097);
     }
 
     #[test]
+    fn a_window_that_does_not_fit_the_memory_is_refused_and_is_no_damage() {
+        let folder = tempfile::tempdir().unwrap();
+        let (packed, to) = (folder.path().join("packed"), folder.path().join("plain"));
+        for (window_log, memory_limit, fits) in [
+            (23, Some(0), true),
+            (26, Some(128 << 20), true),
+            (27, Some(128 << 20), false),
+            (27, Some(256 << 20), true),
+            (27, None, true),
+            (28, None, false),
+        ] {
+            let mut encoder = zstd::Encoder::new(File::create(&packed).unwrap(), 1).unwrap();
+            encoder.window_log(window_log).unwrap();
+            encoder.write_all(&database(1 << 20)).unwrap();
+            encoder.finish().unwrap();
+
+            match unpack(&packed, &to, NO_KEYS.0, "", memory_limit) {
+                Ok(()) if fits => assert_eq!(std::fs::read(&to).unwrap(), database(1 << 20)),
+                Err(FileError::Lacking(why)) if !fits => assert!(why.contains("zstd -d"), "{why}"),
+                other => panic!("2^{window_log} in {memory_limit:?}: {other:?}"),
+            }
+        }
+    }
+
+    #[test]
     fn packings_are_followed_only_to_a_fixed_depth() {
         for (depth, found) in [(DEPTH_MAX, true), (DEPTH_MAX + 1, false)] {
             let packed = (0..depth).fold(database(512), |bytes, _| pack(&bytes));
-            let mut search = Search::new(Vec::new(), 4096, NO_KEYS);
+            let mut search = Search::new(Vec::new(), 4096, None, NO_KEYS);
             search.visit("a", &mut &packed[..], 0).unwrap();
             assert_eq!(search.finish().is_ok(), found);
         }

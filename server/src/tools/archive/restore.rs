@@ -22,7 +22,7 @@ use ballast_text::counted;
 use super::Archive;
 use super::copy::StoreCopy;
 use super::replay::Replay;
-use super::scratch::Scratch;
+use super::scratch::{DiskFull, Scratch};
 use super::target::{Target, complete_leases};
 use crate::tools::offline::staging::{self, Staging};
 use crate::tools::offline::target::Target as NewMember;
@@ -207,9 +207,12 @@ pub(crate) async fn export(
     let catalogue = discover::load_existing(&archive.bucket).await?;
     let beside = Scratch::new(staging::parent(file))?;
     let scratch = scratch.unwrap_or(beside.path());
-    let (copy, restored) = rebuild(archive, &catalogue, wish, scratch).await?;
+    let rebuilt = rebuild(archive, &catalogue, wish, scratch).await;
+    let (copy, restored) = rebuilt.map_err(|error| DiskFull::Scratch.advise(error))?;
+
     let part = beside.path().join("snapshot.db");
-    copy.write_snapshot(&part)?.sync_all()?;
+    let write = || anyhow::Ok(copy.write_snapshot(&part)?.sync_all()?);
+    write().map_err(|error| DiskFull::Snapshot.advise(error))?;
     staging::rename(&part, file)?;
     Ok(restored)
 }

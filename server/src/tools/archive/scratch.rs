@@ -9,6 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use ballast_archive::unpack::FileError;
 use ballast_storage::error::Cause;
 use ballast_storage::{StorageError, space};
 use tempfile::TempDir;
@@ -74,22 +75,33 @@ fn remove_if_stale(dir: &Path) -> Result<()> {
 /// The advice for a full disk, by what the command writes.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DiskFull {
-    #[error("the disk is too full; free some space, or give --scratch-dir")]
+    #[error("the disk is too full; free some space, or put --scratch-dir on another disk")]
     Scratch,
     #[error(
         "the disk is too full; free some space, or put --scratch-dir or --data-dir on another disk"
     )]
     ScratchOrData,
+    #[error("the disk is too full; free some space, or write the snapshot to another disk")]
+    Snapshot,
+    #[error("the disk is too full; free some space, or use a larger disk")]
+    Other,
 }
 
 impl DiskFull {
     /// Adds this advice to an error that a full disk has caused, unless it has advice already.
     pub(crate) fn advise(self, error: anyhow::Error) -> anyhow::Error {
+        if error.is::<Self>() {
+            return error;
+        }
+        if let Some(FileError::NoRoom(_)) = error.downcast_ref() {
+            return error.context(Self::Scratch);
+        }
+
         let is_full = error.chain().any(|source| {
             let cause = source.downcast_ref().map(StorageError::cause);
             cause.or_else(|| source.downcast_ref().map(Cause::of_io)) == Some(Cause::DiskFull)
         });
-        if is_full && !error.is::<Self>() {
+        if is_full {
             return error.context(self);
         }
         error
@@ -105,6 +117,8 @@ pub(super) fn check_room(dir: &Path, bytes: u64) -> Result<()> {
 mod tests {
     use std::time::SystemTime;
 
+    use ballast_archive::unpack::unpack;
+
     use super::*;
 
     #[test]
@@ -118,6 +132,18 @@ mod tests {
             let text = format!("{:#}", DiskFull::ScratchOrData.advise(error.unwrap_err()));
             assert_eq!(text.matches("--scratch-dir").count(), count, "{text}");
         }
+    }
+
+    #[test]
+    fn a_snapshot_that_has_no_room_to_be_unpacked_gets_the_advice() {
+        let packed = tempfile::NamedTempFile::new().unwrap();
+        let database_header = [&[0; 16][..], b"\xed\xda\x0c\xed"].concat();
+        zstd::stream::copy_encode(&database_header[..], packed.as_file(), 1).unwrap();
+
+        let no_keys = || Err("no keys are needed".to_owned());
+        let error = unpack(packed.path(), Path::new("/dev/full"), &no_keys, "", None).unwrap_err();
+        let advised = DiskFull::ScratchOrData.advise(error.into());
+        assert_eq!(advised.to_string(), DiskFull::Scratch.to_string());
     }
 
     #[test]

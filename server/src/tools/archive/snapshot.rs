@@ -17,6 +17,7 @@ use jiff::Timestamp;
 use super::copy::{StoreCopy, create_private};
 use super::restore::{Plan, Start};
 use super::scratch::{Scratch, check_room};
+use crate::config::memory;
 use crate::runtime::progress::Progress;
 use crate::tools::offline::staging::{Staging, check_free};
 use crate::tools::offline::{database, snapshot_file};
@@ -56,7 +57,9 @@ impl Snapshot {
         if !unpack::is_packed(packed)? {
             return Ok(packed.clone());
         }
-        unpack::unpack(packed, &unpacked, &|| Ok(keys.clone()), "--identity")?;
+
+        let (read_keys, memory_limit) = (|| Ok(keys.clone()), Some(memory::limit()));
+        unpack::unpack(packed, &unpacked, &read_keys, "--identity", memory_limit)?;
         if *packed == downloaded {
             fs::remove_file(packed)?;
         }

@@ -31,7 +31,8 @@ const SCHEMA: &str = "
     CREATE INDEX state_order ON state (revision);
     CREATE TABLE restored (key BLOB PRIMARY KEY, revision INTEGER, event BLOB);
     BEGIN;";
-const FAILED: &str = "cannot write a scratch file; free some space, or give --scratch-dir";
+const FAILED: &str =
+    "cannot write a scratch file; free some space, or put --scratch-dir on another disk";
 /// The scratch directory may be on a member's volume, which must never fill.
 const SPARE_BYTES: u64 = 128 << 20;
 /// How much is written between two looks at the free space.
