@@ -127,19 +127,14 @@ async fn watch(server: &StoreServer, writer: &Client, puts: u64) -> Result<Sampl
         write.await??;
     }
     let mut latencies = Vec::new();
-    let mut progress = 0;
     for watcher in watchers {
         let seen = tokio::time::timeout(EVENTS_TIMEOUT, watcher)
             .await
-            .context("events are missing")???;
+            .context("events or progress notifications are missing")???;
         latencies.extend(seen.latencies);
-        progress += seen.progress;
     }
     let elapsed = started.elapsed();
     let after = Cost::of(server.pid()?)?;
-    if progress == 0 {
-        bail!("no watcher received a progress notification");
-    }
     latencies.sort_unstable();
     let mut samples = Samples::of(
         Metric::Throughput,
@@ -176,7 +171,8 @@ async fn watch_one(
     });
     let mut seen = Received::default();
     let mut revision = 0;
-    while (seen.latencies.len() as u64) < puts {
+    // A short run has all its events before the first progress request.
+    while (seen.latencies.len() as u64) < puts || seen.progress == 0 {
         let response = stream.next().await.context("the stream ended")??;
         seen.progress += u64::from(response.events.is_empty());
         for event in response.events {
