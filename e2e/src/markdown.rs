@@ -12,13 +12,32 @@ pub fn wrap(prose: &str) -> String {
     textwrap::fill(prose, options.break_words(false))
 }
 
-/// Replaces a page by `edit` of its text. A missing page counts as empty.
+/// Replaces a page by `edit` of its text. A missing page counts as empty. `edit` sees LF for
+/// CRLF, and the page keeps its line ends.
 pub fn update(path: &Path, edit: impl FnOnce(&str) -> String) -> Result<()> {
     let page = match std::fs::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
         read => read.with_context(|| format!("read {}", path.display()))?,
     };
-    std::fs::write(path, edit(&page)).with_context(|| format!("write {}", path.display()))
+    let line_end = if page.contains("\r\n") { "\r\n" } else { "\n" };
+    let edited = edit(&page.replace(line_end, "\n")).replace('\n', line_end);
+
+    replace_file(path, &edited).with_context(|| format!("write {}", path.display()))
+}
+
+/// Writes a copy first, so that a full disk cannot cut the file short.
+fn replace_file(path: &Path, text: &str) -> std::io::Result<()> {
+    // Renaming would replace a link or a device.
+    if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
+        return std::fs::write(path, text);
+    }
+
+    let new = path.with_extension("partial");
+    let written = std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, path));
+    if written.is_err() {
+        let _ = std::fs::remove_file(new);
+    }
+    written
 }
 
 /// Sets the body of the section `## title`, and appends the section if the page lacks it.
@@ -52,6 +71,20 @@ mod tests {
         let page = with_section("# A\n\ntext\n", "put", "new\n");
         assert_eq!(page, "# A\n\ntext\n\n## put\n\nnew\n");
         assert_eq!(with_section(&page, "put", "new\n"), page);
+    }
+
+    #[test]
+    fn a_page_with_crlf_gets_the_same_edit_and_keeps_its_line_ends() {
+        let (file, page) = (
+            tempfile::NamedTempFile::new().unwrap(),
+            "# A\r\n\r\n## put\r\n\r\nold\r\n",
+        );
+        std::fs::write(&file, page).unwrap();
+        update(file.path(), |page| with_section(page, "put", "new\n")).unwrap();
+        assert_eq!(
+            std::fs::read_to_string(&file).unwrap(),
+            page.replace("old", "new")
+        );
     }
 
     #[test]
