@@ -44,6 +44,9 @@ enum Command {
     Latency(latency::Args),
     /// Measure all that the page of results shows, and write that page and its chart.
     Results(results::Args),
+    /// Measure one round for `results`.
+    #[command(hide = true)]
+    Round(results::round::Args),
     /// Measure a modest client beside a flood, with and without `--client-share`.
     Shares(shares::Args),
     /// Run the mix of requests on which the guided build is trained.
@@ -68,6 +71,7 @@ fn run(command: &Command) -> Result<()> {
         Command::BenchSlow(args) => slow::run(args),
         Command::Latency(args) => Runtime::new()?.block_on(latency::run(args)),
         Command::Results(args) => results::run(args),
+        Command::Round(args) => results::round::run(args),
         Command::Shares(args) => Runtime::new()?.block_on(shares::run(args)),
         Command::Train => train::run(),
     }

@@ -6,7 +6,6 @@
 //! Not here: the suites themselves (`e2e/tests`, `upstream`).
 
 mod history;
-mod interrupt;
 mod list;
 mod phases;
 mod programs;
@@ -31,7 +30,7 @@ use self::queue::Queue;
 use self::record::Record;
 pub use self::record::tree_id;
 use self::runner::Runner;
-use crate::host::paths;
+use crate::host::{interrupt, paths};
 use crate::progress::{Progress, say};
 use crate::wait;
 

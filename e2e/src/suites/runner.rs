@@ -13,12 +13,12 @@ use anyhow::{Result, bail, ensure};
 use ballast_testkit::process::LOG_TAILS;
 
 use super::history::Outcome;
-use super::interrupt;
 use super::list::Suite;
 use super::phases::Phases;
 use super::programs::Programs;
 use super::queue::Queue;
 use super::record::Record;
+use crate::host::interrupt;
 use crate::kubernetes::cluster::Cluster;
 use crate::progress::{last_lines, say};
 use crate::wait;

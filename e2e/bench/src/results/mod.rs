@@ -6,23 +6,24 @@
 
 mod chart;
 mod plan;
+pub(crate) mod round;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, bail, ensure};
-use ballast_e2e::host::{paths, tools};
+use anyhow::{Context as _, Result, ensure};
+use ballast_e2e::host::{interrupt, paths, tools};
 use ballast_e2e::markdown::{self, wrap};
 use ballast_e2e::progress::{Progress, say};
 use ballast_e2e::servers::store_server::Program;
-use clap::{Parser as _, value_parser};
+use clap::value_parser;
 use sha2::{Digest as _, Sha256};
-use tokio::runtime::Runtime;
 
 use self::plan::{Line, SECTIONS};
-use crate::table::{Metric, Samples, Spread, bold_if, figure, ratio, render};
-use crate::{Command, compare, machine, nodes};
+use self::round::{Round, Runner};
+use crate::machine;
+use crate::table::{Metric, Spread, bold_if, figure, ratio, render};
 
 /// Arguments of `ballast-bench results`.
 #[derive(Debug, clap::Args)]
@@ -44,9 +45,6 @@ pub(crate) struct Args {
 const TRAFFIC_SECONDS: u64 = 120;
 const TRAFFIC_SECONDS_MIN: u64 = 4;
 
-/// etcd's samples and Ballast's, by workload.
-type Round = [BTreeMap<String, Samples>; 2];
-
 /// A line of the page, with its figures.
 struct Measured {
     line: &'static Line,
@@ -61,7 +59,7 @@ impl Measured {
             rounds.iter().filter_map(value).collect::<Vec<_>>()
         });
         ensure!(
-            ballast.len() == rounds.len(),
+            ballast.len() == rounds.len() && (etcd.len() == rounds.len() || !line.has_etcd()),
             "a round has no figure for: {}",
             line.label
         );
@@ -95,8 +93,7 @@ impl Measured {
 
 pub(crate) fn run(args: &Args) -> Result<()> {
     // A mistyped path must not be found only after an hour.
-    let mut page = fs::read_to_string(&args.write)
-        .with_context(|| format!("read {}", args.write.display()))?;
+    fs::read_to_string(&args.write).with_context(|| format!("read {}", args.write.display()))?;
     tools::ensure(&["etcd"], &Progress::new())?;
     let server = Program::under_test()?;
     let setup = format!(
@@ -107,40 +104,48 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 
     let identity = Sha256::new()
         .chain_update(fs::read(&server.path)?)
+        .chain_update(fs::read(std::env::current_exe()?)?)
         .chain_update(&setup);
     let saved = paths::cache()?
         .join("bench-results")
         .join(hex::encode(&identity.finalize()[..8]));
     fs::create_dir_all(&saved)?;
-    say(&format!("Finished rounds are kept in {}.", saved.display()));
-    let rounds = measure_all(args, &saved)?;
+    say(&format!(
+        "Finished rounds are kept in {}. Delete that folder to measure them again.",
+        saved.display()
+    ));
 
-    page = markdown::with_section(&page, "The run", &describe_run(args, &setup));
+    let rounds = measure_all(args, &saved)?;
+    write_page(&args.write, describe_run(args, &setup), &rounds)
+}
+
+/// Replaces the measured sections of the page as it is now, and draws the chart.
+fn write_page(path: &Path, run: String, rounds: &BTreeMap<&str, Vec<Round>>) -> Result<()> {
+    let mut bodies = vec![("The run", run)];
     let mut charted = Vec::new();
     for section in SECTIONS {
-        let lines = section
+        let measured = |line: &'static Line| Measured::of(line, &rounds[line.command]);
+        let mut lines = section
             .lines
             .iter()
-            .map(|line| Measured::of(line, &rounds[line.command]));
-        let lines = lines.collect::<Result<Vec<_>>>()?;
+            .map(measured)
+            .collect::<Result<Vec<_>>>()?;
         let table = render(
             ["", "etcd", "Ballast", "ratio"],
             lines.iter().map(Measured::cells),
         );
-        page = markdown::with_section(
-            &page,
-            section.title,
-            &format!("{}\n\n{table}", wrap(section.text)),
-        );
-        charted.extend(
-            lines
-                .into_iter()
-                .filter(|measured| measured.line.is_charted),
-        );
+        bodies.push((section.title, format!("{}\n\n{table}", wrap(section.text))));
+
+        lines.retain(|measured| measured.line.is_charted);
+        charted.extend(lines);
     }
 
-    fs::write(args.write.with_extension("svg"), chart::draw(&charted))?;
-    markdown::update(&args.write, |_| page)
+    markdown::update(&path.with_extension("svg"), |_| chart::draw(&charted))?;
+    markdown::update(path, |page| {
+        bodies.iter().fold(page.to_owned(), |page, (title, body)| {
+            markdown::with_section(&page, title, body)
+        })
+    })
 }
 
 fn describe_run(args: &Args, setup: &str) -> String {
@@ -149,7 +154,7 @@ fn describe_run(args: &Args, setup: &str) -> String {
         divide => format!(" All sizes and times were divided by {divide}."),
     };
     wrap(&format!(
-        "`make results` measured commit {} with {setup}. Rounds: {}.{scale} A ratio is bold where \
+        "These figures are of commit {}, with {setup}. Rounds: {}.{scale} A ratio is bold where \
          etcd is ahead.\n",
         args.commit, args.rounds
     ))
@@ -157,20 +162,36 @@ fn describe_run(args: &Args, setup: &str) -> String {
 
 /// The rounds of each command. A failure does not keep the other rounds from running.
 fn measure_all(args: &Args, saved: &Path) -> Result<BTreeMap<&'static str, Vec<Round>>> {
-    let lines = SECTIONS.iter().flat_map(|section| section.lines);
-    let mut all: BTreeMap<_, _> = lines.map(|line| (line.command, Vec::new())).collect();
+    let runner = Runner::new()?;
+    let mut all: BTreeMap<_, _> = plan::lines()
+        .map(|line| (line.command, Vec::new()))
+        .collect();
 
     // A command's rounds lie far apart, so that a slow spell of the machine spoils only one.
     let mut failures = Vec::new();
     for number in 1..=args.rounds {
-        for (command, rounds) in &mut all {
-            let command = scaled(command, args.divide);
-            say(&format!("Round {number} of {}: {command}", args.rounds));
+        for (planned, rounds) in &mut all {
+            let command = scaled(planned, args.divide);
+            let title = format!("Round {number} of {}: {command}", args.rounds);
             let file = saved.join(format!("{}.{number}.json", command.replace(' ', "_")));
-            match load_or_measure(&file, || measure(&command)) {
-                Ok(round) => rounds.push(round),
-                Err(error) => failures.push(format!("round {number} of {command}: {error:#}")),
+            if let Ok(round) = load(&file, planned) {
+                say(&format!("{title} (measured earlier)"));
+                rounds.push(round);
+                continue;
             }
+
+            say(&title);
+            match runner
+                .measure(&command, &file)
+                .and_then(|()| load(&file, planned))
+            {
+                Ok(round) => rounds.push(round),
+                Err(error) => failures.push(format!("{title}: {error:#}")),
+            }
+            ensure!(
+                !interrupt::has_come(),
+                "the run was interrupted; the same command resumes it"
+            );
         }
     }
 
@@ -190,40 +211,21 @@ fn scaled(command: &str, divide: u64) -> String {
     format!("{command} --divide {divide}")
 }
 
-fn parse(command: &str) -> Result<Command> {
-    let words = std::iter::once("ballast-bench").chain(command.split(' '));
-    Ok(Command::try_parse_from(words)?)
-}
-
-fn measure(command: &str) -> Result<Round> {
-    let sides = match parse(command)? {
-        Command::Bench(args) => Runtime::new()?.block_on(compare::one_round(&args))?,
-        Command::BenchNodes(args) => nodes::one_round(&args)?,
-        _ => bail!("the command does not run in rounds"),
-    };
-    let owned = |(workload, samples): (&str, Samples)| (workload.to_owned(), samples);
-    Ok(sides.map(|results| results.into_iter().map(owned).collect()))
-}
-
-fn load_or_measure(file: &Path, measure: impl FnOnce() -> Result<Round>) -> Result<Round> {
-    // A file that an interruption has cut short counts as missing.
-    let saved = fs::read(file).ok();
-    if let Some(round) = saved.and_then(|bytes| serde_json::from_slice(&bytes).ok()) {
-        return Ok(round);
+/// Reads a saved round of the `planned` command. Fails if it was cut short or lacks a figure.
+fn load(file: &Path, planned: &str) -> Result<Round> {
+    let round = serde_json::from_slice(&fs::read(file)?)?;
+    for line in plan::lines().filter(|line| line.command == planned) {
+        Measured::of(line, std::slice::from_ref(&round))?;
     }
-
-    let round = measure()?;
-    fs::write(file, serde_json::to_vec(&round)?)?;
     Ok(round)
 }
 
 #[cfg(test)]
 mod tests {
+    use super::plan::lines;
+    use super::round::parse;
     use super::*;
-
-    fn lines() -> impl Iterator<Item = &'static Line> {
-        SECTIONS.iter().flat_map(|section| section.lines)
-    }
+    use crate::table::Samples;
 
     fn round(line: &Line, values: [f64; 2]) -> Round {
         values.map(|value| [(line.workload.to_owned(), Samples::of(line.metric, value))].into())
@@ -255,14 +257,23 @@ mod tests {
 
     #[test]
     fn only_a_round_that_was_saved_whole_is_not_measured_again() {
-        let (file, line) = (
-            tempfile::NamedTempFile::new().unwrap(),
-            lines().next().unwrap(),
-        );
-        fs::write(&file, "[{").unwrap();
-        for measured in [7.0, 8.0] {
-            let got = load_or_measure(file.path(), || Ok(round(line, [1.0, measured]))).unwrap();
-            assert_eq!(got[1][line.workload].get(line.metric), Some(7.0));
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let line = lines()
+            .find(|line| line.workload == "watch-latency")
+            .unwrap();
+        let is_kept = |bytes: &[u8]| {
+            fs::write(&file, bytes).unwrap();
+            load(file.path(), line.command).is_ok()
+        };
+
+        let whole = serde_json::to_vec(&round(line, [1.0, 7.0])).unwrap();
+        assert!(is_kept(&whole));
+        assert!(!is_kept(&whole[..whole.len() - 1]));
+
+        for side in [0, 1] {
+            let mut partial = round(line, [1.0, 7.0]);
+            partial[side].clear();
+            assert!(!is_kept(&serde_json::to_vec(&partial).unwrap()));
         }
     }
 }

@@ -35,6 +35,11 @@ const fn line(
 }
 
 impl Line {
+    /// Whether etcd has a figure too. It has no archive.
+    pub(super) fn has_etcd(&self) -> bool {
+        self.command != REPLAY
+    }
+
     /// Only for a cost, because the chart says that less is better.
     const fn charted(self) -> Self {
         Self {
@@ -42,6 +47,10 @@ impl Line {
             ..self
         }
     }
+}
+
+pub(super) fn lines() -> impl Iterator<Item = &'static Line> {
+    SECTIONS.iter().flat_map(|section| section.lines)
 }
 
 const NODES: &str = "bench-nodes --rows three --nodes 1000";
@@ -64,7 +73,7 @@ pub(super) const SECTIONS: &[Section] = &[
                minutes, beginning with a compaction.",
         lines: &[
             line(NODES, "members", CpuShare, "1,000 nodes: CPU of all members").charted(),
-            line(NODES, "members", Anonymous, "1,000 nodes: memory of all members").charted(),
+            line(NODES, "members", Anonymous, "1,000 nodes: total anonymous memory").charted(),
             line(NODES, "members", File, "1,000 nodes: a member's database").charted(),
             line(NODES, "writes", P50, "1,000 nodes: a write, p50"),
             line(NODES, "writes", P99, "1,000 nodes: a write, p99").charted(),
@@ -87,7 +96,7 @@ pub(super) const SECTIONS: &[Section] = &[
             line(READ, "range-linearizable", Throughput, "linearizable reads"),
             line(READ, "range-linearizable", Cpu, "linearizable reads: CPU").charted(),
             line(OBJECTS, "kube-create", Throughput, "Kubernetes' creates"),
-            line(OBJECTS, "kube-create", Rss, "Kubernetes' creates: RSS"),
+            line(OBJECTS, "kube-create", Rss, "Kubernetes' creates: RSS").charted(),
             line(OBJECTS, "kube-update", Throughput, "Kubernetes' updates"),
             line(WATCH, "watch-latency", P50, "from a put's response to its event, p50"),
         ],
@@ -99,8 +108,8 @@ pub(super) const SECTIONS: &[Section] = &[
             line(LONG, "long-list-500", Seconds, "list in pages of 500"),
             line(LONG, "long-list-10000", Seconds, "list in pages of 10,000").charted(),
             line(LONG, "long-watch", Seconds, "watch of 100,000 past events"),
-            line(LONG, "long-compaction", Seconds, "compaction").charted(),
-            line(LONG, "long-defragment", Seconds, "defragmentation").charted(),
+            line(LONG, "long-compaction", Seconds, "compaction when idle").charted(),
+            line(LONG, "long-defragment", Seconds, "defragmentation when idle").charted(),
             line(LONG, "long-hash", Seconds, "HashKV").charted(),
             line(LONG, "long-snapshot", Seconds, "snapshot"),
         ],
@@ -109,10 +118,11 @@ pub(super) const SECTIONS: &[Section] = &[
         title: "Maintenance beside clients",
         text: "Maintenance gives way to requests. One member holds 200,000 keys of 1 KiB.",
         lines: &[
-            line(KUBE, "kube-compaction", Seconds, "compaction"),
+            line(KUBE, "kube-compaction", Seconds, "compaction beside clients").charted(),
             line(KUBE, "kube-compaction", P999, "requests during the compaction, p99.9"),
-            line(KUBE, "kube-defragment", Seconds, "defragmentation"),
-            line(KUBE, "kube-defragment", P999, "requests during the defragmentation, p99.9"),
+            line(KUBE, "kube-defragment", Seconds, "defragmentation beside clients").charted(),
+            line(KUBE, "kube-defragment", P999, "requests during the defragmentation, p99.9")
+                .charted(),
         ],
     },
     Section {

@@ -1,4 +1,4 @@
-//! Notices Ctrl-C and SIGTERM, which do not reach the suites in their own process groups.
+//! Notices Ctrl-C and SIGTERM, which do not reach children in their own process groups.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -8,7 +8,7 @@ use tokio::signal::unix::{SignalKind, signal};
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
 /// From now on, these signals no longer end this process.
-pub(super) fn catch() -> Result<()> {
+pub fn catch() -> Result<()> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build()?;
     let (mut interrupt, mut terminate) = {
@@ -28,6 +28,6 @@ pub(super) fn catch() -> Result<()> {
     Ok(())
 }
 
-pub(super) fn has_come() -> bool {
+pub fn has_come() -> bool {
     INTERRUPTED.load(Ordering::Relaxed)
 }
