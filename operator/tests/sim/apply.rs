@@ -8,14 +8,14 @@ use ballast_operator::cluster::build::backup::{
 use ballast_operator::cluster::build::helper::{Helper, build_restore_pod};
 use ballast_operator::cluster::build::inputs::PodInputs;
 use ballast_operator::cluster::build::pod::Start;
-use ballast_operator::cluster::desired::names::{Ordinal, parse_volume_name};
+use ballast_operator::cluster::desired::names::{Holder, Ordinal, parse_volume_name};
 use ballast_operator::cluster::plan::{
     DefragCause, InPlaceStep, Singleton, Step, StopCause, comeback, is_relocating,
 };
 use ballast_operator::cluster::view::{MemberPod, PodMarks, Presence, View, Volume, VolumeMarks};
 use ballast_operator::crd::{StoreBackup, WhenDeleted};
 use ballast_operator::store::accounts::AccountChange;
-use ballast_operator::store::{Alarm, AlarmType, Change, Member};
+use ballast_operator::store::{Alarm, AlarmType, Change, Member, Scheme};
 use kube::ResourceExt;
 
 use crate::model::kubelet::{CheckPod, Claim, Pod, Sandbox, WEBHOOK_FAILS};
@@ -151,6 +151,11 @@ impl World {
                 let since = view.certificates.leaves[holder].switched_at.unwrap_or(now);
                 self.secrets
                     .issue(holder, since, now + desired.tls.validity_secs);
+
+                // A client that still uses plain text reads its Secret again when it turns to TLS.
+                if *holder == Holder::Client && view.client_scheme() == Scheme::Http {
+                    self.secrets.restart_client();
+                }
             }
             Step::UpdateSecret(holder) => {
                 self.secrets.leaves.get_mut(holder).unwrap().trust =

@@ -3,7 +3,7 @@
 use ballast_api::MemberId;
 use ballast_operator::cluster::desired::names::{Holder, Ordinal};
 use ballast_operator::cluster::plan::{InPlaceStep, Step, StopCause};
-use ballast_operator::cluster::view::{Transport, View};
+use ballast_operator::cluster::view::{Response, Transport, View};
 use ballast_operator::crd::WhenScaled;
 use ballast_operator::crd::conditions::{self, DEGRADED, READY};
 use ballast_operator::store::Scheme;
@@ -200,7 +200,9 @@ impl World {
                 let (now, overlap_secs) = (self.clock.now, self.desired.tls.overlap_secs);
                 let has_clients = |pod: &Pod| pod.facts.marks.serving && pod.files.signer != 0;
                 let mut pods = self.pods.iter();
-                let serves = pods.any(|(n, pod)| *holder == Holder::Member(*n) && has_clients(pod));
+                let serves = pods.any(|(n, pod)| {
+                    *holder == Holder::Member(*n) && self.raft.at(*n).is_some() && has_clients(pod)
+                });
                 ensure(
                     !serves || self.secrets.client_is_prepared(now, overlap_secs),
                     "a client is locked out in silence",
@@ -321,6 +323,12 @@ impl World {
     }
 
     fn check_handover(&self, peer: &Peer) -> Verdict {
+        // Only the leader itself takes the request, so the operator must be able to reach it.
+        let response = self.pods.get(&peer.ordinal).map(|pod| self.ask(pod));
+        if matches!(response, Some(Response::Failed(_))) {
+            return Ok(());
+        }
+
         let could_lead = |other: &Peer| {
             other.ordinal != peer.ordinal
                 && self.works(other)

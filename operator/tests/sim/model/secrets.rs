@@ -142,7 +142,11 @@ impl Secrets {
 
     pub(crate) fn retire_authority(&mut self) {
         let authority = self.authority.as_mut().unwrap();
-        if authority.clients != Some(Clients::LockedOut) && authority.clients.take().is_some() {
+        let was_told = authority
+            .clients
+            .take_if(|clients| *clients != Clients::LockedOut)
+            .is_some();
+        if was_told && self.client_trust != 0 {
             self.client_trust |= authority.signer;
         }
         (authority.trust, authority.previous_until) = (authority.signer, None);
