@@ -34,7 +34,7 @@ pub fn resolve(view: &View, running: Option<&Pod>) -> Desired {
     storage_class(&mut desired, view);
     archived_size(&mut desired, view);
     quota(&mut desired, view, &running);
-    keep_quota_above_data(&mut desired, &running);
+    keep_quota_above_data(&mut desired, view, &running);
     compaction(&mut desired, &running);
     tls(&mut desired, view);
     keep_tls_under_auth(&mut desired, view);
@@ -187,12 +187,23 @@ fn quota(desired: &mut Desired, view: &View, running: &Running<'_>) {
 }
 
 /// The first member with a quota below its data would raise NOSPACE for the whole store.
-fn keep_quota_above_data(desired: &mut Desired, running: &Running<'_>) {
-    let (wanted, sizes) = (desired.quota_bytes, running.status.sizes.as_ref());
-    let too_much = sizes.filter(|sizes| !has_headroom(wanted, sizes.db_size_in_use));
-    let Some(kept) = too_much.and_then(|_| running.quota().filter(|kept| *kept > wanted)) else {
+fn keep_quota_above_data(desired: &mut Desired, view: &View, running: &Running<'_>) {
+    let wanted = desired.quota_bytes;
+    let Some(kept) = running.quota().filter(|kept| *kept > wanted) else {
         return;
     };
+
+    let Some(sizes) = &running.status.sizes else {
+        // A single member is updated even if it has never answered, and so never told its size.
+        if !view.is_replicated() {
+            desired.quota_bytes = kept;
+        }
+        return;
+    };
+    if has_headroom(wanted, sizes.db_size_in_use) {
+        return;
+    }
+
     desired.quota_bytes = kept;
     desired.findings.push(Reason::InvalidSpec.because(format!(
         "quota {} is too small: the data in use would fill over 90% of it; keeping {}",

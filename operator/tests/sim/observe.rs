@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use ballast_operator::cluster::build::helper::Helper;
 use ballast_operator::cluster::build::inputs::PodInputs;
+use ballast_operator::cluster::build::pod::STORE_CONTAINER;
 use ballast_operator::cluster::desired::names::Holder;
 use ballast_operator::cluster::effective;
 use ballast_operator::cluster::plan::{Singleton, is_relocating};
@@ -14,6 +15,8 @@ use ballast_operator::cluster::view::{
     Presence, Response, Supply, View,
 };
 use ballast_operator::store::{Group, MemberReport, Progress};
+use k8s_openapi::api::core::v1;
+use serde_json::json;
 
 use crate::model::kubelet::{MISSING_CLASS, NO_SANDBOX, Node, Pod, SPREAD_NODES, Sandbox};
 use crate::model::{Inputs, World, image};
@@ -32,6 +35,13 @@ pub(crate) fn wanted_budget(view: &View) -> usize {
 }
 
 impl Pod {
+    /// As much of the Kubernetes object as shows the member's quota.
+    fn with_quota_flag(&self) -> v1::Pod {
+        let flag = format!("--quota-backend-bytes={}", self.inputs.quota);
+        let container = json!({ "name": STORE_CONTAINER, "args": [flag] });
+        serde_json::from_value(json!({ "spec": { "containers": [container] } })).unwrap()
+    }
+
     /// What the member's metrics say.
     pub(crate) fn progress(&self) -> Option<Progress> {
         self.process.map(|process| Progress {
@@ -63,7 +73,14 @@ impl World {
         self.operator.stranded.backdate(&mut view);
         let class = self.desired.storage.storage_class_name.as_deref();
         view.class_is_missing = class == Some(MISSING_CLASS) && view.has_run();
-        view.desired = Arc::new(effective::resolve(&view, None));
+        // The flag matters only while the status has no sizes, and building it takes time.
+        let running = self
+            .pods
+            .values()
+            .next()
+            .filter(|_| view.last_status.sizes.is_none());
+        let running = running.map(Pod::with_quota_flag);
+        view.desired = Arc::new(effective::resolve(&view, running.as_ref()));
         if view.desired.quota_bytes != self.inputs.quota {
             self.inputs = Inputs::of(PodInputs::of(&view.desired));
         }

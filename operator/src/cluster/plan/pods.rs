@@ -264,6 +264,15 @@ fn casts_doubt_on_spec(view: &View, other: &Slot, outdated_pod: &MemberPod) -> b
         return given == Some(&view.inputs) && other.report().is_none();
     }
 
+    // A learner needs a quorum to join, so it exits like this under any spec.
+    let is_learner = other
+        .volume
+        .as_ref()
+        .is_some_and(|volume| volume.marks.learner);
+    if is_learner && other.exit_status() == Some(EXIT_UNCLASSIFIED) {
+        return false;
+    }
+
     // Without a quorum a restarted member cannot answer, and may need the others to be updated too.
     // Then only a crash speaks against the spec, and only if no member has started with that spec.
     let has_spec = |pod: &MemberPod| pod.inputs == view.inputs;

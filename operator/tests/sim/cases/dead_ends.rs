@@ -4,6 +4,8 @@ use ballast_api::ClusterId;
 use ballast_operator::cluster::desired::names::Ordinal;
 use ballast_operator::cluster::view::Presence;
 use ballast_operator::crd::conditions::DEGRADED;
+use rand::SeedableRng as _;
+use rand::rngs::SmallRng;
 use serde_json::{Value, json};
 
 use super::{created, running, store};
@@ -38,6 +40,24 @@ fn a_member_without_a_node_does_not_keep_a_corrected_spec_from_the_others() {
     world.edit(memory("2Gi"));
     world.run_for(600);
     world.assert(world.census() == (2, 3));
+}
+
+#[test]
+fn a_learner_that_cannot_join_does_not_keep_a_corrected_spec_from_the_only_voter() {
+    // The seed decides which pod fails first, and so gets the new spec first.
+    for seed in 0..20 {
+        let mut spec = memory("1Gi");
+        spec["replicas"] = 1.into();
+        let mut world = running(spec);
+        world.rng = SmallRng::seed_from_u64(seed);
+        world.edit(json!({ "replicas": 3 }));
+        world.run_to("CreatePod");
+
+        world.outgrow_memory();
+        world.inject(0, Fault::DeletePod);
+        world.edit(memory("2Gi"));
+        world.converge();
+    }
 }
 
 #[test]
@@ -90,6 +110,20 @@ fn a_quota_that_the_data_would_fill_is_not_rolled_out() {
     world.edit(json!({ "quota": "2.5Gi" }));
     world.converge_without_outage();
     world.assert(world.times("Compact").is_empty() && world.inputs.quota == 2560 * MIB);
+}
+
+#[test]
+fn a_single_member_keeps_its_quota_until_it_has_reported_its_size() {
+    let mut world = created(json!({ "replicas": 1, "quota": "3Gi" }));
+    world.operator.cut_off = true;
+    world.run_for(600);
+    world.edit(json!({ "quota": "1Gi" }));
+    world.run_for(600);
+    world.assert(world.pods[&Ordinal::FIRST].inputs.quota == 3072 * MIB);
+
+    world.end_outages();
+    world.converge();
+    world.assert(world.inputs.quota == 1024 * MIB);
 }
 
 #[test]
