@@ -47,7 +47,8 @@ use crate::config::memory;
 use crate::config::memory_plan::MemoryPlan;
 use crate::config::{Config, Stop};
 use crate::runtime::fatal::Exit;
-use crate::runtime::{logging, program};
+use crate::runtime::logging::{self, LogFormat};
+use crate::runtime::program;
 use output::{EXIT_USAGE, print, print_error};
 
 /// Runs the command in `args`, which exclude the program's name.
@@ -122,6 +123,7 @@ fn utf8_argument(arg: OsString) -> Result<String, Stop> {
 
 /// Prints the help, the version or the error, and returns the exit status.
 fn report(stop: Stop) -> ExitCode {
+    let log_format = LogFormat::unless_set(io::stderr().is_terminal());
     match stop {
         Stop::Help => print(&command_line::fit(&help::text())),
         Stop::Version => print(&version()),
@@ -131,7 +133,7 @@ fn report(stop: Stop) -> ExitCode {
             ));
             return Exit::Usage.into();
         }
-        Stop::BadConfig(why) if io::stderr().is_terminal() => {
+        Stop::BadConfig(why) if log_format == LogFormat::Plain => {
             print_error(&format!("Error: {}", escape_lines(&why)));
             return Exit::BadConfig.into();
         }

@@ -47,10 +47,9 @@ pub enum LogFormat {
 }
 
 impl LogFormat {
-    /// Whatever starts this program under one of etcd's names expects JSON, also on a terminal.
-    fn unless_set(is_terminal: bool) -> Self {
-        let stands_in_for_etcd = matches!(program::name().to_str(), Some("etcd" | "etcdutl"));
-        if is_terminal && !stands_in_for_etcd {
+    /// Whatever starts this program under the name `etcd` expects JSON, also on a terminal.
+    pub(crate) fn unless_set(is_terminal: bool) -> Self {
+        if is_terminal && program::name() != "etcd" {
             Self::Plain
         } else {
             Self::Json

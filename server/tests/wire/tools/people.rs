@@ -85,7 +85,7 @@ fn only_a_terminal_gets_a_log_without_json() {
     assert!(on_terminal(dir, "--initial-cluster=? --log-format=json").starts_with(json));
     assert!(succeeds(dir, "defrag --data-dir=a").contains(json));
     assert!(on_terminal_as("/usr/bin/etcd", dir, "--initial-cluster=?").starts_with(json));
-    assert!(on_terminal_as("etcdutl", dir, "defrag --data-dir=a").contains(json));
+    assert!(on_terminal_as("etcd", dir, "--election-timeout=1").starts_with('{'));
 }
 
 #[test]
