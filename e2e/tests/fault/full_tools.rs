@@ -11,11 +11,12 @@ use ballast_e2e::servers::store_server::{Program, StoreServer};
 
 /// Each command, and the end of its advice. `small` is the disk.
 #[rustfmt::skip]
-const CASES: [(&str, &str); 7] = [
+const CASES: [(&str, &str); 8] = [
     ("restore --from=plain.db.gz --data-dir=small/new", "put --scratch-dir on another disk"),
     ("restore --from=plain.db --data-dir=small/new", "--data-dir on another disk"),
     ("snapshot restore plain.db --data-dir=small/new", "use a larger disk"),
     ("snapshot prove plain.db --scratch-dir=small", "put --scratch-dir on another disk"),
+    ("defrag --data-dir=small/member", "use a larger disk"),
     ("import plain.db --data-dir=small/new", "use a larger disk"),
     ("archive export ./archive small/new.db", "put --scratch-dir on another disk"),
     ("archive export ./archive small/new.db --scratch-dir=.", "write the snapshot to another disk"),
@@ -23,9 +24,12 @@ const CASES: [(&str, &str); 7] = [
 
 /// The mount ends with its namespace.
 const ON_SMALL_DISK: &str = r#"
-    mkdir -p small && mount -t tmpfs -o size=2m none small || exit
+    mkdir -p small && mount -t tmpfs -o size=4m none small || exit
+    cp -a member small || exit
     "$@" 2>&1
-    echo "status $?, left: [$(find small -type f -size +0)]"
+    echo "status $?"
+    rm -r small/member
+    echo "left: [$(find small -type f -size +0)]"
 "#;
 
 #[tokio::test]
@@ -47,9 +51,15 @@ async fn every_tool_says_once_what_to_do_about_a_full_disk() -> Result<()> {
     Ok(())
 }
 
-/// Writes an archive of 6 MB, and its snapshot in plain and in packed form.
+/// Writes an empty member, an archive of 6 MB, and its snapshot in plain and in packed form.
 async fn write_backups(folder: &Path) -> Result<Archive> {
     let member = StoreServer::start(&Program::under_test()?, &[]).await?;
+    let save = format!("snapshot save empty.db --endpoints={}", member.endpoint());
+    for arguments in [&save, "snapshot restore empty.db --data-dir=member"] {
+        let mut tool = Command::new(Program::under_test()?.path);
+        stdout(tool.args(arguments.split(' ')).current_dir(folder))?;
+    }
+
     let client = member.client()?;
     let pairs = (0..60).map(|number| (key("/", number), random_bytes(100_000)));
     write_all(&client, pairs).await?;

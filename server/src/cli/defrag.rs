@@ -26,8 +26,10 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> Result<String> {
     let dir = args.data_dir.display();
-    let report = defragment(&args.data_dir, args.storage_engine)
-        .map_err(|error| anyhow!("Failed to defragment {dir} ({error})"))?;
+    let report = defragment(&args.data_dir, args.storage_engine).map_err(|error| {
+        let text = format!("Failed to defragment {dir} ({error})");
+        anyhow!(error).context(text)
+    })?;
     Ok(format!(
         "defragmented {dir}: {} bytes before ({}), {} after ({})\n",
         report.before.allocated, report.from, report.after.allocated, report.to

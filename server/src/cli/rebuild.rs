@@ -1,6 +1,6 @@
 //! `ballast rebuild`: reads a stopped member's own flags, and replaces its data with the leader's.
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Context as _, Result, bail};
 
 use super::args::BadArgs;
 use crate::config::{Config, Stop};
@@ -26,7 +26,7 @@ pub(super) fn run(flags: &[String]) -> Result<String> {
         Err(why) => bail!(BadArgs(why.to_string())),
     };
     let dir = config.data_dir.display();
-    let at = rebuild(&config).map_err(|error| anyhow!("cannot rebuild {dir}: {error}"))?;
+    let at = rebuild(&config).with_context(|| format!("cannot rebuild {dir}"))?;
     Ok(format!(
         "rebuilt {dir} at log index {}; start the member, and disarm any CORRUPT alarm\n",
         at.index

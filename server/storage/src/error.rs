@@ -68,6 +68,9 @@ pub fn remedy(op: &str, error: &std::io::Error) -> &'static str {
         ErrorKind::InvalidInput | ErrorKind::Unsupported if op == "sync" => {
             "; this file system cannot sync, so a power cut would lose data: move the directory to a local one, such as ext4 or XFS"
         }
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded if op == "allocate" => {
+            "; the write-ahead log usually takes up to 384 MiB: free some space, or enlarge the volume"
+        }
         _ => "",
     }
 }

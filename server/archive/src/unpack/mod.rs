@@ -250,8 +250,9 @@ impl<'a, W: Write> Search<'a, W> {
             Err(error) if error.to_string() == WINDOW_TOO_LARGE => {
                 let mib = (1_u64 << self.window_log_max) >> 20;
                 let why = format!(
-                    "its zstd window needs more than {mib} MiB of memory: unpack it first with \
-                     `zstd -d --long=31`, where there is enough memory"
+                    "its zstd window is larger than the {mib} MiB that this process allows: where \
+                     there is enough memory, unpack it with `zstd -d --long=31`, after `age -d` if \
+                     it is encrypted"
                 );
                 Err(io::Error::new(ErrorKind::OutOfMemory, why))
             }

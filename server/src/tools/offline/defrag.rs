@@ -27,7 +27,8 @@ const ENGINE_CACHE_BYTES_MAX: u64 = 64 << 20;
 pub(crate) enum DefragError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    #[error(transparent)]
+    /// `transparent` would hide this cause from the advice for a full disk.
+    #[error("{0}")]
     Storage(#[from] StorageError),
     #[error("no database found")]
     NoDatabase,

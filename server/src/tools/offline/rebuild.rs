@@ -52,7 +52,8 @@ pub(crate) enum RebuildError {
     Runtime(std::io::Error),
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    #[error(transparent)]
+    /// `transparent` would hide this cause from the advice for a full disk.
+    #[error("{0}")]
     Storage(#[from] StorageError),
     #[error(transparent)]
     Start(#[from] node::StartError),
