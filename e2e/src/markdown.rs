@@ -1,6 +1,6 @@
 //! Formats the Markdown of the benchmarks' and the nemesis' reports, and reads a page's commands.
 
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write as _};
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
@@ -25,19 +25,15 @@ pub fn update(path: &Path, edit: impl FnOnce(&str) -> String) -> Result<()> {
     replace_file(path, &edited).with_context(|| format!("write {}", path.display()))
 }
 
-/// Writes a copy first, so that a full disk cannot cut the file short.
+/// Writes in place, which keeps the file's owner and its links.
 fn replace_file(path: &Path, text: &str) -> std::io::Result<()> {
-    // Renaming would replace a link or a device.
-    if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
-        return std::fs::write(path, text);
+    // A copy is written and dropped first, so that a full disk does not cut the file short.
+    if path.is_file()
+        && let Some(folder) = path.canonicalize()?.parent()
+    {
+        tempfile::tempfile_in(folder)?.write_all(text.as_bytes())?;
     }
-
-    let new = path.with_extension("partial");
-    let written = std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, path));
-    if written.is_err() {
-        let _ = std::fs::remove_file(new);
-    }
-    written
+    std::fs::write(path, text)
 }
 
 /// Sets the body of the section `## title`, and appends the section if the page lacks it.

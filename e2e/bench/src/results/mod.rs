@@ -93,7 +93,8 @@ impl Measured {
 
 pub(crate) fn run(args: &Args) -> Result<()> {
     // A mistyped path must not be found only after an hour.
-    fs::read_to_string(&args.write).with_context(|| format!("read {}", args.write.display()))?;
+    let opened = fs::File::options().append(true).open(&args.write);
+    opened.with_context(|| format!("open {}", args.write.display()))?;
     tools::ensure(&["etcd"], &Progress::new())?;
     let server = Program::under_test()?;
     let setup = format!(
