@@ -33,7 +33,7 @@ kind: StoreCluster
 metadata:
   name: store
 spec:
-  version: 0.5.0
+  version: 0.6.0
   replicas: 3
   storage:
     size: 2Gi
@@ -50,7 +50,7 @@ kind: StoreCluster
 metadata:
   name: events
 spec:
-  version: 0.5.0
+  version: 0.6.0
   replicas: 3
   storage:
     size: 2Gi
