@@ -20,6 +20,7 @@ use ballast_e2e::servers::store_server::Program;
 use clap::value_parser;
 use sha2::{Digest as _, Sha256};
 
+use self::chart::Bar;
 use self::plan::{Line, SECTIONS};
 use self::round::{Round, Runner};
 use crate::machine;
@@ -81,6 +82,13 @@ impl Measured {
         }
     }
 
+    fn bar(&self) -> Bar {
+        Bar {
+            name: self.line.label,
+            ratio: self.ratio(),
+        }
+    }
+
     fn cells(&self) -> [String; 4] {
         [
             format!("{} ({})", self.line.label, self.line.metric.unit()),
@@ -138,7 +146,7 @@ fn write_page(path: &Path, run: String, rounds: &BTreeMap<&str, Vec<Round>>) -> 
         bodies.push((section.title, format!("{}\n\n{table}", wrap(section.text))));
 
         lines.retain(|measured| measured.line.is_charted);
-        charted.extend(lines);
+        charted.extend(lines.iter().map(Measured::bar));
     }
 
     markdown::update(&path.with_extension("svg"), |_| chart::draw(&charted))?;

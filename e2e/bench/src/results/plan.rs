@@ -79,6 +79,13 @@ pub(super) const SECTIONS: &[Section] = &[
             line(NODES, "writes", P99, "1,000 nodes: a write, p99").charted(),
             line(NODES, "reads", P99, "1,000 nodes: a read, p99"),
             line(NODES, "events", P99, "1,000 nodes: a watch event, p99"),
+        ],
+    },
+    Section {
+        title: "A real API server",
+        text: "These lines are of one member. The LIST is faster only if the API server reads from \
+               the member that also serves its watch. With three endpoints, there is no gain.",
+        lines: &[
             line(API_SERVER, "apiserver-list", P50, "a real API server's consistent LIST, p50"),
             line(DISK, "disk-objects", File, "the database of 500 applications"),
         ],
