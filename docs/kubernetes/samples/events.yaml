@@ -41,6 +41,8 @@ spec:
   quota: 45%
   resources:
     requests: {cpu: 100m, memory: 256Mi}
+    # This limit fits the quota of the largest volume.
+    limits: {memory: 1536Mi}
   tls:
     issuerRef: {name: stores}
 ---
@@ -57,5 +59,6 @@ spec:
   quota: 512Mi
   resources:
     requests: {cpu: 100m, memory: 256Mi}
+    limits: {memory: 1Gi}
   tls:
     issuerRef: {name: stores}

@@ -44,6 +44,7 @@ spec:
   quota: 45%
   resources:
     requests: {cpu: 100m, memory: 1Gi}
+    limits: {memory: 1536Mi}
   tls:
     issuerRef: {name: shared}
   # Kamaji makes the tenants' users, and the operator leaves them alone.

@@ -6,4 +6,4 @@ spec:
   version: 0.6.0
   replicas: 3
   storage: {size: 4Gi}
-  resources: {requests: {cpu: 100m, memory: 256Mi}}
+  resources: {requests: {cpu: 100m, memory: 256Mi}, limits: {memory: 1Gi}}

@@ -13,6 +13,7 @@ spec:
   quota: 45%
   resources:
     requests: {cpu: 100m, memory: 1Gi}
+    limits: {memory: 1536Mi}
   auth: {mode: Enabled}
   clients:
     - name: team-a

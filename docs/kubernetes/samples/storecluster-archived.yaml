@@ -12,6 +12,7 @@ spec:
   quota: 45%
   resources:
     requests: {cpu: 100m, memory: 1Gi}
+    limits: {memory: 1Gi}
   backup:
     storage:
       s3:

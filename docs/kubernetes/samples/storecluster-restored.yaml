@@ -12,6 +12,7 @@ spec:
   quota: 512Mi
   resources:
     requests: {cpu: 100m, memory: 256Mi}
+    limits: {memory: 512Mi}
   bootstrap:
     restore:
       backupRef:

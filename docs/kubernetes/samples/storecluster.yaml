@@ -11,9 +11,11 @@ spec:
   storage:
     size: 1Gi
   quota: 512Mi
-  # Without a request, the members get only the CPU that other pods leave.
+  # Without a request, the members get only the CPU that other pods leave. Without a limit, each
+  # member plans with 80% of its node's memory.
   resources:
     requests: {cpu: 100m, memory: 256Mi}
+    limits: {memory: 512Mi}
   backup:
     schedule: "* * * * *"
     retention:

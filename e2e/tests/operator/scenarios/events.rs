@@ -53,7 +53,7 @@ pub(crate) fn create(store: &Store<'_>) -> Result<()> {
     if cluster.process("cert-manager").is_err() {
         super::cert_manager::start(store)?;
     }
-    store.apply(&STORES.replace("512Mi", "64Mi"))?;
+    store.apply(&STORES.replace("quota: 512Mi", "quota: 64Mi"))?;
     let pki = prepare_api_server(store, "tenant-pki")?;
     store.settle()?;
     events(store).settle()?;

@@ -319,7 +319,8 @@ fn move_thrice(store: &Store<'_>) -> Result<()> {
         .and_then(|block| block.split_once("```"))
         .context("the page has no prod.yaml")?
         .0;
-    let smaller = spec.replace("100m, memory: 1Gi", "50m") + "storage: {size: 1Gi}\n";
+    let smaller =
+        spec.replace("100m, memory: 1Gi", "50m, memory: 128Mi") + "storage: {size: 1Gi}\n";
     fs::write(folder.path().join("prod.yaml"), smaller)?;
     let (start, cutover) = (
         markdown::commands(PAGE, "--spec prod.yaml")?,
