@@ -139,6 +139,16 @@ fn every_link_and_every_named_page_exists() {
 }
 
 #[test]
+fn every_page_and_heading_that_a_release_prints_still_exists() {
+    let files = files();
+    let lines = include_str!("printed_pages.txt").lines();
+    let printed = lines.filter(|line| !line.starts_with('#'));
+
+    let gone = printed.filter(|target| !exists(target, &files));
+    assert_none(gone.map(str::to_owned));
+}
+
+#[test]
 fn the_index_links_every_page() {
     assert_none(pages_missing_from_the_index(&files()));
 }
