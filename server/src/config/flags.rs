@@ -277,7 +277,7 @@ flags! {
     ["Unsafe"]
     /// Remove all other members. Writes that only they hold are lost.
     FORCE_NEW_CLUSTER = flag("force-new-cluster", "false", Bool, Used)
-        .see("../operate/restore.md#after-a-lost-quorum");
+        .see("../disaster-recovery.md#forcing-a-new-cluster");
     /// Do not sync the WAL. A crash of the machine then loses acknowledged writes.
     UNSAFE_NO_FSYNC = flag("unsafe-no-fsync", "false", Bool, Used);
 
