@@ -1,7 +1,7 @@
 //! Tests that every store and container in the samples and the manual requests CPU and memory.
 //!
 //! On a busy node, a pod without requests gets only the CPU that others leave, and is evicted
-//! first.
+//! first. A store also needs a memory limit, or each member plans with most of its node.
 
 use std::fs;
 use std::path::PathBuf;
@@ -34,10 +34,10 @@ fn consumers(manifest: &Value) -> Vec<&Value> {
         .collect()
 }
 
-#[test]
-fn every_store_and_container_requests_cpu_and_memory() {
+/// The manifests of the README, the manual and the samples, each with its file.
+fn all_manifests() -> Vec<(PathBuf, Value)> {
     let mut paths = vec![PathBuf::from("../README.md"), PathBuf::from("../docs")];
-    let mut count = 0;
+    let mut found = Vec::new();
 
     while let Some(path) = paths.pop() {
         if path.is_dir() {
@@ -49,8 +49,18 @@ fn every_store_and_container_requests_cpu_and_memory() {
             continue;
         }
 
-        let manifests = manifests(&String::from_utf8_lossy(&fs::read(&path).unwrap()));
-        for consumer in manifests.iter().flat_map(consumers) {
+        for manifest in manifests(&String::from_utf8_lossy(&fs::read(&path).unwrap())) {
+            found.push((path.clone(), manifest));
+        }
+    }
+    found
+}
+
+#[test]
+fn every_store_and_container_requests_cpu_and_memory() {
+    let mut count = 0;
+    for (path, manifest) in all_manifests() {
+        for consumer in consumers(&manifest) {
             let requests = &consumer["resources"]["requests"];
             let has_both = !requests["cpu"].is_null() && !requests["memory"].is_null();
             assert!(has_both, "{}: {consumer}", path.display());
@@ -58,4 +68,16 @@ fn every_store_and_container_requests_cpu_and_memory() {
         }
     }
     assert!(count >= 17, "found only {count} stores and containers");
+}
+
+#[test]
+fn every_store_has_a_memory_limit() {
+    let mut stores = all_manifests();
+    stores.retain(|(_, manifest)| manifest["kind"] == "StoreCluster");
+    assert!(stores.len() >= 12, "found only {} stores", stores.len());
+
+    for (path, store) in stores {
+        let limit = store.pointer("/spec/resources/limits/memory");
+        assert!(limit.is_some(), "{}: {store}", path.display());
+    }
 }
