@@ -8,25 +8,29 @@
 #   shell                       bash, kubectl and the plugin, for a machine that is not Linux
 
 # Needs Rust, make, a C compiler, pkg-config and OpenSSL's headers. The images get its C library.
-ARG RUST_IMAGE=rust:1.95.0-bookworm
+ARG RUST_IMAGE=docker.io/library/rust:1.95.0-bookworm
 # Only `shell` uses it.
-ARG KUBECTL_IMAGE=rancher/kubectl:v1.36.0
+ARG KUBECTL_IMAGE=docker.io/rancher/kubectl:v1.36.0
 
 FROM $RUST_IMAGE AS build
 # dev, release or dist: see Cargo.toml.
 ARG PROFILE=dist
 WORKDIR /src
 COPY . .
+# Compiles the programs, and lays out each image's file system: the program, its shared libraries,
+# their licence notices, and /tmp.
+#
+# One lock guards both caches. It must be on the last mount: Podman 4.3 releases no other, and then
+# waits forever in the next step that needs it.
+#
 # Cargo compares file times, so without `touch` it could take another clone's build from the cache.
-RUN --mount=type=cache,id=ballast-crates,target=/usr/local/cargo/registry,sharing=locked \
+RUN --mount=type=cache,id=ballast-crates,target=/usr/local/cargo/registry \
     --mount=type=cache,id=ballast-target,target=/target,sharing=locked \
-    find . -type f -exec touch {} + && \
-    CARGO_INCREMENTAL=0 CARGO_TARGET_DIR="/target/$(uname -m)" \
-    make programs PROFILE="$PROFILE" OUT=/programs && \
-    strip --strip-debug /programs/*
-# Each image's file system: the program, its shared libraries, their licence notices, and /tmp.
-RUN --mount=type=cache,id=ballast-crates,target=/usr/local/cargo/registry,sharing=locked \
     set -e; \
+    find . -type f -exec touch {} +; \
+    CARGO_INCREMENTAL=0 CARGO_TARGET_DIR="/target/$(uname -m)" \
+        make programs PROFILE="$PROFILE" OUT=/programs; \
+    strip --strip-debug /programs/*; \
     for name in ballast ballast-operator; do \
         install -D "/programs/$name" "/images/$name/usr/local/bin/$name"; \
         libraries=$(ldd "/programs/$name" | grep -o '/[^ ]*'); \
