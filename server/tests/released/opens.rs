@@ -3,7 +3,7 @@
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::wait::eventually;
 
-use crate::fixture::{Fixture, V0_1, V0_2_EARLY, V0_2_LATE, V0_3, V0_4, all_keys};
+use crate::fixture::{Fixture, V0_1, V0_2_EARLY, V0_2_LATE, V0_3, V0_4, V0_5, all_keys};
 use crate::member::{Member, restore, run};
 use crate::peers::{PATIENT, PeerPorts};
 
@@ -13,7 +13,7 @@ const PEER_PORTS: [u16; 3] = [24_380, 24_480, 24_580];
 
 fn releases_and_engines() -> impl Iterator<Item = (&'static str, &'static str)> {
     let with_engines = |release| ENGINES.map(|engine| (release, engine));
-    [V0_1, V0_2_EARLY, V0_2_LATE, V0_3, V0_4]
+    [V0_1, V0_2_EARLY, V0_2_LATE, V0_3, V0_4, V0_5]
         .into_iter()
         .flat_map(with_engines)
 }
