@@ -10,12 +10,16 @@ mod authority;
 #[path = "../common/binary.rs"]
 mod binary;
 mod fixture;
+mod forced;
 mod guards;
 mod kubeadm;
+mod losses;
 mod member;
 mod mirrors;
 mod newer;
 mod old_etcd;
 mod opens;
+mod origins;
 mod peers;
 mod restore;
+mod transfer;

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use ballast_api::ballastpeerpb::MembersRequest;
 use ballast_api::ballastpeerpb::peer_client::PeerClient;
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::client::Client;
@@ -47,14 +48,22 @@ impl Member {
     }
 
     pub(crate) async fn ready(&mut self) {
-        self.process.wait_for_log(READY).await.unwrap();
+        self.wait_for_log(READY).await;
+    }
+
+    pub(crate) async fn wait_for_log(&mut self, text: &str) {
+        self.process.wait_for_log(text).await.unwrap();
     }
 
     /// Asserts that the process exits with code 1 and has logged all of `words`.
-    pub(crate) async fn assert_fails_with(mut self, words: &[&str]) {
+    pub(crate) async fn assert_fails_with(self, words: &[&str]) {
+        self.assert_exits_with(1, words).await;
+    }
+
+    pub(crate) async fn assert_exits_with(mut self, code: u8, words: &[&str]) {
         let status = self.process.wait_exit(TIMEOUT).await.unwrap();
         let log = self.log();
-        assert_eq!(status.code(), Some(1), "{log}");
+        assert_eq!(status.code(), Some(code.into()), "{log}");
         assert!(
             words.iter().all(|word| log.contains(word)),
             "{words:?} in {log}"
@@ -92,6 +101,12 @@ impl Member {
 
     pub(crate) async fn status(&self) -> pb::StatusResponse {
         self.client().status().await.unwrap()
+    }
+
+    /// The origin that the member names to its peers, if it knows one.
+    pub(crate) async fn origin_digest(&self) -> Option<u64> {
+        let reply = self.peer().members(MembersRequest {}).await.unwrap();
+        Some(reply.into_inner().data?.origin?.digest)
     }
 
     pub(crate) async fn put(&self) -> Result<(), tonic::Status> {

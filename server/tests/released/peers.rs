@@ -27,13 +27,18 @@ impl PeerPorts {
     /// Forwards the ports to the members in their order, and waits until the members are ready.
     /// The forwarding ends when the result is dropped.
     pub(crate) async fn connect(&self, members: &mut [Member]) -> JoinSet<()> {
-        let mut forwarders = JoinSet::new();
-        for (listener, member) in self.0.iter().zip(members.iter()) {
-            forwarders.spawn(forward(listener.try_clone().unwrap(), member.peer_port));
-        }
-
+        let forwarders = self.forward(members);
         for member in members {
             member.ready().await;
+        }
+        forwarders
+    }
+
+    /// Like [`Self::connect`], for members that may never become ready.
+    pub(crate) fn forward(&self, members: &[Member]) -> JoinSet<()> {
+        let mut forwarders = JoinSet::new();
+        for (listener, member) in self.0.iter().zip(members) {
+            forwarders.spawn(forward(listener.try_clone().unwrap(), member.peer_port));
         }
         forwarders
     }
