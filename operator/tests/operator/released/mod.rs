@@ -2,6 +2,8 @@
 //!
 //! The fixtures were dumped from a real cluster and are never edited.
 
+mod auth;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -24,11 +26,13 @@ use crate::support::fake_store::StoreReport;
 use crate::support::world::{BACKUPS, CLAIMS, CLUSTERS, PODS, SERVICES, World};
 use crate::support::{report, settings};
 
-const FIRST: &str = include_str!("../released/0.1.0/objects.yaml");
-const SECOND: &str = include_str!("../released/0.2.0/objects.yaml");
-const THIRD: &str = include_str!("../released/0.2.0-cc67d14/objects.yaml");
-const FOURTH: &str = include_str!("../released/0.3.0/objects.yaml");
-const FIFTH: &str = include_str!("../released/0.4.0/objects.yaml");
+const FIRST: &str = include_str!("../../released/0.1.0/objects.yaml");
+const SECOND: &str = include_str!("../../released/0.2.0/objects.yaml");
+const THIRD: &str = include_str!("../../released/0.2.0-cc67d14/objects.yaml");
+const FOURTH: &str = include_str!("../../released/0.3.0/objects.yaml");
+const FIFTH: &str = include_str!("../../released/0.4.0/objects.yaml");
+const SIXTH: &str = include_str!("../../released/0.5.0/objects.yaml");
+const SIXTH_WITH_AUTH: &str = include_str!("../../released/0.5.0/auth.yaml");
 /// The second until which `THIRD` keeps the claims that its restore replaced.
 const KEPT_UNTIL: &str = "1798540819";
 
@@ -50,11 +54,12 @@ fn released(kind: &str) -> Vec<Value> {
 #[test]
 fn released_objects_round_trip_and_pass_validation() {
     let of_all = |kind| {
-        [FIRST, SECOND, THIRD]
+        [FIRST, SECOND, THIRD, SIXTH]
             .map(|dump| dumped(dump, kind))
             .concat()
     };
-    let stores = [FIRST, SECOND, THIRD, FOURTH, FIFTH].map(|dump| dumped(dump, "StoreCluster"));
+    let stores = [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SIXTH_WITH_AUTH]
+        .map(|dump| dumped(dump, "StoreCluster"));
     for object in stores.concat() {
         let mut cluster: StoreCluster = serde_json::from_value(object.clone()).unwrap();
         assert_eq!(json!(cluster), object);
@@ -248,22 +253,40 @@ async fn a_moved_store_of_the_fourth_release_is_neither_restarted_nor_cut_over_a
 async fn a_store_of_the_fifth_release_keeps_its_members_and_its_archiver() {
     let world = World::new();
     world.store.state().archiver = Some(crate::archive::current());
+
+    assert_all_kept(&world, FIFTH).await;
+    assert_eq!(world.cluster()["status"]["columns"]["release"], "0.4.0");
+    assert_eq!(world.status_and_reason("Archiving"), "True ArchiveCurrent");
+}
+
+#[tokio::test]
+async fn a_store_of_the_sixth_release_keeps_its_members_its_archiver_and_its_backup() {
+    let world = World::new();
+    world.store.state().archiver = Some(crate::archive::current());
+
+    assert_adopted(&world, SIXTH).await;
+    assert_kept(&world, &dumped(SIXTH, "Service"));
+    assert_kept(&world, &dumped(SIXTH, "PodDisruptionBudget"));
+    assert_eq!(world.cluster()["status"]["columns"]["release"], "0.5.0");
+    assert_eq!(world.status_and_reason("Archiving"), "True ArchiveCurrent");
+}
+
+/// Reconciles the only store of a dump without backups, and checks that its objects stay.
+async fn assert_all_kept(world: &World, dump: &str) {
     let kinds = [
         "Pod",
         "PersistentVolumeClaim",
         "Service",
         "PodDisruptionBudget",
     ];
-    let kept = kinds.map(|kind| dumped(FIFTH, kind)).concat();
-    let store = &dumped(FIFTH, "StoreCluster")[0];
+    let kept = kinds.map(|kind| dumped(dump, kind)).concat();
+    let store = &dumped(dump, "StoreCluster")[0];
     for object in kept.iter().chain([store]) {
         world.kube.put(&collection(object), object.clone());
     }
 
-    assert_store_adopted(&world, store).await;
-    assert_kept(&world, &kept);
-    assert_eq!(world.cluster()["status"]["columns"]["release"], "0.4.0");
-    assert_eq!(world.status_and_reason("Archiving"), "True ArchiveCurrent");
+    assert_store_adopted(world, store).await;
+    assert_kept(world, &kept);
 }
 
 /// Reconciles the objects of a dump, and checks that no pod, claim or backup is replaced.
