@@ -17,8 +17,10 @@ pub const SECOND: &str = "7e08721";
 pub const THIRD: &str = "cc67d14";
 /// Release 0.3.0.
 pub const FOURTH: &str = "6dd4223a";
-/// Release 0.4.0, the previous one.
+/// Release 0.4.0, the last whose members name no origin.
 pub const FIFTH: &str = "fb144e13";
+/// Release 0.5.0, the previous one.
+pub const SIXTH: &str = "bb5417d3";
 
 /// The dev build of a release.
 pub fn server(commit: &str) -> Result<Program> {

@@ -13,7 +13,7 @@ use ballast_api::etcdserverpb::ResponseHeader;
 use ballast_e2e::host::command;
 use ballast_e2e::load::leases;
 use ballast_e2e::servers::archiver::{Archive, output};
-use ballast_e2e::servers::released::{self, FIFTH, FIRST, FOURTH, SECOND, THIRD};
+use ballast_e2e::servers::released::{self, FIFTH, FIRST, FOURTH, SECOND, SIXTH, THIRD};
 use ballast_e2e::servers::store_server::{MemberConfig, Program, StoreServer};
 use ballast_e2e::wait::{TIMEOUT, wait_for};
 use ballast_testkit::client::peer_request;
@@ -268,8 +268,9 @@ impl Mixed {
 async fn every_release_leads_follows_and_catches_up_from_every_other() -> Result<()> {
     let (first, second) = (released::server(FIRST)?, released::server(SECOND)?);
     let (third, fourth) = (released::server(THIRD)?, released::server(FOURTH)?);
-    let (fifth, tree) = (released::server(FIFTH)?, Program::under_test()?);
-    let programs = [&first, &second, &third, &fourth, &fifth, &tree];
+    let (fifth, sixth) = (released::server(FIFTH)?, released::server(SIXTH)?);
+    let tree = Program::under_test()?;
+    let programs = [&first, &second, &third, &fourth, &fifth, &sixth, &tree];
     let mut cluster = Mixed::start(&programs, &STEADY_LEADER).await?;
     let size = cluster.members.len();
     let pairs = |distance| (0..size).map(move |leader| (leader, (leader + distance) % size));
@@ -293,14 +294,24 @@ async fn every_release_leads_follows_and_catches_up_from_every_other() -> Result
     cluster.wait_until_equal().await
 }
 
-/// Each member is killed, and leads as soon as it runs the other program.
 #[tokio::test]
 async fn the_previous_release_is_upgraded_and_rolled_back_with_its_users() -> Result<()> {
-    let (fifth, tree) = (released::server(FIFTH)?, Program::under_test()?);
-    let mut cluster = Mixed::start(&[&fifth, &fifth, &fifth], &SHORT_LOG).await?;
+    upgrade_and_roll_back(SIXTH).await
+}
+
+/// Release 0.4.0 knows neither origins nor losses.
+#[tokio::test]
+async fn the_fifth_release_is_upgraded_and_rolled_back_with_its_users() -> Result<()> {
+    upgrade_and_roll_back(FIFTH).await
+}
+
+/// Each member is killed, and leads as soon as it runs the other program.
+async fn upgrade_and_roll_back(commit: &str) -> Result<()> {
+    let (earlier, tree) = (released::server(commit)?, Program::under_test()?);
+    let mut cluster = Mixed::start(&[&earlier, &earlier, &earlier], &SHORT_LOG).await?;
     cluster.write(0).await?;
     cluster.enable_auth().await?;
-    for program in [&tree, &fifth] {
+    for program in [&tree, &earlier] {
         for index in 0..3 {
             cluster.restart_as(index, program)?;
             cluster.make_leader(index).await?;
@@ -312,12 +323,21 @@ async fn the_previous_release_is_upgraded_and_rolled_back_with_its_users() -> Re
     Ok(())
 }
 
-/// A rolling upgrade and its rollback, in which each member leads when it is stopped.
 #[tokio::test]
 async fn leaders_that_stop_hand_over_to_and_from_the_previous_release() -> Result<()> {
-    let (fifth, tree) = (released::server(FIFTH)?, Program::under_test()?);
-    let mut cluster = Mixed::start(&[&fifth, &fifth, &fifth], &[]).await?;
-    for program in [&tree, &fifth] {
+    hand_over_both_ways(SIXTH).await
+}
+
+#[tokio::test]
+async fn leaders_that_stop_hand_over_to_and_from_the_fifth_release() -> Result<()> {
+    hand_over_both_ways(FIFTH).await
+}
+
+/// A rolling upgrade and its rollback, in which each member leads when it is stopped.
+async fn hand_over_both_ways(commit: &str) -> Result<()> {
+    let (earlier, tree) = (released::server(commit)?, Program::under_test()?);
+    let mut cluster = Mixed::start(&[&earlier, &earlier, &earlier], &[]).await?;
+    for program in [&tree, &earlier] {
         for index in 0..3 {
             cluster.make_leader(index).await?;
             cluster.write(index).await?;
@@ -337,11 +357,21 @@ async fn leaders_that_stop_hand_over_to_and_from_the_previous_release() -> Resul
     Ok(())
 }
 
-/// With three members, the release that is alone needs a vote of the other to lead.
 #[tokio::test]
 async fn snapshots_and_leadership_pass_to_and_from_the_previous_release() -> Result<()> {
-    let (fifth, tree) = (released::server(FIFTH)?, Program::under_test()?);
-    for (alone, majority) in [(&tree, &fifth), (&fifth, &tree)] {
+    pass_snapshots_both_ways(SIXTH).await
+}
+
+/// Release 0.4.0 has an older format of snapshots, which carries no origin.
+#[tokio::test]
+async fn snapshots_and_leadership_pass_to_and_from_the_fifth_release() -> Result<()> {
+    pass_snapshots_both_ways(FIFTH).await
+}
+
+/// With three members, the release that is alone needs a vote of the other to lead.
+async fn pass_snapshots_both_ways(commit: &str) -> Result<()> {
+    let (earlier, tree) = (released::server(commit)?, Program::under_test()?);
+    for (alone, majority) in [(&tree, &earlier), (&earlier, &tree)] {
         let mut cluster = Mixed::start(&[alone, majority, majority], &SHORT_LOG).await?;
         for (from, to) in [(0, 1), (1, 0)] {
             cluster.catch_up_by_snapshot(from, to).await?;
@@ -357,12 +387,15 @@ async fn snapshots_and_leadership_pass_to_and_from_the_previous_release() -> Res
 }
 
 #[tokio::test]
-async fn the_archivers_of_four_releases_continue_each_others_timeline() -> Result<()> {
+async fn the_archivers_of_five_releases_continue_each_others_timeline() -> Result<()> {
     let (third, fourth) = (released::server(THIRD)?, released::server(FOURTH)?);
-    let (fifth, tree) = (released::server(FIFTH)?, Program::under_test()?);
+    let (fifth, sixth) = (released::server(FIFTH)?, released::server(SIXTH)?);
+    let tree = Program::under_test()?;
     let (mut cluster, folder) = (Mixed::start(&[&third], &[]).await?, tempfile::tempdir()?);
     let mut archive = Archive::in_directory(folder.path())?;
-    for program in [&third, &fourth, &fifth, &tree, &fifth, &tree] {
+    for program in [
+        &third, &fourth, &fifth, &tree, &fifth, &sixth, &tree, &sixth,
+    ] {
         cluster.restart_as(0, program)?;
         cluster
             .call(0, "KV/Put", json!({"key": "unwatched"}))
@@ -493,7 +526,7 @@ async fn a_cluster_that_the_first_release_restored_with_users_can_be_upgraded() 
         cluster.wait_for_log(index, OLD_MEMBER, 2 - index).await?;
     }
 
-    for program in [&fifth, &tree] {
+    for program in [&fifth, &released::server(SIXTH)?, &tree] {
         for index in 0..3 {
             cluster.restart_as(index, program)?;
             cluster.log_in(index).await?;
@@ -510,7 +543,7 @@ async fn a_cluster_that_the_first_release_restored_with_users_can_be_upgraded() 
 #[tokio::test(flavor = "multi_thread")]
 async fn thousands_of_leases_are_kept_through_a_leader_of_an_earlier_release() -> Result<()> {
     let tree = Program::under_test()?;
-    for commit in [FOURTH, FIFTH] {
+    for commit in [FOURTH, FIFTH, SIXTH] {
         let cluster = Mixed::start(&[&released::server(commit)?, &tree, &tree], &[]).await?;
         cluster.make_leader(0).await?;
 

@@ -1,11 +1,11 @@
-//! Restored members beside those of earlier releases, which name no origin.
+//! Restored members beside those of earlier releases, which name no origin before 0.5.0.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Result, ensure};
 use ballast_e2e::host::command;
-use ballast_e2e::servers::released::{self, FIFTH, FOURTH};
+use ballast_e2e::servers::released::{self, FIFTH, FOURTH, SIXTH};
 use ballast_e2e::servers::store_server::Program;
 use serde_json::json;
 
@@ -59,10 +59,17 @@ impl Mixed {
 #[tokio::test]
 async fn a_late_founder_of_another_release_joins_only_with_the_same_backup() -> Result<()> {
     let (fourth, fifth) = (released::server(FOURTH)?, released::server(FIFTH)?);
+    let sixth = released::server(SIXTH)?;
     let (tree, folder) = (Program::under_test()?, tempfile::tempdir()?);
     let [right, wrong] = backups(folder.path()).await?;
 
-    for (majority, late) in [(&fifth, &tree), (&fourth, &tree), (&tree, &fifth)] {
+    for (majority, late) in [
+        (&fifth, &tree),
+        (&fourth, &tree),
+        (&tree, &fifth),
+        (&sixth, &tree),
+        (&tree, &sixth),
+    ] {
         let mut cluster = Mixed::prepare(&[majority, majority, late], &[])?;
         cluster.restore(0, majority, &right)?;
         cluster.restore(1, majority, &right)?;
