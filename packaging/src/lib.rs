@@ -2,7 +2,7 @@
 //!
 //! `make images` writes them as archives, and the harness imports the same images into its nodes,
 //! without their licence notices. The Containerfile makes equal images, which the suite
-//! `install_containerfile` checks.
+//! `install_kind` checks.
 //! Not here: the Debian package (`packaging/deb`), and pushing to a registry (`packaging/push`).
 
 mod blob;

@@ -181,6 +181,11 @@ impl Node {
         self.run(&all)
     }
 
+    /// The path at which the host reaches the node's containerd. It is below `/proc`.
+    pub fn containerd_socket(&self) -> Result<PathBuf> {
+        Ok(format!("/proc/{}/root{CONTAINERD_SOCKET}", self.inner_pid()?).into())
+    }
+
     /// Runs a program in the node's namespaces and returns what it prints.
     pub fn run(&self, command: &[&str]) -> Result<String> {
         let pid = self.inner_pid()?;

@@ -171,6 +171,7 @@ pub(super) const SUITES: &[Suite] = {
     },
     suite(Ci, "kube_compaction", Kube, 600, Tests("kube/compaction")),
     suite(Ci, "tutorial", Install, 1_200, Tests("install/tutorial")),
+    suite(Ci, "install_kind", Install, 1_500, Tests("install/kind")),
     suite(Ci, "chart", Install, 400, Tests("install/chart")),
     Suite {
         environment: &[("BALLAST_KUBERNETES", "1.29")],
@@ -271,7 +272,7 @@ pub(super) const SUITES: &[Suite] = {
     },
     suite(Long, "prometheus_operator", Install, 2_400, Tests("install/prometheus_operator")),
     suite(Long, "install_cargo", Install, 1_800, Tests("install/cargo")),
-    suite(Long, "install_containerfile", Install, 3_000, Tests("install/containerfile")),
+    long("install_containerfile", Install, 4_500, "install/kind"),
     suite(Long, "install_arm64", Install, 3_600, Tests("install/arm64")),
     suite(Long, "install_guided", Install, 7_200,
         Make("packages-deb PROFILE=guided BALLAST_BIN= OUT=$(CARGO_TARGET_DIR)/guided")),

@@ -4,8 +4,8 @@
 mod arm64;
 mod cargo;
 mod chart;
-mod containerfile;
 mod glibc;
+mod kind;
 mod needs;
 mod newcomer;
 mod packages;

@@ -2,7 +2,7 @@
 //!
 //! The nodes pull every image of the page from a registry. Only the compiler is left out: `make` is
 //! given the programs under test.
-//! Not here: the section for Docker and Podman (`containerfile.rs`).
+//! Not here: the page's way on kind (`kind`).
 
 mod page;
 mod push;
@@ -23,7 +23,7 @@ use ballast_e2e::wait::wait_for_blocking;
 use ballast_packaging::image::Image;
 use ballast_testkit::process::ServerProcess;
 
-use self::page::Step;
+pub(crate) use self::page::Step;
 use crate::support::packaging_binary;
 
 /// Longer than every wait of the page, whose own errors say more.
@@ -31,27 +31,22 @@ const STEP_TIMEOUT: Duration = Duration::from_mins(11);
 /// The line that the shell prints after each step.
 const STEP_END: &str = "--- end of the step ---\n";
 
-/// The page's other way to build and install.
-pub(crate) const WITH_DOCKER: &str = "With Docker or Podman";
+/// The sections that only a reader on kind follows.
+pub(crate) const ON_KIND: [&str; 2] = ["With Docker or Podman", "On kind"];
+/// The sections that only a reader on another cluster follows.
+pub(crate) const ELSEWHERE: [&str; 2] = ["With Rust and a registry", "On another cluster"];
 
-pub(crate) fn steps() -> Result<Vec<Step>> {
-    page::steps(&fs::read_to_string(
-        paths::repository().join("docs/tutorial.md"),
-    )?)
+fn api_server_image() -> String {
+    format!("{}/kube-apiserver:1", registry::ADDRESS)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_tutorial_works_as_written() -> Result<()> {
-    let progress = Progress::new();
-    let mut steps = steps()?;
-    steps.retain(|step| step.section != WITH_DOCKER);
-    let repository = format!("{}/team/stores", registry::ADDRESS);
-    let api_server = format!("{}/kube-apiserver:1", registry::ADDRESS);
-    page::set_variables(
-        &mut steps,
-        &[("REGISTRY", &repository), ("PLAIN_HTTP", "true")],
-    )?;
-    page::set_variables(&mut steps, &[("APISERVER_IMAGE", &api_server)])?;
+/// The page's steps outside these sections, with the settings for [`start_services`].
+pub(crate) fn steps_without(sections: &[&str]) -> Result<Vec<Step>> {
+    let page = fs::read_to_string(paths::repository().join("docs/tutorial.md"))?;
+    let mut steps = page::steps(&page)?;
+    steps.retain(|step| !sections.contains(&step.section.as_str()));
+
+    page::set_variables(&mut steps, &[("APISERVER_IMAGE", &api_server_image())])?;
     page::set_variables(
         &mut steps,
         &[
@@ -62,18 +57,38 @@ async fn the_tutorial_works_as_written() -> Result<()> {
             ("AWS_SECRET_ACCESS_KEY", s3::SECRET_KEY),
         ],
     )?;
+    Ok(steps)
+}
+
+/// Starts what a reader would reach over the internet.
+pub(crate) fn start_services(cluster: &Cluster, progress: &Progress) -> Result<()> {
+    progress.stage("A bucket, and a registry with kube-apiserver's image");
+    tools::ensure(&["s3"], progress)?;
+    s3::start(cluster)?;
+    registry::start(cluster)?;
+
+    let name = api_server_image();
+    let image = Image::of_program(&name, &tools::path("kube-apiserver")?, &[])?;
+    registry::push(cluster, &images::cached(&image)?, &name)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_tutorial_works_as_written() -> Result<()> {
+    let progress = Progress::new();
+    let mut steps = steps_without(&ON_KIND)?;
+    let repository = format!("{}/team/stores", registry::ADDRESS);
+    page::set_variables(
+        &mut steps,
+        &[("REGISTRY", &repository), ("PLAIN_HTTP", "true")],
+    )?;
 
     let guard = Guard("tutorial".to_owned());
     let cluster = Cluster::up(Options::full(&guard.0)?, &progress).await?;
-    progress.stage("A bucket, and a registry with kube-apiserver's image");
-    tools::ensure(&["helm", "s3"], &progress)?;
-    s3::start(&cluster)?;
-    registry::start(&cluster)?;
-    let image = Image::of_program(&api_server, &tools::path("kube-apiserver")?, &[])?;
-    registry::push(&cluster, &images::cached(&image)?, &api_server)?;
+    tools::ensure(&["helm"], &progress)?;
+    start_services(&cluster, &progress)?;
 
     let before = objects(&cluster)?;
-    run(&cluster, &steps, &progress).with_context(|| describe(&cluster))?;
+    run(reader(&cluster)?, &steps, &progress).with_context(|| describe(&cluster))?;
     progress.stage("Nothing is left");
     wait_for_blocking("all is removed", Duration::from_mins(3), || {
         let after = objects(&cluster)?;
@@ -84,14 +99,14 @@ async fn the_tutorial_works_as_written() -> Result<()> {
     push::the_registry_holds_all_that_is_promised(&cluster, &repository)
 }
 
-/// Runs all steps in one shell, and checks the output of each.
-fn run(cluster: &Cluster, steps: &[Step], progress: &Progress) -> Result<()> {
+/// Gives all steps to one `bash -c`, and checks the output of each.
+pub(crate) fn run(mut bash: Command, steps: &[Step], progress: &Progress) -> Result<()> {
     // Unlike `set -e`, the trap does not change how the page's functions behave.
     let mut script = "set -o pipefail; trap exit ERR\n".to_owned();
     for step in steps {
         script.push_str(&format!("{}printf %s '{STEP_END}'\n", step.commands));
     }
-    let mut shell = ServerProcess::spawn(reader(cluster)?.arg(script))?;
+    let mut shell = ServerProcess::spawn(bash.arg(script))?;
     for (index, step) in steps.iter().enumerate() {
         progress.stage(step.commands.lines().next().unwrap_or_default());
         let outputs = |shell: &ServerProcess| -> Vec<String> {
@@ -166,7 +181,7 @@ fn objects(cluster: &Cluster) -> Result<String> {
 }
 
 /// The pods and the latest events, for the report of a failure.
-fn describe(cluster: &Cluster) -> String {
+pub(crate) fn describe(cluster: &Cluster) -> String {
     let get = |arguments: &[&str]| {
         addons::kubectl(&cluster.kubeconfig(0), arguments, "")
             .unwrap_or_else(|error| error.to_string())
