@@ -7,15 +7,14 @@ use crate::fixture::{Fixture, V0_1, V0_2_EARLY, V0_2_LATE, V0_3, V0_4, V0_5, all
 use crate::member::{Member, restore, run};
 use crate::peers::{PATIENT, PeerPorts};
 
+const RELEASES: [&str; 6] = [V0_1, V0_2_EARLY, V0_2_LATE, V0_3, V0_4, V0_5];
 const ENGINES: [&str; 2] = ["redb", "sled"];
 /// The members of `three` have these peer ports in their data.
 const PEER_PORTS: [u16; 3] = [24_380, 24_480, 24_580];
 
 fn releases_and_engines() -> impl Iterator<Item = (&'static str, &'static str)> {
     let with_engines = |release| ENGINES.map(|engine| (release, engine));
-    [V0_1, V0_2_EARLY, V0_2_LATE, V0_3, V0_4, V0_5]
-        .into_iter()
-        .flat_map(with_engines)
+    RELEASES.into_iter().flat_map(with_engines)
 }
 
 /// Checks the contents as unpacked, after a defragmentation into `engine`, and after a crash.
@@ -36,6 +35,17 @@ async fn assert_opens(fixture: &Fixture, engine: &str) {
     let member = Member::start(&dir, &flags).await;
     fixture.assert_served_by(&member).await;
     member.put().await.unwrap();
+}
+
+/// The short form of the costly tests below, for `make test`.
+#[tokio::test]
+async fn the_database_and_the_log_of_every_release_are_served() {
+    for release in RELEASES {
+        let fixture = Fixture::unpack(release, "killed");
+        let member = Member::start(&fixture.path("m0"), &[]).await;
+        fixture.assert_served_by(&member).await;
+        member.put().await.unwrap();
+    }
 }
 
 #[tokio::test]
