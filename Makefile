@@ -128,7 +128,7 @@ CHECKED = $(if $(filter-out dev quick,$(CHECK_PROFILE)),--profile $(CHECK_PROFIL
 
 ##@ Check and generate
 .PHONY: check lint test-cargo test-one fix crds kube-fields kube-values commands
-check: lint ## the lints, the tests of `make test`, and the harness's own tests
+check: lint ## the lints, and all of the products' and the harness's own tests
 	@$(MAKE) --no-print-directory test-cargo
 
 # The suites have `test = false`, so --all-targets leaves them out.
@@ -167,11 +167,18 @@ commands: ## regenerate the reference pages of the commands and the flags from t
 
 ##@ Test
 .PHONY: test test-all test-harness lint-scripts flakes test-busy test-full test-wire test-peers test-kube test-install
-test: needs-test ## the products' own tests: real servers, both simulations, the released data
-	./.ci/cargo-test
+test: needs-test ## the products' own tests but the costly ones: real servers, both simulations, the released data
+	./.ci/cargo-test --without .ci/costly-tests
+
+.PHONY: test-costly test-costs
+test-costly: needs-test ## the tests that `make test` leaves to `make test-all`, from the same build
+	./.ci/cargo-test --only .ci/costly-tests
+
+test-costs: needs-test ## the CPU time of each of the products' own tests
+	@./.ci/test-costs
 
 # The harness builds the rest, and prints how long each phase took.
-test-all: needs-node needs-clone ## what CI runs after `make test`: the lints and the suites; needs root and Go
+test-all: needs-node needs-clone ## what CI runs after `make test`: the costly tests, the lints and the suites; needs root and Go
 	started=$$(date +%s); $(BUILD_DEV) --bin ballast-e2e --bin ballast-packaging; \
 		$(E2E) test --started $$started --tier ci
 
@@ -181,7 +188,8 @@ test-harness: needs-test
 
 lint-scripts:
 	@./.ci/packages shellcheck
-	git grep -lE '^#!/.*sh$$' -- .ci packaging e2e/bench e2e/src | xargs shellcheck
+	git grep -lE '^#!/.*sh$$' -- .ci packaging e2e/bench e2e/src e2e/tests/install/kind | \
+		xargs shellcheck
 
 TEST_RELEASE = BALLAST_BIN=$(or $(BALLAST_BIN),$(CARGO_TARGET_DIR)/release/ballast) $(E2E) test
 

@@ -100,8 +100,8 @@ const WITHOUT_CLUSTER: [&str; 8] = [
 impl Suite {
     pub(super) fn load(&self) -> Load {
         // The long suites have tight bounds. The scenarios fill two cores with stores of their own,
-        // whose members lose their leaders beside a compiler.
-        if self.tier == Tier::Long || self.name == "operator_scenarios" {
+        // whose members lose their leaders beside a compiler. The costly tests take all cores too.
+        if self.tier == Tier::Long || matches!(self.name, "operator_scenarios" | "costly_tests") {
             Load::WholeMachine
         } else if self.starts_cluster() {
             Load::Cluster
@@ -162,6 +162,7 @@ pub(super) const SUITES: &[Suite] = {
     use Tier::{Ci, Long};
     &[
     suite(Ci, "lints", Sources, 3_000, Make("lint lint-scripts")),
+    suite(Ci, "costly_tests", Sources, 3_000, Make("test-costly")),
     suite(Ci, "harness", Sources, 900, Make("test-harness")),
     suite(Ci, "operator_histories", Sources, 600, Make("histories BALLAST_HISTORIES=1000")),
     suite(Ci, "slow_simulation", Sources, 1_200, Make("sim-slow BALLAST_SIM_SEEDS=6")),
@@ -229,7 +230,7 @@ pub(super) const SUITES: &[Suite] = {
     suite(Ci, "wire_metrics", Wire, 120, Tests("wire/metrics")),
     suite(Ci, "storage_stall", Sources, 600, Make("test-one T=stall::a_compaction")),
 
-    suite(Long, "own_tests", Sources, 3_000, Make("test")),
+    suite(Long, "own_tests", Sources, 3_000, Make("--keep-going test test-costly")),
     suite(Long, "operator_histories_long", Sources, 1_200, Make("histories")),
     suite(Long, "slow_simulation_long", Sources, 1_200, Make("sim-slow")),
     suite(Long, "kube_fields", Kube, 600, Tests("kube/fields")),
@@ -241,7 +242,7 @@ pub(super) const SUITES: &[Suite] = {
     suite(Long, "stalls", Wire, 3_600, Make("stalls")),
     suite(Long, "cluster_one_cpu", Wire, 3_600, Make("test-one-cpu")),
     suite(Long, "cluster_growth", Wire, 300, Tests("wire/cluster_growth")),
-    suite(Long, "mixed_releases", Wire, 3_600, Tests("wire/mixed_releases")),
+    suite(Long, "mixed_releases", Wire, 4_500, Tests("wire/mixed_releases")),
     suite(Long, "nemesis_lease_reads", Wire, 900,
         Subcommand("nemesis --minutes 5 --flag=--leader-lease-reads")),
     suite(Long, "nemesis", Wire, 4_500, Subcommand("nemesis --minutes 60")),

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Output};
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::host::{command, paths, shell};
@@ -154,28 +154,59 @@ const PASSING_AND_SKIPPING: &str = r#"
         std::fs::write(std::env::var("BALLAST_SKIPPED").unwrap(), "skips\tno IPv6\n").unwrap();
     }"#;
 
-#[test]
-fn a_run_ends_with_the_tests_that_were_skipped_and_fails_with_those_that_failed() -> Result<()> {
-    let package = tempfile::tempdir()?;
+/// Writes these files into a package, and runs `.ci/cargo-test` with `options` on it.
+fn cargo_test(package: &Path, options: &[&str], files: &[(&str, &str)]) -> Result<Output> {
     let identity = "name = \"sample\"\nversion = \"0.0.0\"\n";
     let manifest = format!("[package]\n{identity}edition = \"2024\"\n");
     let lock = format!("version = 4\n\n[[package]]\n{identity}");
+    write_files(package, &[("Cargo.toml", &manifest), ("Cargo.lock", &lock)])?;
+    write_files(package, files)?;
+
+    let output = Command::new(paths::repository().join(".ci/cargo-test"))
+        .args(options)
+        .arg("--manifest-path")
+        .arg(package.join("Cargo.toml"))
+        .env("CARGO_TARGET_DIR", package.join("target"))
+        .env("TEST_RUNNER", "cargo")
+        .output()?;
+    Ok(output)
+}
+
+#[test]
+fn a_list_splits_the_tests_by_their_full_names_and_may_name_no_other() -> Result<()> {
+    let package = tempfile::tempdir()?;
+    let list = package.path().join("list").display().to_string();
+    let tests = "#[test] fn costly() { panic!() } #[test] fn costly_no_more() {}";
+    let files = [
+        ("src/lib.rs", tests),
+        ("tests/other.rs", "#[test] fn cheap() {}"),
+        ("list", "# A comment.\n\ncostly\r\n"),
+    ];
+
+    for (option, summary) in [
+        ("--without", "\n2 passed, 0 failed, 0 skipped\n"),
+        ("--only", "\n0 passed, 1 failed, 0 skipped\n"),
+    ] {
+        let output = cargo_test(package.path(), &[option, &list], &files)?;
+        ensure!(output.stdout.ends_with(summary.as_bytes()), "{output:?}");
+    }
+
+    let outdated = [("list", "costly\nrenamed\n")];
+    let output = cargo_test(package.path(), &["--without", &list], &outdated)?;
+    let names_it = output.stderr.ends_with(b"list:\n  renamed\n");
+    ensure!(!output.status.success() && names_it, "{output:?}");
+    Ok(())
+}
+
+#[test]
+fn a_run_ends_with_the_tests_that_were_skipped_and_fails_with_those_that_failed() -> Result<()> {
+    let package = tempfile::tempdir()?;
     let run_with = |files: &[(&str, &str)]| {
-        write_files(package.path(), files)?;
-        let output = Command::new(paths::repository().join(".ci/cargo-test"))
-            .arg("--manifest-path")
-            .arg(package.path().join("Cargo.toml"))
-            .env("CARGO_TARGET_DIR", package.path().join("target"))
-            .env("TEST_RUNNER", "cargo")
-            .output()?;
+        let output = cargo_test(package.path(), &[], files)?;
         anyhow::Ok((output.status, String::from_utf8(output.stdout)?))
     };
 
-    let (status, said) = run_with(&[
-        ("Cargo.toml", &manifest),
-        ("Cargo.lock", &lock),
-        ("src/lib.rs", PASSING_AND_SKIPPING),
-    ])?;
+    let (status, said) = run_with(&[("src/lib.rs", PASSING_AND_SKIPPING)])?;
     let summary = "  skips: no IPv6\n1 passed, 0 failed, 1 skipped\n";
     ensure!(status.success() && said.ends_with(summary), "{said}");
 
