@@ -101,6 +101,11 @@ fn an_unfit_machine_gets_advice_and_is_not_changed(laptop: &Laptop<'_>) -> Resul
 
     let said = laptop.refusal(&format!("{COMMAND} shell"))?;
     assert_says(&said, &["is not running"]);
+
+    // No file may remain that ties the reader to an engine which kind has refused.
+    let said = laptop.refusal(&format!("touch ~/stand-in/refuse; {COMMAND}"))?;
+    assert_says(&said, &["Step 2 has failed", "with delegation"]);
+    laptop.run("rm ~/stand-in/refuse")?;
     assert!(!laptop.home.join(STATE).exists());
     Ok(())
 }
@@ -154,6 +159,8 @@ fn a_second_run_keeps_the_store_and_a_mac_gets_a_shell(laptop: &Laptop<'_>) -> R
     let list = format!("{KUBECTL} get storeclusters,pvc -o jsonpath={{.items[*].metadata.uid}}");
     let before = laptop.run(&list)?;
 
+    // This mark remains if the reader has finished an interrupted creation in another way.
+    fs::write(laptop.home.join(STATE).join("creating"), "")?;
     let said = laptop.run(&format!("let_print uname Darwin; {COMMAND} 2>&1"))?;
     assert!(!said.contains("Deleting cluster"), "{said}");
     assert_eq!(laptop.run(&list)?, before);
