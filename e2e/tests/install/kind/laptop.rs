@@ -20,6 +20,9 @@ use serde_json::json;
 /// What the Containerfile and the tutorial need of the packages in Rust's own image.
 const PACKAGES: &str = "gcc,libc6-dev,libssl-dev,make,openssl,pkg-config";
 
+/// The folder of the clone, in the reader's home. Its space tests the quoting of paths.
+const CLONE: &str = "my clone";
+
 /// Runs its argument in new namespaces. The host's `/proc` stays open, as [`HOSTS_PROC`].
 const ISOLATE: &str = r#"exec unshare --pid --mount-proc --kill-child bash -c "$0" "$@" 9</proc"#;
 const HOSTS_PROC: &str = "/dev/fd/9";
@@ -60,6 +63,7 @@ impl<'a> Laptop<'a> {
             home,
             temporary,
         };
+        laptop.copy_clone()?;
         laptop.install_programs()?;
         laptop.prepare_stand_ins(compiler)?;
         laptop.configure_podman()?;
@@ -68,6 +72,18 @@ impl<'a> Laptop<'a> {
         let mut import = laptop.script(r#"make_base_images "$1" ~/bin/kubectl"#);
         stdout(import.arg("bash").arg(debian))?;
         Ok(laptop)
+    }
+
+    /// The reader gets a copy, because any change to the working tree would start another build.
+    fn copy_clone(&self) -> Result<()> {
+        let clone = self.home.join(CLONE);
+        fs::create_dir_all(&clone)?;
+
+        let copy = r#"git ls-files -z --cached --others --exclude-standard |
+            tar --create --null --ignore-failed-read --files-from=- | tar --extract -C "$0""#;
+        let mut shell = Command::new("sh");
+        shell.args(["-c", copy]).arg(clone);
+        stdout(shell.current_dir(paths::repository())).map(drop)
     }
 
     /// Fills `~/bin`. This machine's Docker is left out, because its engine is not the test's.
@@ -148,7 +164,7 @@ impl<'a> Laptop<'a> {
         let mut bash = Command::new("nsenter");
         bash.arg(self.cluster.namespace().nsenter())
             .args(["bash", "-c", ISOLATE])
-            .current_dir(paths::repository())
+            .current_dir(self.home.join(CLONE))
             .env_clear()
             .env("PATH", format!("{}/bin:/usr/sbin", self.home.display()))
             .env("HOME", &self.home)
