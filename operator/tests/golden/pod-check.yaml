@@ -46,6 +46,7 @@ spec:
     - --auto-compaction-mode=periodic
     - --auto-compaction-retention=1h
     - --feature-gates=CompactHashCheck=true
+    - --watch-progress-notify-interval=5s
     - --version
     command:
     - /usr/local/bin/ballast

@@ -2,7 +2,7 @@ apiVersion: v1
 kind: Pod
 metadata:
   annotations:
-    ballast.dev/spec-hash: 0e7f4e6bf1a0a3e6
+    ballast.dev/spec-hash: bb91c714e04b566d
     karpenter.sh/do-not-disrupt: 'true'
   labels:
     app.kubernetes.io/component: mirror
@@ -43,7 +43,7 @@ spec:
     - /usr/local/bin/ballast
     env:
     - name: BALLAST_SERVER_COMMAND
-      value: ETCD_INITIAL_CLUSTER_STATE=existing ETCD_DETAILED_EXIT_STATUS='true' /usr/local/bin/ballast '--name=sample-0' '--data-dir=/var/lib/ballast/data' '--listen-client-urls=https://0.0.0.0:2379' '--advertise-client-urls=https://sample-0.sample.default.svc:2379' '--listen-peer-urls=https://0.0.0.0:2380' '--listen-metrics-urls=http://0.0.0.0:2381' '--initial-advertise-peer-urls=http://sample-0.sample.default.svc:2380' '--initial-cluster=sample-0=http://sample-0.sample.default.svc:2380' '--initial-cluster-token=default-sample-11111111-2222-3333-4444-555555555555' '--max-learners=2' '--quota-backend-bytes=1073741824' '--auto-defrag=off' '--cert-file=/etc/ballast/tls/tls.crt' '--key-file=/etc/ballast/tls/tls.key' '--trusted-ca-file=/etc/ballast/tls/ca.crt' '--client-cert-auth' '--peer-cert-file=/etc/ballast/tls/tls.crt' '--peer-key-file=/etc/ballast/tls/tls.key' '--peer-trusted-ca-file=/etc/ballast/tls/ca.crt' '--peer-client-cert-auth' '--peer-cert-allowed-cn=ballast-member' '--peer-skip-client-san-verification' '--maintenance-client-cn=ballast-operator' '--backup-client-cn=ballast-backup' '--feature-gates=CompactHashCheck=true'
+      value: ETCD_INITIAL_CLUSTER_STATE=existing ETCD_DETAILED_EXIT_STATUS='true' /usr/local/bin/ballast '--name=sample-0' '--data-dir=/var/lib/ballast/data' '--listen-client-urls=https://0.0.0.0:2379' '--advertise-client-urls=https://sample-0.sample.default.svc:2379' '--listen-peer-urls=https://0.0.0.0:2380' '--listen-metrics-urls=http://0.0.0.0:2381' '--initial-advertise-peer-urls=http://sample-0.sample.default.svc:2380' '--initial-cluster=sample-0=http://sample-0.sample.default.svc:2380' '--initial-cluster-token=default-sample-11111111-2222-3333-4444-555555555555' '--max-learners=2' '--quota-backend-bytes=1073741824' '--auto-defrag=off' '--cert-file=/etc/ballast/tls/tls.crt' '--key-file=/etc/ballast/tls/tls.key' '--trusted-ca-file=/etc/ballast/tls/ca.crt' '--client-cert-auth' '--peer-cert-file=/etc/ballast/tls/tls.crt' '--peer-key-file=/etc/ballast/tls/tls.key' '--peer-trusted-ca-file=/etc/ballast/tls/ca.crt' '--peer-client-cert-auth' '--peer-cert-allowed-cn=ballast-member' '--peer-skip-client-san-verification' '--maintenance-client-cn=ballast-operator' '--backup-client-cn=ballast-backup' '--feature-gates=CompactHashCheck=true' '--watch-progress-notify-interval=5s'
     - name: BALLAST_CLIENT_ENDPOINTS
       value: https://sample-client.default.svc:2379
     - name: BALLAST_CLIENT_CREDENTIALS_DIR

@@ -58,6 +58,7 @@ spec:
     - --quota-backend-bytes=1073741824
     - --auto-defrag=off
     - --feature-gates=CompactHashCheck=true
+    - --watch-progress-notify-interval=5s
     command:
     - /usr/local/bin/ballast
     env:

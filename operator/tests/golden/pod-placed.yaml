@@ -68,6 +68,7 @@ spec:
     - --maintenance-client-cn=ballast-operator
     - --backup-client-cn=ballast-backup
     - --feature-gates=CompactHashCheck=true
+    - --watch-progress-notify-interval=5s
     command:
     - /usr/local/bin/ballast
     env:

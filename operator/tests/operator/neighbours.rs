@@ -360,6 +360,26 @@ async fn the_former_flag_for_the_hash_check_decides_too() {
 }
 
 #[tokio::test]
+async fn new_pods_report_progress_every_five_seconds_unless_the_options_decide() {
+    const FLAG: &str = "--watch-progress-notify-interval";
+    const FORMER_FLAG: &str = "--experimental-watch-progress-notify-interval";
+    let [name, former_name] = [FLAG, FORMER_FLAG].map(|flag| flag.trim_start_matches('-'));
+
+    for (options, flag, expected) in [
+        (json!({}), FLAG, "5s"),
+        (json!({ name: "1m" }), FLAG, "1m"),
+        (json!({ FLAG: "0s" }), FLAG, "0s"),
+        (json!({ former_name: "1m" }), FORMER_FLAG, "1m"),
+        (json!({ FORMER_FLAG: "1m" }), FORMER_FLAG, "1m"),
+    ] {
+        let world = World::running(json!({ "options": options })).await;
+        let pod = world.pod("sample-0").to_string();
+        assert_eq!(pod.matches(name).count(), 1, "{options}");
+        assert_eq!(world.flag("sample-0", flag).unwrap(), expected);
+    }
+}
+
+#[tokio::test]
 async fn the_former_name_of_a_flag_that_the_operator_sets_does_not_reach_a_member() {
     let world = World::running(json!({})).await;
     world.edit(json!({ "options": { "experimental-max-learners": "5" } }));

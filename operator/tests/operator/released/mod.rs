@@ -271,6 +271,21 @@ async fn a_store_of_the_sixth_release_keeps_its_members_its_archiver_and_its_bac
     assert_eq!(world.status_and_reason("Archiving"), "True ArchiveCurrent");
 }
 
+#[tokio::test]
+async fn a_released_member_gets_the_progress_interval_only_with_its_next_pod() {
+    let world = World::new();
+    world.store.state().archiver = Some(crate::archive::current());
+    let interval = |pod| world.flag(pod, "--watch-progress-notify-interval");
+
+    assert_adopted(&world, SIXTH).await;
+    assert_eq!(interval("sample-1"), None);
+
+    world.kube.force_delete(PODS, "sample-1");
+    world.settle().await;
+    assert_eq!(interval("sample-1").as_deref(), Some("5s"));
+    assert_eq!([interval("sample-0"), interval("sample-2")], [None, None]);
+}
+
 /// Reconciles the only store of a dump without backups, and checks that its objects stay.
 async fn assert_all_kept(world: &World, dump: &str) {
     let kinds = [

@@ -1,5 +1,6 @@
 //! Builds a member's flags. The `--flag=value` form also allows values that start with a dash.
 
+use super::common_flags::{self, CommonNames};
 use super::inputs::PodInputs;
 use super::pod::{DATA_DIR, TLS_MOUNT};
 use crate::cluster::desired::names::{CLIENT_PORT, METRICS_PORT, Ordinal, PEER_PORT};
@@ -7,9 +8,11 @@ use crate::cluster::view::{Transport, View};
 use crate::store::Scheme;
 use crate::tls::{BACKUP_NAME, MEMBER_NAME, OPERATOR_NAME};
 
-const FEATURE_GATES: &str = "feature-gates";
-/// The former flag for the gate `CompactHashCheck`. A member refuses to get both.
-const FORMER_HASH_CHECK: &str = "experimental-compact-hash-check-enabled";
+const COMMON_NAMES: CommonNames = CommonNames {
+    member: MEMBER_NAME,
+    operator: OPERATOR_NAME,
+    backup: BACKUP_NAME,
+};
 
 pub(super) fn member_args(view: &View, ordinal: Ordinal, inputs: &PodInputs) -> Vec<String> {
     let (desired, transport) = (&view.desired, view.transport);
@@ -29,11 +32,7 @@ pub(super) fn member_args(view: &View, ordinal: Ordinal, inputs: &PodInputs) -> 
         ),
     ];
     args.extend(cluster_args(view, ordinal));
-    args.push("--max-learners=2".to_owned());
-    args.push(format!("--quota-backend-bytes={}", inputs.quota_bytes));
-    // The operator schedules defragmentation itself, to avoid backups and to report it in the
-    // status and events. Near its quota, a member still defragments on its own.
-    args.push("--auto-defrag=off".to_owned());
+    args.extend(common_flags::fixed(inputs.quota_bytes));
     if let Some(compaction) = &inputs.compaction {
         args.push(format!(
             "--auto-compaction-mode={}",
@@ -45,29 +44,12 @@ pub(super) fn member_args(view: &View, ordinal: Ordinal, inputs: &PodInputs) -> 
         ));
     }
     if transport.has_tls() {
-        args.extend(tls_args());
-    }
-    let mut options = inputs.options.clone();
-    if !options.contains_key(FORMER_HASH_CHECK) {
-        enable_hash_check(options.entry(FEATURE_GATES.to_owned()).or_default());
+        args.extend(common_flags::tls(TLS_MOUNT, &COMMON_NAMES));
     }
     // The kubelet would expand `$(NAME)`.
-    args.extend(
-        options
-            .iter()
-            .map(|(flag, value)| format!("--{flag}={}", value.replace('$', "$$"))),
-    );
+    let options = common_flags::with_defaults(inputs.options.clone());
+    args.extend(options.map(|flag| flag.replace('$', "$$")));
     args
-}
-
-/// Without a check no CORRUPT alarm is raised, and a member that has diverged is never repaired.
-/// Every release has this gate.
-fn enable_hash_check(gates: &mut String) {
-    let mut named = gates.split([',', '=']).map(str::trim);
-    if !named.any(|gate| matches!(gate, "CompactHashCheck" | "AllAlpha")) {
-        let separator = if gates.is_empty() { "" } else { "," };
-        *gates = format!("CompactHashCheck=true{separator}{gates}");
-    }
 }
 
 /// The flags that a member reads only while it has no data. A joining member needs one running
@@ -118,22 +100,4 @@ fn listen(transport: Transport, port: u16) -> String {
         Transport::Both => format!("{},{}", any(Scheme::Http), any(Scheme::Https)),
         one => any(one.scheme()),
     }
-}
-
-fn tls_args() -> impl Iterator<Item = String> {
-    let files = ["", "peer-"].into_iter().flat_map(|port| {
-        [
-            format!("--{port}cert-file={TLS_MOUNT}/tls.crt"),
-            format!("--{port}key-file={TLS_MOUNT}/tls.key"),
-            format!("--{port}trusted-ca-file={TLS_MOUNT}/ca.crt"),
-            format!("--{port}client-cert-auth"),
-        ]
-    });
-    files.chain([
-        // The common name proves that a peer is a member. DNS is late for a new pod's address.
-        format!("--peer-cert-allowed-cn={MEMBER_NAME}"),
-        "--peer-skip-client-san-verification".to_owned(),
-        format!("--maintenance-client-cn={OPERATOR_NAME}"),
-        format!("--backup-client-cn={BACKUP_NAME}"),
-    ])
 }

@@ -9,6 +9,7 @@ pub mod backup;
 pub mod backup_file;
 pub mod budget;
 pub mod check;
+mod common_flags;
 pub mod helper;
 pub mod in_place;
 pub mod inputs;
