@@ -34,6 +34,7 @@ pub fn cluster_options(name: String, store: StoreKind) -> Options {
         name,
         store,
         store_members: 1,
+        store_flags: Vec::new(),
         nodes: 2,
         api_servers: 1,
         // Injects sidecars without a webhook. Kubernetes 1.34 has it off by default.

@@ -22,18 +22,19 @@ use http::Method;
 use serde_json::{Value, json};
 
 use crate::application::{self, send};
+use crate::deployed;
 use crate::table::{Metric, Results, Samples};
 
 /// Describes the row `apiserver-list` on the results page.
 pub(crate) const METHOD: &str = "\
 A real kube-apiserver serves 200 consistent LISTs of 10 ConfigMaps, 0 to 100 ms apart, while 50
-Secrets a second are created. Both stores run with their default flags.";
+Secrets a second are created. It has the endpoints of three members, which run without TLS.";
 
 const QUIET_PATH: &str = "/api/v1/namespaces/bench/configmaps";
 const QUIET_OBJECTS: usize = 10;
 const BUSY_PATH: &str = "/api/v1/namespaces/bench/secrets";
 /// 50 writes a second.
-const WRITE_INTERVAL: Duration = Duration::from_millis(20);
+pub(crate) const WRITE_INTERVAL: Duration = Duration::from_millis(20);
 const LISTS: u64 = 200;
 /// Not counted: the API server is still busy with its start.
 const WARM_UP_LISTS: u64 = 20;
@@ -44,15 +45,20 @@ const PAUSE_MS: std::ops::Range<u64> = 0..100;
 const APPLICATIONS: u64 = 500;
 const CONCURRENT_APPLICATIONS: usize = 8;
 
-/// Times consistent lists of an unchanging kind while another kind is written. The store runs with
-/// its default flags.
-pub(crate) async fn quiet_list(program: &Program, divide: u64) -> Result<Results> {
+/// Times consistent lists of an unchanging kind while another kind is written.
+pub(crate) async fn quiet_list(program: &Program, flags: &[&str], divide: u64) -> Result<Results> {
     let store = if program.is_etcd() {
         StoreKind::Etcd
     } else {
         StoreKind::Ballast(program.path.clone())
     };
-    let (_guard, cluster) = start("bench", store).await?;
+    let options = Options {
+        store,
+        store_members: 3,
+        store_flags: deployed::flags(program, flags),
+        ..Options::api_only("bench", 1)?
+    };
+    let (_guard, cluster) = start_with(options).await?;
     let (reader, writer) = (cluster.client(0).await?, cluster.client(0).await?);
     let namespace = json!({"metadata": {"name": "bench"}});
     send(&writer, Method::POST, "/api/v1/namespaces", &namespace).await?;
@@ -71,12 +77,10 @@ pub(crate) async fn quiet_list(program: &Program, divide: u64) -> Result<Results
             }
         }
     };
-    let times = tokio::select! {
-        times = time_lists(&reader, (LISTS / divide).max(20)) => times?,
+    let mut samples = tokio::select! {
+        samples = time_lists(divide, async || list(&reader).await) => samples?,
         error = writing => return Err(error),
     };
-    let mut samples = Samples::of(Metric::P50, milliseconds(quantile(&times, 0.5)));
-    samples.set(Metric::P90, milliseconds(quantile(&times, 0.9)));
     samples.set(
         Metric::Writes,
         f64::from(writes) / started.elapsed().as_secs_f64(),
@@ -84,26 +88,39 @@ pub(crate) async fn quiet_list(program: &Program, divide: u64) -> Result<Results
     Ok(vec![("apiserver-list", samples)])
 }
 
-/// Returns the sorted latencies of `count` lists.
-async fn time_lists(client: &kube::Client, count: u64) -> Result<Vec<Duration>> {
+/// Calls `list`, which returns its own latency, after random pauses. Returns the p50 and the p90.
+pub(crate) async fn time_lists(
+    divide: u64,
+    mut list: impl AsyncFnMut() -> Result<Duration>,
+) -> Result<Samples> {
     let mut times = Vec::new();
-    for number in 0..WARM_UP_LISTS + count {
+    for number in 0..WARM_UP_LISTS + (LISTS / divide).max(20) {
         tokio::time::sleep(Duration::from_millis(rand::random_range(PAUSE_MS))).await;
-        let started = wait::now();
-        let text = client
-            .request_text(http::Request::get(QUIET_PATH).body(Vec::new())?)
-            .await?;
+        let took = list().await?;
         if number >= WARM_UP_LISTS {
-            times.push(started.elapsed());
+            times.push(took);
         }
-        let list: Value = serde_json::from_str(&text)?;
-        ensure!(
-            list["items"].as_array().map(Vec::len) == Some(QUIET_OBJECTS),
-            "expected {QUIET_OBJECTS} items: {text}"
-        );
     }
+
     times.sort_unstable();
-    Ok(times)
+    let mut samples = Samples::of(Metric::P50, milliseconds(quantile(&times, 0.5)));
+    samples.set(Metric::P90, milliseconds(quantile(&times, 0.9)));
+    Ok(samples)
+}
+
+async fn list(client: &kube::Client) -> Result<Duration> {
+    let started = wait::now();
+    let text = client
+        .request_text(http::Request::get(QUIET_PATH).body(Vec::new())?)
+        .await?;
+    let took = started.elapsed();
+
+    let list: Value = serde_json::from_str(&text)?;
+    ensure!(
+        list["items"].as_array().map(Vec::len) == Some(QUIET_OBJECTS),
+        "expected {QUIET_OBJECTS} items: {text}"
+    );
+    Ok(took)
 }
 
 /// The keys and values that kube-apiserver stores for a cluster of many applications, in the order
@@ -145,13 +162,16 @@ pub(crate) fn store_client(cluster: &Cluster) -> Result<Client> {
 
 /// Starts a kube-apiserver on a store, in a cluster of this name that ends with the guard.
 pub(crate) async fn start(name: &str, store: StoreKind) -> Result<(Guard, Cluster)> {
-    let guard = Guard(name.to_owned());
     let options = Options {
         store,
-        ..Options::api_only(&guard.0, 1)?
+        ..Options::api_only(name, 1)?
     };
+    start_with(options).await
+}
+
+async fn start_with(options: Options) -> Result<(Guard, Cluster)> {
     Ok((
-        guard,
+        Guard(options.name.clone()),
         Box::pin(Cluster::up(options, &Progress::new())).await?,
     ))
 }

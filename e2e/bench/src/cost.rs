@@ -92,6 +92,59 @@ impl Switches {
     }
 }
 
+/// The CPU time of each thread of one process. As with [`Switches`], the caller reads it often.
+pub(crate) struct ThreadTimes {
+    pid: u32,
+    first: HashMap<OsString, ThreadTime>,
+    latest: HashMap<OsString, ThreadTime>,
+}
+
+#[derive(Clone)]
+pub(crate) struct ThreadTime {
+    pub name: String,
+    pub cpu: Duration,
+}
+
+impl ThreadTimes {
+    pub(crate) fn start(pid: u32) -> Result<Self> {
+        let mut times = Self {
+            pid,
+            first: HashMap::new(),
+            latest: HashMap::new(),
+        };
+        times.read()?;
+        times.first.clone_from(&times.latest);
+        Ok(times)
+    }
+
+    pub(crate) fn read(&mut self) -> Result<()> {
+        for thread in std::fs::read_dir(format!("/proc/{}/task", self.pid))? {
+            let thread = thread?;
+            let read = |file| std::fs::read_to_string(thread.path().join(file));
+            // The thread may have ended since the directory was read.
+            if let (Ok(name), Ok(schedstat)) = (read("comm"), read("schedstat")) {
+                let (nanoseconds, _) = schedstat.split_once(' ').context("no time in schedstat")?;
+                let time = ThreadTime {
+                    name: name.trim_end().to_owned(),
+                    cpu: Duration::from_nanos(nanoseconds.parse()?),
+                };
+                self.latest.insert(thread.file_name(), time);
+            }
+        }
+        Ok(())
+    }
+
+    /// What each thread has used since the start.
+    pub(crate) fn finish(mut self) -> Result<Vec<ThreadTime>> {
+        self.read()?;
+        for (id, time) in &mut self.latest {
+            let before = self.first.get(id).map(|first| first.cpu);
+            time.cpu = time.cpu.saturating_sub(before.unwrap_or_default());
+        }
+        Ok(self.latest.into_values().collect())
+    }
+}
+
 /// Parses the number on the line of a /proc file that starts with `name`.
 pub(crate) fn number_after(text: &str, name: &str) -> Result<u64> {
     let line = text

@@ -8,6 +8,7 @@ mod application;
 mod archive;
 mod compare;
 mod cost;
+mod deployed;
 mod latency;
 mod machine;
 mod nodes;

@@ -53,6 +53,10 @@ impl Pods {
         }
     }
 
+    pub(crate) fn count(&self) -> u64 {
+        (self.identifiers.len() / IDENTIFIER_BYTES) as u64
+    }
+
     pub(crate) fn key(number: u64) -> Bytes {
         let application = number / REPLICAS;
         format!("{PREFIX}app-{application:06}/app-{application:06}-{number:08}").into()
@@ -76,6 +80,23 @@ impl Pods {
             for &at in places {
                 value[at..at + text.len()].copy_from_slice(text.as_bytes());
             }
+        }
+        value.into()
+    }
+
+    /// A value of another size: the texts of these pods in a row, cut off after `bytes`.
+    pub(crate) fn joined(
+        &self,
+        mut numbers: impl Iterator<Item = u64>,
+        version: u64,
+        bytes: usize,
+    ) -> Bytes {
+        let mut value = Vec::with_capacity(bytes);
+        while value.len() < bytes
+            && let Some(number) = numbers.next()
+        {
+            let text = self.value(number, version);
+            value.extend_from_slice(&text[..text.len().min(bytes - value.len())]);
         }
         value.into()
     }

@@ -32,7 +32,11 @@ pub(crate) fn rounds_passed(attempts: impl IntoIterator<Item = bool>) -> String 
 }
 
 pub(crate) fn bold_if(missed: bool, cell: String) -> String {
-    if missed { format!("**{cell}**") } else { cell }
+    if missed && !cell.is_empty() {
+        format!("**{cell}**")
+    } else {
+        cell
+    }
 }
 
 /// A measured quantity. Tables list them in this order.
@@ -54,6 +58,9 @@ pub(crate) enum Metric {
     CpuTotal,
     /// CPU time over the time that passed.
     CpuShare,
+    /// The CPU time of one thread, and of its whole process, for each write.
+    BusiestThread,
+    AllThreads,
     /// Context switches for each write.
     Switches,
     /// Voluntary context switches each second.
@@ -67,6 +74,10 @@ pub(crate) enum Metric {
     DiskWrites,
     WriteRate,
     Seconds,
+    /// The longest of several operations.
+    Longest,
+    /// The share of periodic operations that ended before the next was due.
+    InTime,
     File,
     Defragmented,
     DataDirectory,
@@ -89,6 +100,8 @@ impl Metric {
             Metric::Max => "max",
             Metric::Failed => "failed",
             Metric::Cpu | Metric::CpuTotal | Metric::CpuShare => "CPU",
+            Metric::BusiestThread => "busiest thread",
+            Metric::AllThreads => "all threads",
             Metric::Switches => "context switches",
             Metric::WakeUps => "wake-ups",
             Metric::Rss => "RSS",
@@ -100,6 +113,8 @@ impl Metric {
             Metric::DataDirectory => "data directory",
             Metric::Lateness => "p99 of lateness",
             Metric::Seconds => "time",
+            Metric::Longest => "longest",
+            Metric::InTime => "ended in time",
             Metric::File => "file",
             Metric::Defragmented => "file, defragmented",
             Metric::Rise => "p99 over quiet p99",
@@ -130,7 +145,9 @@ impl Metric {
             | Metric::Defragmented
             | Metric::DataDirectory => "MiB",
             Metric::Written | Metric::DiskWrites => "KiB/op",
-            Metric::Seconds => "s",
+            Metric::Seconds | Metric::Longest => "s",
+            Metric::InTime => "%",
+            Metric::BusiestThread | Metric::AllThreads => "µs per write",
             Metric::Rise => "x",
         }
     }

@@ -9,14 +9,14 @@
 use anyhow::{Context as _, Result};
 use ballast_api::etcdserverpb as pb;
 use ballast_e2e::load::closed_loop;
-use ballast_e2e::load::requests::{NO_AUTO_DEFRAG, get, key, random_bytes};
+use ballast_e2e::load::requests::{get, key, random_bytes};
 use ballast_e2e::progress::say;
 use ballast_e2e::servers::members::{Members, Setup};
 use ballast_e2e::servers::store_server::{Client, Program};
 use tokio::runtime::Runtime;
 use tokio_stream::StreamExt as _;
 
-use crate::compare::{long_operations, objects};
+use crate::compare::{Steps, long_operations, objects};
 use crate::nodes;
 
 const PREFIX: &str = "/registry/secrets/ns/";
@@ -42,7 +42,7 @@ pub(crate) fn run() -> Result<()> {
         objects::run(&server, &[], 1).await?;
 
         say("lists and maintenance");
-        let operations = long_operations::run(&server, &[NO_AUTO_DEFRAG], LONG_OPERATIONS_DIVIDE);
+        let operations = long_operations::run(&server, &[], Steps::All, LONG_OPERATIONS_DIVIDE);
         Box::pin(operations).await.map(drop)
     })
 }

@@ -37,6 +37,9 @@ pub struct Options {
     pub store: StoreKind,
     /// The number of store members.
     pub store_members: u16,
+    /// Extra flags for every store member.
+    #[serde(default)]
+    pub store_flags: Vec<String>,
     /// With any nodes, the controllers and the add-ons are started too.
     pub nodes: u8,
     pub api_servers: u16,
@@ -51,6 +54,7 @@ impl Options {
             name: name.to_owned(),
             store: StoreKind::from_environment()?,
             store_members: 1,
+            store_flags: Vec::new(),
             nodes: 2,
             api_servers: 1,
             api_flags: Vec::new(),
@@ -144,7 +148,8 @@ impl Cluster {
     async fn start(&self, progress: &Progress) -> Result<()> {
         progress.stage("Store");
         let members = self.options.store_members;
-        control_plane::start_store(&self.options.store, &self.state, &self.namespace, members)?;
+        let (kind, flags) = (&self.options.store, &self.options.store_flags);
+        control_plane::start_store(kind, flags, &self.state, &self.namespace, members)?;
         progress.stage("kube-apiserver");
         for index in 0..self.options.api_servers {
             let name = api_server_name(index);
@@ -183,9 +188,9 @@ impl Cluster {
     /// Restarts a stopped store member on its data, and waits until it is healthy.
     pub fn restart_store_member(&self, index: u16) -> Result<()> {
         let members = self.options.store_members;
-        let (kind, state) = (&self.options.store, &self.state);
+        let (kind, flags, state) = (&self.options.store, &self.options.store_flags, &self.state);
         let process =
-            control_plane::start_store_member(kind, state, &self.namespace, index, members)?;
+            control_plane::start_store_member(kind, flags, state, &self.namespace, index, members)?;
         control_plane::wait_store_member(&process, &self.namespace, index)
     }
 

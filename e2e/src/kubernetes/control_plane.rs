@@ -95,12 +95,13 @@ pub fn store_name(index: u16) -> String {
 /// Starts the store and returns when all of its members serve.
 pub fn start_store(
     kind: &StoreKind,
+    flags: &[String],
     state: &Path,
     namespace: &NetworkNamespace,
     members: u16,
 ) -> Result<()> {
     let started: Vec<Process> = (0..members)
-        .map(|index| start_store_member(kind, state, namespace, index, members))
+        .map(|index| start_store_member(kind, flags, state, namespace, index, members))
         .collect::<Result<_>>()?;
     for (index, process) in (0..).zip(&started) {
         wait_store_member(process, namespace, index)?;
@@ -111,6 +112,7 @@ pub fn start_store(
 /// Starts member `index` of `members`, on its existing data if it has any.
 pub fn start_store_member(
     kind: &StoreKind,
+    flags: &[String],
     state: &Path,
     namespace: &NetworkNamespace,
     index: u16,
@@ -136,6 +138,7 @@ pub fn start_store_member(
         .argument(format!("--listen-peer-urls={peer}"))
         .argument(format!("--initial-advertise-peer-urls={peer}"))
         .argument(format!("--initial-cluster={}", all.join(",")))
+        .arguments(flags.iter().cloned())
         .inside(namespace)
         .start(state)
 }

@@ -90,7 +90,13 @@ pub fn if_unchanged(key: Bytes, mod_revision: i64, change: RequestOp) -> TxnRequ
 
 /// kube-apiserver's watch of a prefix, from the next revision on.
 pub fn watch_prefix(prefix: &str) -> WatchRequest {
+    watch_prefix_from(prefix, 0)
+}
+
+/// The same watch, as it resumes at `start_revision`.
+pub fn watch_prefix_from(prefix: &str, start_revision: i64) -> WatchRequest {
     let create = WatchCreateRequest {
+        start_revision,
         key: prefix.to_owned().into(),
         range_end: prefix_end(prefix.as_bytes()),
         prev_kv: true,

@@ -8,16 +8,18 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use ballast_api::etcdserverpb::{PutRequest, RangeRequest};
 use ballast_e2e::diff::prefix_end;
-use ballast_e2e::load::requests::{compact, defragment, fill, key, snapshot, value};
+use ballast_e2e::load::requests::{compact, defragment, fill, key, value};
 use ballast_e2e::load::{Load, Measured, closed_loop, load_during, milliseconds, quantile};
 use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
 use ballast_e2e::wait;
 use ballast_testkit::process::ServerProcess;
 use rand::Rng as _;
 
-use crate::cost::{Cost, MIB, database_mib};
-use crate::page_cache;
+use super::Steps;
+use super::long_operations::download;
+use crate::cost::{Cost, MIB, database_mib, settle};
 use crate::table::{Metric, Results, Samples};
+use crate::{deployed, page_cache};
 
 /// Describes the row `kube` on the results page.
 pub(crate) const METHOD: &str = "\
@@ -40,17 +42,18 @@ const WRITES_PER_KEY: u64 = 3;
 const PAGES: usize = 40;
 const QUIET_TIME: Duration = Duration::from_secs(10);
 const LOAD_INTERVAL: Duration = Duration::from_millis(2);
-/// Above the default of 2 GiB, to leave room for 600 MiB of history and a defragmented copy.
-const QUOTA: &str = "--quota-backend-bytes=8589934592";
 /// Changes between the first page of a list and its second.
 const CHANGES: u64 = 5_000;
 
 /// Runs the row `kube`. All steps but the last share one server.
-pub(crate) async fn run(program: &Program, flags: &[&str], divide: u64) -> Result<Results> {
-    let mut flags = flags.to_vec();
-    flags.push(QUOTA);
+pub(crate) async fn run(
+    program: &Program,
+    flags: &[&str],
+    steps: Steps,
+    divide: u64,
+) -> Result<Results> {
     let keys = (KEYS / divide).max(1_000);
-    let mut server = StoreServer::start(program, &flags).await?;
+    let mut server = deployed::single_member(program, flags).await?;
     let mut results: Results = Vec::new();
 
     let started = wait::now();
@@ -65,20 +68,37 @@ pub(crate) async fn run(program: &Program, flags: &[&str], divide: u64) -> Resul
     filled.set(Metric::File, database_mib(&server)?);
     results.push(("kube-fill", filled));
     let cached = page_cache::lock(&[server.data_dir()]).await;
+    if steps == Steps::Maintenance {
+        settle(&server).await?;
+        return maintenance(&server, &client, keys, cached).await;
+    }
+
     results.push(("kube-page-500", pages(&client, keys, 500).await?));
     results.push(("kube-page-10000", pages(&client, keys, 10_000).await?));
     results.push(("kube-list-pinned", pinned_list(&server, keys).await?));
+    results.push(("kube-quiet", quiet(&server, keys).await?));
     results.extend(maintenance(&server, &client, keys, cached).await?);
+    results.push(("kube-snapshot", download(&server, &client).await?));
     results.push(("kube-restart", restart(&mut server, keys).await?));
     drop(server);
     if !program.is_etcd() {
-        let samples = without_cache(program, &flags, keys).await?;
+        let samples = without_cache(program, flags, keys).await?;
         results.push(("kube-without-cache", samples));
     }
     Ok(results)
 }
 
-/// Measures latency when quiet, compacting and defragmenting, then times a snapshot.
+async fn quiet(server: &StoreServer, keys: u64) -> Result<Samples> {
+    let clients = [server.client()?, server.client()?];
+    let pause = async {
+        tokio::time::sleep(QUIET_TIME).await;
+        Ok(())
+    };
+    let (measured, _) = load_during(&clients, load(keys), pause).await?;
+    Ok(latencies(&measured))
+}
+
+/// Measures latency during a compaction and during a defragmentation.
 async fn maintenance(
     server: &StoreServer,
     client: &Client,
@@ -87,12 +107,10 @@ async fn maintenance(
 ) -> Result<Results> {
     let mut results = Results::new();
     let clients = [server.client()?, server.client()?];
-    let quiet = load_during(&clients, load(keys), async {
-        tokio::time::sleep(QUIET_TIME).await;
-        Ok(())
-    })
-    .await?;
-    results.push(("kube-quiet", latencies(&quiet.0)));
+    for client in &clients {
+        // Connect before the measurement starts.
+        client.check_health().await?;
+    }
 
     let current_revision = client.current_revision().await?;
     let compacting = load_during(
@@ -112,12 +130,6 @@ async fn maintenance(
     samples.set(Metric::Seconds, defragmenting.1.as_secs_f64());
     samples.set(Metric::File, database_mib(server)?);
     results.push(("kube-defragment", samples));
-
-    let started = wait::now();
-    let bytes = snapshot(client).await?;
-    let mut samples = Samples::of(Metric::Seconds, started.elapsed().as_secs_f64());
-    samples.set(Metric::File, bytes as f64 / MIB);
-    results.push(("kube-snapshot", samples));
     Ok(results)
 }
 
@@ -148,7 +160,7 @@ async fn restart(server: &mut StoreServer, keys: u64) -> Result<Samples> {
 async fn without_cache(program: &Program, flags: &[&str], keys: u64) -> Result<Samples> {
     let mut flags = flags.to_vec();
     flags.push("--value-cache-bytes=0");
-    let server = StoreServer::start(program, &flags).await?;
+    let server = deployed::single_member(program, &flags).await?;
     for _ in 0..WRITES_PER_KEY {
         fill(&server, PREFIX, 0..keys).await?;
     }

@@ -4,6 +4,7 @@
 //!
 //! Not here: what these operations cost other clients (`kube.rs`, `learner.rs`, `latency.rs`).
 
+use std::ops::Range;
 use std::process::Command;
 use std::time::Duration;
 
@@ -13,15 +14,16 @@ use ballast_e2e::diff::prefix_end;
 use ballast_e2e::host::{command, tools};
 use ballast_e2e::load::closed_loop;
 use ballast_e2e::load::requests::{compact, defragment, snapshot};
-use ballast_e2e::servers::members::{Members, Setup};
+use ballast_e2e::servers::members::Members;
 use ballast_e2e::servers::store_server::{Client, Program, StoreServer, etcdctl};
 use ballast_e2e::wait;
 use tokio_stream::StreamExt as _;
 
+use super::Steps;
 use crate::cost::{Cost, MIB, database_mib, settle};
-use crate::page_cache;
 use crate::pods::{PREFIX, Pods};
 use crate::table::{Metric, Results, Samples};
+use crate::{deployed, page_cache};
 
 pub(crate) const ROW: &str = "long-operations";
 
@@ -32,6 +34,7 @@ One member holds 100,000 pods of 4 KB, and does one thing at a time.
 - `long-fill`: every pod is written three times, in an order that is not that of the keys.
 - `long-restart`: from SIGKILL until the server is ready.
 - `long-list-500`: all pods in pages of 500, right after the restart. `long-list-10000` follows it.
+- `long-list-stream`: all pods by one RangeStream.
 - `long-watch`: a watcher gets the last third of the history, with `prev_kv`.
 - `long-compaction`: a physical compaction removes two thirds of the records.
 - `long-defragment`, `long-hash`, `long-snapshot`: Defragment, HashKV and Snapshot, after that.
@@ -40,20 +43,24 @@ One member holds 100,000 pods of 4 KB, and does one thing at a time.
   may wait 7 s for a request to time out, which makes the ratio better than the transfer is.";
 
 const PODS: u64 = 100_000;
-const WRITES_PER_POD: u64 = 3;
+pub(super) const WRITES_PER_POD: u64 = 3;
 /// A prime, so that its multiples visit every pod once.
 const STRIDE: u64 = 104_729;
 const CONNECTIONS: usize = 8;
 pub(super) const QUOTA: &str = "--quota-backend-bytes=8589934592";
-const STEP_TIMEOUT: Duration = Duration::from_mins(5);
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_mins(5);
 /// The leader is idle for most of the time between two puts.
 const PUT_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Runs all steps on one member.
-pub(crate) async fn run(program: &Program, flags: &[&str], divide: u64) -> Result<Results> {
-    let setup = Setup::new(program.clone(), &[flags, &[QUOTA]].concat());
-    let mut members = Members::start(setup, 1).await?;
+/// Runs the steps on one member.
+pub(crate) async fn run(
+    program: &Program,
+    flags: &[&str],
+    steps: Steps,
+    divide: u64,
+) -> Result<Results> {
+    let mut members = Members::start(deployed::setup(program, flags), 1).await?;
     let pods = (PODS / divide).max(1_000);
     let mut results = Results::new();
 
@@ -65,12 +72,16 @@ pub(crate) async fn run(program: &Program, flags: &[&str], divide: u64) -> Resul
     results.push(("long-restart", restart(server).await?));
 
     let client = server.client()?;
-    for (name, limit) in [("long-list-500", 500), ("long-list-10000", 10_000)] {
-        results.push((name, timed(server, list(&client, pods, limit)).await?));
-    }
     let revision = client.current_revision().await?;
-    let watched = timed(server, watch(&client, revision, pods)).await?;
-    results.push(("long-watch", watched));
+    if steps == Steps::All {
+        for (name, limit) in [("long-list-500", 500), ("long-list-10000", 10_000)] {
+            results.push((name, timed(server, list(&client, pods, limit)).await?));
+        }
+        let streamed = timed(server, list_by_stream(&client, pods)).await?;
+        results.push(("long-list-stream", streamed));
+        let watched = timed(server, watch(&client, revision, pods)).await?;
+        results.push(("long-watch", watched));
+    }
 
     settle(server).await?;
     let compacted = timed(server, compact(client.clone(), revision)).await?;
@@ -82,6 +93,9 @@ pub(crate) async fn run(program: &Program, flags: &[&str], divide: u64) -> Resul
     let mut defragmented = timed(server, defragment(client.clone())).await?;
     defragmented.set(Metric::File, database_mib(server)?);
     results.push(("long-defragment", defragmented));
+    if steps == Steps::Maintenance {
+        return Ok(results);
+    }
 
     let _cached = page_cache::lock(&[server.data_dir()]).await;
     results.push(("long-hash", timed(server, hash(&client)).await?));
@@ -92,7 +106,10 @@ pub(crate) async fn run(program: &Program, flags: &[&str], divide: u64) -> Resul
 }
 
 /// The time that `work` takes, and the CPU time of the server meanwhile.
-async fn timed(server: &StoreServer, work: impl Future<Output = Result<()>>) -> Result<Samples> {
+pub(super) async fn timed(
+    server: &StoreServer,
+    work: impl Future<Output = Result<()>>,
+) -> Result<Samples> {
     let (before, started) = (Cost::of(server.pid()?)?, wait::now());
     tokio::time::timeout(STEP_TIMEOUT, work).await??;
 
@@ -104,12 +121,23 @@ async fn timed(server: &StoreServer, work: impl Future<Output = Result<()>>) -> 
 
 /// Writes each of `count` pods three times.
 pub(super) async fn fill(server: &StoreServer, count: u64) -> Result<()> {
-    let pods = Pods::new(count);
-    let clients: Vec<Client> = (0..CONNECTIONS)
-        .map(|_| server.client())
-        .collect::<Result<_>>()?;
+    write_pods(
+        &connect(server)?,
+        &Pods::new(count),
+        0..WRITES_PER_POD * count,
+    )
+    .await
+}
 
-    let write = |mut client: Client, write: u64| {
+pub(super) fn connect(server: &StoreServer) -> Result<Vec<Client>> {
+    (0..CONNECTIONS).map(|_| server.client()).collect()
+}
+
+/// Sends the writes of a fill that have these numbers.
+pub(super) async fn write_pods(clients: &[Client], pods: &Pods, writes: Range<u64>) -> Result<()> {
+    let count = pods.count();
+    let write = |mut client: Client, offset: u64| {
+        let write = writes.start + offset;
         let number = write * STRIDE % count;
         let request = pb::PutRequest {
             key: Pods::key(number),
@@ -118,7 +146,7 @@ pub(super) async fn fill(server: &StoreServer, count: u64) -> Result<()> {
         };
         async move { Ok(client.kv.put(request).await.map(drop)?) }
     };
-    closed_loop(&clients, WRITES_PER_POD * count, write).await?;
+    closed_loop(clients, writes.end - writes.start, write).await?;
     Ok(())
 }
 
@@ -162,6 +190,21 @@ async fn list(client: &Client, pods: u64, limit: i64) -> Result<()> {
     }
 }
 
+async fn list_by_stream(client: &Client, pods: u64) -> Result<()> {
+    let mut parts = client
+        .kv
+        .clone()
+        .range_stream(all_pods())
+        .await?
+        .into_inner();
+    let mut listed = 0;
+    while let Some(part) = parts.message().await? {
+        listed += part.range_response.context("a part is empty")?.kvs.len() as u64;
+    }
+    ensure!(listed == pods, "the stream holds {listed} pods of {pods}");
+    Ok(())
+}
+
 /// Receives the last `events` events, which end at `revision`.
 async fn watch(client: &Client, revision: i64, events: u64) -> Result<()> {
     let mut next = revision - i64::try_from(events)? + 1;
@@ -198,7 +241,7 @@ async fn hash(client: &Client) -> Result<()> {
     Ok(())
 }
 
-async fn download(server: &StoreServer, client: &Client) -> Result<Samples> {
+pub(super) async fn download(server: &StoreServer, client: &Client) -> Result<Samples> {
     let mut bytes = 0;
     let downloading = async {
         bytes = snapshot(client).await?;

@@ -6,14 +6,18 @@
 //! Promises: the stores alternate (A B A B) unless `--together` is set, each time on new data. A
 //! round counts only if both completed it. Costs are the server processes', without the client's.
 
+mod busiest_thread;
 mod disk;
 mod kube;
+mod large_objects;
 mod learner;
 pub(crate) mod long_operations;
 mod members;
 pub(crate) mod objects;
 mod open_loop;
+mod progress;
 mod replay;
+mod resumed_watchers;
 mod size;
 mod tool;
 
@@ -48,6 +52,13 @@ pub(crate) struct Args {
     /// Divides the number of requests and keys, for a quick look.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     pub divide: u64,
+    /// Which steps of `kube` and `long-operations` run.
+    #[arg(long, value_enum, default_value_t = Steps::All, conflicts_with = "write")]
+    steps: Steps,
+    /// The writes per second of `large-objects`.
+    #[arg(long, default_value_t = 2_000, conflicts_with = "write")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    rate: u32,
     #[command(flatten)]
     size: size::Size,
     /// Replace the measured rows' sections in this Markdown page and keep the others.
@@ -60,9 +71,19 @@ pub(crate) struct Args {
     /// from the machine, so their CPU time compares more closely than in turns.
     #[arg(long, requires = "other")]
     together: bool,
+    /// Run only the server under test, except in `failover`.
+    #[arg(long, conflicts_with_all = ["other", "write"])]
+    alone: bool,
     /// An extra flag for the server under test; may be repeated.
     #[arg(long)]
     pub flag: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Steps {
+    All,
+    /// After the fill, only the compaction and the defragmentation.
+    Maintenance,
 }
 
 /// A selected row and its results so far.
@@ -175,6 +196,11 @@ fn select_rows(args: &Args) -> Result<Vec<Row>> {
             row("objects", objects::METHOD),
             row("kube", kube::METHOD),
             row(long_operations::ROW, long_operations::METHOD),
+            row(resumed_watchers::ROW, resumed_watchers::METHOD),
+            row(progress::READS_ROW, progress::READS_METHOD),
+            row(progress::TENANTS_ROW, progress::TENANTS_METHOD),
+            row(large_objects::ROW, large_objects::METHOD),
+            row(busiest_thread::ROW, busiest_thread::METHOD),
             row(replay::ROW, replay::METHOD),
             row("apiserver-list", apiserver::METHOD),
             row("disk-values", disk::VALUES_METHOD),
@@ -241,6 +267,9 @@ async fn measure_both(
             .await
             .context("Ballast")
     });
+    if args.alone {
+        return Ok([Results::new(), ours.await?]);
+    }
     if args.together {
         return Ok(tokio::try_join!(theirs, ours)?.into());
     }
@@ -291,10 +320,17 @@ async fn measure_single(
     match name {
         tool::MEMORY_ROW => tool::memory_row(program, flags, divide).await,
         "objects" => objects::run(program, flags, divide).await,
-        "kube" => Box::pin(kube::run(program, flags, divide)).await,
-        long_operations::ROW => Box::pin(long_operations::run(program, flags, divide)).await,
+        "kube" => Box::pin(kube::run(program, flags, args.steps, divide)).await,
+        long_operations::ROW => {
+            Box::pin(long_operations::run(program, flags, args.steps, divide)).await
+        }
+        resumed_watchers::ROW => Box::pin(resumed_watchers::run(program, flags, divide)).await,
+        progress::READS_ROW => Box::pin(progress::consistent_reads(program, flags, divide)).await,
+        progress::TENANTS_ROW => Box::pin(progress::idle_tenants(program, flags, divide)).await,
+        large_objects::ROW => Box::pin(large_objects::run(program, flags, args.rate, divide)).await,
+        busiest_thread::ROW => Box::pin(busiest_thread::run(program, flags, divide)).await,
         replay::ROW => Box::pin(replay::run(program, flags, divide)).await,
-        "apiserver-list" => Box::pin(apiserver::quiet_list(program, divide)).await,
+        "apiserver-list" => Box::pin(apiserver::quiet_list(program, flags, divide)).await,
         "disk-values" => disk::values(program, flags, divide).await,
         "disk-objects" => disk::objects(program, flags, divide).await,
         "size" => Box::pin(size::run(program, flags, args.size, divide)).await,

@@ -19,6 +19,7 @@ use ballast_e2e::wait;
 use tokio_stream::StreamExt as _;
 
 use crate::cost::Cost;
+use crate::deployed;
 use crate::table::{Metric, Results, Samples};
 
 /// Describes the row `objects` on the results page.
@@ -42,7 +43,7 @@ const EVENTS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs the row `objects` on one server.
 pub(crate) async fn run(program: &Program, flags: &[&str], divide: u64) -> Result<Results> {
-    let server = StoreServer::start(program, flags).await?;
+    let server = deployed::single_member(program, flags).await?;
     let clients = (0..CONNECTIONS)
         .map(|_| server.client())
         .collect::<Result<Vec<_>>>()?;

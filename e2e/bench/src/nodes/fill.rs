@@ -36,29 +36,39 @@ pub(super) struct EventLease {
 }
 
 impl EventLease {
-    /// Returns the lease for an Event at this time, after granting a new one if that is due.
-    pub(super) async fn at(&mut self, time: u64, life: u64, client: &Client) -> Result<i64> {
+    /// Returns the current lease, if it can serve one more Event at this time.
+    pub(super) fn reuse(&mut self, time: u64) -> Option<i64> {
         if self.id == 0 || self.events == LEASE_EVENTS || time.abs_diff(self.granted) >= LEASE_REUSE
         {
-            let request = LeaseGrantRequest {
-                ttl: life.div_ceil(SECOND) as i64,
-                id: 0,
-            };
-            let id = client
-                .lease
-                .clone()
-                .lease_grant(request)
-                .await?
-                .into_inner()
-                .id;
-            *self = Self {
-                id,
-                granted: time,
-                events: 0,
-            };
+            return None;
         }
         self.events += 1;
-        Ok(self.id)
+        Some(self.id)
+    }
+
+    /// Returns the lease for an Event at this time, after granting a new one if that is due.
+    pub(super) async fn at(&mut self, time: u64, life: u64, client: &Client) -> Result<i64> {
+        if let Some(id) = self.reuse(time) {
+            return Ok(id);
+        }
+
+        let request = LeaseGrantRequest {
+            ttl: life.div_ceil(SECOND) as i64,
+            id: 0,
+        };
+        let id = client
+            .lease
+            .clone()
+            .lease_grant(request)
+            .await?
+            .into_inner()
+            .id;
+        *self = Self {
+            id,
+            granted: time,
+            events: 1,
+        };
+        Ok(id)
     }
 }
 

@@ -28,6 +28,8 @@ pub(super) struct Latencies {
     pub(super) events: Vec<Duration>,
     /// From a list's due time until its watch had reached the revision.
     pub(super) lists: Vec<Duration>,
+    /// From the end of a watcher's stream until the watcher was current on another member.
+    pub(super) resumptions: Vec<Duration>,
     /// From a request's due time until the generator turned to it.
     pub(super) lateness: Vec<Duration>,
 }
@@ -41,6 +43,11 @@ pub(super) struct Ledger {
     pub(super) latencies: Latencies,
     pub(super) faults: Vec<String>,
     pub(super) in_flight: usize,
+    /// While members restart, a broken call is repeated and a broken watch resumes. Otherwise
+    /// either is a fault.
+    pub(super) expects_restarts: bool,
+    /// The writes that had to be repeated. etcd's client leaves that to its caller.
+    pub(super) failed_writes: u64,
     /// By revision: outside the fill, a revision of a watched resource is one write.
     deliveries: HashMap<i64, Delivery>,
 }
@@ -69,6 +76,14 @@ impl Ledger {
     /// The writes that some watcher has not seen, and the events that no write explains.
     pub(super) fn undelivered(&self) -> usize {
         self.deliveries.len()
+    }
+
+    /// The revision of an event of this key that no response has explained yet.
+    pub(super) fn unexplained(&self, key: &[u8]) -> Option<i64> {
+        let key = crc32c::crc32c(key);
+        let mut deliveries = self.deliveries.iter();
+        let found = deliveries.find(|(_, delivery)| delivery.key == key && delivery.due.is_none());
+        found.map(|(&revision, _)| revision)
     }
 
     /// Notes the response to a write of a watched key.

@@ -4,9 +4,13 @@
 //! start | fill | connect | warm up | measure, beginning with a compaction | drain | list all pods
 //! ```
 //!
+//! A rolling restart takes the place of the compaction, and such a run reports no costs.
+//!
 //! Promises: CPU and memory are summed over the members; sizes on disk are the largest member's.
 
+use std::cell::Cell;
 use std::process::Command;
+use std::rc::Rc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -28,10 +32,10 @@ use super::ledger::Latencies;
 use super::model::{Action, Lives, Model, Profile, SECOND, START};
 use super::objects::Objects;
 use super::samples::Samples;
-use super::store::Store;
 use super::traffic::{BACKLOG_MAX, Traffic};
 use super::verdict::Verdict;
 use crate::cost::{Cost, MIB, Switches, database_bytes, directory_bytes};
+use crate::deployed::{Store, borrowed};
 use crate::page_cache;
 use crate::table::{self, Metric, Results};
 
@@ -39,6 +43,16 @@ use crate::table::{self, Metric, Results};
 const WARM_UP_MIN: u64 = 3 * SECOND;
 /// Shorter than a member keeps a spare thread, whose counts would be lost with it.
 const SWITCHES_INTERVAL: Duration = Duration::from_millis(200);
+/// The default of a StoreCluster's `update.soakSeconds`.
+const SOAK: Duration = Duration::from_secs(10);
+const WRITES_DURING_COMPACTION: &str = "writes during the compaction";
+
+/// What the store goes through in the measured time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Chore {
+    Compaction,
+    RollingRestart,
+}
 
 /// What to run.
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +63,7 @@ pub(super) struct Plan {
     pub(super) members: usize,
     /// The measured time, which is also the period of compactions.
     pub(super) seconds: u64,
+    pub(super) chore: Chore,
     pub(super) lives: Lives,
     pub(super) seed: u64,
 }
@@ -71,12 +86,17 @@ pub(super) fn measure(
             .enable_all()
             .build()?;
         let [store_cores, own_cores] = share_cores(plan.members)?;
-        let store = runtime.block_on(Store::start(program, flags, plan.members, &store_cores))?;
+        let mut store = runtime.block_on(Store::start_on(
+            program,
+            &borrowed(flags),
+            plan.members,
+            &store_cores,
+        ))?;
         sched_setaffinity(None, &own_cores)?;
         if let Err(error) = run_in_real_time() {
             say(&format!("    the generator may be late: {error:#}"));
         }
-        LocalSet::new().block_on(&runtime, Box::pin(drive(plan, &store, samples)))
+        LocalSet::new().block_on(&runtime, Box::pin(drive(plan, &mut store, samples)))
     };
     let joined = std::thread::scope(|scope| scope.spawn(generator).join());
     joined
@@ -112,7 +132,7 @@ fn share_cores(members: usize) -> Result<[CpuSet; 2]> {
     }))
 }
 
-async fn drive(plan: Plan, store: &Store, samples: &Samples) -> Result<Outcome> {
+async fn drive(plan: Plan, store: &mut Store, samples: &Samples) -> Result<Outcome> {
     let model = Model::new(plan.profile, plan.size, plan.lives, plan.seed);
     let period = plan.seconds * SECOND;
     let warm_up = (period / 10).max(WARM_UP_MIN);
@@ -130,6 +150,10 @@ async fn drive(plan: Plan, store: &Store, samples: &Samples) -> Result<Outcome> 
     let _cached = keep_cached(store, plan.profile).await;
     let traffic = Traffic::connect(store, objects, revisions).await?;
 
+    if plan.chore == Chore::RollingRestart {
+        return Box::pin(restart_under_traffic(store, &traffic, warm_up, period)).await;
+    }
+
     let (warming, cpu_before) = (wait::now(), thread_cpu());
     let start = warming + Duration::from_micros(warm_up);
     traffic.ledger.borrow_mut().measured_from = Some(start);
@@ -140,9 +164,7 @@ async fn drive(plan: Plan, store: &Store, samples: &Samples) -> Result<Outcome> 
     kept_up = kept_up && traffic.play(START, START + period, start).await?;
     let usage = meter.stop();
     // With the warm-up, since a generator that cannot keep up may end the run there.
-    let generator_cpu = thread_cpu()
-        .saturating_sub(cpu_before)
-        .div_duration_f64(warming.elapsed());
+    let generator_cpu = thread_share(cpu_before, warming);
     let mut compacted = None;
     if let Some(task) = compaction.filter(JoinHandle::is_finished) {
         match task.await? {
@@ -157,7 +179,7 @@ async fn drive(plan: Plan, store: &Store, samples: &Samples) -> Result<Outcome> 
     let usage = usage.await?.context("a member has ended")?;
 
     let (mut results, mut verdict) = judge(&traffic, kept_up, compacted);
-    verdict.generator_cpu = 100.0 * generator_cpu;
+    verdict.generator_cpu = generator_cpu;
     verdict.compaction_overran = kept_up && compacted.is_none() && plan.profile != Profile::Rest;
     if kept_up {
         let writes = traffic.ledger.borrow().latencies.writes.len();
@@ -179,11 +201,63 @@ async fn drive(plan: Plan, store: &Store, samples: &Samples) -> Result<Outcome> 
         ));
     }
     if plan.profile != Profile::Rest {
-        let mut generator = table::Samples::of(Metric::CpuShare, verdict.generator_cpu);
-        generator.set(Metric::Lateness, verdict.lateness);
-        results.push(("generator", generator));
+        results.push(("generator", generator_samples(&verdict)));
     }
     Ok(Outcome { results, verdict })
+}
+
+/// Plays the traffic for `period`, and beyond that until the last member has restarted.
+async fn restart_under_traffic(
+    store: &mut Store,
+    traffic: &Rc<Traffic>,
+    warm_up: u64,
+    period: u64,
+) -> Result<Outcome> {
+    let (warming, cpu_before) = (wait::now(), thread_cpu());
+    let start = warming + Duration::from_micros(warm_up);
+    traffic.ledger.borrow_mut().measured_from = Some(start);
+    traffic.ledger.borrow_mut().expects_restarts = true;
+
+    let has_rolled = Cell::new(false);
+    let rolling = async {
+        tokio::time::sleep_until(start.into()).await;
+        // The three pauses take at most half of a short run.
+        store
+            .roll(SOAK.min(Duration::from_micros(period / 6)))
+            .await?;
+        has_rolled.set(true);
+        anyhow::Ok(start.elapsed())
+    };
+    let playing = async {
+        let mut played = START + period;
+        let mut kept_up = traffic.play(START - warm_up, played, warming).await?;
+        while kept_up && !has_rolled.get() {
+            let due = start + Duration::from_micros(played - START);
+            kept_up = traffic.play(played, played + SECOND, due).await?;
+            played += SECOND;
+        }
+        Ok(kept_up)
+    };
+    let (took, kept_up) = tokio::try_join!(rolling, playing)?;
+    let generator_cpu = thread_share(cpu_before, warming);
+    traffic.drain().await;
+
+    let (mut results, mut verdict) = judge(traffic, kept_up, None);
+    results.retain(|&(name, _)| name != WRITES_DURING_COMPACTION);
+    verdict.generator_cpu = generator_cpu;
+    let mut restart = table::Samples::of(Metric::Seconds, took.as_secs_f64());
+    restart.set(Metric::Failed, traffic.ledger.borrow().failed_writes as f64);
+    results.extend([
+        ("rolling restart", restart),
+        ("generator", generator_samples(&verdict)),
+    ]);
+    Ok(Outcome { results, verdict })
+}
+
+fn generator_samples(verdict: &Verdict) -> table::Samples {
+    let mut samples = table::Samples::of(Metric::CpuShare, verdict.generator_cpu);
+    samples.set(Metric::Lateness, verdict.lateness);
+    samples
 }
 
 /// Locks the databases into the page cache, or says why not.
@@ -210,6 +284,7 @@ fn judge(traffic: &Traffic, kept_up: bool, compacted: Option<Instant>) -> (Resul
         reads,
         events,
         lists,
+        resumptions,
         lateness,
     } = &ledger.latencies;
     let writes_until = |end: Option<Instant>| -> Vec<Duration> {
@@ -240,7 +315,8 @@ fn judge(traffic: &Traffic, kept_up: bool, compacted: Option<Instant>) -> (Resul
         add("events", events.clone()),
     ];
     add("consistent lists", lists.clone());
-    add("writes during the compaction", writes_until(compacted));
+    add("resumed watchers", resumptions.clone());
+    add(WRITES_DURING_COMPACTION, writes_until(compacted));
     verdict.p99 = p99;
     verdict.lateness = quantiles(lateness.clone())[1];
     if !kept_up {
@@ -277,10 +353,7 @@ struct Usage {
 
 impl Meter {
     fn start(store: &Store) -> Result<Self> {
-        let pids: Vec<u32> = store
-            .servers()
-            .map(StoreServer::pid)
-            .collect::<Result<_>>()?;
+        let pids = store.pids()?;
         let (running, stopped) = mpsc::channel();
         let reader = tokio::task::spawn_blocking(move || {
             let mut switches = Switches::default();
@@ -308,6 +381,12 @@ impl Meter {
 
 fn thread_cpu() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
+}
+
+/// The percent of a core that this thread has used since it had used `cpu_before`.
+fn thread_share(cpu_before: Duration, since: Instant) -> f64 {
+    let used = thread_cpu().saturating_sub(cpu_before);
+    100.0 * used.div_duration_f64(since.elapsed())
 }
 
 impl Usage {

@@ -1,7 +1,7 @@
 //! Measures etcd and the server under test under the traffic that Kubernetes sends for N nodes.
 //!
 //! `model` says what is due when, and `samples`, `template` and `objects` give it real bytes.
-//! `measure` makes one run out of `store`, `fill`, `traffic` and `ledger`, and `verdict` judges it.
+//! `measure` makes a run out of `fill`, `traffic`, `watches` and `ledger`, and `verdict` judges it.
 //! This file runs the rows; `ladder` searches for the highest N, and `chart` draws that search.
 //!
 //! Promises: the stores alternate, each time on new data, and get the same requests. A round in
@@ -16,10 +16,10 @@ mod measure;
 mod model;
 mod objects;
 mod samples;
-mod store;
 mod template;
 mod traffic;
 mod verdict;
+mod watches;
 
 use std::path::PathBuf;
 
@@ -31,7 +31,7 @@ use ballast_e2e::servers::store_server::Program;
 use clap::{ValueEnum, value_parser};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use self::measure::{Outcome, Plan};
+use self::measure::{Chore, Outcome, Plan};
 use self::model::{Lives, Profile, READY};
 use self::samples::Samples;
 use self::verdict::{Verdict, tally};
@@ -94,6 +94,8 @@ pub(crate) struct Args {
 enum Row {
     /// Three members, `busy` at 2,000 nodes.
     Three,
+    /// Three members, `busy` at 1,000 nodes, that restart one by one.
+    RollingRestart,
     /// Three members without clients.
     Rest,
     /// One member, `busy` at 5,000 nodes.
@@ -130,6 +132,7 @@ impl Row {
     fn plan(self, args: &Args) -> Plan {
         let (profile, size, members, seconds) = match self {
             Self::Three => (Profile::Busy, 2_000, 3, 300),
+            Self::RollingRestart => (Profile::Busy, 1_000, 3, 60),
             Self::Rest => (Profile::Rest, 0, 3, 100),
             Self::One => (
                 Profile::Busy,
@@ -150,6 +153,10 @@ impl Row {
             size: args.nodes.unwrap_or(size),
             members,
             seconds: args.seconds.unwrap_or(seconds),
+            chore: match self {
+                Self::RollingRestart => Chore::RollingRestart,
+                _ => Chore::Compaction,
+            },
             lives: Lives {
                 divide: args.divide,
                 stretch: args.stretch,
@@ -241,6 +248,7 @@ pub(crate) fn play_ordinary_load(server: &Program) -> Result<()> {
         size: 600,
         members: 3,
         seconds: 60,
+        chore: Chore::Compaction,
         lives: Lives {
             divide: 10,
             stretch: 1,
@@ -391,6 +399,8 @@ impl<'a> Bench<'a> {
 fn describe(plan: Plan) -> String {
     let store = if plan.members == 1 {
         "One pinned member"
+    } else if plan.chore == Chore::RollingRestart {
+        "Three members in a rolling restart"
     } else {
         "Three members"
     };

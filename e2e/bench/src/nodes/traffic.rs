@@ -8,27 +8,24 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
-use ballast_api::etcdserverpb::{RangeRequest, WatchRequest, WatchResponse};
+use anyhow::{Context as _, Result, ensure};
+use ballast_api::etcdserverpb::RangeRequest;
 use ballast_e2e::diff::prefix_end;
-use ballast_e2e::load::requests::{
-    PROGRESS_INTERVAL, get, if_unchanged, watch_prefix, watch_progress,
-};
+use ballast_e2e::load::requests::{get, if_unchanged};
 use ballast_e2e::servers::store_server::Client;
 use ballast_e2e::wait;
 use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
-use tokio::sync::{Mutex, mpsc, watch};
+use tokio::sync::Mutex;
 use tokio::task::spawn_local;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
 
 use super::fill::EventLease;
 use super::ledger::Ledger;
 use super::model::{Action, Due, Profile, mix};
 use super::objects::{EVENTS, Objects, PODS, Target, WATCHED};
-use super::store::Store;
+use super::watches::Watch;
+use crate::deployed::{Endpoints, Store};
 
 /// A store has fallen behind when the requests of this long are unanswered. The generator also
 /// waits this long for the last responses and events.
@@ -36,17 +33,10 @@ pub(super) const BACKLOG_MAX: Duration = Duration::from_secs(10);
 /// kube-apiserver fills its cache in pages of this many objects.
 const PAGE: i64 = 10_000;
 
-/// One watch stream.
-struct Watch {
-    requests: mpsc::Sender<WatchRequest>,
-    /// The revision up to which the watcher has every event.
-    reached: watch::Receiver<i64>,
-}
-
 struct ApiServer {
-    /// By resource. A tenant's are all the same connection.
-    clients: Vec<Client>,
-    watches: Vec<Watch>,
+    /// By resource. A tenant's are all the same client.
+    clients: Vec<Rc<Endpoints>>,
+    watches: Vec<Rc<Watch>>,
     lease: Mutex<EventLease>,
 }
 
@@ -68,18 +58,20 @@ impl Traffic {
         let ledger = Rc::new(RefCell::new(Ledger::new(model.api_servers)));
         let mut api_servers = Vec::new();
         for number in 0..model.planes * model.api_servers {
-            let mut clients = vec![store.connect(number).await?];
-            // A linearizable read brings the member up to date, so no event of the fill follows.
-            clients[0].check_health().await?;
-            for _ in 0..WATCHED {
+            let mut clients = vec![Rc::new(store.connect_all(number as usize).await?)];
+            // A linearizable read brings a member up to date, so no event of the fill follows.
+            for member in clients[0].all() {
+                member.check_health().await?;
+            }
+            for resource in 1..=WATCHED {
                 clients.push(match model.profile {
-                    Profile::Tenants => clients[0].clone(),
-                    _ => store.connect(number).await?,
+                    Profile::Tenants => Rc::clone(&clients[0]),
+                    _ => Rc::new(store.connect_all(number as usize + resource).await?),
                 });
             }
             let watches = (0..WATCHED).map(|resource| {
                 let prefix = objects.prefix(number / model.api_servers, resource);
-                start_watch(&clients[resource], prefix, &ledger)
+                Watch::start(Rc::clone(&clients[resource]), prefix, Rc::clone(&ledger))
             });
             api_servers.push(ApiServer {
                 watches: futures::future::try_join_all(watches).await?,
@@ -159,7 +151,7 @@ impl Traffic {
         match due.action {
             Action::List => {
                 let (revision, _) = self.read(client, &target, at).await?;
-                catch_up(&server.watches[target.resource], revision).await?;
+                server.watches[target.resource].catch_up(revision).await;
                 if let Some(latencies) = self.ledger.borrow_mut().measured(at) {
                     latencies.lists.push(at.elapsed());
                 }
@@ -178,7 +170,15 @@ impl Traffic {
             }
             Action::Event(_) => {
                 let life = self.objects.model.event_life;
-                let lease = server.lease.lock().await.at(due.at, life, client).await?;
+                // Few Events need a new lease, so asking for it must not use up a member's turn.
+                let mut current = server.lease.lock().await;
+                let lease = if let Some(lease) = current.reuse(due.at) {
+                    lease
+                } else {
+                    let grant = async |member| current.at(due.at, life, &member).await;
+                    self.call(client, grant).await?
+                };
+                drop(current);
                 self.write(client, due, &target, 0, lease, at).await?;
             }
             _ => {
@@ -194,9 +194,23 @@ impl Traffic {
         Ok(())
     }
 
+    /// Sends a call to the member whose turn it is, and to further ones while members restart.
+    async fn call<T>(
+        &self,
+        client: &Endpoints,
+        mut call: impl AsyncFnMut(Client) -> Result<T>,
+    ) -> Result<T> {
+        if self.ledger.borrow().expects_restarts {
+            Box::pin(client.retry(call)).await
+        } else {
+            call(client.pick()).await
+        }
+    }
+
     /// Returns the store's revision, and the key's mod revision or 0.
-    async fn read(&self, client: &Client, target: &Target, at: Instant) -> Result<(i64, i64)> {
-        let response = client.kv.clone().range(get(target.key.clone())).await;
+    async fn read(&self, client: &Endpoints, target: &Target, at: Instant) -> Result<(i64, i64)> {
+        let range = async |mut member: Client| Ok(member.kv.range(get(target.key.clone())).await?);
+        let response = self.call(client, range).await;
         if let Some(latencies) = self.ledger.borrow_mut().measured(at) {
             latencies.reads.push(at.elapsed());
         }
@@ -211,7 +225,7 @@ impl Traffic {
     /// Returns the write's revision.
     async fn write(
         &self,
-        client: &Client,
+        client: &Endpoints,
         due: &Due,
         target: &Target,
         mod_revision: i64,
@@ -220,17 +234,36 @@ impl Traffic {
     ) -> Result<i64> {
         let change = self.objects.change(due, target.key.clone(), lease);
         let request = if_unchanged(target.key.clone(), mod_revision, change.operation);
-        let response = client.kv.clone().txn(request).await;
-        let mut ledger = self.ledger.borrow_mut();
-        if let Some(latencies) = ledger.measured(at) {
+        let mut attempts = 0;
+        let txn = async |mut member: Client| {
+            attempts += 1;
+            Ok(member.kv.txn(request.clone()).await?)
+        };
+        let response = self.call(client, txn).await;
+        let was_repeated = attempts > 1;
+        self.ledger.borrow_mut().failed_writes += u64::from(was_repeated);
+        if let Some(latencies) = self.ledger.borrow_mut().measured(at) {
             latencies.writes.push((at, at.elapsed()));
         }
+
         let response = response?.into_inner();
-        ensure!(response.succeeded, "the mod revision is not {mod_revision}");
-        let revision = response.header.context("no response header")?.revision;
-        if target.resource != EVENTS {
-            ledger.written(revision, &target.key, at)?;
+        ensure!(
+            response.succeeded || was_repeated,
+            "the mod revision is not {mod_revision}"
+        );
+        let mut revision = response.header.context("no response header")?.revision;
+        if target.resource == EVENTS {
+            return Ok(revision);
         }
+
+        // An attempt without a response has taken effect, and its event tells at which revision.
+        if !response.succeeded {
+            let event = || async { Ok(self.ledger.borrow().unexplained(&target.key)) };
+            revision = wait::wait_for("the event of a repeated write", BACKLOG_MAX, event).await?;
+        }
+        self.ledger
+            .borrow_mut()
+            .written(revision, &target.key, at)?;
         Ok(revision)
     }
 
@@ -242,10 +275,10 @@ impl Traffic {
             limit: PAGE,
             ..get(prefix.into())
         };
-        let mut kv = self.api_servers[0].clients[PODS].kv.clone();
+        let client = &self.api_servers[0].clients[PODS];
         let (started, mut listed) = (wait::now(), 0);
         loop {
-            let page = kv.range(request.clone()).await?.into_inner();
+            let page = client.pick().kv.range(request.clone()).await?.into_inner();
             listed += page.kvs.len();
             let Some(last) = page.kvs.last().filter(|_| page.more) else {
                 ensure!(
@@ -260,71 +293,6 @@ impl Traffic {
             }
         }
     }
-}
-
-async fn start_watch(
-    client: &Client,
-    prefix: String,
-    ledger: &Rc<RefCell<Ledger>>,
-) -> Result<Watch> {
-    let (requests, receiver) = mpsc::channel(1);
-    requests.send(watch_prefix(&prefix)).await?;
-    let mut stream = client
-        .watch
-        .clone()
-        .watch(ReceiverStream::new(receiver))
-        .await?
-        .into_inner();
-    let first = stream.message().await?.context("the watch ended")?;
-    ensure!(
-        first.created && !first.canceled,
-        "no watch of {prefix}: {}",
-        first.cancel_reason
-    );
-    let (progress, reached) = watch::channel(0);
-    let ledger = Rc::clone(ledger);
-    spawn_local(async move {
-        if let Err(error) = follow(stream, &progress, &ledger).await {
-            ledger
-                .borrow_mut()
-                .fault(format!("the watch of {prefix}: {error:#}"));
-        }
-    });
-    Ok(Watch { requests, reached })
-}
-
-/// Checks a watcher's events for as long as the run lasts.
-async fn follow(
-    mut stream: Streaming<WatchResponse>,
-    progress: &watch::Sender<i64>,
-    ledger: &RefCell<Ledger>,
-) -> Result<()> {
-    let mut reached = 0;
-    while let Some(response) = stream.message().await? {
-        ensure!(!response.canceled, "cancelled: {}", response.cancel_reason);
-        if response.events.is_empty() {
-            reached = reached.max(response.header.context("no response header")?.revision);
-        }
-        let now = wait::now();
-        for event in &response.events {
-            ledger.borrow_mut().seen(event, &mut reached, now)?;
-        }
-        progress.send_replace(reached);
-    }
-    bail!("the stream ended")
-}
-
-/// Requests progress until the watch has reached `revision`, as a consistent list does.
-async fn catch_up(watch: &Watch, revision: i64) -> Result<()> {
-    let mut reached = watch.reached.clone();
-    while *reached.borrow() < revision {
-        watch.requests.send(watch_progress()).await?;
-        let arrived = reached.wait_for(|&reached| reached >= revision);
-        if let Ok(arrived) = tokio::time::timeout(PROGRESS_INTERVAL, arrived).await {
-            arrived.context("the watch ended")?;
-        }
-    }
-    Ok(())
 }
 
 /// Sleeps to the microsecond. tokio's timer rounds up to a millisecond, which would be added to

@@ -44,6 +44,7 @@ pub(crate) struct Args {
 
 /// For how long each run of Kubernetes' traffic is measured.
 const TRAFFIC_SECONDS: u64 = 120;
+const ROLLING_SECONDS: u64 = 60;
 const TRAFFIC_SECONDS_MIN: u64 = 4;
 
 /// A line of the page, with its figures.
@@ -77,7 +78,7 @@ impl Measured {
 
     fn is_lost(&self) -> bool {
         match self.line.metric {
-            Metric::Throughput => self.ballast.median < self.etcd.median,
+            Metric::Throughput | Metric::InTime => self.ballast.median < self.etcd.median,
             _ => self.ballast.median > self.etcd.median,
         }
     }
@@ -214,7 +215,11 @@ fn measure_all(args: &Args, saved: &Path) -> Result<BTreeMap<&'static str, Vec<R
 
 fn scaled(command: &str, divide: u64) -> String {
     if command.starts_with("bench-nodes") {
-        let seconds = (TRAFFIC_SECONDS / divide).max(TRAFFIC_SECONDS_MIN);
+        let whole = match command {
+            plan::ROLLING => ROLLING_SECONDS,
+            _ => TRAFFIC_SECONDS,
+        };
+        let seconds = (whole / divide).max(TRAFFIC_SECONDS_MIN);
         return format!("{command} --divide {divide} --seconds {seconds}");
     }
     format!("{command} --divide {divide}")

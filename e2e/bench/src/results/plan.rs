@@ -1,7 +1,8 @@
 //! Lists the lines of the page of results, and the commands that measure them.
 
 use crate::table::Metric::{
-    self, Anonymous, Cpu, CpuShare, File, P50, P99, P999, Rss, Seconds, Throughput,
+    self, Anonymous, Cpu, CpuShare, Failed, File, InTime, Longest, Max, P50, P90, P99, P999, Rss,
+    Seconds, Throughput,
 };
 
 pub(super) struct Section {
@@ -54,6 +55,10 @@ pub(super) fn lines() -> impl Iterator<Item = &'static Line> {
 }
 
 const NODES: &str = "bench-nodes --rows three --nodes 1000";
+pub(super) const ROLLING: &str = "bench-nodes --rows rolling-restart --nodes 500";
+const RESUMED: &str = "bench --rows resumed-watchers";
+const CONSISTENT: &str = "bench --rows consistent-reads";
+const LARGE: &str = "bench --rows large-objects";
 const API_SERVER: &str = "bench --rows apiserver-list";
 const DISK: &str = "bench --rows disk-objects";
 const PUT: &str = "bench --rows put";
@@ -62,7 +67,7 @@ const READ: &str = "bench --rows range-linearizable";
 const OBJECTS: &str = "bench --rows objects";
 const WATCH: &str = "bench --rows watch-latency";
 const LONG: &str = "bench --rows long-operations";
-const KUBE: &str = "bench --rows kube";
+const KUBE: &str = "bench --rows kube --steps maintenance";
 const REPLAY: &str = "bench --rows replay";
 
 #[rustfmt::skip]
@@ -82,11 +87,38 @@ pub(super) const SECTIONS: &[Section] = &[
         ],
     },
     Section {
+        title: "A rolling restart",
+        text: "Three members under mutual TLS get the store's traffic of 500 nodes for a minute, \
+               and restart one by one, as in an update by the operator.",
+        lines: &[
+            line(ROLLING, "writes", P99, "a write, p99"),
+            line(ROLLING, "writes", Max, "the slowest write"),
+            line(ROLLING, "reads", P99, "a read, p99"),
+            line(ROLLING, "events", P99, "a watch event, p99"),
+            line(ROLLING, "resumed watchers", Max, "the slowest watcher is current again"),
+            line(ROLLING, "rolling restart", Failed, "writes that had to be repeated"),
+        ],
+    },
+    Section {
+        title: "Watchers",
+        text: "Watchers resume from evenly spaced revisions, on one member with 60,000 pods of \
+               4 KB, each written three times. The consistent reads imitate an API server that \
+               has three endpoints.",
+        lines: &[
+            line(RESUMED, "resumed-quiet", Seconds, "50 resumed quiet watchers").charted(),
+            line(RESUMED, "resumed-sparse", Seconds, "50 resumed watchers with a few old events"),
+            line(RESUMED, "resumed-busy", Seconds, "5 resumed watchers of the pods"),
+            line(CONSISTENT, "consistent-reads", P50, "a consistent read of a quiet kind, p50"),
+            line(CONSISTENT, "consistent-reads", P90, "a consistent read of a quiet kind, p90"),
+        ],
+    },
+    Section {
         title: "A real API server",
-        text: "These lines are of one member. The LIST is faster only if the API server reads from \
-               the member that also serves its watch. With three endpoints, there is no gain.",
+        text: "For the LIST, the API server has the endpoints of three members. The database is \
+               that of one member.",
         lines: &[
             line(API_SERVER, "apiserver-list", P50, "a real API server's consistent LIST, p50"),
+            line(API_SERVER, "apiserver-list", P90, "a real API server's consistent LIST, p90"),
             line(DISK, "disk-objects", File, "the database of 500 applications"),
         ],
     },
@@ -114,6 +146,7 @@ pub(super) const SECTIONS: &[Section] = &[
         lines: &[
             line(LONG, "long-list-500", Seconds, "list in pages of 500"),
             line(LONG, "long-list-10000", Seconds, "list in pages of 10,000").charted(),
+            line(LONG, "long-list-stream", Seconds, "list by RangeStream"),
             line(LONG, "long-watch", Seconds, "watch of 100,000 past events"),
             line(LONG, "long-compaction", Seconds, "compaction when idle").charted(),
             line(LONG, "long-defragment", Seconds, "defragmentation when idle").charted(),
@@ -130,6 +163,17 @@ pub(super) const SECTIONS: &[Section] = &[
             line(KUBE, "kube-defragment", Seconds, "defragmentation beside clients").charted(),
             line(KUBE, "kube-defragment", P999, "requests during the defragmentation, p99.9")
                 .charted(),
+        ],
+    },
+    Section {
+        title: "Large objects",
+        text: "One member holds 1,000 repetitive pods of 28 KB. 2,000 writes are due each second, \
+               and a compaction every 10 s.",
+        lines: &[
+            line(LARGE, "large-writes", Throughput, "writes achieved"),
+            line(LARGE, "large-writes", P99, "a write, p99"),
+            line(LARGE, "large-compactions", Longest, "the longest compaction"),
+            line(LARGE, "large-compactions", InTime, "compactions that end before the next is due"),
         ],
     },
     Section {
