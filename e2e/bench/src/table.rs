@@ -147,7 +147,7 @@ impl Metric {
             Metric::Written | Metric::DiskWrites => "KiB/op",
             Metric::Seconds | Metric::Longest => "s",
             Metric::InTime => "%",
-            Metric::BusiestThread | Metric::AllThreads => "µs per write",
+            Metric::BusiestThread | Metric::AllThreads => "microseconds per write",
             Metric::Rise => "x",
         }
     }

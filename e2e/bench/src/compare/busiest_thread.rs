@@ -157,7 +157,7 @@ fn summarise(label: &str, threads: &[ThreadTime], writes: f64) -> Result<Samples
         busiest.name
     ));
     say(&format!(
-        "    µs per write, in how many threads: {}",
+        "    microseconds per write, in how many threads: {}",
         shown.join("; ")
     ));
 

@@ -14,6 +14,7 @@ use ballast_testkit::process::listen_flags;
 use futures::future::try_join_all;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tempfile::TempDir;
+use tokio::sync::Mutex;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
 use super::common_flags::{self, CommonNames};
@@ -34,6 +35,8 @@ pub(crate) struct Store {
     endpoints: Vec<Endpoint>,
     /// By member: whether clients send it calls.
     serving: Arc<[AtomicBool]>,
+    /// For each client of all endpoints, its connection to each member.
+    connections: Mutex<Vec<Vec<Client>>>,
     _certificates: TempDir,
 }
 
@@ -86,6 +89,7 @@ impl Store {
             members,
             endpoints,
             serving: (0..count).map(|_| AtomicBool::new(false)).collect(),
+            connections: Mutex::default(),
             _certificates: certificates,
         };
         for member in 0..count {
@@ -98,6 +102,12 @@ impl Store {
         let serves = || async { Ok(Some(self.connect(member).await?.check_health().await?)) };
         let served = wait::wait_for("a linearizable read", START_TIMEOUT, serves).await;
         served.with_context(|| self.members[member].log_tail())?;
+
+        // The Go client reconnects in the background, so no call of its own waits for a handshake.
+        for connections in &*self.connections.lock().await {
+            let connects = || async { Ok(Some(connections[member].status().await?)) };
+            wait::wait_for("a client reconnects", START_TIMEOUT, connects).await?;
+        }
         self.serving[member].store(true, Relaxed);
         Ok(())
     }
@@ -157,8 +167,10 @@ impl Store {
     /// Opens a connection to each member. `first_turn` decides which of them gets the first call.
     pub(crate) async fn connect_all(&self, first_turn: usize) -> Result<Endpoints> {
         let connections = (0..self.endpoints.len()).map(|member| self.connect(member));
+        let clients = try_join_all(connections).await?;
+        self.connections.lock().await.push(clients.clone());
         Ok(Endpoints {
-            clients: try_join_all(connections).await?,
+            clients,
             serving: Arc::clone(&self.serving),
             turn: first_turn.into(),
         })
