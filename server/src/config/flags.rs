@@ -166,7 +166,7 @@ flags! {
         .default_means("no automatic compaction");
     /// The number of records that one step of a compaction deletes.
     COMPACTION_BATCH_LIMIT = flag("compaction-batch-limit", "0", Int, Used).zero_means("1000");
-    /// The pause between two steps of a compaction, while the member has clients.
+    /// The pause between two steps of a compaction. Unless it is set, the member shortens it.
     COMPACTION_SLEEP_INTERVAL = flag("compaction-sleep-interval", "0s", Duration, Used)
         .zero_means("10ms")
         .see("../operate/space.md#when-maintenance-pauses");

@@ -119,6 +119,8 @@ pub struct Config {
     pub batch_limit: usize,
     pub compaction_batch_limit: usize,
     pub compaction_sleep: Duration,
+    /// The user has not chosen that pause, so a compaction may shorten it.
+    pub adapts_compactions: bool,
     pub memory: memory_plan::MemoryPlan,
     pub storage_engine: EngineKind,
     pub auto_compaction: AutoCompaction,

@@ -98,6 +98,7 @@ fn read_fields(values: &Values, warnings: &mut Vec<String>) -> Result<Config, St
         batch_limit: values.positive_u64(flags::BACKEND_BATCH_LIMIT) as usize,
         compaction_batch_limit: values.positive_u64(flags::COMPACTION_BATCH_LIMIT) as usize,
         compaction_sleep: values.positive_duration(flags::COMPACTION_SLEEP_INTERVAL),
+        adapts_compactions: values.duration(flags::COMPACTION_SLEEP_INTERVAL).is_zero(),
         storage_engine: engine(values.text(flags::STORAGE_ENGINE))?,
         memory: MemoryPlan::from_values(values, warnings)?,
         auto_compaction: auto_compaction(values, warnings)?,

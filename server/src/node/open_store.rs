@@ -33,6 +33,9 @@ pub(crate) async fn open_store(config: &Config, db: &Path) -> Result<Arc<Store>,
     .map_err(|error| StartError::Stopped(error.to_string()))??;
     store.limit_pending(config.memory.pending_writes());
     store.limit_recent(config.memory.recent_writes());
+    if config.adapts_compactions {
+        store.adapt_compactions();
+    }
     store.set_observer(Arc::new(metrics::disk::StoreMetrics));
     Ok(store)
 }

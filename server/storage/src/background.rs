@@ -136,6 +136,23 @@ pub(crate) fn run<T: Send>(name: &str, priority: Priority, work: impl FnOnce() -
     })
 }
 
+/// Runs `extra` on another thread of the caller's priority, while the caller runs `work`. Leaves
+/// `extra` out if no thread can be spawned.
+pub(crate) fn beside<E: Send, T>(
+    name: &str,
+    extra: impl FnOnce() -> E + Send,
+    work: impl FnOnce() -> T,
+) -> (Option<E>, T) {
+    thread::scope(|scope| {
+        let named = thread::Builder::new().name(name.to_owned());
+        let spawned = named.spawn_scoped(scope, extra).ok();
+        let result = work();
+        let extra =
+            spawned.map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)));
+        (extra, result)
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

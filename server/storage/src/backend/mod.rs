@@ -197,6 +197,8 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
     fn inherit(&self, _dictionary: &[u8]) -> Result<(), StorageError> {
         Ok(())
     }
+    /// Says whether the next writes are a bulk load, for which fewer dictionaries are trained.
+    fn set_bulk_load(&self, _is_bulk_load: bool) {}
     fn size(&self) -> Result<EngineSize, StorageError>;
     /// The checksum of all stored pairs, to verify a full scan; None if the engine keeps none.
     fn tally(&self) -> Result<Option<Tally>, StorageError>;

@@ -35,20 +35,37 @@ use crate::background::{self, Priority};
 use crate::committer::{BATCH_BYTES_MAX, ChangeTracker, ChangedKey};
 use crate::error::StorageError;
 use crate::mvcc::fetch::record_key;
+use crate::mvcc::pacing::WORK_PER_PAUSE;
 use crate::mvcc::store::{Shared, Sizes, Store};
 use crate::revision::Revision;
 use crate::schema::{Table, auth, declared_format, meta};
 use crate::space;
 
-/// Bytes copied per batch: a millisecond or two of disk time. Log syncs queue behind the batch, and
-/// sled blocks reads of all its databases while it applies one.
-const COPY_BYTES: usize = 128 << 10;
-/// Only one in this many batches syncs: the copy need not be durable until it is complete.
-const BATCHES_PER_SYNC: usize = 4;
-/// Bytes copied per batch while no client could be delayed.
-const FAST_COPY_BYTES: usize = 2 << 20;
-/// Beside clients, the copy pauses after each batch for as long as the batch took, up to this
-/// limit. That leaves them half of the disk and half of a core.
+/// How the copy writes. Not every batch syncs: the copy need not be durable until it is complete.
+#[derive(Clone, Copy)]
+struct CopySteps {
+    batch_bytes: usize,
+    batches_per_sync: usize,
+}
+
+/// Log syncs queue behind a sync of the copy, so that must take only a few milliseconds.
+const PACED_STEPS: CopySteps = CopySteps {
+    batch_bytes: 512 << 10,
+    batches_per_sync: 2,
+};
+/// sled also blocks reads of all its databases while it applies a batch.
+const PACED_SLED_STEPS: CopySteps = CopySteps {
+    batch_bytes: 128 << 10,
+    batches_per_sync: 4,
+};
+/// While no client could be delayed.
+const FAST_STEPS: CopySteps = CopySteps {
+    batch_bytes: 2 << 20,
+    batches_per_sync: 4,
+};
+/// The longest pause after a step of freeing the old file, for which the caller still waits.
+const FREE_PAUSE_MAX: Duration = Duration::from_millis(3);
+/// The longest pause after a batch.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// How long the swap waits for reads that began before it to end.
 const READERS_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -67,7 +84,7 @@ const SWAP_BYTES_MAX: usize = 1 << 20;
 /// The copy stops to catch up when more keys than this have changed. The threshold is high because
 /// pairs copied afterwards land between existing keys, in emptier pages.
 const BACKLOG_KEYS_MAX: usize = 1 << 18;
-const BATCHES_PER_BACKLOG_CHECK: usize = 64;
+const BATCHES_PER_BACKLOG_CHECK: usize = 16;
 
 /// How hard the copy tries to catch up with the writers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,10 +108,10 @@ impl CatchUpMode {
     }
 }
 
-/// How a defragmentation shares CPU and disk with requests.
+/// How maintenance shares CPU and disk with requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pace {
-    /// Runs at low priority, and beside clients pauses half of the time.
+    /// Runs at low priority, and beside clients pauses a quarter of the time.
     Background,
     /// Runs at full speed, because requests are waiting for the space.
     Urgent,
@@ -179,7 +196,7 @@ impl Store {
         *shared.database.lock() = next;
         let removed = if is_released {
             current::remove_slowly(dir, old, |time| {
-                shared.serves_clients() && shared.yield_to_clients(time)
+                shared.serves_clients() && shared.yield_to_clients(time.min(FREE_PAUSE_MAX))
             })
         } else {
             current::remove_database(dir, old)
@@ -227,7 +244,9 @@ impl Shared {
         };
         let upto = record_key(Revision::new(newest + 1, 0));
         let after_records = [Table::Key.prefix() + 1];
+        fresh.set_bulk_load(true);
         self.copy(&*old, &*fresh, (b"", &upto), pace)?;
+        fresh.set_bulk_load(false);
         self.copy(&*old, &*fresh, (&after_records, &[RESERVED_PREFIX]), pace)?;
         self.finish_phase(DefragPhase::CatchUp);
 
@@ -284,7 +303,7 @@ impl Shared {
     fn pause_copy(&self, worked: Duration, pace: Pace) {
         if pace == Pace::Background {
             // A close cuts the pause short; the next step then fails.
-            self.yield_to_clients(worked.min(PAUSE_MAX));
+            self.yield_to_clients(PAUSE_MAX.min(worked / WORK_PER_PAUSE));
         }
     }
 
@@ -330,15 +349,20 @@ impl Shared {
         end: &[u8],
         pace: Pace,
     ) -> Result<bool, StorageError> {
+        // A chunk that was read ahead is dropped on return, because it could undo a catch-up.
+        let mut read_ahead = None;
         for batches in 1.. {
             self.check_can_continue()?;
-            let chunk_bytes = if self.must_yield() {
-                COPY_BYTES
-            } else {
-                FAST_COPY_BYTES
+            let has_clients = self.must_yield();
+            let steps = match self.options.engine {
+                _ if !has_clients => FAST_STEPS,
+                EngineKind::Redb => PACED_STEPS,
+                EngineKind::Sled => PACED_SLED_STEPS,
             };
+            let read = |from: &[u8]| old.scan_contiguous(from, end, steps.batch_bytes);
+
             let started = crate::clock::now();
-            let pairs = old.scan_contiguous(next, end, chunk_bytes);
+            let pairs = read_ahead.take().unwrap_or_else(|| read(next));
             // Failing to read the live database is fatal for the store, not just for the copy.
             let pairs = pairs.map_err(|error| self.committer.stop(error))?;
             let Some((last, _)) = pairs.last() else {
@@ -348,15 +372,22 @@ impl Shared {
             next.extend_from_slice(last);
             next.push(0);
             self.count_copied(&pairs);
-            let ops: Vec<_> = pairs
-                .into_iter()
-                .map(|(key, value)| (key, Some(value)))
-                .collect();
-            if batches % BATCHES_PER_SYNC == 0 {
-                fresh.write_unpublished(&Batch::from(ops))?;
+
+            let ops = pairs.into_iter().map(|(key, value)| (key, Some(value)));
+            let batch = Batch::from(ops.collect::<Vec<_>>());
+            let write = || match batches % steps.batches_per_sync {
+                0 => fresh.write_unpublished(&batch),
+                _ => fresh.write_lazily(&batch),
+            };
+            if has_clients {
+                write()?;
             } else {
-                fresh.write_lazily(&Batch::from(ops))?;
+                // A second core unpacks the next chunk while this one is packed.
+                let (chunk, written) = background::beside("read-ahead", || read(next), write);
+                written?;
+                read_ahead = chunk;
             }
+
             self.pause_copy(started.elapsed(), pace);
             if batches % BATCHES_PER_BACKLOG_CHECK == 0 {
                 let changed = self.committer.between_batches(|tracker, _| {

@@ -3,12 +3,12 @@
 //! Compaction, defragmentation, background hashes, the scrub and a snapshot between members all
 //! ask here. They run at full speed on a store that no request has reached for a moment, and on one
 //! whose writes are refused or held until they are done. Their threads have a low priority in
-//! either case.
+//! either case. A compaction that falls behind is an exception to both (`compact/pace.rs`).
 //!
 //! etcd: a compaction always pauses, and a defragmentation blocks all requests.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use crate::clock;
@@ -17,6 +17,9 @@ use crate::mvcc::store::{Shared, Store};
 /// A store is idle after this long without a request. At 20 requests a second, fewer than one in a
 /// hundred comes after so long a gap, and so meets maintenance at full speed.
 const IDLE_AFTER: Duration = Duration::from_millis(250);
+/// Beside clients, a step of a compaction or a copy takes this many times as long as the pause
+/// after it. The slowest requests depend on the length of the steps, and hardly on this.
+pub(super) const WORK_PER_PAUSE: u32 = 3;
 
 /// What clients want from a store.
 #[derive(Debug)]
@@ -26,6 +29,7 @@ pub(super) struct Demand {
     last_request: AtomicU64,
     /// Each [`Hurry`] holds a reference.
     hurries: Arc<()>,
+    adapts_compactions: AtomicBool,
 }
 
 /// Maintenance does not pause for as long as this exists.
@@ -42,6 +46,7 @@ impl Demand {
             opened: clock::now(),
             last_request: AtomicU64::new(0),
             hurries: Arc::default(),
+            adapts_compactions: AtomicBool::new(false),
         }
     }
 
@@ -49,6 +54,10 @@ impl Demand {
     pub(super) fn note_request(&self) {
         self.last_request
             .store(self.millis_at(clock::now()), Relaxed);
+    }
+
+    pub(super) fn adapts_compactions(&self) -> bool {
+        self.adapts_compactions.load(Relaxed)
     }
 
     fn must_yield_at(&self, now: Instant) -> bool {
@@ -68,6 +77,12 @@ impl Store {
     /// Whether background work should now pause between its steps.
     pub fn must_yield(&self) -> bool {
         self.shared.must_yield()
+    }
+
+    /// Says that no user has chosen `compaction_sleep`. It is then only the longest pause, and a
+    /// compaction that falls behind takes none.
+    pub fn adapt_compactions(&self) {
+        self.shared.demand.adapts_compactions.store(true, Relaxed);
     }
 
     /// Says that clients wait for the space that maintenance will free.

@@ -112,13 +112,14 @@ impl<'a> Sweep<'a> {
         }
     }
 
-    /// Scans until it has found more than `records`, read `bytes` or reached the end.
+    /// Scans until it has found more than `records`, read `bytes` or reached the end. Returns the
+    /// bytes read.
     pub(super) fn advance(
         &mut self,
         shared: &Shared,
         records: usize,
         bytes: usize,
-    ) -> Result<(), StorageError> {
+    ) -> Result<usize, StorageError> {
         let mut read = 0;
         while self.found.len() <= records
             && read < bytes
@@ -141,7 +142,7 @@ impl<'a> Sweep<'a> {
             }
             self.from = end;
         }
-        Ok(())
+        Ok(read)
     }
 
     /// Reads the extent up to `end`, and returns the sum of the records that remain.

@@ -75,14 +75,10 @@ pub(super) struct Compressor {
     seen: u64,
     samples: Vec<u8>,
     sample_lens: Vec<usize>,
-    is_bulk_load: bool,
+    pub(super) is_bulk_load: bool,
 }
 
 impl Compressor {
-    pub(super) fn expect_bulk_load(&mut self) {
-        self.is_bulk_load = true;
-    }
-
     /// Compresses with this dictionary from now on. Returns None if it is invalid.
     pub(super) fn adopt(&mut self, number: u8, dictionary: &[u8]) -> Option<()> {
         self.dictionary = Some(CDict::try_create(dictionary, LEVEL)?);

@@ -152,9 +152,7 @@ impl Redb {
         engine.must_sync = Some(must_sync);
 
         let engine = engine.with_new_tables()?;
-        if let Some(records) = &engine.records {
-            records.expect_bulk_load();
-        }
+        engine.set_bulk_load(true);
         Ok(engine)
     }
 
@@ -543,6 +541,12 @@ impl Engine for Redb {
             records.inherit(&txn, dictionary)?;
             Ok(txn.commit()?)
         })
+    }
+
+    fn set_bulk_load(&self, is_bulk_load: bool) {
+        if let Some(records) = &self.records {
+            records.set_bulk_load(is_bulk_load);
+        }
     }
 
     fn size(&self) -> Result<EngineSize, StorageError> {

@@ -60,8 +60,8 @@ impl Records {
         Ok(records)
     }
 
-    pub(super) fn expect_bulk_load(&self) {
-        self.compressor.lock().expect_bulk_load();
+    pub(super) fn set_bulk_load(&self, is_bulk_load: bool) {
+        self.compressor.lock().is_bulk_load = is_bulk_load;
     }
 
     /// Stores another database's dictionary, and compresses with it from now on.

@@ -12,7 +12,7 @@
 //! the database.
 //!
 //! Not here: which revisions of a key are dropped (key_index.rs), finding and hashing the records
-//! (sweep.rs).
+//! (sweep.rs), the pauses (compact/pace.rs).
 //!
 //! etcd: server/storage/mvcc/kvstore_compaction.go.
 
@@ -24,11 +24,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use self::pace::{Progress, STEP_BYTES_MAX};
 use crate::backend::Batch;
 use crate::background::{self, Priority};
 use crate::error::StorageError;
 use crate::index_file;
 use crate::mvcc::cursor;
+use crate::mvcc::defrag::Pace;
 use crate::mvcc::hash::STORED_MAX;
 use crate::mvcc::scrub::Scrub;
 use crate::mvcc::store::{Keyspace, Shared};
@@ -45,13 +47,6 @@ const KEYS_SCANNED_PER_STEP: usize = 1024;
 /// Beside clients, the index walk pauses after this many steps for as long as they took: a million
 /// keys take seconds of CPU.
 const STEPS_PER_PAUSE: usize = 16;
-/// Record bytes read per step: a few milliseconds of hashing and disk time.
-const STEP_BYTES_MAX: usize = 512 << 10;
-/// The same at full speed, where fewer transactions and syncs matter more than short steps.
-const FAST_STEP_BYTES_MAX: usize = 4 << 20;
-/// etcd's pause between two steps. A longer one is somebody's wish, and is kept on an idle store
-/// too.
-const DEFAULT_SLEEP: Duration = Duration::from_millis(10);
 /// At most one in this many steps syncs. Deletes that a power cut undoes are repeated after the
 /// next open.
 const STEPS_PER_SYNC_MIN: u64 = 8;
@@ -241,6 +236,10 @@ impl CompactQueue {
         state.running.map(|since| since.elapsed()).or(waiting)
     }
 
+    fn has_waiting(&self) -> bool {
+        !self.state.lock().jobs.is_empty()
+    }
+
     /// Waits for a job and returns all queued ones; None when the thread must exit.
     fn next(&self) -> Option<Vec<CompactJob>> {
         let mut state = self.state.lock();
@@ -312,9 +311,10 @@ impl Shared {
 
         // The index is pruned first, so that no new view names a record that is being deleted.
         let index_started = crate::clock::now();
+        let mut progress = Progress::new(self.live_bytes());
         let mut garbage = Vec::new();
         for (number, job) in (0..).zip(jobs) {
-            self.compact_index(job.revision, |gone| {
+            self.compact_index(job.revision, &progress, |gone| {
                 garbage.push(Garbage::new(gone, number));
             })?;
         }
@@ -322,22 +322,37 @@ impl Shared {
             .observer()
             .index_compacted(index_started.elapsed());
 
-        // The records go at low priority. The pruning could not, because it blocks transactions.
         self.wait_for_cursors(newest.revision)?;
         let records = garbage.len();
         sums.0.extend(self.committer.take_sums().0);
-        let hashes: Vec<_> = background::run("compaction", Priority::Lowest, || {
-            let revisions = jobs.iter().map(|job| (job.previous, job.revision));
+        let revisions = jobs.iter().map(|job| (job.previous, job.revision));
+
+        // The records go at low priority. The pruning could not, because it blocks transactions.
+        // A compaction that falls behind goes on in this thread, or busy cores would starve it.
+        progress = Progress::new(self.live_bytes());
+        let (mut sweep, is_done) = background::run("compaction", Priority::Lowest, || {
             let mut sweep = Sweep::new(sums, garbage, revisions);
-            self.compact_records(newest.revision, &mut sweep)?;
-            let hashes = sweep.hashes().collect();
+            self.compact_records(newest.revision, &mut sweep, &mut progress, Pace::Background)
+                .map(|is_done| (sweep, is_done))
+        })?;
+        if !is_done {
+            self.compact_records(newest.revision, &mut sweep, &mut progress, Pace::Urgent)?;
+        }
+        let hashes: Vec<_> = sweep.hashes().collect();
+        drop(sweep);
+
+        let mut tidy_up = || {
             sums.merge_small();
             index_file::rewrite_if_stale(self.committer.index_file(), &|worked| {
-                self.yield_to_clients(worked)
+                self.yield_unless_behind(&progress, worked)
             });
             self.committer.index_file().lock().sync();
-            Ok::<_, StorageError>(hashes)
-        })?;
+        };
+        if is_done {
+            background::run("compaction", Priority::Lowest, tidy_up);
+        } else {
+            tidy_up();
+        }
 
         for hash in &hashes {
             self.hashes.finish(*hash);
@@ -368,6 +383,7 @@ impl Shared {
     fn compact_index(
         &self,
         revision: i64,
+        progress: &Progress,
         mut gone: impl FnMut(Revision),
     ) -> Result<(), StorageError> {
         let mut from = Vec::new();
@@ -388,7 +404,7 @@ impl Shared {
             let Some((next, _)) = walk.next() else { break };
             next.clone_into(&mut from);
             if steps % STEPS_PER_PAUSE == 0 {
-                require_open(self.yield_to_clients(started.elapsed()))?;
+                require_open(self.yield_unless_behind(progress, started.elapsed()))?;
                 started = crate::clock::now();
             }
         }
@@ -423,38 +439,39 @@ impl Shared {
         MutexGuard::unlock_fair(writer);
     }
 
-    /// Deletes the garbage from the engine, step by step.
-    fn compact_records(&self, revision: i64, sweep: &mut Sweep<'_>) -> Result<(), StorageError> {
-        let limit = self.options.compaction_batch_limit.max(1);
+    /// Deletes the garbage from the engine, step by step. At the background pace, it returns false
+    /// as soon as the compaction is behind.
+    fn compact_records(
+        &self,
+        revision: i64,
+        sweep: &mut Sweep<'_>,
+        progress: &mut Progress,
+        pace: Pace,
+    ) -> Result<bool, StorageError> {
         let finished_key = Bytes::from(Table::Meta.key(meta::FINISHED_COMPACT));
         let finished = Bytes::copy_from_slice(&revision.to_be_bytes());
         let per_sync = READ_BYTES_PER_OVERHEAD_BYTE * self.committer.size().write_overhead;
         let steps_per_sync = STEPS_PER_SYNC_MIN.max(per_sync / STEP_BYTES_MAX as u64);
-        let sleep = self.options.compaction_sleep;
 
-        for steps in 1.. {
-            let is_paced = sleep > DEFAULT_SLEEP || self.must_yield();
-            let step_bytes = if is_paced {
-                STEP_BYTES_MAX
-            } else {
-                FAST_STEP_BYTES_MAX
-            };
+        while pace == Pace::Urgent || !self.is_behind(progress) {
+            let size = self.next_step(progress, pace);
             let step = self.holds.step().ok_or_else(|| stopped(INTERRUPTED))?;
             let step_started = crate::clock::now();
-            sweep.advance(self, limit, step_bytes)?;
+            progress.read_bytes += sweep.advance(self, size.records, size.bytes)? as u64;
 
             let mut batch = Batch::default();
             let mut freed = 0;
-            for (key, digest) in sweep.found.drain(..limit.min(sweep.found.len())) {
+            for (key, digest) in sweep.found.drain(..size.records.min(sweep.found.len())) {
                 let record = Revision::from_bytes(&key[1..]);
                 assert_always!(
                     record.is_some_and(|(written, _)| written.main <= revision),
                     "a compaction deletes nothing after its revision: {record:?}, at {revision}"
                 );
-                freed += (key.len() as u64 + digest.len) as i64;
+                freed += key.len() as u64 + digest.len;
                 batch.delete_known(key, digest);
             }
-            self.live_bytes.fetch_sub(freed, Ordering::Relaxed);
+            self.live_bytes.fetch_sub(freed as i64, Ordering::Relaxed);
+            progress.freed_bytes += freed;
 
             // The last batch is synced, and with it all lazy ones before it.
             if sweep.is_done() {
@@ -464,22 +481,22 @@ impl Shared {
                 self.small.lock().insert(&finished_key, finished.clone());
             } else if !batch.ops.is_empty() {
                 self.committer
-                    .write_now(&batch, steps % steps_per_sync != 0)?;
+                    .write_now(&batch, !progress.steps.is_multiple_of(steps_per_sync))?;
             }
             drop(step);
 
-            self.committer
-                .observer()
-                .compaction_stepped(step_started.elapsed());
+            let took = step_started.elapsed();
+            self.committer.observer().compaction_stepped(took);
             if sweep.is_done() {
-                break;
+                return Ok(true);
             }
-            let pause = if is_paced { sleep } else { Duration::ZERO };
-            require_open(self.compact_queue.pause(pause))?;
+            let pause = size.is_paced.then(|| self.pause_after_step(took));
+            require_open(self.compact_queue.pause(pause.unwrap_or_default()))?;
         }
-        Ok(())
+        Ok(false)
     }
 }
 
+mod pace;
 #[cfg(test)]
 mod tests;

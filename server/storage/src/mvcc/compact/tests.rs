@@ -3,6 +3,7 @@
 use std::sync::atomic::AtomicUsize;
 
 use rand::prelude::*;
+use rustix::process::getpriority_process;
 
 use super::*;
 use crate::mvcc::fetch::record_key;
@@ -57,6 +58,73 @@ fn one_record_among_many_is_deleted_in_one_step() {
     assert_eq!(counted.steps.load(Ordering::Relaxed), 1);
     assert_eq!(store.hash_kv(4).unwrap(), before);
     assert_eq!(store.shared.records(Revision::default(), 4).count(), 5_001);
+}
+
+#[derive(Debug, Default)]
+struct Priorities {
+    steps: AtomicUsize,
+    /// The nice value of each step. While a test holds the lock, no step can end.
+    nice: Mutex<Vec<i32>>,
+}
+
+impl StoreObserver for Priorities {
+    fn compaction_stepped(&self, _: Duration) {
+        self.steps.fetch_add(1, Ordering::SeqCst);
+        self.nice.lock().push(getpriority_process(None).unwrap());
+    }
+}
+
+/// Runs `meanwhile` after the first step of a compaction, and tells whether the next was urgent.
+fn is_hurried_by(adapts: bool, meanwhile: impl FnOnce(&Store)) -> bool {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    if adapts {
+        store.adapt_compactions();
+    }
+    let priorities = Arc::new(Priorities::default());
+    store.set_observer(Arc::clone(&priorities) as _);
+    for _ in 0..2 * store.shared.options.compaction_batch_limit {
+        put(&store, "key", "value");
+    }
+
+    let first_step = priorities.nice.lock();
+    let compaction = compact(&store, store.view().revision() - 1);
+    while priorities.steps.load(Ordering::SeqCst) == 0 {
+        assert!(store.is_compacting());
+        std::thread::yield_now();
+    }
+    meanwhile(&store);
+    drop(first_step);
+
+    compaction.wait().unwrap();
+    let steps = priorities.nice.lock();
+    steps[1] < steps[0]
+}
+
+#[test]
+fn a_compaction_stops_giving_way_when_it_falls_behind_unless_the_user_has_set_its_pause() {
+    // At the lowest priority of all, the background is no lower.
+    let can_tell = getpriority_process(None).unwrap() < 19;
+    let next_compaction = |store: &Store| drop(compact(store, store.view().revision()));
+    let write = |mib: usize| move |store: &Store| put(store, "other", vec![0; mib << 20]);
+
+    assert!(!is_hurried_by(true, write(1)));
+    assert_eq!(is_hurried_by(true, write(17)), can_tell);
+    assert_eq!(is_hurried_by(true, next_compaction), can_tell);
+    assert!(!is_hurried_by(false, next_compaction));
+}
+
+#[test]
+fn an_urgent_step_reads_more_than_clients_wrote_during_the_last() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let mut progress = Progress::new(store.shared.live_bytes());
+    let mut next_bytes = || store.shared.next_step(&mut progress, Pace::Urgent).bytes;
+
+    let usual = next_bytes();
+    put(&store, "key", vec![0; usual]);
+    assert!(next_bytes() >= 2 * usual);
+    assert_eq!(next_bytes(), usual);
 }
 
 /// Puts and deletes, to some keys far more often than to others.
@@ -138,7 +206,10 @@ fn a_record_after_the_compact_revision_is_not_deleted() {
     let mut sums = store.shared.committer.take_sums();
     let garbage = vec![Garbage::new(Revision::new(3, 0), 0)];
     let mut sweep = Sweep::new(&mut sums, garbage, [(-1, 2)].into_iter());
-    store.shared.compact_records(2, &mut sweep).unwrap();
+    store
+        .shared
+        .compact_records(2, &mut sweep, &mut Progress::new(0), Pace::Urgent)
+        .unwrap();
 }
 
 /// Panics in the thread of this name, when that thread reports its work.
