@@ -146,6 +146,15 @@ impl KeyIndex {
         }
     }
 
+    /// The records from main revision `start` on, tombstones included, newest first.
+    pub fn newest_since(&self, start: i64) -> impl Iterator<Item = &Record> {
+        let chunks = std::iter::successors(self.older.as_deref(), |chunk| chunk.older.as_deref());
+        let older = chunks.flat_map(|chunk| chunk.records.iter().rev());
+        std::iter::once(&self.head)
+            .chain(older)
+            .take_while(move |record| record.main >= start)
+    }
+
     /// All records, ascending.
     pub fn records(&self) -> Vec<Record> {
         let mut chunks = Vec::new();

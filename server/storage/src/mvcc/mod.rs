@@ -6,6 +6,7 @@
 //! etcd: server/storage/mvcc.
 
 mod bulk_load;
+mod changes;
 mod compact;
 mod completeness;
 mod cursor;
@@ -35,6 +36,7 @@ mod values;
 mod write;
 
 pub use crate::schema::FORMAT_VERSION;
+pub use changes::Changes;
 pub use cursor::{Cursor, DATA_TABLES, Pin, Row};
 pub use pacing::Hurry;
 pub use pages::{PageStream, Pages};
