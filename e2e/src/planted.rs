@@ -5,8 +5,8 @@
 //! A patch is a file in `e2e/planted`: a line `Bug: DESCRIPTION`, a line `Caught-by: SUITE, ...`,
 //! then a unified diff. SUITE is `diff`, `nemesis` or a suite of `e2e/tests`, and every named
 //! suite must catch the bug. An optional line `Faults: ...` selects the nemesis's faults. A bug in
-//! the operator's planner names only `operator-sim`, one in the archiver only `archive-seeds`, and
-//! one that stops slow members only `slow-sim`.
+//! the operator's planner names only `operator-sim`, one in the archiver only `archive-seeds`, one
+//! that stops slow members only `slow-sim`, and one in resumed watchers only `watch-seeds`.
 //!
 //! Promises: the working tree is never patched. The run fails if a patch does not apply or compile,
 //! if a suite misses the bug, or if a suite fails before comparing anything. The copy and its
@@ -239,6 +239,7 @@ fn plant_and_test(root: &Path, folder: &Path, plant: &Patch) -> Result<Found> {
         "operator-sim" => Some(["--test=sim", "random_histories", "history "]),
         "slow-sim" => Some(["--test=sim", "a_slow_majority", "SEED="]),
         "archive-seeds" => Some(["--lib", "archive::tests::", "seed "]),
+        "watch-seeds" => Some(["--lib", "watch::tests::resumed::", "seed "]),
         _ => None,
     };
     if let Some(seeded) = seeded {

@@ -20,6 +20,7 @@ use crate::runtime::threads::may_block;
 use crate::state::apply::demand::{Part, Reach};
 use crate::state::apply::txn::Read;
 use crate::state::apply::{self, Failure, selection};
+use crate::state::watch::key_digest;
 use crate::telemetry::command::{Op, describe};
 use crate::telemetry::metrics::{self, RANGES, timed};
 use crate::telemetry::spans;
@@ -193,6 +194,13 @@ impl Context {
         response.header = Some(self.headers.at(revision));
         if !request.serializable && request.revision == 0 {
             self.hub.key_was_read(&request.key, revision);
+
+            // Most reads fetch one object, and no watch cache waits after those.
+            let is_one_object = request.range_end.is_empty() && response.count > 0;
+            if !is_one_object {
+                let peers = self.raft.peers();
+                peers.hint_at_read(|| key_digest(&request.key), revision);
+            }
         }
         RANGES.inc();
     }

@@ -1,6 +1,7 @@
 //! Replication: every member serves requests, and all members converge on the same data.
 
 use ballast_api::etcdserverpb as pb;
+use ballast_api::etcdserverpb::watch_client::WatchClient;
 use ballast_testkit::http::get;
 use ballast_testkit::ports::{free_port, local_url};
 use ballast_testkit::wait::eventually;
@@ -242,6 +243,53 @@ async fn both_members_count_a_forwarded_write_in_both_directions() {
             let line = metrics.lines().find(|line| line.starts_with(&name));
             let (_, count) = line.unwrap().rsplit_once(' ').unwrap();
             assert!(count.parse::<usize>().unwrap() > BYTES, "{line:?}");
+        }
+    }
+}
+
+/// kube-apiserver takes its endpoints in turn, so it seldom reads where it watches.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_on_any_member_brings_progress_to_the_watchers_of_all() {
+    let cluster = Cluster::start(3, &[]).await;
+    let create = pb::WatchCreateRequest {
+        key: "/registry/pods/".into(),
+        range_end: "/registry/pods0".into(),
+        progress_notify: true,
+        ..Default::default()
+    };
+    let request = pb::WatchRequest {
+        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
+    };
+
+    for watched in &cluster.members.all {
+        let mut client = WatchClient::connect(watched.client_url()).await.unwrap();
+        let responses = client.watch(futures::stream::iter([request.clone()])).await;
+        let mut responses = responses.unwrap().into_inner();
+        assert!(responses.message().await.unwrap().unwrap().created);
+
+        for reader in &cluster.members.all {
+            let written = reader.put("/registry/leases/a", "v").await.unwrap();
+            let progress = async {
+                while responses
+                    .message()
+                    .await
+                    .unwrap()
+                    .unwrap()
+                    .header
+                    .unwrap()
+                    .revision
+                    < written
+                {}
+            };
+            // A hint may be lost, so the read is repeated. Nothing else would bring progress.
+            let reads = eventually("progress after a read", || async {
+                reader.get("/registry/pods").await.unwrap();
+                None::<()>
+            });
+            tokio::select! {
+                () = progress => {}
+                () = reads => unreachable!("the reads end only by failing the test"),
+            }
         }
     }
 }

@@ -5,6 +5,7 @@
 //! - `founders.rs` finds a founder that was restored, for one that starts empty.
 //! - `liveness.rs` closes a silent connection, and `flow.rs` tells both ends whether bytes move.
 //! - `probe.rs` measures reachability and round-trip time, and `timings.rs` keeps the results.
+//! - `read_hints.rs` tells the peers of reads for which their watchers may wait.
 //! - `explain.rs` says why a link fails, and `traffic.rs` counts its bytes for the metrics.
 //!
 //! Promises: log replication, heartbeats and votes, snapshots, and forwarded requests each have
@@ -22,6 +23,7 @@ pub(crate) mod founders;
 pub mod identity;
 mod liveness;
 pub mod probe;
+mod read_hints;
 mod timings;
 mod traffic;
 
@@ -50,6 +52,7 @@ use channel::{Network, OperatingSystem};
 use flow::Flow;
 pub use flow::Stall;
 use identity::{AnnouncedOrigin, IdentityHeader, MemberIdentity};
+use read_hints::Outbox;
 use timings::Probed;
 use traffic::Counted;
 
@@ -60,7 +63,7 @@ pub type Client = PeerClient<InterceptedService<Counted<Channel>, IdentityHeader
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     Log,
-    /// Heartbeats, votes, transfers.
+    /// Heartbeats, votes, transfers, and hints at reads.
     Control,
     Snapshot,
     /// Proposals, reads, lease requests and membership changes forwarded to the leader.
@@ -157,6 +160,7 @@ struct PeerState {
     clients: Vec<Client>,
     flow: Flow,
     probed: Probed,
+    read_hints: Arc<Outbox>,
     /// When the peer became reachable.
     active_since: Option<Instant>,
     /// Why a request to the peer failed, if none has succeeded since.
@@ -236,6 +240,7 @@ impl Peers {
                 clients,
                 flow,
                 probed: Probed::default(),
+                read_hints: Arc::default(),
                 active_since: None,
                 failure: None,
                 has_refused: false,

@@ -366,6 +366,16 @@ impl Peer for PeerService {
         Ok(Response::new(self.context.receive_losses(request).await))
     }
 
+    async fn share_reads(
+        &self,
+        request: Request<peerpb::ReadHints>,
+    ) -> Result<Response<peerpb::ShareReadsReply>, Status> {
+        let hints = self.admit(request)?;
+        let hub = &self.context.hub;
+        hub.peer_has_read(&hints.key_digests, hints.revision).await;
+        Ok(Response::new(peerpb::ShareReadsReply {}))
+    }
+
     async fn versions(
         &self,
         request: Request<peerpb::VersionsRequest>,

@@ -9,6 +9,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 /// A step of catching up takes an eighth of the limit, within these bounds.
 const STEP_BYTES_MIN: usize = 1 << 20;
 const STEP_BYTES_MAX: usize = 8 << 20;
+/// Bytes of commits that one stream's pending entries may keep alive.
+const STREAM_BYTES_MAX: usize = 4 << 20;
+/// The same while the backlog is full.
+const STREAM_BYTES_SCARCE: usize = 64 << 10;
 
 #[derive(Debug)]
 pub struct Backlog {
@@ -39,8 +43,13 @@ impl Backlog {
         self.bytes.load(Relaxed).saturating_sub(self.ring_bytes)
     }
 
-    pub(super) fn is_full(&self) -> bool {
-        self.bytes() > self.bytes_max.load(Relaxed)
+    /// The bytes at which a stream's mailbox is now full.
+    pub(super) fn stream_bytes_max(&self) -> usize {
+        if self.bytes() > self.bytes_max.load(Relaxed) {
+            STREAM_BYTES_SCARCE
+        } else {
+            STREAM_BYTES_MAX
+        }
     }
 
     /// The history to read in one step of catching up.

@@ -23,10 +23,10 @@
 //!
 //! etcd: server/storage/mvcc/watchable_store.go.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ballast_storage::mvcc::{Committed, EventKind, Store};
 use ballast_storage::{MvccError, ReadError, assert_in_tests};
@@ -36,9 +36,11 @@ use super::backlog::Backlog;
 use super::commit::Commit;
 use super::mailbox::{Events, Mailbox};
 use super::metrics::WatchMetrics;
+use super::passes::Lag;
 use super::read_progress::ReadProgress;
 use super::ring::Ring;
 use super::watcher_set::{KeyRange, Target, WatcherId, WatcherSet};
+use crate::runtime::clock;
 use crate::runtime::threads::may_block;
 
 /// Commits and bytes that the dispatcher takes at once.
@@ -97,10 +99,13 @@ impl Signal {
         self.changed.notify_one();
     }
 
-    pub(super) fn wait(&self) {
+    /// May also return early, without the flag.
+    pub(super) fn wait(&self, until: Option<Instant>) {
         let mut raised = self.raised.lock();
-        while !*raised {
-            self.changed.wait(&mut raised);
+        match until {
+            _ if *raised => {}
+            Some(until) => _ = self.changed.wait_until(&mut raised, until),
+            None => self.changed.wait(&mut raised),
         }
         *raised = false;
     }
@@ -113,7 +118,7 @@ pub(super) struct Core {
     /// All events up to this revision have been matched against `set`.
     pub(super) matched: i64,
     pub(super) watchers: HashMap<WatcherId, Watcher>,
-    pub(super) unsynced: HashSet<WatcherId>,
+    pub(super) unsynced: HashMap<WatcherId, Lag>,
     pub(super) streams: Vec<Option<StreamEntry>>,
     pub(super) free_streams: Vec<u32>,
     pub(super) next_watcher: u64,
@@ -147,8 +152,6 @@ pub(super) struct Watcher {
     /// While the watcher is unsynced, `min_revision` is the first revision not yet delivered.
     pub(super) target: Target,
     pub(super) synced: bool,
-    /// The catch-up round that last served this watcher.
-    pub(super) last_round: u64,
 }
 
 impl Core {
@@ -168,7 +171,8 @@ impl Core {
         watcher.target.min_revision = watcher.target.min_revision.max(revision);
         let (range, stream) = (watcher.range.clone(), watcher.target.stream);
         self.set.remove(&range, |target| target.id == id);
-        self.unsynced.insert(id);
+        self.unsynced
+            .insert(id, Lag::fell_behind(self.round, clock::now()));
         let mailbox = self.mailbox(stream);
         mailbox.add_unsynced();
         mailbox.lagging.store(true, Ordering::SeqCst);
@@ -203,7 +207,7 @@ impl Hub {
                 set: WatcherSet::default(),
                 matched: revision,
                 watchers: HashMap::new(),
-                unsynced: HashSet::new(),
+                unsynced: HashMap::new(),
                 streams: Vec::new(),
                 free_streams: Vec::new(),
                 next_watcher: 1,
@@ -266,6 +270,7 @@ impl Hub {
     /// Has the queued commits dispatched. Apply calls this once per batch of entries, so that a
     /// watcher receives their events together.
     pub fn wake(&self) {
+        self.read_progress.applied();
         if self.synced.load(Ordering::SeqCst) > 0 && self.dispatch_inline().is_none() {
             self.wake_dispatcher(self.ring.lock());
         }
@@ -298,6 +303,14 @@ impl Hub {
     /// `progress_notify` whose range starts there receive a progress notification.
     pub fn key_was_read(&self, key: &[u8], revision: i64) {
         self.read_progress.key_was_read(key, revision);
+    }
+
+    /// Like [`key_was_read`](Self::key_was_read), for reads that another member has served. Waits a
+    /// moment for this member to apply their revision, and otherwise does nothing.
+    pub async fn peer_has_read(&self, key_digests: &[u64], revision: i64) {
+        self.read_progress
+            .peer_has_read(key_digests, revision, || self.revision())
+            .await;
     }
 
     fn wake_dispatcher(&self, mut state: MutexGuard<'_, RingState>) {
@@ -333,6 +346,18 @@ impl Hub {
             synced + unsynced == all,
             "a watcher is either synced or unsynced: {synced} and {unsynced} of {all} are"
         );
+    }
+
+    /// Changes what catch-up remembers of those watchers that are still unsynced.
+    pub(super) fn update_lags(
+        &self,
+        ids: impl IntoIterator<Item = WatcherId>,
+        update: impl Fn(&mut Lag),
+    ) {
+        let mut core = self.core.lock();
+        for id in ids {
+            core.unsynced.entry(id).and_modify(&update);
+        }
     }
 
     /// Skips the commits up to `revision` if there is no synced watcher.

@@ -1,9 +1,8 @@
 //! Queues deliveries from the dispatcher and catch-up for one watch stream.
 //!
-//! Promises: the queue is bounded. At [`PENDING_ENTRIES_MAX`] or [`PENDING_BYTES_MAX`] it is full,
-//! and a watcher with a new event becomes unsynced. Catch-up resumes the watcher once the queue is
-//! less than half full. While all streams together hold too much (`backlog.rs`), a queue is full
-//! much sooner.
+//! Promises: the queue is bounded in entries and in bytes. When it is full, a watcher with a new
+//! event becomes unsynced. Catch-up resumes the watcher once the queue is less than half full.
+//! While all streams together hold too much (`backlog.rs`), a queue is full much sooner.
 //!
 //! etcd: the channel of 128 responses in mvcc.watchStream, and its victims.
 
@@ -21,10 +20,6 @@ use crate::transport::net::account::{Account, Charge};
 
 /// Pending entries per stream, 12 bytes each.
 const PENDING_ENTRIES_MAX: usize = 64 << 10;
-/// Bytes of commits that one stream's pending entries may keep alive.
-const PENDING_BYTES_MAX: usize = 4 << 20;
-/// The same while the backlog is full.
-const PENDING_BYTES_SCARCE: usize = 64 << 10;
 
 /// An event for a watcher: indexes into the delivery's commits and that commit's events.
 #[derive(Clone, Copy, Debug)]
@@ -128,24 +123,26 @@ impl Mailbox {
         }
     }
 
-    fn bytes_max(&self) -> usize {
-        if self.backlog.is_full() {
-            PENDING_BYTES_SCARCE
-        } else {
-            PENDING_BYTES_MAX
-        }
-    }
-
     pub(crate) fn is_full(&self) -> bool {
         self.entries.load(Ordering::SeqCst) >= PENDING_ENTRIES_MAX
-            || self.bytes.load(Ordering::SeqCst) >= self.bytes_max()
+            || self.bytes.load(Ordering::SeqCst) >= self.backlog.stream_bytes_max()
     }
 
     /// Whether catch-up may add events. It resumes below half full, so that it works in large
     /// steps.
-    pub(crate) fn has_room(&self) -> bool {
+    fn has_room(&self) -> bool {
         self.entries.load(Ordering::SeqCst) < PENDING_ENTRIES_MAX / 2
-            && self.bytes.load(Ordering::SeqCst) < self.bytes_max() / 2
+            && self.bytes.load(Ordering::SeqCst) < self.backlog.stream_bytes_max() / 2
+    }
+
+    /// Like [`Self::has_room`]. If there is none, the stream signals catch-up once there is.
+    pub(crate) fn has_room_or_signals(&self) -> bool {
+        if self.has_room() {
+            return true;
+        }
+        self.lagging.store(true, Ordering::SeqCst);
+        // The stream may have drained the mailbox before it could see the mark.
+        self.has_room()
     }
 
     /// Queues events from the dispatcher, which has now queued all of this stream's up to `up_to`.

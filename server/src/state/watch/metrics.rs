@@ -1,4 +1,4 @@
-//! Defines the watch metrics, under etcd's names.
+//! Defines the watch metrics, under etcd's names where it has them.
 //!
 //! Not here: the registry, which is passed to [`WatchMetrics::register`].
 
@@ -15,6 +15,8 @@ pub struct WatchMetrics {
     pub pending_events: IntGauge,
     /// Events written to streams, counted once for each watcher.
     pub events: IntCounter,
+    /// Events that catch-up has read from the store, whether or not a watcher wanted them.
+    pub history_read: IntCounter,
 }
 
 impl Default for WatchMetrics {
@@ -39,6 +41,11 @@ impl Default for WatchMetrics {
                 "Total number of events sent by this member.",
             )
             .expect("the name is a valid metric name"),
+            history_read: IntCounter::new(
+                "ballast_watch_history_events_read_total",
+                "Total number of events read from the database for watchers that are behind.",
+            )
+            .expect("the name is a valid metric name"),
         }
     }
 }
@@ -53,6 +60,7 @@ impl WatchMetrics {
         ] {
             registry.register(Box::new(gauge.clone()))?;
         }
+        registry.register(Box::new(self.history_read.clone()))?;
         registry.register(Box::new(self.events.clone()))
     }
 }

@@ -5,7 +5,8 @@
 //!                        +--> catch-up <-- View::events (history) ----+
 //!
 //! - `stream.rs` registers watchers, `hub.rs` dispatches commits to them, and `catch_up.rs` serves
-//!   the unsynced ones.
+//!   the unsynced ones: from the index (`look_up.rs`) or by shared reads of the history
+//!   (`passes.rs`). `hand_over.rs` delivers what either has found.
 //! - `watcher_set.rs` finds the watchers of a key; `mailbox.rs` queues events for one stream.
 //! - `commit.rs` and `ring.rs` hold the shared events; `frame.rs` encodes a response.
 //! - `read_progress.rs` triggers progress notifications after a read.
@@ -23,10 +24,13 @@ mod backlog;
 mod catch_up;
 mod commit;
 pub(crate) mod frame;
+mod hand_over;
 mod hub;
 mod local;
+mod look_up;
 mod mailbox;
 mod metrics;
+mod passes;
 mod read_progress;
 mod ring;
 mod stream;
@@ -39,5 +43,6 @@ pub use hub::Hub;
 pub(crate) use local::{LocalWatch, WatchEnd};
 pub(crate) use mailbox::{Delivery, Events};
 pub use metrics::WatchMetrics;
+pub(crate) use read_progress::key_digest;
 pub(crate) use stream::{CreateWatch, StreamHandle};
 pub(crate) use watcher_set::{KeyRange, WatcherId};

@@ -4,7 +4,7 @@
 //! from a range request that starts where the cache's watch starts, then waits for the watch to
 //! reach that revision. If the resource has not changed, only a progress notification advances the
 //! watch, and kube-apiserver requests one at most every 100 ms. Ballast sends it right after the
-//! read.
+//! read, also if another member has served that (`consensus/peer/read_hints.rs`).
 //!
 //! Promises: a read costs one lookup, however many watchers there are. A group of watchers is
 //! notified at most once per interval, which grows with its size, and always of the newest revision
@@ -18,6 +18,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
+use sha2::{Digest, Sha256};
+use tokio::sync::Notify;
 
 use super::mailbox::Mailbox;
 use super::watcher_set::WatcherId;
@@ -28,13 +30,25 @@ const INTERVAL: Duration = Duration::from_millis(1);
 /// Added to the interval for each watcher: a client may have thousands, and not every read may cost
 /// a response to each.
 const INTERVAL_PER_WATCHER: Duration = Duration::from_micros(50);
+/// How long a peer's hint waits for its revision. By then kube-apiserver has asked for progress.
+const HINT_WAIT_MAX: Duration = Duration::from_millis(100);
+/// A digest covers this much of a key, which bounds its cost.
+const DIGESTED_BYTES_MAX: usize = 1024;
 
 /// Watchers with `progress_notify`, grouped by the first key of their range.
 #[derive(Debug, Default)]
 pub(super) struct ReadProgress {
-    groups: RwLock<HashMap<Bytes, Arc<Group>>>,
+    groups: RwLock<Groups>,
     /// The number of groups. While it is zero, a read takes no lock.
     len: AtomicUsize,
+    applied: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Groups {
+    by_key: HashMap<Bytes, Arc<Group>>,
+    /// If two keys have one digest, at most one of them gets the hints.
+    by_digest: HashMap<u64, Arc<Group>>,
 }
 
 #[derive(Debug, Default)]
@@ -55,14 +69,23 @@ fn group_of(key: &[u8]) -> &[u8] {
     key.strip_suffix(b"/").unwrap_or(key)
 }
 
+/// How members name a key to each other. All releases must agree on it.
+pub(crate) fn key_digest(key: &[u8]) -> u64 {
+    let key = group_of(key);
+    let digest = Sha256::digest(&key[..key.len().min(DIGESTED_BYTES_MAX)]);
+    u64::from_be_bytes(*digest.first_chunk().expect("a digest has 32 bytes"))
+}
+
 impl ReadProgress {
     pub(super) fn add(&self, start: &Bytes, id: WatcherId, slot: u32, mailbox: &Arc<Mailbox>) {
         let mut groups = self.groups.write();
         let group = groups
+            .by_key
             .entry(start.slice_ref(group_of(start)))
             .or_default()
             .clone();
-        self.len.store(groups.len(), Ordering::SeqCst);
+        groups.by_digest.insert(key_digest(start), group.clone());
+        self.len.store(groups.by_key.len(), Ordering::SeqCst);
         let mut state = group.0.lock();
         state.watchers.insert(id, (slot, Arc::clone(mailbox)));
         // The new watcher needs a notification even if the next read is at the same revision.
@@ -73,7 +96,7 @@ impl ReadProgress {
 
     pub(super) fn remove(&self, start: &[u8], id: WatcherId) {
         let mut groups = self.groups.write();
-        let Some(group) = groups.get(group_of(start)) else {
+        let Some(group) = groups.by_key.get(group_of(start)) else {
             return;
         };
         let mut state = group.0.lock();
@@ -81,8 +104,9 @@ impl ReadProgress {
         let is_empty = state.watchers.is_empty();
         drop(state);
         if is_empty {
-            groups.remove(group_of(start));
-            self.len.store(groups.len(), Ordering::SeqCst);
+            groups.by_key.remove(group_of(start));
+            groups.by_digest.remove(&key_digest(start));
+            self.len.store(groups.by_key.len(), Ordering::SeqCst);
         }
     }
 
@@ -91,9 +115,45 @@ impl ReadProgress {
         if self.len.load(Ordering::SeqCst) == 0 {
             return;
         }
-        let group = self.groups.read().get(group_of(key)).cloned();
+        let group = self.groups.read().by_key.get(group_of(key)).cloned();
         if let Some(group) = group {
             group.read(revision);
+        }
+    }
+
+    /// Reports that this member has applied further entries.
+    pub(super) fn applied(&self) {
+        self.applied.notify_waiters();
+    }
+
+    /// Reports a peer's reads, once `own_revision` has reached theirs.
+    pub(super) async fn peer_has_read(
+        &self,
+        key_digests: &[u64],
+        revision: i64,
+        own_revision: impl Fn() -> i64,
+    ) {
+        let group_by = |digest| self.groups.read().by_digest.get(digest).cloned();
+        let groups: Vec<_> = key_digests.iter().filter_map(group_by).collect();
+        if groups.is_empty() {
+            return;
+        }
+
+        // A stream that waits for a revision sends no progress below it. So it must never be told
+        // of one that this member lacks: the peer may be far ahead, or have another history.
+        let reached = async {
+            loop {
+                let applied = self.applied.notified();
+                if own_revision() >= revision {
+                    break;
+                }
+                applied.await;
+            }
+        };
+        if tokio::time::timeout(HINT_WAIT_MAX, reached).await.is_ok() {
+            for group in groups {
+                group.read(revision);
+            }
         }
     }
 }

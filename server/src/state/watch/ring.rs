@@ -68,7 +68,7 @@ impl Ring {
     }
 
     /// The oldest revision that is here, or else the one after the head.
-    fn first(&self) -> i64 {
+    pub(crate) fn first(&self) -> i64 {
         self.head + 1 - self.commits.len() as i64
     }
 

@@ -10,7 +10,9 @@ use bytes::Bytes;
 
 use super::hub::{Hub, StreamEntry, Watcher};
 use super::mailbox::{Events, Mailbox};
+use super::passes::Lag;
 use super::watcher_set::{KeyRange, Target, WatcherId};
+use crate::runtime::clock;
 use crate::transport::net::account::Account;
 
 /// A validated request to create a watcher.
@@ -161,7 +163,7 @@ impl Hub {
         if synced {
             core.set.insert(&create.range, target);
         } else {
-            core.unsynced.insert(id);
+            core.unsynced.insert(id, Lag::resumed(clock::now()));
             core.mailbox(stream).add_unsynced();
         }
         core.watchers.insert(
@@ -170,7 +172,6 @@ impl Hub {
                 range: create.range,
                 target,
                 synced,
-                last_round: 0,
             },
         );
 

@@ -57,10 +57,25 @@ impl Server {
     }
 
     pub(super) fn start_with(progress_interval: Duration) -> Self {
-        Self::open(tempfile::tempdir().unwrap(), 0, progress_interval)
+        Self::open(tempfile::tempdir().unwrap(), 0, progress_interval, None)
     }
 
-    fn open(dir: tempfile::TempDir, index: u64, progress_interval: Duration) -> Self {
+    /// Keeps only a few commits in memory, so that most watchers catch up from the database.
+    pub(super) fn start_with_short_ring() -> Self {
+        Self::open(
+            tempfile::tempdir().unwrap(),
+            0,
+            PROGRESS_INTERVAL,
+            Some(16 << 10),
+        )
+    }
+
+    fn open(
+        dir: tempfile::TempDir,
+        index: u64,
+        progress_interval: Duration,
+        ring_bytes: Option<u64>,
+    ) -> Self {
         let store = Store::open(StoreOptions {
             dir: dir.path().join("db"),
             engine: EngineKind::Redb,
@@ -72,6 +87,10 @@ impl Server {
             batch_limit: 10_000,
         })
         .unwrap();
+        if let Some(bytes) = ring_bytes {
+            store.limit_recent(bytes);
+        }
+
         let metrics = WatchMetrics::default();
         let hub = Hub::new(store.clone(), metrics.clone());
         let (leadership, receiver) = watch::channel(RaftStatus {
@@ -112,7 +131,7 @@ impl Server {
         let index = self.index.load(Ordering::Relaxed);
         let dir = std::mem::replace(&mut self.dir, tempfile::tempdir().unwrap());
         drop(self);
-        Self::open(dir, index, PROGRESS_INTERVAL)
+        Self::open(dir, index, PROGRESS_INTERVAL, None)
     }
 
     /// Commits one transaction and notifies the hub, as apply does.

@@ -2,4 +2,6 @@
 
 mod basics;
 mod harness;
+mod hints;
 mod random;
+mod resumed;

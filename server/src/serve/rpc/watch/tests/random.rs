@@ -221,7 +221,11 @@ fn run(seed: u64, plan: &Plan, streams: u64, late_share: f64) {
         .enable_all()
         .build()
         .unwrap();
-    let server = Server::start();
+    let server = if seed.is_multiple_of(2) {
+        Server::start()
+    } else {
+        Server::start_with_short_ring()
+    };
     let history = History::default();
     let mut rng = StdRng::seed_from_u64(seed);
     std::thread::scope(|scope| {
