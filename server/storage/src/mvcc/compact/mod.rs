@@ -47,8 +47,8 @@ const KEYS_SCANNED_PER_STEP: usize = 1024;
 /// Beside clients, the index walk pauses after this many steps for as long as they took: a million
 /// keys take seconds of CPU.
 const STEPS_PER_PAUSE: usize = 16;
-/// At most one in this many steps syncs. Deletes that a power cut undoes are repeated after the
-/// next open.
+/// At most one in this many usual steps syncs. Deletes that a power cut undoes are repeated after
+/// the next open.
 const STEPS_PER_SYNC_MIN: u64 = 8;
 /// A sync has an overhead that grows with the database, so the steps between two read at least this
 /// many times as much.
@@ -480,8 +480,12 @@ impl Shared {
                 // Update within the step, so that a holder sees memory and engine agree.
                 self.small.lock().insert(&finished_key, finished.clone());
             } else if !batch.ops.is_empty() {
-                self.committer
-                    .write_now(&batch, !progress.steps.is_multiple_of(steps_per_sync))?;
+                progress.unsynced_steps += size.weight as u64;
+                let is_lazy = progress.unsynced_steps < steps_per_sync;
+                self.committer.write_now(&batch, is_lazy)?;
+                if !is_lazy {
+                    progress.unsynced_steps = 0;
+                }
             }
             drop(step);
 

@@ -16,10 +16,11 @@ use crate::mvcc::store::Shared;
 pub(super) const STEP_BYTES_MAX: usize = 512 << 10;
 /// The same at full speed, where fewer transactions and syncs matter more than short steps.
 const FAST_STEP_BYTES_MAX: usize = 4 << 20;
-/// The limits of a step that must outdo the committer's largest batch. That for its records is a
-/// multiple of `compaction_batch_limit`.
+/// Enough for a step to outdo the committer's largest batch.
 const URGENT_STEP_BYTES_MAX: usize = 4 * BATCH_BYTES_MAX;
-const URGENT_BATCH_LIMIT_FACTOR: usize = 32;
+/// An urgent step counts as one usual step for each of so many bytes that it must remove.
+const URGENT_BYTES_PER_WEIGHT: usize = 256 << 10;
+const URGENT_WEIGHT_MAX: usize = 32;
 /// etcd's pause between two steps. A longer one is kept on an idle store too.
 const DEFAULT_SLEEP: Duration = Duration::from_millis(10);
 /// A compaction must read this many times as fast as clients write. It then ends within half of
@@ -34,7 +35,8 @@ pub(super) struct Progress {
     stored_at_start: u64,
     /// What clients had written since the start when the last step began.
     written_before_step: u64,
-    pub(super) steps: u64,
+    /// The weight of the steps since the last sync.
+    pub(super) unsynced_steps: u64,
     pub(super) read_bytes: u64,
     pub(super) freed_bytes: u64,
 }
@@ -44,7 +46,7 @@ impl Progress {
         Self {
             stored_at_start: stored_bytes,
             written_before_step: 0,
-            steps: 0,
+            unsynced_steps: 0,
             read_bytes: 0,
             freed_bytes: 0,
         }
@@ -64,6 +66,8 @@ impl Progress {
 pub(super) struct StepSize {
     pub(super) bytes: usize,
     pub(super) records: usize,
+    /// How many usual steps it stands for.
+    pub(super) weight: usize,
     /// A pause follows the step.
     pub(super) is_paced: bool,
 }
@@ -75,12 +79,11 @@ impl Shared {
             && (self.compact_queue.has_waiting() || progress.is_outrun(self.live_bytes()))
     }
 
-    /// Counts a further step, and returns its size.
+    /// To be called once for each step.
     pub(super) fn next_step(&self, progress: &mut Progress, pace: Pace) -> StepSize {
         let written = progress.written(self.live_bytes());
         let written_lately = written.saturating_sub(progress.written_before_step);
         progress.written_before_step = written;
-        progress.steps += 1;
 
         let is_paced = self.options.compaction_sleep > DEFAULT_SLEEP || self.must_yield();
         let usual = StepSize {
@@ -90,6 +93,7 @@ impl Shared {
                 FAST_STEP_BYTES_MAX
             },
             records: self.options.compaction_batch_limit.max(1),
+            weight: 1,
             is_paced,
         };
         if pace == Pace::Background {
@@ -97,11 +101,14 @@ impl Shared {
         }
 
         // A busy committer takes turns with the compaction. Leaving out the pause is then not
-        // enough: each step must remove more than the batch before it has added.
+        // enough: each step must remove more than the batch before it has added. It is no larger
+        // than that, because a sync of the log may have to wait for all that it rewrites.
         let needed = (written_lately * LEAD_FACTOR) as usize;
+        let weight = (needed / URGENT_BYTES_PER_WEIGHT).clamp(1, URGENT_WEIGHT_MAX);
         StepSize {
             bytes: needed.clamp(usual.bytes, URGENT_STEP_BYTES_MAX),
-            records: usual.records.saturating_mul(URGENT_BATCH_LIMIT_FACTOR),
+            records: usual.records.saturating_mul(weight),
+            weight,
             is_paced: false,
         }
     }

@@ -115,16 +115,21 @@ fn a_compaction_stops_giving_way_when_it_falls_behind_unless_the_user_has_set_it
 }
 
 #[test]
-fn an_urgent_step_reads_more_than_clients_wrote_during_the_last() {
+fn an_urgent_step_grows_only_with_what_clients_wrote_during_the_last() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let mut progress = Progress::new(store.shared.live_bytes());
-    let mut next_bytes = || store.shared.next_step(&mut progress, Pace::Urgent).bytes;
+    let mut next_step = |pace| store.shared.next_step(&mut progress, pace);
 
-    let usual = next_bytes();
-    put(&store, "key", vec![0; usual]);
-    assert!(next_bytes() >= 2 * usual);
-    assert_eq!(next_bytes(), usual);
+    let usual = next_step(Pace::Background);
+    put(&store, "key", vec![0; usual.bytes]);
+    let grown = next_step(Pace::Urgent);
+    assert!(grown.bytes >= 2 * usual.bytes && grown.records > usual.records);
+    assert!(grown.weight as u64 >= STEPS_PER_SYNC_MIN, "it is synced");
+
+    // On a slow disk, a needlessly large step would stall the log.
+    let quiet = next_step(Pace::Urgent);
+    assert_eq!((quiet.bytes, quiet.records), (usual.bytes, usual.records));
 }
 
 /// Puts and deletes, to some keys far more often than to others.
