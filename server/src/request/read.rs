@@ -30,6 +30,8 @@ use crate::transport::net::account::Account;
 const BRIEF_KEYS_MAX: usize = 256;
 /// A range that visits more keys waits its turn among the large ones.
 const SMALL_KEYS_MAX: usize = 4096;
+/// The key that the member's own health checks read.
+pub(crate) const HEALTH_KEY: &[u8] = b"\0";
 
 pub(crate) type Answered<T> = Result<Answer<T>, Status>;
 
@@ -195,9 +197,10 @@ impl Context {
         if !request.serializable && request.revision == 0 {
             self.hub.key_was_read(&request.key, revision);
 
-            // Most reads fetch one object, and no watch cache waits after those.
-            let is_one_object = request.range_end.is_empty() && response.count > 0;
-            if !is_one_object {
+            // No watch cache waits after the most common reads: of one object, or for a probe.
+            let is_plain_get =
+                request.range_end.is_empty() && (response.count > 0 || request.key == HEALTH_KEY);
+            if !is_plain_get {
                 let peers = self.raft.peers();
                 peers.hint_at_read(|| key_digest(&request.key), revision);
             }

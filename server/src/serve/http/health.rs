@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Http, Reply, not_found, text};
 use crate::consensus::raft::DiskFault;
+use crate::request::read::HEALTH_KEY;
 use crate::runtime::clock;
 use crate::telemetry::metrics;
 use crate::transport::net::account::Account;
@@ -153,7 +154,7 @@ impl Http {
             return Err(wait.to_string());
         }
         let request = pb::RangeRequest {
-            key: Bytes::from_static(b"\0"),
+            key: Bytes::from_static(HEALTH_KEY),
             keys_only: true,
             limit: 1,
             serializable,
