@@ -163,20 +163,31 @@ async fn a_client_that_never_reads_is_disconnected_and_others_are_not() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unread_watches_of_history_cannot_fill_the_memory() {
     let mut server = Server::start_with(&[SMALL_BUDGET]);
-    // The responses are tiny, but each event keeps its whole revision in memory.
-    let puts = [put("k", "v"), put("unwatched", vec![7; 1_000_000])].map(|put| pb::RequestOp {
-        request: Some(pb::request_op::Request::RequestPut(put)),
-    });
-    let txn = pb::TxnRequest {
-        success: puts.into(),
-        ..Default::default()
-    };
-    for _ in 0..40 {
-        server.kv().await.txn(txn.clone()).await.unwrap();
+    // The responses are tiny, but each deletion keeps its whole revision in memory.
+    for number in 1..=40 {
+        let requests = [
+            pb::request_op::Request::RequestPut(put(format!("k{number}"), vec![7; 1_000_000])),
+            pb::request_op::Request::RequestDeleteRange(pb::DeleteRangeRequest {
+                key: format!("k{}", number - 1).into(),
+                ..Default::default()
+            }),
+        ];
+        let txn = pb::TxnRequest {
+            success: requests
+                .map(|request| pb::RequestOp {
+                    request: Some(request),
+                })
+                .into(),
+            ..Default::default()
+        };
+        server.kv().await.txn(txn).await.unwrap();
     }
     server.restart();
+
     let create = RequestUnion::CreateRequest(pb::WatchCreateRequest {
         key: "k".into(),
+        range_end: "l".into(),
+        filters: vec![pb::watch_create_request::FilterType::Noput.into()],
         start_revision: 1,
         ..Default::default()
     });

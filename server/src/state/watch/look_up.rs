@@ -9,7 +9,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use ballast_storage::mvcc::{Changes, Span};
+use ballast_storage::mvcc::Span;
 use ballast_storage::{MvccError, ReadError};
 
 use super::hand_over::{CatchingUp, History};
@@ -86,9 +86,11 @@ impl Hub {
             changes = group.first().and_then(changes_for);
         }
 
-        match changes.map(Changes::read) {
-            Some(Ok(events)) => {
-                let history = History::loaded(events, view.revision(), &view);
+        // Few events can still take seconds, if they lie far apart on a slow disk.
+        match changes.map(|changes| changes.read(clock::now() + ROUND_TIME)) {
+            Some(Ok((events, read_to))) => {
+                let history = History::loaded(events, read_to, &view);
+                group.retain(|watcher| watcher.target.min_revision <= read_to + 1);
                 self.deliver(group, &history);
             }
             None | Some(Err(ReadError::Mvcc(MvccError::Compacted { .. }))) => {

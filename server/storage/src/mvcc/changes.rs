@@ -5,9 +5,12 @@
 //!
 //! etcd: none; it reads all records since the watcher's revision.
 
+use std::time::Instant;
+
 use ballast_api::mvccpb::KeyValue;
 use bytes::Bytes;
 
+use crate::clock;
 use crate::error::ReadError;
 use crate::mvcc::key_index::Record;
 use crate::mvcc::read::{Span, View};
@@ -20,6 +23,8 @@ const KEYS_MAX: u64 = 1 << 20;
 const KEYS_PER_REVISION: u64 = 256;
 /// What an event counts besides its record and the previous one.
 const EVENT_OVERHEAD_BYTES: usize = 128;
+/// Records read between two looks at the clock. Each may cost a read from the disk.
+const RECORDS_PER_READ: usize = 16;
 
 /// All changes of a range, from one revision up to that of the view.
 #[derive(Debug)]
@@ -83,19 +88,34 @@ impl View {
 }
 
 impl Changes<'_> {
-    /// Reads the events, in the order of their revisions. Fails with `Compacted` if a compaction
-    /// has deleted one of their records since.
-    pub fn read(mut self) -> Result<Vec<Event>, ReadError> {
+    /// Reads the events in the order of their revisions, and returns them with the last revision
+    /// that they cover. Soon after `until`, it stops between two revisions. Fails with `Compacted`
+    /// if a compaction has deleted one of their records since.
+    pub fn read(mut self, until: Instant) -> Result<(Vec<Event>, i64), ReadError> {
         self.found
             .sort_unstable_by_key(|change| change.record.revision());
-        let puts = self.found.iter().filter_map(|change| change.record.live());
+
+        let mut events = Vec::new();
+        while let rest @ [next, ..] = &self.found[events.len()..] {
+            if !events.is_empty() && clock::now() >= until {
+                return Ok((events, next.record.main - 1));
+            }
+            let last = rest[rest.len().min(RECORDS_PER_READ) - 1].record.main;
+            let count = rest.partition_point(|change| change.record.main <= last);
+            events.extend(self.events_of(&rest[..count])?);
+        }
+        Ok((events, self.view.revision()))
+    }
+
+    fn events_of(&self, changes: &[Change<'_>]) -> Result<Vec<Event>, ReadError> {
+        let puts = changes.iter().filter_map(|change| change.record.live());
         let puts: Vec<_> = puts.map(|record| record.revision()).collect();
 
         // A compaction at `start` itself may delete a record too, if one transaction wrote its key
         // twice. Only with an older compact revision is a missing record damage.
         let mut values = self.view.values(&puts, self.start - 1, false)?.into_iter();
 
-        let events = self.found.into_iter().map(|change| {
+        let events = changes.iter().map(|change| {
             if change.record.is_tombstone() {
                 let kv = KeyValue {
                     key: Bytes::copy_from_slice(change.key),
@@ -109,5 +129,35 @@ impl Changes<'_> {
             }
         });
         Ok(events.collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::testing::{next, open, put};
+
+    #[test]
+    fn a_read_that_is_out_of_time_stops_between_revisions_and_can_go_on() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        for _ in 0..20 {
+            let mut txn = store.begin(next(&store));
+            for key in ["a1", "a2", "a3"] {
+                txn.put(key.into(), "value".into(), 0).unwrap();
+            }
+            txn.commit();
+            put(&store, "other", "value");
+        }
+
+        let view = store.view();
+        let (mut start, mut counts) = (2, Vec::new());
+        while start <= view.revision() {
+            let changes = view.changes(Span::new(b"a", b"b"), start, usize::MAX);
+            let (events, read_to) = changes.unwrap().read(clock::now()).unwrap();
+            counts.push(events.len());
+            start = read_to + 1;
+        }
+        assert_eq!(counts, [18, 18, 18, 6]);
     }
 }
