@@ -19,7 +19,8 @@ use crate::runtime::clock;
 
 /// After this time in one round, the watchers that need the history get their step.
 const ROUND_TIME: Duration = Duration::from_millis(20);
-/// Each round lists all ranges anew. This addition keeps that a small part of the round.
+/// A round begins by collecting the watchers' ranges. It gets this much more time for each, so
+/// that with many ranges most of the round is still left for the look-up itself.
 const ROUND_TIME_PER_RANGE: Duration = Duration::from_micros(5);
 /// A mailbox with room has at least half of it free, and counts each event twice.
 const MAILBOX_BYTES_PER_EVENT_BYTE: usize = 4;

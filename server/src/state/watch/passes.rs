@@ -131,8 +131,8 @@ impl<'a> Cohort<'a> {
         let began = sending.clone().map(|lag| lag.since).min()?;
         let grace = GRACE_BASE + GRACE_PER_STREAM * sending.count() as u32;
 
-        // The time counts anew from the first that has finished, so that streams which are equally
-        // slow stay together.
+        // The grace period starts again when the first stream has sent its events. Streams that are
+        // equally slow then finish within it, and stay in one pass.
         let first_finished = self.with_room().map(|lag| lag.since).min();
         Some(first_finished.unwrap_or(began) + grace.min(GRACE_MAX))
     }
