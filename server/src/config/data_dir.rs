@@ -54,6 +54,18 @@ pub(crate) fn is_free(dir: &Path) -> bool {
     }
 }
 
+/// Fails if this user may not look into the data directory. `Path::exists` and `Path::is_dir` answer
+/// false then, so a tool would report a member's data as absent.
+pub(crate) fn check_access(dir: &Path) -> Result<(), DataDirError> {
+    // Looking up the innermost file needs the permission of every folder above it.
+    match fs::metadata(dir.join("member/db/CURRENT")) {
+        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+            Err(io("open", dir)(error))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Makes `member` a link to nothing, unless it exists. etcd cannot create its folder then, while
 /// scripts and earlier releases still find that there is none.
 pub(crate) fn reserve(dir: &Path) {

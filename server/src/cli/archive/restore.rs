@@ -14,6 +14,7 @@ use super::args::{PointArgs, ReadArgs};
 use super::print;
 use crate::cli::args::{BadArgs, FormatArgs, TargetArgs, storage_engine};
 use crate::cli::output::print_error;
+use crate::config::data_dir::check_access;
 use crate::consensus::client;
 use crate::tools::archive::recover::{CandidateArchive, flag_for_all_hosts, recover};
 use crate::tools::archive::restore::{Plan, Start, flags_for_all_hosts, restore};
@@ -111,6 +112,7 @@ pub(in crate::cli) fn run(args: &Args) -> Result<String> {
         );
     }
 
+    args.from.directory().map_or(Ok(()), check_access)?;
     let survivor = args.from.directory().and_then(data_dir_at);
     let restored = client::runtime()?.block_on(async {
         if let Some(dir) = survivor {

@@ -13,7 +13,7 @@ use ballast_storage::check::{self, DatabaseFacts, Problems};
 use ballast_storage::wal::{self, Identity, LogFacts, foreign};
 use rustix::fs::{FlockOperation, flock};
 
-use crate::config::data_dir::{DataDirError, RESTORING};
+use crate::config::data_dir::{DataDirError, RESTORING, check_access};
 use crate::consensus::raft::entry::refuse_newer_log;
 
 /// Whether the log may lack the last records of which the member's other files know.
@@ -53,6 +53,7 @@ pub(crate) fn inspect(
     log_end: LogEnd,
     problems: &mut Problems,
 ) -> Result<Facts, DataDirError> {
+    check_access(dir)?;
     foreign::check_data_dir(dir)?;
     let member = dir.join("member");
     if !member.is_dir() {

@@ -16,7 +16,7 @@ use ballast_storage::backend::EngineKind;
 use ballast_storage::backend::current;
 use ballast_storage::mvcc::{DefragReport, Pace, Store, StoreOptions};
 
-use crate::config::data_dir::{DataDir, DataDirError};
+use crate::config::data_dir::{DataDir, DataDirError, check_access};
 use crate::config::memory;
 
 /// The old and the new database each have a cache, of at most this fraction of the memory limit.
@@ -38,6 +38,7 @@ pub(crate) fn defragment(
     dir: &Path,
     engine: Option<EngineKind>,
 ) -> Result<DefragReport, DefragError> {
+    check_access(dir)?;
     if !dir.join("member/db/CURRENT").exists() {
         return Err(DefragError::NoDatabase);
     }
