@@ -171,6 +171,15 @@ impl ClientArgs {
         }
     }
 
+    /// Takes the client certificate and its key from one file, whatever the flags say.
+    pub(super) fn with_certificate(self, file: PathBuf) -> Self {
+        Self {
+            cert: Some(file.clone()),
+            key: Some(file),
+            ..self
+        }
+    }
+
     /// Takes what the flags leave open from a folder with the keys of a Kubernetes Secret.
     pub(super) fn with_files_of(&self, dir: &Path) -> Result<Self, ClientError> {
         let file = |name| Some(dir.join(name)).filter(|path| path.exists());

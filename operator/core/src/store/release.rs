@@ -9,7 +9,7 @@ pub fn printed_release(output: &str) -> Option<&str> {
 }
 
 /// The major and the minor number of a release. None if the text is not a version number.
-pub(crate) fn minor(release: &str) -> Option<(u32, u32)> {
+pub fn minor(release: &str) -> Option<(u32, u32)> {
     let mut numbers = release
         .trim_start_matches('v')
         .split('.')

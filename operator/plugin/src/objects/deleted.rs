@@ -71,7 +71,7 @@ pub(super) async fn list(source: &Source, since: Option<Point>, limit: usize) ->
         rows.drain(..rows.len() - limit);
     }
     let mut parts = vec![if rows.is_empty() {
-        "Nothing was deleted in that time; see --since.".to_owned()
+        nothing_found(source, since)
     } else {
         table(
             ["REVISION", "TIME", "OBJECT", "WITH"],
@@ -85,6 +85,25 @@ pub(super) async fn list(source: &Source, since: Option<Point>, limit: usize) ->
     parts.extend((!counts.is_empty()).then(|| format!("Not listed: {}.", counts.join(", "))));
     let data = json!({ "deleted": rows, "notListed": left_out });
     Ok(Output::new(parts.join("\n\n"), data))
+}
+
+/// Says where the search has looked, because a tenant's objects lie under another prefix.
+fn nothing_found(source: &Source, since: Option<Point>) -> String {
+    let time = match since {
+        Some(point) => format!("since {point}"),
+        None if source.has_archive() => "in the last hour".to_owned(),
+        None => "since the store's last compaction".to_owned(),
+    };
+    let reach = if source.has_archive() {
+        "For an earlier time, give --since."
+    } else {
+        "No archive was read."
+    };
+    format!(
+        "Nothing was deleted under {}/ {time}. For an API server with another prefix, give \
+         --etcd-prefix. {reach}",
+        source.etcd_prefix()
+    )
 }
 
 impl Row {

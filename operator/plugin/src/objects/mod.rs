@@ -7,6 +7,7 @@ mod decode;
 mod deleted;
 pub(super) mod diff;
 pub(super) mod history;
+mod place;
 pub mod resources;
 mod show;
 pub mod source;

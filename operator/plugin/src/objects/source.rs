@@ -10,24 +10,19 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use ballast_archive::point::Point;
-use ballast_operator_core::cluster::build::archive::ARCHIVE_CONTAINER;
-use ballast_operator_core::cluster::build::pod::{
-    DATA_MOUNT, STORE_BINARY, STORE_CONTAINER, TLS_MOUNT,
-};
-use ballast_operator_core::crd::conditions::{self, READY};
-use ballast_operator_core::pod_state;
+use ballast_operator_core::cluster::build::pod::STORE_BINARY;
 use clap::{ArgGroup, Args};
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::Pod;
 use serde::Deserialize;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::place::Place;
 use crate::output::note;
-use crate::session::{Session, Store};
+use crate::session::Session;
 
 /// Far above the largest value that kube-apiserver writes.
 const LINE_BYTES_MAX: u64 = 64 << 20;
@@ -39,9 +34,6 @@ const PROGRESS: [&str; 4] = [
     "downloading the ",
     "unpacking the ",
 ];
-/// The archiver's flags that `ballast history` takes too.
-const READ_FLAGS: [&str; 3] = ["--bucket-settings", "--bucket-secrets", "--identity"];
-const CONNECTION_FLAGS: [&str; 4] = ["--endpoints", "--cacert", "--cert", "--key"];
 const LOCAL: &str = "Without a StoreCluster, by a `ballast` program on this machine";
 
 // The store is an optional first argument, so a command that flattens this and takes another needs
@@ -89,13 +81,12 @@ pub struct SourceArgs {
 }
 
 /// Where `ballast history` runs for one store.
-#[derive(Debug)]
 pub struct Source {
     program: PathBuf,
     /// All arguments but those of the query.
     arguments: Vec<OsString>,
     /// The pod in which it runs, if not on this machine.
-    pod: Option<String>,
+    place: Option<Place>,
     has_archive: bool,
     etcd_prefix: String,
     timeout: Duration,
@@ -186,7 +177,7 @@ impl SourceArgs {
         Some(Source {
             program: self.ballast.clone(),
             arguments,
-            pod: None,
+            place: None,
             has_archive: self.archive.is_some(),
             etcd_prefix: self.prefix(),
             timeout,
@@ -200,26 +191,20 @@ impl SourceArgs {
         }
         let store = session.store(self.store.as_deref().unwrap_or_default());
         let store = store.await?;
-        let archiver = if self.ignore_archive {
-            None
-        } else {
-            in_archiver(session, &store).await?
-        };
-        let (pod, container, flags) = match archiver {
-            Some(found) => found,
-            None => in_member(&store)?,
-        };
+        let place = Place::choose(session, &store, self.ignore_archive).await?;
+
         let mut arguments = session.cluster_flags();
         let namespace = session.objects.namespace;
-        let exec = ["exec", "-n", namespace, &pod, "-c", container, "--"];
+        let exec = ["exec", "-n", namespace, &place.pod, "-c", place.container];
         arguments.extend(exec.map(str::to_owned));
-        arguments.extend([STORE_BINARY, "history"].map(str::to_owned));
-        arguments.extend(flags.into_iter().chain(self.choices()));
+        arguments.extend(place.certificate.is_some().then(|| "--stdin".to_owned()));
+        arguments.extend(["--", STORE_BINARY, "history"].map(str::to_owned));
+        arguments.extend(place.flags.iter().cloned().chain(self.choices()));
         Ok(Source {
             program: session.kubectl.to_owned(),
             arguments: arguments.into_iter().map(OsString::from).collect(),
-            pod: Some(pod),
-            has_archive: container == ARCHIVE_CONTAINER,
+            has_archive: place.has_archive,
+            place: Some(place),
             etcd_prefix: self.prefix(),
             timeout,
         })
@@ -235,59 +220,6 @@ impl SourceArgs {
         let parts = self.etcd_prefix.split('/').filter(|part| !part.is_empty());
         parts.flat_map(|part| ["/", part]).collect()
     }
-}
-
-/// A pod, its container, and the flags that lead to the store from there.
-type Place = (String, &'static str, Vec<String>);
-
-async fn in_archiver(session: &Session<'_>, store: &Store) -> Result<Option<Place>> {
-    let backup = store.object.spec.backup.as_ref();
-    if backup.is_none_or(|backup| backup.archive.is_none()) {
-        return Ok(None);
-    }
-    let name = format!("{}-archive", store.name);
-    let pod: Option<Pod> = session.objects.get(&name).await?;
-    let Some(pod) = pod.filter(|pod| pod_state::started_at(pod, ARCHIVE_CONTAINER).is_some())
-    else {
-        note(&format!(
-            "warning: pod {name} is not running, so the archive is left out"
-        ));
-        return Ok(None);
-    };
-    // The kubelet reads `$$` as `$`.
-    let value = |flag| Some(pod_state::argument(&pod, ARCHIVE_CONTAINER, flag)?.replace("$$", "$"));
-    let copy = |flag| Some(format!("{flag}={}", value(flag)?));
-    let archive = value("--to").with_context(|| format!("pod {name} is no archiver"))?;
-    let mut flags = vec![format!("--archive={archive}")];
-    flags.extend(READ_FLAGS.into_iter().filter_map(copy));
-    if conditions::is_true(&store.status.conditions, READY) {
-        flags.extend(CONNECTION_FLAGS.into_iter().filter_map(copy));
-    } else {
-        note("warning: the store is not ready, so only its archive is read");
-    }
-    Ok(Some((name, ARCHIVE_CONTAINER, flags)))
-}
-
-/// A follower if there is one, because the command shares the member's processor and memory.
-fn in_member(store: &Store) -> Result<Place> {
-    let ready = store.status.members.iter().filter(|member| member.ready);
-    let member = ready.min_by_key(|member| Some(&member.name) == store.status.leader.as_ref());
-    let member = member.with_context(|| {
-        let name = &store.name;
-        format!("{name} has no ready member to read from; see `kubectl ballast status {name}`")
-    })?;
-    // The volume is the only place where a member may write.
-    let scratch = format!("--scratch-dir={DATA_MOUNT}");
-    let mut flags = vec![format!("--endpoints={}", member.endpoint), scratch];
-    if member.endpoint.starts_with("https:") {
-        let files = [
-            ("cacert", "ca.crt"),
-            ("cert", "tls.crt"),
-            ("key", "tls.key"),
-        ];
-        flags.extend(files.map(|(flag, file)| format!("--{flag}={TLS_MOUNT}/{file}")));
-    }
-    Ok((member.name.clone(), STORE_CONTAINER, flags))
 }
 
 impl Source {
@@ -314,13 +246,24 @@ impl Source {
             .args(query.keys_only.then_some("--keys-only"))
             .arg("--")
             .args(&query.keys)
-            .stdin(Stdio::null())
+            .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .kill_on_drop(true);
-        let hint = self.pod.as_ref().map_or(" (see --ballast)", |_| "");
+        let hint = self.place.as_ref().map_or(" (see --ballast)", |_| "");
         let failed = || format!("cannot run {}{hint}", self.program.display());
         let mut child = command.spawn().with_context(failed)?;
+
+        let mut stdin = child.stdin.take().expect("stdin is piped");
+        if let Some(pem) = self
+            .place
+            .as_ref()
+            .and_then(|place| place.certificate.clone())
+        {
+            // The write fails only if the command has ended, whose own error then says why.
+            tokio::spawn(async move { stdin.write_all(pem.as_bytes()).await });
+        }
+
         let stderr = child.stderr.take().expect("stderr is piped");
         let stderr = tokio::spawn(show_progress(stderr));
         Ok(Versions {
@@ -334,8 +277,8 @@ impl Source {
     }
 
     fn failure(&self, stderr: &str) -> anyhow::Error {
-        let place = match &self.pod {
-            Some(pod) => format!("pod {pod}"),
+        let place = match &self.place {
+            Some(place) => format!("pod {}", place.pod),
             None => self.program.display().to_string(),
         };
         // An older release takes the command for a flag of the server.
@@ -353,10 +296,8 @@ impl Source {
         }
         let advice = if why.contains("--await-role") {
             "\nThe store is still closed; `kubectl ballast status STORE` says what opens it."
-        } else if self.has_archive && self.pod.is_some() {
-            "\nIf the bucket is at fault, --ignore-archive reads the store's own last minutes."
         } else {
-            ""
+            self.place.as_ref().map_or("", |place| &place.advice)
         };
         anyhow!("`ballast history` failed ({place}): {why}{advice}")
     }

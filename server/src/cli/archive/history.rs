@@ -1,6 +1,8 @@
 //! `ballast history`: prints the versions of keys, or their state at a point, as JSON lines.
 
+use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
+use std::os::fd::AsRawFd as _;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -12,6 +14,8 @@ use ballast_archive::point::Point;
 use ballast_text::{duration, escape_controls};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use jiff::Timestamp;
+use rustix::fs::{MemfdFlags, memfd_create};
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use serde::Serialize;
 
 use super::args::ReadArgs;
@@ -23,6 +27,7 @@ use crate::tools::archive::history::{Archived, Origin, Output, Question, Reader,
 
 /// A time may come from another machine's clock, as that of `kubectl ballast` does.
 const CLOCK_SKEW: Duration = Duration::from_mins(1);
+const CERTIFICATE_BYTES_MAX: u64 = 1 << 20;
 
 /// Prints the versions of keys as JSON lines, from a running store and from its archive
 #[derive(Debug, clap::Args)]
@@ -64,6 +69,9 @@ pub(in crate::cli) struct Args {
     /// The archiver whose segments are followed, if a timeline forks.
     #[arg(long, requires = "archive")]
     writer: Option<Writer>,
+    /// Read the client certificate and its key (PEM) from stdin, in place of --cert and --key.
+    #[arg(long)]
+    cert_from_stdin: bool,
     #[command(flatten)]
     _format: JsonLinesArgs,
     #[command(flatten)]
@@ -80,6 +88,21 @@ fn since(text: &str) -> Result<Point, String> {
         Point::Latest => Err("nothing is since latest; --at=latest prints the present".to_owned()),
         point => Ok(point),
     }
+}
+
+/// A file that is on no disk and ends with this process. Unlike a pipe, it can be read twice.
+fn copy_of_stdin() -> Result<File> {
+    // Other processes of this user could otherwise open the file through /proc.
+    set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
+
+    let mut file = File::from(memfd_create("certificate", MemfdFlags::CLOEXEC)?);
+    let mut bounded = io::Read::take(io::stdin(), CERTIFICATE_BYTES_MAX + 1);
+    let copied = io::copy(&mut bounded, &mut file)?;
+    if !(1..=CERTIFICATE_BYTES_MAX).contains(&copied) {
+        let why = "--cert-from-stdin needs a certificate and its key on stdin, of at most 1 MiB";
+        bail!(BadArgs(why.to_owned()));
+    }
+    Ok(file)
 }
 
 pub(in crate::cli) fn run(args: &Args) -> Result<String> {
@@ -102,10 +125,16 @@ pub(in crate::cli) fn run(args: &Args) -> Result<String> {
         has_values: !args.keys_only,
     };
 
+    let certificate = args.cert_from_stdin.then(copy_of_stdin).transpose()?;
+    let mut client = args.client.clone();
+    if let Some(file) = &certificate {
+        client = client.with_certificate(format!("/proc/self/fd/{}", file.as_raw_fd()).into());
+    }
+
     let read = client::runtime()?.block_on(async {
-        let uses_store = args.archive.is_none() || args.client.names_a_store();
+        let uses_store = args.archive.is_none() || client.names_a_store();
         if uses_store {
-            args.client.check().await?;
+            client.check().await?;
         }
         let archived = match &args.archive {
             Some(location) => Some(Archived {
@@ -119,7 +148,7 @@ pub(in crate::cli) fn run(args: &Args) -> Result<String> {
         let reader = Reader {
             selection: &selection,
             archived,
-            connect: uses_store.then_some(async || args.client.connect().await),
+            connect: uses_store.then_some(async || client.connect().await),
             scratch: &args.read.scratch_or_temp(),
         };
         match args.last {
