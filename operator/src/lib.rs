@@ -22,5 +22,5 @@ pub mod release;
 pub mod run;
 
 pub use ballast_operator_core::{
-    agent, clock, crd, objects, pod_state, quantity, schedule, store, tls,
+    advice, agent, clock, crd, objects, pod_state, quantity, schedule, store, tls,
 };

@@ -7,6 +7,7 @@
 //!
 //! Nothing here decides what to do to a store: the planner is in `operator/src`.
 
+pub mod advice;
 pub mod agent;
 pub mod clock;
 pub mod cluster;

@@ -17,7 +17,7 @@ const REQUEST: &str = "accept-loss";
 
 #[derive(Debug, Args)]
 pub(super) struct AcceptLossArgs {
-    store: String,
+    pub store: String,
     /// Do not restart a store whose revision is below one that clients have seen.
     #[arg(long)]
     keep_revision: bool,

@@ -182,6 +182,36 @@ enum Command {
     },
 }
 
+impl Command {
+    /// The store that this command changes, if it changes one.
+    fn changed_store(&self) -> Option<&String> {
+        match self {
+            Self::MoveLeader { store, .. }
+            | Self::Restart { store, .. }
+            | Self::Fence { store, .. }
+            | Self::Unfence { store, .. }
+            | Self::Defrag { store, .. }
+            | Self::Replace { store, .. }
+            | Self::Backup { store, .. } => Some(store),
+            Self::Restore(args) => (!args.control.dry_run).then_some(&args.name),
+            Self::Recover(args) => (!args.control.dry_run).then_some(&args.store),
+            Self::Move(args) => (!args.dry_run).then_some(&args.name),
+            Self::AcceptLoss(args) => Some(&args.store),
+            Self::Undelete(args) => args.source.store.as_ref(),
+            Self::Status(_)
+            | Self::Fleet(_)
+            | Self::Members(_)
+            | Self::Top(_)
+            | Self::Backups(_)
+            | Self::Verify(_)
+            | Self::History(_)
+            | Self::Diff(_)
+            | Self::Shell(_)
+            | Self::Report { .. } => None,
+        }
+    }
+}
+
 impl Cli {
     /// The derived parser, with the examples and the paths that it shares with the server's tools.
     pub fn parser() -> clap::Command {
@@ -241,15 +271,6 @@ impl Cli {
         kubectl: &Path,
         out: &mut dyn Write,
     ) -> Result<ExitCode> {
-        Box::pin(self.dispatch(client, kubectl, out)).await
-    }
-
-    async fn dispatch(
-        &self,
-        client: &Client,
-        kubectl: &Path,
-        out: &mut dyn Write,
-    ) -> Result<ExitCode> {
         let options = &self.options;
         let namespace = options
             .namespace
@@ -260,6 +281,17 @@ impl Cli {
             options,
             kubectl,
         };
+
+        // On stderr, so that programs read the same result as ever, and before anything changes.
+        if let Some(store) = self.command.changed_store() {
+            output::note(&format!("store {}", session.describe(store)));
+        }
+        let result = Box::pin(self.dispatch(session, out)).await;
+        result.map_err(|error| anyhow!(session.scoped(&format!("{error:#}"))))
+    }
+
+    async fn dispatch(&self, session: &Session<'_>, out: &mut dyn Write) -> Result<ExitCode> {
+        let options = &self.options;
         let output = match &self.command {
             Command::Status(args) => status::status(session, args).await,
             Command::Fleet(args) => fleet::fleet(session, args).await,
@@ -305,9 +337,7 @@ impl Cli {
             Command::Report { store, logs } => report::report(session, store, *logs).await,
             Command::Shell(args) => return shell::shell(session, args).await,
         };
-        output
-            .map_err(|error| anyhow!(session.scoped(&format!("{error:#}"))))?
-            .print(options.output, out)?;
+        output?.print(options.output, out)?;
         Ok(ExitCode::SUCCESS)
     }
 }

@@ -28,7 +28,7 @@ const LOST: [Reason; 2] = [Reason::QuorumLost, Reason::VolumeLost];
 
 #[derive(Debug, Args)]
 pub(super) struct RecoverArgs {
-    store: String,
+    pub store: String,
     /// Use only the members' volumes, as when the archive's bucket cannot be reached.
     #[arg(long, conflicts_with = "abort")]
     ignore_archive: bool,
@@ -36,7 +36,7 @@ pub(super) struct RecoverArgs {
     #[arg(long, value_name = "MEMBER", conflicts_with = "abort")]
     keep: Option<String>,
     #[command(flatten)]
-    control: ControlArgs,
+    pub control: ControlArgs,
 }
 
 pub(super) async fn recover(session: &Session<'_>, args: &RecoverArgs) -> Result<Output> {

@@ -7,11 +7,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use ballast_operator_core::clock;
 use ballast_operator_core::crd::conditions::{self, reason};
 use ballast_operator_core::crd::labels::CREATION_ANNOTATION;
 use ballast_operator_core::crd::{MemberStatus, StoreCluster, StoreClusterStatus};
 use ballast_operator_core::objects::{Kind, Objects, RequestError, is_terminating, request};
+use ballast_operator_core::{advice, clock};
 use http::header::CONTENT_TYPE;
 use k8s_openapi::api::core::v1::Event;
 use kube::api::{ListParams, Patch, PatchParams, ValidationDirective};
@@ -309,25 +309,12 @@ impl Session<'_> {
 
     /// Adds this command's namespace and cluster to the kubectl commands that `message` quotes.
     pub(super) fn scoped(&self, message: &str) -> String {
-        let complete = |part: &str| {
-            if !part.starts_with("kubectl ") {
-                return part.to_owned();
-            }
-
-            // Whatever follows `--` belongs to another program.
-            let (own, rest) = part.split_at(part.find(" -- ").unwrap_or(part.len()));
-            let has_scope = own.split(' ').any(|word| matches!(word, "-n" | "-A"));
-            let namespace = self.options.namespace.as_ref().filter(|_| !has_scope);
-            let mut words = vec![own.to_owned()];
-            words.extend(namespace.map(|name| format!("-n {name}")));
-            words.extend(self.cluster_flags());
-            words.join(" ") + rest
-        };
+        let mut message = advice::in_namespace(message, self.objects.namespace);
+        for flag in self.cluster_flags() {
+            let name = flag.split('=').next().unwrap_or_default();
+            message = advice::with_flag(&message, &flag, |command| !command.contains(name));
+        }
         message
-            .split('`')
-            .map(complete)
-            .collect::<Vec<_>>()
-            .join("`")
     }
 }
 

@@ -4,6 +4,7 @@
 //! a client certificate in a private directory that is removed afterwards.
 
 use std::ffi::OsString;
+use std::io::{self, IsTerminal};
 use std::os::unix::fs::PermissionsExt;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -64,8 +65,11 @@ pub(super) async fn shell(session: &Session<'_>, args: &ShellArgs) -> Result<Exi
     if args.command.is_empty() {
         note(&format!(
             "etcdctl in this shell talks to {}; leave with `exit`",
-            member.name
+            session.describe(&member.name)
         ));
+    } else if io::stderr().is_terminal() {
+        // A script gets only what its command prints.
+        note(&format!("member {}", session.describe(&member.name)));
     }
     let scheme = if client.is_some() {
         Scheme::Https

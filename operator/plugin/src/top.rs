@@ -110,9 +110,9 @@ pub(super) async fn top(session: &Session<'_>, args: &TopArgs) -> Result<Output>
         let (space, name) = (Space::new(fullest), &store.name);
         tables.push(format!("Database: {}", space.sizes(size)));
         tables.extend(
-            space
-                .alarm()
-                .map(|alarm| format!("{alarm}; see `kubectl ballast status {name}`")),
+            space.alarm().map(|alarm| {
+                session.scoped(&format!("{alarm}; see `kubectl ballast status {name}`"))
+            }),
         );
         data["space"] = json!(space);
     }

@@ -9,6 +9,8 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Client;
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
 
+use crate::advice::in_namespace;
+
 /// Kubernetes limits an event's note to 1 kB.
 const NOTE_BYTES_MAX: usize = 1000;
 /// How long a pass waits for an event to be written.
@@ -66,10 +68,11 @@ async fn publish(
     reason: &str,
     note: &str,
 ) {
+    let note = in_namespace(note, about.namespace.as_deref().unwrap_or("default"));
     let event = Event {
         type_,
         reason: reason.to_owned(),
-        note: Some(truncated(note)),
+        note: Some(truncated(&note)),
         action: action.to_owned(),
         secondary: None,
     };
@@ -80,10 +83,24 @@ async fn publish(
     }
 }
 
+/// Never ends inside a quoted command, which would then lack its namespace.
 fn truncated(note: &str) -> String {
-    let mut end = note.len().min(NOTE_BYTES_MAX);
-    while !note.is_char_boundary(end) {
-        end -= 1;
+    let kept = &note[..note.floor_char_boundary(NOTE_BYTES_MAX)];
+    let is_in_quote = kept.len() < note.len() && kept.matches('`').count() % 2 == 1;
+    match kept.rsplit_once('`') {
+        Some((before, _)) if is_in_quote => before.to_owned(),
+        _ => kept.to_owned(),
     }
-    note[..end].to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_is_whole_or_left_out() {
+        let (start, command) = ("x".repeat(975), "`kubectl delete pod s-0 -n tenant`");
+        assert_eq!(truncated(&format!("{start}{command}")), start);
+        assert_eq!(truncated(command), command);
+    }
 }

@@ -16,8 +16,8 @@ async fn keys_that_fill_the_memory_are_reported_before_they_are_refused() {
     assert_eq!(
         world.cluster()["status"]["message"],
         "ready, but low on memory: sample-0 refuses new keys: they fill the 100.0 MiB of memory \
-         that it has for them; raise spec.resources.limits.memory with `kubectl edit stc sample`, \
-         or delete keys and compact"
+         that it has for them; raise spec.resources.limits.memory with \
+         `kubectl edit stc sample -n default`, or delete keys and compact"
     );
     assert!(world.event_reasons().contains(&"KeysNearLimit".to_owned()));
     world.store.state().index_memory = Some((79 << 20, 100 << 20));

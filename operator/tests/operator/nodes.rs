@@ -114,7 +114,7 @@ async fn full_disks_are_enlarged_before_anything_is_recovered() {
 
     world.settle().await;
     world.assert_degraded("QuorumLost", &["to lose nothing, raise spec.storage.size"]);
-    assert_eq!(world.first_advice(), "kubectl edit stc sample");
+    assert_eq!(world.first_advice(), "kubectl edit stc sample -n default");
 }
 
 #[tokio::test]
@@ -180,7 +180,7 @@ async fn a_replacement_proves_the_new_placement_and_gets_nothing_else_of_the_upd
     world.settle().await;
     world.assert_degraded(
         "UpdateCheckFailed",
-        &["`kubectl ballast replace sample sample-2`"],
+        &["`kubectl ballast replace sample sample-2 -n default`"],
     );
 
     let request = json!({ "metadata": { "annotations": { REPLACE_REQUEST: "" } } });

@@ -88,7 +88,9 @@ async fn a_pod_that_a_new_policy_cannot_read_is_named_and_holds_up_no_check() {
     world.settle().await;
     assert!(world.kube.get(PODS, "sample-check").is_some());
     assert!(
-        world.message().contains("`kubectl delete pod sample-0`"),
+        world
+            .message()
+            .contains("`kubectl delete pod sample-0 -n default`"),
         "{}",
         world.message()
     );

@@ -29,7 +29,7 @@ async fn a_slow_member_is_named_with_its_cause_and_nothing_else_changes() {
     assert_eq!(
         world.cluster()["status"]["message"],
         "ready, but slow: the disk of sample-1 is slow; the link between sample-0 and sample-2 is \
-         slow; see the figures with `kubectl ballast status sample`"
+         slow; see the figures with `kubectl ballast status sample -n default`"
     );
     assert!(world.event_reasons().contains(&"SlowDisk".to_owned()));
     let mut writes = world.kube.writes();

@@ -332,7 +332,10 @@ impl StoreRestoreStatus {
         restore: &StoreRestore,
         now: &Time,
     ) {
-        let (message, generation) = (message.into(), restore.metadata.generation);
+        let namespace = restore.metadata.namespace.as_deref().unwrap_or("default");
+        let message = crate::advice::in_namespace(&message.into(), namespace);
+
+        let generation = restore.metadata.generation;
         let succeeded = match phase {
             RestorePhase::Done => Status::True,
             _ if phase.is_final() => Status::False,

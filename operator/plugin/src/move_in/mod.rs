@@ -41,7 +41,7 @@ const STOP_INTERVAL: Duration = Duration::from_secs(3);
 #[command(group(ArgGroup::new("step").required(true).args(["from", "cutover", "abort"])))]
 pub(super) struct MoveArgs {
     /// Name of the new StoreCluster.
-    name: String,
+    pub name: String,
     /// Start to mirror the store with these members: the client URL of each, separated by commas.
     #[arg(long, value_name = "URLS", value_delimiter = ',')]
     from: Vec<String>,
@@ -56,7 +56,7 @@ pub(super) struct MoveArgs {
     spec: Option<PathBuf>,
     /// Only print the StoreCluster.
     #[arg(long, requires = "from")]
-    dry_run: bool,
+    pub dry_run: bool,
     /// Make the source refuse writes, and start the new store once the source has stopped.
     #[arg(long)]
     cutover: bool,

@@ -159,8 +159,13 @@ impl Workload {
             Ok(if is_rolled_out(&found) {
                 Progress::Done(format!("{object} has its {replicas} pods again"))
             } else {
+                // The source may be in another namespace or cluster than the new store.
+                let namespace = self.namespace.iter().map(|name| format!(" -n {name}"));
+                let context = self.context.iter().map(|name| format!(" --context={name}"));
+                let place: String = namespace.chain(context).collect();
                 Progress::Waiting(format!(
-                    "waiting for the pods of {object}; if this lasts, see `kubectl describe {object}`"
+                    "waiting for the pods of {object}; if this lasts, see \
+                     `kubectl describe {object}{place}`"
                 ))
             })
         };

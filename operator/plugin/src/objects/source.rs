@@ -43,7 +43,7 @@ const LOCAL: &str = "Without a StoreCluster, by a `ballast` program on this mach
 pub struct SourceArgs {
     /// The StoreCluster. Leave it out with --endpoints or --archive.
     #[arg(index = 1, required_unless_present = "local", conflicts_with = "local")]
-    pub(super) store: Option<String>,
+    pub(crate) store: Option<String>,
     /// The --etcd-prefix of the kube-apiserver.
     #[arg(long, value_name = "PREFIX", default_value = "/registry")]
     etcd_prefix: String,

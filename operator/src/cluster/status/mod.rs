@@ -35,6 +35,7 @@ use super::plan::{
 };
 use super::version::image_tag;
 use super::view::{Defragmentation, View};
+use crate::advice::in_namespace;
 use crate::clock;
 use crate::crd::{CertificateStatus, Columns, Operation, StoreClusterStatus};
 use crate::quantity::human;
@@ -74,8 +75,21 @@ pub fn compute(
     status.operations = operations(view, decision);
     status.columns = Some(columns(&status, desired.replicas));
     conditions::record(&mut status, view, decision, attempts);
+    name_namespace(&mut status, &desired.namespace);
     loss::record_revision(&mut status, view);
     status
+}
+
+/// Adds the store's namespace to the commands that the status advises.
+fn name_namespace(status: &mut StoreClusterStatus, namespace: &str) {
+    let of_conditions = (status.conditions.iter_mut()).map(|condition| &mut condition.message);
+    let of_operations = (status.operations.iter_mut()).map(|operation| &mut operation.message);
+    for message in of_conditions
+        .chain(of_operations)
+        .chain(&mut status.message)
+    {
+        *message = in_namespace(message, namespace);
+    }
 }
 
 fn columns(status: &StoreClusterStatus, replicas: u32) -> Columns {

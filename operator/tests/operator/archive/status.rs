@@ -105,7 +105,7 @@ async fn archiving_names_each_cause_and_the_store_stays_ready() {
         (
             unhealthy(Role::Active, Some("AccessDenied")),
             "False ArchiveBehind",
-            "AccessDenied; see `kubectl logs sample-archive`",
+            "AccessDenied; see `kubectl logs sample-archive -n default`",
         ),
     ] {
         report(&world, state).await;

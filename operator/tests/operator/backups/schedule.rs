@@ -218,7 +218,7 @@ async fn without_lasting_volumes(change: Value) -> World {
     let world = without_quorum(change).await;
     let advice = world.condition("Degraded")["message"].to_string();
     assert!(
-        advice.contains("`kubectl ballast recover sample`"),
+        advice.contains("`kubectl ballast recover sample -n default`"),
         "{advice}"
     );
     for claim in ["data-sample-1", "data-sample-2"] {

@@ -113,7 +113,12 @@ fn let_pass(world: &World, days: i64) {
 fn acknowledge(world: &World) {
     let message = world.condition("ClientRestartNeeded")["message"].to_string();
     let (_, command) = message.split_once("`kubectl annotate secret ").unwrap();
-    let (secret, key) = command.split_once("-`").unwrap().0.split_once(' ').unwrap();
+    let (secret, key) = command
+        .split_once("- -n default`")
+        .unwrap()
+        .0
+        .split_once(' ')
+        .unwrap();
     let change = json!({ "metadata": { "annotations": { key: null } } });
     world.kube.change(SECRETS, secret, change);
 }

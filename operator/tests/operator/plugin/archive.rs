@@ -343,7 +343,7 @@ async fn recover_reads_the_archive_before_anything_is_stopped() {
     ] {
         let error = with_pod(world, RECOVER, log, code).await.0.unwrap_err();
         assert_has(&error, cause);
-        assert_has(&error, "recover sample --ignore-archive`");
+        assert_has(&error, "recover sample --ignore-archive -n default`");
         assert!(world.kube.names(RESTORES).is_empty());
     }
 

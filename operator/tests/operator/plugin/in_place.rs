@@ -240,7 +240,10 @@ async fn an_abort_is_waited_for_and_is_refused_after_the_switch() {
     let abort = "restore sample --in-place --abort";
     request(world, ROLL_BACK).await;
     set_status(world, &json!({ "phase": "Growing", "oldVolumes": ["old"] }));
-    assert_has(&run(world, abort).await.unwrap_err(), "--from-volume old`");
+    assert_has(
+        &run(world, abort).await.unwrap_err(),
+        "--from-volume old -n default`",
+    );
     assert!(spec(world)["abort"].is_null());
 
     set_status(world, &json!({ "phase": "Stopping" }));
@@ -273,11 +276,11 @@ async fn recover_names_unreachable_members_and_takes_them_as_stopped_later() {
     let error = run(world, "recover sample --timeout 2s").await.unwrap_err();
     assert_has(
         &error,
-        "`kubectl ballast recover sample --stopped sample-2`",
+        "`kubectl ballast recover sample --stopped sample-2 -n default`",
     );
     assert_has(&error, "two stores accept writes");
     let error = run(world, "recover sample --ignore-archive --yes").await;
-    assert_has(&error.unwrap_err(), "recover sample --abort`");
+    assert_has(&error.unwrap_err(), "recover sample --abort -n default`");
 
     request(world, "recover sample --stopped sample-2").await;
     let stopped = json!(["sample-1", "sample-2"]);

@@ -121,7 +121,10 @@ async fn a_loss_that_the_archiver_has_found_names_its_timeline() {
         ..Loss::default()
     });
     world.settle().await;
-    assert_has(&world.message(), "--in-place --at latest --timeline first`");
+    assert_has(
+        &world.message(),
+        "--in-place --at latest --timeline first -n default`",
+    );
 
     // The store has passed that revision, so it is not restarted.
     carry_out(world, "accept-loss sample").await;

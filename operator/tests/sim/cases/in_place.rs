@@ -106,7 +106,7 @@ fn a_recovery_waits_until_the_user_answers_for_dead_nodes() {
             .message
             .as_ref()
             .unwrap()
-            .contains("`kubectl ballast recover s`"),
+            .contains("`kubectl ballast recover s -n ns`"),
     );
     let revision = world.raft.revision;
     world.restore_in_place(&survivor());

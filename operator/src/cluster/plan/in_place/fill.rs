@@ -193,8 +193,10 @@ fn check_is_newest(restore: &Restore<'_>, filled: &Filled) -> Result<(), Halt> {
 /// but the user can only set the fields of a StoreRestore.
 fn in_words_of_store_restore(restore: &Restore<'_>, why: &str) -> String {
     let ignore = "recover with --ignore-archive (spec.source.survivor.ignoreArchive)";
-    let store = &restore.view.desired.name;
-    let from_archive = format!("kubectl ballast restore {store} --in-place --at latest");
+    // Some of these commands stand on lines of their own, where no backticks mark them.
+    let (store, namespace) = (&restore.view.desired.name, &restore.view.desired.namespace);
+    let in_place = format!("kubectl ballast restore {store} -n {namespace} --in-place");
+    let from_archive = format!("{in_place} --at latest");
 
     let text = (why.replace("bootstrap.restore.", "spec.source."))
         .replace("leave out --or-archive", ignore)
@@ -214,10 +216,7 @@ fn in_words_of_store_restore(restore: &Restore<'_>, why: &str) -> String {
         .join("\n")
         .replace("Add one of:", "To take the archive instead, run one of:")
         .replace("  --timeline=", &format!("  {from_archive} --timeline="))
-        .replace(
-            ": --timeline=",
-            &format!(": kubectl ballast restore {store} --in-place --timeline="),
-        )
+        .replace(": --timeline=", &format!(": {in_place} --timeline="))
 }
 
 /// Lets a shell skip the remark that follows the flags of a timeline, so that it can be pasted too.
