@@ -349,6 +349,12 @@ fn failing(view: &View, slot: &Slot, exit_status: Option<u8>, message: &str) -> 
     // The member's own message is left out, because its commands are not for a pod.
     if slot.is_rolled_back() {
         let advice = replace_advice(view, slot);
+        if view.group.is_some() && super::questions::evidence_of_loss(view, slot).is_some() {
+            return Reason::PodFailing.wait(format!(
+                "the volume of {name} was set back, and the other members hold all its writes: \
+                 unless the operator repairs it, {advice}"
+            ));
+        }
         return Reason::PodFailing.wait(format!(
             "{name} has lost log entries that it acknowledged, as when a volume is set back, and \
              may hold writes that the others lack (see `kubectl logs {name}`): put its newest \

@@ -129,14 +129,7 @@ pub(super) fn compacting(status: &StoreClusterStatus, view: &View) -> Option<Con
         owner::API_SERVER => fine("kube-apiserver compacts the store"),
         owner::STORE => fine("the store compacts itself, by spec.compaction"),
         owner::CLIENT => fine("a client compacts the store"),
-        owner::BOTH => {
-            let message = format!(
-                "the store compacts itself, and so does kube-apiserver or another client, which \
-                 may lose history that it still needs: remove spec.compaction with \
-                 `kubectl edit stc {store}`, or stop the client's compaction"
-            );
-            ConditionState::new(Status::False, owner, message)
-        }
+        owner::BOTH => ConditionState::new(Status::False, owner, two_compactors(view)),
         _ if is_overdue(view) || is_still_overdue => {
             let message = format!(
                 "nobody compacts the store, so its history will fill the quota: check that \
@@ -150,4 +143,22 @@ pub(super) fn compacting(status: &StoreClusterStatus, view: &View) -> Option<Con
             ConditionState::new(Status::Unknown, reason::WAITING_FOR_COMPACTION, message)
         }
     })
+}
+
+fn two_compactors(view: &View) -> String {
+    let (store, settings) = (&view.desired.name, &view.desired.settings);
+    let remove = format!("remove spec.compaction with `kubectl edit stc {store}`");
+    if recent_client(view) == Some(owner::API_SERVER) {
+        return format!(
+            "the store compacts itself, and so does kube-apiserver, which may lose history that it \
+             still needs: give it --etcd-compaction-interval=0, or {remove}"
+        );
+    }
+
+    // The members report only the last request, so one compaction looks like a regular one.
+    format!(
+        "the store compacts itself, and a client has compacted it too: after one compaction by \
+         hand, this ends within {}s; if it lasts, stop the client's compaction, or {remove}",
+        settings.compaction_patience_secs
+    )
 }
