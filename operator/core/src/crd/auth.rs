@@ -69,6 +69,22 @@ pub struct UserStatus {
     /// When the client was removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub removed_time: Option<Time>,
+    /// The names in `spec.clients` that have this common name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub clients: Vec<String>,
+    /// The certificate of a removed client with this common name, while it may be valid.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_certificate: Option<FormerCertificate>,
+}
+
+/// A certificate whose client was removed.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct FormerCertificate {
+    /// When its client was removed.
+    pub removed_time: Time,
+    /// The latest time at which it expires.
+    pub not_after: Time,
 }
 
 /// A rule for the spec: with authentication, `spec.tls` must be absent or meet `condition`.

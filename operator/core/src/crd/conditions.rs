@@ -64,6 +64,7 @@ pub mod reason {
     pub const OPEN_TO_ALL_CLIENTS: &str = "OpenToAllClients";
     pub const PERMISSIONS_NOT_APPLIED: &str = "PermissionsNotApplied";
     pub const USER_REMAINS: &str = "UserRemains";
+    pub const COMMON_NAME_REUSED: &str = "CommonNameReused";
     pub const PREFIXES_OVERLAP: &str = "PrefixesOverlap";
     pub const DOUBTFUL_PREFIX: &str = "DoubtfulPrefix";
     pub const NO_COMPACTION: &str = "NoCompaction";

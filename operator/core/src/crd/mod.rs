@@ -21,7 +21,9 @@ mod store_restore;
 mod tls_spec;
 
 pub use archive_status::{ArchiveGap, ArchiveProof, ArchiveStatus, RestoredPoint};
-pub use auth::{Access, AuthMode, AuthSpec, AuthStatus, PermissionSpec, UserStatus};
+pub use auth::{
+    Access, AuthMode, AuthSpec, AuthStatus, FormerCertificate, PermissionSpec, UserStatus,
+};
 pub use backup_spec::{
     ArchiveSpec, BackupSpec, BackupStorage, Compression, EncryptionSpec, PvcTarget, RetentionSpec,
     SecretRef, VerifySpec,

@@ -4,11 +4,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use crate::clock;
+use crate::cluster::desired::Source;
 use crate::cluster::plan::{Decision, Step, etcdctl, shell_name};
 use crate::cluster::view::View;
 use crate::cluster::wait::{Reason, first_few};
 use crate::crd::conditions::{ConditionState, Status, reason};
-use crate::crd::{AuthMode, StoreClusterStatus, UserStatus};
+use crate::crd::{AuthMode, FormerCertificate, StoreClusterStatus, UserStatus};
 use crate::store::accounts::{Accounts, ROOT};
 
 /// The most users that the status lists. The clients that were removed longest ago give way.
@@ -18,6 +19,12 @@ pub(super) fn record(status: &mut StoreClusterStatus, view: &View) {
     if let Some(recorded) = &mut status.auth {
         let is_stopped = view.pods().next().is_none();
         recorded.hibernated = is_stopped && (recorded.hibernated || view.desired.replicas == 0);
+
+        // Clients also come and go while the store does not answer.
+        for user in &mut recorded.users {
+            user.clients = clients_of(view, &user.name);
+            user.former_certificate = former_certificate(view, &user.name);
+        }
     }
 
     let Some(enabled) = view.auth_is_enabled() else {
@@ -41,12 +48,14 @@ pub(super) fn record(status: &mut StoreClusterStatus, view: &View) {
 
 /// A user is listed for as long as a client's certificate may be valid for it.
 fn user(view: &View, accounts: &Accounts, name: &str) -> Option<UserStatus> {
+    let former_certificate = former_certificate(view, name);
     let removed_time = if view.desired.auth.clients.contains_key(name) {
         None
     } else {
         let recorded = view.recorded_user(name)?.removed_time.clone();
         let time = recorded.unwrap_or_else(|| clock::at(view.now));
-        if view.now - time.0.as_second() > view.desired.tls.validity_secs {
+        let is_old = view.now - time.0.as_second() > view.desired.tls.validity_secs;
+        if is_old && former_certificate.is_none() {
             return None;
         }
         Some(time)
@@ -64,7 +73,65 @@ fn user(view: &View, accounts: &Accounts, name: &str) -> Option<UserStatus> {
         managed,
         exists,
         removed_time,
+        clients: clients_of(view, name),
+        former_certificate,
     })
+}
+
+/// The names in `spec.clients` whose common name is this user.
+fn clients_of(view: &View, name: &str) -> Vec<String> {
+    (view.desired.tls.clients.iter())
+        .filter(|(_, user)| user == name)
+        .map(|(client, _)| client.clone())
+        .collect()
+}
+
+/// A removed client's certificate for this user, while it may be valid.
+fn former_certificate(view: &View, name: &str) -> Option<FormerCertificate> {
+    last_given_up(view, view.recorded_user(name)?, &clients_of(view, name))
+        .filter(|certificate| may_be_valid(view, certificate))
+}
+
+/// The certificate of the last client that has given up this user. `clients` have the user now.
+fn last_given_up(
+    view: &View,
+    recorded: &UserStatus,
+    clients: &[String],
+) -> Option<FormerCertificate> {
+    let desired = &view.desired;
+    let validity_secs = desired.tls.validity_secs;
+
+    // One edit may remove a client, and give its common name to another.
+    if recorded.clients.iter().any(|name| !clients.contains(name)) {
+        // The validity may have been longer when the certificates were issued.
+        let issued = (view.last_status.certificates.iter())
+            .filter(|certificate| certificate.name != desired.authority_secret())
+            .filter_map(|certificate| certificate.not_after.clone());
+        let earlier = (recorded.former_certificate.iter()).map(|former| former.not_after.clone());
+        return Some(FormerCertificate {
+            removed_time: clock::at(view.now),
+            not_after: (issued.chain(earlier)).fold(clock::at(view.now + validity_secs), Ord::max),
+        });
+    }
+
+    // Release 0.5.0 recorded only the time of the removal.
+    recorded.former_certificate.clone().or_else(|| {
+        let removed_time = recorded.removed_time.clone()?;
+        Some(FormerCertificate {
+            not_after: clock::at(removed_time.0.as_second() + validity_secs),
+            removed_time,
+        })
+    })
+}
+
+/// Whether the certificate has neither expired nor lost its CA. Only the operator's own CA is known
+/// to get a new key when it is replaced.
+fn may_be_valid(view: &View, certificate: &FormerCertificate) -> bool {
+    let has_new_authority = (view.certificates.authority.as_ref()).is_some_and(|authority| {
+        authority.extended_at > certificate.removed_time.0.as_second() && !authority.overlapping
+    });
+    let is_distrusted = has_new_authority && matches!(view.desired.tls.source, Source::Operator);
+    view.now <= certificate.not_after.0.as_second() && !is_distrusted
 }
 
 /// None while nothing is known of a store that does not declare authentication.
@@ -158,6 +225,7 @@ pub(super) fn warning(status: &StoreClusterStatus, view: &View) -> Option<Condit
     });
     let mut kinds = vec![
         (reason::USER_REMAINS, remaining_users(status, view)),
+        (reason::COMMON_NAME_REUSED, reused_names(status)),
         (reason::PREFIXES_OVERLAP, overlaps(&prefixes)),
         (reason::DOUBTFUL_PREFIX, doubtful(&prefixes)),
         (reason::NO_COMPACTION, Vec::from_iter(no_compaction)),
@@ -195,6 +263,23 @@ fn remaining_users(status: &StoreClusterStatus, view: &View) -> Vec<String> {
                 "a removed client's certificate still works, because the operator does not manage \
                  its user {name:?}: to shut it out, {remedy}"
             )
+        })
+        .collect()
+}
+
+fn reused_names(status: &StoreClusterStatus) -> Vec<String> {
+    let users = status.auth.iter().flat_map(|auth| &auth.users);
+    users
+        .filter(|user| !user.clients.is_empty())
+        .filter_map(|user| {
+            let until = user.former_certificate.as_ref()?.not_after.0;
+            Some(format!(
+                "a removed client had the common name {:?} too, so its certificate may use the keys \
+                 of the client {} until {until}: give that client another commonName, and restart \
+                 it with its new certificate",
+                user.name,
+                user.clients.join(" and ")
+            ))
         })
         .collect()
 }
