@@ -6,6 +6,7 @@
 use anyhow::{Context as _, Result, bail, ensure};
 use ballast_operator_core::clock;
 use ballast_operator_core::cluster::lost_node::{self, LostNode};
+use ballast_operator_core::cluster::wait::Reason;
 use ballast_operator_core::crd::labels::REQUEST_ANNOTATION;
 use ballast_operator_core::crd::{
     ClusterRef, DataSource, RestorePhase, StoreRestore, StoreRestoreSpec,
@@ -298,6 +299,7 @@ impl Restores {
             lines.push(format!("To lose nothing, do not go on here: {advice}."));
         }
         lines.extend(plan.lines.clone());
+        lines.extend(self.auth_refusal());
         lines.extend(room::shortage(session, &self.store).await);
         if let Some(origin) = self.origin() {
             let age = origin.creation_timestamp().map(|time| relative(&time));
@@ -320,6 +322,18 @@ impl Restores {
         }
         lines.push(CONSEQUENCES.to_owned());
         lines.join("\n")
+    }
+
+    /// Only the operator knows whether the refusal matters to a restore, so this is a warning.
+    fn auth_refusal(&self) -> Option<String> {
+        let mut operations = self.store.status.operations.iter();
+        let refusal =
+            operations.find(|operation| operation.reason == Reason::AuthRefused.name())?;
+        Some(format!(
+            "RESOLVE FIRST (AuthRefused), or the restore may be rejected, or leave clients shut \
+             out: {}.",
+            refusal.message
+        ))
     }
 
     /// The members whose nodes have stopped reporting.

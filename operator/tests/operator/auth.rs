@@ -250,7 +250,7 @@ async fn accounts_from_before_a_hand_over_revive_no_removed_client_and_keep_nobo
     assert!(world.accounts().users.keys().eq(["a", "own", "root"]));
     assert!(world.accounts().users["a"].iter().eq(["ballast.dev/a"]));
     assert_eq!(world.condition("Ready")["status"], "True");
-    world.assert_says("Degraded", "True AuthRefused", "create that user");
+    world.assert_says("Degraded", "True AuthRefused", "this user and a role exist");
     world.assert_says("AuthWarning", "True UserRemains", "user delete own`");
 
     // The name of a removed client is free again.

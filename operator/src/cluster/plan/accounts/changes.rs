@@ -39,6 +39,23 @@ pub(super) fn all(view: &View, accounts: &Accounts) -> Vec<AccountChange> {
     changes
 }
 
+/// Takes the operator's role from the user of each client that no longer declares permissions.
+pub(super) fn undeclared(view: &View, accounts: &Accounts) -> Vec<AccountChange> {
+    (view.desired.auth.clients.iter())
+        .filter(|(user, permissions)| permissions.is_empty() && view.manages_user(accounts, user))
+        .filter_map(|(user, _)| {
+            let role = accounts
+                .users
+                .get(user)?
+                .get(&format!("{ROLE_PREFIX}{user}"))?;
+            Some(AccountChange::RevokeRole {
+                user: user.clone(),
+                role: role.clone(),
+            })
+        })
+        .collect()
+}
+
 /// An existing root keeps its password.
 pub(super) fn for_root(accounts: &Accounts) -> Vec<AccountChange> {
     let grant = AccountChange::GrantRole {

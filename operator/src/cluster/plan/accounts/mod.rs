@@ -18,7 +18,7 @@ use super::{ReasonExt, Step};
 use crate::cluster::desired::names::Holder;
 use crate::cluster::view::{AccountsRead, Transport, View};
 use crate::cluster::wait::{Reason, first_few};
-use crate::crd::AuthMode;
+use crate::crd::{AuthMode, RestorePhase, StoreRestore};
 use crate::store::accounts::{AccountChange, Accounts, CONFIRMATION_PREFIX};
 
 /// The most calls of one step, so that a pass stays short.
@@ -66,6 +66,27 @@ pub(super) fn may_get_foreign_rights(view: &View, client: &str) -> bool {
     }
 }
 
+/// Why a restore in place would shut out clients that the store serves now.
+pub(super) fn objection_to_restore(view: &View) -> Option<String> {
+    if !view.desired.auth.is_enabled() || view.group.is_none() || view.is_closed() {
+        return None;
+    }
+    if view.accounts_read == AccountsRead::NoCertificate {
+        let secret = view.desired.secret(&Holder::Client);
+        return Some(format!(
+            "Secret {secret} has no certificate with the common name root"
+        ));
+    }
+
+    // Under authentication, a client without a user is shut out already.
+    let accounts = view.accounts()?;
+    let messages: Vec<String> = (objections::all(view, accounts).into_iter())
+        .filter(|objection| !(objection.lacks_user && accounts.enabled))
+        .map(|objection| objection.message)
+        .collect();
+    (!messages.is_empty()).then(|| first_few(&messages))
+}
+
 fn stays_closed() -> Step {
     Reason::AuthRefused.wait(
         "the store refuses its clients, because spec.auth was removed before the accounts were \
@@ -94,6 +115,15 @@ fn wait_for_accounts(view: &View) -> Option<Step> {
 }
 
 fn enforce(view: &View, accounts: &Accounts) -> Vec<Step> {
+    // Nobody could see the restored accounts beforehand, so one client's must not keep all out.
+    if view.is_closed() && view.in_place.restores.iter().any(is_growing) {
+        let mut revocations = changes::undeclared(view, accounts);
+        revocations.truncate(CHANGES_MAX);
+        if !revocations.is_empty() {
+            return vec![Step::UpdateAccounts(revocations)];
+        }
+    }
+
     let objections = objections::all(view, accounts);
     let messages: Vec<String> = objections
         .iter()
@@ -133,6 +163,10 @@ fn enforce(view: &View, accounts: &Accounts) -> Vec<Step> {
         steps.extend(confirm(view, accounts));
     }
     steps
+}
+
+fn is_growing(restore: &StoreRestore) -> bool {
+    restore.phase() == Some(RestorePhase::Growing)
 }
 
 /// Whether the store was restored or has served, so that tenants wait for it.

@@ -34,7 +34,8 @@ pub(super) fn all(view: &View, accounts: &Accounts) -> Vec<Objection> {
 fn lockout(view: &View, accounts: &Accounts, user: &str) -> Option<String> {
     let name = shell_name(user);
     let grant = etcdctl(view, &format!("user grant-role {name} ROLE"));
-    let problem = if view.manages_user(accounts, user) {
+    let has_no_role = accounts.users.get(user).is_none_or(BTreeSet::is_empty);
+    let problem = if view.manages_user(accounts, user) && !has_no_role {
         let revoke = etcdctl(
             view,
             &format!("user revoke-role {name} {ROLE_PREFIX}{name}"),
@@ -43,10 +44,10 @@ fn lockout(view: &View, accounts: &Accounts, user: &str) -> Option<String> {
             "would be locked out without permissions, so its user keeps the earlier ones: to keep \
              that user yourself, create a role, run {grant} and then {revoke}; otherwise"
         )
-    } else if accounts.users.get(user).is_none_or(BTreeSet::is_empty) {
+    } else if has_no_role {
         format!(
             "has neither permissions nor a user with a role, so authentication locks it out: \
-             create that user and a role and run {grant},"
+             make sure that this user and a role exist and run {grant},"
         )
     } else {
         return None;

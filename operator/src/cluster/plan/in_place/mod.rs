@@ -32,7 +32,7 @@ use kube::ResourceExt;
 
 use self::halt::Halt;
 use self::report::Restore;
-use super::{Attempt, InPlaceStep, ReasonExt, Step};
+use super::{Attempt, InPlaceStep, ReasonExt, Step, accounts};
 use crate::cluster::build::neighbours::VELERO_LABEL;
 use crate::cluster::desired::names::Ordinal;
 use crate::cluster::view::View;
@@ -161,6 +161,12 @@ fn objection(restore: &Restore<'_>, active: Option<&Restore<'_>>) -> Option<Stri
     }
     if let Some(why) = view.auth_refusal() {
         return Some(format!("the restored store could not be closed: {why}"));
+    }
+    if let Some(why) = accounts::objection_to_restore(view) {
+        return Some(format!(
+            "the restored store would stay closed to clients that it serves now, so resolve this \
+             first: {why}"
+        ));
     }
     if view.desired.fenced.contains(&Ordinal::FIRST) {
         let name = view.desired.member_name(Ordinal::FIRST);
