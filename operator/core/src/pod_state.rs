@@ -192,6 +192,19 @@ pub fn exit<'a>(pod: &'a Pod, name: &str) -> Option<&'a ContainerStateTerminated
     statuses(pod).find(|c| c.name == name).and_then(last_exit)
 }
 
+/// Whether the container has ended, and the kubelet will not run it again.
+pub fn has_finished(pod: &Pod, name: &str) -> bool {
+    let status = statuses(pod).find(|container| container.name == name);
+    let exit = status.and_then(|status| status.state.as_ref()?.terminated.as_ref());
+    let policy = (pod.spec.as_ref()).and_then(|spec| spec.restart_policy.as_deref());
+    has_terminated(pod)
+        || exit.is_some_and(|exit| match policy {
+            Some("Never") => true,
+            Some("OnFailure") => exit.exit_code == 0,
+            _ => false,
+        })
+}
+
 /// The container's termination message or, without one, its reason and exit status.
 pub fn termination_message(exit: &ContainerStateTerminated) -> String {
     match exit.message.as_deref().map(str::trim) {

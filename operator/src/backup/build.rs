@@ -104,7 +104,7 @@ pub fn build_backup_pod(
         mount("backup", BACKUP_MOUNT, false),
         mount("agent", "/agent", true),
     ];
-    let mut volumes = vec![file.volume(false), empty_volume("agent")];
+    let mut volumes = vec![file.volume(), empty_volume("agent")];
     if Scheme::of(&source.endpoint) == Scheme::Https {
         args.extend([
             format!("--tls={TLS_MOUNT}"),
@@ -166,7 +166,7 @@ pub fn build_verify_pod(backup: &StoreBackup, file: &BackupFile, desired: &Desir
     let mut volumes = vec![empty_volume("agent")];
     let snapshot = if matches!(file, BackupFile::Claim(_)) {
         mounts.push(mount("backup", BACKUP_MOUNT, true));
-        volumes.push(file.volume(true));
+        volumes.push(file.volume());
         file.path()
     } else {
         format!("{SCRATCH_MOUNT}/download")
@@ -223,7 +223,7 @@ pub fn build_find_pod(backup: &StoreBackup, file: &BackupFile, desired: &Desired
         metadata: metadata(backup, run_pod_name(&backup.name_any()), extra),
         spec: Some(PodSpec {
             containers: vec![container],
-            volumes: Some(vec![file.volume(true)]),
+            volumes: Some(vec![file.volume()]),
             ..pod.spec("Never", GRACE_SECS)
         }),
         status: None,
@@ -248,7 +248,7 @@ pub fn build_remove_pod(
         metadata: metadata(backup, name, inherited.metadata.clone()),
         spec: Some(PodSpec {
             containers: vec![container],
-            volumes: Some(vec![file.volume(false)]),
+            volumes: Some(vec![file.volume()]),
             active_deadline_seconds: Some(REMOVE_DEADLINE_SECS),
             ..inherited.pod.spec("OnFailure", GRACE_SECS)
         }),

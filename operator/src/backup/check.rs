@@ -7,6 +7,8 @@
 //! A check uses the store's current settings, never those of the record, which users can edit. So
 //! a file is checked only while its store writes to the same bucket or claim.
 
+use std::time::Duration;
+
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
@@ -77,12 +79,24 @@ pub(super) fn look(
 /// The time of the check that follows one made now.
 pub(super) fn next_time(view: &View) -> i64 {
     let interval = interval(view);
-    // Spreads the checks of backups that were first seen together, as after an upgrade.
+    view.now + interval - offset(view, 0, interval / 2)
+}
+
+/// When a check asks again for a claim that is in use. All files of a claim may be due at once, so
+/// they ask ever more seldom, and a new backup soon gets its turn.
+pub(crate) fn pause_for_claim(view: &View) -> Duration {
+    let status = view.backup.status.as_ref();
+    let due = status.and_then(|status| status.next_check_time.as_ref());
+    let waited = due.map_or(0, |time| view.now - time.0.as_second());
+    let longest = (waited / 2).clamp(5, TIMEOUT_SECS);
+    Duration::from_secs(2 + offset(view, view.now, longest).unsigned_abs())
+}
+
+/// A number below `limit`. It spreads the checks of backups that were first seen together, as after
+/// an upgrade.
+fn offset(view: &View, seed: i64, limit: i64) -> i64 {
     let uid = view.backup.uid().unwrap_or_default();
-    let offset = uid
-        .bytes()
-        .fold(0, |n, byte| (n * 31 + i64::from(byte)) % (interval / 2));
-    view.now + interval - offset
+    (uid.bytes()).fold(seed, |sum, byte| (sum * 31 + i64::from(byte)) % limit)
 }
 
 fn interval(view: &View) -> i64 {

@@ -14,6 +14,7 @@ use kube::api::DynamicObject;
 use kube::runtime::reflector::ObjectRef;
 
 use super::plan::{Attempt, Step, is_short_of_room};
+use super::shared_claims::SharedClaims;
 use super::turns::{Ticket, Turns};
 use super::view::{Chore, View};
 use crate::clock;
@@ -44,6 +45,7 @@ pub struct Memory {
     stores: Mutex<HashMap<(String, String), StoreMemory>>,
     failed_passes: Mutex<HashMap<ObjectRef<DynamicObject>, u32>>,
     pub turns: Turns,
+    pub claims: SharedClaims,
 }
 
 /// The in-memory state of one StoreCluster.
@@ -179,10 +181,12 @@ impl StoreMemory {
             // Meanwhile the store is closed, or a removed client is served.
             _ if step.changes_accounts() && count <= QUICK_RETRIES => 1,
             _ if step.changes_accounts() => URGENT_BACKOFF_SECS_MAX,
+            _ if step.is_fill() => URGENT_BACKOFF_SECS_MAX,
             Step::CreatePod { .. }
             | Step::LabelPod(..)
             | Step::DeletePod(..)
             | Step::CheckUpdate(_)
+            | Step::RestorePod(_)
             | Step::Apply(_) => URGENT_BACKOFF_SECS_MAX,
             _ => STEP_BACKOFF_SECS_MAX,
         };

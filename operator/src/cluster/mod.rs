@@ -11,6 +11,7 @@ pub mod memory;
 pub(crate) mod observe;
 pub(crate) mod ownership;
 pub mod plan;
+pub mod shared_claims;
 pub mod status;
 pub mod turns;
 

@@ -143,6 +143,7 @@ async fn pass(
         store,
         view,
         live,
+        claims: &ctx.memory.claims,
     };
     let done =
         decision.step.is_action() && apply_step(&applier, &decision.step, &mut memory, ctx).await;
@@ -226,6 +227,8 @@ async fn apply_step(
                 "the store is not ready for the step"
             );
         }
+        // The status says so, and it is no fault.
+        Err(ApplyError::ClaimInUse(_)) => {}
         Ok(()) => {
             tracing::info!(cluster, namespace, step, note, "applied step");
             ctx.events.normal(reference, step, step, note).await;

@@ -153,4 +153,3 @@ spec:
   - name: source
     persistentVolumeClaim:
       claimName: data-sample-1
-      readOnly: true

@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   annotations:
     ballast.dev/restored-revision: '1000'
-    ballast.dev/spec-hash: c1f245bbc3d7ed97
+    ballast.dev/spec-hash: f50fea8053310e9d
     karpenter.sh/do-not-disrupt: 'true'
   labels:
     app.kubernetes.io/component: restore
@@ -123,6 +123,5 @@ spec:
   - name: backup
     persistentVolumeClaim:
       claimName: old-backup
-      readOnly: true
   - emptyDir: {}
     name: agent

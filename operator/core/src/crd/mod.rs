@@ -43,8 +43,8 @@ pub use store_backup::{
 };
 pub use store_cluster::{
     CompactionMode, CompactionSpec, DEFAULT_QUOTA, DefragmentationMode, DefragmentationSpec,
-    ExtraMetadata, ImagePullPolicy, PodSecurity, PodUser, Resources, StorageSpec, StoreCluster,
-    StoreClusterSpec, WhenDeleted, WhenScaled, WindowSpec,
+    ExtraMetadata, ImagePullPolicy, PodSecurity, PodUser, Resources, SeLinuxLabel, StorageSpec,
+    StoreCluster, StoreClusterSpec, WhenDeleted, WhenScaled, WindowSpec,
 };
 pub use store_cluster_status::{
     BucketCheck, CertificateStatus, Columns, LastBackup, LastDefragmentation, LostWrites,

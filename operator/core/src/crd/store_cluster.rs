@@ -507,6 +507,23 @@ pub struct PodSecurity {
     #[serde(default = "default_user")]
     #[schemars(range(min = 1, max = 2_147_483_647_i64))]
     pub fs_group: i64,
+
+    /// One SELinux label for all pods of the store. Defaults to none, so that the platform chooses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub se_linux_options: Option<SeLinuxLabel>,
+}
+
+/// The parts of an SELinux label that the "restricted" Pod Security Standard lets a pod choose.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct SeLinuxLabel {
+    /// The level, such as `s0:c123,c456`. Pods of one level can use a volume at the same time.
+    #[schemars(length(max = 256), regex(pattern = "^s[0-9][-0-9sc:,.]*$"))]
+    pub level: String,
+
+    /// The type, such as `container_t`. Defaults to that of the container runtime.
+    #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 256))]
+    pub type_: Option<String>,
 }
 
 /// Whether the spec or the platform chooses the pods' user.
@@ -533,6 +550,7 @@ impl Default for PodSecurity {
             user: PodUser::Fixed,
             run_as_user: default_user(),
             fs_group: default_user(),
+            se_linux_options: None,
         }
     }
 }

@@ -27,6 +27,7 @@ use super::desired::names::Ordinal;
 use super::memory::StoreMemory;
 use super::observe::Live;
 use super::plan::{Singleton, Step, comeback};
+use super::shared_claims::{ClaimInUse, SharedClaims};
 use super::view::{Slot, View, Volume};
 use crate::crd::labels::{DELETE_FILE_REQUEST, LEAD_REQUEST};
 use crate::objects::{Kind, Objects, RequestError};
@@ -52,6 +53,8 @@ pub(crate) enum ApplyError {
     #[error("nothing is stopped, because the new volume fails its dry run: {0}")]
     NoVolume(String),
     #[error(transparent)]
+    ClaimInUse(#[from] ClaimInUse),
+    #[error(transparent)]
     Store(#[from] StoreError),
     #[error("cannot issue a certificate: {0}")]
     Certificate(#[from] rcgen::Error),
@@ -72,7 +75,7 @@ impl ApplyError {
             | Self::Store(StoreError::Refused(_))
             | Self::Certificate(_)
             | Self::NoCertManager => true,
-            Self::Store(_) | Self::NotObserved => false,
+            Self::ClaimInUse(_) | Self::Store(_) | Self::NotObserved => false,
         }
     }
 }
@@ -85,6 +88,7 @@ pub(crate) struct Applier<'a> {
     pub store: &'a Arc<dyn StoreClient>,
     pub view: &'a View,
     pub live: &'a Live,
+    pub claims: &'a SharedClaims,
 }
 
 impl Applier<'_> {

@@ -14,8 +14,8 @@ use crate::cluster::build::neighbours::eviction_changes;
 use crate::cluster::build::pod::{Start, build_pod, with_distinct_ports};
 use crate::cluster::build::{marks, store_labels};
 use crate::cluster::desired::names::Ordinal;
-use crate::cluster::helper_pod::create_helper;
 use crate::cluster::plan::{StopCause, is_relocating};
+use crate::cluster::shared_claims::IfStuck;
 use crate::cluster::view::PodMarks;
 use crate::crd::CutoverSpec;
 use crate::crd::labels::{
@@ -159,7 +159,8 @@ impl Applier<'_> {
     }
 
     pub(super) async fn create_helper(&self, pod: &Pod) -> Applied {
-        Ok(create_helper(self.objects, pod).await?)
+        let creating = self.claims.create(self.objects, pod, IfStuck::Displace);
+        Ok(Box::pin(creating).await??)
     }
 
     pub(super) async fn delete_helper(&self, helper: Helper) -> Applied {

@@ -104,6 +104,7 @@ fn summarise(desired: &Desired, pod: &Pod) -> Job {
         deadline,
         restore: restore_uid.cloned().unwrap_or_default(),
         claim: pod_state::claim(pod, "data").unwrap_or_default().to_owned(),
+        source_claim: pod_state::claim(pod, "source").map(str::to_owned),
         state,
     }
 }

@@ -11,10 +11,11 @@ use ballast_api::supervision::exit;
 use super::questions::{
     evidence_of_loss, has_certificates, is_outdated, lacks_mark_of_closing, needs_remount,
 };
-use super::{Step, StopCause, backups};
+use super::{ReasonExt, Step, StopCause, backups};
 use crate::cluster::build::pod::Start;
 use crate::cluster::quorum;
-use crate::cluster::view::{MemberPod, PodState, Slot, View, Volume};
+use crate::cluster::view::{Job, JobState, MemberPod, PodState, Presence, Slot, View, Volume};
+use crate::cluster::wait::Reason;
 
 /// A pod that has been unhealthy for this long is down, not starting.
 pub(super) const DOWN_AFTER_SECS: i64 = 60;
@@ -83,6 +84,16 @@ fn cause_to_stop(view: &View, slot: &Slot, pod: &MemberPod, volume: &Volume) -> 
     }
 }
 
+/// A pod of an aborted recovery that may still start a container on the claim. Under SELinux, that
+/// would lock the member out.
+fn last_reader<'a>(view: &'a View, volume: &Volume) -> Option<&'a Job> {
+    view.in_place.jobs.iter().find(|job| {
+        job.presence != Presence::Foreign
+            && matches!(job.state, JobState::Pending(_) | JobState::Running)
+            && (job.claim == volume.name || job.source_claim.as_ref() == Some(&volume.name))
+    })
+}
+
 /// Creates the pod of an existing member. Only `bootstrap.rs` creates one that may found a cluster.
 fn create(view: &View, slot: &Slot, volume: &Volume) -> Option<Step> {
     let should_run = view.desired.replicas > 0 && view.has_member(slot) && !view.is_fenced(slot);
@@ -95,6 +106,14 @@ fn create(view: &View, slot: &Slot, volume: &Volume) -> Option<Step> {
     let awaits_member_id = view.group.is_some() && volume.marks.member_id.is_none();
     if awaits_member_id || lacks_mark_of_closing(view) {
         return None;
+    }
+
+    if let Some(job) = last_reader(view, volume) {
+        let message = format!(
+            "waiting for pod {} to leave volume {}",
+            job.name, volume.name
+        );
+        return Some(Reason::ObjectTerminating.wait(message));
     }
 
     let start = if volume.marks.learner {

@@ -438,6 +438,11 @@ impl Step {
         )
     }
 
+    /// Whether the step creates the pod that fills the claim of a restore in place.
+    pub fn is_fill(&self) -> bool {
+        matches!(self, Self::InPlace(step) if matches!(**step, InPlaceStep::FillVolume(_)))
+    }
+
     pub fn changes_accounts(&self) -> bool {
         matches!(
             self,

@@ -17,21 +17,20 @@ use crate::backup::build::{
 };
 use crate::backup::record;
 use crate::clock;
-use crate::cluster::build::MANAGED_BY_LABEL;
 use crate::cluster::build::backup::run_pod_name;
 use crate::cluster::build::backup_file::BackupFile;
-use crate::cluster::helper_pod::create_helper;
+use crate::cluster::shared_claims::IfStuck;
 use crate::controller::Context;
 use crate::crd::labels::{BACKUP_FINALIZER, DELETE_FILE_REQUEST};
 use crate::crd::{BackupLocation, StoreBackup};
-use crate::objects::{MANAGER, Objects, RequestError, is_owned_by, is_terminating};
+use crate::objects::{Objects, RequestError, is_owned_by, is_terminating};
 use crate::pod_state::{self, Outcome};
 
 /// After this time from the deletion of the object, a failed removal is not repeated.
 const REMOVAL_TIMEOUT_SECS: i64 = 300;
 /// Time for a command that deletes many backups to reach the newer ones too.
 const SETTLE_SECS: i64 = 10;
-/// Longest wait for the other pods of a claim. No backup's deadline is longer.
+/// Longest wait for the earlier deletions on a claim. No backup's deadline is longer.
 const QUEUE_SECS: i64 = 86_400;
 
 /// The progress of a removal.
@@ -98,14 +97,15 @@ pub(super) async fn cleanup(
         None if is_queued(objects, backup, file).await? => Removal::Queued,
         None => {
             let pod = new_remover(objects, backup, name, file.clone(), ctx).await?;
-            match create_helper(objects, &pod).await {
+            let creating = ctx.memory.claims.create(objects, &pod, IfStuck::Displace);
+            match Box::pin(creating).await {
                 Err(error) if error.is_namespace_terminating() => match file {
                     // The claim is deleted with the namespace.
                     BackupFile::Claim(_) => Removal::Done,
                     BackupFile::Object { .. } => give_up(file, "the namespace is being deleted"),
                 },
                 Err(error) if overdue && error.is_refusal() => give_up(file, &error.to_string()),
-                created => created.map(|()| Removal::InProgress)?,
+                created => created?.map_or(Removal::Queued, |()| Removal::InProgress),
             }
         }
     };
@@ -171,8 +171,7 @@ fn is_collecting_dependents(backup: &StoreBackup) -> bool {
     finalizers.any(|name| name == "foregroundDeletion" || name == "orphan")
 }
 
-/// Whether another pod has the claim, or an earlier deletion is to get it first. A claim is
-/// attached to one node at a time, and the scheduler does not bring its pods together.
+/// Whether an earlier deletion is to get the claim first.
 async fn is_queued(
     objects: &Objects<'_>,
     backup: &StoreBackup,
@@ -195,17 +194,7 @@ async fn is_queued(
             && location.is_some_and(|location| location.claim_name == *claim_name)
             && place(other) < place(backup)
     };
-    if read_others(objects, backup).await?.iter().any(is_ahead) {
-        return Ok(true);
-    }
-    let pods: Vec<Pod> = objects
-        .list(&format!("{MANAGED_BY_LABEL}={MANAGER}"))
-        .await?;
-    Ok(pods.iter().any(|pod| {
-        pod_state::claim(pod, "backup") == Some(claim_name)
-            && !is_terminating(pod)
-            && !pod_state::has_terminated(pod)
-    }))
+    Ok(read_others(objects, backup).await?.iter().any(is_ahead))
 }
 
 /// Whether the object was deleted more than `secs` ago.

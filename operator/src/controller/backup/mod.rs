@@ -18,11 +18,11 @@ use self::cleanup::Removal;
 use super::{Context, Reconcile, ReconcileError, in_stage};
 use crate::backup::step::{BackupStep, Finding};
 use crate::backup::view::View;
-use crate::backup::{plan, record, status, verify};
+use crate::backup::{check, plan, record, status, verify};
 use crate::clock;
 use crate::cluster::build::backup::run_pod_name;
 use crate::cluster::desired::Desired;
-use crate::cluster::helper_pod::create_helper;
+use crate::cluster::shared_claims::IfStuck;
 use crate::cluster::turns::Ticket;
 use crate::cluster::validate::validate;
 use crate::cluster::view::Chore;
@@ -165,14 +165,29 @@ async fn pass(
 ) -> Result<Action, RequestError> {
     let view = Box::pin(read(objects, backup, ctx)).await?;
     let mut step = in_turn(plan::plan(&view), &view, objects.namespace, ctx);
+    let is_check = backup.is_finished() && !backup.is_being_proved();
+
+    let mut in_use = None;
     let mut applied = match (&step, &view.pod) {
         (BackupStep::DeletePod | BackupStep::Retry { .. }, Some(pod)) => {
             objects.delete(pod).await?;
             Ok(())
         }
-        (BackupStep::CreatePod(pod), _) => create_helper(objects, pod).await,
+        (BackupStep::CreatePod(pod), _) => {
+            let if_stuck = if is_check {
+                IfStuck::Wait
+            } else {
+                IfStuck::Displace
+            };
+            let created = Box::pin(ctx.memory.claims.create(objects, pod, if_stuck)).await;
+            created.map(|turn| in_use = turn.err())
+        }
         _ => Ok(()),
     };
+    if let Some(in_use) = &in_use {
+        let message = in_use.to_string();
+        step = BackupStep::Wait { message };
+    }
     match &applied {
         Err(error) if backup.is_finished() && error.is_refusal() => {
             step = if backup.is_being_proved() {
@@ -188,13 +203,17 @@ async fn pass(
         }
         Ok(()) => {}
     }
+
     let new = status::compute(&view, &step);
     objects
         .write_status::<StoreBackup>(&backup.metadata, json!(backup.status), json!(new))
         .await?;
     publish_events(backup, &step, ctx).await;
     applied?;
+
     Ok(match step {
+        _ if in_use.is_some() && is_check => Action::requeue(check::pause_for_claim(&view)),
+        _ if in_use.is_some() && backup.has_started() => ctx.requeue(1),
         BackupStep::Done if new.next_check_time.is_none() => Action::await_change(),
         BackupStep::Done => {
             let secs = verify::next_time(&view).map_or(i64::MAX, |time| time - view.now);

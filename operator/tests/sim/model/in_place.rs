@@ -125,6 +125,9 @@ impl World {
             InPlaceStep::FillVolume(fill) => {
                 let (above, scheme) = (view.known_revision(), view.transport.scheme());
                 let job = self.create_job(view.desired.fill_pod(), &fill.restore, &fill.claim);
+                if let FillSource::Volume { claim, .. } = &fill.source {
+                    job.facts.source_claim = Some(claim.clone());
+                }
                 job.fill = Some((fill.clone(), above, view.in_place.epoch + 1, scheme));
             }
             InPlaceStep::SurveyVolume { restore, ordinal } => {
@@ -191,6 +194,7 @@ impl World {
             deadline: None,
             restore: restore.to_owned(),
             claim: claim.to_owned(),
+            source_claim: None,
             state: JobState::Pending(None),
         };
         let acts_at = self.soon();

@@ -257,12 +257,7 @@ pub(super) fn volume_restore_pod(
     let directory = DATA_DIR.replace(DATA_MOUNT, SOURCE_MOUNT);
     let from = [format!("--from={directory}"), format!("--claim={claim}")];
     let mut pod = restore_pod(desired, &settings, to, from);
-    add_volume(
-        &mut pod,
-        claim_volume("source", claim, true),
-        SOURCE_MOUNT,
-        true,
-    );
+    add_volume(&mut pod, claim_volume("source", claim), SOURCE_MOUNT, true);
     if let Some(archive) = archive {
         add_flags(
             &mut pod,
@@ -297,7 +292,7 @@ fn restore_pod(
         init_containers: Some(vec![agent_container(&desired.settings, settings)]),
         containers: vec![container],
         volumes: Some(vec![
-            claim_volume("data", to.claim, false),
+            claim_volume("data", to.claim),
             empty_volume("scratch"),
             empty_volume("agent"),
         ]),

@@ -114,9 +114,9 @@ impl BackupFile {
     }
 
     /// The volume to mount at `BACKUP_MOUNT`.
-    pub fn volume(&self, read_only: bool) -> Volume {
+    pub fn volume(&self) -> Volume {
         match self {
-            Self::Claim(location) => claim_volume("backup", &location.claim_name, read_only),
+            Self::Claim(location) => claim_volume("backup", &location.claim_name),
             Self::Object { .. } => empty_volume("backup"),
         }
     }

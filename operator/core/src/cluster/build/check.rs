@@ -37,7 +37,7 @@ pub fn build_check_pod(view: &View, volume: &Volume, member: &Pod) -> Pod {
     let mut pod = check_pod(view, volume.ordinal, member, settings);
 
     // The claim is declared but not mounted, so the scheduler picks a node that can reach it.
-    let claim = claim_volume("data", &volume.name, false);
+    let claim = claim_volume("data", &volume.name);
     pod.spec.get_or_insert_default().volumes = Some(vec![claim]);
     pod
 }

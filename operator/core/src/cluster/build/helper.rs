@@ -140,8 +140,8 @@ pub(super) fn backup_restore_pod(
         init_containers: Some(vec![agent_container(&desired.settings, &settings)]),
         containers: vec![restore],
         volumes: Some(vec![
-            claim_volume("data", to.claim, false),
-            file.volume(true),
+            claim_volume("data", to.claim),
+            file.volume(),
             empty_volume("agent"),
         ]),
         ..desired.pod.spec("OnFailure", GRACE_SECS)

@@ -116,7 +116,7 @@ pub fn build_survey_pod(desired: &Desired, restore: &str, volume: &Volume) -> Po
         init_containers: Some(vec![agent_container(&desired.settings, &settings)]),
         containers: vec![survey_container(desired, &settings)],
         volumes: Some(vec![
-            claim_volume("data", &volume.name, true),
+            claim_volume("data", &volume.name),
             empty_volume("scratch"),
             empty_volume("agent"),
         ]),

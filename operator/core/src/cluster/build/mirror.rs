@@ -83,7 +83,7 @@ pub fn build_mirror(view: &View, spec: &MirrorSpec, task: &Task) -> Pod {
             ),
             format!("--result-file={TERMINATION_LOG}"),
         ]);
-        volumes.push(claim_volume("data", claim, false));
+        volumes.push(claim_volume("data", claim));
         mounts.push(mount("data", DATA_MOUNT, false));
     }
     if let Some(secret) = &spec.secret_ref {

@@ -64,7 +64,7 @@ pub fn build_pod(view: &View, volume: &view::Volume, inputs: &PodInputs, start: 
         timeout_seconds: Some(PROBE_TIMEOUT_SECS * desired.timeout_factor() as i32),
         ..probe("/readyz", 3, 3)
     });
-    let mut volumes = vec![claim_volume("data", &volume.name, false)];
+    let mut volumes = vec![claim_volume("data", &volume.name)];
     if view.transport.has_tls() {
         volumes.push(secret_volume(
             "tls",
@@ -219,13 +219,14 @@ pub fn secret_volume(name: &str, secret: String) -> Volume {
     }
 }
 
-/// A volume backed by a claim.
-pub fn claim_volume(name: &str, claim: &str, read_only: bool) -> Volume {
+/// A volume backed by a claim. A pod that only reads says so in its mount: the kubelet gives no
+/// SELinux label to a claim that is declared read-only, so the pod could not read it.
+pub fn claim_volume(name: &str, claim: &str) -> Volume {
     Volume {
         name: name.to_owned(),
         persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
             claim_name: claim.to_owned(),
-            read_only: read_only.then_some(true),
+            read_only: None,
         }),
         ..Volume::default()
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
     Affinity, LocalObjectReference, PodSecurityContext, PodSpec, ResourceRequirements,
-    SeccompProfile, Toleration, TopologySpreadConstraint,
+    SELinuxOptions, SeccompProfile, Toleration, TopologySpreadConstraint,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde::{Deserialize, Serialize};
@@ -54,6 +54,12 @@ impl PodSettings {
     /// A pod spec without containers that meets the "restricted" Pod Security Standard.
     pub fn spec(&self, restart_policy: &str, grace_secs: i64) -> PodSpec {
         let fixed = |id| self.security.user.is_fixed().then_some(id);
+        let label = (self.security.se_linux_options.as_ref()).map(|label| SELinuxOptions {
+            level: Some(label.level.clone()),
+            type_: label.type_.clone(),
+            ..SELinuxOptions::default()
+        });
+
         PodSpec {
             security_context: Some(PodSecurityContext {
                 run_as_non_root: Some(true),
@@ -61,6 +67,7 @@ impl PodSettings {
                 run_as_group: fixed(self.security.fs_group),
                 fs_group: fixed(self.security.fs_group),
                 fs_group_change_policy: Some("OnRootMismatch".to_owned()),
+                se_linux_options: label,
                 seccomp_profile: Some(SeccompProfile {
                     type_: "RuntimeDefault".to_owned(),
                     localhost_profile: None,

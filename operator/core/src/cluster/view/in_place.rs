@@ -44,6 +44,8 @@ pub struct Job {
     /// The UID of its StoreRestore.
     pub restore: String,
     pub claim: String,
+    /// The member's claim that a fill reads.
+    pub source_claim: Option<String>,
     pub state: JobState,
 }
 

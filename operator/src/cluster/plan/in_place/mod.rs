@@ -229,7 +229,11 @@ fn with_report(restore: &Restore<'_>, next: Result<Step, Halt>, attempts: &[Atte
 
     // A refused step stays pending, and the report is written while that step is in backoff.
     let attempt = attempts.iter().find(|attempt| attempt.step == step);
-    let refusal = attempt.and_then(|attempt| attempt.refusal.clone());
+    let refusal = attempt.and_then(|attempt| {
+        // The fill may also wait for another pod on its source's claim.
+        let wait = attempt.failure.clone().filter(|_| step.is_fill());
+        attempt.refusal.clone().or(wait)
+    });
     let report = refusal.and_then(|why| restore.record_if_changed(phase, why, Vec::new()));
     [step].into_iter().chain(report).collect()
 }
