@@ -18,6 +18,7 @@ use kube::{Api, Client, ResourceExt};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
+use crate::backup::record;
 use crate::cluster::desired::Settings;
 use crate::cluster::memory::Memory;
 use crate::controller::{Context, Events, Metrics, Reconcile, error_policy, reconcile};
@@ -202,8 +203,8 @@ async fn run_controllers(ctx: &Arc<Context>, args: &RunArgs, stop: &Cancellation
         let scope = Scope { client, namespace };
         future::join3(
             clusters(&scope, ctx, stop),
-            others::<StoreBackup>(&scope, ctx, stop),
-            others::<StoreRestore>(&scope, ctx, stop),
+            drive(backups(&scope, stop), ctx),
+            drive(scope.controller::<StoreRestore>(stop), ctx),
         )
     });
     future::join_all(all).await;
@@ -284,15 +285,35 @@ fn concerns(backup: &StoreBackup, store: &StoreCluster) -> bool {
             || cluster::observe::awaited_backup(store) == backup.metadata.name.as_deref())
 }
 
-/// The controller of a kind that needs to watch only itself and its pods.
-fn others<K: Reconcile + Send + Sync + 'static>(
+/// The controller of StoreBackups. It watches all claims, because a user's own has no label.
+fn backups(
     scope: &Scope<'_>,
-    ctx: &Arc<Context>,
     stop: &CancellationToken,
+) -> Controller<DeserializeGuard<StoreBackup>> {
+    let controller = scope.controller::<StoreBackup>(stop);
+    let known = controller.store();
+    let on_claim = move |claim: PersistentVolumeClaim| {
+        let mut backups = known.state();
+        backups.retain(|guard| {
+            guard.0.as_ref().is_ok_and(|backup| {
+                backup.metadata.namespace == claim.metadata.namespace
+                    && record::claim_name(backup) == claim.metadata.name
+            })
+        });
+        backups
+            .into_iter()
+            .map(|backup| ObjectRef::from_obj(&*backup))
+    };
+    controller.watches(scope.api(), watcher::Config::default(), on_claim)
+}
+
+/// Runs a controller until it is stopped.
+fn drive<K: Reconcile + Send + Sync + 'static>(
+    controller: Controller<DeserializeGuard<K>>,
+    ctx: &Arc<Context>,
 ) -> impl Future<Output = ()> + use<K> {
     let ctx = ctx.clone();
-    scope
-        .controller::<K>(stop)
+    controller
         .run(reconcile, error_policy, ctx.clone())
         .for_each(move |result| {
             record_result(&ctx, result);

@@ -91,8 +91,10 @@
       is.
 - alert: BallastBackupTooOld
   expr: |-
-    time() - max by (namespace, name) (ballast_operator_cluster_last_backup_timestamp_seconds)
-    > BACKUP_MAX_AGE_HOURS * 3600
+    time() - max by (namespace, name) (
+      ballast_operator_cluster_last_backup_timestamp_seconds
+      or ballast_operator_cluster_without_backup_since_timestamp_seconds
+    ) > BACKUP_MAX_AGE_HOURS * 3600
     unless on (namespace, name) ballast_operator_cluster_voters == 0
   for: 10m
   labels: {severity: warning}
@@ -101,6 +103,15 @@
     description: >-
       Scheduled backups fail or do not start. `kubectl get stb -o wide -n {{ $labels.namespace }}`
       shows why.
+- alert: BallastBackupMissing
+  expr: max by (namespace, name) (ballast_operator_cluster_backup_missing) == 1
+  for: 1m
+  labels: {severity: critical}
+  annotations:
+    summary: The newest backup of store {{ $labels.namespace }}/{{ $labels.name }} is gone.
+    description: >-
+      Its file or its claim no longer exists. Take a new backup now, with `kubectl ballast backup
+      {{ $labels.name }} -n {{ $labels.namespace }}`.
 - alert: BallastStoreConcentrated
   expr: max by (namespace, name) (ballast_operator_cluster_concentrated) == 1
   for: 15m

@@ -15,7 +15,7 @@ use serde_json::json;
 use super::archive::{Archive, describe_proof, of_all_namesakes};
 use super::bucket::BucketArgs;
 use super::output::{Output, Row, summary, table};
-use super::session::Session;
+use super::session::{Session, list};
 use super::tool::Tool;
 
 #[derive(Debug, Args)]
@@ -50,11 +50,11 @@ pub(super) async fn backups(session: &Session<'_>, args: &BackupsArgs) -> Result
     Ok(Output::new(describe(&listing, url), json!(listing)))
 }
 
-/// The successful StoreBackups of the stores of this name, oldest first.
-pub(super) async fn succeeded(session: &Session<'_>, store: &str) -> Result<Vec<StoreBackup>> {
+/// The StoreBackups of the stores of this name that have written a file, oldest first.
+pub(super) async fn written(session: &Session<'_>, store: &str) -> Result<Vec<StoreBackup>> {
     let selector = format!("{CLUSTER_LABEL}={store}");
     let mut all = session.objects.list::<StoreBackup>(&selector).await?;
-    all.retain(|backup| backup.outcome() == Some(true) && !is_terminating(backup));
+    all.retain(|backup| backup.has_written() && !is_terminating(backup));
     all.sort_by_key(|backup| backup.status.as_ref()?.completion_time.clone());
     Ok(all)
 }
@@ -62,7 +62,10 @@ pub(super) async fn succeeded(session: &Session<'_>, store: &str) -> Result<Vec<
 async fn of_store(session: &Session<'_>, name: &str) -> Result<Output> {
     let store = session.store(name).await?;
     let archive = Archive::of(session, &store).await;
-    let backups = succeeded(session, name).await?;
+    let all = written(session, name).await?;
+    let (missing, backups): (Vec<_>, Vec<_>) =
+        (all.into_iter()).partition(|backup| backup.is_missing() || backup.is_unconfirmed());
+
     let row = |backup: &StoreBackup| {
         let status = backup.status.clone().unwrap_or_default();
         [
@@ -77,6 +80,12 @@ async fn of_store(session: &Session<'_>, name: &str) -> Result<Output> {
     let header = ["BACKUP", "TIME", "REVISION", "PROOF", "URI"];
     let mut sections = vec![summary(archive.rows(&store))];
     sections.extend((!backups.is_empty()).then(|| table(header, backups.iter().map(row))));
+    sections.extend((!missing.is_empty()).then(|| {
+        session.scoped(&format!(
+            "Missing, or not yet found on a new claim: {}; see `kubectl get stb -o wide`.",
+            list(missing.iter().map(ResourceExt::name_any))
+        ))
+    }));
 
     // Without a backup of its own, an earlier store of this name shows only in the bucket.
     let has_predecessor = (backups.iter())

@@ -329,7 +329,7 @@ pub(super) async fn usable_backup(session: &Session<'_>, name: &str) -> Result<S
     ensure!(!is_terminating(&backup), "backup {name} is being deleted");
     ensure!(
         backup.outcome() != Some(false),
-        "backup {name} failed; see `kubectl get stb`"
+        "backup {name} failed, or its file is gone; see `kubectl get stb -o wide`"
     );
     Ok(backup)
 }

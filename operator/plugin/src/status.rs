@@ -146,9 +146,11 @@ pub(super) async fn members(session: &Session<'_>, args: &StatusArgs) -> Result<
     ))
 }
 
-/// The successful backups of the stores of this name, oldest first.
+/// The sound backups of the stores of this name, oldest first.
 async fn kept_backups(session: &Session<'_>, name: &str) -> Result<Vec<Kept>> {
-    let all = backups::succeeded(session, name).await?;
+    let mut all = backups::written(session, name).await?;
+    all.retain(StoreBackup::is_sound);
+
     let describe = |backup: &StoreBackup| {
         let status = backup.status.as_ref()?;
         let uri = BackupFile::recorded(status)?.uri();

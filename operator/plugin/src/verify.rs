@@ -12,7 +12,7 @@ use clap::Args;
 use kube::ResourceExt;
 use serde_json::json;
 
-use super::backups::succeeded;
+use super::backups::written;
 use super::output::Output;
 use super::session::{Progress, Session};
 use super::tool::Tool;
@@ -33,8 +33,13 @@ pub(super) async fn verify(session: &Session<'_>, args: &VerifyArgs) -> Result<O
     {
         return of_archive(session, &tool, desired, archive).await;
     }
-    let mut all = succeeded(session, name).await?;
-    all.retain(|backup| args.backup.iter().all(|name| *name == backup.name_any()));
+
+    // A backup whose file has been put back counts again once it passes a test.
+    let mut all = written(session, name).await?;
+    all.retain(|backup| match &args.backup {
+        Some(wanted) => *wanted == backup.name_any(),
+        None => !backup.is_missing(),
+    });
     let backup = all.last().with_context(|| match &args.backup {
         Some(backup) => format!("{name} has no successful backup {backup}; see `kubectl get stb`"),
         None => format!("{name} has no archive and no backup: run `kubectl ballast backup {name}`"),

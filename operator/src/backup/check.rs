@@ -4,8 +4,8 @@
 //! the check is due -> a pod looks for the file -> the status records it -> the pod is deleted
 //! ```
 //!
-//! A check uses the store's current settings, never those of the record, which users can edit. So
-//! a file is checked only while its store writes to the same bucket or claim.
+//! A check uses the store's current settings where they reach the file, and otherwise those with
+//! which the operator wrote it. It never uses those of a record, which users can edit.
 
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use kube::ResourceExt;
 use super::build::{FIND_CONTAINER, build_find_pod};
 use super::step::{BackupStep, Finding};
 use super::view::View;
+use super::{claim, record};
 use crate::agent::MISSING;
 use crate::cluster::build::backup_file::BackupFile;
 use crate::cluster::desired::{Desired, Destination};
@@ -28,6 +29,26 @@ pub(crate) const NEWEST_INTERVAL_SECS: i64 = 900;
 const INTERVAL_SECS: i64 = 86_400;
 /// Time that a pod gets to look for a file.
 pub(crate) const TIMEOUT_SECS: i64 = 300;
+
+/// The step that a deleted or replaced claim calls for.
+pub(super) fn follow_claim(view: &View, status: &StoreBackupStatus) -> Option<BackupStep> {
+    // An older CRD drops this field. The daily check then notices the loss.
+    status.claim_uid.as_ref()?;
+
+    if claim::has_changed(status, view.claim.as_ref()) {
+        return Some(BackupStep::DoubtFile);
+    }
+    let is_news = status.file_unconfirmed || !view.backup.is_missing();
+    lost_claim(view, status)
+        .filter(|_| is_news)
+        .map(BackupStep::Checked)
+}
+
+/// The finding for a file whose claim no pod can mount.
+pub(super) fn lost_claim(view: &View, status: &StoreBackupStatus) -> Option<Finding> {
+    let is_lost = status.location.is_some() && claim::is_gone(view.claim.as_ref());
+    is_lost.then(|| Finding::Missing("is gone with its claim".to_owned()))
+}
 
 /// The next step for a finished backup.
 pub(super) fn plan(view: &View, status: &StoreBackupStatus) -> BackupStep {
@@ -57,6 +78,9 @@ pub(super) fn look(
     let waiting = || BackupStep::Wait {
         message: format!("looking for {}", file.uri()),
     };
+    if let Some(finding) = lost_claim(view, status) {
+        return Ok(finding);
+    }
     if let Some(pod) = own_pod(view) {
         return finding(pod, status, view.now).ok_or_else(waiting);
     }
@@ -121,9 +145,13 @@ fn own_pod(view: &View) -> Option<&Pod> {
         .filter(|pod| is_owned_by(*pod, &uid) && !is_terminating(*pod))
 }
 
-/// The store, if its settings reach the file.
+/// The store, if its settings reach the file, or if the operator itself has recorded where that is.
 pub(super) fn access<'a>(view: &'a View, file: &BackupFile) -> Option<&'a Desired> {
     let store = view.cluster.as_ref().ok().filter(|store| !store.paused)?;
+    if record::is_writer(&view.backup, file) && view.backup.is_finished() {
+        return Some(store);
+    }
+
     let reaches = match (&store.backup.as_ref()?.destination, file) {
         (Destination::Claim(claim, _), BackupFile::Claim(location)) => {
             *claim == location.claim_name

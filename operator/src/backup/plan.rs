@@ -33,7 +33,9 @@ pub(crate) fn plan(view: &View) -> BackupStep {
     let pod = view.pod.as_ref().filter(|pod| !is_terminating(*pod));
     let status = view.backup.status.clone().unwrap_or_default();
     if view.backup.is_finished() {
-        return verify::plan(view, &status).unwrap_or_else(|| check::plan(view, &status));
+        return check::follow_claim(view, &status)
+            .or_else(|| verify::plan(view, &status))
+            .unwrap_or_else(|| check::plan(view, &status));
     }
     match record::read(&view.backup).filter(|_| !view.backup.has_started()) {
         Some(Ok(record)) => return recover(view, record),

@@ -32,6 +32,8 @@ pub(crate) fn update(backup: &StoreBackup) -> Option<String> {
         next_attempt_time: None,
         next_check_time: None,
         verify_start_time: None,
+        claim_uid: None,
+        file_unconfirmed: false,
         message: None,
         ..status.clone()
     };
@@ -53,6 +55,15 @@ pub(crate) fn read(backup: &StoreBackup) -> Option<Result<StoreBackupStatus, Str
         "the annotation {RECORD_ANNOTATION} {why}: create the StoreBackup without it to take a \
          new backup"
     )))
+}
+
+/// The claim that holds the file, by the status or else by the record.
+pub(crate) fn claim_name(backup: &StoreBackup) -> Option<String> {
+    let location = match &backup.status {
+        Some(status) if !backup.is_pending() => status.location.clone(),
+        _ => read(backup)?.ok()?.location,
+    };
+    Some(location?.claim_name)
 }
 
 /// What shows that a pending object is an old one, saved by a tool before it had a record.

@@ -3,14 +3,14 @@
 use kube::{Resource, ResourceExt};
 
 use super::build::Inherited;
-use super::check;
 use super::step::{BackupStep, Finding};
 use super::view::View;
+use super::{check, claim};
 use crate::clock;
 use crate::cluster::build::backup_file::BackupFile;
-use crate::crd::StoreBackupStatus;
 use crate::crd::conditions::{self, ConditionState, SUCCEEDED, Status, backup_reason};
 use crate::crd::labels::SOURCE_MEMBER_ANNOTATION;
+use crate::crd::{ProofOutcome, StoreBackupStatus};
 use crate::quantity::human;
 
 /// The previous status, updated with the result of `step`.
@@ -23,6 +23,15 @@ pub(crate) fn compute(view: &View, step: &BackupStep) -> StoreBackupStatus {
         progress(view, step, &mut status)
     };
     status.size = status.size_bytes.map(human);
+    if status.location.is_some() && status.sha256.is_some() {
+        let uid = if view.backup.is_finished() && *step != BackupStep::DoubtFile {
+            claim::known_uid(&status, view.claim.as_ref())
+        } else {
+            claim::present_uid(view.claim.as_ref())
+        };
+        status.claim_uid = Some(uid.to_owned());
+    }
+
     // Earlier releases recorded only the UID.
     if let Ok(store) = &view.cluster
         && status.cluster_id.is_none()
@@ -62,6 +71,7 @@ fn progress(
         | BackupStep::DeletePod
         | BackupStep::Pause
         | BackupStep::ScheduleCheck
+        | BackupStep::DoubtFile
         | BackupStep::Checked(_)
         | BackupStep::BeginProof
         | BackupStep::Proved(_) => return None,
@@ -101,6 +111,8 @@ fn progress(
         BackupStep::Recover { record, finding } => {
             *status = StoreBackupStatus {
                 handed_back: true,
+                file_unconfirmed: record.location.is_some()
+                    && matches!(finding, Finding::Unknown(_)),
                 conditions: std::mem::take(&mut status.conditions),
                 next_check_time: Some(clock::at(match finding {
                     Finding::Unknown(_) => view.now,
@@ -127,7 +139,24 @@ fn after_the_end(
     if matches!(step, BackupStep::ScheduleCheck | BackupStep::Checked(_)) {
         status.next_check_time = Some(clock::at(check::next_time(view)));
     }
+    if let BackupStep::Checked(finding) = step {
+        status.file_unconfirmed &= matches!(finding, Finding::Unknown(_));
+        if status.file_unconfirmed {
+            status.next_check_time = Some(clock::at(view.now + check::NEWEST_INTERVAL_SECS));
+        }
+    }
+
     match step {
+        BackupStep::DoubtFile => {
+            status.file_unconfirmed = true;
+            status.next_check_time = Some(clock::at(view.now));
+
+            // Without a store no check can clear a finding on the earlier claim, and that finding
+            // would keep a new store from restoring a volume that has come back.
+            let can_be_checked = view.cluster.is_ok() || claim::is_gone(view.claim.as_ref());
+            let finding = Finding::Unknown("its claim was deleted or replaced".to_owned());
+            (!view.backup.is_missing() || !can_be_checked).then(|| of_file(view, status, &finding))
+        }
         BackupStep::BeginProof => {
             status.verify_start_time = Some(clock::at(view.now));
             None
@@ -135,7 +164,10 @@ fn after_the_end(
         BackupStep::Proved(proof) => {
             status.verify_start_time = None;
             status.verified = Some(proof.clone());
-            None
+
+            // Somebody has put the file back.
+            let is_back = view.backup.is_missing() && proof.outcome == ProofOutcome::Passed;
+            is_back.then(|| of_file(view, status, &Finding::Present))
         }
         BackupStep::Checked(Finding::Unknown(_)) if view.backup.outcome() == Some(false) => None,
         BackupStep::Checked(finding) => Some(of_file(view, status, finding)),

@@ -35,6 +35,8 @@ pub(crate) enum BackupStep {
     },
     /// Set the time of the first check of the file.
     ScheduleCheck,
+    /// The file's claim was deleted or replaced: stop counting on the file, and check it now.
+    DoubtFile,
     Checked(Finding),
     /// Record that a proof has started, before its pod is created.
     BeginProof,

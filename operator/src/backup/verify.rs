@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
 use super::build::{VERIFY_CONTAINER, build_verify_pod};
-use super::check::{TIMEOUT_SECS, access};
+use super::check::{TIMEOUT_SECS, access, lost_claim};
 use super::step::BackupStep;
 use super::view::{FALLBACK_DEADLINE_SECS, View};
 use crate::clock::{self, is_in_future};
@@ -89,11 +89,14 @@ pub(crate) fn next_time(view: &View) -> Option<i64> {
         .max()?;
     if !may_be_scheduled(this, store, &view.store)
         || newest.1 != this.name_any()
+        || this.is_unconfirmed()
         || all().any(StoreBackup::is_being_proved)
     {
         return None;
     }
-    let proofs = all().filter_map(StoreBackup::proof);
+    // The proof of a file that is gone says nothing about the backups that are left.
+    let present = all().filter(|backup| !backup.is_missing());
+    let proofs = present.filter_map(StoreBackup::proof);
     let proofs = proofs.filter(|proof| !is_in_future(&proof.time, view.now));
     // Of two proofs in one second, this backup's is the later.
     let Some(last) = proofs.max_by_key(|proof| proof.time.0) else {
@@ -124,6 +127,9 @@ fn run(view: &View, status: &StoreBackupStatus, age: i64) -> BackupStep {
     if age > limit {
         let why = problem.unwrap_or_else(|| format!("no result within {limit}s"));
         return could_not_run(view, why);
+    }
+    if lost_claim(view, status).is_some() {
+        return could_not_run(view, "the backup's claim is gone".to_owned());
     }
     if own_pod(view).is_some() {
         return wait("the proof is running");

@@ -1,6 +1,6 @@
 //! What is known of a StoreBackup and its store when a step is chosen.
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
 use crate::cluster::desired::Desired;
 use crate::crd::{StoreBackup, StoreClusterStatus};
@@ -20,6 +20,8 @@ pub(crate) struct View {
     pub store: StoreClusterStatus,
     /// The pod with the name of this backup's pod. It may belong to another owner.
     pub pod: Option<Pod>,
+    /// The claim with the name that the backup has recorded.
+    pub claim: Option<PersistentVolumeClaim>,
     /// The other StoreBackups of that StoreCluster.
     pub others: Vec<StoreBackup>,
 }

@@ -7,11 +7,11 @@ use prometheus::{
     HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, Registry, TextEncoder,
 };
 
-use crate::cluster::status::Proofs;
+use crate::cluster::status::{Proofs, unreplaced};
 use crate::cluster::view::View;
 use crate::cluster::wait::Reason;
 use crate::crd::conditions::{self, ARCHIVING, CLIENT_RESTART_NEEDED, COMPACTING, DEGRADED, READY};
-use crate::crd::{StoreClusterStatus, StoreSizes, role};
+use crate::crd::{StoreBackup, StoreClusterStatus, StoreSizes, role};
 
 /// Every metric of the operator.
 pub struct Metrics {
@@ -46,7 +46,29 @@ struct Chores<'a> {
 /// A gauge's name, its help, and its value. Without a value the store has no such series.
 type Gauge = (&'static str, &'static str, fn(&Chores<'_>) -> Option<i64>);
 
-const CHORE_GAUGES: [Gauge; 16] = [
+const CHORE_GAUGES: [Gauge; 18] = [
+    (
+        "ballast_operator_cluster_backup_missing",
+        "1 while a backup's file is gone, and the store has no newer good backup.",
+        |store| {
+            store.view.desired.backup.as_ref()?;
+            Some(
+                unreplaced(store.view, StoreBackup::is_missing)
+                    .is_some()
+                    .into(),
+            )
+        },
+    ),
+    (
+        "ballast_operator_cluster_without_backup_since_timestamp_seconds",
+        "When the store was created; present only while it has a schedule and no good backup.",
+        |store| {
+            let desired = &store.view.desired;
+            let spec = desired.backup.as_ref()?;
+            let is_scheduled = spec.schedule.is_some() || spec.schedule_error.is_some();
+            (is_scheduled && store.status.last_backup.is_none()).then_some(desired.created)
+        },
+    ),
     (
         "ballast_operator_cluster_open_to_all_clients",
         "1 while authentication is off; absent unless the spec suggests that it should be on.",

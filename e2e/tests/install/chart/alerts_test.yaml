@@ -122,6 +122,14 @@ tests:
     values: -3600x30
   - series: ballast_operator_cluster_certificate_expiry_timestamp_seconds{name="old"}
     values: 600000x30
+  - series: ballast_operator_cluster_without_backup_since_timestamp_seconds{name="new"}
+    values: 0x30
+  - series: ballast_operator_cluster_without_backup_since_timestamp_seconds{name="never"}
+    values: -3600x30
+  - series: ballast_operator_cluster_backup_missing{name="well"}
+    values: 0x30
+  - series: ballast_operator_cluster_backup_missing{name="lost"}
+    values: 1x30
   - series: ballast_operator_cluster_client_restart_needed{name="well"}
     values: 0x30
   - series: ballast_operator_cluster_client_restart_needed{name="rotating"}
@@ -135,6 +143,8 @@ tests:
     eval_time: 30m
     exp_samples:
     - {labels: '{alertname="BallastBackupTooOld", name="old"}', value: 1}
+    - {labels: '{alertname="BallastBackupTooOld", name="never"}', value: 1}
+    - {labels: '{alertname="BallastBackupMissing", name="lost"}', value: 1}
     - {labels: '{alertname="BallastCertificateExpiring", name="old"}', value: 1}
     - {labels: '{alertname="BallastClientRestartNeeded", name="rotating"}', value: 1}
 - name: archives and proofs

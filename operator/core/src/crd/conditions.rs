@@ -88,6 +88,7 @@ pub mod reason {
     pub const BUCKET_CHECK_FAILED: &str = "BucketCheckFailed";
     pub const TIME_IN_FUTURE: &str = "TimeInFuture";
     pub const BACKUP_OVERDUE: &str = "BackupOverdue";
+    pub const CHECKING_FILES: &str = "CheckingFiles";
     pub const ARCHIVE_CURRENT: &str = "ArchiveCurrent";
     pub const ARCHIVE_BEHIND: &str = "ArchiveBehind";
     pub const ARCHIVE_IN_USE: &str = "ArchiveInUse";

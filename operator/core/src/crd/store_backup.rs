@@ -105,12 +105,31 @@ impl StoreBackup {
             .is_some_and(|proof| proof.outcome == ProofOutcome::Failed)
     }
 
+    /// Whether the backup has written its file, whatever has become of that since.
+    pub fn has_written(&self) -> bool {
+        self.outcome() == Some(true) || self.status.iter().any(|status| status.sha256.is_some())
+    }
+
+    /// Whether the file was written, and has been found to be gone.
+    pub fn is_missing(&self) -> bool {
+        self.has_written() && self.outcome() == Some(false)
+    }
+
+    /// Whether the file's claim was replaced, and the file has not been found on the new one yet.
+    pub fn is_unconfirmed(&self) -> bool {
+        self.status.iter().any(|status| status.file_unconfirmed)
+    }
+
+    /// Whether the backup has succeeded, and nothing suggests that its file is gone or damaged.
+    pub fn is_sound(&self) -> bool {
+        self.outcome() == Some(true) && !self.is_disproved() && !self.is_unconfirmed()
+    }
+
     /// Whether the backup can be relied on to hold all that its store had at its time.
     pub fn is_good(&self, now: i64) -> bool {
-        self.outcome() == Some(true)
+        self.is_sound()
             && self.metadata.deletion_timestamp.is_none()
             && self.survivor().is_none()
-            && !self.is_disproved()
             && self.ended(now).is_some()
     }
 
@@ -236,6 +255,15 @@ pub struct StoreBackupStatus {
     /// Location of the file, if it is on a PVC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub location: Option<BackupLocation>,
+
+    /// UID of the PVC that has the name in `location`, or `none` while there is no usable one.
+    #[serde(default, rename = "claimUID", skip_serializing_if = "Option::is_none")]
+    pub claim_uid: Option<String>,
+
+    /// True if the PVC was replaced, until a check has looked for the file. Meanwhile the backup
+    /// does not count for its store.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub file_unconfirmed: bool,
 
     /// User, placement and resources of the pod that wrote the file. Used to remove the file after
     /// the StoreCluster is deleted.

@@ -1,9 +1,13 @@
 //! Reads the objects that concern a store's backups and its restore.
 
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 use kube::core::DeserializeGuard;
 
 use super::Live;
+use crate::backup::claim;
 use crate::cluster::build::backup::{BACKUP_CONTAINER, run_pod_name};
 use crate::cluster::build::helper::Helper;
 use crate::cluster::desired::{Desired, DesiredBackup};
@@ -31,10 +35,13 @@ pub(super) async fn observe(
         .filter(|name| is_being_taken(name, live))
         .collect();
 
+    let mut claims = BTreeMap::new();
     let backup_spec = view.desired.backup.as_ref();
     if let Some((claim_name, _)) = backup_spec.and_then(DesiredBackup::claim_to_create) {
         view.backups.volume = objects.get(claim_name).await?.map(Box::new);
+        claims.insert(claim_name.to_owned(), view.backups.volume.clone());
     }
+    doubt_files(objects, &mut view.backups.all, claims).await?;
 
     if let Some(name) = awaited_backup(cluster) {
         view.backups.restore_source = read_backup(objects, name).await?.map(Box::new);
@@ -57,6 +64,33 @@ async fn list_backups(
     let cluster_id = view.cluster_id().map(|id| id.to_string());
     backups.retain(|backup| is_backup_of(backup, desired, cluster_id.as_deref()));
     Ok(backups)
+}
+
+/// Marks the backups whose claim was deleted or replaced. Their own passes record that too, but may
+/// come after this one has let an update begin. `claims` are those that were read already.
+async fn doubt_files(
+    objects: &Objects<'_>,
+    backups: &mut [StoreBackup],
+    mut claims: BTreeMap<String, Option<Box<PersistentVolumeClaim>>>,
+) -> Result<(), RequestError> {
+    let sound = backups.iter_mut().filter(|backup| backup.is_sound());
+    let statuses: Vec<_> = sound.filter_map(|backup| backup.status.as_mut()).collect();
+    for status in statuses {
+        let Some(name) = status
+            .location
+            .as_ref()
+            .map(|location| &location.claim_name)
+        else {
+            continue;
+        };
+        if !claims.contains_key(name) {
+            claims.insert(name.clone(), objects.get(name).await?.map(Box::new));
+        }
+
+        let claim = claims[name].as_deref();
+        status.file_unconfirmed = claim::is_gone(claim) || claim::has_changed(status, claim);
+    }
+    Ok(())
 }
 
 /// Whether the backup's pod is fetching a snapshot. The pods that check or prove the backup's file

@@ -1,7 +1,7 @@
 //! Plans scheduled backups, and prunes expired ones.
 //!
 //! A scheduled backup waits while another backup runs. Of several missed backups only the latest is
-//! taken. Retention counts only the successful scheduled backups of this store; a few others are
+//! taken. Retention counts only the sound scheduled backups of this store; a few others are
 //! kept besides. A backup that is being restored is never pruned, nor is the newest proved one.
 //! After a failed proof no successful backup is pruned, until a proof passes.
 
@@ -113,7 +113,7 @@ fn backup_of_survivor<'a>(view: &'a View, slot: &Slot) -> Option<&'a StoreBackup
 pub(super) fn survivor_advice(view: &View) -> Option<String> {
     // Of two backups at one revision, the survivor's is preferred.
     let newest_backup = (view.backups.all.iter())
-        .filter(|backup| backup.outcome() == Some(true) && !is_terminating(*backup))
+        .filter(|backup| backup.is_sound() && !is_terminating(*backup))
         .max_by_key(|backup| (revision_of(backup), backup.survivor().is_some()));
     let saved_revision = newest_backup.and_then(revision_of);
 
@@ -249,15 +249,11 @@ pub fn expired_backups(view: &View) -> Vec<&StoreBackup> {
 
     // Each kind is counted by itself, so that failures and rescues displace no scheduled backup.
     // A user's backup is of none of these kinds, and is never pruned.
-    let scheduled = all_but_newest(&finished, spec.keep, |backup| {
-        is_scheduled(backup) && backup.outcome() == Some(true)
-    });
+    let scheduled = beyond_count(&finished, spec.keep, is_scheduled);
     let failed = all_but_newest(&finished, OTHERS_KEPT_MAX, |backup| {
-        (is_scheduled(backup) || is_rescue(backup)) && backup.outcome() == Some(false)
+        (is_scheduled(backup) || is_rescue(backup)) && !backup.has_written()
     });
-    let rescues = all_but_newest(&finished, OTHERS_KEPT_MAX, |backup| {
-        is_rescue(backup) && backup.outcome() == Some(true)
-    });
+    let rescues = beyond_count(&finished, OTHERS_KEPT_MAX, is_rescue);
 
     // The minimum age keeps backups of an emptied store from soon replacing all good ones. It
     // protects every backup that has ever written its file.
@@ -300,6 +296,26 @@ fn finished_backups(view: &View) -> Vec<Finished<'_>> {
     finished
 }
 
+/// The backups of one kind that have written a file, and that `keep` newer ones replace.
+///
+/// Only sound backups replace a sound one. A missing one stays for its usual time, because its
+/// volume may come back.
+fn beyond_count<'list, 'view>(
+    finished: &'list [Finished<'view>],
+    keep: usize,
+    is_of_kind: fn(&StoreBackup) -> bool,
+) -> Vec<&'list Finished<'view>> {
+    let mut expired = all_but_newest(finished, keep, |backup| {
+        is_of_kind(backup) && backup.has_written()
+    });
+    expired.retain(|candidate| !candidate.backup.is_sound());
+    expired.extend(all_but_newest(finished, keep, |backup| {
+        is_of_kind(backup) && backup.is_sound()
+    }));
+    expired.sort_by_key(|candidate| candidate.order());
+    expired
+}
+
 /// The backups of one kind without the `keep` newest. `finished` must be sorted, oldest first.
 fn all_but_newest<'list, 'view>(
     finished: &'list [Finished<'view>],
@@ -328,7 +344,7 @@ fn is_rescue(backup: &StoreBackup) -> bool {
 fn spare_for_proofs(expired: &mut Vec<&StoreBackup>, finished: &[Finished<'_>]) {
     let newest_with = |outcome: ProofOutcome| {
         finished.iter().rfind(|candidate| {
-            let proof = candidate.backup.proof();
+            let proof = (candidate.backup.proof()).filter(|_| !candidate.backup.is_missing());
             proof.is_some_and(|proof| proof.outcome == outcome)
         })
     };

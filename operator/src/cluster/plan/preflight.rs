@@ -15,6 +15,9 @@ use crate::cluster::wait::{Reason, Wait};
 use crate::crd::labels::REPLACE_REQUEST;
 use crate::objects::is_terminating;
 
+/// An upgrade stops after this many of its own backups were lost or found damaged.
+const BACKUPS_MAX: u32 = 5;
+
 /// The next step, or None when the member may be restarted.
 pub(super) fn plan(view: &View, slot: &Slot) -> Next {
     let Some(pod) = slot.usable_pod().filter(|pod| needs_check(view, pod)) else {
@@ -150,28 +153,35 @@ fn require_backup(view: &View) -> Next {
         return Ok(None);
     }
 
-    // The name is the same in every pass over this generation of the spec. So the next pass finds
+    // The names are the same in every pass over this generation of the spec. So the next pass finds
     // the backup, and one that has failed is reported instead of being taken again and again.
     let desired = &view.desired;
-    let name = format!(
-        "{}-pre-{:.4}-{}",
-        desired.name,
-        desired.uid,
-        desired.generation.unwrap_or(0)
-    );
-    let mut backups = view.backups.all.iter();
-    let Some(backup) = backups.find(|backup| backup.name_any() == name) else {
-        return Ok(Some(Step::CreateSafetyBackup { name }));
-    };
+    let generation = desired.generation.unwrap_or(0);
+    let first = format!("{}-pre-{:.4}-{generation}", desired.name, desired.uid);
 
-    // A backup that is being deleted protects nothing. It is taken again once it is gone.
-    let Some(has_succeeded) = backup.outcome().filter(|_| !is_terminating(backup)) else {
-        let message = format!("waiting for backup {name} before the upgrade");
-        return Err(Reason::WaitingForBackup.because(message));
-    };
-    if has_succeeded {
-        return Ok(None);
+    let mut name = first.clone();
+    for attempt in 1..=BACKUPS_MAX {
+        if attempt > 1 {
+            name = format!("{first}-{attempt}");
+        }
+        let mut backups = view.backups.all.iter();
+        let Some(backup) = backups.find(|backup| backup.name_any() == name) else {
+            return Ok(Some(Step::CreateSafetyBackup { name }));
+        };
+
+        // A backup that is being deleted protects nothing. It is taken again once it is gone.
+        if !backup.is_finished() || is_terminating(backup) {
+            let message = format!("waiting for backup {name} before the upgrade");
+            return Err(Reason::WaitingForBackup.because(message));
+        }
+        if backup.is_sound() {
+            return Ok(None);
+        }
+        if !backup.has_written() {
+            break;
+        }
     }
+
     Err(Reason::UpdateCheckFailed.because(format!(
         "the upgrade needs a backup, and {name} failed: retry with `kubectl delete stb {name}`, \
          or set spec.update.backupMaxAgeSeconds to 0"

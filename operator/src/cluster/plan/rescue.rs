@@ -84,7 +84,7 @@ fn next_rescue(view: &View, infix: &str, data_hash: String) -> Option<String> {
         let name = format!("{}-{infix}-{suffix:.8}", view.desired.name);
         let mut backups = view.backups.all.iter();
         match backups.find(|backup| backup.name_any() == name) {
-            Some(failed) if failed.outcome() == Some(false) => {
+            Some(failed) if failed.outcome() == Some(false) || failed.is_disproved() => {
                 let ended = failed.ended(view.now).unwrap_or(0);
                 not_before = not_before.max(ended + (RESCUE_PAUSE_SECS << attempt));
             }

@@ -7,15 +7,15 @@ use crate::cluster::plan::{bucket_check, next_backup};
 use crate::cluster::view::View;
 use crate::crd::conditions::{self, ConditionState, Status, reason};
 use crate::crd::{LastBackup, StoreBackup, StoreClusterStatus};
+use crate::objects::is_terminating;
 
 pub(super) fn record(status: &mut StoreClusterStatus, view: &View) {
     status.next_backup_time = next_backup(view).map(clock::at);
     status.bucket_check = bucket_check(view);
     // A backup whose object was deleted may still have its file.
     let still_counts = |last: &LastBackup| {
-        let has_failed = |b: &StoreBackup| {
-            b.name_any() == last.name && (b.outcome() == Some(false) || b.is_disproved())
-        };
+        let has_failed =
+            |b: &StoreBackup| b.name_any() == last.name && b.is_finished() && !b.is_sound();
         !is_in_future(&last.time, view.now) && !view.backups.all.iter().any(has_failed)
     };
     let earlier = status.last_backup.take().filter(still_counts);
@@ -62,6 +62,40 @@ fn time_in_future(view: &View) -> Option<ConditionState> {
     ))
 }
 
+/// The newest backup with this `fault` for which no newer good backup stands in.
+pub fn unreplaced(view: &View, fault: fn(&StoreBackup) -> bool) -> Option<&StoreBackup> {
+    (view.backups.all.iter())
+        .filter(|backup| backup.is_good(view.now) || (fault(backup) && !is_terminating(*backup)))
+        .max_by_key(|backup| (backup.ended(view.now), backup.name_any()))
+        .filter(|backup| fault(backup))
+}
+
+/// The condition BackupReady, if the newest backup does not count. `result` is its own message.
+fn evidence_against(backup: &StoreBackup, result: &str) -> Option<ConditionState> {
+    let (name, store) = (backup.name_any(), &backup.spec.cluster_ref.name);
+    let another = format!("take another with `kubectl ballast backup {store}`");
+
+    let (status, reason, message) = if backup.is_missing() {
+        let message = format!("backup {name} is lost: {result}; {another}");
+        (Status::False, reason::LAST_BACKUP_FAILED, message)
+    } else if backup.outcome() == Some(false) {
+        let message = format!("backup {name} failed: {result}; see `kubectl describe stb {name}`");
+        (Status::False, reason::LAST_BACKUP_FAILED, message)
+    } else if backup.is_disproved() {
+        let message = format!("backup {name} has failed its restore test: {another}");
+        (Status::False, reason::PROOF_FAILED, message)
+    } else if backup.is_unconfirmed() {
+        let message = format!(
+            "backup {name} does not count until its file is found, because its claim was deleted \
+             or replaced: {another}"
+        );
+        (Status::Unknown, reason::CHECKING_FILES, message)
+    } else {
+        return None;
+    };
+    Some(ConditionState::new(status, reason, message))
+}
+
 pub(super) fn backup_ready(view: &View) -> ConditionState {
     let Some(backup) = &view.desired.backup else {
         return ConditionState::new(
@@ -103,12 +137,8 @@ pub(super) fn backup_ready(view: &View) -> ConditionState {
         });
     };
     let name = last.name_any();
-    if condition.status == "False" {
-        let message = format!(
-            "backup {name} failed: {}; see `kubectl describe stb {name}`",
-            condition.message
-        );
-        return ConditionState::new(Status::False, reason::LAST_BACKUP_FAILED, message);
+    if let Some(state) = evidence_against(last, &condition.message) {
+        return state;
     }
     if backup.suspend {
         let message = format!("scheduled backups are suspended; the last backup is {name}");

@@ -385,7 +385,12 @@ fn remark(
         || (decision.pending.iter()).any(|step| matches!(step, Step::Defragment(..)));
 
     if backups.status == Status::False
-        && ![reason::NOT_CONFIGURED, reason::SUSPENDED].contains(&backups.reason.as_str())
+        && ![
+            reason::NOT_CONFIGURED,
+            reason::SUSPENDED,
+            reason::PROOF_FAILED,
+        ]
+        .contains(&backups.reason.as_str())
     {
         with("ready, but backups fail", format!(": {}", backups.message))
     } else if let Some(state) = archiving.filter(is_false) {

@@ -23,6 +23,7 @@ mod slow;
 mod space;
 mod stalled;
 
+pub use backups::unreplaced;
 pub use conditions::unreadable;
 pub use proofs::Proofs;
 use serde_json::json;

@@ -2,6 +2,7 @@
 
 use kube::ResourceExt;
 
+use super::backups::unreplaced;
 use crate::clock::{self, is_in_future};
 use crate::cluster::view::View;
 use crate::crd::conditions::{ConditionState, Status, reason};
@@ -27,7 +28,7 @@ pub struct Proofs {
 }
 
 impl Proofs {
-    /// The proofs that the spec asks for.
+    /// The proofs that the spec asks for, and a failed one that a user has asked for.
     pub fn all(status: &StoreClusterStatus, view: &View) -> Vec<Self> {
         let both = [Self::of_archive(status, view), Self::of_backups(view)];
         let mut all: Vec<Self> = both.into_iter().flatten().collect();
@@ -62,19 +63,36 @@ impl Proofs {
 
     fn of_backups(view: &View) -> Option<Self> {
         let spec = view.desired.backup.as_ref()?;
-        let schedule = spec.verify_schedule.as_ref()?;
-        let all = || view.backups.all.iter().filter(|b| !is_terminating(*b));
+        let schedule = spec.verify_schedule.as_ref();
+        let failure = unreplaced(view, StoreBackup::is_disproved);
+        if schedule.is_none() && failure.is_none() {
+            return None;
+        }
+
+        // A proof counts only while its file exists.
+        let all = || {
+            (view.backups.all.iter())
+                .filter(|backup| !is_terminating(*backup) && !backup.is_missing())
+        };
         let proved = || {
             let proofs = all().filter_map(|backup| Some((backup, backup.proof()?)));
             proofs.filter(|(_, proof)| !is_in_future(&proof.time, view.now))
         };
-        let newest = proved().max_by_key(|(backup, proof)| (&proof.time, backup.name_any()));
+
+        // The newest backup's proof decides, even if an older backup was tested later.
+        let newest = failure.and_then(|backup| Some((backup, backup.proof()?)));
+        let newest = newest.or_else(|| {
+            proved().max_by_key(|(backup, proof)| {
+                (backup.ended(view.now), &proof.time, backup.name_any())
+            })
+        });
+
         let good = proved().filter(|(_, proof)| proof.outcome == ProofOutcome::Passed);
         let passed = good.map(|(_, proof)| proof.time.0.as_second()).max();
         let ended = |b: &StoreBackup| b.ended(view.now).filter(|_| b.is_good(view.now));
         let deadline = passed.or(all().filter_map(ended).min()).and_then(|since| {
-            let first = schedule.next_after(since, view.desired.created)?;
-            Some(schedule.next_after(first, view.desired.created)? + spec.deadline_secs)
+            let first = schedule?.next_after(since, view.desired.created)?;
+            Some(schedule?.next_after(first, view.desired.created)? + spec.deadline_secs)
         });
         let name = newest.map(|(backup, _)| backup.name_any());
         Some(Self {

@@ -259,12 +259,17 @@ async fn read(
         Ok((desired, status)) => (Ok(desired), status),
         Err(why) => (Err(why), StoreClusterStatus::default()),
     };
+    let claim = match record::claim_name(backup) {
+        Some(name) => objects.get(&name).await?,
+        None => None,
+    };
     Ok(View {
         now: clock::now().0.as_second(),
         backup: backup.clone(),
         cluster,
         store: status,
         pod: objects.get(&run_pod_name(&backup.name_any())).await?,
+        claim,
         others,
     })
 }

@@ -45,6 +45,8 @@ impl Store {
     async fn new() -> Self {
         let folder = folder_with_kubectl(KUBECTL);
         let world = World::replicated(json!({ "tls": { "mode": "Disabled" } })).await;
+        let for_backups = json!({ "metadata": { "name": "sample-backup" } });
+        world.kube.put(CLAIMS, for_backups);
         Self { world, folder }
     }
 

@@ -190,7 +190,7 @@ pub(crate) fn backup(name: &str, uid: &str, succeeded: Option<bool>) -> StoreBac
         "status": {
             "clusterUID": uid,
             "revision": 1000,
-            "sha256": "00ff",
+            "sha256": (succeeded == Some(true)).then_some("00ff"),
             "startTime": "2026-03-01T00:01:00Z",
             "completionTime": "2026-03-01T00:01:02Z",
             "location": { "claimName": "sample-backup", "path": format!("{uid}/{name}.db") },

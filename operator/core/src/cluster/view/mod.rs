@@ -293,7 +293,7 @@ impl View {
                 .backups
                 .all
                 .iter()
-                .any(|backup| backup.outcome() == Some(true))
+                .any(crate::crd::StoreBackup::has_written)
     }
 
     /// The slots to read the group from, best first: voters of this cluster that have a leader.
