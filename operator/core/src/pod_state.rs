@@ -253,7 +253,11 @@ pub fn naming_key_secret(pod: &Pod, message: &str) -> String {
             None => format!("{before}the identity in Secret {secret} is unusable: {why}"),
         })
     };
-    rewrite().unwrap_or_else(|| message.to_owned())
+    rewrite().unwrap_or_else(|| {
+        let secrets = "the store's Secret, or the one that a restore names by --identity-secret \
+                       (identitySecretRef), must hold";
+        message.replace("--identity must hold", secrets)
+    })
 }
 
 /// Why the pod cannot be scheduled or is failing.

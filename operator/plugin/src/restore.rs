@@ -13,6 +13,7 @@ use ballast_operator_core::crd::conditions::{self, DEGRADED, READY};
 use ballast_operator_core::crd::{StoreBackup, StoreCluster};
 use ballast_operator_core::objects::is_terminating;
 use clap::Args;
+use k8s_openapi::api::core::v1::Secret;
 use kube::api::{ApiResource, DynamicObject};
 use serde_json::{Map, Value, json};
 
@@ -141,10 +142,12 @@ async fn new_spec(session: &Session<'_>, args: &RestoreArgs, from: &str) -> Resu
         None => file_source(args, from, &spec)?,
     };
     spec["bootstrap"] = json!({ "restore": source });
-    // A StoreBackup names its own key.
+
+    // A StoreBackup names its own key, unless that Secret has been renamed since.
+    let names_key = is_backup && !has_lost_key_secret(session, backup.as_ref()).await;
     let inherited = spec["backup"]["encryption"].get("identitySecretRef");
     let given = args.identity_secret.as_ref().map(|n| json!({ "name": n }));
-    let identity = given.or_else(|| inherited.filter(|_| !is_backup).cloned());
+    let identity = given.or_else(|| inherited.filter(|_| !names_key).cloned());
     if !args.with_backups {
         drop_shared_backups(&mut spec, backup.as_ref());
     }
@@ -169,6 +172,14 @@ async fn new_spec(session: &Session<'_>, args: &RestoreArgs, from: &str) -> Resu
         note("the new store takes no backups until spec.backup is set");
     }
     Ok(spec)
+}
+
+async fn has_lost_key_secret(session: &Session<'_>, backup: Option<&StoreBackup>) -> bool {
+    let Some(keys) = backup.and_then(|backup| backup.status.as_ref()?.encryption.as_ref()) else {
+        return false;
+    };
+    let name = &keys.identity_secret_ref.name;
+    matches!(session.objects.get_untyped::<Secret>(name).await, Ok(None))
 }
 
 /// The spec from which the new store's is made.

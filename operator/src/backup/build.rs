@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::build::backup::{BACKUP_CONTAINER, run_pod_name};
 use crate::cluster::build::backup_file::{
-    BACKUP_MOUNT, BackupFile, SCRATCH_MOUNT, add_flags, grant_identity, mount_scratch,
+    BACKUP_MOUNT, BackupFile, SCRATCH_MOUNT, add_flags, grant_identities, grant_identity,
+    mount_scratch,
 };
 use crate::cluster::build::helper::{
     AGENT_BINARY, GRACE_SECS, agent_container, empty_volume, in_operator_image, in_store_image,
@@ -203,7 +204,7 @@ pub fn build_verify_pod(backup: &StoreBackup, file: &BackupFile, desired: &Desir
     let recorded = status.encryption.as_ref().filter(|_| !status.handed_back);
     let keys = recorded.or_else(|| spec.as_ref()?.encryption.as_ref());
     if let Some(keys) = keys.filter(|_| file.is_encrypted()) {
-        grant_identity(&mut pod, &keys.identity_secret_ref);
+        grant_identities(&mut pod, &keys.identity_secret_ref, desired);
     }
     pod
 }

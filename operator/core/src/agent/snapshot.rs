@@ -90,7 +90,7 @@ impl SnapshotArgs {
         unpack(
             file,
             unpacked,
-            &|| self.identity.keys(&[]),
+            &|| self.identity.keys_for(file),
             &self.identity.name(),
             // Kubernetes itself says so if this pod runs out of memory.
             None,

@@ -141,12 +141,30 @@ fn track_pod(view: &View, claim: &str, pod: &Pod, start: &Step) -> Step {
             not_empty(view, claim)
         }
         Outcome::Unschedulable(why) => Reason::Restoring.wait(why),
-        _ if let Some(why) = pod_state::failure(pod) => Reason::PodFailing.wait(why),
+        _ if let Some(why) = pod_state::failure(pod) => {
+            let advice = advice_on_former_bucket(view, view.backups.restore_source.as_deref());
+            Reason::PodFailing.wait(why + &advice.unwrap_or_default())
+        }
         _ => Reason::Restoring.wait(format!(
             "restoring the backup to the data volume in pod {}",
             pod.name_any()
         )),
     }
+}
+
+/// Continues the error of a restore whose backup was written with other settings than the store
+/// has now. The Secret that it names may be gone, or may hold another bucket's credentials.
+pub(super) fn advice_on_former_bucket(view: &View, backup: Option<&StoreBackup>) -> Option<String> {
+    let artifact = backup?.status.as_ref()?.artifact.as_ref()?;
+    let bucket = artifact.bucket()?;
+    (view.desired.bucket() != Some(&bucket)).then(|| {
+        format!(
+            "; if the backup's bucket refuses the restore, put credentials for it into a Secret, \
+             and restore with --from {} --credentials-secret SECRET, and with --endpoint and \
+             --region if those have changed",
+            artifact.uri
+        )
+    })
 }
 
 /// Whether `start` would create the same pod again. It creates none if it is a wait.

@@ -28,6 +28,7 @@ pub const ENCRYPTED_SUFFIX: &str = ".zst.age";
 /// The key of `identitySecretRef`.
 pub const IDENTITY_KEY: &str = "identity";
 const IDENTITY_MOUNT: &str = "/etc/ballast/age";
+const OTHER_IDENTITY_MOUNT: &str = "/etc/ballast/other-age";
 /// Azure's webhook gives a workload identity only to pods with this label.
 const AZURE_IDENTITY_LABEL: &str = "azure.workload.identity/use";
 
@@ -204,6 +205,21 @@ pub fn mount_identity(pod: &mut Pod, secret: &SecretRef) -> String {
 pub fn grant_identity(pod: &mut Pod, secret: &SecretRef) {
     let file = mount_identity(pod, secret);
     add_flags(pod, [file, format!("--identity-secret={}", secret.name)]);
+}
+
+/// Lets the pod's agent decrypt with `secret`, or else with the store's present keys. A backup's own
+/// Secret may have been renamed since, or may hold an older key that the present one lacks.
+pub fn grant_identities(pod: &mut Pod, secret: &SecretRef, desired: &Desired) {
+    grant_identity(pod, secret);
+
+    let encryption = (desired.backup.as_ref()).and_then(|backup| backup.encryption.as_ref());
+    let present = encryption.map(|keys| &keys.identity_secret_ref);
+    if let Some(present) = present.filter(|present| *present != secret) {
+        let sources = vec![project(present, &[IDENTITY_KEY])];
+        mount_secrets(pod, "other-age", OTHER_IDENTITY_MOUNT, sources);
+        let flag = format!("--other-identity={OTHER_IDENTITY_MOUNT}/{IDENTITY_KEY}");
+        add_flags(pod, [flag]);
+    }
 }
 
 /// Mounts an empty volume at `SCRATCH_MOUNT` in the pod's first container.

@@ -8,7 +8,8 @@ use kube::ResourceExt;
 
 use super::arguments::cluster_args;
 use super::backup_file::{
-    BACKUP_MOUNT, BackupFile, SCRATCH_MOUNT, add_flags, bucket_hash, grant_identity, mount_scratch,
+    BACKUP_MOUNT, BackupFile, SCRATCH_MOUNT, add_flags, bucket_hash, grant_identities,
+    mount_scratch,
 };
 use super::neighbours::{keep_undisturbed, skip_in_velero};
 use super::pod::{DATA_DIR, DATA_MOUNT, STORE_BINARY, claim_volume, container_security, mount};
@@ -153,7 +154,7 @@ pub(super) fn backup_restore_pod(
         add_flags(&mut pod, [format!("--scratch-dir={SCRATCH_MOUNT}")]);
     }
     if let Some(secret) = to.identity {
-        grant_identity(&mut pod, secret);
+        grant_identities(&mut pod, secret, desired);
     }
     set_hash(&mut pod.metadata, hash(&pod.spec));
     if let Some(revision) = source.revision {

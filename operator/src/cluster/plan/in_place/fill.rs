@@ -6,6 +6,7 @@ use super::source::{self, Source};
 use super::{Halt, InPlaceStep, Restore};
 use crate::cluster::build::in_place::Fill;
 use crate::cluster::plan::questions::is_unsuitable;
+use crate::cluster::plan::restore::advice_on_former_bucket;
 use crate::cluster::plan::{blocker, marks};
 use crate::cluster::view::{Filled, Job, JobState, View, Volume, VolumeMarks};
 use crate::crd::{Evictions, RestorePhase};
@@ -58,7 +59,11 @@ pub(super) fn filled<'a>(restore: &Restore<'a>) -> Result<FilledVolume<'a>, Halt
             }
             Ok(FilledVolume { volume, filled })
         }
-        JobState::Failed(why) => Err(Halt::Failed(in_words_of_store_restore(restore, why))),
+        JobState::Failed(why) => {
+            let advice = advice_on_former_bucket(view, source::named_backup(restore));
+            let why = in_words_of_store_restore(restore, why);
+            Err(Halt::Failed(why + &advice.unwrap_or_default()))
+        }
         JobState::Evicted { pod_uid, message } => Err(evicted(restore, job, pod_uid, message)),
         JobState::Pending(_) | JobState::Running | JobState::Surveyed(_) => {
             Err(Halt::wait(progress(restore, volume, job)))

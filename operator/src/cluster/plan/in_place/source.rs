@@ -21,10 +21,7 @@ pub(super) struct Source {
 pub(super) fn resolve(restore: &Restore<'_>) -> Result<Source, Halt> {
     let view = restore.view;
     let spec = &restore.object.spec.source;
-    let backup = spec.backup_ref.as_ref().and_then(|wanted| {
-        let mut backups = view.in_place.sources.iter();
-        backups.find(|backup| backup.name_any() == wanted.name)
-    });
+    let backup = named_backup(restore);
 
     let data = if let Some(bootstrap) = spec.as_bootstrap() {
         from_backup_or_archive(view, &bootstrap, backup)?
@@ -39,6 +36,13 @@ pub(super) fn resolve(restore: &Restore<'_>) -> Result<Source, Halt> {
         data,
         identity: identity.cloned(),
     })
+}
+
+/// The StoreBackup that `source.backupRef` names, if it exists.
+pub(super) fn named_backup<'a>(restore: &Restore<'a>) -> Option<&'a StoreBackup> {
+    let wanted = restore.object.spec.source.backup_ref.as_ref()?;
+    let mut backups = restore.view.in_place.sources.iter();
+    backups.find(|backup| backup.name_any() == wanted.name)
 }
 
 /// The claim that `source.volume` names, if it is a voter's that an earlier restore has left.
