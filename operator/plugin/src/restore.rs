@@ -22,7 +22,7 @@ use super::bucket::{BucketArgs, KINDS, Place, is_url};
 use super::output::{Output, note};
 use super::session::{Progress, Session, Store, list};
 use super::store_restore::ControlArgs;
-use super::tool::{Tool, choose_user};
+use super::tool::{Interrupted, Tool, choose_user};
 
 type Fields = Map<String, Value>;
 
@@ -202,18 +202,26 @@ async fn model(
             "with --at, --from names a store or its archive's URL, and there is no store {from}: \
              find the URL with `kubectl ballast backups --from s3://BUCKET`"
         ),
-        (None, None) if args.size.is_some() => {
-            note(
-                "the new store gets the default spec: if the old one had more, such as auth, \
-                 clients or a quota, add that to what --dry-run prints",
-            );
-            minimal(backup.cloned())
-        }
-        (None, None) if args.at.is_some() => recorded(session, args, from).await?,
+        (None, None) if args.at.is_some() => match recorded(session, args, from).await {
+            Err(error) if args.size.is_some() && !error.is::<Interrupted>() => {
+                note(&format!("warning: the old spec cannot be read: {error:#}"));
+                default_spec(None)
+            }
+            spec => spec?,
+        },
+        (None, None) if args.size.is_some() => default_spec(backup),
         (None, None) => {
             bail!("there is no store to copy the spec from: give --size, or --like STORE")
         }
     }))
+}
+
+fn default_spec(backup: Option<&StoreBackup>) -> Fields {
+    note(
+        "the new store gets the default spec: if the old one had more, such as auth, clients or a \
+         quota, add that to what --dry-run prints",
+    );
+    minimal(backup.cloned())
 }
 
 /// The spec that the operator has recorded in the archive.

@@ -31,6 +31,16 @@ use super::{deployment, platform};
 /// The kubelet tries a failed pull again after 10, 20 and 40 seconds, so this allows four attempts.
 const PULL_PATIENCE: Duration = Duration::from_secs(90);
 
+/// The error after Ctrl-C, upon which a command must not go on without the pod's result.
+#[derive(Debug)]
+pub(super) struct Interrupted;
+
+impl std::fmt::Display for Interrupted {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("interrupted")
+    }
+}
+
 /// Whose image, placement and labels a pod gets.
 pub(super) struct Tool {
     pub runner: Runner,
@@ -125,7 +135,7 @@ impl Tool {
             ended = tokio::time::timeout(timeout, Box::pin(output(session, &name))) => {
                 ended.ok().transpose()
             }
-            _ = tokio::signal::ctrl_c() => Err(anyhow!("interrupted")),
+            _ = tokio::signal::ctrl_c() => Err(anyhow!(Interrupted)),
         };
         if let Err(error) = session.objects.delete(&pod).await {
             note(&format!("warning: {error}"));
