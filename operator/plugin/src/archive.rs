@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 use std::process::Stdio;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use ballast_archive::report::State;
+use ballast_operator_core::clock;
 use ballast_operator_core::cluster::archive_status::{REFRESH_SECS, update};
 use ballast_operator_core::cluster::desired::names::METRICS_PORT;
 use ballast_operator_core::crd::conditions::{self, ARCHIVING, BACKUP_VERIFIED};
@@ -83,6 +84,27 @@ impl Archive {
             archive.last_proof.as_ref().map(describe_proof),
         ));
         rows
+    }
+}
+
+/// Fails if `time` is in an archive that the store has left, and not in its present one.
+pub(super) fn ensure_not_in_former(store: &Store, time: jiff::Timestamp) -> Result<()> {
+    let Time(time) = clock::at(time.as_second());
+    let is_in_present = store.status.archive.as_ref().is_some_and(|archive| {
+        let is_in_gap = (archive.gaps.iter()).any(|gap| gap.from.0 < time && time < gap.to.0);
+        !is_in_gap && (archive.restorable_from.as_ref()).is_some_and(|oldest| oldest.0 <= time)
+    });
+
+    let mut all = store.status.former_archives.iter();
+    match all.rfind(|former| (former.from.0..=former.until.0).contains(&time)) {
+        Some(former) if !is_in_present => bail!(
+            "at {time}, {} had another archive: give --from {}. If that bucket or its key differ \
+             from the store's present ones, add --endpoint, --credentials-secret or \
+             --identity-secret",
+            store.name,
+            former.uri
+        ),
+        _ => Ok(()),
     }
 }
 

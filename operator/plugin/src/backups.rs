@@ -78,7 +78,15 @@ async fn of_store(session: &Session<'_>, name: &str) -> Result<Output> {
         .map(Option::unwrap_or_default)
     };
     let header = ["BACKUP", "TIME", "REVISION", "PROOF", "URI"];
-    let mut sections = vec![summary(archive.rows(&store))];
+    let mut rows = archive.rows(&store);
+    rows.extend(store.status.former_archives.iter().map(|former| {
+        let (uri, from, until) = (&former.uri, former.from.0, former.until.0);
+        (
+            "Former archive:",
+            Some(format!("{uri} ({from} to about {until})")),
+        )
+    }));
+    let mut sections = vec![summary(rows)];
     sections.extend((!backups.is_empty()).then(|| table(header, backups.iter().map(row))));
     sections.extend((!missing.is_empty()).then(|| {
         session.scoped(&format!(
@@ -106,7 +114,11 @@ async fn of_store(session: &Session<'_>, name: &str) -> Result<Output> {
     if sections.is_empty() {
         sections.push(format!("{name} has no archive and no backups"));
     }
-    let data = json!({ "archive": archive.status, "backups": backups });
+    let data = json!({
+        "archive": archive.status,
+        "formerArchives": store.status.former_archives,
+        "backups": backups,
+    });
     Ok(Output::new(sections.join("\n\n"), data))
 }
 

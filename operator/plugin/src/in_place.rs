@@ -81,8 +81,7 @@ async fn plan(
             if from == name {
                 (source, what, lost)
             } else if is_url(from) {
-                let own = store.status.archive.as_ref().map(|archive| &archive.uri);
-                (source, what, lost_unless_foreign(store, own, from, &lost))
+                (source, what, lost_unless_foreign(store, from, &lost))
             } else {
                 let backup = json!(session.store(from).await?.object.spec.backup);
                 source["identitySecretRef"] = backup["encryption"]["identitySecretRef"].clone();
@@ -91,7 +90,7 @@ async fn plan(
             }
         }
         (None, None, Some(url)) if is_url(url) => {
-            let lost = lost_unless_foreign(store, None, url, "since that backup was taken");
+            let lost = lost_unless_foreign(store, url, "since that backup was taken");
             let source = file_source(args, url, &spec)?;
             (source, format!("that of the backup {url}"), lost)
         }
@@ -169,9 +168,17 @@ fn of_another_store(store: &Store, origin: &str, what: &str) -> (String, String)
     )
 }
 
-/// Only the bucket knows whose data is at a URL other than that of the store's `own` archive.
-fn lost_unless_foreign(store: &Store, own: Option<&String>, url: &str, lost: &str) -> String {
-    if own.is_some_and(|own| own.trim_end_matches('/') == url.trim_end_matches('/')) {
+/// Only the bucket knows whose data is at a URL other than those of the store's own archives.
+fn lost_unless_foreign(store: &Store, url: &str, lost: &str) -> String {
+    let present = store.status.archive.iter().map(|archive| &archive.uri);
+    let mut own = present.chain(
+        store
+            .status
+            .former_archives
+            .iter()
+            .map(|former| &former.uri),
+    );
+    if own.any(|uri| uri.trim_end_matches('/') == url.trim_end_matches('/')) {
         return lost.to_owned();
     }
     let name = &store.name;

@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::api::{ApiResource, DynamicObject};
 use serde_json::{Map, Value, json};
 
-use super::archive::of_all_namesakes;
+use super::archive::{ensure_not_in_former, of_all_namesakes};
 use super::bucket::{BucketArgs, KINDS, Place, is_url};
 use super::output::{Output, note};
 use super::session::{Progress, Session, Store, list};
@@ -301,6 +301,10 @@ pub(super) async fn archive_source(
         json!({ "storage": place.storage(), "folder": from })
     } else {
         let store = session.store(from).await?;
+        if let Point::Time(time) = point {
+            ensure_not_in_former(&store, time)?;
+        }
+
         let backup = store.object.spec.backup.as_ref();
         let found = backup.and_then(|b| b.archive_bucket().zip(store.status.archive.as_ref()));
         let (bucket, archive) = found.with_context(|| {
@@ -311,7 +315,8 @@ pub(super) async fn archive_source(
             ensure!(
                 time.as_second() >= oldest.as_second(),
                 "{time} is before the oldest point of {from}, {oldest}. If a StoreCluster of that \
-                 name was deleted, its archive is still there: give --from {}",
+                 name was deleted, its archive is still there: give --from {}. If the bucket or the \
+                 prefix was changed, give that URL with the earlier ones",
                 of_all_namesakes(&archive.uri)
             );
         }

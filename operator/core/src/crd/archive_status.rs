@@ -33,6 +33,17 @@ pub struct ArchiveStatus {
     pub last_passed_proof_time: Option<Time>,
 }
 
+/// An archive to which the store wrote before its spec was changed.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct FormerArchive {
+    /// URL of the archive's folder.
+    pub uri: String,
+    /// Its oldest point.
+    pub from: Time,
+    /// When the store had stopped writing to it. Its newest point may be earlier.
+    pub until: Time,
+}
+
 /// An interval that cannot be restored.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ArchiveGap {

@@ -20,7 +20,7 @@ mod store_cluster_status;
 mod store_restore;
 mod tls_spec;
 
-pub use archive_status::{ArchiveGap, ArchiveProof, ArchiveStatus, RestoredPoint};
+pub use archive_status::{ArchiveGap, ArchiveProof, ArchiveStatus, FormerArchive, RestoredPoint};
 pub use auth::{
     Access, AuthMode, AuthSpec, AuthStatus, FormerCertificate, PermissionSpec, UserStatus,
 };

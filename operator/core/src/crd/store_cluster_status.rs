@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ArchiveStatus, CompactionStatus, RestoredPoint, UsageStatus};
+use super::{ArchiveStatus, CompactionStatus, FormerArchive, RestoredPoint, UsageStatus};
 
 /// Observed state of the store, and the history of its backups, defragmentations and restore.
 #[derive(JsonSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -157,6 +157,10 @@ pub struct StoreClusterStatus {
     /// What `spec.backup.archive` can restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<ArchiveStatus>,
+
+    /// The last five archives that the store had under another bucket or prefix, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_archives: Vec<FormerArchive>,
 
     /// When a restore test last passed. If both the archive and the backups are tested, this is the
     /// older of their times.

@@ -8,7 +8,7 @@ use crate::cluster::ownership::is_ours;
 use crate::cluster::view::{Awaited, View};
 use crate::cluster::wait::Reason;
 use crate::crd::conditions::{ConditionState, Status, reason};
-use crate::crd::{ArchiveStatus, StoreClusterStatus};
+use crate::crd::{ArchiveStatus, FormerArchive, StoreClusterStatus};
 use crate::pod_state;
 
 pub(super) fn record(status: &mut StoreClusterStatus, view: &View) {
@@ -27,6 +27,27 @@ pub(super) fn record(status: &mut StoreClusterStatus, view: &View) {
         update(&mut archive, state, is_advancing);
         status.archive = Some(archive);
     }
+    record_former(status, view);
+}
+
+/// Remembers an archive that the store has just left, because earlier times are only there.
+fn record_former(status: &mut StoreClusterStatus, view: &View) {
+    const FORMER_MAX: usize = 5;
+    let present = status.archive.as_ref().map(|archive| &archive.uri);
+    let former = &mut status.former_archives;
+
+    former.retain(|archive| Some(&archive.uri) != present);
+    if let Some(last) = &view.last_status.archive
+        && Some(&last.uri) != present
+        && let Some(from) = &last.restorable_from
+    {
+        former.push(FormerArchive {
+            uri: last.uri.clone(),
+            from: from.clone(),
+            until: crate::clock::at(view.now),
+        });
+    }
+    former.drain(..former.len().saturating_sub(FORMER_MAX));
 }
 
 pub(super) fn archiving(view: &View) -> Option<ConditionState> {
