@@ -6,8 +6,9 @@ use ballast_operator::store::accounts::{AccountChange, Accounts};
 use kube::core::cel::validate_cel;
 use serde_json::{Value, json};
 
+use crate::in_place::from_bucket;
 use crate::support::printed::assert_commands_parse;
-use crate::support::world::{CLAIMS, PODS, SECRETS, World};
+use crate::support::world::{CLAIMS, CLUSTERS, PODS, SECRETS, World};
 use crate::support::{auth_service, cluster_with, merge, report};
 
 fn client(name: &str, prefix: &str) -> Value {
@@ -405,5 +406,57 @@ fn the_api_server_refuses_what_would_lock_somebody_out_or_in() {
             (Err(error), Some(fragment)) if error.to_string().contains(fragment) => {}
             (result, _) => panic!("{spec}: {result:?}"),
         }
+    }
+}
+
+#[tokio::test]
+async fn a_restore_beside_a_refused_client_is_rejected_before_a_member_stops() {
+    let world = shared(json!({})).await;
+    let pods = world.pod_uids();
+    world
+        .change_to(json!({ "clients": [client("a", "/a/"), { "name": "b" }] }))
+        .await;
+
+    world.ask_for(from_bucket()).await;
+    assert_eq!(world.request()["phase"], "Rejected");
+    assert!(
+        world.request()["message"]
+            .to_string()
+            .contains("give it permissions")
+    );
+    assert_eq!(world.pod_uids(), pods);
+}
+
+#[tokio::test]
+async fn a_reused_common_name_is_served_with_a_warning_while_the_old_certificate_lasts() {
+    let successor = |common_name| {
+        let mut client = client("c", "/c/");
+        client["commonName"] = json!(common_name);
+        json!({ "clients": [client] })
+    };
+
+    for is_one_edit in [false, true] {
+        let world = shared(json!({})).await;
+        if !is_one_edit {
+            world.change_to(json!({ "clients": [] })).await;
+        }
+        world.change_to(successor("b")).await;
+        world.assert_says("AuthWarning", "True CommonNameReused", "the client c until");
+        world.assert_says("Authenticated", "True AccountsMatch", "limited");
+        assert!(world.kube.get(SECRETS, "sample-client-c").is_some());
+
+        // The advice ends the warning, and going back brings it back.
+        world.change_to(successor("b-2")).await;
+        assert_eq!(world.condition("AuthWarning"), Value::Null);
+        world.change_to(successor("b")).await;
+        assert_eq!(world.condition("AuthWarning")["status"], "True");
+
+        let mut auth = world.cluster()["status"]["auth"].take();
+        auth["users"][0]["formerCertificate"]["notAfter"] = json!("2020-01-01T00:00:00Z");
+        world
+            .kube
+            .change(CLUSTERS, "sample", json!({ "status": { "auth": auth } }));
+        world.converge().await;
+        assert_eq!(world.condition("AuthWarning"), Value::Null);
     }
 }

@@ -24,7 +24,7 @@ fn manifest(change: Value) -> Value {
     })
 }
 
-fn from_bucket() -> Value {
+pub(crate) fn from_bucket() -> Value {
     json!({ "source": { "s3": { "bucket": "backups", "serviceAccountName": "reader" }, "key": "old.db" } })
 }
 
@@ -33,18 +33,23 @@ fn inspection(cluster: &Value, term: u64, index: u64, revision: i64) -> Value {
 }
 
 impl World {
-    async fn ask_for(&self, mut change: Value) {
+    pub(crate) async fn ask_for(&self, mut change: Value) {
         change["replacesClusterID"] = self.cluster()["status"]["clusterID"].clone();
         self.kube.put(RESTORES, manifest(change));
         self.settle().await;
     }
 
-    fn request(&self) -> Value {
+    pub(crate) fn request(&self) -> Value {
         self.kube.get(RESTORES, "back").unwrap()["status"].clone()
     }
 
     /// Ends a helper pod with the exit status and the message of each of its two containers.
-    async fn job_ends(&self, pod: &str, restore: Option<(i32, &str)>, survey: Option<&Value>) {
+    pub(crate) async fn job_ends(
+        &self,
+        pod: &str,
+        restore: Option<(i32, &str)>,
+        survey: Option<&Value>,
+    ) {
         let ended = |name: &str, code: i32, message: &str| {
             let state = json!({ "terminated": { "exitCode": code, "message": message } });
             json!({ "name": name, "state": state })

@@ -15,7 +15,7 @@ use rand::prelude::*;
 
 use crate::model::kubelet::WEBHOOK_FAILS;
 use crate::model::{Inputs, World};
-use crate::printed::assert_commands_parse;
+use crate::printed::{assert_commands_have_namespace, assert_commands_parse};
 
 /// A store without a step for this long is stuck. It exceeds every deadline of the planner.
 const STUCK_SECS: i64 = 2000;
@@ -192,6 +192,7 @@ impl World {
         self.check_status();
         for condition in &self.status.conditions {
             assert_commands_parse(&condition.message);
+            assert_commands_have_namespace(&condition.message);
         }
         if self.status.stable_inputs != view.last_status.stable_inputs {
             self.stable = PodInputs::stable(&self.status).map(Inputs::of);

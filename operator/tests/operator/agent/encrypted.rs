@@ -106,3 +106,28 @@ fn an_unusable_key_stops_a_backup_before_the_store_is_read() {
     }
     assert!(sandbox.calls().is_empty() && !sandbox.path("backups").exists());
 }
+
+#[test]
+fn either_of_two_secrets_may_hold_the_key() {
+    let sandbox = sandbox();
+    encrypted_backup(&sandbox, "");
+    let contents = [Some(KEY), Some(OTHER_KEY), Some("no key"), None];
+    let provide = |name, content: Option<&str>| match content {
+        Some(text) => fs::write(sandbox.path(name), text).unwrap(),
+        None => fs::remove_file(sandbox.path(name)).unwrap(),
+    };
+
+    for recorded in contents {
+        provide("identity", recorded);
+        for present in contents {
+            provide("other", present);
+            let result = restore(&sandbox, &format!("{IDENTITY} --other-identity=~/other"));
+            assert_eq!(result.is_ok(), [recorded, present].contains(&Some(KEY)));
+            assert!(
+                result
+                    .err()
+                    .is_none_or(|error| error.contains("--identity-secret SECRET"))
+            );
+        }
+    }
+}

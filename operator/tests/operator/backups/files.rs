@@ -26,7 +26,7 @@ async fn hand_back(world: &World) {
 }
 
 /// Ends the pod that looks for the file.
-async fn answer(world: &World, code: i32, message: &str) {
+pub(super) async fn answer(world: &World, code: i32, message: &str) {
     assert_eq!(world.pod("b-run")["spec"]["containers"][0]["name"], "find");
     world.container_ends("b-run", code, message);
     world.settle_backup("b").await;

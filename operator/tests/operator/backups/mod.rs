@@ -1,10 +1,13 @@
 //! Tests the reconciliation of StoreBackups: success, failure and deletion.
 
 mod bucket;
+mod changed_store;
 mod deletion;
+mod evidence;
 mod files;
 mod proofs;
 mod schedule;
+mod shared_claims;
 
 use serde_json::{Value, json};
 

@@ -21,7 +21,7 @@ async fn change(world: &World, name: &str, change: Value) {
     world.settle_backup(name).await;
 }
 
-async fn ask(world: &World, request: &str) {
+pub(super) async fn ask(world: &World, request: &str) {
     let annotations = json!({ "annotations": { "ballast.dev/verify": request } });
     change(world, "b", json!({ "metadata": annotations })).await;
 }
@@ -32,7 +32,7 @@ fn is_proving(world: &World, name: &str) -> bool {
 }
 
 /// Ends the proof's pod with this outcome.
-async fn answer(world: &World, name: &str, outcome: &str) {
+pub(super) async fn answer(world: &World, name: &str, outcome: &str) {
     assert!(is_proving(world, name), "{}", status(world, name));
     let report =
         json!({ "time": LONG_AGO, "outcome": outcome, "durationSeconds": 9, "message": "why" });

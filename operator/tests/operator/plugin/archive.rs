@@ -264,6 +264,16 @@ async fn with_only_the_bucket_left_the_spec_comes_from_the_archive() {
     assert_eq!(spec["bootstrap"]["restore"]["archive"]["folder"], URI);
     let (output, _) = with_pod(world, &line, &listing(&json!("another tool's")), 0).await;
     assert_has(&output.unwrap_err(), "give --size");
+
+    // `--size` changes only the size, and suffices if nothing can be read.
+    let line = format!("{line} --size 2Gi");
+    let note = json!({ "spec": { "replicas": 5, "storage": { "size": "9Gi" } } });
+    for (log, code, replicas) in [(listing(&note), 0, 5), ("AccessDenied".to_owned(), 1, 3)] {
+        let (output, _) = with_pod(world, &line, &log, code).await;
+        let store: Value = yaml_serde::from_str(&output.unwrap()).unwrap();
+        assert_eq!(store["spec"]["replicas"], replicas);
+        assert_eq!(store["spec"]["storage"]["size"], "2Gi");
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -364,4 +374,22 @@ async fn without_a_store_the_pod_adapts_to_the_policies_of_its_namespace() {
     let line = format!("backups --from s3://backups {ACCESS} --service-account store");
     let (output, _) = with_pod(world, &line, &listing(&Value::Null), 0).await;
     assert_has(&output.unwrap(), URI);
+}
+
+#[tokio::test]
+async fn a_time_before_a_change_of_the_prefix_leads_to_the_former_archive() {
+    let world = &archiving(json!({})).await;
+    let moved = State {
+        uri: URI.replace("/all/", "/new/"),
+        restorable_from: Some(ago(5)),
+        ..current()
+    };
+    report(world, moved).await;
+    assert_has(&run(world, "backups sample").await.unwrap(), URI);
+
+    let line = "restore sample --in-place --at 5m-ago --dry-run";
+    let advice = format!("--from {URI}");
+    assert_has(&run(world, line).await.unwrap_err(), &advice);
+    let plan = run(world, &format!("{line} {advice}")).await.unwrap();
+    assert!(plan.contains(URI) && !plan.contains("ANOTHER"), "{plan}");
 }

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use super::{assert_has, folder_with_kubectl, run_with};
 use crate::archive::{POD, archiving};
-use crate::support::world::{PODS, World};
+use crate::support::world::{CLUSTERS, PODS, SECRETS, World};
 
 /// Prints the lines of the keys that it is asked for, only the last for `--at`, and then `end`.
 const KUBECTL: &str = r#"#!/bin/sh
@@ -493,4 +493,53 @@ async fn a_rollback_is_a_row_and_the_new_side_of_a_diff_also_from_an_earlier_rel
         "+  size: '5'",
     );
     assert!(!store.arguments().contains("--last"));
+}
+
+/// Makes the status say that authentication is on, and that the members are of this release.
+fn authenticate(world: &World, release: &str) {
+    let mut members = world.cluster()["status"]["members"].take();
+    for member in members.as_array_mut().unwrap() {
+        member["release"] = json!(release);
+    }
+    let status = json!({ "auth": { "enabled": true }, "members": members });
+    world
+        .kube
+        .change(CLUSTERS, "sample", json!({ "status": status }));
+}
+
+#[tokio::test]
+async fn under_authentication_the_key_of_root_travels_only_on_stdin() {
+    let store = Store::new().await;
+    authenticate(&store.world, "0.6.0");
+    store.end_with("cat > stdin");
+    let output = store.run("history sample --deleted").await.unwrap();
+    assert_has(
+        &output,
+        "under /registry/ since the store's last compaction",
+    );
+    assert_has(&output, "--etcd-prefix");
+
+    let stdin = fs::read_to_string(store.folder.path().join("stdin")).unwrap();
+    assert_has(&stdin, &store.world.credentials("sample-client").key);
+    assert_has(&store.arguments(), "--stdin -- ");
+    assert_has(&store.arguments(), "--cert-from-stdin");
+    assert!(!store.arguments().contains("BEGIN"));
+
+    store.world.kube.force_delete(SECRETS, "sample-client");
+    store.end_with("echo 'user name not found' >&2; exit 1");
+    let error = store.run("history sample --deleted").await.unwrap_err();
+    assert_has(&error, "Secret sample-client");
+}
+
+#[tokio::test]
+async fn under_authentication_older_members_are_read_from_the_archivers_pod() {
+    let store = Store::of(archiving(json!({})).await);
+    authenticate(&store.world, "0.5.0");
+    store.start_archiver();
+    store
+        .run("history sample --deleted --ignore-archive")
+        .await
+        .unwrap();
+    assert_has(&store.arguments(), "-c archive");
+    assert!(!store.arguments().contains("--archive="));
 }

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::support::backup;
-use crate::support::printed::assert_commands_parse;
+use crate::support::printed::{assert_commands_have_namespace, assert_commands_parse};
 use crate::support::world::{BACKUPS, CLAIMS, CLUSTERS, PODS, World};
 
 /// The command's output or its error, while the operator does nothing.
@@ -39,10 +39,12 @@ async fn run_with(world: &World, kubectl: &Path, line: &str) -> Result<String, S
     cli.run(&world.kube.client(), kubectl, &mut out)
         .await
         .map_err(|error| error.to_string())
+        .inspect_err(|error| assert_commands_have_namespace(error))
         .inspect_err(|error| assert_commands_parse(error))?;
 
     let output = String::from_utf8(out).unwrap();
     assert_commands_parse(&output);
+    assert_commands_have_namespace(&output);
     Ok(output)
 }
 

@@ -4,6 +4,7 @@
 //! been taken out of its spec.
 
 use ballast_operator::crd::Access;
+use ballast_operator::objects::contains;
 use ballast_operator::store::accounts::{AccountChange, Accounts, Permission};
 use k8s_openapi::ByteString;
 use serde::Deserialize as _;
@@ -32,7 +33,8 @@ async fn a_store_with_authentication_keeps_its_members_and_its_accounts() {
     assert!(world.kube.get(SECRETS, "sample-client-removed").is_none());
 
     let before = &dumped(&dump, "StoreCluster")[0];
-    assert_eq!(world.cluster()["status"]["auth"], before["status"]["auth"]);
+    let auth = &world.cluster()["status"]["auth"];
+    assert!(contains(auth, &before["status"]["auth"]), "{auth}");
     assert_eq!(
         world.status_and_reason("Authenticated"),
         "True AccountsMatch"

@@ -257,7 +257,10 @@ impl FakeKube {
 /// Parses the commands in every text that is written, such as those of a status or an event.
 fn check_advice(written: &Value) {
     match written {
-        Value::String(text) => super::printed::assert_commands_parse(text),
+        Value::String(text) => {
+            super::printed::assert_commands_parse(text);
+            super::printed::assert_commands_have_namespace(text);
+        }
         Value::Array(items) => items.iter().for_each(check_advice),
         Value::Object(fields) => fields.values().for_each(check_advice),
         _ => {}

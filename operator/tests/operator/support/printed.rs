@@ -29,3 +29,14 @@ pub(crate) fn assert_commands_parse(text: &str) {
         PARSER.with_borrow_mut(|parser| advice.parse(parser))
     });
 }
+
+/// Fails if a quoted command in `text` would act on the reader's current namespace.
+pub(crate) fn assert_commands_have_namespace(text: &str) {
+    for quoted in text.split("`kubectl ").skip(1) {
+        let command = quoted.split('`').next().unwrap();
+        let mut words = command.split(' ').take_while(|word| *word != "--");
+        let is_scoped =
+            words.any(|word| matches!(word, "-n" | "-A" | "storageclass" | "node" | "uncordon"));
+        assert!(is_scoped, "`kubectl {command}` names no namespace: {text}");
+    }
+}

@@ -161,6 +161,17 @@ async fn root_a_reader_and_a_backup_certificate_get_the_same_live_history() {
         };
         bucket.refuses(&format!("history a/x --at=1h-ago {source}"), &[advice]);
     }
+
+    // The plugin hands a certificate to a member's pod in this way.
+    let piped = format!("history a/x --endpoints={secure} --cacert={ca} --cert-from-stdin");
+    let pem = [cert, key].map(|path| fs::read(path).unwrap()).concat();
+    fs::write(file("both.pem"), pem).unwrap();
+    let stdin = fs::File::open(file("both.pem")).unwrap();
+    let output = bucket.command(&piped).stdin(stdin).output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(printed.lines().count(), 2, "{output:?}");
+    bucket.refuses(&piped, &["needs a certificate"]);
+
     bucket.refuses(
         &format!("history other {}", user("reader")),
         &["permission denied"],
