@@ -226,8 +226,9 @@ async fn a_recovery_takes_the_highest_term_and_mounts_the_survivors_read_only() 
     ];
     for (n, found) in found.iter().enumerate() {
         let pod = format!("sample-{n}-survey");
-        let volume = &world.pod(&pod)["spec"]["volumes"][0];
-        assert_eq!(volume["persistentVolumeClaim"]["readOnly"], true);
+        let spec = &world.pod(&pod)["spec"];
+        assert!(spec["volumes"][0]["persistentVolumeClaim"]["readOnly"].is_null());
+        assert_eq!(spec["containers"][0]["volumeMounts"][0]["readOnly"], true);
         world.job_ends(&pod, None, Some(found)).await;
     }
     assert_eq!(world.request()["survey"]["bestVolume"], "data-sample-1");
@@ -236,11 +237,34 @@ async fn a_recovery_takes_the_highest_term_and_mounts_the_survivors_read_only() 
         "data-sample-2: holds the cluster dead"
     );
     assert_eq!(world.kube.names(PODS), [FILL]);
-    let source = json!({ "claimName": "data-sample-1", "readOnly": true });
+    let source = json!({ "claimName": "data-sample-1" });
     assert_eq!(
         world.pod(FILL)["spec"]["volumes"][3]["persistentVolumeClaim"],
         source
     );
+    let mount = &world.pod(FILL)["spec"]["initContainers"][1]["volumeMounts"][3];
+    assert!(mount["name"] == "source" && mount["readOnly"] == true);
+}
+
+#[tokio::test]
+async fn after_an_abort_a_member_waits_for_the_pod_that_reads_its_claim() {
+    let (world, _) = recovering().await;
+    let soon = crate::archive::ago(-3600);
+    let lingering = json!({ "metadata": { "deletionTimestamp": soon, "finalizers": ["node"] } });
+    world.kube.change(PODS, "sample-1-survey", lingering);
+
+    world
+        .kube
+        .change(RESTORES, "back", json!({ "spec": { "abort": true } }));
+    world.settle().await;
+    assert_eq!(
+        world.kube.names(PODS),
+        ["sample-0", "sample-1-survey", "sample-2"]
+    );
+
+    world.kube.force_delete(PODS, "sample-1-survey");
+    world.settle().await;
+    assert!(world.kube.get(PODS, "sample-1").is_some());
 }
 
 #[tokio::test]

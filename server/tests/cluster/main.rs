@@ -38,3 +38,4 @@ mod storage_suite;
 mod supervision;
 mod tls;
 mod tls_migration;
+mod unreadable;

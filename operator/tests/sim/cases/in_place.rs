@@ -213,3 +213,28 @@ fn a_mistyped_schedule_does_not_release_the_old_volumes() {
     world.run_for(7200);
     world.assert(world.old_claims() == 0);
 }
+
+#[test]
+fn permissions_that_only_the_backup_has_keep_no_other_client_out() {
+    let [first, second, ..] = crate::model::accounts::TENANTS;
+    let client = |name: &str| {
+        let permission = json!({ "prefix": format!("/{name}/"), "access": "ReadWrite" });
+        json!({ "name": name, "permissions": [permission] })
+    };
+    let mut world = busy(running(json!({
+        "image": "ballast:0.5.0",
+        "auth": { "mode": "Enabled" },
+        "clients": [client(first), client(second)],
+    })));
+    world.auth.in_backup = world.auth.accounts.clone();
+
+    // The second client loses its user, and is then listed again without permissions.
+    world.edit(json!({ "clients": [client(first)] }));
+    world.converge();
+    world.edit(json!({ "clients": [client(first), { "name": second }] }));
+
+    world.restore_in_place(&backup("first.db"));
+    world.run();
+    world.assert_phase(RestorePhase::Done, "restored revision");
+    world.assert(world.accounts_match());
+}
