@@ -2576,6 +2576,22 @@ spec:
                     maximum: 2147483647
                     minimum: 1
                     type: integer
+                  seLinuxOptions:
+                    description: One SELinux label for all pods of the store. Defaults to none, so that the platform chooses.
+                    properties:
+                      level:
+                        description: The level, such as `s0:c123,c456`. Pods of one level can use a volume at the same time.
+                        maxLength: 256
+                        pattern: ^s[0-9][-0-9sc:,.]*$
+                        type: string
+                      type:
+                        description: The type, such as `container_t`. Defaults to that of the container runtime.
+                        maxLength: 256
+                        minLength: 1
+                        type: string
+                    required:
+                    - level
+                    type: object
                   user:
                     description: |-
                       Fixed applies `runAsUser` and `fsGroup`. Platform sets no user or group, for platforms that
@@ -3009,9 +3025,29 @@ spec:
                     items:
                       description: The user of a client.
                       properties:
+                        clients:
+                          description: The names in `spec.clients` that have this common name.
+                          items:
+                            type: string
+                          type: array
                         exists:
                           description: Whether the store has this user. A deleted one stays listed, since a restore can revive it.
                           type: boolean
+                        formerCertificate:
+                          description: The certificate of a removed client with this common name, while it may be valid.
+                          properties:
+                            notAfter:
+                              description: The latest time at which it expires.
+                              format: date-time
+                              type: string
+                            removedTime:
+                              description: When its client was removed.
+                              format: date-time
+                              type: string
+                          required:
+                          - notAfter
+                          - removedTime
+                          type: object
                         managed:
                           description: Whether the operator keeps this user, and deletes it with its client.
                           type: boolean
@@ -3181,6 +3217,28 @@ spec:
                 description: Number of restores in place that the store has had.
                 format: int32
                 type: integer
+              formerArchives:
+                description: The last five archives that the store had under another bucket or prefix, oldest first.
+                items:
+                  description: An archive to which the store wrote before its spec was changed.
+                  properties:
+                    from:
+                      description: Its oldest point.
+                      format: date-time
+                      type: string
+                    until:
+                      description: When the store had stopped writing to it. Its newest point may be earlier.
+                      format: date-time
+                      type: string
+                    uri:
+                      description: URL of the archive's folder.
+                      type: string
+                  required:
+                  - from
+                  - until
+                  - uri
+                  type: object
+                type: array
               grownVolumeBytes:
                 description: Size of the data volumes, once `storage.autoGrow` has expanded them beyond `storage.size`.
                 format: int64

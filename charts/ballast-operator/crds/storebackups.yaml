@@ -410,6 +410,9 @@ spec:
                 required:
                 - uri
                 type: object
+              claimUID:
+                description: UID of the PVC that has the name in `location`, or `none` while there is no usable one.
+                type: string
               clusterID:
                 description: Cluster ID of the store that was backed up, hexadecimal.
                 type: string
@@ -493,6 +496,11 @@ spec:
                 description: Number of backup pods that failed and were retried.
                 format: int32
                 type: integer
+              fileUnconfirmed:
+                description: |-
+                  True if the PVC was replaced, until a check has looked for the file. Meanwhile the backup
+                  does not count for its store.
+                type: boolean
               handedBack:
                 description: |-
                   True if this status was rebuilt from the annotation `ballast.dev/record`, as after a restore
