@@ -352,7 +352,7 @@ pub(super) async fn usable_backup(session: &Session<'_>, name: &str) -> Result<S
     let backup = found?;
     ensure!(!is_terminating(&backup), "backup {name} is being deleted");
     ensure!(
-        backup.outcome() != Some(false),
+        backup.outcome() != Some(false) || backup.is_unconfirmed(),
         "backup {name} failed, or its file is gone; see `kubectl get stb -o wide`"
     );
     Ok(backup)

@@ -151,11 +151,8 @@ fn after_the_end(
             status.file_unconfirmed = true;
             status.next_check_time = Some(clock::at(view.now));
 
-            // Without a store no check can clear a finding on the earlier claim, and that finding
-            // would keep a new store from restoring a volume that has come back.
-            let can_be_checked = view.cluster.is_ok() || claim::is_gone(view.claim.as_ref());
             let finding = Finding::Unknown("its claim was deleted or replaced".to_owned());
-            (!view.backup.is_missing() || !can_be_checked).then(|| of_file(view, status, &finding))
+            (!view.backup.is_missing()).then(|| of_file(view, status, &finding))
         }
         BackupStep::BeginProof => {
             status.verify_start_time = Some(clock::at(view.now));

@@ -95,8 +95,16 @@ pub(crate) fn next_time(view: &View) -> Option<i64> {
         return None;
     }
     // The proof of a file that is gone says nothing about the backups that are left.
-    let present = all().filter(|backup| !backup.is_missing());
-    let proofs = present.filter_map(StoreBackup::proof);
+    let present = || all().filter(|backup| !backup.is_missing());
+
+    // Retention and the alert wait for a proof that passes.
+    let tested = present().filter(|backup| backup.proof().is_some());
+    let newest_tested = tested.max_by_key(|backup| (backup.ended(view.now), backup.name_any()));
+    if this.proof().is_none() && newest_tested.is_some_and(StoreBackup::is_disproved) {
+        return Some(view.now);
+    }
+
+    let proofs = present().filter_map(StoreBackup::proof);
     let proofs = proofs.filter(|proof| !is_in_future(&proof.time, view.now));
     // Of two proofs in one second, this backup's is the later.
     let Some(last) = proofs.max_by_key(|proof| proof.time.0) else {
@@ -106,7 +114,6 @@ pub(crate) fn next_time(view: &View) -> Option<i64> {
     let scheduled = schedule.next_after(time, store.created);
     match last.outcome {
         ProofOutcome::CouldNotRun => scheduled.into_iter().chain([time + RETRY_SECS]).min(),
-        // Retention waits for a proof that passes.
         ProofOutcome::Failed if this.proof().is_none() => Some(view.now),
         ProofOutcome::Passed | ProofOutcome::Failed => scheduled,
     }

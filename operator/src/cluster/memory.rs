@@ -29,6 +29,8 @@ const STEP_BACKOFF_SECS_MAX: u64 = 300;
 /// Longest backoff after a failed pass, and for a step without which the store is down or an update
 /// stands still.
 const URGENT_BACKOFF_SECS_MAX: u64 = 30;
+/// Long enough for the store's other steps to come in between.
+const TURN_RETRY_SECS: i64 = 3;
 /// How often a change of members or leader is retried after only a second.
 pub const QUICK_RETRIES: u32 = 15;
 /// How often a step may succeed without effect before it also backs off.
@@ -162,6 +164,17 @@ impl StoreMemory {
         view.chores.short_since = self.short_since;
     }
 
+    /// Shortens the backoff of a step that has not failed, but only waits for its turn.
+    pub fn retry_soon(&mut self, step: &Step, now: i64) {
+        for attempt in self
+            .attempts
+            .iter_mut()
+            .filter(|attempt| attempt.step == *step)
+        {
+            attempt.not_before = now + TURN_RETRY_SECS;
+        }
+    }
+
     /// Records an attempt at `step`. The backoff grows for as long as the step stays pending.
     pub fn record_attempt(
         &mut self,
@@ -181,12 +194,10 @@ impl StoreMemory {
             // Meanwhile the store is closed, or a removed client is served.
             _ if step.changes_accounts() && count <= QUICK_RETRIES => 1,
             _ if step.changes_accounts() => URGENT_BACKOFF_SECS_MAX,
-            _ if step.is_fill() => URGENT_BACKOFF_SECS_MAX,
             Step::CreatePod { .. }
             | Step::LabelPod(..)
             | Step::DeletePod(..)
             | Step::CheckUpdate(_)
-            | Step::RestorePod(_)
             | Step::Apply(_) => URGENT_BACKOFF_SECS_MAX,
             _ => STEP_BACKOFF_SECS_MAX,
         };

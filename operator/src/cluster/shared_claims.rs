@@ -8,18 +8,21 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use k8s_openapi::api::core::v1::{Pod, VolumeMount};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, VolumeMount};
 use kube::ResourceExt;
 
+use super::build::backup::BACKUP_CONTAINER;
 use super::build::helper::Helper;
+use super::build::in_place::SURVEY_CONTAINER;
 use super::build::{BACKUP_COMPONENT, COMPONENT_LABEL, MANAGED_BY_LABEL};
 use super::helper_pod::create_helper;
+use crate::backup::build::{FIND_CONTAINER, REMOVE_CONTAINER, VERIFY_CONTAINER};
 use crate::objects::{MANAGER, Objects, RequestError, has_label};
 use crate::{clock, pod_state};
 
-/// A helper that fails or gets no node gives way once it is this old.
+/// A helper that fails gives way once it is this old.
 const FAILING_SECS: i64 = 60;
-/// A helper gives way once it has waited this long for its volumes or its image.
+/// A helper gives way once it has waited this long for a node, its volumes or its image.
 const UNSTARTED_SECS: i64 = 300;
 
 /// Another helper has a claim that the pod needs.
@@ -30,13 +33,32 @@ pub struct ClaimInUse {
     claim: String,
 }
 
-/// What a pod does about a helper that has its claim and makes no progress.
+/// The work of a helper, which decides whom it may displace.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum IfStuck {
-    /// That helper is deleted, and its owner creates it again later. A restore with a wrong key is
-    /// retried for ever, and must not stop the backups of the store whose claim it reads.
-    Displace,
-    Wait,
+enum Work {
+    Backup,
+    Check,
+    /// For a restore in place.
+    Fill,
+    Proof,
+    Removal,
+    /// For a new store.
+    Restore,
+}
+
+impl Work {
+    fn of(pod: &Pod) -> Self {
+        let by_container = [
+            (BACKUP_CONTAINER, Self::Backup),
+            (FIND_CONTAINER, Self::Check),
+            (SURVEY_CONTAINER, Self::Fill),
+            (VERIFY_CONTAINER, Self::Proof),
+            (REMOVE_CONTAINER, Self::Removal),
+        ];
+        (by_container.into_iter())
+            .find_map(|(name, work)| pod_state::container(pod, name).map(|_| work))
+            .unwrap_or(Self::Restore)
+    }
 }
 
 /// One lock for each namespace in which a pod is being created. Without it, two passes could both
@@ -58,7 +80,6 @@ impl SharedClaims {
         &self,
         objects: &Objects<'_>,
         pod: &Pod,
-        if_stuck: IfStuck,
     ) -> Result<Result<(), ClaimInUse>, RequestError> {
         if uses(pod).is_empty() {
             return create_helper(objects, pod).await.map(Ok);
@@ -73,7 +94,10 @@ impl SharedClaims {
             let Some(claim) = contested_claim(pod, other, now) else {
                 continue;
             };
-            if if_stuck == IfStuck::Wait || !is_stuck(other, now) {
+            if have_one_label(pod, other) && is_for_many_nodes(objects, claim).await? {
+                continue;
+            }
+            if !may_displace(pod, other, now) {
                 let (pod, claim) = (other.name_any(), claim.to_owned());
                 return Ok(Err(ClaimInUse { pod, claim }));
             }
@@ -135,14 +159,25 @@ fn contested_claim<'a>(pod: &'a Pod, other: &Pod, now: i64) -> Option<&'a str> {
     // A pod on a lost node stays for ever after its grace period.
     let deadline = other.metadata.deletion_timestamp.as_ref();
     let is_gone = deadline.is_some_and(|deadline| now > deadline.0.as_second());
-    let has_same_label = level(pod).is_some() && level(pod) == level(other);
-    if is_gone || has_same_label || pod.metadata.name == other.metadata.name {
+    if is_gone || pod.metadata.name == other.metadata.name {
         return None;
     }
 
     let taken = uses(other);
     let mut wanted = uses(pod).into_iter().map(|used| used.claim);
     wanted.find(|claim| taken.iter().any(|used| used.claim == *claim))
+}
+
+fn have_one_label(pod: &Pod, other: &Pod) -> bool {
+    level(pod).is_some() && level(pod) == level(other)
+}
+
+/// Any other claim is attached to one node at a time, and the scheduler does not bring its pods
+/// together.
+async fn is_for_many_nodes(objects: &Objects<'_>, name: &str) -> Result<bool, RequestError> {
+    let claim: Option<PersistentVolumeClaim> = objects.get(name).await?;
+    let modes = claim.and_then(|claim| claim.spec?.access_modes);
+    Ok(modes.iter().flatten().any(|mode| mode == "ReadWriteMany"))
 }
 
 fn level(pod: &Pod) -> Option<&String> {
@@ -165,9 +200,21 @@ fn uses(pod: &Pod) -> Vec<Use<'_>> {
         .collect()
 }
 
+/// Whether `other` is deleted for the sake of `pod`. Its owner then creates it again later.
+fn may_displace(pod: &Pod, other: &Pod, now: i64) -> bool {
+    match (Work::of(pod), Work::of(other)) {
+        // The store may be down until the fill has ended. A fill runs only once.
+        (Work::Fill, Work::Check | Work::Proof) => true,
+        // A check is in no hurry, and a removal would never reach its own deadline.
+        (Work::Check, _) | (_, Work::Removal) => false,
+        // A restore with a wrong key is retried for ever, and must not stop another store's backups.
+        _ => is_stuck(other, now),
+    }
+}
+
 fn is_stuck(pod: &Pod, now: i64) -> bool {
     let created = pod.creation_timestamp();
     let age = created.map_or(0, |time| now - time.0.as_second());
-    (age > FAILING_SECS && pod_state::problem(pod).is_some())
+    (age > FAILING_SECS && pod_state::failure(pod).is_some())
         || pod_state::unstarted_since(pod).is_some_and(|since| now - since > UNSTARTED_SECS)
 }

@@ -216,6 +216,10 @@ async fn apply_step(
         refusal.map(ToString::to_string),
         applier.view.now,
     );
+    if matches!(result, Err(ApplyError::ClaimInUse(_))) {
+        memory.retry_soon(step, applier.view.now);
+    }
+
     let (note, step) = (&step.message(&applier.view.desired), step.name());
     match &result {
         Err(ApplyError::Store(StoreError::NotYet(why))) if is_fresh => {

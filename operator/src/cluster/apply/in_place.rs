@@ -11,11 +11,11 @@ use crate::cluster::build::marks::{present, retention_text, volume_annotations_p
 use crate::cluster::build::volume::build_data_volume;
 use crate::cluster::desired::names::Ordinal;
 use crate::cluster::plan::InPlaceStep;
-use crate::crd::StoreRestore;
 use crate::crd::labels::{
     OLD_VOLUMES_ANNOTATION, REPLACED_ANNOTATION, RETIRED_ANNOTATION, STAGED_AFTER_ANNOTATION,
-    STAGED_FOR_ANNOTATION,
+    STAGED_FOR_ANNOTATION, VERIFY_REQUEST,
 };
+use crate::crd::{RestorePhase, StoreRestore};
 
 impl Applier<'_> {
     pub(super) async fn restore_in_place(&self, step: &InPlaceStep) -> Applied {
@@ -27,7 +27,11 @@ impl Applier<'_> {
                 let live = required(all.find(|it| it.name_any() == *restore))?;
                 let (old, new) = (json!(live.status), json!(status));
                 let writing = objects.write_status::<StoreRestore>(&live.metadata, old, new);
-                Ok(writing.await?)
+                writing.await?;
+                if status.phase == Some(RestorePhase::Failed) {
+                    self.test_source(live).await?;
+                }
+                Ok(())
             }
             InPlaceStep::StageVolume {
                 restore,
@@ -80,6 +84,22 @@ impl Applier<'_> {
             InPlaceStep::AbandonPod(ordinal) => {
                 Ok(objects.force_delete(self.pod(*ordinal)?).await?)
             }
+        }
+    }
+
+    /// Asks for a restore test of the backup from which a restore has failed. Only that test tells
+    /// a damaged file, which must no longer count, from any other cause.
+    async fn test_source(&self, restore: &StoreRestore) -> Applied {
+        let named = restore.spec.source.backup_ref.as_ref();
+        let source = self.view.in_place.sources.iter().find(|backup| {
+            named.is_some_and(|named| named.name == backup.name_any()) && backup.has_written()
+        });
+        match source {
+            Some(backup) => {
+                self.annotate(backup, json!({ VERIFY_REQUEST: restore.uid() }))
+                    .await
+            }
+            None => Ok(()),
         }
     }
 }

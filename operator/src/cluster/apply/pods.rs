@@ -15,7 +15,6 @@ use crate::cluster::build::pod::{Start, build_pod, with_distinct_ports};
 use crate::cluster::build::{marks, store_labels};
 use crate::cluster::desired::names::Ordinal;
 use crate::cluster::plan::{StopCause, is_relocating};
-use crate::cluster::shared_claims::IfStuck;
 use crate::cluster::view::PodMarks;
 use crate::crd::CutoverSpec;
 use crate::crd::labels::{
@@ -159,7 +158,7 @@ impl Applier<'_> {
     }
 
     pub(super) async fn create_helper(&self, pod: &Pod) -> Applied {
-        let creating = self.claims.create(self.objects, pod, IfStuck::Displace);
+        let creating = self.claims.create(self.objects, pod);
         Ok(Box::pin(creating).await??)
     }
 

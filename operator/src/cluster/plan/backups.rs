@@ -298,8 +298,8 @@ fn finished_backups(view: &View) -> Vec<Finished<'_>> {
 
 /// The backups of one kind that have written a file, and that `keep` newer ones replace.
 ///
-/// Only sound backups replace a sound one. A missing one stays for its usual time, because its
-/// volume may come back.
+/// Only sound backups replace a sound one. Any other stays for its usual time, and until a newer one
+/// is sound, because its volume may come back.
 fn beyond_count<'list, 'view>(
     finished: &'list [Finished<'view>],
     keep: usize,
@@ -308,7 +308,11 @@ fn beyond_count<'list, 'view>(
     let mut expired = all_but_newest(finished, keep, |backup| {
         is_of_kind(backup) && backup.has_written()
     });
-    expired.retain(|candidate| !candidate.backup.is_sound());
+    let newest_sound = (finished.iter()).rfind(|candidate| candidate.backup.is_sound());
+    expired.retain(|candidate| {
+        !candidate.backup.is_sound() && Some(candidate.order()) < newest_sound.map(Finished::order)
+    });
+
     expired.extend(all_but_newest(finished, keep, |backup| {
         is_of_kind(backup) && backup.is_sound()
     }));

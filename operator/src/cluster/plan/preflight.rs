@@ -200,13 +200,12 @@ fn lacks_recent_backup(view: &View) -> bool {
         return false;
     }
 
-    let has_recent_backup = view
-        .backups
-        .all
-        .iter()
-        .filter(|backup| backup.is_good(view.now))
-        .filter_map(|backup| backup.ended(view.now))
-        .any(|ended| view.now - ended <= max_age_secs);
+    // Only the newest file counts. Whatever has destroyed it may have hit the earlier ones too.
+    let has_recent_backup = (view.backups.all.iter())
+        .filter(|backup| backup.is_good(view.now) || (backup.has_written() && !backup.is_sound()))
+        .filter_map(|backup| Some((backup.ended(view.now)?, backup.is_sound())))
+        .max()
+        .is_some_and(|(ended, is_sound)| is_sound && view.now - ended <= max_age_secs);
     !has_recent_backup && !archive::is_current(view, max_age_secs)
 }
 

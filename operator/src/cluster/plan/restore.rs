@@ -215,6 +215,8 @@ pub(super) fn resolve(
     let status = backup.status.clone().unwrap_or_default();
     match conditions::get(&status.conditions, conditions::SUCCEEDED) {
         Some(succeeded) if succeeded.status == "True" => {}
+        // The file's volume may be back under a new claim. The restore checks the file itself.
+        _ if backup.is_unconfirmed() => {}
         Some(succeeded) if succeeded.status == "False" => {
             return Err(format!("StoreBackup {name} failed: {}", succeeded.message));
         }

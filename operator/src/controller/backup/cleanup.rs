@@ -19,7 +19,6 @@ use crate::backup::record;
 use crate::clock;
 use crate::cluster::build::backup::run_pod_name;
 use crate::cluster::build::backup_file::BackupFile;
-use crate::cluster::shared_claims::IfStuck;
 use crate::controller::Context;
 use crate::crd::labels::{BACKUP_FINALIZER, DELETE_FILE_REQUEST};
 use crate::crd::{BackupLocation, StoreBackup};
@@ -97,7 +96,7 @@ pub(super) async fn cleanup(
         None if is_queued(objects, backup, file).await? => Removal::Queued,
         None => {
             let pod = new_remover(objects, backup, name, file.clone(), ctx).await?;
-            let creating = ctx.memory.claims.create(objects, &pod, IfStuck::Displace);
+            let creating = ctx.memory.claims.create(objects, &pod);
             match Box::pin(creating).await {
                 Err(error) if error.is_namespace_terminating() => match file {
                     // The claim is deleted with the namespace.

@@ -22,7 +22,6 @@ use crate::backup::{check, plan, record, status, verify};
 use crate::clock;
 use crate::cluster::build::backup::run_pod_name;
 use crate::cluster::desired::Desired;
-use crate::cluster::shared_claims::IfStuck;
 use crate::cluster::turns::Ticket;
 use crate::cluster::validate::validate;
 use crate::cluster::view::Chore;
@@ -174,12 +173,7 @@ async fn pass(
             Ok(())
         }
         (BackupStep::CreatePod(pod), _) => {
-            let if_stuck = if is_check {
-                IfStuck::Wait
-            } else {
-                IfStuck::Displace
-            };
-            let created = Box::pin(ctx.memory.claims.create(objects, pod, if_stuck)).await;
+            let created = Box::pin(ctx.memory.claims.create(objects, pod)).await;
             created.map(|turn| in_use = turn.err())
         }
         _ => Ok(()),
@@ -213,7 +207,7 @@ async fn pass(
 
     Ok(match step {
         _ if in_use.is_some() && is_check => Action::requeue(check::pause_for_claim(&view)),
-        _ if in_use.is_some() && backup.has_started() => ctx.requeue(1),
+        _ if in_use.is_some() && backup.has_started() => ctx.requeue(2),
         BackupStep::Done if new.next_check_time.is_none() => Action::await_change(),
         BackupStep::Done => {
             let secs = verify::next_time(&view).map_or(i64::MAX, |time| time - view.now);

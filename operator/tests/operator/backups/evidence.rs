@@ -196,10 +196,31 @@ fn retention_keeps_the_newest_sound_backups_whatever_has_become_of_the_others() 
             .filter(|number| fate(*number) == 0)
             .take(2)
             .collect();
-        let wanted: Vec<i64> = (0..3).filter(|number| !sound.contains(number)).collect();
+        let is_replaced = |number: &i64| !sound.contains(number) && Some(number) < sound.first();
+        let wanted: Vec<i64> = (0..3).filter(is_replaced).collect();
         let expired: Vec<i64> = (expired_backups(&view).iter())
             .map(|backup| backup.name_any().parse().unwrap())
             .collect();
         assert_eq!(expired, wanted, "{fates:010b}");
     }
+}
+
+#[tokio::test]
+async fn a_restore_needs_no_check_of_a_new_claim_and_its_failure_leads_to_a_restore_test() {
+    let source = json!({ "source": { "backupRef": { "name": "b" } } });
+    let world = with_completed_backup(json!({})).await;
+    world.kube.force_delete(CLAIMS, CLAIM);
+    world.settle_backup("b").await;
+    world.settle().await;
+    world.settle_backup("b").await;
+
+    // The restore takes the claim from the check.
+    world.ask_for(source).await;
+    assert_eq!(world.kube.names(PODS), ["sample-0", "sample-fill"]);
+
+    world
+        .job_ends("sample-fill", Some((1, "wrong hash")), None)
+        .await;
+    world.settle_backup("b").await;
+    proofs::answer(&world, "b", "Failed").await;
 }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::{backup_object, proofs, succeeded_condition, with_completed_backup};
 use crate::support::merge;
-use crate::support::world::{BACKUPS, PODS, World};
+use crate::support::world::{BACKUPS, CLAIMS, PODS, World};
 
 /// Starts the restore of another store on the backup claim, with `change` merged into its pod.
 fn occupy_claim(world: &World, change: Value) {
@@ -77,13 +77,19 @@ async fn only_a_restore_that_keeps_failing_gives_way_to_a_backup() {
 }
 
 #[tokio::test]
-async fn pods_of_one_label_share_a_claim() {
+async fn pods_of_one_label_share_a_claim_that_several_nodes_can_mount() {
     let label = |level| json!({ "seLinuxOptions": { "level": level } });
     let world = World::running(json!({ "security": label("s0:c1,c2") })).await;
     let of_member = &world.pod("sample-0")["spec"]["securityContext"];
     assert_eq!(of_member["seLinuxOptions"]["level"], "s0:c1,c2");
 
-    for (level, is_shared) in [("s0:c1,c3", false), ("s0:c1,c2", true)] {
+    for (level, mode, is_shared) in [
+        ("s0:c1,c3", "ReadWriteMany", false),
+        ("s0:c1,c2", "ReadWriteOnce", false),
+        ("s0:c1,c2", "ReadWriteMany", true),
+    ] {
+        let modes = json!({ "spec": { "accessModes": [mode] } });
+        world.kube.change(CLAIMS, "sample-backup", modes);
         occupy_claim(
             &world,
             json!({ "spec": { "securityContext": label(level) } }),
