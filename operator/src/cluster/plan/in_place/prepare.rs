@@ -42,7 +42,8 @@ pub(super) fn next(restore: &Restore<'_>) -> Result<Step, Halt> {
         if view.volumes().all(|volume| volume.lost) {
             source::resolve(restore)?;
         }
-    } else if may_serve {
+    } else if may_serve || view.reports().next().is_some() {
+        // A survivor can still be backed up, but answers no more once it has been stopped.
         let staged = fill::filled(restore)?;
         if is_stale(view, &staged) {
             // A later pass stages and fills another claim.
