@@ -304,6 +304,12 @@ pub(super) async fn archive_source(
         if let Point::Time(time) = point {
             ensure_not_in_former(&store, time)?;
         }
+        if let Some(former) = store.status.former_archives.last()
+            && !matches!(point, Point::Time(_))
+        {
+            let (uri, until) = (&former.uri, former.until.0);
+            note(&format!("for a point before {until}, give --from {uri}"));
+        }
 
         let backup = store.object.spec.backup.as_ref();
         let found = backup.and_then(|b| b.archive_bucket().zip(store.status.archive.as_ref()));

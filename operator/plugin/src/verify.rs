@@ -3,17 +3,18 @@
 use anyhow::{Context as _, Result, bail, ensure};
 use ballast_archive::report::{Outcome, Proof};
 use ballast_operator_core::clock;
+use ballast_operator_core::cluster::archive_status::recorded_proof;
 use ballast_operator_core::cluster::build::backup_file::{add_flags, mount_identity};
 use ballast_operator_core::cluster::desired::{Desired, DesiredArchive};
-use ballast_operator_core::crd::labels::VERIFY_REQUEST;
-use ballast_operator_core::crd::{ProofOutcome, StoreBackup};
+use ballast_operator_core::crd::labels::{FAILED_PROOF_ANNOTATION, VERIFY_REQUEST};
+use ballast_operator_core::crd::{ProofOutcome, StoreBackup, StoreCluster};
 use ballast_operator_core::pod_state::naming_key_secret;
 use clap::Args;
 use kube::ResourceExt;
 use serde_json::json;
 
 use super::backups::written;
-use super::output::Output;
+use super::output::{Output, note};
 use super::session::{Progress, Session};
 use super::tool::Tool;
 
@@ -64,6 +65,8 @@ async fn of_archive(
         add_flags(&mut pod, [identity]);
     }
     let proof: Proof = tool.run(session, "verify", pod.clone()).await?;
+    tell_operator(session, desired, &proof).await;
+
     let cause = naming_key_secret(&pod, proof.message.as_deref().unwrap_or_default());
     ensure!(
         proof.outcome != Outcome::Failed,
@@ -80,6 +83,22 @@ async fn of_archive(
         compared(proof.witness.as_ref())
     );
     Ok(Output::new(text, json!(proof)))
+}
+
+/// Records a failed test on the StoreCluster, for its conditions and alerts, or withdraws one.
+async fn tell_operator(session: &Session<'_>, desired: &Desired, proof: &Proof) {
+    let failure = match proof.outcome {
+        Outcome::Failed => Some(json!(recorded_proof(proof)).to_string()),
+        Outcome::Passed if desired.failed_proof.is_some() => None,
+        Outcome::Passed | Outcome::CouldNotRun => return,
+    };
+
+    let change = json!({ "metadata": { "annotations": { FAILED_PROOF_ANNOTATION: failure } } });
+    if let Err(error) = session.patch::<StoreCluster>(&desired.name, change).await {
+        note(&format!(
+            "warning: the store's status will not show this result: {error}"
+        ));
+    }
 }
 
 async fn of_backup(session: &Session<'_>, name: &str) -> Result<Output> {

@@ -47,6 +47,8 @@ pub const VERIFY_REQUEST: &str = "ballast.dev/verify";
 pub const WITHOUT_QUORUM_REQUEST: &str = "ballast.dev/without-quorum";
 /// On a StoreCluster: give up the `status.lostWrites` whose `<time>/<seenRevision>` is the value.
 pub const ACCEPT_LOSS_REQUEST: &str = "ballast.dev/accept-loss";
+/// On a StoreCluster: a restore test of its archive that the plugin has seen fail, as JSON.
+pub const FAILED_PROOF_ANNOTATION: &str = "ballast.dev/failed-proof";
 
 // Annotations of members' pods and claims.
 

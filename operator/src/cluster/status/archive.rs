@@ -27,6 +27,16 @@ pub(super) fn record(status: &mut StoreClusterStatus, view: &View) {
         update(&mut archive, state, is_advancing);
         status.archive = Some(archive);
     }
+
+    // The archiver knows only its own tests. A user's counts until a later one of those passes.
+    if let Some((archive, failed)) = status
+        .archive
+        .as_mut()
+        .zip(view.desired.failed_proof.as_ref())
+        && archive.last_passed_proof_time.as_ref() <= Some(&failed.time)
+    {
+        archive.last_proof = Some(failed.clone());
+    }
     record_former(status, view);
 }
 

@@ -393,3 +393,25 @@ async fn a_time_before_a_change_of_the_prefix_leads_to_the_former_archive() {
     let plan = run(world, &format!("{line} {advice}")).await.unwrap();
     assert!(plan.contains(URI) && !plan.contains("ANOTHER"), "{plan}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_test_of_the_archive_shows_in_the_status_until_a_later_one_passes() {
+    let world = &archiving(json!({})).await;
+    for (outcome, state) in [
+        (Outcome::Failed, "False ProofFailed"),
+        (Outcome::CouldNotRun, "False ProofFailed"),
+        (Outcome::Passed, "True ProofPassed"),
+        (Outcome::Failed, "False ProofFailed"),
+    ] {
+        let log = json!(proof(outcome, ago(60))).to_string();
+        let (output, _) = with_pod(world, "verify sample", &log, 0).await;
+        assert_eq!(output.is_ok(), outcome == Outcome::Passed);
+        world.settle().await;
+        assert_eq!(world.status_and_reason("BackupVerified"), state);
+    }
+
+    let mut state = current();
+    state.last_passed_proof = Some(ago(5));
+    report(world, state).await;
+    assert_eq!(world.condition("BackupVerified")["status"], "True");
+}

@@ -15,8 +15,9 @@ use self::names::Ordinal;
 use self::pod_settings::PodSettings;
 use super::wait::Wait;
 use crate::crd::{
-    AuthMode, BucketTarget, CompactionSpec, CutoverSpec, EncryptionSpec, ExtraMetadata, IssuerRef,
-    MirrorSpec, PermissionSpec, PvcTarget, RestoreSpec, StorageSpec, TlsSecrets, Trust,
+    ArchiveProof, AuthMode, BucketTarget, CompactionSpec, CutoverSpec, EncryptionSpec,
+    ExtraMetadata, IssuerRef, MirrorSpec, PermissionSpec, PvcTarget, RestoreSpec, StorageSpec,
+    TlsSecrets, Trust,
 };
 use crate::schedule::Schedule;
 
@@ -80,6 +81,8 @@ pub struct Desired {
     pub paused: bool,
     /// The ID of the last loss of writes that the user has accepted.
     pub accepted_loss: Option<String>,
+    /// A restore test of the archive that the plugin has seen fail.
+    pub failed_proof: Option<ArchiveProof>,
     pub settings: Settings,
     /// The parts of the spec that are not applied, and why.
     pub findings: Vec<Wait>,

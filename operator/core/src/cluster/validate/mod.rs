@@ -18,7 +18,7 @@ use super::desired::{
     Desired, DesiredDefragmentation, DesiredGrowth, DesiredRepair, DesiredUpdate, Settings,
 };
 use super::wait::Reason;
-use crate::crd::labels::ACCEPT_LOSS_REQUEST;
+use crate::crd::labels::{ACCEPT_LOSS_REQUEST, FAILED_PROOF_ANNOTATION};
 use crate::crd::{
     DEFAULT_QUOTA, DefragmentationMode, DefragmentationSpec, PvcTarget, RepairMode, Resources,
     StoreCluster, StoreClusterSpec, UpdateStrategy,
@@ -90,6 +90,8 @@ pub fn validate(cluster: &StoreCluster, settings: &Settings) -> Result<Desired, 
         cutover: spec.cutover.clone(),
         paused: spec.paused,
         accepted_loss: cluster.annotations().get(ACCEPT_LOSS_REQUEST).cloned(),
+        failed_proof: (cluster.annotations().get(FAILED_PROOF_ANNOTATION))
+            .and_then(|text| serde_json::from_str(text).ok()),
         settings: settings.clone(),
         findings: invalid
             .into_iter()
