@@ -82,7 +82,8 @@ pub(crate) fn move_volumes(store: &Store<'_>) -> Result<()> {
 pub(crate) fn give_up_volumes(store: &Store<'_>) -> Result<()> {
     let status = kill_majority(store)?;
     let recover = quoted(text(&status["message"]), "")?;
-    ensure!(recover == "ballast recover store", recover);
+    let expected = format!("ballast recover store -n {}", store.namespace);
+    ensure!(recover == expected, recover);
 
     follow(store, &format!("{recover} --wait=false"))?;
     let command = until("the recovery asks for a decision", || {
