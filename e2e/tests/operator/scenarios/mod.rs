@@ -20,6 +20,7 @@ mod load;
 pub(crate) mod members;
 mod moves;
 mod nodes;
+mod nospace_drill;
 mod plugin;
 mod policies;
 mod rights;
@@ -30,6 +31,7 @@ mod small;
 mod space;
 pub(crate) mod store;
 mod tenants;
+mod terminal;
 pub(crate) mod updates;
 pub(crate) mod world;
 pub(crate) mod writer;
@@ -367,6 +369,15 @@ const SCENARIOS: &[Scenario] = &[
         name: "runaway",
         create: archive::create,
         steps: &[("named", space::runaway), ("make-room", space::make_room)],
+        load: false,
+        long_only: true,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "scratch",
+        policies: Policies::None,
+        create: |_| Ok(()),
+        steps: &[("nospace-drill", nospace_drill::follow)],
         load: false,
         long_only: true,
         ..DEFAULT

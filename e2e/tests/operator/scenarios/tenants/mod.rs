@@ -33,12 +33,16 @@ fn clients(all: &[(impl AsRef<str>, impl AsRef<str>)]) -> String {
     format!("clients: [{}]", entries.collect::<Vec<_>>().join(", "))
 }
 
-fn connect_as(store: &Store<'_>, client: &str) -> Result<Channel> {
+pub(super) fn connect_as(store: &Store<'_>, client: &str) -> Result<Channel> {
     let credentials = store.credentials(&format!("client-{client}"))?;
     store.connect_with(Some(store.tls(&credentials)))
 }
 
-fn put(store: &Store<'_>, channel: &Channel, key: &str) -> tonic::Result<pb::PutResponse> {
+pub(super) fn put(
+    store: &Store<'_>,
+    channel: &Channel,
+    key: &str,
+) -> tonic::Result<pb::PutResponse> {
     let request = pb::PutRequest {
         key: key.to_owned().into(),
         ..Default::default()
@@ -46,7 +50,7 @@ fn put(store: &Store<'_>, channel: &Channel, key: &str) -> tonic::Result<pb::Put
     store.call(KvClient::new(channel.clone()).put(request))
 }
 
-fn is_denied<T>(result: tonic::Result<T>) -> bool {
+pub(super) fn is_denied<T>(result: tonic::Result<T>) -> bool {
     result.is_err_and(|status| status.code() == Code::PermissionDenied)
 }
 
