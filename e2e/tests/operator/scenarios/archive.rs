@@ -15,8 +15,10 @@ use super::world::{is, list, text, until};
 pub(crate) const IDENTITY: &str =
     "AGE-SECRET-KEY-1FXZTE3H05RA3JQYF3ELWXRRVATZ9SRJ34RXWW06N02R7S6HVZREQZL4V3X";
 
+const KEY: &str = "greeting/text";
+
 /// A folder that no earlier run has used.
-fn prefix(store: &Store<'_>) -> Result<String> {
+pub(super) fn prefix(store: &Store<'_>) -> Result<String> {
     Ok(text(&store.get("")?["metadata"]["uid"]).to_owned())
 }
 
@@ -43,11 +45,16 @@ pub(crate) fn create(store: &Store<'_>) -> Result<()> {
 
 /// Writes a value, and returns a time at which the archive has it.
 pub(crate) fn archived(store: &Store<'_>, value: &str) -> Result<String> {
-    Ok(archived_under(store, "greeting/text", value)?.1)
+    Ok(archived_under(store, KEY, value)?.1)
 }
 
-/// Returns the write's revision too.
-fn archived_under(store: &Store<'_>, key: &'static str, value: &str) -> Result<(i64, String)> {
+/// Writes the value that [`expect_value`] reads.
+pub(super) fn write_value(store: &Store<'_>, value: &str) -> Result<()> {
+    write_under(store, KEY, value).map(drop)
+}
+
+/// Returns the write's revision.
+fn write_under(store: &Store<'_>, key: &'static str, value: &str) -> Result<i64> {
     let request = pb::PutRequest {
         key: key.into(),
         value: value.to_owned().into(),
@@ -56,7 +63,12 @@ fn archived_under(store: &Store<'_>, key: &'static str, value: &str) -> Result<(
     let put = until("a write", || {
         Ok(store.call(KvClient::new(store.connect()?).put(request.clone()))?)
     })?;
-    let revision = put.header.context("no header")?.revision;
+    Ok(put.header.context("no header")?.revision)
+}
+
+/// Returns the write's revision, and a time at which the archive has it.
+fn archived_under(store: &Store<'_>, key: &'static str, value: &str) -> Result<(i64, String)> {
+    let revision = write_under(store, key, value)?;
     until("the archive has the write", || {
         let state = store.get(&format!("pods/{}-archive:2381/proxy/state", store.name))?;
         ensure!(state["revision"].as_i64() >= Some(revision), "{state}");

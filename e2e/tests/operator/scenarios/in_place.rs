@@ -41,7 +41,7 @@ fn carry_out(store: &Store<'_>, line: &str) -> Result<Value> {
     Ok(serde_json::from_str(&output)?)
 }
 
-fn expect_refusal(result: Result<String>, fragment: &str) -> Result<()> {
+pub(super) fn expect_refusal(result: Result<String>, fragment: &str) -> Result<()> {
     let error = result.err().with_context(|| format!("no {fragment:?}"))?;
     ensure!(format!("{error:#}").contains(fragment), "{error:#}");
     Ok(())

@@ -8,6 +8,7 @@ mod advice;
 mod archive;
 mod cert_manager;
 mod certificates;
+mod changed_store;
 mod crashes;
 pub(crate) mod data;
 mod events;
@@ -218,6 +219,14 @@ const SCENARIOS: &[Scenario] = &[
             ("lose-all-volumes", advice::lose_all_volumes),
             ("take-newer-backup", advice::take_newer_backup),
         ],
+        load: false,
+        long_only: true,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "old-backups",
+        create: changed_store::create,
+        steps: &[("changed-store", changed_store::restore_after_each_change)],
         load: false,
         long_only: true,
         ..DEFAULT
