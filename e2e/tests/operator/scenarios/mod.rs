@@ -24,6 +24,7 @@ mod nodes;
 mod nospace_drill;
 mod plugin;
 mod policies;
+mod production;
 mod rights;
 mod set_back;
 mod situations;
@@ -219,6 +220,15 @@ const SCENARIOS: &[Scenario] = &[
             ("lose-all-volumes", advice::lose_all_volumes),
             ("take-newer-backup", advice::take_newer_backup),
         ],
+        load: false,
+        long_only: true,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "all-on",
+        policies: Policies::Labels,
+        create: production::create,
+        steps: &[("production", production::run_every_command)],
         load: false,
         long_only: true,
         ..DEFAULT

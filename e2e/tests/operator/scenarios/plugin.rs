@@ -1,4 +1,4 @@
-//! Runs every command of `kubectl ballast`, with backups in a real bucket.
+//! Runs the everyday commands of `kubectl ballast`, with backups in a real bucket.
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::host::tools;

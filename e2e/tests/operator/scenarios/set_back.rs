@@ -55,7 +55,7 @@ pub(crate) fn accept_loss(store: &Store<'_>) -> Result<()> {
 }
 
 /// Lets all members go back together, so that only the operator and the archiver can notice.
-fn set_all_back(store: &Store<'_>) -> Result<i64> {
+pub(super) fn set_all_back(store: &Store<'_>) -> Result<i64> {
     let seen = set_back(store, 3)?;
     store.scale(3)?;
 
@@ -112,7 +112,7 @@ fn while_stopped(store: &Store<'_>, members: &[Value], script: &str) -> Result<(
     Ok(())
 }
 
-fn revision(store: &Store<'_>) -> Result<i64> {
+pub(super) fn revision(store: &Store<'_>) -> Result<i64> {
     let found = until("a read", || range(store, store.connect()?, "greeting", 0))?;
     Ok(found.header.context("no header")?.revision)
 }

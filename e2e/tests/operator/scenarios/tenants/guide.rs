@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use ballast_api::etcdserverpb::{self as pb, kv_client::KvClient};
 use ballast_e2e::host::command::stdout;
+use ballast_e2e::host::pki::Pki;
 use ballast_e2e::kubernetes::cluster::ADDRESS;
 use ballast_e2e::kubernetes::{addons, forward, s3};
 use ballast_e2e::markdown;
@@ -23,7 +24,7 @@ use crate::scenarios::world::{text, until};
 const SAMPLE: &str = include_str!("../../../../../docs/kubernetes/samples/shared.yaml");
 
 /// Runs kubectl in a tenant's cluster until it succeeds.
-fn in_tenant(store: &Store<'_>, tenant: &str, line: &str) -> Result<String> {
+pub(crate) fn in_tenant(store: &Store<'_>, tenant: &str, line: &str) -> Result<String> {
     let arguments: Vec<&str> = line.split(' ').collect();
     until(line, || {
         addons::kubectl(&folder(store).join(tenant), &arguments, "")
@@ -41,22 +42,45 @@ fn manifest(part: &str) -> Result<&'static str> {
 }
 
 pub(crate) fn create(scenario: &Store<'_>) -> Result<()> {
-    let (store, cluster) = (&shared(scenario), &scenario.world.cluster);
+    let store = &shared(scenario);
     prepare(store)?;
-    events::prepare_api_server(store, "team-a-pki")?;
-    let pki = events::prepare_api_server(store, "team-b-pki")?;
+    let pki = prepare_api_servers(store)?;
 
-    let sample = adapted(store, SAMPLE).replace(
+    fs::write(folder(store).join("shared.yaml"), sample(store))?;
+    run(store, "apply -f shared.yaml\n   kubectl -n stores wait")?;
+    reach_api_servers(store, &pki)
+}
+
+/// Starts the sample's API servers on another store that has the same two clients.
+pub(crate) fn start_api_servers(store: &Store<'_>) -> Result<()> {
+    let pki = prepare_api_servers(store)?;
+
+    let sample = sample(store).replace("shared-client", &format!("{}-client", store.name));
+    let (_store, api_servers) = sample.split_once("---\n").context("no API servers")?;
+    store.apply(api_servers)?;
+    store.kubectl("wait deployments --all --for=condition=Available --timeout=5m")?;
+    reach_api_servers(store, &pki)
+}
+
+fn sample(store: &Store<'_>) -> String {
+    adapted(store, SAMPLE).replace(
         "image: kube-apiserver",
         "image: ballast.dev/e2e/kube-apiserver:1",
-    );
-    fs::write(folder(store).join("shared.yaml"), sample)?;
-    run(store, "apply -f shared.yaml\n   kubectl -n stores wait")?;
+    )
+}
 
+fn prepare_api_servers(store: &Store<'_>) -> Result<Pki> {
+    events::prepare_api_server(store, "team-a-pki")?;
+    events::prepare_api_server(store, "team-b-pki")
+}
+
+/// Writes a kubeconfig with each tenant's name, and gives each tenant a ConfigMap.
+fn reach_api_servers(store: &Store<'_>, pki: &Pki) -> Result<()> {
+    let cluster = &store.world.cluster;
     for tenant in ["team-a", "team-b"] {
         let service = store.get(&format!("services/{tenant}"))?;
         let to = SocketAddr::new(text(&service["spec"]["clusterIP"]).parse()?, 6443);
-        let name = format!("forward-shared-{tenant}");
+        let name = format!("forward-{}-{tenant}", store.namespace);
         let (_, address) = forward::start(cluster.state(), &name, cluster.namespace(), to)?;
         let kubeconfig = pki.kubeconfig("admin", &format!("https://{address}"))?;
         fs::write(folder(store).join(tenant), kubeconfig)?;
@@ -65,9 +89,12 @@ pub(crate) fn create(scenario: &Store<'_>) -> Result<()> {
     store.settle()
 }
 
-/// Neither tenant can read, watch or write the other's keys, or take a snapshot.
 pub(crate) fn keep_apart(scenario: &Store<'_>) -> Result<()> {
-    let store = &shared(scenario);
+    expect_apart(&shared(scenario))
+}
+
+/// Neither tenant can read, watch or write the other's keys, or take a snapshot.
+pub(crate) fn expect_apart(store: &Store<'_>) -> Result<()> {
     for (tenant, other) in [("team-a", "team-b"), ("team-b", "team-a")] {
         let maps = in_tenant(store, tenant, "get configmaps -o name")?;
         ensure!(maps.trim() == format!("configmap/of-{tenant}"), maps);
