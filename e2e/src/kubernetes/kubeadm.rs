@@ -23,6 +23,18 @@ use crate::progress::Progress;
 
 const KUBELET_CONFIG: &str = "/var/lib/kubelet/config.yaml";
 
+/// Shell functions that make up for the machine's lack of systemd. kubeadm must not find the host's
+/// systemctl. The node's init process starts its kubelet again when that exits.
+const WITHOUT_SYSTEMD: &str = r#"
+kubeadm() { env PATH="$KUBEADM_PATH" kubeadm "$@"; }
+systemctl() {
+    [ "$*" = "restart kubelet" ]
+    kubelet=$(pgrep --parent 1 --exact kubelet)
+    kill "$kubelet"
+    tail --pid="$kubelet" -f /dev/null
+}
+"#;
+
 /// A machine on which kubeadm can run.
 pub struct Machine {
     pub node: Node,
@@ -108,9 +120,20 @@ impl Machine {
         })
     }
 
+    /// Cuts the machine's power and destroys its disks. A new machine can then take its number.
+    pub fn destroy(self) -> Result<()> {
+        self.node.destroy()?;
+        Ok(fs::remove_dir_all(&self.folder)?)
+    }
+
+    /// The file that [`Self::config`] writes.
+    pub fn config_file(&self) -> PathBuf {
+        self.folder.join("kubeadm.yaml")
+    }
+
     /// Writes a configuration file, and returns the flag that names it.
     pub fn config(&self, documents: &[Value]) -> Result<String> {
-        let file = self.folder.join("kubeadm.yaml");
+        let file = self.config_file();
         let documents = documents.iter().map(yaml_serde::to_string);
         fs::write(
             &file,
@@ -127,6 +150,35 @@ impl Machine {
         let path = format!("PATH={}:/etc/bin", self.programs.display());
         self.node
             .run(&[&["env", "-i", &path, "kubeadm"], arguments].concat())
+    }
+
+    /// Runs an administrator's commands, which may use kubeadm, kubectl and age. They end at the
+    /// first failure, or after ten minutes.
+    pub fn shell(&self, script: &str, variables: &[(&str, String)]) -> Result<String> {
+        let age = tools::prebuilt::age()?;
+        let kubectl = tools::path("kubectl")?.with_file_name("");
+        let mut environment = vec![
+            format!(
+                "PATH={}:{}:/usr/sbin:/usr/bin",
+                kubectl.display(),
+                age.display()
+            ),
+            format!("KUBEADM_PATH={}", self.programs.display()),
+            "KUBECONFIG=/etc/kubernetes/admin.conf".to_owned(),
+            // kubectl's cache must not land in a folder that the machine shares with the host.
+            "HOME=/tmp".to_owned(),
+        ];
+        environment.extend(
+            variables
+                .iter()
+                .map(|(name, value)| format!("{name}={value}")),
+        );
+
+        let script = format!("{WITHOUT_SYSTEMD}{script}");
+        let mut command = vec!["env", "-i"];
+        command.extend(environment.iter().map(String::as_str));
+        command.extend(["timeout", "--verbose", "10m", "sh", "-eu", "-c", &script]);
+        self.node.run(&command)
     }
 
     /// Runs kubectl against this machine's own API server.
