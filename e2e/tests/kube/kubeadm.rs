@@ -24,7 +24,11 @@ const CERTIFICATE_KEY: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0
 const ETCDCTL: &str = "etcdctl --cacert=/etc/kubernetes/pki/etcd/ca.crt \
     --cert=/etc/kubernetes/pki/etcd/peer.crt --key=/etc/kubernetes/pki/etcd/peer.key";
 
-fn init(machine: &Machine) -> Result<String> {
+// Each of these selects one block of the page's commands.
+pub(crate) const START_ARCHIVER: &str = "pod.yaml >";
+pub(crate) const RESTORE_ONE_MACHINE: &str = "/etc/kubernetes/ballast-archive/ballast restore";
+
+pub(crate) fn init(machine: &Machine) -> Result<String> {
     init_with(machine, REGISTRY, &etcd_image::tag(), &json!({}))
 }
 
@@ -104,7 +108,7 @@ fn ready_member(machine: &Machine) -> Result<Value> {
     })
 }
 
-fn members(machine: &Machine) -> Result<Vec<String>> {
+pub(crate) fn members(machine: &Machine) -> Result<Vec<String>> {
     let list = exec(machine, &format!("{ETCDCTL} member list"))?;
     Ok(list.lines().map(str::to_owned).collect())
 }
@@ -146,23 +150,44 @@ fn kubeadm_creates_a_control_plane_and_joins_and_removes_a_second_member() -> Re
 
 /// Runs the one block of commands on the page that contains `part`. Its variables come from the
 /// test instead.
-fn run_from_page(machine: &Machine, part: &str, variables: &[(&str, String)]) -> Result<String> {
+pub(crate) fn run_from_page(
+    machine: &Machine,
+    part: &str,
+    variables: &[(&str, String)],
+) -> Result<String> {
     let page = fs::read_to_string(paths::repository().join("docs/setups/kubeadm.md"))?;
     let lines = markdown::commands(&page, part)?
         .lines()
-        .filter(|it| !it.starts_with("export "));
-    let script = lines.collect::<Vec<_>>().join("\n");
-    let age = tools::prebuilt::age()?;
-    let path = format!("PATH={}:/usr/sbin:/usr/bin", age.display());
-    let variables: Vec<_> = (variables.iter().map(|(name, it)| format!("{name}={it}"))).collect();
-    let mut command = vec!["env", "-i", &path];
-    command.extend(variables.iter().map(String::as_str));
-    command.extend(["sh", "-eu", "-c", &script]);
-    machine.node.run(&command)
+        .filter(|line| !line.starts_with("export "));
+    machine.shell(&lines.collect::<Vec<_>>().join("\n"), variables)
+}
+
+/// Sets up the first archiver by the page. Returns its state once it has proved a base.
+pub(crate) fn start_archiving(machine: &Machine, variables: &[(&str, String)]) -> Result<Value> {
+    run_from_page(machine, "age-keygen", variables)?;
+    // A reader with another S3 than Amazon's writes this file too.
+    let file = "/etc/kubernetes/ballast-archive/secrets/AWS_ENDPOINT_URL";
+    machine.shell(&format!("printenv AWS_ENDPOINT_URL >{file}"), variables)?;
+
+    run_from_page(machine, START_ARCHIVER, variables)?;
+    archiver_state(machine, "the first base is proved", is_proved)
+}
+
+fn is_proved(state: &Value) -> bool {
+    state["lastProof"]["outcome"] == "Passed"
+}
+
+/// Only a restored store has revisions this high.
+pub(crate) fn has_proved_restored_store(state: &Value) -> bool {
+    is_proved(state) && state["lastProof"]["revision"].as_i64() > Some(1 << 40)
 }
 
 /// Waits until the archiver's state satisfies `holds`, and returns it.
-fn archiver_state(machine: &Machine, what: &str, holds: impl Fn(&Value) -> bool) -> Result<Value> {
+pub(crate) fn archiver_state(
+    machine: &Machine,
+    what: &str,
+    holds: impl Fn(&Value) -> bool,
+) -> Result<Value> {
     let state = || {
         let runtime = tokio::runtime::Runtime::new()?;
         runtime.block_on(ballast_testkit::http::get("http://127.0.0.1:2382/state"))
@@ -198,14 +223,7 @@ fn one_command_brings_back_a_control_plane_that_lost_its_data() -> Result<()> {
 
     let mut variables = bucket.variables.clone();
     variables.push(("ARCHIVE", bucket.archive("prod")?.url));
-    // A reader with another S3 than Amazon's writes this file too.
-    let secrets = "/etc/kubernetes/ballast-archive/secrets";
-    let endpoint = format!("echo {} >{secrets}/{}", variables[0].1, variables[0].0);
-    run_from_page(&machine, "age-keygen", &variables)?;
-    machine.node.run(&["sh", "-c", &endpoint])?;
-    run_from_page(&machine, "pod.yaml >", &variables)?;
-    let is_proved = |state: &Value| state["lastProof"]["outcome"] == "Passed";
-    let first = archiver_state(&machine, "the first base is proved", is_proved)?;
+    let first = start_archiving(&machine, &variables)?;
     let pod = format!("-n kube-system pod/ballast-archive-{}", machine.node.name);
     wait_for_blocking("the archiver's pod is ready", TIMEOUT, || {
         kubectl(&machine, &format!("wait --for=condition=Ready {pod}")).map(Some)
@@ -227,7 +245,7 @@ fn one_command_brings_back_a_control_plane_that_lost_its_data() -> Result<()> {
     let listed = run_from_page(&machine, "ballast archive list", &variables)?;
     let timeline = first["timeline"].as_str().context("no timeline")?;
     assert!(listed.contains(timeline), "{listed}");
-    run_from_page(&machine, "ballast restore", &variables)?;
+    run_from_page(&machine, RESTORE_ONE_MACHINE, &variables)?;
     wait_for_blocking("the Deployment is back", TIMEOUT, || {
         let found = kubectl(&machine, &format!("get deployment shop {uid}"))?;
         Ok((found == shop).then_some(()))
@@ -238,10 +256,11 @@ fn one_command_brings_back_a_control_plane_that_lost_its_data() -> Result<()> {
         let pods = kubectl(&machine, "get pods -lapp=shop -oname")?;
         Ok((pods.lines().count() == 2).then_some(()))
     })?;
-    let floor = Some(1_i64 << 40);
-    let resumed = archiver_state(&machine, "the restored store is proved", |state| {
-        is_proved(state) && state["lastProof"]["revision"].as_i64() > floor
-    })?;
+    let resumed = archiver_state(
+        &machine,
+        "the restored store is proved",
+        has_proved_restored_store,
+    )?;
     assert_ne!(resumed["timeline"], emptied["timeline"]);
     Ok(())
 }
