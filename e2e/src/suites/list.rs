@@ -280,6 +280,7 @@ pub(super) const SUITES: &[Suite] = {
     long("migration_long", Kube, 1_800, "kube/migration"),
     suite(Long, "kube_kubeadm", Kube, 900, Tests("kube/kubeadm")),
     suite(Long, "kubeadm_move", Kube, 1_800, Tests("kube/kubeadm_move")),
+    suite(Long, "kubeadm_restore", Kube, 1_800, Tests("kube/kubeadm_restore")),
     long("kube_undelete_long", Kube, 600, "kube/undelete"),
     suite(Long, "kamaji_tenant", Kube, 600, Tests("kube/kamaji_tenant")),
     suite(Long, "kube_small_members", Kube, 900, Tests("kube/small_members")),

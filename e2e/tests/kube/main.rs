@@ -8,6 +8,7 @@ mod k3s;
 mod kamaji_tenant;
 mod kubeadm;
 mod kubeadm_move;
+mod kubeadm_restore;
 mod leader_kill;
 mod migration;
 mod objects;
