@@ -207,7 +207,7 @@ fn may_displace(pod: &Pod, other: &Pod, now: i64) -> bool {
         (Work::Fill, Work::Check | Work::Proof) => true,
         // A check is in no hurry, and a removal would never reach its own deadline.
         (Work::Check, _) | (_, Work::Removal) => false,
-        // A restore with a wrong key is retried for ever, and must not stop another store's backups.
+        // A restore with a wrong key is retried for ever, and must not stop the source's backups.
         _ => is_stuck(other, now),
     }
 }

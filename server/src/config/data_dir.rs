@@ -54,7 +54,7 @@ pub(crate) fn is_free(dir: &Path) -> bool {
     }
 }
 
-/// Fails if this user may not look into the data directory. `Path::exists` and `Path::is_dir` answer
+/// Fails if this user may not enter the data directory. `Path::exists` and `Path::is_dir` answer
 /// false then, so a tool would report a member's data as absent.
 pub(crate) fn check_access(dir: &Path) -> Result<(), DataDirError> {
     // Looking up the innermost file needs the permission of every folder above it.

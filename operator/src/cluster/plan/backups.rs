@@ -298,7 +298,7 @@ fn finished_backups(view: &View) -> Vec<Finished<'_>> {
 
 /// The backups of one kind that have written a file, and that `keep` newer ones replace.
 ///
-/// Only sound backups replace a sound one. Any other stays for its usual time, and until a newer one
+/// Only sound backups replace a sound one. Any other stays its usual time, and until a newer one
 /// is sound, because its volume may come back.
 fn beyond_count<'list, 'view>(
     finished: &'list [Finished<'view>],

@@ -207,7 +207,7 @@ pub fn grant_identity(pod: &mut Pod, secret: &SecretRef) {
     add_flags(pod, [file, format!("--identity-secret={}", secret.name)]);
 }
 
-/// Lets the pod's agent decrypt with `secret`, or else with the store's present keys. A backup's own
+/// Lets the pod's agent decrypt with `secret`, or else with the store's present keys. A backup's
 /// Secret may have been renamed since, or may hold an older key that the present one lacks.
 pub fn grant_identities(pod: &mut Pod, secret: &SecretRef, desired: &Desired) {
     grant_identity(pod, secret);
