@@ -6,6 +6,7 @@ use kube::{Resource, ResourceExt};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::build::backup::{BACKUP_CONTAINER, run_pod_name};
+pub use crate::cluster::build::backup::{FIND_CONTAINER, REMOVE_CONTAINER, VERIFY_CONTAINER};
 use crate::cluster::build::backup_file::{
     BACKUP_MOUNT, BackupFile, SCRATCH_MOUNT, add_flags, grant_identities, grant_identity,
     mount_scratch,
@@ -28,12 +29,6 @@ use crate::objects::{MANAGER, has_label};
 use crate::pod_state;
 use crate::store::Scheme;
 
-/// The container that removes the file; also the agent's subcommand.
-pub const REMOVE_CONTAINER: &str = "remove";
-/// The container that looks for the file; also the agent's subcommand.
-pub const FIND_CONTAINER: &str = "find";
-/// The container that proves the file; also the agent's subcommand.
-pub const VERIFY_CONTAINER: &str = "verify";
 /// Time that one pod gets to remove a file.
 pub const REMOVE_DEADLINE_SECS: i64 = 300;
 

@@ -13,10 +13,11 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
 use super::build::{FIND_CONTAINER, build_find_pod};
+use super::record;
 use super::step::{BackupStep, Finding};
 use super::view::View;
-use super::{claim, record};
 use crate::agent::MISSING;
+use crate::cluster::backup_claim;
 use crate::cluster::build::backup_file::BackupFile;
 use crate::cluster::desired::{Desired, Destination};
 use crate::crd::StoreBackupStatus;
@@ -35,7 +36,7 @@ pub(super) fn follow_claim(view: &View, status: &StoreBackupStatus) -> Option<Ba
     // An older CRD drops this field. The daily check then notices the loss.
     status.claim_uid.as_ref()?;
 
-    if claim::has_changed(status, view.claim.as_ref()) {
+    if backup_claim::has_changed(status, view.claim.as_ref()) {
         return Some(BackupStep::DoubtFile);
     }
     let is_news = status.file_unconfirmed || !view.backup.is_missing();
@@ -46,7 +47,7 @@ pub(super) fn follow_claim(view: &View, status: &StoreBackupStatus) -> Option<Ba
 
 /// The finding for a file whose claim no pod can mount.
 pub(super) fn lost_claim(view: &View, status: &StoreBackupStatus) -> Option<Finding> {
-    let is_lost = status.location.is_some() && claim::is_gone(view.claim.as_ref());
+    let is_lost = status.location.is_some() && backup_claim::is_gone(view.claim.as_ref());
     is_lost.then(|| Finding::Missing("is gone with its claim".to_owned()))
 }
 

@@ -5,7 +5,6 @@
 
 pub mod build;
 pub(crate) mod check;
-pub(crate) mod claim;
 pub(crate) mod plan;
 pub(crate) mod record;
 pub(crate) mod status;

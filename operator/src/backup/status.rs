@@ -3,10 +3,11 @@
 use kube::{Resource, ResourceExt};
 
 use super::build::Inherited;
+use super::check;
 use super::step::{BackupStep, Finding};
 use super::view::View;
-use super::{check, claim};
 use crate::clock;
+use crate::cluster::backup_claim;
 use crate::cluster::build::backup_file::BackupFile;
 use crate::crd::conditions::{self, ConditionState, SUCCEEDED, Status, backup_reason};
 use crate::crd::labels::SOURCE_MEMBER_ANNOTATION;
@@ -25,9 +26,9 @@ pub(crate) fn compute(view: &View, step: &BackupStep) -> StoreBackupStatus {
     status.size = status.size_bytes.map(human);
     if status.location.is_some() && status.sha256.is_some() {
         let uid = if view.backup.is_finished() && *step != BackupStep::DoubtFile {
-            claim::known_uid(&status, view.claim.as_ref())
+            backup_claim::known_uid(&status, view.claim.as_ref())
         } else {
-            claim::present_uid(view.claim.as_ref())
+            backup_claim::present_uid(view.claim.as_ref())
         };
         status.claim_uid = Some(uid.to_owned());
     }

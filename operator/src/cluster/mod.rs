@@ -5,6 +5,7 @@
 //! ```
 
 pub(crate) mod apply;
+pub(crate) mod backup_claim;
 pub(crate) mod cleanup;
 pub mod effective;
 pub mod memory;

@@ -11,12 +11,11 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, VolumeMount};
 use kube::ResourceExt;
 
-use super::build::backup::BACKUP_CONTAINER;
+use super::build::backup::{BACKUP_CONTAINER, FIND_CONTAINER, REMOVE_CONTAINER, VERIFY_CONTAINER};
 use super::build::helper::Helper;
 use super::build::in_place::SURVEY_CONTAINER;
 use super::build::{BACKUP_COMPONENT, COMPONENT_LABEL, MANAGED_BY_LABEL};
 use super::helper_pod::create_helper;
-use crate::backup::build::{FIND_CONTAINER, REMOVE_CONTAINER, VERIFY_CONTAINER};
 use crate::objects::{MANAGER, Objects, RequestError, has_label};
 use crate::{clock, pod_state};
 

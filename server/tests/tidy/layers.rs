@@ -76,7 +76,8 @@ const CLUSTER: Layers = Layers {
     modules: "
         status apply observe cleanup
         memory turns effective
-        plan ownership",
+        plan ownership
+        backup_claim shared_claims",
 };
 
 const PLANNER: Layers = Layers {
@@ -100,7 +101,8 @@ const CORE: Layers = Layers {
         cluster
         agent store
         objects pod_state tls
-        crd schedule quantity clock",
+        crd schedule quantity clock
+        advice",
 };
 
 const CORE_CLUSTER: Layers = Layers {

@@ -7,7 +7,7 @@ use kube::ResourceExt;
 use kube::core::DeserializeGuard;
 
 use super::Live;
-use crate::backup::claim;
+use crate::cluster::backup_claim;
 use crate::cluster::build::backup::{BACKUP_CONTAINER, run_pod_name};
 use crate::cluster::build::helper::Helper;
 use crate::cluster::desired::{Desired, DesiredBackup};
@@ -88,7 +88,8 @@ async fn doubt_files(
         }
 
         let claim = claims[name].as_deref();
-        status.file_unconfirmed = claim::is_gone(claim) || claim::has_changed(status, claim);
+        status.file_unconfirmed =
+            backup_claim::is_gone(claim) || backup_claim::has_changed(status, claim);
     }
     Ok(())
 }

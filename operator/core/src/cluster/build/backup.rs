@@ -16,6 +16,12 @@ use crate::crd::{ClusterRef, StoreBackup, StoreBackupSpec};
 
 /// The container that writes a backup's file.
 pub const BACKUP_CONTAINER: &str = "backup";
+/// The container that removes the file; also the agent's subcommand.
+pub const REMOVE_CONTAINER: &str = "remove";
+/// The container that looks for the file; also the agent's subcommand.
+pub const FIND_CONTAINER: &str = "find";
+/// The container that proves the file; also the agent's subcommand.
+pub const VERIFY_CONTAINER: &str = "verify";
 
 /// A backup that retention never deletes.
 pub fn build_backup(desired: &Desired, name: &str) -> StoreBackup {
