@@ -219,12 +219,13 @@ async fn too_little_disk_to_defragment(real: &mut Real) -> Result<()> {
     ensure!(world.can_defragment(&world.pods[&Ordinal(1)]));
     real.client.defragment(&target).await?;
 
-    // Both have less room than a copy of their data and the reserve need.
+    // Both have less room than a copy of their data and the reserve need. The disk may free the
+    // old database only after this, which must still leave too little.
     world.raft.live = 5 << 30;
     let disk = real.members.all[1].disk.as_ref().context("no disk")?;
-    disk.ask(&format!("full {}", disk.stats()?.used_bytes + (33 << 20)))?;
+    disk.ask(&format!("full {}", disk.stats()?.used_bytes + (20 << 20)))?;
     let free = real.client.status(&target).await?.disk_free;
-    ensure!(free.is_some_and(|bytes| bytes < 40 << 20), "{free:?}");
+    ensure!(free.is_some_and(|bytes| bytes < 36 << 20), "{free:?}");
     ensure!(!world.can_defragment(&world.pods[&Ordinal(1)]));
     ensure!(real.client.defragment(&target).await.is_err());
     disk.ask("full max")?;
