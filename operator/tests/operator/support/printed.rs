@@ -33,7 +33,7 @@ pub(crate) fn assert_commands_parse(text: &str) {
 /// Fails if a quoted command in `text` would act on the reader's current namespace.
 pub(crate) fn assert_commands_have_namespace(text: &str) {
     for quoted in text.split("`kubectl ").skip(1) {
-        let command = quoted.split('`').next().unwrap();
+        let command = quoted.split('`').next().unwrap_or(quoted);
         let mut words = command.split(' ').take_while(|word| *word != "--");
         let is_scoped =
             words.any(|word| matches!(word, "-n" | "-A" | "storageclass" | "node" | "uncordon"));
