@@ -317,3 +317,26 @@ async fn members_that_stop_under_writes_log_no_error() {
         writer.await.unwrap();
     }
 }
+
+/// No election timeout ends within this test. `BALLAST_ROUNDS=20` repeats the hand-over.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_member_of_an_idle_store_takes_over_without_an_election_timeout() {
+    let rounds = std::env::var("BALLAST_ROUNDS").map_or(2, |rounds| rounds.parse().unwrap());
+    let mut cluster = Cluster::start(3, &["--election-timeout=50000"]).await;
+
+    for round in 0..rounds {
+        let (leader, target) = (round % 3, (round + 1) % 3);
+        cluster.members[target].get_eventually("k").await;
+        cluster.stop(target).await;
+        cluster.run(target, "new");
+        cluster.ready().await;
+
+        let target_id = cluster.members[target].id().await;
+        let mut maintenance = cluster.members[leader].maintenance();
+        maintenance
+            .move_leader(pb::MoveLeaderRequest { target_id })
+            .await
+            .unwrap();
+        assert_eq!(cluster.leader().await, target);
+    }
+}

@@ -158,6 +158,10 @@ impl RaftNode {
             return Ok(pb::TransferLeaderReply { refusal });
         }
 
+        if request.to == self.member_id.0 {
+            self.confirm_log(&request).await?;
+        }
+
         let request = wire::transfer_from_pb(request).map_err(|error| unreadable(&error))?;
         let term = request.from_leader().leader_id.term;
         if term == self.stored_term() {
@@ -173,6 +177,33 @@ impl RaftNode {
                 .err()
                 .map_or_else(String::new, |why| why.to_string()),
         })
+    }
+
+    /// Shows openraft that this member has the whole log of the leader that hands over to it.
+    ///
+    /// openraft stands only once it has flushed that log, and after a start it counts nothing as
+    /// flushed until an append arrives. An idle leader sends none, and one that resigns for its
+    /// disk cannot write an entry for the purpose.
+    async fn confirm_log(&self, transfer: &pb::TransferLeaderRequest) -> Result<(), Status> {
+        let Some((leader, last)) = transfer.from.zip(transfer.last) else {
+            return Ok(());
+        };
+        let own = self.wal.last();
+        let is_current = leader.committed && leader.term == self.stored_term();
+        if !is_current || (own.term, own.index) != (last.term, last.index) {
+            return Ok(());
+        }
+
+        let empty = self.decode_append(pb::AppendRequest {
+            vote: transfer.from,
+            previous: transfer.last,
+            ..pb::AppendRequest::default()
+        })?;
+        self.raft()
+            .append_entries(empty)
+            .await
+            .map(drop)
+            .map_err(stopped)
     }
 
     /// Proposes what a follower forwards. Only refusals are sent back: the follower learns the
