@@ -8,6 +8,9 @@ use ballast_api::ballast::v1::mismatch::{Kind, Side};
 
 use crate::escape_controls;
 
+/// The evidence against a member whose initial data may well be the same as the others'.
+pub const OTHER_CLUSTER_ID: &str = "they were founded with different cluster IDs";
+
 /// Names both members, with their revisions and numbers of keys, and says which is wrong.
 pub fn describe(mismatch: &Mismatch) -> String {
     let (wrong, other) = sides(mismatch);
@@ -17,6 +20,8 @@ pub fn describe(mismatch: &Mismatch) -> String {
             "at log index {} they had revisions {} and {}, and when that was found, {} and {} keys",
             mismatch.log_index, wrong.revision, other.revision, wrong.keys, other.keys
         )
+    } else if mismatch.evidence == OTHER_CLUSTER_ID {
+        format!("{OTHER_CLUSTER_ID}, as when different tools restore one backup")
     } else {
         escape_controls(mismatch.evidence.clone())
     };
@@ -25,6 +30,7 @@ pub fn describe(mismatch: &Mismatch) -> String {
     let what = match mismatch.kind() {
         Kind::Revision => "revisions",
         Kind::Content => "content",
+        Kind::Origin if mismatch.evidence == OTHER_CLUSTER_ID => "cluster ID",
         Kind::Origin => "initial data",
         Kind::History => "history",
     };
@@ -34,6 +40,9 @@ pub fn describe(mismatch: &Mismatch) -> String {
         format!("{wrong} holds other content than {other} and a majority: {figures}")
     } else if mismatch.by_majority {
         format!("{wrong} differs in its {what} from {other} and a majority: {figures}")
+    } else if mismatch.kind() == Kind::Origin {
+        // That data may be an old backup of this very store, which then lacks nothing.
+        format!("{wrong} began empty, and {other} came later with data: {figures}")
     } else {
         format!("{wrong} lacks writes that {other} has: {figures}")
     }
@@ -60,16 +69,17 @@ pub fn advice(mismatch: &Mismatch) -> String {
 
     if mismatch.founded_apart {
         format!(
-            "{wrong} was started empty before {other}, which has data; {save}. To keep the data of \
-             {other} ({}), which loses all writes to {wrong}: stop all members that started empty, \
-             empty their data and WAL directories, and start them again; if they exit because \
-             they have run before, {}. To keep the data of {wrong} ({}), which loses that of \
-             {other}: end the stop with `etcdctl member remove {:x}`. If clients have seen a \
-             higher revision than the store then has, finally {}",
-            holdings(&other_side),
-            restore_from(&other, mismatch),
+            "{wrong} was started empty before {other}, which has data; {save}. If that data is an \
+             older backup of this store, take the first choice. To keep the data of {wrong} ({}), \
+             which loses that of {other}: end the stop with `etcdctl member remove {:x}`. To keep \
+             the data of {other} ({}), which loses all writes to {wrong}: stop all members that \
+             started empty, empty their data and WAL directories, and start them again; if they \
+             exit because they have run before, {}. After either choice, if clients have seen a \
+             higher revision than the store then has, {}",
             holdings(&wrong_side),
             other_side.member_id,
+            holdings(&other_side),
+            restore_from(&other, mismatch),
             restore_from("the last leader", mismatch),
         )
     } else if mismatch.undecided {
@@ -83,15 +93,8 @@ pub fn advice(mismatch: &Mismatch) -> String {
     } else if mismatch.kind() == Kind::Content {
         format!("stop {wrong} and run `ballast rebuild` on it")
     } else if mismatch.by_majority {
-        format!(
-            "{wrong} may hold the only copy of some writes, so {save}. To keep the data of {wrong} \
-             ({}), which loses the writes that the majority took without it: {}. To keep the \
-             majority's data ({}), which loses what only {wrong} holds: {}",
-            holdings(&wrong_side),
-            restore_from(&wrong, mismatch),
-            holdings(&other_side),
-            give_up(&wrong_side, &other_side, mismatch),
-        )
+        let [first, second] = choices_against_majority(mismatch);
+        format!("{wrong} may hold the only copy of some writes, so {save}. {first}. {second}")
     } else {
         format!(
             "keep the data of {other}, which may be the only copy; {save}. Then stop {wrong} and \
@@ -102,6 +105,29 @@ pub fn advice(mismatch: &Mismatch) -> String {
             holdings(&other_side),
             give_up(&other_side, &wrong_side, mismatch),
         )
+    }
+}
+
+fn choices_against_majority(mismatch: &Mismatch) -> [String; 2] {
+    let (wrong_side, other_side) = sides(mismatch);
+    let wrong = name_of(&wrong_side);
+    let keep_member = format!(
+        "To keep the data of {wrong} ({}), which loses the writes that the majority took without \
+         it: {}",
+        holdings(&wrong_side),
+        restore_from(&wrong, mismatch),
+    );
+    let keep_majority = format!(
+        "To keep the majority's data ({}), which loses what only {wrong} holds: {}",
+        holdings(&other_side),
+        give_up(&wrong_side, &other_side, mismatch),
+    );
+
+    // A founder from the majority's own backup usually holds nothing that the majority lacks.
+    if mismatch.evidence == OTHER_CLUSTER_ID {
+        [keep_majority, keep_member]
+    } else {
+        [keep_member, keep_majority]
     }
 }
 
@@ -273,6 +299,31 @@ mod tests {
         let text = advice(&mismatch);
         assert_eq!(text.matches("--above 323 ").count(), 2, "{text}");
         assert!(text.contains("copy the directories of m2"), "{text}");
+    }
+
+    #[test]
+    fn another_cluster_id_alone_is_not_called_other_data() {
+        let mismatch = Mismatch {
+            kind: Kind::Origin.into(),
+            by_majority: true,
+            evidence: OTHER_CLUSTER_ID.to_owned(),
+            ..found(7, 1, 2)
+        };
+        let (what, advice) = (describe(&mismatch), advice(&mismatch));
+        assert!(what.contains("differs in its cluster ID"), "{what}");
+        assert!(advice.find("member remove").unwrap() < advice.find("ballast restore").unwrap());
+    }
+
+    #[test]
+    fn the_first_choice_beside_a_late_founder_empties_nothing() {
+        let mismatch = Mismatch {
+            kind: Kind::Origin.into(),
+            founded_apart: true,
+            ..found(7, 2, 1)
+        };
+        let (what, advice) = (describe(&mismatch), advice(&mismatch));
+        assert!(!what.contains("lacks writes"), "{what}");
+        assert!(advice.find("member remove").unwrap() < advice.find("empty their").unwrap());
     }
 
     #[test]

@@ -268,7 +268,7 @@ impl World {
         let advice = self.read_advice(stopped, |advice| advice.contains(STARTED_EMPTY));
         self.save_both_sides(&advice, states);
         if self.random.random() {
-            self.keep_restored_founders(Choice::both(&advice)[0], restored)
+            self.keep_restored_founders(Choice::both(&advice)[1], restored)
                 .await;
         } else {
             self.keep_empty_founders(stopped, restored).await;
@@ -299,12 +299,12 @@ impl World {
     /// Each piece of advice names one founder, and the stop lasts until all are removed.
     async fn keep_empty_founders(&mut self, stopped: usize, restored: &[usize]) {
         let mut removed = Vec::new();
-        let founder_in = |advice: &str| Choice::both(advice)[1].id_to_remove().unwrap();
+        let founder_in = |advice: &str| Choice::both(advice)[0].id_to_remove().unwrap();
         for _ in restored {
             let advice = self.read_advice(stopped, |advice| {
                 advice.contains(STARTED_EMPTY) && !removed.contains(&founder_in(advice))
             });
-            let lost = Choice::both(&advice)[1].loses;
+            let lost = Choice::both(&advice)[0].loses;
             self.note(format!("  choose what loses {lost}"));
             assert_says(lost, "that of");
             self.remove_id(founder_in(&advice)).await;
