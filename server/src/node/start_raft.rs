@@ -11,7 +11,9 @@ use crate::config::{Config, gates};
 use crate::consensus::bootstrap::{Identity, forcing};
 use crate::consensus::peer::identity::MemberIdentity;
 use crate::consensus::peer::{Dial, Peers};
+use crate::consensus::raft::class::Classifier;
 use crate::consensus::raft::observe::ApplyMetrics;
+use crate::consensus::raft::open::open_parts;
 use crate::consensus::raft::{PeerNode, RaftNode, RaftOptions};
 use crate::consensus::replica::Replica;
 use crate::jobs::corruption_check::alarms;
@@ -38,15 +40,7 @@ pub(super) async fn start_raft(
     for member in identity.known.iter().chain(&replica.cluster.members()) {
         peers.set(MemberId(member.id), &member.peer_ur_ls);
     }
-    if config.gate(gates::INITIAL_CORRUPT_CHECK) && replica.store.applied().index > 0 {
-        let own_id = replica.cluster.member_id;
-        let ids = replica.cluster.other_ids();
-        let timeout = config.corruption.timeout;
-        startup.enter(Stage::ComparingHashes);
-        let checked = alarms::check_at_start(own_id, &replica.store, &peers, &ids, timeout);
-        checked.await.map_err(StartError::Corrupt)?;
-        startup.enter(Stage::OpeningData);
-    }
+
     let founders = identity.founds.then(|| {
         let node =
             |member: &pb::Member| (MemberId(member.id), PeerNode::at(member.peer_ur_ls.clone()));
@@ -74,8 +68,24 @@ pub(super) async fn start_raft(
             &data_dir.wal,
         )
     };
-    let raft = RaftNode::start(options, Arc::clone(&replica.store), applier).await?;
 
+    // A forced member has left its peers once its log is open.
+    let has_run_with_peers = replica.store.applied().index > 0 && !config.force_new_cluster;
+    let parts = open_parts(&options, &replica.store, applier).await?;
+    if config.gate(gates::INITIAL_CORRUPT_CHECK) && has_run_with_peers {
+        let others = alarms::Others {
+            ids: replica.cluster.other_ids(),
+            peers: &options.peers,
+            classifier: &Classifier::new(&parts, &options.peers),
+            timeout: config.corruption.timeout,
+        };
+        startup.enter(Stage::ComparingHashes);
+        let checked = alarms::check_at_start(local.member_id, &replica.store, &others);
+        checked.await.map_err(StartError::Corrupt)?;
+        startup.enter(Stage::OpeningData);
+    }
+
+    let raft = RaftNode::start_on(parts, options, Arc::clone(&replica.store)).await?;
     forcing::record(config)?;
     Ok(raft)
 }

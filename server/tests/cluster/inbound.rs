@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use ballast_testkit::client::Client;
 use ballast_testkit::http::get;
 use ballast_testkit::wait::eventually;
 
-use crate::harness::Member;
+use crate::harness::{Cluster, Member};
 use crate::relay::{Relay, start};
 
 async fn wait_for_readiness(member: &Member, wanted: bool) {
@@ -43,4 +44,14 @@ async fn a_leader_behind_a_closed_peer_port_stays_ready_if_the_quorum_needs_it()
     wait_for_readiness(follower, false).await;
     wait_for_readiness(leader, true).await;
     leader.put_eventually("k", "v").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_at_the_peer_port_is_told_which_port_to_use() {
+    let cluster = Cluster::start(1, &[]).await;
+    let client = Client::at(&cluster.members[0].peer_url()).unwrap();
+
+    let refusal = client.status().await.unwrap_err();
+    assert_eq!(refusal.code(), tonic::Code::Unimplemented);
+    assert!(refusal.message().contains("peer port"), "{refusal}");
 }

@@ -4,13 +4,17 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use ballast_api::etcdserverpb as pb;
 use ballast_api::supervision::exit;
 use ballast_testkit::wait::eventually;
 
 use crate::harness::{Cluster, Member, QUICK_ELECTIONS, copy_dir, run_tool};
-use crate::mismatch::{STOPPED, assert_serves_no_keys, wait_until_none_reports_a_mismatch};
+use crate::mismatch::{
+    STOPPED, assert_checks_leave_out_the_third, assert_serves_no_keys,
+    wait_until_none_reports_a_mismatch,
+};
 
 const WIPED: usize = 0;
 const LAGS: usize = 1;
@@ -155,7 +159,8 @@ async fn a_member_stops_when_an_old_copy_of_a_disk_has_outvoted_its_writes() {
 }
 
 /// Two members were set back to their folder `copy`, and have outvoted the third, which has a later
-/// term and is now stopped. The disks that they had before are in their folder `complete`.
+/// term and is now stopped. The disks that they had before are in their folder `complete`. The
+/// third was the last leader, so its log usually ends in a write that no other member got.
 async fn outvoted_by_old_disks() -> Cluster {
     let mut cluster = bootstrapped_cluster().await;
     let copies = [0, 1, 2].map(|index| cluster.members[index].folder().join("copy"));
@@ -169,14 +174,17 @@ async fn outvoted_by_old_disks() -> Cluster {
     }
 
     cluster.ready().await;
-    for leader in [0, 1, 0, 1, 0] {
+    for leader in [0, 1, 0, 1, COMPLETE] {
         cluster.make_leader(leader).await;
         cluster.members[COMPLETE].put_eventually("k", "lost").await;
     }
-    cluster.stop(COMPLETE).await;
     for index in [WIPED, LAGS] {
         cluster.members[index].kill();
     }
+    let alone = cluster.members[COMPLETE].put("unacknowledged", "v");
+    let _ = tokio::time::timeout(Duration::from_millis(500), alone).await;
+    cluster.stop(COMPLETE).await;
+
     for index in [WIPED, LAGS] {
         let member = &cluster.members[index];
         member.copy_data(&member.folder().join("complete"));
@@ -218,6 +226,13 @@ async fn an_outvoted_member_serves_again_on_a_disk_of_the_majoritys_history() {
     let value = cluster.members[COMPLETE].get_eventually("k").await;
     assert_eq!(value.as_deref(), Some("kept"));
     wait_until_none_reports_a_mismatch(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_checks_of_etcd_leave_out_a_member_with_another_history() {
+    let mut cluster = outvoted_by_old_disks().await;
+    cluster.run(COMPLETE, "new");
+    assert_checks_leave_out_the_third(&mut cluster).await;
 }
 
 /// Copies over the member's directory without deleting anything, as `rsync` does.

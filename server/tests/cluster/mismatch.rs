@@ -14,7 +14,7 @@ use tonic::Code;
 use crate::corrupt::{
     ALTERED, alarmed_members, alter, cluster_with_altered_member, rebuild, stderr,
 };
-use crate::harness::{Cluster, Member, QUICK_ELECTIONS, run_tool};
+use crate::harness::{Cluster, Member, QUICK_ELECTIONS, SERVES_PEERS, run_tool};
 
 pub(crate) const STOPPED: &str = "data mismatch; this member serves no keys";
 pub(crate) const WARNED: &str = "data mismatch between members";
@@ -43,6 +43,28 @@ pub(crate) async fn assert_serves_no_keys(member: &Member) {
     assert_eq!(member.page("/readyz").await.0, 503);
     assert_eq!(member.page("/health").await.0, 503);
     assert_eq!(member.page("/livez").await.0, 200);
+}
+
+/// Restarts the first two members with etcd's checks, while the third runs with a higher revision.
+pub(crate) async fn assert_checks_leave_out_the_third(cluster: &mut Cluster) {
+    cluster.members[2].wait_for_log(SERVES_PEERS).await;
+    cluster.stop(0).await;
+    cluster.stop(1).await;
+
+    cluster.add_flag("--feature-gates=InitialCorruptCheck=true");
+    cluster.add_flag("--corrupt-check-time=200ms");
+    for index in [0, 1] {
+        cluster.run(index, "new");
+        cluster.members[index].wait_for_log(SERVES_PEERS).await;
+    }
+
+    let majority = &cluster.members.all[..2];
+    let has_checked = |member: &Member| member.log().contains("finished peer corruption check");
+    eventually("a periodic check", || async {
+        majority.iter().any(has_checked).then_some(())
+    })
+    .await;
+    majority[0].put_eventually("checked", "v").await;
 }
 
 pub(crate) async fn wait_until_none_reports_a_mismatch(cluster: &Cluster) {

@@ -9,7 +9,8 @@ use futures::StreamExt;
 use crate::corrupt::{ONLY_WARN, rebuild, stderr};
 use crate::harness::{Cluster, SERVES_PEERS};
 use crate::mismatch::{
-    STOPPED, WARNED, assert_serves_no_keys, save, wait_until_none_reports_a_mismatch,
+    STOPPED, WARNED, assert_checks_leave_out_the_third, assert_serves_no_keys, save,
+    wait_until_none_reports_a_mismatch,
 };
 use crate::restored::{IMPORT, RESTORE, with_restored};
 
@@ -248,4 +249,22 @@ async fn with_the_flag_an_empty_majority_only_warns() {
         None
     );
     assert!(!cluster.members[1].log().contains(STOPPED));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_checks_of_etcd_leave_out_a_founder_from_another_backup() {
+    let source = Cluster::start(1, &[]).await;
+    source.members[0].put("k", "early").await.unwrap();
+    let early = save(&source.members[0], "early.db");
+    for _ in 0..20 {
+        source.members[0].put("k", "late").await.unwrap();
+    }
+    let late = save(&source.members[0], "late.db");
+
+    let mut cluster = Cluster::prepare(3, &[]);
+    restore_and_run(&mut cluster, 0, RESTORE, &early);
+    restore_and_run(&mut cluster, 1, RESTORE, &early);
+    cluster.members[0].put_eventually("k", "newest").await;
+    restore_and_run(&mut cluster, 2, RESTORE, &late);
+    assert_checks_leave_out_the_third(&mut cluster).await;
 }

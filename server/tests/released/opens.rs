@@ -10,7 +10,7 @@ use crate::peers::{PATIENT, PeerPorts};
 const RELEASES: [&str; 6] = [V0_1, V0_2_EARLY, V0_2_LATE, V0_3, V0_4, V0_5];
 const ENGINES: [&str; 2] = ["redb", "sled"];
 /// The members of `three` have these peer ports in their data.
-const PEER_PORTS: [u16; 3] = [24_380, 24_480, 24_580];
+pub(crate) const PEER_PORTS: [u16; 3] = [24_380, 24_480, 24_580];
 
 fn releases_and_engines() -> impl Iterator<Item = (&'static str, &'static str)> {
     let with_engines = |release| ENGINES.map(|engine| (release, engine));

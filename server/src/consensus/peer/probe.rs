@@ -102,7 +102,7 @@ pub(crate) async fn refresh(peers: &Peers, id: MemberId) {
     probe(peers, id).await;
 }
 
-async fn send(
+pub(crate) async fn send(
     client: &mut Client,
     request: PingRequest,
     timeout: Duration,

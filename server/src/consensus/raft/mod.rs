@@ -41,6 +41,7 @@ mod transfer;
 
 pub use entry::PeerNode;
 pub use failure::{End, ProposeError, StartError};
+pub(crate) use guards::class;
 pub use guards::disk::DiskFault;
 pub use guards::refusals;
 pub use node::RaftNode;

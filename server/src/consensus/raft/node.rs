@@ -40,7 +40,7 @@ use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::log::cutoff::LogCutoff;
 use crate::consensus::raft::log::purge::Retention;
 use crate::consensus::raft::members::Changes;
-use crate::consensus::raft::open::open_parts;
+use crate::consensus::raft::open::{Parts, open_parts};
 use crate::consensus::raft::options::APPLY_GAP_MAX;
 use crate::consensus::raft::peer::forward::{ForwardedProposals, Forwarder, Outcome, request_id};
 use crate::consensus::raft::peer::heartbeat::HeartbeatRelay;
@@ -121,13 +121,22 @@ enum NotApplied {
 impl RaftNode {
     /// Opens the log, initializes a new cluster from the founders if needed, and starts Raft.
     /// Returns once the log is recovered, without waiting for a leader.
-    // Long because it wires all parts of the node.
     pub async fn start(
         options: RaftOptions,
         store: Arc<Store>,
         apply: Arc<dyn Apply>,
     ) -> Result<Arc<Self>, StartError> {
         let parts = open_parts(&options, &store, apply).await?;
+        Self::start_on(parts, options, store).await
+    }
+
+    /// The second half of [`Self::start`], for a caller that first examines the opened log.
+    // Long because it wires all parts of the node.
+    pub(crate) async fn start_on(
+        parts: Parts,
+        options: RaftOptions,
+        store: Arc<Store>,
+    ) -> Result<Arc<Self>, StartError> {
         let (applied, applying) = (parts.machine.applied(), parts.machine.applying());
         let history = HistoryGuard::new(&parts);
         let rollback = Arc::new(RollbackGuard::new(&parts, &options));

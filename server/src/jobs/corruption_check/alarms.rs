@@ -4,8 +4,9 @@
 //! - Periodically (`--corrupt-check-time`): the leader compares hashes at its current revision.
 //! - After compactions (gate CompactHashCheck): the leader compares each compaction's hash.
 //!
-//! Promises: without a majority the alarm names member 0. etcd differs: its periodic check trusts
-//! the leader, and its initial check refuses on any mismatch.
+//! Promises: a peer of another origin or history counts as absent, because it stops only itself.
+//! Without a majority the alarm names member 0. etcd differs: its periodic check trusts the leader,
+//! and its initial check refuses on any mismatch.
 //!
 //! Not here: what the alarm forbids (`apply/quota.rs`).
 //!
@@ -24,10 +25,52 @@ use tokio_util::sync::CancellationToken;
 use super::{Answer, Verdict, ask, compare_hashes};
 use crate::config::options::CorruptionChecks;
 use crate::consensus::peer::Peers;
+use crate::consensus::raft::class::Classifier;
 use crate::request::Context;
 
 /// The member of an alarm when no majority says which one is corrupt.
 const UNDECIDED: MemberId = MemberId(0);
+
+/// The other members, and how to ask them.
+pub(crate) struct Others<'a> {
+    pub(crate) ids: Vec<MemberId>,
+    pub(crate) peers: &'a Peers,
+    pub(crate) classifier: &'a Classifier,
+    pub(crate) timeout: Duration,
+}
+
+impl<'a> Others<'a> {
+    fn of(context: &'a Context, timeout: Duration) -> Self {
+        Self {
+            ids: context.cluster.other_ids(),
+            peers: context.raft.peers(),
+            classifier: context.raft.classifier(),
+            timeout,
+        }
+    }
+
+    /// The answers of those that share this member's log.
+    async fn hashes_at(&self, revision: i64) -> Vec<Answer> {
+        let mut answers = ask(self.peers, &self.ids, revision, self.timeout).await;
+        answers.retain(|answer| answer.hash.is_ok());
+
+        // A peer may have started a moment ago, so what the last probe has shown is not enough.
+        let classified = answers.into_iter().map(|answer| async move {
+            let class = self.classifier.ask(answer.member_id, self.timeout).await;
+            if let Err(status) = class.and_then(|class| class.require_same_log()) {
+                tracing::info!(
+                    peer_id = %answer.member_id,
+                    why = status.message(),
+                    "left a peer out of the corruption check"
+                );
+                return None;
+            }
+            Some(answer)
+        });
+        let counted = futures::future::join_all(classified).await;
+        counted.into_iter().flatten().collect()
+    }
+}
 
 /// Returns `own` and the answers that have the same compact revision.
 fn comparable(own_id: MemberId, own: &HashKv, answers: &[Answer]) -> Vec<(MemberId, u32)> {
@@ -53,19 +96,17 @@ fn comparable(own_id: MemberId, own: &HashKv, answers: &[Answer]) -> Vec<(Member
 pub(crate) async fn check_at_start(
     own_id: MemberId,
     store: &Arc<Store>,
-    peers: &Peers,
-    ids: &[MemberId],
-    timeout: Duration,
+    others: &Others<'_>,
 ) -> Result<(), String> {
     tracing::info!(
         local_member_id = %own_id,
-        timeout = ?timeout,
+        timeout = ?others.timeout,
         "starting initial corruption check"
     );
     let own = hash(store, 0)
         .await
         .map_err(|error| format!("{own_id} failed to fetch hash ({error})"))?;
-    let answers = ask(peers, ids, own.hash_revision, timeout).await;
+    let answers = others.hashes_at(own.hash_revision).await;
     let hashes = comparable(own_id, &own, &answers);
     let mismatches = hashes.iter().filter(|(_, hash)| *hash != own.hash);
     for (id, hash) in mismatches {
@@ -78,7 +119,7 @@ pub(crate) async fn check_at_start(
             "found different hash values from remote peer"
         );
     }
-    match compare_hashes(&hashes, ids.len() + 1) {
+    match compare_hashes(&hashes, others.ids.len() + 1) {
         Verdict::Equal => {
             tracing::info!(
                 local_member_id = %own_id,
@@ -150,8 +191,8 @@ async fn tick(ticks: &mut Option<tokio::time::Interval>) {
 async fn check_now(context: &Context, timeout: Duration) -> Result<(), String> {
     let own_id = context.cluster.member_id;
     let own = hash(&context.store, 0).await.map_err(|e| e.to_string())?;
-    let ids = context.cluster.other_ids();
-    let answers = ask(context.raft.peers(), &ids, own.hash_revision, timeout).await;
+    let others = Others::of(context, timeout);
+    let answers = others.hashes_at(own.hash_revision).await;
     // After the barrier, this member has applied everything that the peers had when they answered.
     let barrier = context.raft.read_barrier().await;
     barrier.map_err(|error| error.to_string())?;
@@ -182,7 +223,7 @@ async fn check_now(context: &Context, timeout: Duration) -> Result<(), String> {
         }
     }
     let hashes = comparable(own_id, &own, &answers);
-    raise_alarms(context, &hashes, ids.len() + 1, &own).await;
+    raise_alarms(context, &hashes, others.ids.len() + 1, &own).await;
     tracing::info!(
         number_of_peers_checked = hashes.len() - 1,
         "finished peer corruption check"
@@ -194,18 +235,18 @@ async fn check_now(context: &Context, timeout: Duration) -> Result<(), String> {
 /// agree on one. Returns the newest revision that is now checked.
 async fn check_compactions(context: &Context, timeout: Duration, checked: i64) -> i64 {
     let own_id = context.cluster.member_id;
-    let ids = context.cluster.other_ids();
+    let others = Others::of(context, timeout);
     let left = context.store.compaction_hashes();
     let unchecked = left.iter().filter(|hash| hash.hash_revision > checked);
     for own in unchecked {
-        let answers = ask(context.raft.peers(), &ids, own.hash_revision, timeout).await;
+        let answers = others.hashes_at(own.hash_revision).await;
         let hashes = comparable(own_id, own, &answers);
-        if raise_alarms(context, &hashes, ids.len() + 1, own).await {
+        if raise_alarms(context, &hashes, others.ids.len() + 1, own).await {
             return checked;
         }
-        if hashes.len() == ids.len() + 1 {
+        if hashes.len() == others.ids.len() + 1 {
             tracing::info!(
-                number_of_peers_checked = ids.len(),
+                number_of_peers_checked = others.ids.len(),
                 revision = own.hash_revision,
                 compact_revision = own.compact_revision,
                 "successfully checked hash on whole cluster"
@@ -214,7 +255,7 @@ async fn check_compactions(context: &Context, timeout: Duration, checked: i64) -
         }
         tracing::warn!(
             number_of_peers_checked = hashes.len() - 1,
-            number_of_peers = ids.len(),
+            number_of_peers = others.ids.len(),
             revision = own.hash_revision,
             "skipped revision in compaction hash check; was not able to check all peers"
         );

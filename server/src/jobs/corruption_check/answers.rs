@@ -32,31 +32,20 @@ pub(crate) fn report(context: &Context) -> DataReport {
         .filter(|id| !raft.refusals().has_refused_leader(*id, status.term));
 
     let (unused, origin) = (raft.is_unused(), raft.origin());
-    let remembered = raft
-        .revisions()
-        .at(1)
-        .filter(|range| range.start() == range.end());
-    let first_revision = origin
-        .map(|origin| origin.revision)
-        .or(remembered.map(|range| *range.end()));
-
     let compaction = context.store.compaction_hashes().into_iter().next();
     DataReport {
-        log_index: point.map_or(0, |point| point.index),
-        revision: point.map_or(0, |point| point.revision),
         keys: count_keys(&context.store),
         started_with_data: context.raft.started_with_data(),
         compaction: compaction.map(without_header),
         mismatches: Some(context.mismatches.get()),
         process: (*STARTED_MS ^ raft.member_id().0).max(1),
-        origin,
-        first_revision: first_revision.unwrap_or(0),
         unused,
         leader: MemberId::to_wire(leader),
         term: status.term,
         outvotes: context.mismatches.outvoted_processes.lock().clone(),
         unapplied: (point.filter(|_| leader.is_none()))
             .map_or(0, |point| status.last_index.saturating_sub(point.index)),
+        ..raft.classifier().beginning(origin)
     }
 }
 

@@ -19,7 +19,7 @@ use ballast_api::MemberId;
 use ballast_api::ballast::v1::mismatch::Kind;
 use ballast_api::ballastpeerpb::{DataReport, HashRequest, Inclusion};
 use ballast_storage::StorageError;
-use ballast_text::mismatch::sides;
+use ballast_text::mismatch::{OTHER_CLUSTER_ID, sides};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
@@ -311,7 +311,7 @@ impl MutualCheck {
         if report.started_with_data || report.log_index > 1 {
             let evidence = Evidence {
                 kind: Kind::Origin,
-                text: "they were founded with different cluster IDs".to_owned(),
+                text: OTHER_CLUSTER_ID.to_owned(),
                 is_of_leader: report.leader != 0,
             };
             let revisions = raft.revisions();
@@ -335,10 +335,16 @@ impl MutualCheck {
             mismatches.next_refusal().await;
             sleep(OWN_HISTORY_INTERVAL).await;
 
-            // The proof covers no entry that is unapplied, which may be an acknowledged write.
-            let (status, is_out) = (raft.status(), self.ledger.lock().is_history_outvoted());
-            if is_out
-                && status.applied_index == status.last_index
+            let Some(outvoted_at) = self.ledger.lock().history_outvoted_at() else {
+                continue;
+            };
+
+            // The proof covers only applied entries. It must cover the conflict, or the history
+            // that has outvoted this member would pass, and overwrite the end of its log.
+            let status = raft.status();
+            let covers_conflict = status.applied_index == status.last_index
+                || (status.applied_index >= outvoted_at && raft.history.ends_in_applied_term());
+            if covers_conflict
                 && let Some(leader) = raft.peers().ids().into_iter().find(is_new_leader)
                 && raft.history.ask_for_inclusion(raft.peers(), leader).await
                     == Some(Inclusion::Included)

@@ -12,6 +12,7 @@ use ballast_storage::StorageError;
 use ballast_text::mismatch::{advice, describe, is_outvoted};
 
 use super::ledger::{Ledger, is_apart, peer_in};
+use crate::consensus::raft::class::outvotes_history;
 use crate::consensus::raft::refusals::Restrictions;
 use crate::request::Context;
 use crate::request::mismatches::{self, blames};
@@ -117,12 +118,20 @@ impl Verdicts {
         let Context { raft, cluster, .. } = &*self.context;
         let mut shunned = ledger.dissenters();
         shunned.retain(|_| self.stops_on_mismatch);
+        let mut outvoted_histories = cluster.other_ids();
+        outvoted_histories.retain(|id| {
+            mismatches
+                .iter()
+                .any(|verdict| outvotes_history(verdict, *id))
+        });
+
         raft.refusals().restrict(Restrictions {
             must_not_lead: mismatches
                 .iter()
                 .any(|mismatch| self.is_outvoted_by(mismatch)),
             stays_out: mismatches.iter().any(|mismatch| self.keeps_out(mismatch)),
             shunned,
+            outvoted_histories,
         });
 
         let apart = mismatches.iter().filter(|mismatch| is_apart(mismatch));

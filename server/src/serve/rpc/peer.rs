@@ -28,6 +28,7 @@ use super::lease::keep_alive::renew_as_leader;
 use super::{lease, maintenance};
 use crate::consensus::peer::identity::{self, MemberIdentity};
 use crate::consensus::peer::{Peers, probe};
+use crate::consensus::raft::class::Class;
 use crate::consensus::raft::refusals::Role;
 use crate::consensus::raft::{DiskFault, snapshot};
 use crate::jobs::corruption_check::answers;
@@ -45,6 +46,9 @@ use crate::transport::net::grpc_frames::is_grpc;
 /// largest entry; the rest is for members whose limit is, or was, higher than this one's.
 const MESSAGE_SLACK_BYTES: usize = 64 << 20;
 const FETCH_SNAPSHOT: &str = "FetchSnapshot";
+const PEER_SERVICE: &str = "/ballastpeerpb.Peer/";
+const NOT_FOR_CLIENTS: &str = "this is the member's peer port, which serves no clients; use one of \
+    its --advertise-client-urls, usually on port 2379";
 
 type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -77,13 +81,13 @@ impl PeerService {
         Ok(from)
     }
 
-    /// Refuses a peer with which this member must not share a log.
+    /// Refuses a peer with which this member must exchange no entry, and classifies any other.
     async fn check_data(
         &self,
         from: MemberId,
         metadata: &MetadataMap,
         role: Role,
-    ) -> Result<(), Status> {
+    ) -> Result<Class, Status> {
         let raft = &self.context.raft;
         raft.refusals().admit(from)?;
         raft.check_origin(from, identity::origin_of(metadata), role)
@@ -96,8 +100,8 @@ impl PeerService {
     ) -> Result<peerpb::VoteRequest, Status> {
         let from = self.check_sender(&request)?;
         self.context.raft.check_other_candidate().await?;
-        self.check_data(from, request.metadata(), Role::Other)
-            .await?;
+        let class = self.check_data(from, request.metadata(), Role::Other);
+        class.await?.require_same_log()?;
         let request = request.into_inner();
 
         // A candidate with only the bootstrap entry knows of no member that has started before.
@@ -269,7 +273,9 @@ impl Peer for PeerService {
         request: Request<peerpb::ReadIndexRequest>,
     ) -> Result<Response<peerpb::ReadIndexReply>, Status> {
         let (from, term) = (self.check_sender(&request)?, request.get_ref().term);
-        self.context.raft.refusals().admit(from)?;
+        let class = self.check_data(from, request.metadata(), Role::Other);
+        class.await?.require_same_log()?;
+
         match self.context.raft.read_index_for(from, term).await {
             Some(index) => Ok(Response::new(peerpb::ReadIndexReply { index })),
             None => Err(Error::NotLeader.into()),
@@ -330,10 +336,12 @@ impl Peer for PeerService {
         // The sender then has another log, whose indexes say nothing about this member's data.
         let is_apart = self.context.raft.has_always_been_alone().await;
         let disk_fault = self.context.raft.disk_fault();
-        let applied = request.get_ref().applied;
-        let inclusion = applied.map(|entry| self.context.raft.history.includes(&entry));
+        let (history, applied) = (&self.context.raft.history, request.get_ref().applied);
+        let inclusion = applied.map(|entry| history.includes(&entry));
         Ok(Response::new(peerpb::PingReply {
             inclusion: inclusion.unwrap_or_default().into(),
+            logs_conflict: applied.is_some_and(|entry| history.conflict_with(&entry).is_some()),
+            applied: applied.and_then(|_| history.applied_entry()),
             snapshot_format: snapshot::FORMAT,
             // A leader that resigns, of any release, passes over a member that says this.
             disk_fault: disk_fault.is_some() || !self.context.raft.refusals().may_lead(),
@@ -486,6 +494,11 @@ impl PeerMux {
         caller: &Caller,
     ) -> BoxFuture<'static, Result<HttpResponse<Body>, Infallible>> {
         if is_grpc(&request) {
+            if !request.uri().path().starts_with(PEER_SERVICE) {
+                let refusal = Status::unimplemented(NOT_FOR_CLIENTS).into_http();
+                return futures::future::ok(refusal).boxed();
+            }
+
             // The other calls are not audited, and some are on the path of every read.
             if request.uri().path().ends_with(FETCH_SNAPSHOT) {
                 request.extensions_mut().insert(caller.clone());

@@ -193,6 +193,13 @@ impl HistoryGuard {
         }
     }
 
+    /// Whether the unapplied end of the log continues a term of which a command is applied.
+    /// Histories part only at elections, so such an end belongs to the history of that command.
+    pub(crate) fn ends_in_applied_term(&self) -> bool {
+        let command = self.landmarks.last_command();
+        command.is_some_and(|command| command.term == self.wal.last().term)
+    }
+
     /// Asks a peer whether it has all that this member has applied. None if it cannot be reached.
     pub(crate) async fn ask_for_inclusion(&self, peers: &Peers, id: MemberId) -> Option<Inclusion> {
         if self.revisions.last().is_none() {
@@ -209,7 +216,8 @@ impl HistoryGuard {
         Some(reply.ok()?.ok()?.get_ref().inclusion())
     }
 
-    fn conflict_with(&self, entry: &pb::AppliedEntry) -> Option<String> {
+    /// Says how a peer's applied entry contradicts this member's log, if it does.
+    pub(crate) fn conflict_with(&self, entry: &pb::AppliedEntry) -> Option<String> {
         let landmark = pb::Landmark {
             term: entry.term,
             index: entry.index,

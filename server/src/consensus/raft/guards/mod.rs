@@ -15,9 +15,11 @@
 //! | `other_origin.rs` | members began with different data | they refuse each other |
 //! | `initial_state.rs` | the log lacks restored data | an empty member gets a snapshot |
 //!
-//! `refusals.rs` passes the evidence of a refusal on, so that a majority can decide.
+//! `class.rs` decides which peers share this member's log. `refusals.rs` passes the evidence of a
+//! refusal on, so that a majority can decide.
 
 mod apply;
+pub(crate) mod class;
 mod copy;
 pub(super) mod disk;
 pub(super) mod diverged;

@@ -5,7 +5,7 @@
 //! leader's origin with its data.
 //!
 //! A peer that names no origin is compared by HashKV, while one of the two still holds restored
-//! data and has taken no entry. Once both have run, their revisions show a difference.
+//! data and has taken no entry. Once both have run, `class.rs` compares their first revisions.
 //!
 //! etcd: has no such guard.
 
@@ -25,6 +25,7 @@ use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 use tonic::Status;
 
+use super::class::{Class, Classifier, may_have_begun_at};
 use super::refusals::{self, Refusals, Role};
 use crate::consensus::peer::{Peers, Purpose, probe};
 use crate::consensus::raft::node::RaftNode;
@@ -56,7 +57,7 @@ type Hashing = Shared<BoxFuture<'static, (Comparison, Instant)>>;
 
 #[derive(Debug)]
 pub(crate) struct OriginGuard {
-    origin: Mutex<Option<Origin>>,
+    pub(crate) classifier: Classifier,
     store: Arc<Store>,
     wal: Arc<Wal>,
     peers: Arc<Peers>,
@@ -82,27 +83,37 @@ impl RaftNode {
         (*guard.incomparable.lock()).filter(|_| guard.is_newly_restored())
     }
 
-    /// Refuses a leader or a candidate of another origin. `digest` is what its request names.
+    pub(crate) fn classifier(&self) -> &Classifier {
+        &self.transport.origin.classifier
+    }
+
+    /// Refuses a caller of another origin, and returns the class of any other. `digest` is what its
+    /// request names.
     pub(crate) async fn check_origin(
         &self,
         peer: MemberId,
         digest: Option<u64>,
         role: Role,
-    ) -> Result<(), Status> {
-        let guard = &self.transport.origin;
-        match (self.origin(), digest) {
-            (Some(own), Some(theirs)) if own.digest != theirs => Err(refusals::status(&format!(
-                "it began with {}",
-                describe(&own)
-            ))),
-            (Some(own), None) if guard.is_newly_restored() => {
-                match guard.compare(guard.known_peer(peer), own).await {
-                    Comparison::Unused => Err(refusals::status("the caller has no data")),
-                    comparison => guard.conclude(peer, role, comparison),
-                }
-            }
-            _ => Ok(()),
+    ) -> Result<Class, Status> {
+        if self.is_unused() {
+            return Ok(Class::SameLog);
         }
+
+        let guard = &self.transport.origin;
+        if let (Some(own), None) = (guard.get(), digest)
+            && guard.is_newly_restored()
+        {
+            return match guard.compare(guard.known_peer(peer), own).await {
+                Comparison::Unused => Err(refusals::status("the caller has no data")),
+                comparison => guard
+                    .conclude(peer, role, comparison)
+                    .map(|()| Class::SameLog),
+            };
+        }
+
+        let class = guard.classifier.of_caller(peer, digest).await;
+        class.require_same_origin()?;
+        Ok(class)
     }
 }
 
@@ -112,7 +123,7 @@ impl OriginGuard {
             peers.announce_origin(origin.digest);
         }
         Self {
-            origin: Mutex::new(parts.origin),
+            classifier: Classifier::new(parts, peers),
             store: Arc::clone(store),
             wal: Arc::clone(&parts.wal),
             peers: Arc::clone(peers),
@@ -123,12 +134,7 @@ impl OriginGuard {
     }
 
     pub(crate) fn get(&self) -> Option<Origin> {
-        *self.origin.lock()
-    }
-
-    /// Takes the origin of a snapshot, and returns the one before.
-    pub(crate) fn replace(&self, origin: Option<Origin>) -> Option<Origin> {
-        std::mem::replace(&mut self.origin.lock(), origin)
+        self.classifier.origin()
     }
 
     fn is_newly_restored(&self) -> bool {
@@ -152,16 +158,24 @@ impl OriginGuard {
     /// Call it before asking a peer for its vote.
     pub(crate) async fn check_voter(self: &Arc<Self>, peer: MemberId) -> Result<(), Status> {
         if !self.is_newly_restored() {
-            return Ok(());
+            return self.classifier.of_peer(peer).require_same_log();
         }
         self.check_receiver(peer).await
     }
 
     /// Call it before sending entries to a peer.
     pub(crate) async fn check_follower(self: &Arc<Self>, peer: MemberId) -> Result<(), Status> {
-        // A restored peer needs the second entry, and without it gets a snapshot.
         let report = self.peers.probed(peer).and_then(|probed| probed.data);
-        if self.wal.purged().index > 1 || report.is_some_and(|report| report.log_index > 1) {
+        let has_run = report.as_ref().is_some_and(|report| report.log_index > 1);
+        if has_run {
+            return self
+                .classifier
+                .of_report(peer, report.as_ref())
+                .require_same_origin();
+        }
+
+        // A restored peer needs the second entry, and without it gets a snapshot.
+        if self.wal.purged().index > 1 {
             return Ok(());
         }
         self.check_receiver(peer).await
@@ -199,8 +213,13 @@ impl OriginGuard {
         };
 
         let has_run = report.log_index > 1;
-        if report.origin.is_some() || (has_run && !self.is_newly_restored()) {
+        if report.origin.is_some() {
             return Comparison::Passed;
+        }
+        if has_run && !self.is_newly_restored() {
+            let class = self.classifier.of_report(peer, Some(&report));
+            return (class.require_same_origin())
+                .map_or_else(Comparison::Failed, |()| Comparison::Passed);
         }
         if !has_run && !report.started_with_data {
             return Comparison::Unused;
@@ -295,15 +314,4 @@ impl OriginGuard {
         let answer = client.ok_or(Error::MemberNotFound)?.hash_kv(request).await;
         Ok(answer?.into_inner())
     }
-}
-
-/// Each entry after the first has raised the peer's revision by at most one.
-fn may_have_begun_at(report: &DataReport, revision: i64) -> bool {
-    if report.first_revision != 0 {
-        return report.first_revision == revision;
-    }
-    let lowest = report
-        .revision
-        .saturating_sub_unsigned(report.log_index.saturating_sub(1));
-    (lowest..=report.revision).contains(&revision)
 }

@@ -45,6 +45,8 @@ pub(crate) struct Restrictions {
     pub(crate) stays_out: bool,
     /// Outvoted peers of release 0.4.0 that go on serving. They get no vote and no answer.
     pub(crate) shunned: Vec<MemberId>,
+    /// The peers whose history this member's majority has outvoted.
+    pub(crate) outvoted_histories: Vec<MemberId>,
 }
 
 #[derive(Debug, Default)]
@@ -112,6 +114,10 @@ impl Refusals {
 
     pub(crate) fn may_lead(&self) -> bool {
         !self.restrictions.lock().must_not_lead
+    }
+
+    pub(super) fn is_history_outvoted(&self, peer: MemberId) -> bool {
+        self.restrictions.lock().outvoted_histories.contains(&peer)
     }
 
     /// Refuses a peer with which this member must exchange no vote, entry or request.

@@ -112,13 +112,19 @@ impl RaftNode {
     /// None if the request fails, or if the leader or its term changes first.
     async fn run_round(&self, leader: MemberId) -> Option<u64> {
         let (mut changes, mut stopping) = (self.changes(), self.stopping());
-        let asked = (Some(leader), changes.borrow().term);
-        tokio::select! {
+        let term = changes.borrow().term;
+        let asked = (Some(leader), term);
+        let index = tokio::select! {
             biased;
             reply = timeout(self.timeouts.request, self.request_read_index(leader)) => reply.ok()?,
             _ = changes.wait_for(|now| (now.leader, now.term) != asked) => None,
             _ = stopping.wait_for(|stopping| *stopping) => None,
-        }
+        }?;
+
+        // The index is that of an entry of the leader's term. A member that has passed it without
+        // such an entry has another log, which the guards may not have seen yet.
+        let has_passed = *self.applied.borrow() >= index;
+        (!has_passed || self.wal.last().term >= term).then_some(index)
     }
 
     async fn answer_when_applied(self: Arc<Self>, round: Vec<Waiter>, index: u64) {

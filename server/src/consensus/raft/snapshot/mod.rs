@@ -414,7 +414,7 @@ impl RaftNode {
         let (store, origin) = (Arc::clone(store), head.origin);
         let stored = blocking(move || origin::expect_snapshot(&store, applied.index, origin));
         stored.await?.map_err(receive_error)?;
-        let earlier_origin = self.transport.origin.replace(origin);
+        let earlier_origin = self.classifier().replace_origin(origin);
         let earlier_snapshot = self.rollback.expect_snapshot(applied.index);
         let answer = self
             .raft()
@@ -425,7 +425,7 @@ impl RaftNode {
             self.transport.landmarks.replace(head.landmarks).await;
         } else {
             self.rollback.forget_snapshot(earlier_snapshot);
-            self.transport.origin.replace(earlier_origin);
+            self.classifier().replace_origin(earlier_origin);
         }
         Ok(pb::SnapshotReply {
             vote: Some(wire::vote_to_pb(&answer.vote)),

@@ -9,7 +9,8 @@ use ballast_api::ballast::v1::mismatch::Kind;
 use ballast_api::ballastpeerpb::DataReport;
 
 use super::{Ground, Ledger, Past, Peer, blame, is_apart, peer_in, revisions};
-use crate::consensus::raft::origin::{EMPTY, describe};
+use crate::consensus::raft::class::{other_origin, outvotes_history};
+use crate::consensus::raft::origin::EMPTY;
 use crate::request::mismatches::blames;
 
 /// Why this member shares no log with a peer.
@@ -28,7 +29,9 @@ impl Ledger {
         let evidence = if self.own.unused || peer.report.unused {
             None
         } else {
-            let seen = self.other_origin(peer).or_else(|| refused.cloned());
+            let seen = self
+                .other_origin(peer, refused)
+                .or_else(|| refused.cloned());
             seen.or_else(|| self.evidence_of_peer(id, peer))
         };
         let Some(evidence) = evidence else {
@@ -54,23 +57,14 @@ impl Ledger {
         (peer.apart, peer.revisions) = (Some(found), revisions::Compared::default());
     }
 
-    fn other_origin(&self, peer: &Peer) -> Option<Evidence> {
-        let (own, theirs) = (&self.own, &peer.report);
-        let text = if let Some((own, theirs)) = own.origin.zip(theirs.origin) {
-            let (one, other) = (describe(&own), describe(&theirs));
-            (own != theirs).then(|| format!("one began with {one}, and the other with {other}"))?
-        } else {
-            // Without origins, only a member that has applied no command shows how it began.
-            let is_restored = theirs.log_index == 1 && theirs.started_with_data;
-            let (one, other) = (own.first_revision, theirs.revision);
-            (is_restored && one != 0 && one != other)
-                .then(|| format!("one began at revision {one}, and the other at {other}"))?
-        };
-
+    fn other_origin(&self, peer: &Peer, refused: Option<&Evidence>) -> Option<Evidence> {
+        // A release before 0.5.0 does not name its leader, so only a refused call shows one.
+        let is_older_leader =
+            peer.is_older_release() && refused.is_some_and(|refused| refused.is_of_leader);
         Some(Evidence {
             kind: Kind::Origin,
-            text,
-            is_of_leader: theirs.leader != 0,
+            text: other_origin(&self.own, &peer.report)?,
+            is_of_leader: peer.report.leader != 0 || is_older_leader,
         })
     }
 
@@ -168,12 +162,14 @@ impl Ledger {
         }
     }
 
-    pub(crate) fn is_history_outvoted(&self) -> bool {
-        let mut findings = self.peers.values().flat_map(Peer::findings);
-        findings.any(|found| outvotes_history(found, self.own_id))
+    /// The log index that this member had applied when its history was outvoted, if it is.
+    pub(crate) fn history_outvoted_at(&self) -> Option<u64> {
+        let findings = self.peers.values().flat_map(Peer::findings);
+        let verdicts = findings.filter(|found| outvotes_history(found, self.own_id));
+        verdicts.map(|verdict| verdict.log_index).max()
     }
 
-    /// A leader has this member's whole log, so the history that outvoted it is gone.
+    /// A leader has this member's history, so the one that outvoted it is gone.
     pub(crate) fn end_verdicts_on_history(&mut self) {
         for peer in self.peers.values_mut() {
             peer.apart
@@ -186,7 +182,13 @@ impl Ledger {
         let shares_origin = |_, peer: &Peer| {
             peer.listed.answers && peer.apart.is_none() && self.has_origin_of(peer)
         };
-        self.own.leader != 0 || (kind == Kind::Origin && self.has_majority(shares_origin))
+
+        // A leader that is itself in dispute proves nothing about this member's log.
+        let leader = self.peers.get(&MemberId(self.own.leader));
+        let is_disputed =
+            leader.is_some_and(|leader| other_origin(&self.own, &leader.report).is_some());
+        (self.own.leader != 0 && !is_disputed)
+            || (kind == Kind::Origin && self.has_majority(shares_origin))
     }
 
     /// Whether this member's store began empty, without this peer, a founder that has data.
@@ -207,10 +209,6 @@ impl Ledger {
     fn has_leader_of(&self, peer: &Peer) -> bool {
         self.own.leader != 0 && self.own.leader == peer.report.leader
     }
-}
-
-fn outvotes_history(found: &Mismatch, member: MemberId) -> bool {
-    found.kind() == Kind::History && found.by_majority && blames(found, member)
 }
 
 fn began_empty(report: &DataReport) -> bool {
