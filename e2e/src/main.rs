@@ -1,6 +1,7 @@
 //! Parses the command line of `ballast-e2e`, which most Makefile targets call.
 
 use std::ffi::OsString;
+use std::io::Write as _;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
@@ -12,6 +13,7 @@ use ballast_e2e::host::{packages, paths, tools};
 use ballast_e2e::kubernetes::control_plane::StoreKind;
 use ballast_e2e::kubernetes::{forward, node_init, provisioner};
 use ballast_e2e::progress::{Progress, say};
+use ballast_e2e::servers::released;
 use ballast_e2e::up::{self, UpOptions};
 use ballast_e2e::{diff, nemesis, planted, upstream};
 use ballast_e2e::{images, suites};
@@ -75,6 +77,8 @@ enum Command {
     },
     /// Build or install the named Go tools, or all of them.
     Tools { names: Vec<String> },
+    /// Build the server of an earlier release, and print its path.
+    Released { commit: String },
     /// Install the packages a node needs.
     Packages,
     /// Install the packages and tools that `up` needs.
@@ -147,6 +151,10 @@ fn run(command: Command) -> Result<()> {
             let all = tools::names();
             let named: Vec<&str> = names.iter().map(String::as_str).collect();
             tools::ensure(if named.is_empty() { &all } else { &named }, &progress)
+        }
+        Command::Released { commit } => {
+            let server = released::server(&commit)?;
+            Ok(writeln!(std::io::stdout(), "{}", server.path.display())?)
         }
         Command::Packages => packages::ensure_node(),
         Command::Prepare => up::prepare(&Progress::new()),

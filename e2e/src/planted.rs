@@ -6,7 +6,8 @@
 //! then a unified diff. SUITE is `diff`, `nemesis` or a suite of `e2e/tests`, and every named
 //! suite must catch the bug. An optional line `Faults: ...` selects the nemesis's faults. A bug in
 //! the operator's planner names only `operator-sim`, one in the archiver only `archive-seeds`, one
-//! that stops slow members only `slow-sim`, and one in resumed watchers only `watch-seeds`.
+//! that stops slow members only `slow-sim`, one in resumed watchers only `watch-seeds`, and one in
+//! the rules on wrong data only `administrator`.
 //!
 //! Promises: the working tree is never patched. The run fails if a patch does not apply or compile,
 //! if a suite misses the bug, or if a suite fails before comparing anything. The copy and its
@@ -239,6 +240,7 @@ fn plant_and_test(root: &Path, folder: &Path, plant: &Patch) -> Result<Found> {
         "operator-sim" => Some(["--test=sim", "random_histories", "history "]),
         "slow-sim" => Some(["--test=sim", "a_slow_majority", "SEED="]),
         "archive-seeds" => Some(["--lib", "archive::tests::", "seed "]),
+        "administrator" => Some(["--test=cluster", "administrator::a_few", "SEED="]),
         "watch-seeds" => Some(["--lib", "watch::tests::resumed::", "seed "]),
         _ => None,
     };

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::deployment::Deployment;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{Rng as _, SeedableRng as _};
@@ -52,7 +53,7 @@ pub struct Args {
     /// How long to run.
     #[arg(long, default_value_t = 1.0)]
     pub minutes: f64,
-    /// Determines the faults and their targets; by default `BALLAST_SEED` chooses it.
+    /// Determines the flags, the faults and their targets; by default `BALLAST_SEED` chooses it.
     #[arg(long)]
     pub seed: Option<u64>,
     /// Real etcd instead of the program under test.
@@ -94,12 +95,25 @@ pub fn run(args: &Args) -> Result<()> {
         Program::under_test()?
     };
     let seed = args.seed.unwrap_or_else(ballast_testkit::seed::one);
-    say(&format!("{}: seed {seed}", program.name));
+    // etcd lacks one of the operator's flags.
+    let deployment = if args.etcd {
+        Deployment::Defaults
+    } else {
+        Deployment::of_seed(seed)
+    };
+    say(&format!(
+        "{}: seed {seed}, flags: {deployment:?}",
+        program.name
+    ));
+
     let folder = tempfile::Builder::new()
         .prefix("ballast-nemesis-")
         .tempdir()?;
     linearize::self_test(folder.path())?;
-    let flags: Vec<&str> = (FLAGS.into_iter())
+
+    let deployed = deployment.flags();
+    let flags: Vec<&str> = (deployed.iter().map(String::as_str))
+        .chain(FLAGS)
         .chain(args.flag.iter().map(String::as_str))
         .collect();
     let mut setup = Setup::new(program.clone(), &flags);

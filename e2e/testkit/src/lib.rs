@@ -6,7 +6,9 @@
 pub mod advice;
 pub mod client;
 pub mod compressed;
+pub mod deployment;
 pub mod dynamic;
+pub mod frozen;
 pub mod grammar;
 pub mod http;
 pub mod machine;

@@ -1,11 +1,13 @@
 //! The course of a history: a founding, mistakes on a minority, and one disaster for all members.
 
+use ballast_testkit::deployment::Deployment;
 use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::world::World;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
+    RestoreMajorityInPlace,
     ActOnMinority,
     RestoreOneBackup,
     RestoreTwoBackups,
@@ -35,19 +37,26 @@ const DISASTERS: [Step; 12] = [
 
 impl World {
     pub(super) async fn play(&mut self) {
-        let mut steps = [
+        let mut steps = vec![
             Step::ActOnMinority,
             *DISASTERS.choose(&mut self.random).unwrap(),
         ];
         steps.shuffle(&mut self.random);
 
-        self.note("found an empty cluster");
-        for index in 0..self.machines.len() {
-            self.start(index, false);
+        // This step needs the founders' IDs and addresses, so it comes first.
+        if matches!(self.seed % 8, 5..) {
+            steps.insert(0, Step::RestoreMajorityInPlace);
         }
-        self.start_writes();
-        self.write_at(0, 1).await;
-        self.judge().await;
+        // Another database under the same log is damage, for which etcd's checks stop all writes.
+        if steps.contains(&Step::SwapDatabase) {
+            self.deployment = Deployment::Defaults;
+        }
+
+        let earlier = std::env::var_os("BALLAST_ADMIN_EARLIER");
+        match earlier.filter(|_| matches!(self.seed % 8, 4..=6)) {
+            Some(program) => self.found_and_upgrade(&program.into()).await,
+            None => self.found().await,
+        }
 
         for step in steps {
             self.note(format!("{step:?}"));
@@ -64,6 +73,7 @@ impl World {
     async fn take(&mut self, step: Step) {
         match step {
             Step::ActOnMinority => self.act_on_minority().await,
+            Step::RestoreMajorityInPlace => self.restore_majority_in_place().await,
             Step::RestoreOneBackup => self.restore_one_backup().await,
             Step::RestoreTwoBackups => self.restore_two_backups().await,
             Step::RestoreThreeBackups => self.restore_three_backups().await,

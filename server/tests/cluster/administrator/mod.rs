@@ -7,6 +7,8 @@
 #![expect(clippy::print_stderr, reason = "a failed history tells its steps")]
 
 mod advice;
+mod checks;
+mod founding;
 mod history;
 mod members;
 mod minority;

@@ -192,6 +192,8 @@ impl World {
         self.go_back_to(origins[0].data()).await;
         if self.random.random_ratio(2, 3) {
             self.start_majority_first(&order, MANY_WRITES).await;
+            self.provoke_checks(majority, origins[0].data().revision)
+                .await;
         } else {
             self.start_all();
         }
@@ -202,6 +204,40 @@ impl World {
             let index = *order.choose(&mut self.random).unwrap();
             self.restart(index);
         }
+    }
+
+    /// A majority restores a backup under the old token. The others keep their data and their later
+    /// term, and return while the majority has no leader.
+    pub(super) async fn restore_majority_in_place(&mut self) {
+        let order = self.shuffled();
+        let (majority, others) = order.split_at(self.majority());
+        self.stop_writes().await;
+        let backup = self.back_up(0, "in-place.db").await;
+        self.kill_all();
+        self.start_all();
+        self.write_at(0, 3 * MANY_WRITES).await;
+
+        for &index in others {
+            let held = self.machines[index].read().await;
+            self.set_apart(index, held);
+            self.machines[index].expect = Expect::NeverServes(&[MISMATCH]);
+            self.machines[index].stop().await;
+        }
+        self.kill_all();
+
+        self.go_back_to(backup.data.clone()).await;
+        for &index in majority {
+            self.machines[index].wipe();
+            self.restore(index, RESTORE, &backup.file);
+            self.start(index, false);
+        }
+        self.write_at(majority[0], MANY_WRITES).await;
+
+        self.kill_all();
+        for &index in others.iter().chain(majority) {
+            self.start_either_way(index);
+        }
+        self.provoke_checks(majority, backup.data.revision).await;
     }
 
     /// No backup has a majority, so nobody may serve.

@@ -134,6 +134,8 @@ impl World {
         self.go_back_to(kept).await;
         let writes = self.few_or_many();
         self.start_majority_first(&order, writes).await;
+        let revision = self.acknowledged.lock().revision;
+        self.provoke_checks(majority, revision - 1).await;
     }
 
     /// All machines return to one moment, and go on. One member then gets its database from the

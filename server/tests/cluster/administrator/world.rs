@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::client::Client;
+use ballast_testkit::deployment::Deployment;
 use ballast_testkit::ports::free_port;
 use ballast_testkit::server::{MemberConfig, Server};
 use ballast_testkit::wait::{eventually, now, wait_for};
@@ -152,6 +153,8 @@ impl Machine {
 }
 
 pub(super) struct World {
+    pub(super) seed: u64,
+    pub(super) deployment: Deployment,
     pub(super) random: StdRng,
     pub(super) machines: Vec<Machine>,
     /// Changes whenever the cluster is founded anew.
@@ -182,6 +185,8 @@ impl World {
         let count = if seed.is_multiple_of(5) { 5 } else { 3 };
         let machine = |number| Machine::new(&format!("m{number}"));
         Self {
+            seed,
+            deployment: Deployment::of_seed(seed),
             random: StdRng::seed_from_u64(seed),
             machines: (0..count).map(machine).collect(),
             token: 0,
@@ -350,7 +355,9 @@ impl World {
             "--detailed-exit-status",
             "--strict-reconfig-check=false",
         ];
-        let mut flags = [fixed, chosen].concat();
+        let deployed = self.deployment.flags();
+        let mut flags: Vec<&str> = deployed.iter().map(String::as_str).collect();
+        flags.extend([fixed, chosen].concat());
         if self.has_short_log {
             flags.extend(SHORT_LOG);
         }

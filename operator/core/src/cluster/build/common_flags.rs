@@ -1,7 +1,7 @@
 //! Builds the flags that every member gets, whatever its name and its addresses.
 //!
-//! The benchmarks compile this file too, to measure a store as the operator deploys it. So it uses
-//! only the standard library.
+//! The benchmarks and the tests compile this file too, to run a store as the operator deploys it.
+//! So it uses only the standard library.
 //!
 //! These flags are not among a pod's inputs: a new one restarts no member, and arrives with the
 //! member's next pod. Every release of the server must therefore know it.
