@@ -42,7 +42,7 @@ pub(super) fn pack(kind: Kind, content: &[u8]) -> io::Result<Vec<u8>> {
     Ok(chunk)
 }
 
-fn invalid(why: &'static str) -> io::Error {
+pub(super) fn invalid(why: &'static str) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, why)
 }
 

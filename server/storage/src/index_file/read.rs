@@ -1,13 +1,16 @@
 //! Reads an index file: first its removals, then the records that remain.
 
 use std::fs::File;
-use std::io::{self, BufReader, ErrorKind, Read, Seek, SeekFrom};
+use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::iter::Peekable;
 
 use super::MAGIC;
-use super::chunk::{Chunk, Kind};
+use super::chunk::{Chunk, Kind, invalid};
 use crate::record::Entry;
 use crate::revision::Revision;
+
+/// Protobuf's limit on a message.
+const RECORD_BYTES_MAX: u32 = i32::MAX as u32;
 
 /// The part of an index file, from its start, that is whole and true.
 #[derive(Clone, Copy, Debug, Default)]
@@ -48,8 +51,7 @@ impl Listing {
         let mut magic = [0; MAGIC.len()];
         file.read_exact(&mut magic)?;
         if magic != MAGIC {
-            let why = "it has the format of another release";
-            return Err(io::Error::new(ErrorKind::InvalidData, why));
+            return Err(invalid("it has the format of another release"));
         }
         let start = MAGIC.len() as u64;
         let (mut end, mut removed, mut unconfirmed) = (start, Vec::new(), Vec::new());
@@ -100,12 +102,28 @@ impl Listing {
             if chunk.kind == Kind::Records {
                 let mut entries = chunk.entries()?;
                 self.read.records += entries.len() as u64;
-                self.last = entries.last().map(|it| it.head.revision()).or(self.last);
+                entries
+                    .iter()
+                    .try_for_each(|entry| self.advance_to(entry))?;
                 entries.retain(|entry| !self.is_removed(entry.head.revision()));
                 return Ok(Some(entries));
             }
         }
         Ok(None)
+    }
+
+    /// Refuses what the index cannot be built from. The tally is compared only afterwards, and does
+    /// not depend on the order.
+    fn advance_to(&mut self, entry: &Entry) -> io::Result<()> {
+        let revision = Some(entry.head.revision());
+        if revision <= self.last {
+            return Err(invalid("its records are out of order"));
+        }
+        if entry.head.bytes > RECORD_BYTES_MAX {
+            return Err(invalid("a record has an impossible length"));
+        }
+        self.last = revision;
+        Ok(())
     }
 
     fn is_removed(&mut self, revision: Revision) -> bool {

@@ -209,6 +209,31 @@ fn a_missing_cut_flipped_or_foreign_file_gives_the_same_index_and_is_written_aga
 }
 
 #[test]
+fn a_file_with_valid_checksums_but_impossible_records_is_ignored() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    put(&store, "key", "old");
+    put(&store, "key", "new");
+    store.close().unwrap();
+
+    let file = File::open(index_path(dir.path())).unwrap();
+    let mut listing = Listing::open(file, u64::MAX, &|_| true).unwrap();
+    let entries = listing.next_entries().unwrap().unwrap();
+    let (old, new) = (&entries[0], &entries[1]);
+    let mut huge = new.clone();
+    huge.head.bytes = u32::MAX;
+
+    for forged in [[new, old], [old, old], [old, &huge]] {
+        let mut file = IndexFile::create(&store.database_path());
+        for entry in forged {
+            file.add(entry);
+            file.flush();
+        }
+        assert_eq!(listed(dir.path()), None, "{forged:?}");
+    }
+}
+
+#[test]
 fn a_file_that_outgrows_half_of_its_database_is_dropped() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
