@@ -91,7 +91,7 @@ impl Tip {
                 self.complete(&mut completed);
             }
             let last = self.position.revision;
-            if revision != last + 1 {
+            if Some(revision) != last.checked_add(1) {
                 return Err(format!("revision {revision} follows revision {last}"));
             }
             self.partial.get_or_insert_default().add(event);
@@ -395,6 +395,8 @@ impl SegmentReader<'_> {
                 "does not belong here: it ends with revision {} at {}",
                 self.tip.position.revision, self.tip.time
             )));
+        } else if !self.tip.is_between_revisions() {
+            return Err(segment.unreadable(&"it ends within a revision"));
         }
         Ok(chunk)
     }
@@ -521,6 +523,21 @@ mod tests {
             let error = read(timeline, segment, &bytes, &keys).await.unwrap_err();
             assert!(error.to_string().contains("does not belong"), "{error}");
         }
+    }
+
+    #[test]
+    fn no_revision_follows_the_greatest() {
+        let mut tip = start();
+        tip.position.revision = i64::MAX;
+        assert!(tip.advance(&chunk(&[i64::MIN], false), |_| ()).is_err());
+    }
+
+    #[tokio::test]
+    async fn a_segment_that_ends_within_a_revision_is_damaged() {
+        let keys = Keys::default();
+        let (segment, bytes) = written(&keys, Some(&chunk(&[4], true)));
+        let result = read(name(0), segment, &bytes, &keys).await;
+        assert!(matches!(result, Err(Error::Damaged { .. })));
     }
 
     #[tokio::test]

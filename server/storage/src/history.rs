@@ -160,7 +160,9 @@ fn check_successor(before: Newest, newest: Newest) -> Result<(), String> {
     let fits = match (before.tombstone, newest.tombstone) {
         (true, _) => return check_first(newest),
         (false, true) => true,
-        (false, false) => newest.version == before.version + 1 && newest.create == before.create,
+        (false, false) => {
+            Some(newest.version) == before.version.checked_add(1) && newest.create == before.create
+        }
     };
     if fits {
         return Ok(());
@@ -223,6 +225,12 @@ mod tests {
         assert_eq!(check(5, &whole[1..]), [""; 0]);
         assert_eq!(check(5, &whole[3..]), [""; 0]);
         assert_eq!(check(9, &[]), [""; 0]);
+    }
+
+    #[test]
+    fn no_version_follows_the_greatest() {
+        let records = [put("a", 3, 2, i64::MAX), put("a", 4, 2, 2)];
+        assert_eq!(check(3, &records).len(), 1);
     }
 
     #[test]

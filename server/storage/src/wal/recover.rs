@@ -42,6 +42,9 @@ use crate::wal::{EntryRef, Place, State, WalOptions};
 pub const COPY_ADVICE: &str = "if the cluster still has a majority, replace this member; if this is \
     a backup that was copied while the member ran, use it with `ballast restore --from`";
 
+/// No log reaches this index or number of a segment. Counting on from a greater one could overflow.
+const COUNT_MAX: u64 = i64::MAX as u64;
+
 /// Recovers the log in `options.dir`, or creates one.
 pub(crate) fn open(options: &WalOptions) -> Result<(State, Tail), StorageError> {
     let Some(found) = read(options, Access::Write)? else {
@@ -365,6 +368,13 @@ fn open_segments(dir: &Path, access: Access) -> Result<Vec<Arc<Segment>>, Storag
         if metadata.sequence != sequence {
             let what = format!("the file is named segment {sequence} but holds a different one");
             return Err(damaged(&path, 0, what));
+        }
+        if sequence > COUNT_MAX {
+            return Err(damaged(
+                &path,
+                0,
+                "the segment has an impossible number".to_owned(),
+            ));
         }
         segments.push(Arc::new(Segment {
             path,
@@ -691,6 +701,10 @@ impl Replay {
                 };
             }
             Record::Seal | Record::Mark { .. } => {}
+        }
+
+        if self.last.index > COUNT_MAX {
+            return Err("the record has an impossible index");
         }
         Ok(())
     }

@@ -254,3 +254,24 @@ fn a_copy_with_a_later_sidecar_does_not_open_but_can_be_read() {
     corrupt(copy.path(), Corruption::FlipAByteOf(Target::EarlierEntry));
     assert!(inspect_copy(copy.path()).is_err());
 }
+
+#[test]
+fn a_number_that_no_log_reaches_is_damage() {
+    for (sequence, index) in [(u64::MAX, 0), (0, u64::MAX)] {
+        let mut encoder = record::Encoder::new(0);
+        encoder.metadata(&record::Metadata {
+            format: record::FORMAT,
+            identity: Identity::default(),
+            nonce: 1,
+            sequence,
+            previous: LogPosition::default(),
+            previous_crc: 0,
+        });
+        encoder.snapshot(LogPosition { term: 1, index });
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join(segment::name(sequence, 1)), encoder.out).unwrap();
+
+        let error = inspect(dir.path()).unwrap_err().to_string();
+        assert!(error.contains("impossible"), "{error}");
+    }
+}
