@@ -188,7 +188,7 @@ test-harness: needs-test
 
 lint-scripts:
 	@./.ci/packages shellcheck
-	git grep -lE '^#!/.*sh$$' -- .ci packaging e2e/bench e2e/src e2e/tests/install/kind | \
+	git grep -lE '^#!/.*sh$$' -- .ci packaging e2e/bench e2e/src e2e/tests/install/kind server/fuzz | \
 		xargs shellcheck
 
 TEST_RELEASE = BALLAST_BIN=$(or $(BALLAST_BIN),$(CARGO_TARGET_DIR)/release/ballast) $(E2E) test
@@ -293,6 +293,10 @@ FUZZ_SCALE ?= 50
 .PHONY: fuzz
 fuzz: packages ## fuzz the parsers FUZZ_SCALE times as long as `check` does, with a random seed
 	BALLAST_FUZZ_SCALE=$(FUZZ_SCALE) cargo test --workspace --locked --test wire fuzz:: -- --nocapture
+
+.PHONY: fuzz-guided
+fuzz-guided: packages ## fuzz each parser for five minutes under libFuzzer; takes FUZZ_TARGETS, FUZZ_SECONDS
+	@./server/fuzz/run
 
 planted: needs-root needs-go build ## check that tests catch each bug in e2e/planted; writes planted.md in the cache
 	$(E2E) planted --report $(BALLAST_CACHE)/planted.md

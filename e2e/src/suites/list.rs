@@ -233,6 +233,7 @@ pub(super) const SUITES: &[Suite] = {
     suite(Long, "own_tests", Sources, 3_000, Make("--keep-going test test-costly")),
     suite(Long, "operator_histories_long", Sources, 1_200, Make("histories")),
     suite(Long, "slow_simulation_long", Sources, 1_200, Make("sim-slow")),
+    suite(Long, "fuzz_guided", Sources, 3_600, Make("fuzz-guided")),
     suite(Long, "kube_fields", Kube, 600, Tests("kube/fields")),
     suite(Long, "wire_pprof", Wire, 600, Tests("wire/pprof")),
     suite(Long, "clients", Wire, 1_800, Tests("wire/clients")),

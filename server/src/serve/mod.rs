@@ -7,7 +7,7 @@
 //!
 //! A handler validates and encodes. What needs the rest of the member belongs in `request`.
 
-pub(crate) mod connections;
+pub mod connections;
 pub(crate) mod gateway;
 pub(crate) mod http;
 pub mod rpc;

@@ -2,7 +2,7 @@
 //!
 //! etcd: server/embed/{etcd,serve}.go.
 
-mod authority;
+pub mod authority;
 mod charged;
 mod closing;
 mod head_timer;

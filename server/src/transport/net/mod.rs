@@ -1,14 +1,14 @@
 //! Bytes and addresses: URLs, sockets, and the wrappers around a connection below HTTP.
 
-pub(crate) mod account;
+pub mod account;
 pub(crate) mod coalesce;
 pub(crate) mod connection_limit;
 pub(crate) mod grpc_frames;
-pub(crate) mod http2_frames;
+pub mod http2_frames;
 pub(crate) mod intake;
 pub(crate) mod lane;
 pub(crate) mod last_read;
-pub(crate) mod ping_limit;
+pub mod ping_limit;
 pub(crate) mod receive;
 pub(crate) mod srv;
 pub(crate) mod status_port;

@@ -38,7 +38,7 @@ const IDLE_MIN_TIME: Duration = Duration::from_hours(2);
 
 /// A connection whose client may ping at most once per `min_time`. None means no limit.
 #[derive(Debug)]
-pub(crate) struct PingLimiter<S> {
+pub struct PingLimiter<S> {
     io: S,
     min_time: Option<Duration>,
     /// How much of the preface was seen; None when frames are not followed: there is no limit, or
@@ -103,7 +103,7 @@ impl Frames {
 }
 
 impl<S> PingLimiter<S> {
-    pub(crate) fn new(io: S, min_time: Option<Duration>) -> Self {
+    pub fn new(io: S, min_time: Option<Duration>) -> Self {
         Self {
             io,
             min_time,

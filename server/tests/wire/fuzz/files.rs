@@ -8,75 +8,26 @@ use ballast_api::etcdserverpb as pb;
 use ballast_server::config::Config;
 use ballast_server::config::flags::FLAGS;
 use ballast_server::transport::tls::Tls;
-use ballast_storage::check::Problems;
-use ballast_storage::wal::{self, Identity, Wal, WalEntry, WalOptions, WalVote};
-use ballast_storage::{LogPosition, StorageError, bolt};
+use ballast_storage::{bolt, wal};
 use base64::prelude::*;
 use rand::Rng as _;
 use x509_parser::pem::parse_x509_pem;
 
 use super::Fuzzer;
+use super::targets::{log, snapshot};
 use crate::authority::Authority;
 use crate::binary::ballast;
 use crate::harness::{Server, fill, put};
-
-fn open_log(dir: &Path) -> Result<Arc<Wal>, StorageError> {
-    Wal::open(WalOptions {
-        segment_bytes: 8192,
-        unsafe_no_fsync: true,
-        ..WalOptions::new(dir, Identity::default())
-    })
-}
-
-/// Writes a log with several kinds of records, and returns its entries.
-fn write_log(dir: &Path) -> Vec<WalEntry> {
-    let position = |index| LogPosition { term: 1, index };
-    let entry = |index| WalEntry {
-        position: position(index),
-        kind: 1,
-        payload: vec![7; index as usize].into(),
-    };
-    let entries: Vec<_> = (1..=6).map(entry).collect();
-    let log = open_log(dir).unwrap();
-    log.save_vote(
-        WalVote {
-            term: 1,
-            voted_for: Some(1),
-            committed: true,
-        },
-        Box::new(Result::unwrap),
-    );
-    log.append(entries.clone(), Box::new(Result::unwrap));
-    log.truncate_after(4, Box::new(Result::unwrap));
-    log.save_committed(position(3));
-    log.append(entries[4..].to_vec(), Box::new(Result::unwrap));
-    log.purge(position(2), Box::new(Result::unwrap));
-    log.close().unwrap();
-    entries[2..].to_vec()
-}
-
-/// Recomputes the chain of checksums (docs/internals/format.md), so that a mutation gets decoded.
-fn repair_checksums(mut segment: &mut [u8]) -> Option<()> {
-    let mut crc = 0;
-    while *segment.get(4)? != 0 {
-        let end = 12 + u32::from_le_bytes(*segment.first_chunk()?) as usize;
-        let (record, rest) = segment.split_at_mut_checked(end.next_multiple_of(8))?;
-        crc = crc32c::crc32c_append(crc32c::crc32c_append(crc, &record[..8]), &record[12..end]);
-        record[8..12].copy_from_slice(&crc.to_le_bytes());
-        segment = rest;
-    }
-    Some(())
-}
 
 #[test]
 fn a_mutated_log_is_refused_unchanged_or_read() {
     let mut fuzzer = Fuzzer::new(500);
     let original = tempfile::tempdir().unwrap();
-    let entries = write_log(original.path());
+    let entries = log::write(original.path(), log::ONE_SEGMENT_BYTES);
     let segment = wal::dump::records(original.path()).unwrap().remove(0).path;
     let valid = fs::read(&segment).unwrap();
     let mut repaired = valid.clone();
-    repair_checksums(&mut repaired);
+    log::repair_checksums(&mut repaired);
     assert!(repaired == valid, "the format of the checksums has changed");
     for case in 0..fuzzer.cases {
         let mut bytes = if case % 8 == 0 {
@@ -86,26 +37,18 @@ fn a_mutated_log_is_refused_unchanged_or_read() {
         };
         let forged = case % 4 != 0;
         if forged {
-            repair_checksums(&mut bytes);
+            log::repair_checksums(&mut bytes);
         }
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(segment.file_name().unwrap());
         fs::write(&path, &bytes).unwrap();
-        let _ = (wal::inspect(dir.path()), wal::dump::records(dir.path()));
-        let opened = open_log(dir.path());
-        fuzzer.record(opened.is_ok());
-        let Ok(log) = opened else {
-            assert!(
-                fs::read(&path).unwrap() == bytes,
-                "a refused log was changed"
-            );
-            continue;
-        };
-        let read = log
-            .read(log.purged().index.max(2) + 1, u64::MAX, usize::MAX)
-            .unwrap();
+        let read = log::read(dir.path());
+        fuzzer.record(read.is_some());
+
+        // The log may have lost the record that purged its first two entries.
+        let mut read = read.unwrap_or_default();
+        read.retain(|entry| entry.position.index > 2);
         assert!(forged || entries.starts_with(&read), "{read:?}");
-        log.close().unwrap();
     }
 }
 
@@ -161,8 +104,7 @@ async fn a_mutated_snapshot_is_refused_or_restored() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("db");
         fs::write(&path, &fuzzer.input).unwrap();
-        let _ = bolt::verify(&path, &mut Problems::default());
-        fuzzer.record(bolt::status(&path).is_ok());
+        fuzzer.record(snapshot::read(&path));
         if case % 25 == 0 {
             let arguments = [
                 "snapshot",

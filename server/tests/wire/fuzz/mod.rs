@@ -1,28 +1,21 @@
 //! Feeds mutations of valid inputs to the server's parsers.
 //!
 //! `BALLAST_FUZZ_SEED` chooses the mutations and `BALLAST_FUZZ_SCALE` multiplies their number. A
-//! failure prints the seed and saves the input. There is no coverage feedback; instead the targets
-//! repair checksums and framing, and each checks that some of its inputs were accepted.
+//! failure prints the seed and saves the input. Each test checks that some of its inputs were
+//! accepted.
+//!
+//! Not here: coverage feedback. `server/fuzz` gives the same `targets` to libFuzzer.
 
 mod files;
 mod requests;
+mod targets;
 
 use rand::prelude::*;
 
+use targets::requests::NUMBERS;
+
 /// Fragments that mean something in JSON, YAML or a flag, separated by `|`.
 const TOKENS: &str = "{|}|[|]|\"|\\|,|:|=|-|.|%|#|\n|\r\n|\t|  |null|true|{}|[]|\\ud800|\u{feff}|\u{e9}|&a |*a|<<: |!!binary |0x|1e999|[::]|h|GiB";
-const NUMBERS: [i128; 10] = [
-    0,
-    1,
-    -1,
-    127,
-    0xffff,
-    0x7fff_ffff,
-    0xffff_ffff,
-    i64::MAX as i128,
-    i64::MIN as i128,
-    u64::MAX as i128,
-];
 
 fn setting(name: &str) -> Option<u64> {
     Some(std::env::var(name).ok()?.parse().expect(name))
@@ -134,6 +127,24 @@ impl Drop for Fuzzer {
         let path = std::env::temp_dir().join(format!("ballast-{target}-{seed}"));
         if std::fs::write(&path, &self.input).is_ok() {
             eprintln!("the last mutated input is in {}", path.display());
+        }
+    }
+}
+
+/// A target that fell behind a change of its format would fuzz nothing but the first refusal.
+#[test]
+fn every_target_accepts_its_seeds_and_survives_their_mutations() {
+    let mut fuzzer = Fuzzer::new(30);
+    for target in targets::WITHOUT_MEMBER {
+        let seeds = (target.seeds)();
+        for (number, seed) in seeds.iter().enumerate() {
+            assert!((target.check)(seed), "seed {number} of {}", target.name);
+        }
+
+        for _ in 0..fuzzer.cases {
+            let seed = fuzzer.pick(&seeds);
+            let input = fuzzer.mutate(seed);
+            fuzzer.record((target.check)(&input));
         }
     }
 }

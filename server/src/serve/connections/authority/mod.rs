@@ -41,7 +41,7 @@ const BLOCK_BYTES_MAX: usize = METADATA_BYTES_MAX as usize / 4 * 5;
 
 /// A connection from which invalid authorities are removed.
 #[derive(Debug)]
-pub(super) struct AnyAuthority<S> {
+pub struct AnyAuthority<S> {
     io: S,
     filter: Filter,
     /// Filtered bytes that h2 has not read yet.
@@ -201,7 +201,7 @@ fn belongs(frame: Frame, first: Frame, offset: usize) -> bool {
 
 impl<S> AnyAuthority<S> {
     /// If `active` is false, all input passes uninspected.
-    pub(super) fn new(io: S, active: bool, account: &Account) -> Self {
+    pub fn new(io: S, active: bool, account: &Account) -> Self {
         let filter = Filter {
             active,
             ..Filter::default()
