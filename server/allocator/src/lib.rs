@@ -11,6 +11,8 @@
 //! Never ask mimalloc 3.3 for an alignment above 64 KiB. It enters such a block into its map of
 //! pages with one slice too many. It then forgets the neighbour, whose bytes a `realloc` loses.
 
+pub mod socket;
+
 use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::{c_int, c_long};
 use std::ops::RangeInclusive;

@@ -13,6 +13,23 @@ const LIMIT_UNKNOWN: u64 = 1024 * MIB;
 /// cgroup v1 reports "no limit" as a number near 2^63.
 const NO_LIMIT: u64 = 1 << 60;
 
+/// What the kernel allows this process now. Both can be changed while it runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Bounds {
+    pub(crate) limit: u64,
+    /// cgroup v2's `memory.high`. Above it the kernel slows the process down, but never kills it.
+    pub(crate) high: Option<u64>,
+}
+
+impl Bounds {
+    pub(crate) fn read() -> Self {
+        Self {
+            limit: limit(),
+            high: high_below(Path::new("/")),
+        }
+    }
+}
+
 /// The default of `--max-client-connections`: a quarter of the memory, at 64 KiB each.
 pub(crate) fn connections_default(limit: u64) -> u64 {
     (limit / 4 / (64 * 1024)).max(2048)
@@ -46,7 +63,7 @@ fn bytes_in(file: &Path, field: &str) -> Option<u64> {
 
 fn limit_below(root: &Path) -> u64 {
     let machine = bytes_in(&root.join("proc/meminfo"), "MemTotal:");
-    let group = cgroup_limit(root);
+    let group = cgroup_limit(root, "memory.max", Some("memory.limit_in_bytes"));
     match (machine, group) {
         (Some(machine), Some(group)) => machine.min(group),
         (Some(limit), None) | (None, Some(limit)) => limit,
@@ -54,10 +71,14 @@ fn limit_below(root: &Path) -> u64 {
     }
 }
 
+fn high_below(root: &Path) -> Option<u64> {
+    cgroup_limit(root, "memory.high", None)
+}
+
 /// The smallest limit from the process's cgroup up to the root. A container mounts its own cgroup
 /// as the root, while `/proc/self/cgroup` may still show the host's path. Only the root is found
 /// then, which is correct.
-fn cgroup_limit(root: &Path) -> Option<u64> {
+fn cgroup_limit(root: &Path, v2_file: &str, v1_file: Option<&str>) -> Option<u64> {
     let text = std::fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
     let mount = root.join("sys/fs/cgroup");
     let mut smallest = None;
@@ -67,9 +88,11 @@ fn cgroup_limit(root: &Path) -> Option<u64> {
             continue;
         };
         let (base, file) = if controllers.is_empty() {
-            (mount.clone(), "memory.max")
-        } else if controllers.split(',').any(|name| name == "memory") {
-            (mount.join("memory"), "memory.limit_in_bytes")
+            (mount.clone(), v2_file)
+        } else if let Some(file) = v1_file
+            && controllers.split(',').any(|name| name == "memory")
+        {
+            (mount.join("memory"), file)
         } else {
             continue;
         };
@@ -140,6 +163,18 @@ mod tests {
         // In a container, the process's cgroup is the root of the mount.
         let inside = Root::new(&[MACHINE, v2, ("sys/fs/cgroup/memory.max", "1073741824\n")]);
         assert_eq!(inside.limit(), 1024 * MIB);
+    }
+
+    #[test]
+    fn memory_high_is_found_and_does_not_lower_the_limit() {
+        let service = Root::new(&[
+            ("proc/self/cgroup", "0::/slice/a\n"),
+            ("sys/fs/cgroup/slice/a/memory.max", "536870912\n"),
+            ("sys/fs/cgroup/slice/a/memory.high", "max\n"),
+            ("sys/fs/cgroup/slice/memory.high", "134217728\n"),
+        ]);
+        assert_eq!(high_below(service.0.path()), Some(128 * MIB));
+        assert_eq!(service.limit(), 512 * MIB);
     }
 
     #[test]

@@ -112,6 +112,16 @@ impl MemoryPlan {
         })
     }
 
+    /// Whether there is a budget, and it is larger than `bytes`.
+    pub(crate) fn exceeds(&self, bytes: u64) -> bool {
+        self.total != u64::MAX && self.total > bytes
+    }
+
+    /// Whether the limit is below the budget, or was lowered into the margin above the budget.
+    pub(crate) fn exceeds_limit(&self, limit: u64, first_limit: u64) -> bool {
+        self.exceeds(limit) || (limit < first_limit && self.exceeds(budget_within(limit)))
+    }
+
     /// Whether freed memory should be returned at once, which costs some CPU.
     pub(crate) fn is_small(&self) -> bool {
         self.total <= SMALL_BUDGET_MAX
@@ -230,6 +240,13 @@ mod tests {
         assert_eq!((pool(900), pool(2000)), (POOL_MIN, POOL_MIN));
         let unlimited = MemoryPlan::new(u64::MAX).shares(0, u64::MAX);
         assert_eq!(unlimited.responses, SHARE_MAX);
+    }
+
+    #[test]
+    fn a_lowered_limit_matters_only_if_the_budget_no_longer_fits() {
+        let exceeds = |budget, limit| MemoryPlan::new(budget).exceeds_limit(limit, 1000);
+        assert!(exceeds(800, 900) && exceeds(1100, 1000));
+        assert!(!exceeds(900, 1000) && !exceeds(400, 500) && !exceeds(u64::MAX, 500));
     }
 
     /// Release cc67d14 advised twice the sum of 400 MiB, 150 bytes a key and 50 bytes a record. The

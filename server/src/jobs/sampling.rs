@@ -1,5 +1,6 @@
 //! Notes this member's revision once a second, for archivers that fall behind and for the
-//! ages in the Status metadata. The sampler also resizes the value cache and the pool's shares.
+//! ages in the Status metadata. The sampler also resizes the value cache and the pool's shares,
+//! and warns if the member is given less memory than it plans with.
 //!
 //! Promises: a member that is cut off or catches up takes no samples, because they would date each
 //! write at its arrival here.
@@ -11,6 +12,8 @@ use std::time::Duration;
 use ballast_storage::mvcc::Span;
 use tokio_util::sync::CancellationToken;
 
+use crate::config::memory::Bounds;
+use crate::config::memory_plan::MemoryPlan;
 use crate::request::Context;
 use crate::request::compactions::API_SERVER_KEY;
 use crate::request::samples::Sample;
@@ -18,9 +21,14 @@ use crate::runtime::clock;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const TICKS_PER_TRIM: u64 = 10;
+const TICKS_PER_BOUNDS: u64 = 5;
 
 /// Runs until `stop`.
 pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
+    let mut bounds = Bounds::read();
+    let first_limit = bounds.limit;
+    warn_of_bounds(&context.limits.memory, bounds, first_limit);
+
     for tick in 1_u64.. {
         let (revision, compact_revision, key_revision) = {
             let view = context.store.view();
@@ -39,7 +47,13 @@ pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
         }
 
         context.store.age_value_cache();
-        context.divide_memory();
+        context.watch_memory();
+        if tick.is_multiple_of(TICKS_PER_BOUNDS) {
+            let before = std::mem::replace(&mut bounds, Bounds::read());
+            if bounds != before {
+                warn_of_bounds(&context.limits.memory, bounds, first_limit);
+            }
+        }
         if tick.is_multiple_of(TICKS_PER_TRIM) {
             ballast_allocator::trim();
         }
@@ -47,6 +61,24 @@ pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
         if slept.await.is_none() {
             return;
         }
+    }
+}
+
+/// The plan stays as it is, because a smaller one could refuse writes that the store takes now.
+fn warn_of_bounds(plan: &MemoryPlan, bounds: Bounds, first_limit: u64) {
+    if plan.exceeds_limit(bounds.limit, first_limit) {
+        tracing::warn!(
+            limit_bytes = bounds.limit,
+            budget_bytes = plan.total,
+            "the memory limit is lower than this member has planned for; raise it, or restart the member with a budget that fits"
+        );
+    }
+    if let Some(high_bytes) = bounds.high.filter(|high| plan.exceeds(*high)) {
+        tracing::warn!(
+            high_bytes,
+            budget_bytes = plan.total,
+            "the cgroup's memory.high is below this member's budget; raise it, or lower --memory-bytes"
+        );
     }
 }
 

@@ -27,7 +27,8 @@ use crate::harness::{OpenFiles, Server, WatchStream, get, put};
 use crate::memory::peak_mib;
 
 const SMALL_BUDGET: &str = "--connection-memory-bytes=16777216";
-const EVICTED: &str = "closing the largest";
+/// A field of both warnings. Timing decides whether a connection goes for its size or its stall.
+const EVICTED: &str = "held-bytes";
 const PUT: &str = "/etcdserverpb.KV/Put";
 
 fn request(

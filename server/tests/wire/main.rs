@@ -18,6 +18,7 @@ mod connection;
 mod defrag;
 mod discovery;
 mod effects;
+mod frozen;
 mod fuzz;
 mod gateway;
 mod harness;

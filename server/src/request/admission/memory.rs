@@ -19,7 +19,7 @@ use crate::config::memory_plan::MemoryPlan;
 use crate::request::Context;
 use crate::request::compactions::API_SERVER_KEY;
 use crate::state::apply::demand::Part;
-use crate::transport::net::account::Account;
+use crate::transport::net::account::{Account, Pressure};
 use crate::transport::net::receive::SMALL_REQUEST_BYTES;
 
 /// The share of its limit from which the size of the index is warned of.
@@ -47,30 +47,69 @@ impl MemoryUse {
 impl Context {
     /// The estimated memory of all keys, their history and the leases.
     pub(crate) fn index_bytes(&self) -> u64 {
-        self.store.index_bytes() + self.memory.lease_bytes.load(Relaxed)
+        self.store.index_bytes() + self.lease_bytes()
     }
 
-    /// Fits the shares to the index and the process's size, and the cache to their use. Called once
-    /// a second, before a large response is read, and when large writes queue.
+    pub(crate) fn lease_bytes(&self) -> u64 {
+        self.memory.lease_bytes.load(Relaxed)
+    }
+
+    fn is_mostly_leases(&self) -> bool {
+        self.lease_bytes() > self.store.index_bytes()
+    }
+
+    /// Fits the shares to the index and the process's size, and the cache to their use. Called
+    /// before a large response is read, and when large writes queue.
     pub(crate) fn divide_memory(&self) {
+        self.divide_memory_beside(self.resident_bytes());
+    }
+
+    /// Divides the memory, and resets stalled connections if it is short. Called once a second.
+    pub(crate) fn watch_memory(&self) {
+        let resident_bytes = self.resident_bytes();
+        self.divide_memory_beside(resident_bytes);
+        self.accounts
+            .patrol(if resident_bytes > self.limits.memory.total {
+                Pressure::OverBudget
+            } else {
+                Pressure::WithinBudget
+            });
+    }
+
+    /// The memory that the kernel cannot take back. A cgroup's own total includes the page cache.
+    fn resident_bytes(&self) -> u64 {
+        memory::own_bytes("RssAnon:").unwrap_or(0) + self.accounts.socket_bytes() as u64
+    }
+
+    fn divide_memory_beside(&self, resident_bytes: u64) {
         (self.memory.lease_bytes).store(self.lessor.memory_bytes(), Relaxed);
         let (plan, index_bytes) = (&self.limits.memory, self.index_bytes());
-        let shares = plan.shares(index_bytes, memory::own_bytes("RssAnon:").unwrap_or(0));
+        let shares = plan.shares(index_bytes, resident_bytes);
         self.budget.resize(shares.responses);
         self.accounts.limit(shares.connections as usize);
         self.hub.backlog.limit(shares.watch_queues);
         self.hub.limit_prev_kvs(self.budget.response_bytes_max());
-        let held = self.accounts.rough_bytes() + self.hub.backlog.bytes();
+        let held =
+            self.accounts.rough_bytes() + self.accounts.socket_bytes() + self.hub.backlog.bytes();
         let unused = (shares.pool).saturating_sub(self.budget.used_bytes() + held as u64);
         self.store.limit_value_cache(unused);
 
         let is_nearly_full = index_bytes / NEARLY_FULL_PERCENT >= plan.index_max() / 100;
         if !self.memory.has_warned.swap(is_nearly_full, Relaxed) && is_nearly_full {
-            tracing::warn!(
-                index_bytes,
-                limit_bytes = plan.index_max(),
-                "the keys nearly fill this member's memory; raise its memory limit, or delete keys and compact"
-            );
+            let limit_bytes = plan.index_max();
+            if self.is_mostly_leases() {
+                tracing::warn!(
+                    index_bytes,
+                    limit_bytes,
+                    "leases nearly fill this member's memory; raise its memory limit, or revoke unused leases"
+                );
+            } else {
+                tracing::warn!(
+                    index_bytes,
+                    limit_bytes,
+                    "the keys nearly fill this member's memory; raise its memory limit, or delete keys and compact"
+                );
+            }
         }
     }
 
@@ -93,8 +132,14 @@ impl Context {
         if !is_refused {
             return Ok(());
         }
+
+        let (cause, remedy) = if self.is_mostly_leases() {
+            ("leases", "revoke unused leases")
+        } else {
+            ("the keys and their history", "delete keys and compact")
+        };
         Err(Status::resource_exhausted(format!(
-            "{}: the keys and their history fill this member's memory ({index_bytes} of {} bytes); raise the members' memory limit (--memory-bytes), or delete keys and compact",
+            "{}: {cause} fill this member's memory ({index_bytes} of {} bytes); raise the members' memory limit (--memory-bytes), or {remedy}",
             Error::NoSpace.text(),
             plan.index_max()
         )))

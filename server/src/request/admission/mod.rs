@@ -5,7 +5,7 @@
 //! - `budget.rs` bounds the memory of responses, and `limits.rs` the work in progress.
 //! - `fair_share` keeps one client from taking all of the member's time.
 //!
-//! The limits on a connection's own memory are in `transport/net/account.rs`.
+//! The limits on a connection's own memory are in `transport/net/account`.
 
 pub(super) mod admit;
 pub(crate) mod budget;

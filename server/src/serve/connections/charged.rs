@@ -10,7 +10,7 @@ use http_body::{Frame, SizeHint};
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::transport::net::account::{Account, Charge};
+use crate::transport::net::account::{Account, Charge, Offer};
 use crate::transport::net::coalesce::OpenCalls;
 use crate::transport::net::last_read::LastRead;
 use crate::transport::net::receive::Framing;
@@ -81,7 +81,7 @@ impl Drop for ChargedBody {
 /// hyper drops a chunk once it has written it.
 pub(super) struct Chunk {
     bytes: Bytes,
-    _charge: Charge,
+    offer: Offer,
     last_read: Option<LastRead>,
 }
 
@@ -93,10 +93,15 @@ impl http_body::Body for ChargedBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Chunk>, Status>>> {
-        // The task that closes the connection may be queued behind hundreds of its calls.
+        // The task that closes the connection may be queued behind hundreds of its calls, and will
+        // end this one. An error here would reach the client as Internal, which it does not retry.
         if self.call.account().is_evicted() {
-            let why = "ballast: client connections exceed --connection-memory-bytes";
-            return Poll::Ready(Some(Err(Status::resource_exhausted(why))));
+            self.body = Body::empty();
+            return Poll::Pending;
+        }
+        if self.call.account().should_yield_to_evictions() {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
         }
 
         // hyper polls again as soon as the client has room for a chunk. Until then nothing is read.
@@ -106,7 +111,7 @@ impl http_body::Body for ChargedBody {
         let account = self.call.account();
         polled.map_ok(|frame| {
             frame.map_data(|bytes| Chunk {
-                _charge: account.charge_response(ITEM_BYTES + bytes.len()),
+                offer: account.offer(bytes.len(), ITEM_BYTES),
                 bytes,
                 last_read: self.last_read.clone(),
             })
@@ -133,6 +138,7 @@ impl Buf for Chunk {
 
     fn advance(&mut self, count: usize) {
         self.bytes.advance(count);
+        self.offer.advance(count);
         if let Some(last_read) = &self.last_read {
             last_read.note();
         }

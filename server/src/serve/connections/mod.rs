@@ -31,9 +31,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::runtime::threads::{noticing_moves, spawn_movable};
-use crate::transport::net::account::Account;
+use crate::transport::net::account::{Account, Eviction};
 use crate::transport::net::coalesce::{self, CoalescingWriter, OpenCalls};
 use crate::transport::net::connection_limit::ConnectionLimit;
+use crate::transport::net::metered::MeteredStream;
 use crate::transport::net::ping_limit::PingLimiter;
 use crate::transport::net::stream::{Security, Socket, Stream};
 use crate::transport::net::unread::Event;
@@ -232,7 +233,7 @@ async fn connection(
         answer.map_ok(move |response| ChargedBody::wrap(response, call, open, framing))
     });
 
-    let mut stream = CoalescingWriter::new(stream);
+    let mut stream = CoalescingWriter::new(MeteredStream::new(stream, &account), &account);
     let ping_limited = PingLimiter::new(stream.clone(), ping_min_time);
     let receiving = account.clone();
     let counted = InspectReader::new(ping_limited, move |bytes| {
@@ -242,7 +243,7 @@ async fn connection(
     let io = TokioIo::new(AnyAuthority::new(counted, !is_peer, &account));
     let connection = builder.serve_connection_with_upgrades(io, service);
 
-    let moving = stream.clone();
+    let metered = stream.clone();
     let serving = pin!(coalesce::drive(stream.clone(), &calls, async {
         tokio::pin!(connection);
         let outcome = tokio::select! {
@@ -260,23 +261,51 @@ async fn connection(
         }
         outcome
     }));
-    let serving = noticing_moves(serving, || moving.with_stream(Stream::register_here));
-    until_evicted(serving, &account, remote).await;
+    let serving = noticing_moves(serving, || {
+        metered.with_stream(MeteredStream::register_here);
+    });
+    until_drained_or_evicted(serving, &metered, &account, &closing, remote).await;
 }
 
-async fn until_evicted<E: Display>(
+async fn until_drained_or_evicted<E: Display>(
     serving: impl Future<Output = Result<(), E>>,
+    metered: &CoalescingWriter<MeteredStream>,
     account: &Account,
+    closing: &Closing,
     remote: Option<SocketAddr>,
 ) {
-    tokio::select! {
-        outcome = serving => if let Err(error) = outcome {
+    let serving = async {
+        if let Err(error) = serving.await {
             // Clients may disconnect at any time.
             tracing::debug!(error = %error, "connection closed with an error");
-        },
-        held_bytes = account.evicted() => tracing::warn!(
-            "remote-addr" = remote.map(tracing::field::display), held_bytes,
+        }
+
+        // The kernel keeps the unsent bytes of a closed socket, where no account would see them.
+        if closing.stop.run_until_cancelled(account.drain()).await == Some(false) {
+            metered.with_stream(MeteredStream::reset_on_close);
+        }
+    };
+    tokio::select! {
+        biased;
+        eviction = account.evicted() => log_eviction(eviction, remote),
+        () = serving => {}
+    }
+}
+
+fn log_eviction(eviction: Eviction, remote: Option<SocketAddr>) {
+    let (remote, held_bytes) = (remote.map(tracing::field::display), eviction.held_bytes);
+    if let Some(stalled_for) = eviction.stalled_for {
+        tracing::warn!(
+            "remote-addr" = remote,
+            held_bytes,
+            ?stalled_for,
+            "client connections are short of memory; closing one that has stalled"
+        );
+    } else {
+        tracing::warn!(
+            "remote-addr" = remote,
+            held_bytes,
             "client connections exceed --connection-memory-bytes; closing the largest"
-        ),
+        );
     }
 }

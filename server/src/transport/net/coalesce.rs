@@ -5,7 +5,8 @@
 //! poll of the connection.
 //!
 //! Promises: the buffer is bounded by [`BUFFER_BYTES_MAX`], so a client that does not read still
-//! causes backpressure. The buffer is sent before the connection is shut down.
+//! causes backpressure. The buffer is sent before the connection is shut down. A buffer that
+//! outlasts a poll is charged to the connection.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -15,6 +16,8 @@ use std::task::{Context, Poll, ready};
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::account::{Account, Charge};
 
 /// When this much is buffered, a write waits for the socket.
 const BUFFER_BYTES_MAX: usize = 64 * 1024;
@@ -41,6 +44,8 @@ impl<S> Clone for CoalescingWriter<S> {
 struct Inner<S> {
     stream: S,
     out: Vec<u8>,
+    /// The memory of `out` while it waits for the socket.
+    charge: Charge,
     /// How many bytes of `out` have been sent.
     sent: usize,
     /// The stream needs a flush, because TLS buffers the bytes that the socket did not accept.
@@ -83,7 +88,17 @@ where
             return Poll::Pending;
         }
         let polled = connection.as_mut().poll(cx);
-        match stream.0.lock().poll_send(cx) {
+
+        let mut inner = stream.0.lock();
+        let sent = inner.poll_send(cx);
+        let waiting_bytes = if inner.out.is_empty() {
+            0
+        } else {
+            inner.out.capacity()
+        };
+        inner.charge.set(waiting_bytes);
+        inner.charge.account().note_polled();
+        match sent {
             Poll::Ready(Err(error)) if polled.is_pending() => Poll::Ready(Err(error.into())),
             _ => polled,
         }
@@ -92,10 +107,11 @@ where
 }
 
 impl<S> CoalescingWriter<S> {
-    pub(crate) fn new(stream: S) -> Self {
+    pub(crate) fn new(stream: S, account: &Account) -> Self {
         Self(Arc::new(Mutex::new(Inner {
             stream,
             out: Vec::new(),
+            charge: account.charge_response(0),
             sent: 0,
             unflushed: false,
             read_while_blocked: None,
@@ -221,6 +237,7 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 
     use super::*;
+    use crate::transport::net::account::MemoryAccounts;
 
     async fn read(stream: &mut DuplexStream, count: usize) -> Vec<u8> {
         let mut bytes = vec![0; count];
@@ -231,7 +248,7 @@ mod tests {
     #[tokio::test]
     async fn writes_are_sent_only_after_the_poll() {
         let (ours, mut theirs) = duplex(1024);
-        let mut writer = CoalescingWriter::new(ours);
+        let mut writer = CoalescingWriter::new(ours, &Account::default());
         let (handle, calls) = (writer.clone(), OpenCalls::default());
         let connection = async {
             writer.write_all(b"one ").await?;
@@ -252,7 +269,8 @@ mod tests {
     #[tokio::test]
     async fn a_buffering_stream_is_flushed_after_the_poll() {
         let (ours, mut theirs) = duplex(1024);
-        let mut writer = CoalescingWriter::new(tokio::io::BufWriter::new(ours));
+        let mut writer =
+            CoalescingWriter::new(tokio::io::BufWriter::new(ours), &Account::default());
         let (handle, calls) = (writer.clone(), OpenCalls::default());
         let connection = async {
             writer.write_all(b"one").await?;
@@ -266,9 +284,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_does_not_read_holds_the_writer_up() {
+    async fn a_client_that_does_not_read_holds_the_writer_up_and_is_charged() {
         let (ours, mut theirs) = duplex(1024);
-        let mut writer = CoalescingWriter::new(ours);
+        let account = MemoryAccounts::new(usize::MAX, std::time::Duration::MAX).open();
+        let mut writer = CoalescingWriter::new(ours, &account);
         let handle = writer.clone();
         let sent = vec![7; 3 * BUFFER_BYTES_MAX];
         let all = sent.len();
@@ -281,6 +300,7 @@ mod tests {
         let writing = tokio::spawn(async { drive(handle, &OpenCalls::default(), writing).await });
         tokio::task::yield_now().await;
         assert!(!writing.is_finished());
+        assert!(account.bytes() >= BUFFER_BYTES_MAX);
         assert!(read(&mut theirs, all).await.iter().all(|byte| *byte == 7));
         writing.await.unwrap().unwrap();
     }
@@ -289,7 +309,7 @@ mod tests {
     async fn a_socket_that_fails_ends_the_connection() {
         let (ours, theirs) = duplex(1024);
         drop(theirs);
-        let mut writer = CoalescingWriter::new(ours);
+        let mut writer = CoalescingWriter::new(ours, &Account::default());
         let (handle, calls) = (writer.clone(), OpenCalls::default());
         let connection = async {
             writer.write_all(b"lost").await?;

@@ -8,6 +8,7 @@ pub mod http2_frames;
 pub(crate) mod intake;
 pub(crate) mod lane;
 pub(crate) mod last_read;
+pub(crate) mod metered;
 pub mod ping_limit;
 pub(crate) mod receive;
 pub(crate) mod srv;

@@ -6,7 +6,7 @@
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -121,6 +121,19 @@ impl Socket {
 impl Stream {
     pub fn is_secure(&self) -> bool {
         matches!(self, Stream::Tls(_))
+    }
+
+    /// A simulated connection has none.
+    pub(super) fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        let socket = match self {
+            Stream::Plain(socket) => socket,
+            Stream::Tls(stream) => stream.get_ref().0,
+        };
+        match socket {
+            Socket::Tcp(stream) => Some(stream.as_fd()),
+            Socket::Unix(stream) => Some(stream.as_fd()),
+            Socket::Other(_) => None,
+        }
     }
 
     /// For a connection whose task has moved: each of its events would otherwise wake the runtime

@@ -1,21 +1,26 @@
-//! Accounts for the memory that each client connection holds, and evicts the largest holder.
+//! Accounts for the memory that each client connection holds, in the process and in its socket.
+//!
+//!     gauge.rs  sums the charges    output.rs  follows unsent bytes    eviction.rs  makes room
 //!
 //! A connection is charged for open calls, watchers, partly received requests and unsent responses.
 //! Above half of `--connection-memory-bytes` it may start nothing new. When all connections
-//! together exceed the limit, the largest is closed. Making clients wait instead would let one that
-//! never reads block all others. If unsent responses cause the shortage, only they count, so that a
-//! busy writer does not pay for many small watchers that have stopped reading.
+//! together fill the limit, some are reset. Making clients wait instead would let one that never
+//! reads block all others.
 //!
-//! Promises: a charge touches shared state only when its connection crosses a multiple of
-//! [`UNIT_BYTES`], so small requests do not contend.
+//! Promises: below the limit a charge makes no system call, and small requests do not contend.
 //! Not here: large reads and writes, which wait for memory (`request/admission/budget.rs`,
 //! `intake.rs`).
 //!
 //! etcd has no such bound.
 
+mod eviction;
+mod gauge;
+mod output;
+
+use std::cmp::Ordering::{Equal, Greater, Less};
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -26,9 +31,16 @@ use tonic::Status;
 use super::lane::{Halves, Kind, Lane, Permit};
 use super::receive::ReceiveTimer;
 use super::unread::{Event, Unread};
+use eviction::Reviews;
+pub(crate) use eviction::{Eviction, Pressure};
+use gauge::{Gauge, Total};
+pub(crate) use output::Offer;
+use output::Output;
 
-/// Connections count in whole units. The remainder is part of a connection's fixed cost.
+/// Requests count in whole units. The remainder is part of a connection's fixed cost.
 const UNIT_BYTES: usize = 32 * 1024;
+/// Output counts in smaller units, because thousands of watchers may each leave a little unread.
+const OUTPUT_UNIT_BYTES: usize = 4 * 1024;
 /// A stream's window is this fraction of the limit, so that hundreds of large requests can wait on
 /// one connection. The smallest passes a request of the default maximum size in twelve round trips,
 /// and the largest in one.
@@ -49,7 +61,10 @@ const REQUESTS_DIVISOR: usize = 4;
 pub(crate) struct MemoryAccounts {
     bytes_max: AtomicUsize,
     receive_timeout: Duration,
-    units: AtomicUsize,
+    requests: Total<UNIT_BYTES>,
+    responses: Total<OUTPUT_UNIT_BYTES>,
+    sockets: Total<OUTPUT_UNIT_BYTES>,
+    reviews: Reviews,
     next_id: AtomicUsize,
     open: Mutex<HashMap<usize, Weak<State>>>,
     large_requests: Arc<Lane>,
@@ -63,13 +78,17 @@ pub struct Account(Option<Arc<State>>);
 struct State {
     all: Arc<MemoryAccounts>,
     id: usize,
-    bytes: AtomicUsize,
-    /// The part of `bytes` that was read from the socket and has not reached a handler.
+    /// Calls, watchers and their requests.
+    requests: Gauge,
+    /// The part of `requests` that was read from the socket and has not reached a handler.
     unparsed: AtomicUsize,
-    /// The part of `bytes` that is responses.
-    unsent: AtomicUsize,
+    /// The output that is still in the process.
+    responses: Gauge,
+    /// What the socket held when it was last measured, and all that was written to it since.
+    socket: Gauge,
+    output: Output,
     /// Not a `CancellationToken`, which takes a lock to be read: every response reads this.
-    evicted: AtomicBool,
+    evicted: OnceLock<Eviction>,
     connection: AtomicWaker,
     unread: Mutex<Unread>,
     halves: Halves,
@@ -89,7 +108,10 @@ impl MemoryAccounts {
         let accounts = Self {
             bytes_max: AtomicUsize::new(0),
             receive_timeout,
-            units: AtomicUsize::new(0),
+            requests: Total::default(),
+            responses: Total::default(),
+            sockets: Total::default(),
+            reviews: Reviews::default(),
             next_id: AtomicUsize::new(0),
             open: Mutex::default(),
             large_requests: Lane::new(Kind::LargeRequests, 0),
@@ -102,10 +124,12 @@ impl MemoryAccounts {
         let state = Arc::new(State {
             all: Arc::clone(self),
             id: self.next_id.fetch_add(1, Relaxed),
-            bytes: AtomicUsize::new(0),
+            requests: Gauge::default(),
             unparsed: AtomicUsize::new(0),
-            unsent: AtomicUsize::new(0),
-            evicted: AtomicBool::new(false),
+            responses: Gauge::default(),
+            socket: Gauge::default(),
+            output: Output::default(),
+            evicted: OnceLock::new(),
             connection: AtomicWaker::new(),
             unread: Mutex::default(),
             halves: Halves::default(),
@@ -129,20 +153,12 @@ impl MemoryAccounts {
 
     /// Like [`Self::bytes`], in whole units and without a lock.
     pub(crate) fn rough_bytes(&self) -> usize {
-        self.units
-            .load(Relaxed)
-            .cast_signed()
-            .max(0)
-            .cast_unsigned()
-            * UNIT_BYTES
+        self.requests.bytes() + self.responses.bytes()
     }
 
-    /// The sum of all charges.
+    /// The sum of all charges, without the sockets.
     pub(crate) fn bytes(&self) -> usize {
-        self.states()
-            .iter()
-            .map(|state| state.bytes.load(Relaxed))
-            .sum()
+        self.states().iter().map(|state| state.bytes()).sum()
     }
 
     /// Returns a copy, because dropping the last reference to a state takes the lock.
@@ -153,47 +169,11 @@ impl MemoryAccounts {
             .filter_map(Weak::upgrade)
             .collect()
     }
-
-    /// The connections that count towards the limit. An evicted one is about to free its memory.
-    fn holders(&self) -> Vec<Arc<State>> {
-        let mut states = self.states();
-        states.retain(|state| state.units() > 0 && !state.evicted.load(Relaxed));
-        states
-    }
-
-    /// Whether these connections hold little besides their unsent responses.
-    fn are_responses_the_cause(&self, holders: &[Arc<State>]) -> bool {
-        let besides_responses = holders.iter().map(|state| {
-            let bytes = state.bytes.load(Relaxed);
-            bytes.saturating_sub(state.unsent.load(Relaxed))
-        });
-        besides_responses.sum::<usize>() <= self.bytes_max() / REQUESTS_DIVISOR
-    }
-
-    fn evict_largest(&self) {
-        let holders = self.holders();
-        let units: usize = holders.iter().map(|state| state.units()).sum();
-        if units <= self.bytes_max() / UNIT_BYTES {
-            return;
-        }
-
-        let largest = if self.are_responses_the_cause(&holders) {
-            holders
-                .iter()
-                .max_by_key(|state| state.unsent.load(Relaxed))
-        } else {
-            holders.iter().max_by_key(|state| state.units())
-        };
-        if let Some(largest) = largest {
-            largest.evicted.store(true, Relaxed);
-            largest.connection.wake();
-        }
-    }
 }
 
 impl State {
-    fn units(&self) -> usize {
-        self.bytes.load(Relaxed) / UNIT_BYTES
+    fn bytes(&self) -> usize {
+        self.requests.bytes() + self.responses.bytes()
     }
 
     fn admit_holding(&self, bytes: usize) -> Result<(), Status> {
@@ -206,30 +186,18 @@ impl State {
     }
 
     fn add(&self, bytes: usize) {
-        let before = self.bytes.fetch_add(bytes, Relaxed);
-        let units = (before + bytes) / UNIT_BYTES - before / UNIT_BYTES;
-        // The total wraps for a moment if another thread's `subtract` overtakes this addition. That
-        // is harmless, because eviction counts again.
-        if units > 0
-            && self.all.units.fetch_add(units, Relaxed).wrapping_add(units)
-                > self.all.bytes_max() / UNIT_BYTES
-        {
-            self.all.evict_largest();
-        }
+        self.all
+            .note_growth(self.requests.add(bytes, &self.all.requests));
     }
 
     fn subtract(&self, bytes: usize) {
-        let before = self.bytes.fetch_sub(bytes, Relaxed);
-        let units = before / UNIT_BYTES - (before - bytes) / UNIT_BYTES;
-        if units > 0 {
-            self.all.units.fetch_sub(units, Relaxed);
-        }
+        self.requests.subtract(bytes, &self.all.requests);
     }
 }
 
 impl Drop for State {
     fn drop(&mut self) {
-        self.all.units.fetch_sub(self.units(), Relaxed);
+        self.subtract(self.requests.bytes());
         self.all.open.lock().remove(&self.id);
     }
 }
@@ -263,9 +231,9 @@ impl Account {
         state.map_or(0, |state| bytes.min(state.all.bytes_max() / 4))
     }
 
-    /// The sum of this connection's charges.
+    /// The sum of this connection's charges, without its socket.
     pub(crate) fn bytes(&self) -> usize {
-        self.0.as_ref().map_or(0, |state| state.bytes.load(Relaxed))
+        self.0.as_ref().map_or(0, |state| state.bytes())
     }
 
     /// None without a connection.
@@ -284,7 +252,7 @@ impl Account {
     pub(super) fn is_crowded(&self) -> bool {
         self.0.as_ref().is_some_and(|state| {
             let turns_bytes = state.all.bytes_max() / LARGE_REQUESTS_DIVISOR;
-            state.bytes.load(Relaxed) > turns_bytes / 2 || state.all.rough_bytes() > turns_bytes * 2
+            state.bytes() > turns_bytes / 2 || state.all.rough_bytes() > turns_bytes * 2
         })
     }
 
@@ -304,7 +272,7 @@ impl Account {
     /// Fails if the connection holds too much to start another call or watcher.
     pub fn admit(&self) -> Result<(), Status> {
         match &self.0 {
-            Some(state) => state.admit_holding(state.bytes.load(Relaxed)),
+            Some(state) => state.admit_holding(state.bytes()),
             None => Ok(()),
         }
     }
@@ -314,14 +282,14 @@ impl Account {
         let Some(state) = &self.0 else {
             return Ok(());
         };
-        let others = state.bytes.load(Relaxed).saturating_sub(own_bytes);
+        let others = state.bytes().saturating_sub(own_bytes);
         let bytes_max = state.all.bytes_max();
         state.admit_holding(others + bytes_max / SMALL_CALLS_DIVISOR)?;
 
         // The bursts of several connections lose some requests, before one loses its connection.
         if state.all.rough_bytes() > bytes_max / 4 * 3
             && others > bytes_max / BUSY_DIVISOR
-            && !state.all.are_responses_the_cause(&state.all.holders())
+            && state.all.requests.bytes() > bytes_max / REQUESTS_DIVISOR
         {
             return Err(Status::resource_exhausted(
                 "ballast: client connections hold over three quarters of --connection-memory-bytes, and this one has many requests in flight",
@@ -371,26 +339,25 @@ impl Account {
 
     pub fn is_evicted(&self) -> bool {
         let state = self.0.as_ref();
-        state.is_some_and(|state| state.evicted.load(Relaxed))
+        state.is_some_and(|state| state.evicted.get().is_some())
     }
 
     pub fn receive_timer(&self) -> ReceiveTimer {
         ReceiveTimer::new(self.0.as_ref().map(|state| state.all.receive_timeout))
     }
 
-    /// Resolves, to the bytes that it holds, when the connection must be closed. Only one task may
-    /// wait for this.
-    pub async fn evicted(&self) -> usize {
+    /// Resolves when the connection must be closed. Only one task may wait for this.
+    pub(crate) async fn evicted(&self) -> Eviction {
         let Some(state) = &self.0 else {
             return std::future::pending().await;
         };
         std::future::poll_fn(|cx| {
             state.connection.register(cx.waker());
-            if self.is_evicted() {
-                Poll::Ready(state.bytes.load(Relaxed))
-            } else {
-                Poll::Pending
-            }
+            state
+                .evicted
+                .get()
+                .copied()
+                .map_or(Poll::Pending, Poll::Ready)
         })
         .await
     }
@@ -413,14 +380,13 @@ impl Charge {
         let before = std::mem::replace(&mut self.bytes, bytes);
         let Some(state) = &self.account.0 else { return };
 
-        // This goes first, because `add` may choose whom to evict. The sum wraps to subtract.
-        if self.is_response {
-            state.unsent.fetch_add(bytes.wrapping_sub(before), Relaxed);
-        }
-        if bytes > before {
-            state.add(bytes - before);
-        } else if bytes < before {
-            state.subtract(before - bytes);
+        let all = &state.all;
+        match (bytes.cmp(&before), self.is_response) {
+            (Equal, _) => {}
+            (Greater, false) => state.add(bytes - before),
+            (Less, false) => state.subtract(before - bytes),
+            (Greater, true) => all.note_growth(state.responses.add(bytes - before, &all.responses)),
+            (Less, true) => state.responses.subtract(before - bytes, &all.responses),
         }
     }
 }
@@ -485,9 +451,10 @@ mod tests {
         assert_eq!(large.evicted().now_or_never(), None);
         growing.add(UNIT_BYTES);
         small.add_unparsed(UNIT_BYTES);
-        assert_eq!(large.evicted().now_or_never(), Some(7 * UNIT_BYTES));
+        let eviction = large.evicted().now_or_never().unwrap();
+        assert_eq!(eviction.held_bytes, 7 * UNIT_BYTES);
         assert_eq!(small.evicted().now_or_never(), None);
         drop((large, small, held, growing));
-        assert_eq!((all.units.load(Relaxed), all.open.lock().len()), (0, 0));
+        assert_eq!((all.rough_bytes(), all.open.lock().len()), (0, 0));
     }
 }
