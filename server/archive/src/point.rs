@@ -5,8 +5,19 @@ use std::str::FromStr;
 
 use ballast_text::duration;
 use jiff::Timestamp;
+use jiff::fmt::strtime;
 
 use crate::clock;
+
+/// What `date -R` and HTTP write, and what `date` writes in the C and the English locales.
+const DATE_FORMATS: [&str; 6] = [
+    "%a, %d %b %Y %H:%M:%S %z",
+    "%a %b %d %H:%M:%S %z %Y",
+    "%a %b %d %I:%M:%S %p %z %Y",
+    "%a %d %b %H:%M:%S %z %Y",
+    "%a %d %b %Y %H:%M:%S %z",
+    "%a %d %b %Y %I:%M:%S %p %z",
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Point {
@@ -18,8 +29,8 @@ pub enum Point {
 
 impl Point {
     /// An age counts back from `now`.
-    pub fn parse(text: &str, now: Timestamp) -> Result<Self, String> {
-        let text = text.trim().trim_matches(['"', '\'']).trim().to_lowercase();
+    pub fn parse(typed: &str, now: Timestamp) -> Result<Self, String> {
+        let text = typed.trim().trim_matches(['"', '\'']).trim().to_lowercase();
         if text == "latest" {
             return Ok(Self::Latest);
         }
@@ -35,7 +46,26 @@ impl Point {
             let age = duration::lenient(age.trim_end_matches(['-', '_', ' ']))?;
             return Ok(Self::Time(clock::minus(now, age)));
         }
-        let time = text.trim_end_matches("utc").trim_end();
+        let after_now = text.strip_prefix("now").map(str::trim_start);
+        if let Some(age) = after_now.and_then(|rest| rest.strip_prefix('-')) {
+            // This form is Grafana's, where a capital M stands for months.
+            let age = duration::doubt(typed).map_or_else(|| duration::lenient(age), Err)?;
+            return Ok(Self::Time(clock::minus(now, age)));
+        }
+
+        if let Some(seconds) = text.strip_prefix('@') {
+            let time = since_epoch(seconds).map(Self::Time);
+            return time
+                .ok_or_else(|| "write the seconds since 1970, as in @1799157720".to_owned());
+        }
+        if let Some(time) = printed_by_date(&text) {
+            return Ok(Self::Time(time));
+        }
+
+        let time = text
+            .trim_end_matches("utc")
+            .trim_end_matches("gmt")
+            .trim_end();
         let zone = if time == text { "" } else { "z" };
         // `date` and Go put a blank before the offset.
         let time = format!("{time}{zone}")
@@ -57,6 +87,26 @@ impl Point {
                 .to_owned()
         })
     }
+}
+
+/// Reads what `date +%s` or `date +%s.%N` prints.
+fn since_epoch(seconds: &str) -> Option<Timestamp> {
+    let time = strtime::parse("%s%.f", seconds).ok()?;
+    let millis = time.to_timestamp().ok()?.as_second() * 1000
+        + i64::from(time.subsec_nanosecond().unwrap_or(0) / 1_000_000);
+    (millis >= 0).then(|| clock::at(millis))
+}
+
+/// Of the names of zones, only UTC and GMT are taken. Others, such as CST, have several meanings.
+fn printed_by_date(lowercase: &str) -> Option<Timestamp> {
+    let words = lowercase.split_whitespace().map(|word| match word {
+        "utc" | "gmt" => "+0000",
+        word => word,
+    });
+    let text = words.collect::<Vec<_>>().join(" ");
+    DATE_FORMATS
+        .iter()
+        .find_map(|format| Timestamp::strptime(format, &text).ok())
 }
 
 impl FromStr for Point {
@@ -100,6 +150,18 @@ mod tests {
             "10 Minutes ago",
             "10-minutes-ago",
             "9m60s ago",
+            "now-10m",
+            "NOW - 10 min",
+            "@1799157720",
+            "@1799157720.000000001",
+            "2027-01-05 14:02:00 GMT",
+            "Tue Jan  5 14:02:00 UTC 2027",
+            "Tue Jan  5 02:02:00 PM UTC 2027",
+            "Tue  5 Jan 14:02:00 GMT 2027",
+            "Tue 05 Jan 2027 14:02:00 UTC",
+            "Tue 05 Jan 2027 02:02:00 PM UTC",
+            "Tue, 05 Jan 2027 15:02:00 +0100",
+            "Tue, 05 Jan 2027 14:02:00 GMT",
         ] {
             assert_eq!(parse(text).unwrap(), "2027-01-05T14:02:00Z", "{text}");
         }
@@ -117,6 +179,12 @@ mod tests {
             ("10-ago", "not a duration"),
             ("1 month ago", "not a duration"),
             ("yesterday", "write latest"),
+            ("now-1M", "months or minutes"),
+            ("now+1h", "write latest"),
+            ("@1799157720000", "seconds since 1970"),
+            ("Tue Jan  5 14:02:00 CST 2027", "write latest"),
+            ("Wed Jan  5 14:02:00 UTC 2027", "write latest"),
+            ("2027-01-05 14:02:00 GMT+1", "write latest"),
         ] {
             let error = parse(text).unwrap_err();
             assert!(error.contains(advice), "{text}: {error}");

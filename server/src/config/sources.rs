@@ -135,9 +135,10 @@ impl Values {
                     "cannot set special environment variable {name}={value}"
                 )),
                 None if name == "ETCD_UNSUPPORTED_ARCH" || name == CONFIG_FILE_VARIABLE => {}
+                // The value may be a secret, such as the ETCD_ROOT_PASSWORD of some images.
                 None => self
                     .warnings
-                    .push(format!("unrecognized environment variable {name}={value}")),
+                    .push(format!("unrecognized environment variable {name}")),
                 Some(flag) if self.is_given(flag) => {
                     return Err(Stop::BadConfig(format!(
                         "conflicting environment variable is shadowed by corresponding command-line flag (either unset environment variable or disable flag)): {name}"
@@ -308,7 +309,7 @@ mod tests {
             | Form::Seconds => ("7".to_owned(), Some("-7")),
             Form::Uint32 => ("7".to_owned(), Some("4294967296")),
             Form::Int | Form::SignedBytes => ("7".to_owned(), Some("7.5")),
-            Form::Duration => ("7s".to_owned(), Some("7y")),
+            Form::Duration => ("7s".to_owned(), Some("7x")),
             Form::Urls => ("http://127.0.0.1:7".to_owned(), Some("127.0.0.1:7")),
             Form::Choice(choices) if flag.effect == Effect::Ignored => (other(choices), None),
             Form::Choice(choices) => (other(choices), Some("neither")),
@@ -364,7 +365,7 @@ mod tests {
         assert_eq!(values.text(flags::DATA_DIR), "/x");
         assert_eq!(
             values.warnings,
-            ["unrecognized environment variable ETCD_TYPO=1"]
+            ["unrecognized environment variable ETCD_TYPO"]
         );
         assert!(matches!(
             run("--name a").complete(&env(&[("ETCD_NAME", "b")])),

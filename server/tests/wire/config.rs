@@ -83,7 +83,8 @@ async fn an_unknown_variable_is_warned_of_and_not_fatal() {
     let server = spawn_ready(command);
     let warned = server.log().lines().any(|line| {
         line.contains("\"level\":\"warn\"")
-            && line.contains("unrecognized environment variable ETCD_TYPO=1")
+            && line.contains("unrecognized environment variable ETCD_TYPO")
+            && !line.contains("ETCD_TYPO=")
     });
     assert!(warned, "{}", server.log());
     let mut cluster = ClusterClient::connect(url).await.unwrap();

@@ -14,7 +14,7 @@ const SECOND: u128 = 1000 * MILLISECOND;
 const DAY: u128 = 86_400 * SECOND;
 
 /// Each unit with Go's names, and with those that [`strict`] refuses.
-const UNITS: [(u128, &[&str], &[&str]); 8] = [
+const UNITS: [(u128, &[&str], &[&str]); 9] = [
     (1, &["ns"], &[]),
     (1000, &["us", "\u{b5}s", "\u{3bc}s"], &[]),
     (MILLISECOND, &["ms"], &[]),
@@ -23,6 +23,7 @@ const UNITS: [(u128, &[&str], &[&str]); 8] = [
     (3600 * SECOND, &["h"], &["hr", "hrs", "hour", "hours"]),
     (DAY, &[], &["d", "day", "days"]),
     (7 * DAY, &[], &["w", "week", "weeks"]),
+    (365 * DAY, &[], &["y", "yr", "yrs", "year", "years"]),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -61,7 +62,7 @@ pub fn strict(text: &str) -> Option<Duration> {
     Some(Duration::from_nanos(nanos as u64))
 }
 
-/// A positive duration in Go's notation, or with days, weeks, words and blanks: `1 week, 12h`.
+/// A positive duration in Go's notation, or with days to years, words and blanks: `1 week, 12h`.
 /// It takes a capital M for minutes, so the caller owes its user the [`doubt`].
 pub fn lenient(text: &str) -> Result<Duration, String> {
     let nanos = typed_nanoseconds(text)?;
@@ -165,6 +166,7 @@ mod tests {
         for (text, seconds) in [("7d", 604_800), (" '1.5H'", 5400), ("1 week, 1s", 604_801)] {
             assert_eq!(lenient(text), Ok(Duration::from_secs(seconds)));
         }
+        assert_eq!(retention("1y"), lenient("365d"));
         for text in ["", "7", "-1h", "d", "1e9s", "1 month"] {
             assert!(
                 lenient(text).unwrap_err().contains("not a duration"),
