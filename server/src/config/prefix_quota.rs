@@ -65,6 +65,26 @@ pub(crate) fn parse(text: &str) -> Result<Vec<PrefixQuota>, String> {
     Ok(rules)
 }
 
+/// Names each prefix that seems to have swallowed a comment or the syntax of a list. Keys may have
+/// any bytes, so such a prefix is valid all the same.
+pub(super) fn doubts(text: &str) -> Vec<String> {
+    let doubt = |PrefixQuota { pattern, .. }| {
+        let is_doubtful = pattern.starts_with(['#', ';', '-', '[', '{', '\\', '\u{feff}'])
+            || pattern.contains(char::is_whitespace);
+        is_doubtful.then(|| {
+            format!(
+                "all of {pattern:?} is read as one prefix, so its quota may apply to no key; write \
+                 only PREFIX=SIZE between the commas, without comments or dashes"
+            )
+        })
+    };
+    parse(text)
+        .into_iter()
+        .flatten()
+        .filter_map(doubt)
+        .collect()
+}
+
 fn parse_rule(text: &str) -> Result<PrefixQuota, String> {
     let parts = text.rsplit_once('=').map(|(a, b)| (a.trim(), b.trim()));
     let Some((pattern, size)) = parts.filter(|(pattern, _)| !pattern.is_empty()) else {
@@ -109,6 +129,23 @@ mod tests {
         assert_eq!(quotas("/big/event"), [("/big/ev", 7), ("/big/", 1536)]);
         assert_eq!(quotas("/a"), []);
         assert_eq!(quotas("compact_rev_key"), []);
+    }
+
+    #[test]
+    fn a_comment_or_a_dash_stays_in_the_prefix_and_is_warned_of_once() {
+        let warnings = |quotas: &str| {
+            let flags = [quotas, "/z/=1Gi"].map(|list| format!("--prefix-quota={list}"));
+            crate::config::Values::from_args(&flags).unwrap().warnings
+        };
+        for prefix in ["# events\n/a/", "#/a/", "- /a/", "\\\n/a/", "events: /a/"] {
+            let quotas = format!("/b/=2Mi,\n{prefix}=1Mi");
+            assert_eq!(parse(&quotas).unwrap()[0].pattern, prefix);
+
+            let warnings = warnings(&quotas);
+            assert_eq!(warnings.len(), 1, "{warnings:?}");
+            assert!(warnings[0].contains(&format!("{prefix:?}")), "{warnings:?}");
+        }
+        assert!(warnings("/a-b/#/ = 1Mi,\n  c/=1Mi\n").is_empty());
     }
 
     #[test]

@@ -146,6 +146,11 @@ impl Values {
         if let Some(why) = units::doubt(flag.form, &value) {
             self.doubt(flag, &why);
         }
+        if flag.form == Form::PrefixQuotas {
+            for why in super::prefix_quota::doubts(&value) {
+                self.doubt(flag, &why);
+            }
+        }
 
         let deprecated = DEPRECATED.iter().find(|(old, _)| *old == flag);
         if self.given.insert(flag.name, value).is_none()
@@ -158,7 +163,10 @@ impl Values {
 
     pub(super) fn doubt(&mut self, flag: &Flag, why: &str) {
         let warning = format!("a value is ambiguous: --{}: {why}", flag.name);
-        self.warnings.push(warning);
+        // A flag that is repeated is set again with all its earlier values.
+        if !self.warnings.contains(&warning) {
+            self.warnings.push(warning);
+        }
     }
 }
 
