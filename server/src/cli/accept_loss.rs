@@ -12,7 +12,8 @@ use tonic::Code;
 
 use super::args::BadArgs;
 use super::connect::ClientArgs;
-use crate::config::data_dir::{DataDirError, ROLLED_BACK, check_access};
+use crate::config::data_dir::{DataDirError, ROLLED_BACK};
+use crate::config::nesting;
 use crate::consensus::client::{self, ClientError};
 use crate::tools::offline::check;
 
@@ -84,7 +85,7 @@ async fn ask_any_member(args: &Args) -> Result<Vec<Loss>> {
 }
 
 fn release_member(dir: &Path) -> Result<String> {
-    check_access(dir)?;
+    nesting::check_before_reading(dir)?;
     let (member, shown) = (dir.join("member"), dir.display());
     ensure!(member.join("db").is_dir(), "{shown} holds no member");
     let _lock = match check::lock(dir, &member) {

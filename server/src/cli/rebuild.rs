@@ -16,7 +16,7 @@ leader. The ID, log and vote are kept. Afterwards start the member, and disarm
 any CORRUPT alarm: etcdctl alarm disarm.
 
 Examples:
-  ballast rebuild --data-dir /var/lib/ballast
+  ballast rebuild --data-dir /var/lib/ballast/default
 ";
 
 pub(super) fn run(flags: &[String]) -> Result<String> {

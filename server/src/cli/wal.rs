@@ -14,6 +14,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::output::{EXIT_FAILURE, EXIT_USAGE, Reported, print_error};
+use crate::config::data_dir::DataDirError;
+use crate::config::nesting;
 use crate::consensus::raft::entry::{KIND_AUTH, KIND_BLANK, KIND_MEMBERSHIP, KIND_REQUEST};
 
 const USAGE: &str = "Usage: ballast wal dump DIR [-o json]
@@ -34,7 +36,7 @@ const USAGE: &str = "Usage: ballast wal dump DIR [-o json]
   Exit code: 0 success, 1 the log cannot be read, 2 wrong usage.
 
 Examples:
-  ballast wal dump /var/lib/ballast
+  ballast wal dump /var/lib/ballast/default
 ";
 
 pub(super) fn run(words: &[String]) -> anyhow::Result<String> {
@@ -72,6 +74,8 @@ pub(super) fn folder_to_dump(words: &[String]) -> Option<PathBuf> {
 enum DumpError {
     #[error(transparent)]
     Storage(#[from] StorageError),
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
     #[error("there is no log in {}: give a member's data directory or its --wal-dir", .0.display())]
     NoLog(PathBuf),
     #[error("write the dump: {0}")]
@@ -82,6 +86,7 @@ fn dump_to(dir: &Path, out: impl Write) -> Result<(), DumpError> {
     let inner: PathBuf = dir.join("member").join("wal");
     let dir = if inner.is_dir() { &inner } else { dir };
     if !Wal::exists(dir)? {
+        nesting::check_before_reading(dir)?;
         return Err(DumpError::NoLog(dir.to_owned()));
     }
 

@@ -132,6 +132,10 @@ pub(crate) enum DataDirError {
         "{path} holds no store, but {store} does: to use that data, pass --data-dir={store}. To found an empty store all the same, create the folder {path}/member"
     )]
     NestedStore { path: PathBuf, store: PathBuf },
+    #[error("{path} holds no member; did you mean the data directory {stores}?")]
+    MissedStore { path: PathBuf, stores: String },
+    #[error("{path} holds no member: give the member's --data-dir, which has a folder `member`")]
+    NoMember { path: PathBuf },
 }
 
 /// Refuses the directories that a server must not open, and changes nothing.

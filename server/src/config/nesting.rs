@@ -1,4 +1,4 @@
-//! Keeps a server from founding an empty store when `--data-dir` misses its data by one level.
+//! Notices a data directory that misses its data by one level, for the server and for the tools.
 //!
 //!     --data-dir=DIR/default    and DIR holds a store
 //!     --data-dir=DIR            and DIR/default holds a store
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use ballast_storage::wal::foreign;
 
-use super::data_dir::{DataDirError, EXCHANGED, MIRRORING, RESTORING};
+use super::data_dir::{DataDirError, EXCHANGED, MIRRORING, RESTORING, check_access};
 
 /// Refuses to found a store in `dir`, if the folder around it or a folder in it holds one. A
 /// directory that has a folder `member` has been chosen on purpose, and passes.
@@ -36,6 +36,39 @@ pub(crate) fn check_before_founding(dir: &Path) -> Result<(), DataDirError> {
         }),
         None => Ok(()),
     }
+}
+
+/// Fails if a tool may not read `dir`, or if the data lies one level away from it. A tool only
+/// names those directories, because it could pick the wrong one.
+pub(crate) fn check_before_reading(dir: &Path) -> Result<(), DataDirError> {
+    check_access(dir)?;
+    if is_data_dir(dir) {
+        return Ok(());
+    }
+
+    let around = std::path::absolute(dir)
+        .ok()
+        .and_then(|dir| dir.parent().map(Path::to_owned));
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let nearby = around.into_iter().chain(entries.map(|entry| entry.path()));
+    let mut stores: Vec<_> = nearby
+        .filter(|other| is_data_dir(other))
+        .map(|store| store.display().to_string())
+        .collect();
+    if stores.is_empty() {
+        return Ok(());
+    }
+
+    stores.sort();
+    Err(DataDirError::MissedStore {
+        path: dir.to_owned(),
+        stores: stores.join(" or "),
+    })
+}
+
+fn is_data_dir(dir: &Path) -> bool {
+    let folders = ["member", MIRRORING, RESTORING, EXCHANGED];
+    folders.iter().any(|name| dir.join(name).is_dir())
 }
 
 /// Whether `dir` is a data directory of Ballast or etcd, finished or not, on which no server runs.

@@ -230,7 +230,10 @@ fn offline_commands_print_usage_and_name_bad_arguments() {
     );
     let (code, printed) = code_and_output(&["check", "/nonexistent"]);
     assert_eq!(code, 1);
-    assert!(printed.contains("/nonexistent/member"), "{printed}");
+    assert!(
+        printed.contains("/nonexistent holds no member"),
+        "{printed}"
+    );
     let (code, printed) = code_and_output(&["defrag", "--data-dir", "/nonexistent"]);
     assert_eq!(code, 1);
     assert!(

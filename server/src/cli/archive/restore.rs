@@ -15,6 +15,7 @@ use super::print;
 use crate::cli::args::{BadArgs, FormatArgs, TargetArgs, storage_engine};
 use crate::cli::output::print_error;
 use crate::config::data_dir::check_access;
+use crate::config::nesting;
 use crate::consensus::client;
 use crate::tools::archive::recover::{CandidateArchive, flag_for_all_hosts, recover};
 use crate::tools::archive::restore::{Plan, Start, flags_for_all_hosts, restore};
@@ -129,6 +130,10 @@ pub(in crate::cli) fn run(args: &Args) -> Result<String> {
             None => args.restore(plan).await,
         }
     });
+    let restored = restored.map_err(|error| match args.from.directory() {
+        Some(dir) if survivor.is_none() && dir.is_dir() => name_missed_store(error, dir),
+        _ => error,
+    });
     let restored = restored.map_err(|error| DiskFull::ScratchOrData.advise(error))?;
 
     if args.format.is_json() {
@@ -152,6 +157,14 @@ pub(in crate::cli) fn run(args: &Args) -> Result<String> {
         print::restored("restored", &restored),
         drill.unwrap_or_default(),
     ))
+}
+
+/// An archive may have a data directory in or around it, so that is named only after a failure.
+fn name_missed_store(error: anyhow::Error, dir: &Path) -> anyhow::Error {
+    match nesting::check_before_reading(dir) {
+        Ok(()) => error,
+        Err(missed) => error.context(format!("{missed} It was read as an archive")),
+    }
 }
 
 /// How the archive learns that the new store is the successor.

@@ -13,7 +13,8 @@ use ballast_storage::check::{self, DatabaseFacts, Problems};
 use ballast_storage::wal::{self, Identity, LogFacts, foreign};
 use rustix::fs::{FlockOperation, flock};
 
-use crate::config::data_dir::{DataDirError, RESTORING, check_access};
+use crate::config::data_dir::{self, DataDirError};
+use crate::config::nesting;
 use crate::consensus::raft::entry::refuse_newer_log;
 
 /// Whether the log may lack the last records of which the member's other files know.
@@ -53,20 +54,13 @@ pub(crate) fn inspect(
     log_end: LogEnd,
     problems: &mut Problems,
 ) -> Result<Facts, DataDirError> {
-    check_access(dir)?;
+    nesting::check_before_reading(dir)?;
     foreign::check_data_dir(dir)?;
     let member = dir.join("member");
     if !member.is_dir() {
-        return Err(if dir.join(RESTORING).exists() {
-            DataDirError::InterruptedRestore {
-                path: dir.to_owned(),
-            }
-        } else {
-            DataDirError::Io {
-                op: "open",
-                path: member,
-                source: std::io::ErrorKind::NotFound.into(),
-            }
+        data_dir::check(dir, None)?;
+        return Err(DataDirError::NoMember {
+            path: dir.to_owned(),
         });
     }
     let _lock = lock(dir, &member)?;

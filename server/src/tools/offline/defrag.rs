@@ -16,8 +16,9 @@ use ballast_storage::backend::EngineKind;
 use ballast_storage::backend::current;
 use ballast_storage::mvcc::{DefragReport, Pace, Store, StoreOptions};
 
-use crate::config::data_dir::{DataDir, DataDirError, check_access};
+use crate::config::data_dir::{DataDir, DataDirError};
 use crate::config::memory;
+use crate::config::nesting;
 
 /// The old and the new database each have a cache, of at most this fraction of the memory limit.
 const ENGINE_CACHE_DIVISOR: u64 = 32;
@@ -38,7 +39,7 @@ pub(crate) fn defragment(
     dir: &Path,
     engine: Option<EngineKind>,
 ) -> Result<DefragReport, DefragError> {
-    check_access(dir)?;
+    nesting::check_before_reading(dir)?;
     if !dir.join("member/db/CURRENT").exists() {
         return Err(DefragError::NoDatabase);
     }

@@ -33,7 +33,8 @@ use prost::Message as _;
 use tonic::{Status, Streaming};
 
 use crate::config::Config;
-use crate::config::data_dir::{DataDir, DataDirError, check_access};
+use crate::config::data_dir::{DataDir, DataDirError};
+use crate::config::nesting;
 use crate::consensus::peer::identity::MemberIdentity;
 use crate::consensus::peer::{Dial, Peers, Purpose};
 use crate::consensus::raft::{landmarks, origin, snapshot};
@@ -88,7 +89,7 @@ pub(crate) fn rebuild(config: &Config) -> Result<LogPosition, RebuildError> {
 }
 
 async fn open_and_replace(config: &Config) -> Result<LogPosition, RebuildError> {
-    check_access(&config.data_dir)?;
+    nesting::check_before_reading(&config.data_dir)?;
     if !config.data_dir.join("member").exists() {
         return Err(RebuildError::NoIdentity {
             path: config.data_dir.clone(),

@@ -17,7 +17,8 @@ use ballast_storage::wal::dump;
 use super::check::{self, Facts, LogEnd};
 use super::replay::Replay;
 use super::{database, staging};
-use crate::config::data_dir::{DataDirError, MIRRORING, RESTORING, check_access};
+use crate::config::data_dir::{DataDirError, MIRRORING, RESTORING};
+use crate::config::nesting;
 use crate::consensus::raft::entry::command_of;
 use crate::runtime::progress::Progress;
 
@@ -42,7 +43,7 @@ pub(crate) struct Stopped {
 impl Stopped {
     /// `wal_dir` is the member's, if that is outside `dir`.
     pub(crate) fn open(dir: &Path, wal_dir: Option<&Path>, log_end: LogEnd) -> Result<Self> {
-        check_access(dir)?;
+        nesting::check_before_reading(dir)?;
         let (member, shown) = (dir.join("member"), dir.display());
         ensure!(
             member.is_dir(),

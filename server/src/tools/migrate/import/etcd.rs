@@ -19,6 +19,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::Import;
 use super::old_state::OldState;
+use crate::config::nesting;
 use crate::consensus::raft::entry::decode_command;
 use crate::runtime::progress::Progress;
 use crate::tools::migrate::etcd_db::{consistent_index, meta_value, open_locked};
@@ -40,6 +41,7 @@ pub(super) struct EtcdDir {
 
 impl EtcdDir {
     pub(super) fn open(dir: &Path, wal_dir: Option<&Path>) -> Result<Self> {
+        nesting::check_before_reading(dir)?;
         let member = dir.join("member");
         ensure!(
             !foreign::has_own_database(&member),

@@ -15,6 +15,7 @@ use ballast_text::mirror::WRITE_BLOCK_PREFIX;
 use serde::{Deserialize, Serialize};
 
 use crate::config::data_dir::MIRRORING;
+use crate::config::nesting;
 use crate::runtime::clock;
 use crate::tools::offline::staging;
 
@@ -135,6 +136,9 @@ impl Report {
         let found = candidates
             .iter()
             .find(|path| path.try_exists().unwrap_or(true));
+        if found.is_none() {
+            nesting::check_before_reading(data_dir)?;
+        }
         Self::load(found.with_context(|| format!("{} holds no mirror", data_dir.display()))?)
     }
 
