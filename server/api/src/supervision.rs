@@ -56,6 +56,10 @@ pub mod status {
     pub const INDEX_BYTES: &str = "ballast-index-bytes";
     /// The value of [`INDEX_BYTES`] from which new keys are refused.
     pub const INDEX_LIMIT_BYTES: &str = "ballast-index-limit-bytes";
+    /// The leases' part of [`INDEX_BYTES`]. This and the next are absent before 0.6.0.
+    pub const LEASE_BYTES: &str = "ballast-lease-bytes";
+    /// A random number for each start, which tells two servers with the same IDs apart.
+    pub const PROCESS: &str = "ballast-process";
     /// A `ballast.v1.Timings`. Absent in cc67d14 and before.
     pub const TIMINGS: &str = "ballast-timings-bin";
     /// A `ballast.v1.Mismatches`. Absent if there are none, and before 0.4.0.

@@ -9,6 +9,7 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use super::flags::INITIAL_ADVERTISE_PEER_URLS;
 use crate::transport::net::url::Url;
 
 /// A pod's name may resolve only some seconds after the pod has started.
@@ -48,6 +49,35 @@ impl InitialCluster {
             self.check_advertised(own)?;
         }
         Ok(members)
+    }
+
+    /// Whether the flags give this member none of the peer URLs that its cluster has recorded.
+    /// No name is resolved, and a stale `--initial-cluster` alone does not count.
+    pub(crate) fn contradicts(&self, recorded: &[String]) -> bool {
+        // A member that has data needs no --initial-advertise-peer-urls.
+        if matches!(&self.advertised[..], [only] if only.as_str() == INITIAL_ADVERTISE_PEER_URLS.default)
+        {
+            return false;
+        }
+
+        // A founder may be listed by its name and advertise its address, or the other way round.
+        let listed = parse(&self.text)
+            .unwrap_or_default()
+            .remove(&self.own_name)
+            .unwrap_or_default();
+        let is_address = |url: &Url| {
+            url.host()
+                .is_some_and(|host| host.parse::<std::net::IpAddr>().is_ok())
+        };
+        let may_be_same = |known: &Url, flag: &Url| {
+            let may_be_alias = listed.contains(known)
+                && (known.scheme, known.port()) == (flag.scheme, flag.port())
+                && is_address(known) != is_address(flag);
+            known == flag || may_be_alias
+        };
+
+        let mut known = recorded.iter().filter_map(|url| Url::parse(url).ok());
+        !known.any(|known| self.advertised.iter().any(|flag| may_be_same(&known, flag)))
     }
 
     fn check_advertised(&self, listed: &[Url]) -> Result<(), String> {
@@ -159,6 +189,31 @@ mod tests {
             is_new,
         };
         cluster.members()
+    }
+
+    #[test]
+    fn only_another_advertised_url_contradicts_the_recorded_one() {
+        for (text, advertised, expected) in [
+            ("a=http://old:1,b=http://gone:1", "http://h:1", false),
+            ("", "http://localhost:2380", false),
+            ("a=http://h:1", "http://10.0.0.1:1", false),
+            ("a=http://h:1", "http://h:2", true),
+            ("a=http://h:1", "https://h:1", true),
+            ("a=http://10.0.0.1:1", "http://10.0.0.1:1", true),
+        ] {
+            let flags = InitialCluster {
+                text: text.to_owned(),
+                own_name: "a".to_owned(),
+                advertised: Url::parse_list(advertised).unwrap(),
+                is_new: true,
+            };
+            let recorded = ["http://h:1".to_owned()];
+            assert_eq!(
+                flags.contradicts(&recorded),
+                expected,
+                "{text} {advertised}"
+            );
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Warns of what is easily forgotten: a certificate that expires, and `--unsafe-ignore-auth`.
+//! Warns of what is easily forgotten: an expiring certificate, an unsafe flag or a wrong peer URL.
 //!
 //! The warning comes when its cause begins, and once an hour while that lasts.
 
@@ -12,7 +12,8 @@ use crate::request::Context;
 use crate::runtime::clock;
 use crate::telemetry::metrics::{AUTH_IGNORED, CERTIFICATE_EXPIRY};
 
-const INTERVAL: Duration = Duration::from_secs(30);
+const INTERVAL: Duration = Duration::from_secs(5);
+const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(30);
 const REPEAT_AFTER: Duration = Duration::from_hours(1);
 
 /// Runs until `stop`.
@@ -23,6 +24,7 @@ pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
 
 async fn remind(context: &Context) {
     let mut warned_at = HashMap::new();
+    let mut refreshed_at = clock::now();
     loop {
         for expiry in context.tls_sides().flat_map(|tls| tls.expiries()) {
             let gauge = CERTIFICATE_EXPIRY.with_label_values(&[&expiry.flag]);
@@ -40,8 +42,11 @@ async fn remind(context: &Context) {
 
         tokio::time::sleep(INTERVAL).await;
         // Connections last long, so no handshake may have noticed a renewal.
-        for tls in context.tls_sides() {
-            tls.refresh_expiries().await;
+        if clock::now() - refreshed_at >= CERTIFICATE_INTERVAL {
+            refreshed_at = clock::now();
+            for tls in context.tls_sides() {
+                tls.refresh_expiries().await;
+            }
         }
     }
 }

@@ -30,6 +30,7 @@ use crate::jobs::corruption_check::mutual::MutualCheck;
 use crate::jobs::membership::{follow_members, probe_peers};
 use crate::jobs::{self, auto_compaction, cluster_version, lease_expiry};
 use crate::request::mismatches::holds_up;
+use crate::request::reminders::Launch;
 use crate::request::startup::{Stage, Startup};
 use crate::request::{Context, Limits, MemberRules};
 use crate::runtime::logging;
@@ -266,6 +267,8 @@ impl Node {
     }
 
     fn start_loops(&self, config: &Config) {
+        self.context.launch.get_or_init(|| Launch::new(config));
+
         let context = &self.context;
         self.serving.tasks.spawn(probe_peers(
             Arc::clone(&context.raft),

@@ -16,14 +16,14 @@ pub(crate) mod mismatches;
 pub(crate) mod pieces;
 pub(crate) mod propose;
 pub(crate) mod read;
-mod reminders;
+pub(crate) mod reminders;
 mod request_ids;
 pub(crate) mod samples;
 pub(crate) mod startup;
 pub(crate) mod status;
 mod timings;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use ballast_api::error::Error;
 use ballast_storage::mvcc::Store;
@@ -41,6 +41,7 @@ use crate::request::compactions::Compactions;
 use crate::request::header::Headers;
 use crate::request::losses::KnownLosses;
 use crate::request::mismatches::KnownMismatches;
+use crate::request::reminders::Launch;
 use crate::request::samples::Samples;
 use crate::state::apply::Alarms;
 use crate::state::apply::waiters::Waiters;
@@ -96,6 +97,8 @@ pub struct Context {
     fair_shares: Option<Arc<FairShares>>,
     /// None in the simulation.
     pub client_tls: Option<Arc<Tls>>,
+    /// Empty in the simulation.
+    pub(crate) launch: OnceLock<Launch>,
 }
 
 impl Context {
@@ -143,6 +146,7 @@ impl Context {
             losses: KnownLosses::default(),
             samples: Samples::default(),
             compactions: Compactions::default(),
+            launch: OnceLock::new(),
             fair_shares: limits
                 .client_share
                 .map(|config| FairShares::new(config, limits.request_timeout)),

@@ -2,15 +2,16 @@
 
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::dynamic::{Session, password};
+use ballast_testkit::ports::{free_port, local_url};
 use ballast_testkit::process::READY;
-use ballast_testkit::wait::eventually;
+use ballast_testkit::wait::{Retry, TIMEOUT, eventually};
 use pb::alarm_request::AlarmAction;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::authority::Authority;
 use crate::corrupt::{ALTERED, ONLY_WARN, cluster_with_altered_member};
-use crate::harness::{Cluster, Member, run_tool, tool};
+use crate::harness::{Cluster, Member, SERVES_PEERS, run_tool, tool};
 use crate::reminders::{DAY, issue};
 
 const SMALL_QUOTA: &str = "--quota-backend-bytes=4000000";
@@ -56,6 +57,35 @@ fn assert_first(cluster: &Cluster, expected: &str, words: &str) -> Finding {
 fn assert_sound(cluster: &Cluster, flags: &[&str]) {
     let findings = findings(cluster, flags);
     assert!(findings.is_empty(), "{findings:#?}");
+}
+
+/// For the stages of other tests.
+impl Cluster {
+    /// Waits out what passes, such as a member that has just started and is still behind.
+    pub(crate) async fn assert_doctor_finds_nothing(&self) {
+        let mut retry = Retry::new("a store without findings", TIMEOUT);
+        loop {
+            let mut found = findings(self, &[]);
+            // These tests write for as long as they take, and never compact.
+            found.retain(|finding| finding.kind != "NoCompaction");
+            if found.is_empty() {
+                return;
+            }
+            assert!(retry.sleep().await.is_ok(), "{found:#?}");
+        }
+    }
+
+    #[track_caller]
+    pub(crate) fn assert_doctor_finds_only_a_cutover(&self) {
+        let found = findings(self, &[]);
+        let is_harmless = |only: &Finding| {
+            only.kind == "CutOver" && only.commands.is_empty() && !only.message.contains("disarm")
+        };
+        assert!(
+            matches!(&found[..], [only] if is_harmless(only)),
+            "{found:#?}"
+        );
+    }
 }
 
 /// Makes the calls that etcdctl would make for a finding's commands.
@@ -351,4 +381,123 @@ async fn the_tools_recognize_a_peer_port() {
         let (has_succeeded, printed) = tool(&[name, "--endpoints", &cluster.members[0].peer_url()]);
         assert!(!has_succeeded && printed.contains("peer port"), "{printed}");
     }
+}
+
+#[tokio::test]
+async fn machines_that_each_ran_alone_first_are_separate_stores_until_they_start_empty() {
+    let mut cluster = Cluster::prepare(2, &[]);
+    let url = local_url(free_port());
+    let alone = [
+        "--name=default".to_owned(),
+        format!("--initial-cluster=default={url}"),
+        format!("--initial-advertise-peer-urls={url}"),
+    ];
+    for index in 0..2 {
+        cluster.run_with(index, "new", &alone);
+        cluster.members[index].wait_for_log(READY).await;
+        cluster.stop(index).await;
+
+        cluster.run(index, "new");
+        cluster.members[index].wait_for_log(READY).await;
+        cluster.members[index]
+            .wait_for_log("serves a separate store")
+            .await;
+    }
+    assert_first(&cluster, "problem TwoStores", "directories aside");
+
+    for member in &mut cluster.members.all {
+        member.kill();
+        member.lose_data();
+    }
+    cluster
+        .start_all()
+        .await
+        .assert_doctor_finds_nothing()
+        .await;
+}
+
+#[tokio::test]
+async fn a_mistyped_peer_url_is_named_by_both_ends_with_the_command_that_corrects_it() {
+    let cluster = Cluster::start(2, &[]).await;
+    let (id, right) = (cluster.members[1].id().await, cluster.members[1].peer_url());
+    let update = async |url: String| {
+        let request = pb::MemberUpdateRequest {
+            id,
+            peer_ur_ls: vec![url],
+        };
+        cluster.members[0]
+            .cluster()
+            .member_update(request)
+            .await
+            .unwrap();
+    };
+
+    update(local_url(free_port())).await;
+    let command = format!("`etcdctl member update {id:x} --peer-urls={right}`");
+    eventually("a warning from each member", || async {
+        let mut found = findings(&cluster, &[]);
+        found.retain(|finding| finding.kind == "PeerUrl" && finding.message.contains(&command));
+        (found.len() == 2).then_some(())
+    })
+    .await;
+
+    update(right).await;
+    cluster.assert_doctor_finds_nothing().await;
+}
+
+#[tokio::test]
+async fn a_founder_with_another_token_is_not_said_to_be_down() {
+    let mut cluster = Cluster::prepare(3, &[]);
+    cluster.run_with(2, "new", &["--initial-cluster-token=typo".to_owned()]);
+    cluster.members[2].wait_for_log(SERVES_PEERS).await;
+    (0..2).for_each(|index| cluster.run(index, "new"));
+    cluster.members[0].wait_for_log(READY).await;
+    eventually("the finding", || async {
+        cluster
+            .problems(&[0])?
+            .find("another --initial-cluster-token")
+    })
+    .await;
+
+    cluster.members[2].kill();
+    cluster.members[2].lose_data();
+    cluster.run(2, "new");
+    cluster.ready().await;
+}
+
+#[tokio::test]
+async fn a_member_that_skips_its_syncs_is_a_warning_and_one_store_under_two_names() {
+    let cluster = Cluster::start(1, &["--unsafe-no-fsync"]).await;
+    assert_first(&cluster, "warning Settings", "--unsafe-no-fsync");
+
+    let url = cluster.members[0].client_url();
+    let both = format!("{url},{}", url.replace("127.0.0.1", "localhost"));
+    let (_, printed) = tool(&["doctor", "--endpoints", &both]);
+    assert_eq!(printed.matches("\nMember ").count(), 1, "{printed}");
+}
+
+#[tokio::test]
+async fn a_member_that_turns_clients_away_gets_the_remedy_for_its_reason() {
+    let mut cluster = Cluster::prepare(1, &[]);
+    cluster.run_with(
+        0,
+        "new",
+        &["--client-cert-auth", "--await-role=confirmed"].map(str::to_owned),
+    );
+    cluster.members[0].wait_for_log(READY).await;
+    assert_first(&cluster, "problem Unreachable", "without --await-role");
+
+    cluster.stop(0).await;
+    cluster.run_with(0, "new", &["--max-client-connections=1".to_owned()]);
+    cluster.members[0].wait_for_log(READY).await;
+    let mut holder = cluster.members[0].maintenance();
+    holder.status(pb::StatusRequest {}).await.unwrap();
+    assert_first(
+        &cluster,
+        "problem Unreachable",
+        "raise --max-client-connections",
+    );
+
+    drop(holder);
+    cluster.assert_doctor_finds_nothing().await;
 }

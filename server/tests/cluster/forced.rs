@@ -201,6 +201,7 @@ async fn a_forgotten_flag_is_ignored_until_a_start_without_it() {
     assert_eq!(member_ids(&cluster).await.len(), 1);
     let kept = cluster.members[0].get_eventually("k").await;
     assert_eq!(kept.as_deref(), Some("meanwhile"));
+    cluster.assert_doctor_finds_nothing().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

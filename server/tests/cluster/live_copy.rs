@@ -27,7 +27,10 @@ async fn restore_copy_with(late: &str) -> Option<String> {
     cluster.run(0, "new");
     assert!(!cluster.members[0].wait_exit().await.success());
     let log = cluster.members[0].log();
-    assert!(log.contains("`ballast restore --from`"), "{log}");
+    assert!(
+        log.contains("the only member") && log.contains("`ballast restore --from "),
+        "{log}"
+    );
 
     let restored = Cluster::prepare(1, &[]);
     let member = &restored.members[0];
@@ -41,6 +44,7 @@ async fn restore_copy_with(late: &str) -> Option<String> {
     ]);
     assert!(printed.contains("warning: the end of"), "{printed}");
     let restored = restored.start_all().await;
+    restored.assert_doctor_finds_nothing().await;
     restored.members[0].get_eventually("k").await
 }
 

@@ -37,6 +37,7 @@ pub(crate) async fn restored(count: usize) -> Cluster {
         cluster.run(index, "existing");
     }
     cluster.ready().await;
+    cluster.assert_doctor_finds_nothing().await;
     cluster
 }
 
@@ -59,6 +60,7 @@ async fn founders_that_start_empty_get_the_keys_of_the_one_that_was_restored() {
             let old = member.get_serializable("old").await.unwrap();
             assert_eq!(old.as_deref(), Some("v"), "{command:?}, {state}, {order:?}");
         }
+        cluster.assert_doctor_finds_nothing().await;
     }
 }
 
@@ -95,6 +97,7 @@ async fn a_member_added_to_a_restored_store_has_the_restored_keys() {
         cluster.members[new].put_eventually("new", "v").await;
         let old = cluster.members[new].get_serializable("old").await.unwrap();
         assert_eq!(old.as_deref(), Some("v"));
+        cluster.assert_doctor_finds_nothing().await;
     }
 }
 

@@ -12,6 +12,10 @@ use super::survey::{Answer, Survey};
 use super::verdict::{Finding, Kind, Verdict};
 use crate::request::mismatches::blames;
 
+const JOIN_STORES: &str = "To make one store, save a snapshot of each, stop all, move their data \
+    and WAL directories aside, and start them with the same --initial-cluster. That store is \
+    empty, unless you first restore one of the snapshots on every machine";
+
 pub(super) fn judge(survey: &Survey<'_>, verdict: &mut Verdict) {
     for found in mismatches(&survey.answers) {
         let (what, advice) = (mismatch::describe(&found), mismatch::advice(&found));
@@ -27,9 +31,6 @@ pub(super) fn judge(survey: &Survey<'_>, verdict: &mut Verdict) {
                 let message = format!("{}: {error}", answer.url);
                 verdict.add(Finding::problem(Kind::MemberError, message));
             }
-        }
-        for alarm in Alarm::all(&answer.status).filter(|alarm| alarm.name == "CORRUPT") {
-            verdict.add(corruption(survey, alarm.member_id));
         }
     }
 
@@ -49,7 +50,16 @@ pub(super) fn judge(survey: &Survey<'_>, verdict: &mut Verdict) {
     }
 
     if let Some(message) = second_store(&sound) {
-        verdict.add(Finding::problem(Kind::TwoStores, message));
+        // An alarm would be cleared in whichever store the command reaches.
+        return verdict.add(Finding::problem(Kind::TwoStores, message));
+    }
+
+    let alarms = survey
+        .answers
+        .iter()
+        .flat_map(|answer| Alarm::all(&answer.status));
+    for alarm in alarms.filter(|alarm| alarm.name == "CORRUPT") {
+        verdict.add(corruption(survey, alarm.member_id));
     }
 }
 
@@ -61,11 +71,18 @@ fn corruption(survey: &Survey<'_>, member_id: u64) -> Finding {
         .any(|answer| answer.release().is_some());
     let voters = survey.members().iter().filter(|member| !member.is_learner);
     let lacks_witnesses = matches!(voters.count(), 1 | 2);
+    let members = survey.members();
+    let has_left = !members.is_empty() && members.iter().all(|member| member.id != member_id);
 
     let cause = if member_id == 0 {
         "no majority of the members has the same data; save a snapshot of each member, and restore \
          the one that you trust"
             .to_owned()
+    } else if has_left {
+        format!(
+            "the alarm names {name}, which is no member now; make sure that `etcdctl endpoint \
+             hashkv --cluster` shows one hash for all members"
+        )
     } else if is_ballast && lacks_witnesses {
         format!(
             "the data of {name} may be damaged, and a rebuild needs three members; stop {name}, \
@@ -77,6 +94,11 @@ fn corruption(survey: &Survey<'_>, member_id: u64) -> Finding {
         format!(
             "the data of {name} is damaged; stop {name}, run `ballast rebuild --data-dir DIR` with \
              its data directory, any --wal-dir and its peer TLS flags, and start it"
+        )
+    } else if lacks_witnesses {
+        format!(
+            "the data of {name} may be damaged, and may be the only copy; keep a copy of its \
+             directory, and restore a backup into a new one"
         )
     } else {
         format!("the data of {name} is damaged; replace that member")
@@ -116,7 +138,27 @@ fn second_store(answers: &[&Answer]) -> Option<String> {
             .map(|answer| format!("{} in {}", answer.url, cluster(answer)));
         return Some(format!(
             "the endpoints are in different clusters, so their clients see different data: {}; if \
-             one member was restored alone, replace it, or restore all",
+             one member was restored alone, save a snapshot of each store, and then replace that \
+             member, or restore all",
+            places.collect::<Vec<_>>().join(", ")
+        ));
+    }
+
+    let has_twin = |one: &Answer| answers.iter().filter(|other| other.has_ids_of(one)).count() > 1;
+    let twins: Vec<_> = answers.iter().filter(|answer| has_twin(answer)).collect();
+    if !twins.is_empty() {
+        let places = twins
+            .iter()
+            .map(|answer| format!("{} at revision {}", answer.url, answer.header.revision));
+        let advice = if answers.iter().all(|answer| answer.members.len() == 1) {
+            JOIN_STORES
+        } else {
+            "Save a snapshot of each, and stop those that clients should not use"
+        };
+        return Some(format!(
+            "separate servers have the same member ID, so clients may see different stores: {}. \
+             Each was first started with the same flags, such as the defaults, or from a copy of \
+             one directory. {advice}",
             places.collect::<Vec<_>>().join(", ")
         ));
     }

@@ -5,14 +5,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use ballast_api::MemberId;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb::Member;
+use ballast_api::supervision::status;
 
 use super::survey::{ANSWER_TIMEOUT, Answer, Failure, Survey};
-use super::verdict::{Finding, Kind, Verdict};
+use super::verdict::{Finding, Kind, Severity, Verdict};
 use crate::cli::output::human_bytes;
 use crate::consensus::client::ClientError;
+use crate::consensus::peer::explain;
+use crate::consensus::peer::identity::{CLUSTER_ID_MISMATCH, MEMBER_ID_MISMATCH};
+use crate::request::reminders::{OTHER_PEER_URL, PREVIOUS_PEER_URL, SKIPS_SYNCS};
 
 /// How the reminder of an expired certificate begins.
 const EXPIRED: &str = "has a certificate that expired";
+/// How a member's reminders begin. The first match counts, and any other is a wrong setting.
+const REMINDERS: [(&str, Severity, Kind); 5] = [
+    (EXPIRED, Severity::Problem, Kind::CertificateExpired),
+    (
+        "has a certificate",
+        Severity::Problem,
+        Kind::CertificateExpires,
+    ),
+    (OTHER_PEER_URL, Severity::Warning, Kind::PeerUrl),
+    (PREVIOUS_PEER_URL, Severity::Warning, Kind::PeerUrl),
+    (SKIPS_SYNCS, Severity::Warning, Kind::Settings),
+];
 const REGAIN_QUORUM: &str = "start the missing members, or repair the network between them, which \
     loses nothing. Only if a majority is lost for good, stop all members, and run `ballast restore \
     --from DIR --data-dir NEW --name NAME --initial-cluster NAME=URL \
@@ -93,9 +109,17 @@ fn judge_quorum(survey: &Survey<'_>, verdict: &mut Verdict) {
             names if names.is_empty() => "has no leader".to_owned(),
             names => format!("cannot reach {names}"),
         };
+        let is_refused = answer
+            .silent_peers()
+            .any(|peer| refusal(&peer.failure).is_some());
+        let advice = if is_refused {
+            "correct what makes the members refuse each other"
+        } else {
+            REGAIN_QUORUM
+        };
         let message = format!(
             "the store refuses writes at these endpoints, because it has no quorum: {} {why}; \
-             {REGAIN_QUORUM}",
+             {advice}",
             answer.name
         );
         verdict.add(Finding::problem(Kind::NoQuorum, message));
@@ -170,6 +194,9 @@ fn judge_links<'a>(survey: &'a Survey<'_>, verdict: &mut Verdict) -> Vec<&'a Mem
                      its new files without a restart"
                 );
                 verdict.add(Finding::problem(Kind::CertificateExpired, message));
+            } else if let Some(remedy) = refusal(&peer.failure).filter(|_| !is_split(verdict)) {
+                let message = format!("{silence}; as {} sees it, {remedy}", answer.name);
+                verdict.add(Finding::problem(Kind::PeerRefused, message));
             } else if running.contains(name) {
                 // Members of different stores refuse each other, and their network is sound.
                 if is_split(verdict) {
@@ -186,13 +213,30 @@ fn judge_links<'a>(survey: &'a Survey<'_>, verdict: &mut Verdict) -> Vec<&'a Mem
                 let member = members.find(|member| survey.name_of(member.id) == *name);
                 down.extend(member);
 
-                // A removal needs a quorum.
-                let removable = member.filter(|_| !verdict.has(Kind::NoQuorum));
+                // A removal needs a quorum, and must go to the right store.
+                let removable = member
+                    .filter(|_| !verdict.has(Kind::NoQuorum) && !verdict.has(Kind::TwoStores));
                 verdict.add(member_down(survey, name, &silence, removable));
             }
         }
     }
     down
+}
+
+/// The remedy for a peer whose failure shows that starting it would not help.
+fn refusal(failure: &str) -> Option<&'static str> {
+    if failure.contains(CLUSTER_ID_MISMATCH) {
+        Some(
+            "a member of another cluster runs at that peer URL, so check the URL first. If that \
+             peer was founded with another --initial-cluster-token or --initial-cluster, stop it, \
+             move its data and WAL directories aside, and start it with the flags of the others. \
+             If it was restored, save a snapshot of it, and ask doctor about both sides' endpoints",
+        )
+    } else if failure.contains(MEMBER_ID_MISMATCH) {
+        Some("another member runs at that peer URL; correct the URL with `etcdctl member update`")
+    } else {
+        explain::remedy_for_tls(failure)
+    }
 }
 
 fn member_down(
@@ -205,8 +249,9 @@ fn member_down(
         Some(member) if member.name.is_empty() => "was added, but has never run",
         _ => "is down or cut off",
     };
-    let mut message =
-        format!("{name} {state}: {silence}; start it, or read in its log what it lacks");
+    let mut message = format!(
+        "{name} {state}: {silence}; if it runs, its log says what it lacks; otherwise start it"
+    );
 
     // The removal is not among the commands, which somebody might run without reading this.
     if let Some(member) = removable {
@@ -236,6 +281,10 @@ fn unreachable(survey: &Survey<'_>, failure: &Failure) -> Finding {
 
     let (kind, advice) = if lacks_leader {
         (Kind::NoLeader, "check that member's links to the others")
+    } else if let Some(advice) = advice_on_admission(failure, &text) {
+        (Kind::Unreachable, advice)
+    } else if failure.is_mute {
+        (Kind::Unreachable, NOT_READY)
     } else if tells_of_expiry(&text) {
         (
             Kind::CertificateExpired,
@@ -243,13 +292,6 @@ fn unreachable(survey: &Survey<'_>, failure: &Failure) -> Finding {
         )
     } else if text.to_lowercase().contains("certificate") {
         (Kind::Unreachable, "check --cacert, --cert and --key")
-    } else if failure.is(Error::UserEmpty) || failure.is(Error::AuthFailed) {
-        (
-            Kind::Unreachable,
-            "give root's --user and password, or a client certificate",
-        )
-    } else if failure.is(Error::NotSupportedForLearner) {
-        (Kind::Unreachable, "add a voter to --endpoints")
     } else if matches!(error, ClientError::Unreachable(_)) {
         let message = format!("{text}; check the URL, and that the member runs: {NOT_READY}");
         return Finding::problem(Kind::Unreachable, message);
@@ -260,6 +302,30 @@ fn unreachable(survey: &Survey<'_>, failure: &Failure) -> Finding {
         )
     };
     Finding::problem(kind, format!("{text}; {advice}"))
+}
+
+/// The remedy if the member itself has turned this client away, so that the URL and TLS are right.
+fn advice_on_admission(failure: &Failure, text: &str) -> Option<&'static str> {
+    let of_login = [Error::UserEmpty, Error::AuthFailed, Error::PermissionDenied];
+    Some(if text.contains("too many client connections") {
+        "the member runs, but has no connection to spare. Stop the client that holds too many, \
+         which `ss -tn` shows on its machine, or raise --max-client-connections and its limit of \
+         open files"
+    } else if text.contains("--await-role") {
+        "the operator adds the awaited role when the accounts match the StoreCluster. Without the \
+         operator, add that role with root's certificate, or restart the member without \
+         --await-role"
+    } else if of_login.into_iter().any(|refusal| failure.is(refusal)) {
+        "give root's --user and password, or a client certificate"
+    } else if failure.is(Error::InvalidAuthToken) {
+        "give a new token or --user, and check that all members have the same --auth-token"
+    } else if failure.is(Error::NotSupportedForLearner) {
+        "add a voter to --endpoints"
+    } else if text.contains("etcdserver: ") || text.contains("ballast: ") {
+        "the member runs, so read its log if it goes on refusing"
+    } else {
+        return None;
+    })
 }
 
 fn judge_settings(survey: &Survey<'_>, verdict: &mut Verdict) {
@@ -276,14 +342,11 @@ fn judge_settings(survey: &Survey<'_>, verdict: &mut Verdict) {
         };
 
         for reminder in &timings.reminders {
-            let kind = if reminder.starts_with(EXPIRED) {
-                Kind::CertificateExpired
-            } else if reminder.starts_with("has a certificate") {
-                Kind::CertificateExpires
-            } else {
-                Kind::Settings
-            };
-            verdict.add(Finding::problem(kind, format!("{name} {reminder}")));
+            let known = REMINDERS
+                .into_iter()
+                .find(|(start, ..)| reminder.starts_with(start));
+            let (_, severity, kind) = known.unwrap_or(("", Severity::Problem, Kind::Settings));
+            verdict.add(Finding::new(severity, kind, format!("{name} {reminder}")));
         }
     }
 
@@ -331,10 +394,20 @@ fn note_unasked(survey: &Survey<'_>, down: &[&Member], verdict: &mut Verdict) {
                 .any(|failure| urls.contains(&failure.url));
         if let Some(url) = urls.first().filter(|_| !is_asked) {
             let name = &member.name;
-            verdict.note(format!(
+            verdict.note_unexamined(format!(
                 "add {name} to --endpoints ({url}) to see its disk and certificates"
             ));
         }
+    }
+
+    let is_older = |answer: &Answer| {
+        answer.timings.is_some() && !answer.metadata.contains_key(status::PROCESS)
+    };
+    if survey.answers.iter().any(is_older) {
+        verdict.note_unexamined(
+            "members before release 0.6.0 report neither wrong peer URLs nor skipped syncs"
+                .to_owned(),
+        );
     }
 
     let mut answers = survey.answers.iter();

@@ -1,13 +1,18 @@
 //! `ballast doctor`: says what is wrong with a store or a disk, the worst first, with its remedy.
 //!
 //!     survey                        asks the members
+//!     moved                         recognises the source of a cut-over
 //!     data, members, space, speed   each judge one side of the answers
+//!     directory                     says what a directory holds
 //!     verdict                       ranks and prints the findings
 //!
-//! Promises: nothing in the store is changed, and only the given endpoints are contacted.
+//! Promises: nothing in the store is changed, and only the given endpoints are contacted. No
+//! command opens a store that has moved, or goes to two stores at once.
 
 mod data;
+mod directory;
 mod members;
+mod moved;
 mod space;
 mod speed;
 mod survey;
@@ -67,16 +72,8 @@ pub(super) fn run(args: &Args) -> Result<String> {
     let mut answers = Vec::new();
     if args.client.names_a_store() {
         let survey = client::runtime()?.block_on(Box::pin(Survey::take(&args.client)))?;
-        data::judge(&survey, &mut verdict);
-        members::judge(&survey, &mut verdict);
-        space::judge(&survey, &mut verdict);
+        judge_store(&survey, &mut speed, &mut verdict);
         answers = survey.answers;
-
-        let timings: Vec<_> = answers
-            .iter()
-            .filter_map(|answer| answer.timings.clone())
-            .collect();
-        speed.add_members(&timings, &mut verdict);
 
         if verdict.has_commands() && answers.iter().all(|answer| answer.usage.is_none()) {
             verdict.note(
@@ -98,6 +95,7 @@ pub(super) fn run(args: &Args) -> Result<String> {
 
     let mut measured = None;
     if let Some(dir) = dir {
+        directory::judge(dir, &mut verdict);
         match syncs::measure(dir) {
             Ok(syncs) => {
                 speed.add_directory(dir, syncs.as_ref(), &mut verdict);
@@ -125,6 +123,32 @@ pub(super) fn run(args: &Args) -> Result<String> {
         bail!(Reported(EXIT_FAILURE));
     }
     Ok(String::new())
+}
+
+fn judge_store(survey: &Survey<'_>, speed: &mut Speed, verdict: &mut Verdict) {
+    // Each further remedy would bring the old store back: starting its members, restoring one of
+    // them, or clearing its alarms.
+    moved::judge(survey, verdict);
+    if verdict.has(Kind::CutOver) {
+        return;
+    }
+
+    data::judge(survey, verdict);
+    members::judge(survey, verdict);
+    if verdict.has(Kind::TwoStores) {
+        verdict.note_unexamined(
+            "the space and the alarms were not examined; ask about one store at a time".to_owned(),
+        );
+    } else {
+        space::judge(survey, verdict);
+    }
+
+    let timings: Vec<_> = survey
+        .answers
+        .iter()
+        .filter_map(|answer| answer.timings.clone())
+        .collect();
+    speed.add_members(&timings, verdict);
 }
 
 /// A directory that takes no file must not hide what was found in the store.

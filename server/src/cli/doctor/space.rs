@@ -51,7 +51,7 @@ pub(super) fn judge(survey: &Survey<'_>, verdict: &mut Verdict) {
     }
     match total {
         Some(total) => judge_compaction(survey, fullest, total, verdict),
-        None => verdict.note(
+        None => verdict.note_unexamined(
             "the history and the prefixes were not examined; only a voter of Ballast shows them, \
              to root or a maintenance certificate"
                 .to_owned(),
@@ -287,22 +287,38 @@ fn judge_prefix(survey: &Survey<'_>, quota: &QuotaUsage, verdict: &mut Verdict) 
 
 fn judge_memory(survey: &Survey<'_>, answer: &Answer, verdict: &mut Verdict) {
     let limit = answer.reported(status::INDEX_LIMIT_BYTES).unwrap_or(0);
-    let used = percent(answer.reported(status::INDEX_BYTES).unwrap_or(0), limit);
+    let index_bytes = answer.reported(status::INDEX_BYTES).unwrap_or(0);
+    let used = percent(index_bytes, limit);
     if used < NEARLY_FULL_PERCENT {
         return;
     }
 
     let is_full = used >= 100;
+    let (name, limit) = (&answer.name, human_bytes(limit));
+    let severity = Severity::problem_if(is_full);
+    let refuses = if is_full {
+        "refuses"
+    } else {
+        "will soon refuse"
+    };
+
+    let lease_bytes: u64 = answer.reported(status::LEASE_BYTES).unwrap_or(0);
+    if lease_bytes > index_bytes / 2 {
+        let message = format!(
+            "{name} {refuses} new keys and leases: leases take {} of the {limit} of memory for \
+             both; raise its memory limit (--memory-bytes), or stop the client that grants them. \
+             Then let them expire, or run `etcdctl lease revoke ID` for unused ones, which also \
+             deletes their keys. This lists them:",
+            human_bytes(lease_bytes)
+        );
+        let list = survey.command("etcdctl lease list");
+        return verdict.add(Finding::new(severity, Kind::MemoryFull, message).with([list]));
+    }
+
     let mut message = format!(
-        "{} {} new keys: the keys and their history take {used}% of their {} of memory; raise its \
-         memory limit (--memory-bytes), or delete keys that `{}` shows and ask doctor again",
-        answer.name,
-        if is_full {
-            "refuses"
-        } else {
-            "will soon refuse"
-        },
-        human_bytes(limit),
+        "{name} {refuses} new keys: the keys and their history take {used}% of their {limit} of \
+         memory; raise its memory limit (--memory-bytes), or delete keys that `{}` shows and ask \
+         doctor again",
         survey.command("ballast top --sort revisions"),
     );
 
@@ -313,7 +329,6 @@ fn judge_memory(survey: &Survey<'_>, answer: &Answer, verdict: &mut Verdict) {
     if command.is_some() {
         message += ". This keeps every key and drops the old versions:";
     }
-    let severity = Severity::problem_if(is_full);
     verdict.add(Finding::new(severity, Kind::MemoryFull, message).with(command));
 }
 

@@ -78,6 +78,27 @@ impl Answer {
         self.reported(status::RELEASE)
     }
 
+    /// Whether both answers come from one process. IDs do not tell, because stores that were
+    /// founded with the same flags have the same ones.
+    fn is_same_server(&self, other: &Self) -> bool {
+        match [self, other].map(|answer| answer.reported::<u64>(status::PROCESS)) {
+            [None, None] => {
+                self.has_ids_of(other)
+                    && self.status.leader == other.status.leader
+                    && self.own_row() == other.own_row()
+            }
+            [own, others] => own == others,
+        }
+    }
+
+    pub(super) fn has_ids_of(&self, other: &Self) -> bool {
+        self.header.cluster_id == other.header.cluster_id && self.id() == other.id()
+    }
+
+    fn own_row(&self) -> Option<&Member> {
+        self.members.iter().find(|member| member.id == self.id().0)
+    }
+
     pub(super) fn peers(&self) -> &[PeerTimings] {
         self.timings.as_ref().map_or(&[], |timings| &timings.peers)
     }
@@ -153,7 +174,7 @@ impl Failure {
 
 pub(super) struct Survey<'a> {
     pub(super) client: &'a ClientArgs,
-    /// Each member once, by name.
+    /// Each server once, by name.
     pub(super) answers: Vec<Answer>,
     pub(super) failures: Vec<Failure>,
     /// What a member would say of this program's own certificates.
@@ -188,10 +209,14 @@ impl<'a> Survey<'a> {
         }
 
         // Two endpoints may lead to one member.
-        let mut answers: Vec<_> = reached.into_iter().map(|member| member.answer).collect();
+        let mut answers: Vec<Answer> = Vec::new();
+        for Reached { answer, .. } in reached {
+            if !answers.iter().any(|known| known.is_same_server(&answer)) {
+                answers.push(answer);
+            }
+        }
         answers.sort_by(|one, other| one.name.cmp(&other.name));
-        answers
-            .dedup_by_key(|answer| (answer.header.cluster_id, answer.id(), answer.status.leader));
+
         Ok(Self {
             client,
             answers,

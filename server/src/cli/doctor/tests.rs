@@ -2,14 +2,15 @@
 
 use ballast_api::ballast::v1::Timings;
 use ballast_api::supervision::status;
+use ballast_text::mirror::{DECIDED_PREFIX, WRITE_BLOCK_PREFIX};
 use clap::{Args as _, FromArgMatches as _};
 
 use super::*;
 
 const INDEX: u64 = 9;
 
-/// Judges a sound leader and its follower after `change`, and lists the findings.
-fn findings(change: impl FnOnce(&mut [Answer])) -> String {
+/// Judges a sound leader and its follower after `change`, as `ballast doctor` does.
+fn judge(change: impl FnOnce(&mut [Answer])) -> Verdict {
     let mut answers = [1, 2].map(|id| {
         let mut answer = Answer {
             name: format!("m{id}"),
@@ -35,10 +36,13 @@ fn findings(change: impl FnOnce(&mut [Answer])) -> String {
     };
 
     let mut verdict = Verdict::default();
-    members::judge(&survey, &mut verdict);
-    space::judge(&survey, &mut verdict);
+    judge_store(&survey, &mut Speed::default(), &mut verdict);
+    verdict
+}
 
-    let printed = verdict.to_json();
+/// Lists the severity and the kind of each finding.
+fn findings(change: impl FnOnce(&mut [Answer])) -> String {
+    let printed = judge(change).to_json();
     let found = printed["findings"].as_array().unwrap().iter();
     let found = found.map(|finding| format!("{} {}", finding["severity"], finding["kind"]));
     found.collect::<Vec<_>>().join(", ").replace('"', "")
@@ -107,4 +111,73 @@ fn the_alarm_of_etcd_comes_before_its_lack_of_timings() {
         all[0].status.errors = vec!["memberID:1  alarm:NOSPACE ".to_owned()];
     });
     assert_eq!(found, "problem NoSpace, problem NoTimings");
+}
+
+#[test]
+fn no_alarm_of_a_store_that_has_moved_is_to_be_cleared() {
+    let (block, decided) = (WRITE_BLOCK_PREFIX << 32, DECIDED_PREFIX << 32);
+    for (alarms, advice) in [
+        (vec![(block, "NOSPACE")], "repeat its command"),
+        (
+            vec![(block, "CORRUPT"), (1, "NOSPACE")],
+            "repeat its command",
+        ),
+        (
+            vec![(block, "CORRUPT"), (2, "CORRUPT")],
+            "repeat its command",
+        ),
+        (
+            vec![(block, "CORRUPT"), (decided, "CORRUPT")],
+            "so finish it",
+        ),
+    ] {
+        let errors = alarms
+            .iter()
+            .map(|(id, name)| format!("memberID:{id}  alarm:{name} "));
+        let verdict = judge(|all| all[0].status.errors = errors.collect());
+        let text = verdict.render();
+        assert!(text.contains(advice) && !verdict.has_commands(), "{text}");
+    }
+}
+
+#[test]
+fn no_command_goes_to_two_stores() {
+    let verdict = judge(|all| {
+        all[0].header.cluster_id = 7;
+        all[0].status.errors = vec!["alarm:NOSPACE".to_owned(), "alarm:CORRUPT".to_owned()];
+    });
+    assert!(verdict.has(Kind::TwoStores) && !verdict.has_commands());
+}
+
+#[test]
+fn a_peer_with_a_wrong_certificate_is_not_said_to_be_down_but_one_without_an_address_is() {
+    for (failure, expected) in [
+        ("tls: failed to verify certificate", "problem PeerRefused"),
+        ("remote error: tls: bad certificate", "problem PeerRefused"),
+        ("failed to lookup address information", "problem MemberDown"),
+    ] {
+        let peer = PeerTimings {
+            peer: "m3".to_owned(),
+            failure: failure.to_owned(),
+            ..PeerTimings::default()
+        };
+        assert_eq!(
+            findings(|all| all[0].timings.as_mut().unwrap().peers.push(peer)),
+            expected
+        );
+    }
+}
+
+#[test]
+fn memory_that_leases_have_filled_is_not_blamed_on_keys() {
+    let verdict = judge(|all| {
+        report(&mut all[0], status::INDEX_LIMIT_BYTES, "100");
+        report(&mut all[0], status::INDEX_BYTES, "100");
+        report(&mut all[0], status::LEASE_BYTES, "90");
+    });
+    let text = verdict.render();
+    assert!(
+        text.contains("leases take") && !text.contains("compaction"),
+        "{text}"
+    );
 }

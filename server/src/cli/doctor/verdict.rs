@@ -8,6 +8,8 @@ use serde_json::{Value, json};
 /// stands before its effects. Programs read these names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(super) enum Kind {
+    /// The store is the source of a move, and must not be repaired.
+    CutOver,
     /// An error that a member reports of itself, such as that its files are gone.
     MemberError,
     DataMismatch,
@@ -17,6 +19,7 @@ pub(super) enum Kind {
     DiskFull,
     DiskHangs,
     CertificateExpired,
+    PeerRefused,
     NoQuorum,
     NoSpace,
     MemoryFull,
@@ -25,6 +28,8 @@ pub(super) enum Kind {
     LinkBroken,
     NoLeader,
     Unreachable,
+    PeerUrl,
+    Directory,
     NoCompaction,
     NearQuota,
     LowDiskSpace,
@@ -96,6 +101,8 @@ pub(super) struct Verdict {
     findings: Vec<Finding>,
     /// What was not examined, and other remarks that are no faults.
     notes: Vec<String>,
+    /// A note names something that was not examined.
+    is_partial: bool,
 }
 
 impl Verdict {
@@ -110,6 +117,12 @@ impl Verdict {
 
     pub(super) fn note(&mut self, note: String) {
         self.notes.push(note);
+    }
+
+    /// Adds a note, and keeps the summary from vouching for more than was examined.
+    pub(super) fn note_unexamined(&mut self, note: String) {
+        self.is_partial = true;
+        self.note(note);
     }
 
     pub(super) fn has(&self, kind: Kind) -> bool {
@@ -137,6 +150,9 @@ impl Verdict {
         let problems = self.count(Severity::Problem);
         let warnings = self.count(Severity::Warning);
         match (problems, warnings) {
+            (0, 0) if self.is_partial => {
+                "fast enough, and no fault in what was examined".to_owned()
+            }
             (0, 0) => "fast enough, and nothing is wrong".to_owned(),
             (0, _) => counted(warnings, "warning"),
             (_, 0) => counted(problems, "problem"),

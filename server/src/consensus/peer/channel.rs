@@ -102,18 +102,19 @@ pub(super) fn open_watched(urls: &[Url], dial: &Dial, liveness: Arc<Liveness>) -
         .connect_with_connector_lazy(service_fn(move |_| {
             let (urls, dial, liveness) = (urls.clone(), dial.clone(), Arc::clone(&liveness));
             async move {
-                let stream = connect_any(&urls, &dial).await?;
+                let (url, stream) = connect_any(&urls, &dial).await?;
+                liveness.record_url(url);
                 let silence_max = PING_INTERVAL + dial.ping_timeout;
                 io::Result::Ok(TokioIo::new(Watched::new(stream, liveness, silence_max)))
             }
         }))
 }
 
-async fn connect_any(urls: &[Url], dial: &Dial) -> io::Result<Stream> {
+async fn connect_any<'a>(urls: &'a [Url], dial: &Dial) -> io::Result<(&'a Url, Stream)> {
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the member has no peer URL");
     for url in urls {
         match connect_peer(url, dial).await {
-            Ok(stream) => return Ok(stream),
+            Ok(stream) => return Ok((url, stream)),
             Err(error) => last = with_url(url, &error),
         }
     }

@@ -39,10 +39,11 @@ const REMEDIES: [(&str, &str); 8] = [
         "that peer's URL says https, so add an https:// URL to its --listen-peer-urls",
     ),
     (
-        "failed to lookup address",
+        NO_ADDRESS,
         "make that name resolve on this machine, or correct the peer's URL with `etcdctl member update`",
     ),
 ];
+const NO_ADDRESS: &str = "failed to lookup address";
 const REJECTED: &str = "remote error: tls";
 const WRONG_HOST: &str = "give that peer a --peer-cert-file that names the host of its peer URL";
 const ONE_WAY: &str = "that peer runs and can connect to this member, but not the other way round: \
@@ -53,6 +54,12 @@ pub(crate) fn cause(status: &Status) -> String {
     let sources = std::iter::successors(status.source(), |&error| error.source());
     let root = sources.last();
     root.map_or_else(|| status.message().to_owned(), ToString::to_string)
+}
+
+/// The remedy for a failure of TLS. A name without an address may be that of a peer that is down.
+pub(crate) fn remedy_for_tls(failure: &str) -> Option<&'static str> {
+    let (sign, remedy) = REMEDIES.iter().find(|(sign, _)| failure.contains(sign))?;
+    (*sign != NO_ADDRESS).then_some(*remedy)
 }
 
 /// A peer that rejects a certificate also closes the connection, and a call may see only that.

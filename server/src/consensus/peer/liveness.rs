@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
+use crate::transport::net::url::Url;
 use crate::transport::tls;
 
 /// The signs of life of one connection, and of those that replace it.
@@ -36,9 +37,19 @@ struct State {
     timed_out_at: Option<Instant>,
     /// How many bytes the peer has last reported. Earlier releases report none.
     delivered: Option<u64>,
+    /// The URL that last accepted the connection.
+    url: Option<Url>,
 }
 
 impl Liveness {
+    pub(super) fn record_url(&self, url: &Url) {
+        self.0.lock().url = Some(url.clone());
+    }
+
+    pub(super) fn url(&self) -> Option<Url> {
+        self.0.lock().url.clone()
+    }
+
     /// Takes the peer's count of the bytes that have arrived. `probes_lost_at` is when the probes'
     /// connection was last closed for its silence.
     pub(super) fn report_delivered(&self, bytes: Option<u64>, probes_lost_at: Option<Instant>) {

@@ -256,6 +256,15 @@ impl Peers {
         known.insert(id, peer);
     }
 
+    /// The previous URL at which a member answers, if none of its present ones took the connection.
+    pub(crate) fn previous_url_in_use(&self, id: MemberId) -> Option<Url> {
+        let known = self.known.read();
+        let peer = known.get(&id).filter(|peer| peer.failure.is_none())?;
+        let in_use = peer.flow.liveness(Purpose::Control).url()?;
+        let mut present = peer.urls.iter().filter_map(|url| Url::parse(url).ok());
+        present.all(|url| url != in_use).then_some(in_use)
+    }
+
     /// One client for each purpose, which connects on first use.
     fn new_clients(
         &self,

@@ -110,12 +110,19 @@ pub(crate) async fn open_parts(
     })
 }
 
+/// The advice for files that cannot be put back. They may be the store's only copy.
+const OTHERWISE: &str = "Otherwise save its data and WAL directories. If other members still serve, \
+    remove the member, empty both, and add it again; if it is the only member, restore a backup \
+    into a new directory";
+
 fn open_wal(options: &RaftOptions, has_entries: bool) -> Result<Arc<Wal>, StorageError> {
     if has_entries && !Wal::exists(&options.wal_dir)? {
         return Err(StorageError::Damaged {
             path: options.wal_dir.clone(),
             offset: 0,
-            what: "the database has applied entries, but the write-ahead log is missing".to_owned(),
+            what: format!(
+                "the database has applied entries, but the write-ahead log is missing. Check --wal-dir and its mount. {OTHERWISE}"
+            ),
         });
     }
     // A crash may have left a partly received snapshot. Usually the file does not exist.
@@ -260,7 +267,7 @@ fn check_log_covers_applied(
             path: store.database_path(),
             why: format!(
                 "the database does not fit the log: its entry {} has term {}, and the log ends in term {}. Put back the database and the log of \
-                 one copy; or copy this directory with any --wal-dir, remove the member, empty its data and WAL directories, and add it again",
+                 one copy. {OTHERWISE}",
                 applied.index, applied.term, last.term
             ),
         });
@@ -273,7 +280,7 @@ fn check_log_covers_applied(
             offset: 0,
             what: format!(
                 "the database has applied index {}, but the log begins after index {}: the end of the database is missing. Put \
-                 back a complete copy; or save its data and WAL directories, remove the member, empty both, and add it again",
+                 back a complete copy. {OTHERWISE}",
                 applied.index, purged.index
             ),
         });

@@ -206,6 +206,7 @@ async fn the_chosen_side_of_a_fork_is_recovered_and_becomes_the_archives_latest(
         let dir = cluster.members[index].data_dir();
         let flags = format!("--from={} {flags}", dir.display());
         let (store, restored) = bucket.start_copy(&flags).await;
+        store.assert_doctor_finds_nothing().await;
         let (_, keys) = all_keys(&store.members[0]).await;
         assert_eq!(restored.source, Source::Directory);
         assert_eq!((keys.len(), &keys[1].key[..]), (2, key.as_bytes()));

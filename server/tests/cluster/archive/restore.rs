@@ -43,6 +43,7 @@ async fn quick_restores_of_a_restored_store_never_serve_a_revision_twice() {
     archiver.proves().await;
     for _ in 0..2 {
         let (next, restored) = bucket.start_copy("").await;
+        next.assert_doctor_finds_nothing().await;
         assert_eq!(
             all_keys(&next.members[0]).await.1,
             all_keys(&first.members[0]).await.1
@@ -80,6 +81,7 @@ async fn several_members_are_restored_only_with_the_flags_that_the_refusal_print
 async fn a_restored_store_archives_beside_the_store_that_it_replaces() {
     let bucket = sample::copy();
     let (copy, restored) = bucket.start_copy("--at=revision:6").await;
+    copy.assert_doctor_finds_nothing().await;
     let replaces = format!("--replaces={}", restored.cluster_id);
     let mut archiver = Archiver::start(&bucket, &copy.members.all, &[NO_PROOFS, &replaces]).await;
     let revision = copy.members[0].put("new", "v").await.unwrap();
@@ -96,6 +98,7 @@ async fn a_restored_store_archives_beside_the_store_that_it_replaces() {
 async fn a_restore_that_takes_over_needs_no_flag_and_the_only_history_cannot_be_released() {
     let bucket = sample::copy();
     let (copy, restored) = bucket.start_copy("--at=revision:6 --take-over").await;
+    copy.assert_doctor_finds_nothing().await;
     let release = format!("archive release bucket --timeline={}", restored.timeline);
     bucket.refuses(&release, &["the only history"]);
     assert_eq!(bucket.restore("").revision, LAST);
@@ -145,6 +148,7 @@ async fn a_snapshot_in_any_packing_restores_by_the_same_rule() {
         "cut.db --skip-hash-check",
     ] {
         let (copy, restored) = bucket.start_copy(&format!("--from={flags}")).await;
+        copy.assert_doctor_finds_nothing().await;
         assert_eq!((restored.revision, restored.keys), (LAST, wanted.keys));
         let (revision, keys) = all_keys(&copy.members[0]).await;
         assert!(revision == restored.start_revision && revision > wanted.start_revision);

@@ -57,7 +57,9 @@ fn logged(bucket: &Bucket, member: &Member, text: &[u8]) -> usize {
 
 async fn recover(bucket: &Bucket, survivor: &Member, flags: &str) -> (Cluster, Restored) {
     let flags = format!("{} {flags}", from(survivor));
-    bucket.start_copy(&flags).await
+    let (copy, restored) = bucket.start_copy(&flags).await;
+    copy.assert_doctor_finds_nothing().await;
+    (copy, restored)
 }
 
 /// A store of one member that was killed with 20 keys, a lease and a NOSPACE alarm.
@@ -175,6 +177,7 @@ async fn a_killed_survivor_gives_keys_and_leases_without_alarms() {
         (restored.start_revision, survivor.keys.clone())
     );
     member.put("new", "v").await.unwrap();
+    cluster.assert_doctor_finds_nothing().await;
     survivor.assert_only_read();
 }
 

@@ -47,6 +47,7 @@ async fn a_cutover_copies_the_last_writes_and_no_later_command_unblocks_the_sour
 async fn a_copy_that_its_source_has_moved_past_is_never_recommended() {
     for direction in DIRECTIONS {
         let mut world = Move::mirrored(direction).await;
+        world.assert_doctor_says_of_copy("ballast mirror report");
         world.cut_over().await;
 
         // The user ends the outage with the old store, as `etcdctl alarm disarm` would.
@@ -75,6 +76,7 @@ async fn a_copy_that_its_source_has_moved_past_is_never_recommended() {
             .spawn_cutover(&endpoints, &[])
             .fails_with("out of date")
             .await;
+        world.assert_doctor_says_of_copy("out of date");
     }
 }
 
@@ -132,6 +134,10 @@ async fn nothing_is_published_while_one_member_of_three_still_answers() {
             cutover.reaches(&look).await;
             assert!(!world.is_published());
             look.release();
+        }
+        if direction == Direction::Inward {
+            // The source has no quorum now, and nobody must be told to bring that back.
+            world.source.assert_doctor_finds_only_a_cutover();
         }
 
         world.stop_source();

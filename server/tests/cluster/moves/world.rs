@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::proxy::Hold;
 use super::writer::Writer;
 use crate::binary::ballast;
-use crate::harness::{Cluster, Member};
+use crate::harness::{Cluster, Member, tool};
 
 /// What a cut-over prints once it has sealed the source.
 const STOP_NOW: &str = "stop all its members now";
@@ -182,11 +182,21 @@ impl Move {
         }
     }
 
+    /// Tests ask this at each stage of a move, so it also checks that `ballast doctor` agrees.
     pub(super) async fn source_writes(&self) -> Writes {
-        match probe(&self.source.members[0]).await {
-            Some(_) => Writes::Accepted,
-            None => Writes::Blocked,
+        if probe(&self.source.members[0]).await.is_some() {
+            self.source.assert_doctor_finds_nothing().await;
+            Writes::Accepted
+        } else {
+            self.source.assert_doctor_finds_only_a_cutover();
+            Writes::Blocked
         }
+    }
+
+    #[track_caller]
+    pub(super) fn assert_doctor_says_of_copy(&self, words: &str) {
+        let (_, printed) = tool(&["doctor", self.copy_dir().to_str().unwrap()]);
+        assert!(printed.contains(words), "{printed}");
     }
 
     pub(super) fn stop_source(&mut self) {
@@ -270,6 +280,7 @@ impl Move {
         let left_behind = Contents::of(&self.source.members[0]).await;
         assert_eq!(Contents::of(new_member).await, left_behind);
         assert!(probe(new_member).await > Some(left_behind.revision));
+        self.target.assert_doctor_finds_nothing().await;
     }
 }
 

@@ -36,3 +36,43 @@ async fn doctor_measures_a_directory_and_a_member_and_names_what_it_cannot() {
         &["Member ", &format!("connect to http://{closed}")],
     );
 }
+
+#[test]
+fn doctor_does_not_vouch_for_the_data_in_a_directory() {
+    for (folder, words) in [
+        ("member/db", "`ballast check --data-dir=.`"),
+        ("member.restoring", "unfinished restore"),
+        ("member.adopting", "unfinished conversion"),
+        ("default/member", "the data directory ./default?"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir_all(dir.path().join(folder)).unwrap();
+
+        let (code, printed) = run(dir.path(), "doctor .");
+        assert!(
+            printed.contains(words) && !printed.contains("nothing is wrong"),
+            "{printed}"
+        );
+        assert!(code == 0 || printed.contains("too slow"), "{printed}");
+    }
+}
+
+#[test]
+fn a_tool_that_gets_the_folder_around_a_data_directory_names_that_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir_all(dir.path().join("lib/default/member/db")).unwrap();
+    for line in [
+        "check lib",
+        "check lib/default/member",
+        "defrag --data-dir=lib",
+        "rebuild --data-dir=lib",
+        "accept-loss --data-dir=lib",
+        "wal dump lib",
+        "mirror report --data-dir=lib",
+        "export lib --data-dir=new",
+        "import lib --data-dir=new",
+        "restore --from=lib --data-dir=new",
+    ] {
+        fails(dir.path(), line, &["did you mean", "lib/default?"]);
+    }
+}

@@ -51,6 +51,10 @@ pub(super) async fn status_metadata(context: &Context) -> MetadataMap {
         set(status::DATA_LIMIT_BYTES, &bytes.to_string());
     }
     set(status::INDEX_BYTES, &context.index_bytes().to_string());
+    set(status::LEASE_BYTES, &context.lease_bytes().to_string());
+    if let Some(launch) = context.launch.get() {
+        set(status::PROCESS, &launch.process.to_string());
+    }
     let index_max = context.limits.memory.index_max();
     set(status::INDEX_LIMIT_BYTES, &index_max.to_string());
     let compact_revision = context.store.view().compact_revision().max(0);

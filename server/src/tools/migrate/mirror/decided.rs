@@ -50,3 +50,13 @@ pub(super) async fn confirm(
         seal.revision
     ))
 }
+
+/// Whether a cut-over has seen the source of this copy in service again, in either direction.
+pub(crate) fn is_overtaken(data_dir: &Path) -> bool {
+    ["member", ""]
+        .iter()
+        .any(|folder| match Journal::new(&data_dir.join(folder)).load() {
+            Ok(Some(Step::Sealed(seal) | Step::Done(seal))) => seal.overtaken.is_some(),
+            _ => false,
+        })
+}

@@ -31,6 +31,7 @@ use pb::kv_client::KvClient;
 
 use crate::consensus::client::{ClientError, Connection, Endpoints};
 pub(crate) use cutover::{Options, Stop};
+pub(crate) use decided::is_overtaken;
 pub(crate) use journal::Seal;
 pub(crate) use monitor::Monitor;
 pub(crate) use plan::Plan;
