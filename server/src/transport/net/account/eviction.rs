@@ -192,8 +192,15 @@ fn evict_excess(mut holders: Vec<Holder>, limit: usize) {
     let crowd = holders
         .iter()
         .filter(|holder| holder.waited.is_some() && holder.bytes() < limit / SMALL_DIVISOR);
-    let is_crowd_the_cause = total(crowd) > limit / CROWD_DIVISOR;
+    let (crowd_bytes, crowd_count) = (total(crowd.clone()), crowd.count());
+    let is_crowd_the_cause = crowd_bytes > limit / CROWD_DIVISOR;
     let stalled_for = |holder: &Holder| holder.waited.filter(|_| is_crowd_the_cause);
+
+    // A reader of a large response waits too, while the member is busy with the crowd's events. So
+    // the connections of up to twice the crowd's mean size go first.
+    let is_typical = |holder: &Holder| {
+        stalled_for(holder).is_some() && holder.bytes() * crowd_count <= 2 * crowd_bytes
+    };
 
     // A little output on its way is part of the fixed cost, so every watcher can get a small event.
     holders.retain(|holder| holder.bytes() >= UNIT_BYTES || holder.is_halted);
@@ -207,7 +214,9 @@ fn evict_excess(mut holders: Vec<Holder>, limit: usize) {
         }
     };
 
-    holders.sort_unstable_by_key(|holder| Reverse((stalled_for(holder), size(holder))));
+    holders.sort_unstable_by_key(|holder| {
+        Reverse((is_typical(holder), stalled_for(holder), size(holder)))
+    });
     for holder in holders {
         if held <= limit {
             break;
@@ -275,9 +284,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_crowd_that_has_just_frozen_goes_before_a_large_reader() {
         let all = accounts();
-        let crowd: Vec<_> = (0..60).map(|_| waiting(&all, UNIT_BYTES)).collect();
-        advance(STALL_TIME / 10).await;
         let (reader, _offer) = waiting(&all, 16 * UNIT_BYTES);
+        advance(STALL_TIME / 10).await;
+        let crowd: Vec<_> = (0..60).map(|_| waiting(&all, UNIT_BYTES)).collect();
         assert_eq!((evicted(&crowd).len(), reader.is_evicted()), (12, false));
     }
 
