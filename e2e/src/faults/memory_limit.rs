@@ -31,7 +31,12 @@ impl MemoryLimit {
 
     /// A process comes under the limit by writing its ID to this file.
     pub fn processes(&self) -> PathBuf {
-        self.cgroup.path().join("cgroup.procs")
+        self.file("cgroup.procs")
+    }
+
+    /// One of the cgroup's files, most of which differ between v1 and v2.
+    pub fn file(&self, name: &str) -> PathBuf {
+        self.cgroup.path().join(name)
     }
 }
 

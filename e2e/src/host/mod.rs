@@ -2,6 +2,7 @@
 
 pub mod command;
 pub mod debian;
+pub mod guest;
 pub mod interrupt;
 pub mod netns;
 pub mod packages;

@@ -255,6 +255,7 @@ pub(super) const SUITES: &[Suite] = {
     long("fault_overload_long", Wire, 2_400, "fault/overload"),
     suite(Long, "fault_small_restore", Wire, 600, Tests("fault/small_restore")),
     suite(Long, "fault_small_watchers", Wire, 600, Tests("fault/small_watchers")),
+    suite(Long, "fault_frozen", Wire, 2_400, Tests("fault/frozen")),
     long("fault_lease_storm", Wire, 300, "fault/lease_storm"),
     long("fault_disk_long", Wire, 900, "fault/disk"),
     long("fault_flip_long", Wire, 1_800, "fault/flip"),

@@ -4,6 +4,7 @@ mod clock;
 mod convert;
 mod disk;
 mod flip;
+mod frozen;
 mod full_tools;
 mod kill;
 mod lease_storm;
