@@ -9,7 +9,7 @@ use ballast_operator_core::cluster::lost_node::{self, LostNode};
 use ballast_operator_core::cluster::wait::Reason;
 use ballast_operator_core::crd::labels::REQUEST_ANNOTATION;
 use ballast_operator_core::crd::{
-    ClusterRef, DataSource, RestorePhase, StoreRestore, StoreRestoreSpec,
+    AuthMode, ClusterRef, DataSource, RestorePhase, StoreRestore, StoreRestoreSpec,
 };
 use ballast_operator_core::objects::is_terminating;
 use clap::Args;
@@ -300,6 +300,7 @@ impl Restores {
         }
         lines.extend(plan.lines.clone());
         lines.extend(self.auth_refusal());
+        lines.extend(self.clients_without_permissions());
         lines.extend(room::shortage(session, &self.store).await);
         if let Some(origin) = self.origin() {
             let age = origin.creation_timestamp().map(|time| relative(&time));
@@ -334,6 +335,37 @@ impl Restores {
              out: {}.",
             refusal.message
         ))
+    }
+
+    /// A restore revokes the permissions that the spec no longer declares. Without a quorum, the
+    /// operator cannot read the accounts, and so reports no refusal.
+    fn clients_without_permissions(&self) -> Option<String> {
+        let (spec, users) = (
+            &self.store.object.spec,
+            &self.store.status.auth.as_ref()?.users,
+        );
+        if spec.auth.as_ref()?.mode != AuthMode::Enabled {
+            return None;
+        }
+
+        let names: Vec<String> = (spec.clients.iter().flatten())
+            .filter(|client| client.permissions.is_none())
+            .filter(|client| {
+                let name = client.common_name.as_ref().unwrap_or(&client.name);
+                users
+                    .iter()
+                    .any(|user| user.name == *name && user.managed && user.exists)
+            })
+            .map(|client| client.name.clone())
+            .collect();
+        (!names.is_empty()).then(|| {
+            format!(
+                "SHUT OUT afterwards: {}. To keep such a client's access, first give it its \
+                 permissions in spec.clients again, with `kubectl edit stc {}`.",
+                names.join(", "),
+                self.store.name
+            )
+        })
     }
 
     /// The members whose nodes have stopped reporting.

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::{assert_has, carry_out, run};
 use crate::mismatch::outvoted;
-use crate::support::world::{BACKUPS, RESTORES, World};
+use crate::support::world::{BACKUPS, CLUSTERS, RESTORES, World};
 
 async fn reach(world: &World, revision: i64) {
     world.store.state().revision = Some(revision);
@@ -37,6 +37,35 @@ async fn status_gives_both_choices_and_a_bare_recover_names_the_outvoted_member(
         &run(world, "accept-loss sample").await.unwrap_err(),
         "choose a side",
     );
+}
+
+#[tokio::test]
+async fn the_plan_of_a_recovery_names_the_clients_that_it_shuts_out() {
+    let world = &World::replicated(json!({})).await;
+    world.store.state().mismatches = vec![outvoted(2, 0)];
+    world.settle().await;
+
+    let user = |name, managed| json!({ "name": name, "managed": managed, "exists": true });
+    let permissions = json!([{ "prefix": "/kept/", "access": "ReadWrite" }]);
+    let change = json!({
+        "spec": {
+            "tls": { "mode": "Enabled" },
+            "auth": { "mode": "Enabled" },
+            "clients": [
+                { "name": "slipped" },
+                { "name": "foreign" },
+                { "name": "kept", "permissions": permissions },
+            ],
+        },
+        "status": { "auth": {
+            "enabled": true,
+            "users": [user("slipped", true), user("foreign", false), user("kept", true)],
+        } },
+    });
+    world.kube.change(CLUSTERS, "sample", change);
+
+    let plan = run(world, "recover sample --dry-run").await.unwrap();
+    assert_has(&plan, "SHUT OUT afterwards: slipped.");
 }
 
 #[tokio::test(start_paused = true)]
