@@ -209,7 +209,10 @@ async fn output<T: DeserializeOwned>(session: &Session<'_>, name: &str) -> Resul
     let log = request::<Pod, _>("read the log of", name, api.logs(name, &params)).await?;
     json_in(&log).with_context(|| {
         let message = pod_state::termination_message(&exit);
-        message.lines().last().unwrap_or_default().to_owned()
+        // Indented lines, such as a list of choices, belong to the line before them.
+        let lines: Vec<&str> = message.lines().collect();
+        let start = lines.iter().rposition(|line| !line.starts_with(' '));
+        lines[start.unwrap_or(0)..].join("\n")
     })
 }
 

@@ -121,6 +121,20 @@ impl Catalogue {
         }
     }
 
+    /// The timeline that a restore test examines. A confirmed successor whose bases are all damaged
+    /// leaves its predecessors open, so that they are kept. The test must report that damage.
+    pub fn to_prove(&self) -> Result<&Timeline, Error> {
+        let candidates = self.candidates();
+        let replaces_the_others = |timeline: &&Timeline| {
+            let own = &timeline.about.lineage;
+            let replaced = self.predecessors(own);
+            let mut lineages = candidates.iter().map(|other| &other.about.lineage);
+            lineages.all(|other| other == own || replaced.contains(other))
+        };
+        let successor = candidates.iter().copied().find(replaces_the_others);
+        successor.map_or_else(|| self.latest(), Ok)
+    }
+
     /// The lineages that a person has released or replaced.
     ///
     /// A confirmation takes effect only with the successor's first base. Until then nothing can be
@@ -310,6 +324,18 @@ mod tests {
                 assert_eq!(latest(&archive), Some(lineage("a0")));
             }
         }
+    }
+
+    #[test]
+    fn a_restore_test_examines_a_confirmed_successor_that_has_lost_its_base() {
+        let mut damaged = of("b0", timeline(200, 300, &[]));
+        damaged.damage.push(("base".into(), "is missing".into()));
+        let mut archive = catalogue([timeline(0, 100, &[10]), damaged]);
+        assert!(archive.to_prove().is_err(), "nobody has confirmed either");
+
+        confirm(&mut archive, "b0", "a");
+        assert_eq!(archive.to_prove().unwrap().about.lineage, lineage("b0"));
+        assert!(archive.closed().is_empty(), "the only base must be kept");
     }
 
     #[test]

@@ -107,7 +107,7 @@ fn choose(
         has_base && timeline.is_none_or(|name| name == listed.name())
     };
     let found = if timeline.or(base).is_none() && !catalogue.candidates().is_empty() {
-        Some(catalogue.latest()?)
+        Some(catalogue.to_prove()?)
     } else {
         catalogue.timelines.iter().rfind(|listed| is_meant(listed))
     };
