@@ -303,12 +303,11 @@ pub(super) async fn archive_source(
         let store = session.store(from).await?;
         if let Point::Time(time) = point {
             ensure_not_in_former(&store, time)?;
-        }
-        if let Some(former) = store.status.former_archives.last()
-            && !matches!(point, Point::Time(_))
-        {
-            let (uri, until) = (&former.uri, former.until.0);
-            note(&format!("for a point before {until}, give --from {uri}"));
+        } else {
+            for former in store.status.former_archives.iter().rev() {
+                let (uri, until) = (&former.uri, former.until.0);
+                note(&format!("for a point before {until}, give --from {uri}"));
+            }
         }
 
         let backup = store.object.spec.backup.as_ref();

@@ -70,6 +70,11 @@ impl HistoryArgs {
                 is_named != self.object.is_some(),
                 "--deleted takes a store, and no object"
             );
+            ensure!(
+                is_named || !source.names_local_files(),
+                "--cacert, --cert, --key and --identity cannot be used with a store, whose own \
+                 Secrets are read"
+            );
             source.store.clone_from(&self.object);
         } else {
             self.target()?;

@@ -27,6 +27,18 @@ use crate::session::Session;
 /// Far above the largest value that kube-apiserver writes.
 const LINE_BYTES_MAX: u64 = 64 << 20;
 const STDERR_BYTES_MAX: u64 = 64 << 10;
+/// The server's advice names flags that the user of a StoreCluster cannot give.
+const IN_A_POD: [(&str, &str); 2] = [
+    (
+        "--identity must hold",
+        "the Secret in spec.backup.encryption.identitySecretRef must also hold",
+    ),
+    (
+        "--archive URL reads older history",
+        "Older history is only in an archive, which is read while the store's archiver runs and \
+         without --ignore-archive",
+    ),
+];
 /// How the command's lines of progress begin.
 const PROGRESS: [&str; 4] = [
     "searching the ",
@@ -154,6 +166,12 @@ pub struct Versions<'a> {
 impl SourceArgs {
     pub(super) fn is_local(&self) -> bool {
         self.endpoints.is_some() || self.archive.is_some()
+    }
+
+    /// Whether a flag names a file on this machine, which a command in a pod cannot read.
+    pub(super) fn names_local_files(&self) -> bool {
+        let files = [&self.cacert, &self.cert, &self.key, &self.identity];
+        files.iter().any(|file| file.is_some())
     }
 
     /// The source on this machine, unless a StoreCluster is named. Each query may take `timeout`.
@@ -294,6 +312,11 @@ impl Source {
         if why.contains("the archive does not hold that point") {
             return anyhow!("{why}; `history --since` begins with the oldest version that is kept");
         }
+
+        let rewordings = IN_A_POD.iter().filter(|_| self.place.is_some());
+        let why = rewordings.fold(why.to_owned(), |why, (flag, remedy)| {
+            why.replace(flag, remedy)
+        });
         let advice = if why.contains("--await-role") {
             "\nThe store is still closed; `kubectl ballast status STORE` says what opens it."
         } else {

@@ -461,6 +461,10 @@ async fn deletions_are_listed_by_names_that_undelete_takes() {
     );
     let both = store.run("history sample shop/cm/web --deleted").await;
     assert_has(&both.unwrap_err(), "takes a store, and no object");
+    let with_key = store
+        .run("history sample --deleted --identity old.key")
+        .await;
+    assert_has(&with_key.unwrap_err(), "cannot be used with a store");
 }
 
 #[tokio::test]
