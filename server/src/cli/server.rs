@@ -227,7 +227,7 @@ async fn start(config: Config, ports: &mut Ports) -> Result<Node, StartError> {
         let adopted = adopted.with_context(|| dir.display().to_string());
         adopted.map_err(|error| StartError::Adoption(with_causes(&error)))?;
     }
-    Node::start(config, resources).await
+    Box::pin(Node::start(config, resources)).await
 }
 
 /// The ports that [`re_exec`] has handed over, if it has started this program.

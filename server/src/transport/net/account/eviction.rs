@@ -50,7 +50,7 @@ pub(crate) enum Pressure {
 #[derive(Debug, Default)]
 pub(super) struct Reviews {
     /// The growth above the limit after which a review is due. A review holds this lock.
-    due_in_bytes: Mutex<usize>,
+    growth_until_due: Mutex<usize>,
     socket_bytes: AtomicUsize,
     /// What the evicted connections hold whose tasks have not closed them yet.
     pub(super) closing_bytes: AtomicUsize,
@@ -101,8 +101,8 @@ impl MemoryAccounts {
             }
         }
 
-        let mut due_in_bytes = self.reviews.due_in_bytes.lock();
-        *due_in_bytes = self.review(pressure);
+        let mut growth_until_due = self.reviews.growth_until_due.lock();
+        *growth_until_due = self.review(pressure);
     }
 
     pub(super) fn note_growth(&self, bytes: usize) {
@@ -110,10 +110,10 @@ impl MemoryAccounts {
             return;
         }
 
-        let mut due_in_bytes = self.reviews.due_in_bytes.lock();
-        *due_in_bytes = due_in_bytes.saturating_sub(bytes);
-        if *due_in_bytes == 0 {
-            *due_in_bytes = self.review(Pressure::WithinBudget);
+        let mut growth_until_due = self.reviews.growth_until_due.lock();
+        *growth_until_due = growth_until_due.saturating_sub(bytes);
+        if *growth_until_due == 0 {
+            *growth_until_due = self.review(Pressure::WithinBudget);
         }
     }
 
