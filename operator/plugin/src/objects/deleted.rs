@@ -95,13 +95,14 @@ fn nothing_found(source: &Source, since: Option<Point>) -> String {
         None => "since the store's last compaction".to_owned(),
     };
     let reach = if source.has_archive() {
-        "For an earlier time, give --since."
+        "For an earlier time, give --since. The search goes back no further than the present \
+         archive; a StoreCluster lists earlier ones in status.formerArchives."
     } else {
         "No archive was read."
     };
     format!(
-        "Nothing was deleted under {}/ {time}. For an API server with another prefix, give \
-         --etcd-prefix. {reach}",
+        "Nothing was deleted under {}/ {time}, among the Kubernetes objects that the history \
+         holds. For an API server with another prefix, give --etcd-prefix. {reach}",
         source.etcd_prefix()
     )
 }
