@@ -3,7 +3,6 @@
 use kube::ResourceExt;
 
 use crate::clock::{self, is_in_future};
-use crate::cluster::backup_claim;
 use crate::cluster::plan::{bucket_check, next_backup};
 use crate::cluster::view::View;
 use crate::crd::conditions::{self, ConditionState, Status, reason};
@@ -13,24 +12,17 @@ use crate::objects::is_terminating;
 pub(super) fn record(status: &mut StoreClusterStatus, view: &View) {
     status.next_backup_time = next_backup(view).map(clock::at);
     status.bucket_check = bucket_check(view);
-    // A backup whose object was deleted may still have its file.
+
+    // An object may come back without its status for a while. Without an object, nothing watches
+    // the file, so the status must not vouch for it.
     let still_counts = |last: &LastBackup| {
-        let has_failed =
-            |b: &StoreBackup| b.name_any() == last.name && b.is_finished() && !b.is_sound();
-        !is_in_future(&last.time, view.now)
-            && !is_claim_lost_since(view, last)
-            && !view.backups.all.iter().any(has_failed)
+        let may_be_good = |backup: &StoreBackup| {
+            backup.name_any() == last.name && (backup.is_sound() || !backup.is_finished())
+        };
+        !is_in_future(&last.time, view.now) && view.backups.all.iter().any(may_be_good)
     };
     let earlier = status.last_backup.take().filter(still_counts);
     status.last_backup = newest_success(view).or(earlier);
-}
-
-/// Whether the claim that the operator keeps for backups was deleted after this one.
-fn is_claim_lost_since(view: &View, last: &LastBackup) -> bool {
-    let has_claim = (view.desired.backup.iter()).any(|spec| spec.claim_to_create().is_some());
-    let claim = view.backups.volume.as_deref();
-    let created = claim.and_then(|claim| claim.metadata.creation_timestamp.as_ref());
-    has_claim && (backup_claim::is_gone(claim) || created > Some(&last.time))
 }
 
 fn newest_success(view: &View) -> Option<LastBackup> {

@@ -58,14 +58,13 @@ async fn a_backup_that_went_with_its_claim_is_reported_until_there_is_a_newer_on
 }
 
 #[tokio::test]
-async fn the_last_backup_outlasts_its_object_but_not_its_claim() {
+async fn the_status_names_no_backup_whose_object_is_gone() {
     let world = with_completed_backup(json!({})).await;
-    world.settle().await;
-    world.kube.force_delete(BACKUPS, "b");
     world.settle().await;
     assert_eq!(last_backup(&world), "b");
 
-    replace_claim(&world).await;
+    world.kube.force_delete(BACKUPS, "b");
+    world.settle().await;
     assert_eq!(last_backup(&world), Value::Null);
 }
 
