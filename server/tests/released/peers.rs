@@ -3,7 +3,9 @@
 //! A test holds the fixed ports from start to end, and forwards them to the members' free ones. A
 //! second run of the test waits for its turn, and no member ever dials another program.
 
-use ballast_testkit::wait::eventually;
+use std::time::Duration;
+
+use ballast_testkit::wait::wait_for;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
@@ -11,6 +13,8 @@ use crate::member::Member;
 
 /// A busy machine must not cause an election in the middle of a request.
 pub(crate) const PATIENT: &str = "--election-timeout=3000";
+/// Two tests share the ports of one fixture, and on a busy machine either takes minutes.
+const TURN_TIMEOUT: Duration = Duration::from_mins(10);
 
 pub(crate) struct PeerPorts(Vec<std::net::TcpListener>);
 
@@ -18,8 +22,9 @@ impl PeerPorts {
     pub(crate) async fn hold(ports: [u16; 3]) -> Self {
         let mut held = Vec::new();
         for port in ports {
-            let bind = || async { std::net::TcpListener::bind(("127.0.0.1", port)).ok() };
-            held.push(eventually(&format!("port {port} is free"), bind).await);
+            let bind = || async { Ok(std::net::TcpListener::bind(("127.0.0.1", port)).ok()) };
+            let what = format!("port {port} is free");
+            held.push(wait_for(&what, TURN_TIMEOUT, bind).await.unwrap());
         }
         Self(held)
     }
