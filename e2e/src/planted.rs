@@ -22,6 +22,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use ballast_testkit::part;
 use serde::{Deserialize, Serialize};
 
 use crate::host::{paths, tools};
@@ -145,7 +146,7 @@ pub fn run(args: &Args) -> Result<()> {
         .and_then(|bytes| serde_json::from_slice(&bytes).ok())
         .unwrap_or_default();
     let mut missed = Vec::new();
-    for plant in read_patches(&root, args.name.as_deref())? {
+    for plant in part::of(read_patches(&root, args.name.as_deref())?) {
         let known = outcomes
             .iter()
             .find(|o| o.plant.name == plant.name && o.tree == tree && o.caught());

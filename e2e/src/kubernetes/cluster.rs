@@ -16,6 +16,7 @@ use serde_json::Value;
 use super::control_plane::{self, ApiServer, StoreKind};
 use super::network::{self, NODES_MAX};
 use super::node::{Node, NodeId, NodeOptions};
+use super::started::StartedClusters;
 use super::{addons, forward};
 use crate::host::netns::NetworkNamespace;
 use crate::host::pki::Pki;
@@ -400,6 +401,12 @@ impl Cluster {
         }
         // This fails, as it should, while another cluster has its state there.
         let _ = fs::remove_dir(paths::state_root());
+        Ok(())
+    }
+
+    /// Removes what a failed or killed child has left running, unless `BALLAST_E2E_KEEP` is set.
+    pub fn down_all(started: &StartedClusters) -> Result<()> {
+        started.names()?.into_iter().map(Guard).for_each(drop);
         Ok(())
     }
 }

@@ -19,4 +19,5 @@ pub mod provisioner;
 pub mod registry;
 pub mod s3;
 pub mod sample;
+pub mod started;
 pub mod traffic;

@@ -83,6 +83,7 @@ pub(super) fn namespace(cluster: &str, node: u8) -> NetworkNamespace {
 
 /// Creates a node's namespace, with routes to the pods of all possible nodes.
 pub(super) fn create(cluster: &str, node: u8) -> Result<NetworkNamespace> {
+    super::started::note(cluster)?;
     let own = namespace(cluster, node);
     own.create(&address(node).to_string(), 24)?;
     // Without an explicit MAC address, a bridge changes its address as ports come and go.

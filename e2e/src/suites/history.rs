@@ -132,7 +132,7 @@ mod tests {
         let mut order = Vec::new();
         for commit in 0..2 * SUITES.len() {
             let tree = commit.to_string();
-            let first = history.due(SUITES, &tree)[0].name;
+            let first = history.due(&SUITES, &tree)[0].name;
             history.add(pass(first, &tree));
             order.push(first);
         }

@@ -1,6 +1,9 @@
 //! Lists the suites: what each needs, how it is started, and the tier that it belongs to.
 
+use std::sync::LazyLock;
+
 use anyhow::{Context as _, Result};
+use ballast_testkit::part::Part;
 
 use crate::host::{debian, packages, tools};
 use crate::progress::Progress;
@@ -63,7 +66,11 @@ impl Group {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Suite {
+    /// Ends with `_1`, `_2` and so on, if the suite is a part of a longer one.
     pub name: &'static str,
+    /// The name without the number of the part.
+    pub whole_name: &'static str,
+    pub part: Part,
     pub tier: Tier,
     pub group: Group,
     /// Long enough for two busy cores, and short enough to expose a hang.
@@ -112,7 +119,28 @@ impl Suite {
         }
     }
 
-    pub(super) fn starts_cluster(&self) -> bool {
+    const fn in_parts(self, count: usize) -> Self {
+        let part = Part { number: 1, count };
+        Self { part, ..self }
+    }
+
+    /// Turns a row of the list into the suites that run.
+    fn parts(self) -> Vec<Self> {
+        if self.part.count == 1 {
+            return vec![self];
+        }
+        let numbered = |number| Self {
+            name: format!("{}_{number}", self.name).leak(),
+            part: Part {
+                number,
+                ..self.part
+            },
+            ..self
+        };
+        (1..=self.part.count).map(numbered).collect()
+    }
+
+    fn starts_cluster(&self) -> bool {
         matches!(self.group, Group::Kube | Group::Install) && !WITHOUT_CLUSTER.contains(&self.name)
     }
 }
@@ -137,6 +165,11 @@ pub(super) const ROUNDS_VARIABLE: &str = "BALLAST_ROUNDS";
 const fn suite(tier: Tier, name: &'static str, group: Group, secs: u64, start: Start) -> Suite {
     Suite {
         name,
+        whole_name: name,
+        part: Part {
+            number: 1,
+            count: 1,
+        },
         tier,
         group,
         timeout_secs: secs,
@@ -153,10 +186,13 @@ const fn long(name: &'static str, group: Group, secs: u64, tests: &'static str) 
     }
 }
 
+pub(super) static SUITES: LazyLock<Vec<Suite>> =
+    LazyLock::new(|| LISTED.iter().copied().flat_map(Suite::parts).collect());
+
 /// Within a tier the slow suites come first, so that the last ones to finish are short. A timeout
-/// also covers what a suite compiles at its first run.
+/// is that of one part.
 #[rustfmt::skip]
-pub(super) const SUITES: &[Suite] = {
+const LISTED: &[Suite] = {
     use Group::{Install, Kube, Sources, Upstream, Wire};
     use Start::{Make, Subcommand, Tests};
     use Tier::{Ci, Long};
@@ -239,7 +275,7 @@ pub(super) const SUITES: &[Suite] = {
     suite(Long, "clients", Wire, 1_800, Tests("wire/clients")),
     suite(Long, "archive_places", Wire, 1_800, Tests("wire/archive_places")),
     suite(Long, "archive_rounds", Wire, 1_800, Make("archive-rounds")),
-    suite(Long, "administrator", Wire, 5_400, Make("administrator")),
+    suite(Long, "administrator", Wire, 3_600, Make("administrator")).in_parts(2),
     suite(Long, "stalls", Wire, 3_600, Make("stalls")),
     suite(Long, "cluster_one_cpu", Wire, 3_600, Make("test-one-cpu")),
     suite(Long, "cluster_growth", Wire, 300, Tests("wire/cluster_growth")),
@@ -248,7 +284,7 @@ pub(super) const SUITES: &[Suite] = {
         Subcommand("nemesis --minutes 5 --flag=--leader-lease-reads")),
     suite(Long, "nemesis", Wire, 4_500, Subcommand("nemesis --minutes 60")),
     suite(Long, "diff", Wire, 3_000, Subcommand("diff --seeds 50 --ops 2000")),
-    suite(Long, "planted", Wire, 7_200, Subcommand("planted --resume")),
+    suite(Long, "planted", Wire, 4_500, Subcommand("planted --resume")).in_parts(12),
     long("fault_kill_long", Wire, 1_800, "fault/kill"),
     long("fault_power_cut_long", Wire, 1_800, "fault/power_cut"),
     long("fault_convert_long", Wire, 1_200, "fault/convert"),
@@ -277,7 +313,7 @@ pub(super) const SUITES: &[Suite] = {
     suite(Long, "install_cargo", Install, 1_800, Tests("install/cargo")),
     long("install_containerfile", Install, 4_500, "install/kind"),
     suite(Long, "install_arm64", Install, 3_600, Tests("install/arm64")),
-    suite(Long, "install_guided", Install, 7_200,
+    suite(Long, "install_guided", Install, 1_800,
         Make("packages-deb PROFILE=guided BALLAST_BIN= OUT=$(CARGO_TARGET_DIR)/guided")),
     long("migration_long", Kube, 1_800, "kube/migration"),
     suite(Long, "kube_kubeadm", Kube, 900, Tests("kube/kubeadm")),
@@ -288,7 +324,7 @@ pub(super) const SUITES: &[Suite] = {
     suite(Long, "kube_small_members", Kube, 900, Tests("kube/small_members")),
     suite(Long, "kube_events", Kube, 600, Tests("kube/events")),
     suite(Long, "kube_restores", Kube, 400, Tests("kube/restores")),
-    long("operator_scenarios_long", Kube, 9_000, "operator/scenarios"),
+    long("operator_scenarios_long", Kube, 4_500, "operator/scenarios").in_parts(3),
     Suite {
         environment: &[("BALLAST_STEPS", "archive"), ("BALLAST_E2E_IPV6", "1")],
         ..suite(Long, "operator_ipv6", Kube, 900, Tests("operator/scenarios"))
@@ -298,8 +334,10 @@ pub(super) const SUITES: &[Suite] = {
         ..suite(Long, "operator_move", Kube, 1_500, Tests("operator/scenarios"))
     },
     suite(Long, "soak", Kube, 4_500, Make("soak")),
-    suite(Long, "k8s-conformance", Kube, 5_400, Subcommand("k8s-conformance --again --jobs 4")),
-    suite(Long, "k8s-integration", Upstream, 14_400, Subcommand("k8s-integration --again")),
+    suite(Long, "k8s-conformance", Kube, 3_600, Subcommand("k8s-conformance --again --jobs 4"))
+        .in_parts(2),
+    suite(Long, "k8s-integration", Upstream, 4_500, Subcommand("k8s-integration --again"))
+        .in_parts(5),
     suite(Long, "k8s-storage-138", Upstream, 1_500, Subcommand("peers k8s-storage-138")),
     suite(Long, "etcd-common-long", Upstream, 3_000, Subcommand("peers etcd-common --long")),
     suite(Long, "etcd-e2e-long", Upstream, 3_000, Subcommand("peers etcd-e2e --long")),
@@ -322,6 +360,25 @@ mod tests {
         "operator/soak",
         "operator/printed",
     ];
+
+    #[test]
+    fn each_suite_has_a_name_of_its_own_and_at_most_75_minutes() {
+        let names: BTreeSet<&str> = SUITES.iter().map(|suite| suite.name).collect();
+        assert_eq!(names.len(), SUITES.len());
+        for suite in SUITES.iter() {
+            assert!(suite.timeout_secs <= 75 * 60, "{}", suite.name);
+        }
+    }
+
+    #[test]
+    fn every_part_of_a_long_suite_is_listed() {
+        let parts = SUITES
+            .iter()
+            .filter(|suite| suite.whole_name == "administrator")
+            .map(|suite| format!("{} {}", suite.name, suite.part));
+        let expected = ["administrator_1 1/2", "administrator_2 2/2"];
+        assert_eq!(parts.collect::<Vec<_>>(), expected);
+    }
 
     #[test]
     fn every_module_of_the_test_programs_is_run_by_a_suite() {

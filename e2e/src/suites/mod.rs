@@ -12,6 +12,7 @@ mod programs;
 mod queue;
 mod record;
 mod runner;
+mod stopwatch;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -86,7 +87,7 @@ pub struct Args {
 impl Args {
     fn selects(&self, suite: &Suite) -> bool {
         if let Some(name) = &self.suite {
-            return suite.name == name;
+            return suite.name == name || suite.whole_name == name;
         }
         let is_in_tier = match self.tier {
             Some(tier) => suite.tier == tier,

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
+use ballast_testkit::part;
 use serde_json::Value;
 
 use super::list::{Start, Suite, Tier};
@@ -88,6 +89,8 @@ impl Programs {
         command.env("RUST_LIB_BACKTRACE", "0");
         command.envs(self.server.iter().map(|server| ("BALLAST_BIN", server)));
         command.envs(suite.environment.iter().copied());
+        // This also keeps the part of `planted` from dividing the suites that judge its bugs.
+        command.env(part::VARIABLE, suite.part.to_string());
         if suite.tier == Tier::Long && std::env::var_os(SEED_VARIABLE).is_none() {
             command.env(SEED_VARIABLE, "random");
         }

@@ -1,16 +1,18 @@
 //! Runs suites as processes, records their outcomes, and prints their output.
 //!
-//! Promises: at its timeout or at Ctrl-C, a suite is killed with its process group.
+//! Promises: at its timeout or at Ctrl-C, a suite is killed with its process group, and its
+//! clusters are removed. The time in which it compiles does not count against its timeout.
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use ballast_testkit::process::LOG_TAILS;
+use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::history::Outcome;
 use super::list::Suite;
@@ -18,10 +20,11 @@ use super::phases::Phases;
 use super::programs::Programs;
 use super::queue::Queue;
 use super::record::Record;
+use super::stopwatch::Stopwatch;
 use crate::host::interrupt;
 use crate::kubernetes::cluster::Cluster;
+use crate::kubernetes::started::StartedClusters;
 use crate::progress::{last_lines, say};
-use crate::wait;
 
 /// How much of a failed suite's output is repeated at the end of the run.
 const REPEATED_LINES: usize = 40;
@@ -83,16 +86,16 @@ impl Runner {
         }
 
         let server_logs = tempfile::NamedTempFile::new()?;
-        let start = wait::now();
+        let mut stopwatch = Stopwatch::start();
         let result = self.phases.time(name, || {
             let mut command = self.programs.command(suite)?;
             command.env(LOG_TAILS, server_logs.path());
             if let Some(file) = output {
                 command.stdout(file.try_clone()?).stderr(file);
             }
-            run_to_end(suite, command)
+            run_to_end(suite, command, &mut stopwatch)
         });
-        let secs = start.elapsed().as_secs();
+        let secs = stopwatch.elapsed().as_secs();
 
         if result.is_err() {
             say(&end_of_log(server_logs.path(), SERVER_LOG_LINES)?);
@@ -138,32 +141,56 @@ fn end_of_log(file: &Path, count: usize) -> Result<String> {
     Ok(last_lines(&String::from_utf8_lossy(&log), count))
 }
 
-fn run_to_end(suite: &Suite, mut command: Command) -> Result<()> {
+fn run_to_end(suite: &Suite, mut command: Command, stopwatch: &mut Stopwatch) -> Result<()> {
+    let clusters = StartedClusters::of(&mut command)?;
     let mut child = command.stdin(Stdio::null()).process_group(0).spawn()?;
-    let deadline = wait::now() + Duration::from_secs(suite.timeout_secs);
-    while wait::now() < deadline && !interrupt::has_come() {
+    let result = wait_or_kill(suite, &mut child, stopwatch);
+    if result.is_err() {
+        Cluster::down_all(&clusters)?;
+    }
+    result
+}
+
+fn wait_or_kill(suite: &Suite, child: &mut Child, stopwatch: &mut Stopwatch) -> Result<()> {
+    let group = Pid::from_child(child);
+    let timeout = Duration::from_secs(suite.timeout_secs);
+    while !stopwatch.is_past(timeout) && !interrupt::has_come() {
         if let Some(status) = child.try_wait()? {
             ensure!(status.success(), "{status}");
             return Ok(());
         }
         std::thread::sleep(Duration::from_millis(100));
+        stopwatch.look_at(group);
     }
-    let group = rustix::process::Pid::from_child(&child);
-    rustix::process::kill_process_group(group, rustix::process::Signal::KILL)?;
+
+    kill_process_group(group, Signal::KILL)?;
     child.wait()?;
-    if suite.starts_cluster() {
-        remove_clusters();
-    }
     ensure!(!interrupt::has_come(), "interrupted");
     bail!("timed out")
 }
 
-/// Removes the cluster of a killed suite, which would otherwise slow down the following suites.
-fn remove_clusters() {
-    let names = "objects history compaction members pods operator scenarios tutorial conformance";
-    for name in names.split(' ') {
-        if let Err(error) = Cluster::down_by_name(name) {
-            say(&format!("failed to remove cluster {name}: {error:#}"));
-        }
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::packages;
+    use crate::suites::list::named;
+
+    #[test]
+    fn a_timeout_counts_a_test_but_no_compiler() {
+        let suite = Suite {
+            timeout_secs: 2,
+            ..named("cases").unwrap()
+        };
+        let run_as = |name: &str, secs: &str| {
+            let folder = tempfile::tempdir().unwrap();
+            let program = folder.path().join(name);
+            std::os::unix::fs::symlink(packages::program("sleep").unwrap(), &program).unwrap();
+            let mut command = Command::new(program);
+            command.arg0("sleep").arg(secs);
+            run_to_end(&suite, command, &mut Stopwatch::start()).map_err(|error| error.to_string())
+        };
+
+        assert_eq!(run_as("a (test)", "600"), Err("timed out".to_owned()));
+        assert_eq!(run_as("rustc", "4"), Ok(()));
     }
 }

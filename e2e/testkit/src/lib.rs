@@ -13,6 +13,7 @@ pub mod grammar;
 pub mod http;
 pub mod machine;
 pub mod members;
+pub mod part;
 pub mod ports;
 pub mod process;
 pub mod s3;

@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use ballast_e2e::host::{interrupt, paths};
 use ballast_e2e::kubernetes::cluster::Cluster;
+use ballast_e2e::kubernetes::started::StartedClusters;
 use ballast_e2e::progress::say;
 use clap::Parser as _;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -22,8 +23,6 @@ use tokio::runtime::Runtime;
 use crate::table::Samples;
 use crate::{Command, compare, nodes};
 
-/// The Kubernetes clusters that a round may start. Their processes are outside its process group.
-const CLUSTERS: [&str; 2] = ["bench", "bench-nodes"];
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// etcd's samples and Ballast's, by workload.
@@ -87,9 +86,10 @@ impl Runner {
         // The child shares the lock, and so keeps it if this process is killed.
         child.stdin(self.lock.try_clone()?);
 
+        let clusters = StartedClusters::of(&mut child)?;
         let status = run_and_clean_up(child, interrupt::has_come)?;
         if !status.success() {
-            CLUSTERS.into_iter().try_for_each(Cluster::down_by_name)?;
+            Cluster::down_all(&clusters)?;
         }
         ensure!(status.success(), "{status}; its output is above");
         Ok(())

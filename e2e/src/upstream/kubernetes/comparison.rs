@@ -8,6 +8,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use ballast_testkit::part;
 use sha2::{Digest as _, Sha256};
 
 use super::{Args, Test};
@@ -113,7 +114,7 @@ impl Comparison {
                 Store::open(Program::etcd()?, folder)?,
                 Store::open(Program::under_test()?, folder)?,
             ],
-            tests: select(all, &args.packages, &args.run)?,
+            tests: part::of(select(all, &args.packages, &args.run)?),
             list,
             again: args.again,
             deadline,

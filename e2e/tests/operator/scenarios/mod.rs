@@ -44,6 +44,7 @@ use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::progress::say;
 use ballast_e2e::suites::is_long;
 use ballast_e2e::wait::now;
+use ballast_testkit::part;
 
 use policies::Policies;
 use store::Store;
@@ -536,8 +537,9 @@ fn stores_keep_every_write_and_explain_their_problems() -> Result<()> {
     let selected = all
         .iter()
         .filter(|scenario| scenario.selected(&names).count() > 0);
-    let (alone, together): (Vec<&Scenario>, _) =
-        selected.partition(|scenario| scenario.runs_alone());
+    let (alone, together): (Vec<&Scenario>, _) = part::of(selected)
+        .into_iter()
+        .partition(|scenario| scenario.runs_alone());
 
     let world = World::start()?;
     let failed = Mutex::new(Vec::new());

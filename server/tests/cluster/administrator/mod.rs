@@ -18,12 +18,11 @@ mod restores;
 mod set_back;
 mod world;
 
-use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
-use ballast_testkit::seed;
 use ballast_testkit::wait::TIMEOUT;
+use ballast_testkit::{part, seed};
 use futures::{FutureExt, StreamExt};
 
 use world::World;
@@ -67,8 +66,8 @@ async fn play(seed: u64, pace: Pace) -> Option<Duration> {
     outcome.ok().map(|()| world.longest_trouble)
 }
 
-async fn play_all(seeds: Range<u64>, at_once: usize, pace: Pace) {
-    let seeds = number("BALLAST_ADMIN_SEED").map_or(seeds, |seed| seed..seed + 1);
+async fn play_all(seeds: Vec<u64>, at_once: usize, pace: Pace) {
+    let seeds = number("BALLAST_ADMIN_SEED").map_or(seeds, |seed| vec![seed]);
     let runtime = tokio::runtime::Handle::current();
     // A history blocks while it runs a command, so each has a thread.
     let histories = futures::stream::iter(seeds).map(|seed| {
@@ -99,7 +98,7 @@ fn number(variable: &str) -> Option<u64> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_few_histories_give_one_answer_and_lose_nothing() {
     // These restore different backups, fill an added member from one, and set all disks back.
-    play_all(seed::several(17..20), 3, BUSY_MACHINE).await;
+    play_all(seed::several(17..20).collect(), 3, BUSY_MACHINE).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -108,5 +107,5 @@ async fn many_histories_give_one_answer_within_ten_seconds_and_lose_nothing() {
     let first = number("BALLAST_ADMIN_FIRST").unwrap_or_else(|| seed::or(0));
     let count = number("BALLAST_ADMIN_HISTORIES").unwrap_or(500);
     let at_once = HISTORIES_PER_CORE * std::thread::available_parallelism().unwrap().get();
-    play_all(first..first + count, at_once, IDLE_MACHINE).await;
+    play_all(part::of(first..first + count), at_once, IDLE_MACHINE).await;
 }
