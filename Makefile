@@ -24,6 +24,9 @@ IS_DEV = $(filter dev quick,$(PROFILE))
 PROFILE_DIR = $(if $(IS_DEV),$(DEV),$(CARGO_TARGET_DIR)/$(PROFILE))
 SERVER = $(or $(BALLAST_BIN),$(PROFILE_DIR)/ballast)
 E2E = $(DEV)/ballast-e2e
+# The searches with bounds on time need an optimised server, and build one unless they are given one.
+OPTIMISED_SERVER = $(or $(BALLAST_BIN),$(CARGO_TARGET_DIR)/mixed/ballast)
+NEEDS_OPTIMISED_SERVER = $(if $(BALLAST_BIN),,build-mixed)
 # The other profiles leave out the features that only tests need (see e2e/features).
 BUILD_DEV = ./.ci/remind cargo build --locked --workspace
 BUILD_PRODUCTS = ./.ci/remind cargo build --locked -p ballast-server -p ballast-operator
@@ -239,8 +242,8 @@ nemesis: needs-root needs-go build ## MINUTES of faults on three members under l
 	$(E2E) nemesis --minutes $(or $(MINUTES),10) $(if $(OTHER),--other $(OTHER)) --report $(BALLAST_CACHE)/nemesis.md
 
 .PHONY: soak
-soak: needs-node $(if $(BALLAST_BIN),,build-mixed) ## a tenant's month on three members; takes DAYS, EVENTS=a,b; writes soak.md in the cache
-	BALLAST_BIN=$(or $(BALLAST_BIN),$(CARGO_TARGET_DIR)/mixed/ballast) RUST_LIB_BACKTRACE=0 \
+soak: needs-node $(NEEDS_OPTIMISED_SERVER) ## a tenant's month on three members; takes DAYS, EVENTS=a,b; writes soak.md in the cache
+	BALLAST_BIN=$(OPTIMISED_SERVER) RUST_LIB_BACKTRACE=0 \
 		BALLAST_SOAK_DAYS=$(DAYS) BALLAST_SOAK_EVENTS=$(EVENTS) \
 		cargo test --workspace --locked --test operator_suites soak:: -- --ignored --nocapture
 
@@ -253,10 +256,10 @@ sim-slow: packages ## simulate slow disks, links and names for longer than `make
 	cargo test --locked -p ballast-features -p ballast-server --test sim -- --ignored
 
 .PHONY: administrator
-administrator: packages needs-clone build-mixed ## play 500 histories of an administrator's mistakes on real members
+administrator: packages needs-clone $(NEEDS_OPTIMISED_SERVER) ## play 500 histories of an administrator's mistakes on real members
 	$(BUILD_DEV) --bin ballast-e2e
 	earlier=$$($(E2E) released fb144e13 | tail -n 1); \
-		BALLAST_ADMIN_EARLIER=$$earlier BALLAST_TEST_SERVER=$(CARGO_TARGET_DIR)/mixed/ballast \
+		BALLAST_ADMIN_EARLIER=$$earlier BALLAST_TEST_SERVER=$(OPTIMISED_SERVER) \
 		cargo test --workspace --locked --test cluster administrator:: -- --ignored --nocapture
 
 .PHONY: moves
@@ -265,8 +268,8 @@ moves: needs-root needs-go ## move 100 seeded installations of etcd into Ballast
 	BALLAST_BIN=$(or $(BALLAST_BIN),$(DEV)/ballast) $(E2E) test --suite seeded_moves_long
 
 .PHONY: stalls test-one-cpu
-stalls: needs-test build-mixed ## stall or overload what real members wait for, in 200 seeded runs
-	BALLAST_TEST_SERVER=$(CARGO_TARGET_DIR)/mixed/ballast \
+stalls: needs-test $(NEEDS_OPTIMISED_SERVER) ## stall or overload what real members wait for, in 200 seeded runs
+	BALLAST_TEST_SERVER=$(OPTIMISED_SERVER) \
 		cargo test --workspace --locked --test cluster stalls:: -- --ignored --nocapture
 
 test-one-cpu: needs-test ## the tests of clusters, with all their members on one CPU
