@@ -6,13 +6,11 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
-use ballast_testkit::part;
+use ballast_testkit::{part, seed};
 use serde_json::Value;
 
 use super::list::{Start, Suite, Tier};
 use crate::host::{command, paths};
-
-const SEED_VARIABLE: &str = "BALLAST_SEED";
 
 /// The programs of one run.
 pub(super) struct Programs {
@@ -91,8 +89,8 @@ impl Programs {
         command.envs(suite.environment.iter().copied());
         // This also keeps the part of `planted` from dividing the suites that judge its bugs.
         command.env(part::VARIABLE, suite.part.to_string());
-        if suite.tier == Tier::Long && std::env::var_os(SEED_VARIABLE).is_none() {
-            command.env(SEED_VARIABLE, "random");
+        if suite.tier == Tier::Long && std::env::var_os(seed::VARIABLE).is_none() {
+            command.env(seed::VARIABLE, "random");
         }
         Ok(command)
     }

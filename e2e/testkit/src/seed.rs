@@ -13,7 +13,7 @@ use std::io::Write as _;
 use std::ops::Range;
 use std::sync::LazyLock;
 
-const VARIABLE: &str = "BALLAST_SEED";
+pub const VARIABLE: &str = "BALLAST_SEED";
 const FIXED: u64 = 1;
 
 static REQUESTED: LazyLock<Option<u64>> =

@@ -9,44 +9,37 @@
 //! that stops slow members only `slow-sim`, one in resumed watchers only `watch-seeds`, and one in
 //! the rules on wrong data only `administrator`.
 //!
-//! Promises: the working tree is never patched. The run fails if a patch does not apply or compile,
+//! Promises: the working tree is never patched. Each suite first runs without a patch, and its
+//! failures count only if it has passed there. The run fails if a patch does not apply or compile,
 //! if a suite misses the bug, or if a suite fails before comparing anything. The copy and its
 //! target folder are kept, so that the next patch builds quickly.
+
+mod judge;
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::process::Command;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use ballast_testkit::part;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use self::judge::{Found, Judge, run_checked};
 use crate::host::{paths, tools};
 use crate::progress::{Progress, say};
-use crate::{suites, wait};
+use crate::suites;
 
-/// The number of random scripts that `diff` runs, and their length.
-const DIFF_SEEDS: &str = "10";
-const DIFF_OPS: &str = "1000";
-/// The archive's seeded test must catch a bug within this many seeds.
-const ARCHIVE_SEEDS: &str = "20";
-/// The simulation of slow members must catch a bug within this many seeds, as many as CI runs.
-const SLOW_SEEDS: &str = "24";
-/// The operator's simulation must catch a bug within this many histories, as CI plays them.
-const HISTORIES: &str = "10000";
-/// A suite that runs longer is killed, and the bug counts as missed.
-const SUITE_TIMEOUT: Duration = Duration::from_mins(20);
-/// The nemesis must catch a bug within this time.
-const NEMESIS_MINUTES: &str = "10";
-const SHOWN_BYTES_MAX: usize = 4_000;
+/// Two files in the folder of the [`Workplace`].
+const OUTCOMES: &str = "outcomes.json";
+const SOUND_JUDGES: &str = "sound-judges.json";
 const REPORT_HEAD: &str = "# Planted bugs
 
 `make planted` applies each patch in `e2e/planted` to a copy of the source, one at a time, and every
-suite that the patch names must fail. The last column shows where it did.
+suite that the patch names must fail, after it has passed without the patch. The last column shows
+where it failed.
 
 `diff` runs its fixed edge cases (`edges`) and 10 random scripts of 1,000 operations from seed 1
 (`random`). One of the two must catch the bug. The nemesis runs for at most ten minutes.
@@ -59,7 +52,7 @@ pub struct Args {
     /// Only patches whose name contains this.
     #[arg(long)]
     name: Option<String>,
-    /// Skip bugs that were already caught with the current sources.
+    /// Skip the bugs that were caught with the current sources, and the suites that passed on them.
     #[arg(long)]
     resume: bool,
     /// Write the results to this file, as Markdown.
@@ -79,9 +72,6 @@ struct Patch {
     #[serde(default)]
     faults: Option<String>,
 }
-
-/// For each check that ran, its name and where it caught the bug, if it did.
-type Found = Vec<(String, Option<String>)>;
 
 /// The result for one patch. It is saved, so that a partial run can still report all patches.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -120,6 +110,13 @@ impl Patch {
     fn suites(&self) -> impl Iterator<Item = &str> {
         self.caught_by.split(',').map(str::trim)
     }
+
+    fn judges(&self) -> impl Iterator<Item = Judge> {
+        self.suites().map(|suite| Judge {
+            suite: suite.to_owned(),
+            faults: self.faults.clone().filter(|_| suite == "nemesis"),
+        })
+    }
 }
 
 /// Whether the check belongs to the suite.
@@ -130,38 +127,46 @@ fn is_check_of(suite: &str, check: &str) -> bool {
     }
 }
 
+/// The copy of the sources that is patched, with its build and the results of earlier runs.
+struct Workplace {
+    root: PathBuf,
+    folder: PathBuf,
+    /// Identifies the sources in `root`.
+    tree: String,
+}
+
 /// Plants each bug and prints where the suites caught it.
 pub fn run(args: &Args) -> Result<()> {
     let root = paths::repository();
-    if read_patches(&root, args.name.as_deref())?.is_empty() {
-        bail!("no patch matches");
-    }
+    let mut plants = part::of(read_patches(&root, args.name.as_deref())?);
+    ensure!(!plants.is_empty(), "no patch matches");
     tools::ensure(&["etcd"], &Progress::new())?;
-    let folder = paths::cache()?.join("planted");
-    fs::create_dir_all(&folder)?;
-    let tree = suites::tree_id(&root)?;
-    let record = folder.join("outcomes.json");
-    let mut outcomes: Vec<Outcome> = fs::read(&record)
-        .ok()
-        .and_then(|bytes| serde_json::from_slice(&bytes).ok())
-        .unwrap_or_default();
-    let mut missed = Vec::new();
-    for plant in part::of(read_patches(&root, args.name.as_deref())?) {
-        let known = outcomes
-            .iter()
-            .find(|o| o.plant.name == plant.name && o.tree == tree && o.caught());
-        if let (true, Some(known)) = (args.resume, known) {
-            say(&format!("{}: already caught: {}", plant.name, known.text()));
-            continue;
+    let workplace = Workplace {
+        folder: paths::cache()?.join("planted"),
+        tree: suites::tree_id(&root)?,
+        root,
+    };
+    fs::create_dir_all(&workplace.folder)?;
+
+    let mut outcomes: Vec<Outcome> = workplace.load(OUTCOMES);
+    if args.resume {
+        let is_caught = |outcome: &&Outcome| outcome.tree == workplace.tree && outcome.caught();
+        for known in outcomes.iter().filter(is_caught) {
+            plants.retain(|plant| plant.name != known.plant.name);
         }
+    }
+    let sound_judges = workplace.run_controls(&plants, args.resume)?;
+
+    let mut missed = Vec::new();
+    for plant in plants {
         say(&format!("== {}: {}", plant.name, plant.bug));
-        let (found, failure) = match plant_and_test(&root, &folder, &plant) {
+        let (found, failure) = match workplace.plant_and_test(&plant, &sound_judges) {
             Ok(found) => (found, None),
             Err(error) => (Vec::new(), Some(format!("{error:#}"))),
         };
         let outcome = Outcome {
             plant,
-            tree: tree.clone(),
+            tree: workplace.tree.clone(),
             found,
             failure,
         };
@@ -172,13 +177,13 @@ pub fn run(args: &Args) -> Result<()> {
         if !outcome.caught() {
             missed.push(outcome.plant.name.clone());
         }
-        outcomes.retain(|o| o.plant.name != outcome.plant.name);
+        outcomes.retain(|earlier| earlier.plant.name != outcome.plant.name);
         outcomes.push(outcome);
-        fs::write(&record, serde_json::to_vec_pretty(&outcomes)?)?;
+        workplace.save(OUTCOMES, &outcomes)?;
     }
-    // Undo the last patch.
-    copy(&root, &folder.join("tree"))?;
-    let table = table(&read_patches(&root, None)?, &outcomes);
+    workplace.reset()?;
+
+    let table = table(&read_patches(&workplace.root, None)?, &outcomes);
     say(&table);
     if let Some(path) = &args.report {
         let text = format!("{REPORT_HEAD}{table}");
@@ -188,6 +193,78 @@ pub fn run(args: &Args) -> Result<()> {
         bail!("planted bugs not caught: {}", missed.join(", "));
     }
     Ok(())
+}
+
+impl Workplace {
+    /// A file that is missing or damaged only means that its work is done again.
+    fn load<T: DeserializeOwned + Default>(&self, name: &str) -> T {
+        let bytes = fs::read(self.folder.join(name)).unwrap_or_default();
+        serde_json::from_slice(&bytes).unwrap_or_default()
+    }
+
+    fn save(&self, name: &str, value: &impl Serialize) -> Result<()> {
+        let path = self.folder.join(name);
+        fs::write(&path, serde_json::to_vec_pretty(value)?)
+            .with_context(|| format!("write {}", path.display()))
+    }
+
+    fn copy(&self) -> PathBuf {
+        self.folder.join("tree")
+    }
+
+    /// Brings the copy up to date, which undoes the last patch.
+    fn reset(&self) -> Result<()> {
+        copy(&self.root, &self.copy())
+    }
+
+    fn ask(&self, judge: &Judge) -> Result<Found> {
+        judge.run(&self.copy(), &self.folder.join("target"))
+    }
+
+    /// Runs the judges of these patches without any patch, and returns those that pass.
+    fn run_controls(&self, plants: &[Patch], resume: bool) -> Result<BTreeSet<Judge>> {
+        let (tree, mut sound): (String, BTreeSet<Judge>) = self.load(SOUND_JUDGES);
+        if !resume || tree != self.tree {
+            sound.clear();
+        }
+
+        self.reset()?;
+        let needed: BTreeSet<Judge> = plants.iter().flat_map(Patch::judges).collect();
+        for judge in &needed - &sound {
+            say(&format!("== {judge}, without a patch"));
+            match self.ask(&judge) {
+                Ok(found) if found.iter().all(|(_, place)| place.is_none()) => {
+                    sound.insert(judge);
+                }
+                Ok(_) => say(&format!("{judge} FAILED without a patch")),
+                Err(error) => say(&format!("{judge} FAILED without a patch: {error:#}")),
+            }
+            self.save(SOUND_JUDGES, &(&self.tree, &sound))?;
+        }
+        Ok(sound)
+    }
+
+    fn plant_and_test(&self, plant: &Patch, sound_judges: &BTreeSet<Judge>) -> Result<Found> {
+        if let Some(judge) = plant.judges().find(|judge| !sound_judges.contains(judge)) {
+            bail!("{judge} fails without the patch too");
+        }
+
+        self.reset()?;
+        let mut apply = Command::new("git");
+        apply
+            .arg("apply")
+            .arg(&plant.path)
+            .current_dir(self.copy())
+            // Keep git from treating the copy as part of a repository that contains the cache.
+            .env("GIT_CEILING_DIRECTORIES", &self.folder);
+        run_checked(apply, "the patch does not apply")?;
+
+        let mut found = Found::new();
+        for judge in plant.judges() {
+            found.extend(self.ask(&judge)?);
+        }
+        Ok(found)
+    }
 }
 
 fn read_patches(root: &Path, name: Option<&str>) -> Result<Vec<Patch>> {
@@ -220,175 +297,9 @@ fn read_patches(root: &Path, name: Option<&str>) -> Result<Vec<Patch>> {
             patches.push(plant);
         }
     }
-    patches.sort_by(|a, b| a.name.cmp(&b.name));
+    // In this order, a part of the suite needs few runs without a patch.
+    patches.sort_by(|a, b| (&a.caught_by, &a.name).cmp(&(&b.caught_by, &b.name)));
     Ok(patches)
-}
-
-fn plant_and_test(root: &Path, folder: &Path, plant: &Patch) -> Result<Found> {
-    let tree = folder.join("tree");
-    copy(root, &tree)?;
-    let mut apply = Command::new("git");
-    apply
-        .arg("apply")
-        .arg(&plant.path)
-        .current_dir(&tree)
-        // Keep git from treating the copy as part of a repository that contains the cache.
-        .env("GIT_CEILING_DIRECTORIES", folder);
-    run_checked(apply, "the patch does not apply")?;
-    let target = folder.join("target");
-    let seeded = match plant.caught_by.as_str() {
-        // Only the random histories: a scripted scenario knows where to look.
-        "operator-sim" => Some(["--test=sim", "random_histories", "history "]),
-        "slow-sim" => Some(["--test=sim", "a_slow_majority", "SEED="]),
-        "archive-seeds" => Some(["--lib", "archive::tests::", "seed "]),
-        "administrator" => Some(["--test=cluster", "administrator::a_few", "SEED="]),
-        "watch-seeds" => Some(["--lib", "watch::tests::resumed::", "seed "]),
-        _ => None,
-    };
-    if let Some(seeded) = seeded {
-        let found = by_seeded_test(&tree, &target, seeded)?;
-        return Ok(vec![(plant.caught_by.clone(), found)]);
-    }
-    let mut build = Command::new("cargo");
-    build
-        // `--workspace` selects the same dependency features as every other build.
-        .args(["build", "--workspace", "--locked", "--bin", "ballast"])
-        .current_dir(&tree)
-        .env("CARGO_TARGET_DIR", &target);
-    run_checked(build, "the planted server does not compile")?;
-    let server = target.join("debug/ballast");
-    let mut found = Found::new();
-    for suite in plant.suites() {
-        match suite {
-            "diff" => found.extend(by_diff(&server)?),
-            "nemesis" => {
-                let mut nemesis = Command::new(std::env::current_exe()?);
-                nemesis.args(["nemesis", "--minutes", NEMESIS_MINUTES]);
-                if let Some(faults) = &plant.faults {
-                    nemesis.args(["--fault", faults]);
-                }
-                let started = wait::now();
-                let when = failure_place(nemesis, &server, "window ")?;
-                let when = when.map(|when| format!("{when}, {} s", started.elapsed().as_secs()));
-                found.push((suite.to_owned(), when));
-            }
-            test => {
-                let when = failure_place(suites::command(test)?, &server, "round ")?;
-                found.push((test.to_owned(), when));
-            }
-        }
-    }
-    Ok(found)
-}
-
-/// `tests` selects a cargo target and tests in it. Their failures name a number after `unit`.
-fn by_seeded_test(
-    tree: &Path,
-    target: &Path,
-    [tests, filter, unit]: [&str; 3],
-) -> Result<Option<String>> {
-    let cargo_test = |argument: &str| {
-        let mut command = Command::new("cargo");
-        command
-            .args(["test", "--workspace", "--locked", tests, argument])
-            .current_dir(tree)
-            .env("CARGO_TARGET_DIR", target)
-            .env("BALLAST_HISTORIES", HISTORIES)
-            .env("BALLAST_SIM_SEEDS", SLOW_SEEDS)
-            .env("BALLAST_ARCHIVE_SEEDS", ARCHIVE_SEEDS);
-        command
-    };
-    run_checked(cargo_test("--no-run"), "the planted code does not compile")?;
-    failure_place(cargo_test(filter), &target.join("debug/ballast"), unit)
-}
-
-fn by_diff(server: &Path) -> Result<Found> {
-    let diff = |arguments: &[&str]| -> Result<Option<String>> {
-        let mut suite = Command::new(std::env::current_exe()?);
-        suite
-            .args(["diff", "--fail-fast", "--jobs=1", "--seed=1"])
-            .args(arguments);
-        failure_place(suite, server, "operation ")
-    };
-    Ok(vec![
-        ("edges".to_owned(), diff(&["--seeds=0"])?),
-        (
-            "random".to_owned(),
-            diff(&["--without-edges", "--seeds", DIFF_SEEDS, "--ops", DIFF_OPS])?,
-        ),
-    ])
-}
-
-/// Runs a suite and returns where it failed, or `None` if it passed. The suite's output names the
-/// place as `unit` and a number.
-fn failure_place(mut suite: Command, server: &Path, unit: &str) -> Result<Option<String>> {
-    let (reader, writer) = std::io::pipe()?;
-    let mut child = suite
-        .env("BALLAST_BIN", server)
-        // The suite must find the bug, and not the server's own assertions.
-        .env(ballast_testkit::process::ASSERT_ALL, "0")
-        .stdin(Stdio::null())
-        .stdout(writer.try_clone()?)
-        .stderr(writer)
-        .process_group(0)
-        .spawn()?;
-    // The command holds write ends of the pipe, which would keep it open.
-    drop(suite);
-    let reading = std::thread::spawn(move || std::io::read_to_string(reader));
-    let end = wait::now() + SUITE_TIMEOUT;
-    let group = rustix::process::Pid::from_child(&child);
-    let status = loop {
-        if let Some(status) = child.try_wait()? {
-            break status;
-        }
-        if wait::now() >= end {
-            rustix::process::kill_process_group(group, rustix::process::Signal::KILL)?;
-            child.wait()?;
-            bail!("the suite did not end within {SUITE_TIMEOUT:?}");
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    };
-    let output = reading
-        .join()
-        .map_err(|_| anyhow::anyhow!("reading the suite's output failed"))??;
-    if status.success() {
-        return Ok(None);
-    }
-    let shown: String = output.chars().take(SHOWN_BYTES_MAX).collect();
-    say(&shown);
-    let found = output.lines().rev().find_map(|line| place(line, unit));
-    match found {
-        Some(place) => Ok(Some(place)),
-        None if output.contains("panicked at") => Ok(Some("yes".to_owned())),
-        None => bail!("the suite failed before it compared anything"),
-    }
-}
-
-/// Extracts a place such as "seed 3, operation 71" from a line of output.
-fn place(line: &str, unit: &str) -> Option<String> {
-    for phrase in ["at the end", "after a restart"] {
-        if line.contains(phrase) && (line.contains("seed ") || line.contains("edges")) {
-            return Some(phrase.to_owned());
-        }
-    }
-    let number = |unit: &str| -> Option<String> {
-        let rest = line.split_once(unit)?.1;
-        let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
-        (!digits.is_empty()).then(|| format!("{unit}{digits}"))
-    };
-    let found = number(unit)?;
-    Some(match number("seed ") {
-        Some(seed) => format!("{seed}, {found}"),
-        None => found,
-    })
-}
-
-fn run_checked(mut command: Command, what: &str) -> Result<()> {
-    let output = command.stdin(Stdio::null()).output()?;
-    if !output.status.success() {
-        bail!("{what}:\n{}", String::from_utf8_lossy(&output.stderr));
-    }
-    Ok(())
 }
 
 /// Mirrors the repository's files into `tree`. Unchanged files are not rewritten, so that cargo
@@ -490,6 +401,24 @@ mod tests {
     }
 
     #[test]
+    fn a_suite_that_fails_without_a_patch_catches_nothing() {
+        let workplace = Workplace {
+            root: PathBuf::new(),
+            folder: PathBuf::new(),
+            tree: String::new(),
+        };
+        let sound = plant("a", "diff, nemesis").judges().collect();
+        let with_other_faults = Patch {
+            faults: Some("kill".to_owned()),
+            ..plant("b", "diff, nemesis")
+        };
+
+        let refusal = workplace.plant_and_test(&with_other_faults, &sound);
+        let expected = "nemesis with kill fails without the patch too";
+        assert_eq!(refusal.unwrap_err().to_string(), expected);
+    }
+
+    #[test]
     fn every_named_suite_must_catch_the_bug() {
         let plant = plant("x", "diff, nemesis");
         let outcome = |found: &[(&str, Option<&str>)]| Outcome {
@@ -505,23 +434,5 @@ mod tests {
         assert!(outcome(&[edges, random, ("nemesis", Some("window 3"))]).caught());
         assert!(!outcome(&[edges, random, ("nemesis", None)]).caught());
         assert!(!outcome(&[edges, random]).caught());
-    }
-
-    #[test]
-    fn a_place_is_read_from_a_report() {
-        let line = "seed 3: operation 71 at revision 40: Put(..)";
-        assert_eq!(
-            place(line, "operation "),
-            Some("seed 3, operation 71".to_owned())
-        );
-        assert_eq!(
-            place("round 12: lost", "round "),
-            Some("round 12".to_owned())
-        );
-        assert_eq!(
-            place("seed 4: at the end: x", "operation "),
-            Some("at the end".to_owned())
-        );
-        assert_eq!(place("nothing", "operation "), None);
     }
 }
