@@ -202,9 +202,28 @@ flakes: needs-test needs-clone ## repeat the tests that a change adds or touches
 test-busy: needs-node ## all that CI runs, RUNS times, while one core is kept busy; stops at the first failure
 	./.ci/busy $(or $(RUNS),10) ./.ci/run
 
-test-full: valid-minutes needs-node needs-clone $(if $(BALLAST_BIN),,build-release) ## all suites on the release build, those that passed longest ago first; takes MINUTES
+# A RECORD in the environment is meant for some other program.
+RECORD =
+test-full: valid-minutes needs-node needs-clone $(if $(RECORD)$(BALLAST_BIN),,build-release) ## all suites on the release build, those that passed longest ago first; takes MINUTES, SUITES=a,b, and RECORD=FILE for a candidate
+ifeq ($(RECORD),)
 	$(BUILD_DEV)
-	$(TEST_RELEASE) --full $(if $(MINUTES),--minutes $(MINUTES)) --report $(BALLAST_CACHE)/test-report.md
+	$(TEST_RELEASE) --full $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SUITES),--name '$(SUITES)') \
+		$(if $(CANDIDATE_RECORD),--record '$(CANDIDATE_RECORD)') --report $(BALLAST_CACHE)/test-report.md
+else
+	./.ci/candidate '$(RECORD)'
+endif
+
+.PHONY: record-candidate record-mend record-check
+record-candidate record-mend record-check: RECORD = e2e/record.jsonl
+ON_RECORD = $(BUILD_DEV) --bin ballast-e2e && $(E2E) record '$(RECORD)'
+record-candidate: packages needs-clone ## make the last commit the candidate of RECORD; every suite is then due
+	$(ON_RECORD) candidate
+
+record-mend: packages needs-clone ## let RECORD go on with the last commit; takes REPEAT=a,b, the suites that the mend can affect
+	$(ON_RECORD) mend $(if $(REPEAT),--repeat '$(REPEAT)')
+
+record-check: packages needs-clone ## print RECORD, and fail unless it allows a release of the last commit
+	$(ON_RECORD) check
 
 .PHONY: valid-minutes
 valid-minutes:

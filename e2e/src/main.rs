@@ -56,6 +56,8 @@ enum Command {
     },
     /// Run the suites beyond `cargo test`.
     Test(suites::Args),
+    /// Name the candidate or a mend in a record of the suites, or check that record.
+    Record(suites::record_commands::Args),
     /// Run another project's suite against the server under test.
     Peers(upstream::Args),
     /// Run Kubernetes' integration tests on real etcd and on the server under test.
@@ -139,6 +141,7 @@ fn run(command: Command) -> Result<()> {
         Command::Down { name } => up::down(&name),
         Command::Status { name } => up::status(&name),
         Command::Test(arguments) => suites::run(&arguments),
+        Command::Record(arguments) => suites::record_commands::run(&arguments),
         Command::Peers(arguments) => upstream::run(&arguments),
         Command::K8sIntegration(arguments) => upstream::kubernetes::integration::run(&arguments),
         Command::K8sConformance(arguments) => upstream::kubernetes::conformance::run(&arguments),

@@ -1,6 +1,6 @@
 //! Notes the clusters that a child process starts, so that its parent can remove them.
 //!
-//! A cluster's processes are outside the child's process group, and so outlive a kill of that group.
+//! A cluster's processes are outside the child's process group, and so outlive its kill.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

@@ -119,6 +119,19 @@ impl Suite {
         }
     }
 
+    /// The build that the suite tests in `make test-full`: a profile, or one that the suite makes.
+    pub(super) fn build(&self) -> &'static str {
+        match self.whole_name {
+            "install_guided" => "guided",
+            "latency" => "fastest",
+            "archive_rounds" | "cluster_one_cpu" | "planted" => "dev",
+            "install_cargo" | "install_containerfile" => "own",
+            "install_arm64" => "arm64",
+            _ if self.group == Group::Sources => "dev",
+            _ => "release",
+        }
+    }
+
     const fn in_parts(self, count: usize) -> Self {
         let part = Part { number: 1, count };
         Self { part, ..self }

@@ -1,36 +1,42 @@
 //! Selects the suites of a run, builds what they need, and prints where the time went.
 //!
 //! Promises: with `--full`, the suites that passed longest ago run first, and those that passed on
-//! the same working tree are left out. So several short runs add up to a whole one.
+//! the same working tree are left out. So several short runs add up to a whole one. With
+//! `--record`, a candidate's record takes the place of this machine's history.
 //!
 //! Not here: the suites themselves (`e2e/tests`, `upstream`).
 
 mod history;
+mod history_file;
 mod list;
 mod phases;
 mod programs;
 mod queue;
 mod record;
+mod results;
 mod runner;
+mod sources;
 mod stopwatch;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::num::{NonZeroU32, NonZeroUsize};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
 
-use self::history::History;
+use self::history_file::HistoryFile;
 use self::list::{Group, ROUNDS_VARIABLE, SUITES, Suite, Tier};
 use self::phases::Phases;
 use self::programs::Programs;
 use self::queue::Queue;
 use self::record::Record;
-pub use self::record::tree_id;
+pub use self::record::commands as record_commands;
+use self::results::{Results, narrowing_variable};
 use self::runner::Runner;
+pub use self::sources::tree_id;
 use crate::host::{interrupt, paths};
 use crate::progress::{Progress, say};
 use crate::wait;
@@ -73,6 +79,9 @@ pub struct Args {
     /// Start only suites that are expected to end within so many minutes after the build.
     #[arg(long, requires = "full")]
     minutes: Option<NonZeroU32>,
+    /// Keep the results in this record of a candidate. `.ci/candidate` provides the checkout.
+    #[arg(long, requires = "full", hide = true)]
+    record: Option<PathBuf>,
     /// How many suites may run at a time. With 1, their output appears as it is written.
     #[arg(long, default_value = "3")]
     jobs: NonZeroUsize,
@@ -101,25 +110,44 @@ impl Args {
 
 /// Builds what the selected suites need, runs them, and ends with `N passed, N failed`.
 pub fn run(args: &Args) -> Result<()> {
-    let started = (args.started).map(|secs| SystemTime::UNIX_EPOCH + Duration::from_secs(secs));
-    let phases = Phases::new(started.and_then(|time| time.elapsed().ok()));
     let mut selected = SUITES.to_vec();
     selected.retain(|suite| args.selects(suite));
     ensure!(!selected.is_empty(), "no suite matches");
     selected.sort_by_key(Suite::load);
 
+    let Some(path) = &args.record else {
+        return run_selected(args, &selected, &HistoryFile::open()?);
+    };
+    let record = open_record(path)?;
+    run_selected(args, &selected, &record)?;
+    record.ensure_no_doubt(&selected)
+}
+
+fn open_record(path: &Path) -> Result<Record> {
+    let release = paths::target().join("release/ballast");
+    ensure!(
+        std::env::var_os("BALLAST_BIN").is_some_and(|server| server == release),
+        "a record takes only the release build: run `make test-full RECORD=FILE`"
+    );
+    let record = Record::open(path, &paths::repository())?;
+    record.begin_run(narrowing_variable(std::env::vars_os()).as_deref())?;
+    Ok(record)
+}
+
+fn run_selected(args: &Args, selected: &[Suite], results: &dyn Results) -> Result<()> {
+    let started = (args.started).map(|secs| SystemTime::UNIX_EPOCH + Duration::from_secs(secs));
+    let phases = Phases::new(started.and_then(|time| time.elapsed().ok()));
     let logs = paths::cache()?.join("logs");
     fs::create_dir_all(&logs).with_context(|| format!("create {}", logs.display()))?;
-    let (record, tree) = (Record::open()?, tree_id(&paths::repository())?);
-    let history = record.read()?;
-    let mut suites = if args.full {
-        history.due(&selected, &tree)
-    } else {
-        selected.clone()
-    };
 
+    let mut suites = if args.full {
+        results.due(selected)?
+    } else {
+        selected.to_vec()
+    };
+    let expected_times = expected_times(&suites, results)?;
     let has_time = |suite: &Suite, elapsed: Duration| {
-        let end = elapsed + history.expected_time(suite);
+        let end = elapsed + expected_times[suite.name];
         (args.minutes).is_none_or(|minutes| end.as_secs() <= u64::from(minutes.get()) * 60)
     };
     let is_any_due = !suites.is_empty();
@@ -132,14 +160,13 @@ pub fn run(args: &Args) -> Result<()> {
         logs: (jobs > 1).then_some(logs),
         programs,
         phases,
-        record,
-        tree,
+        results,
     };
     let start = wait::now();
     let queue = Queue::new(suites, jobs);
     let outcomes = runner.run_all(queue, |suite| has_time(suite, start.elapsed()))?;
 
-    report(args, &runner.record.read()?, &selected, &runner.tree)?;
+    report(args, results, selected)?;
     ensure!(!interrupt::has_come(), "interrupted");
     ensure!(
         !(is_any_due && outcomes.is_empty()),
@@ -148,9 +175,17 @@ pub fn run(args: &Args) -> Result<()> {
     runner.summarize(&outcomes)
 }
 
+fn expected_times(
+    suites: &[Suite],
+    results: &dyn Results,
+) -> Result<BTreeMap<&'static str, Duration>> {
+    let with_time = |suite: &Suite| Ok((suite.name, results.expected_time(suite)?));
+    suites.iter().map(with_time).collect()
+}
+
 /// Shows where each suite last passed, and what is left for another run.
-fn report(args: &Args, history: &History, selected: &[Suite], tree: &str) -> Result<()> {
-    let table = history.report(selected, tree);
+fn report(args: &Args, results: &dyn Results, selected: &[Suite]) -> Result<()> {
+    let table = results.report(selected)?;
     if let Some(path) = &args.report {
         fs::write(path, &table).with_context(|| format!("write {}", path.display()))?;
         say(&format!("report: {}", path.display()));
@@ -160,17 +195,16 @@ fn report(args: &Args, history: &History, selected: &[Suite], tree: &str) -> Res
     }
 
     say(&table);
-    let due = history.due(selected, tree);
-    match due.iter().max_by_key(|suite| history.expected_time(suite)) {
-        Some(longest) => say(&format!(
+    let due = expected_times(&results.due(selected)?, results)?;
+    match due.iter().max_by_key(|(_, time)| **time) {
+        Some((longest, time)) => say(&format!(
             "{} of {} suites have yet to pass on this tree, and the next run goes on with them. \
-             The longest is {}, which needs MINUTES={} or no limit.\n",
+             The longest is {longest}, which needs MINUTES={} or no limit.\n",
             due.len(),
             selected.len(),
-            longest.name,
-            history.expected_time(longest).as_secs().div_ceil(60).max(1),
+            time.as_secs().div_ceil(60).max(1),
         )),
-        None => say("All of these suites have passed on this tree.\n"),
+        None => say("None of these suites is due on this tree.\n"),
     }
     Ok(())
 }

@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use ballast_testkit::process::LOG_TAILS;
+use ballast_testkit::seed;
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use super::history::Outcome;
 use super::list::Suite;
 use super::phases::Phases;
 use super::programs::Programs;
 use super::queue::Queue;
-use super::record::Record;
+use super::results::{Ended, Results};
 use super::stopwatch::Stopwatch;
 use crate::host::interrupt;
 use crate::kubernetes::cluster::Cluster;
@@ -33,22 +33,21 @@ const SERVER_LOG_LINES: usize = 2_000;
 /// After so long without a result, the run says what it is waiting for.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
-pub(super) struct Runner {
+pub(super) struct Runner<'a> {
     pub programs: Programs,
     pub phases: Phases,
-    pub record: Record,
-    pub tree: String,
+    pub results: &'a dyn Results,
     /// Where output is held until its suite ends, so that two suites do not mix their lines.
     pub logs: Option<PathBuf>,
 }
 
-impl Runner {
+impl Runner<'_> {
     /// Runs the queue's suites, except those for which `has_time` is false when their turn comes.
     pub(super) fn run_all(
         &self,
         mut queue: Queue,
         has_time: impl Fn(&Suite) -> bool,
-    ) -> Result<Vec<Outcome>> {
+    ) -> Result<Vec<Ended>> {
         let (sender, results) = mpsc::channel();
         let mut outcomes = Vec::new();
         std::thread::scope(|scope| {
@@ -67,7 +66,7 @@ impl Runner {
                     continue;
                 };
                 let outcome = result?;
-                queue.finish(&outcome.suite);
+                queue.finish(outcome.suite.name);
                 outcomes.push(outcome);
             }
         })
@@ -77,7 +76,7 @@ impl Runner {
         Some(self.logs.as_ref()?.join(format!("{suite}.log")))
     }
 
-    fn run_one(&self, suite: &Suite) -> Result<Outcome> {
+    fn run_one(&self, suite: &Suite) -> Result<Ended> {
         let (name, log) = (suite.name, self.log_of(suite.name));
         let output = log.as_ref().map(File::create).transpose()?;
         match &log {
@@ -85,17 +84,25 @@ impl Runner {
             None => say(&format!("== {name}")),
         }
 
+        let seed = self.results.seed(suite)?;
         let server_logs = tempfile::NamedTempFile::new()?;
         let mut stopwatch = Stopwatch::start();
         let result = self.phases.time(name, || {
             let mut command = self.programs.command(suite)?;
             command.env(LOG_TAILS, server_logs.path());
+            command.envs(seed.map(|seed| (seed::VARIABLE, seed.to_string())));
             if let Some(file) = output {
                 command.stdout(file.try_clone()?).stderr(file);
             }
             run_to_end(suite, command, &mut stopwatch)
         });
-        let secs = stopwatch.elapsed().as_secs();
+        let outcome = Ended {
+            suite: *suite,
+            passed: result.is_ok(),
+            seed,
+            took: stopwatch.elapsed(),
+            compiling: stopwatch.compiling(),
+        };
 
         if result.is_err() {
             say(&end_of_log(server_logs.path(), SERVER_LOG_LINES)?);
@@ -106,24 +113,19 @@ impl Runner {
         };
         let output = log.map(fs::read).transpose()?.unwrap_or_default();
         let output = String::from_utf8_lossy(&output);
+        let secs = outcome.took.as_secs();
         say(&format!("{output}== {name} {verdict} in {secs} s"));
 
-        let outcome = Outcome {
-            suite: name.to_owned(),
-            passed: result.is_ok(),
-            secs,
-            tree: self.tree.clone(),
-        };
         // An interrupted suite has shown nothing about these sources.
         if outcome.passed || !interrupt::has_come() {
-            self.record.add(&outcome)?;
+            self.results.add(&outcome)?;
         }
         Ok(outcome)
     }
 
-    pub(super) fn summarize(&self, outcomes: &[Outcome]) -> Result<()> {
+    pub(super) fn summarize(&self, outcomes: &[Ended]) -> Result<()> {
         let failed = outcomes.iter().filter(|outcome| !outcome.passed);
-        let failed: Vec<&str> = failed.map(|outcome| outcome.suite.as_str()).collect();
+        let failed: Vec<&str> = failed.map(|outcome| outcome.suite.name).collect();
         say(&self.phases.table());
         for path in failed.iter().filter_map(|name| self.log_of(name)) {
             let end = end_of_log(&path, REPEATED_LINES)?;

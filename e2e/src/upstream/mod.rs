@@ -389,7 +389,7 @@ fn hash(folders: &[&Path], go_version: &str) -> Result<String> {
     Ok(hex::encode(&hash.finalize()[..8]))
 }
 
-fn list_files(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
+pub(crate) fn list_files(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     for entry in std::fs::read_dir(folder).with_context(|| format!("read {}", folder.display()))? {
         let path = entry?.path();
         if path.is_dir() {

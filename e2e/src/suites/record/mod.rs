@@ -1,0 +1,213 @@
+//! Keeps the results of a release candidate in a file that is committed, with one event a line.
+//!
+//! Promises: the file only grows. It takes only whole suites, which have run on the release build
+//! of a clean checkout of the recorded commit. A clone that has the file needs nothing else to go
+//! on.
+//!
+//! Not here: the checkout (`.ci/candidate`), and the rules for failures and seeds (`log.rs`).
+
+pub mod commands;
+mod guides;
+mod log;
+#[cfg(test)]
+mod tests;
+
+use std::fs::{self, File};
+use std::io::{ErrorKind, Write as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use k8s_openapi::jiff::Timestamp;
+
+use self::log::{Event, Log, PASSED, Run, Verdict};
+use super::list::{Suite, Tier};
+use super::results::{Ended, Results};
+use super::sources::{self, is_source, tree_id};
+
+pub(super) struct Record {
+    path: PathBuf,
+    /// The clone whose commits the record names.
+    root: PathBuf,
+    /// The commit that this clone has checked out.
+    head: String,
+}
+
+impl Record {
+    pub(super) fn open(path: &Path, root: &Path) -> Result<Self> {
+        Ok(Self {
+            path: path.to_owned(),
+            root: root.to_owned(),
+            head: sources::head(root)?,
+        })
+    }
+
+    /// Checks that the clone is what the record wants tested. A new record takes it as its
+    /// candidate.
+    pub(super) fn begin_run(&self, narrowing_variable: Option<&str>) -> Result<()> {
+        if let Some(variable) = narrowing_variable {
+            bail!("a record takes only whole suites: unset {variable}, or run without the record");
+        }
+        let head = &self.head;
+        ensure!(
+            tree_id(&self.root)? == *head,
+            "a record takes only a clean checkout, but the files differ from commit {head}"
+        );
+
+        let log = self.read()?;
+        let Some(commit) = log.commit() else {
+            let commit = head.clone();
+            return self.append(&Event::Candidate { commit });
+        };
+        ensure!(
+            commit == head,
+            "the record tests commit {commit}, but the checkout has {head}"
+        );
+        Ok(())
+    }
+
+    /// Fails if one of these suites has run, and does not count as passed.
+    pub(super) fn ensure_no_doubt(&self, suites: &[Suite]) -> Result<()> {
+        let log = self.read()?;
+        let has_run = suites.iter().filter(|suite| !log.is_missing(suite));
+        let doubts = doubts(&log, has_run);
+        ensure!(doubts.is_empty(), "in the record, {}", doubts.join(", "));
+        Ok(())
+    }
+
+    fn read(&self) -> Result<Log> {
+        let path = self.path.display();
+        let text = match fs::read_to_string(&self.path) {
+            Ok(text) => text,
+            Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+            Err(error) => return Err(error).with_context(|| format!("read {path}")),
+        };
+
+        let mut events = Vec::new();
+        for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+            if !line.trim().is_empty() {
+                let event = serde_json::from_str(line);
+                events.push(event.with_context(|| format!("line {number} of {path} is damaged"))?);
+            }
+        }
+        Ok(Log(events))
+    }
+
+    fn append(&self, event: &Event) -> Result<()> {
+        // An editor may have dropped the last line break.
+        let text = fs::read(&self.path).unwrap_or_default();
+        let is_mid_line = text.last().is_some_and(|last| *last != b'\n');
+        let line_break = if is_mid_line { "\n" } else { "" };
+        let line = format!("{line_break}{}\n", serde_json::to_string(event)?);
+
+        // A single write keeps the lines of concurrent suites apart.
+        File::options()
+            .create(true)
+            .append(true)
+            .open(&self.path)
+            .and_then(|mut file| file.write_all(line.as_bytes()))
+            .with_context(|| format!("write {}", self.path.display()))
+    }
+
+    /// The files that differ between `commit` and the clone's head, other than the record.
+    fn changes_since(&self, commit: &str) -> Result<Changes> {
+        let mut files = sources::changed_files(&self.root, commit, &self.head)?;
+        // The record may lie in another clone than the one under test, so only its name is known.
+        files.retain(|file| Path::new(file).file_name() != self.path.file_name());
+        Ok(Changes(files))
+    }
+}
+
+struct Changes(Vec<String>);
+
+impl Changes {
+    fn first_source(&self) -> Option<&str> {
+        let mut files = self.0.iter().map(String::as_str);
+        files.find(|file| is_source(file))
+    }
+
+    fn has_guide_of(&self, suite: &Suite) -> bool {
+        self.0.iter().any(|file| guides::follows(suite, file))
+    }
+
+    fn can_affect(&self, suite: &Suite) -> bool {
+        self.first_source().is_some() || self.has_guide_of(suite)
+    }
+}
+
+/// Says of each suite that does not count as passed what it is instead.
+fn doubts<'a>(log: &Log, suites: impl Iterator<Item = &'a Suite>) -> Vec<String> {
+    let doubt = |suite: &Suite| match log.standing(suite) {
+        PASSED => None,
+        standing => Some(format!("{} counts as {standing}", suite.name)),
+    };
+    suites.filter_map(doubt).collect()
+}
+
+impl Results for Record {
+    fn due(&self, suites: &[Suite]) -> Result<Vec<Suite>> {
+        let log = self.read()?;
+        let mut due = suites.to_vec();
+        due.retain(|suite| log.is_missing(suite) || log.has_failed(suite));
+
+        // A second try of a failed suite comes last, or it could use up every run. The long suites
+        // come first, because CI runs the others.
+        due.sort_by_key(|suite| (!log.is_missing(suite), suite.tier == Tier::Ci));
+        Ok(due)
+    }
+
+    fn expected_time(&self, suite: &Suite) -> Result<Duration> {
+        let log = self.read()?;
+        let last_pass = log.runs(suite).rfind(|run| run.result != Verdict::Failed);
+        let secs = last_pass.map_or(suite.timeout_secs, |run| run.secs);
+        Ok(Duration::from_secs(secs))
+    }
+
+    fn seed(&self, suite: &Suite) -> Result<Option<u64>> {
+        Ok(self.read()?.seed(suite))
+    }
+
+    fn add(&self, ended: &Ended) -> Result<()> {
+        let suite = &ended.suite;
+        let result = match self.read()?.open_failure(suite, ended.seed) {
+            _ if !ended.passed => Verdict::Failed,
+            Some(commit) if !self.changes_since(commit)?.can_affect(suite) => Verdict::Unsteady,
+            _ => Verdict::Passed,
+        };
+
+        self.append(&Event::Run(Run {
+            suite: suite.name.to_owned(),
+            result,
+            commit: self.head.clone(),
+            build: suite.build().to_owned(),
+            seed: ended.seed,
+            secs: ended.took.as_secs(),
+            compiling_secs: ended.compiling.as_secs(),
+            ended: format!("{:.0}", Timestamp::now()),
+        }))
+    }
+
+    fn report(&self, suites: &[Suite]) -> Result<String> {
+        let row = |[suite, result, commit, build, seed, secs]: [&str; 6]| {
+            format!(
+                "| {suite:<26} | {result:<8} | {commit:<8.8} | {build:<7} | {seed:>10} | {secs:>7} |\n"
+            )
+        };
+        let log = self.read()?;
+        let mut text = format!("# Suites on {}\n\n", log.commit().unwrap_or("no candidate"));
+        text += &row(["suite", "result", "commit", "build", "seed", "seconds"]);
+        text += &row([""; 6]).replace(' ', "-");
+
+        for suite in suites {
+            let (name, standing) = (suite.name, log.standing(suite));
+            let Some(run) = log.deciding_run(suite) else {
+                text += &row([name, standing, "", "", "", ""]);
+                continue;
+            };
+            let seed = run.seed.map_or("fixed".to_owned(), |seed| seed.to_string());
+            let secs = run.secs.to_string();
+            text += &row([name, standing, &run.commit, &run.build, &seed, &secs]);
+        }
+        Ok(text)
+    }
+}
