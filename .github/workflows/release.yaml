@@ -19,6 +19,20 @@ jobs:
   advisories:
     uses: ./.github/workflows/advisories.yaml
 
+  # A trial shows what the record of the suites lacks, and goes on.
+  record:
+    runs-on: ubuntu-24.04
+    container: rust:1.95.0-bookworm
+    timeout-minutes: 60
+    steps:
+    - uses: actions/checkout@v5
+      with:
+        # The tag is compared with the commit that the suites have tested.
+        fetch-depth: 0
+    - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+    - run: make record-check
+      continue-on-error: ${{ github.event_name == 'workflow_dispatch' }}
+
   # The guided build runs the server, so each architecture has a machine of its own.
   linux:
     strategy:
@@ -108,7 +122,7 @@ jobs:
 
   site:
     if: github.event_name == 'push'
-    needs: [advisories, linux, macos, docs]
+    needs: [advisories, record, linux, macos, docs]
     runs-on: ubuntu-24.04
     permissions: {contents: read, pages: write, id-token: write}
     environment: github-pages
