@@ -32,7 +32,7 @@ build-measure: build-bench
 	$(BUILD) --bin ballast
 
 results: needs-node needs-clone build-measure ## measure this commit beside etcd, and write the page of results; resumes
-	$(MEASURE) results --rounds $(ROUNDS) --write docs/benchmarks/results.md \
+	$(MEASURE) results --rounds $(ROUNDS) --write docs/benchmarks/results.md --keep docs/benchmarks/rounds \
 		--commit $$(git describe --always --dirty --abbrev=8 --exclude '*')
 
 STARTS_KUBERNETES = $(if $(ROWS),$(findstring apiserver-list,$(ROWS))$(findstring disk-objects,$(ROWS)),$(filter 1,$(MEMBERS)))

@@ -36,7 +36,7 @@ use self::record::Record;
 pub use self::record::commands as record_commands;
 use self::results::{Results, narrowing_variable};
 use self::runner::Runner;
-pub use self::sources::tree_id;
+pub use self::sources::{sources_id, tree_id};
 use crate::host::{interrupt, paths};
 use crate::progress::{Progress, say};
 use crate::wait;

@@ -19,7 +19,31 @@ pub(super) fn head(root: &Path) -> Result<String> {
 /// Whether a change of this file can change a program or a test. Pages and results cannot.
 pub(super) fn is_source(file: &str) -> bool {
     let is_page = Path::new(file).extension() == Some("md".as_ref());
-    !is_page && !file.starts_with("docs/benchmarks/")
+    !is_page && !file.starts_with("docs/benchmarks/") && file != "e2e/record.jsonl"
+}
+
+/// A hash of the sources as they are on disk. Commits, pages and results do not change it.
+pub fn sources_id(root: &Path) -> Result<String> {
+    let tracked = git(root, &["ls-files", "-z"])?;
+    let mut files = untracked_files(root)?;
+    files.extend(tracked.split_terminator('\0').map(str::to_owned));
+    files.retain(|file| is_source(file) && root.join(file).is_file());
+    files.sort();
+
+    let mut hash = sha2::Sha256::new();
+    for file in files {
+        hash.update(&file);
+        hash.update(sha2::Sha256::digest(std::fs::read(root.join(file))?));
+    }
+    Ok(hex::encode(hash.finalize()))
+}
+
+/// The top folder is left out. It gets no new sources, but people write their logs there.
+fn untracked_files(root: &Path) -> Result<Vec<String>> {
+    let names = git(root, &["ls-files", "--others", "--exclude-standard", "-z"])?;
+    let is_wanted = |name: &&str| name.contains('/') && root.join(name).is_file();
+    let files = names.split_terminator('\0').filter(is_wanted);
+    Ok(files.map(str::to_owned).collect())
 }
 
 /// The files that differ between two commits. A renamed file is listed under both names.
@@ -34,13 +58,9 @@ pub(super) fn changed_files(root: &Path, from: &str, to: &str) -> Result<Vec<Str
 pub fn tree_id(root: &Path) -> Result<String> {
     let head = head(root)?;
     let mut difference = git(root, &["diff", "--no-ext-diff", "--binary", "HEAD"])?;
-    let untracked = git(root, &["ls-files", "--others", "--exclude-standard", "-z"])?;
-    for name in untracked.split_terminator('\0') {
-        // The top folder has no sources, but people write the logs of their runs there.
-        if name.contains('/') && root.join(name).is_file() {
-            difference += name;
-            difference += &git(root, &["hash-object", "--", name])?;
-        }
+    for name in untracked_files(root)? {
+        difference += &name;
+        difference += &git(root, &["hash-object", "--", &name])?;
     }
 
     if difference.is_empty() {
@@ -56,29 +76,52 @@ pub fn tree_id(root: &Path) -> Result<String> {
 mod tests {
     use super::*;
 
+    const FIRST_COMMIT: &str = "git init; git config diff.external true; mkdir src; touch src/old
+         git config user.name test; git config user.email test@example.com
+         git add src; git commit -m first";
+
+    fn run_in(clone: &Path, script: &str) {
+        let mut shell = Command::new("sh");
+        shell
+            .env_clear()
+            .env("PATH", std::env::var("PATH").unwrap());
+        command::stdout(shell.args(["-ec", script]).current_dir(clone)).unwrap();
+    }
+
     #[test]
     fn every_change_of_the_sources_gives_another_id_and_a_growing_log_does_not() {
-        let clone = tempfile::tempdir().unwrap();
-        let id_after = |script: &str| {
-            let mut shell = Command::new("sh");
-            shell
-                .env_clear()
-                .env("PATH", std::env::var("PATH").unwrap());
-            command::stdout(shell.args(["-ec", script]).current_dir(&clone)).unwrap();
-            tree_id(clone.path()).unwrap()
-        };
+        for id in [tree_id, sources_id] {
+            let clone = tempfile::tempdir().unwrap();
+            let id_after = |script: &str| {
+                run_in(clone.path(), script);
+                id(clone.path()).unwrap()
+            };
 
-        let mut ids = [
-            "git init; git config diff.external true; mkdir src; touch src/old; git add src
-             git -c user.name=test -c user.email=test@example.com commit -m first",
-            "echo edit >src/old",
-            "touch src/new run.log",
-            "echo edit >src/new",
-        ]
-        .map(id_after)
-        .to_vec();
-        ids.dedup();
-        assert_eq!(ids.len(), 4, "{ids:?}");
-        assert_eq!(id_after("echo line >run.log"), ids[3]);
+            let mut ids = [
+                FIRST_COMMIT,
+                "echo edit >src/old",
+                "touch src/new run.log",
+                "echo edit >src/new",
+            ]
+            .map(id_after)
+            .to_vec();
+            ids.dedup();
+            assert_eq!(ids.len(), 4, "{ids:?}");
+            assert_eq!(id_after("echo line >run.log"), ids[3]);
+        }
+    }
+
+    #[test]
+    fn a_commit_of_pages_and_results_keeps_the_id_of_the_sources() {
+        let clone = tempfile::tempdir().unwrap();
+        run_in(clone.path(), FIRST_COMMIT);
+        let before = sources_id(clone.path()).unwrap();
+
+        run_in(
+            clone.path(),
+            "mkdir -p docs/benchmarks e2e; touch README.md docs/benchmarks/1.json e2e/record.jsonl
+             git add -A; git commit -m second",
+        );
+        assert_eq!(sources_id(clone.path()).unwrap(), before);
     }
 }

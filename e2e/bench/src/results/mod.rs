@@ -1,8 +1,8 @@
 //! Measures one build beside etcd, and writes the page of results and its chart.
 //!
-//! Promises: each finished round is saved, so an interrupted command resumes. Rounds of another
-//! build or machine are never mixed in. The page changes only when all rounds have finished, and it
-//! shows every planned line, whichever store wins.
+//! Promises: each finished round is saved, so an interrupted command resumes. Rounds of other
+//! sources, another profile or another kind of machine are never mixed in. The page changes only
+//! when all rounds have finished, and it shows every planned line, whichever store wins.
 
 mod chart;
 mod plan;
@@ -17,6 +17,7 @@ use ballast_e2e::host::{interrupt, paths, tools};
 use ballast_e2e::markdown::{self, wrap};
 use ballast_e2e::progress::{Progress, say};
 use ballast_e2e::servers::store_server::Program;
+use ballast_e2e::suites;
 use clap::value_parser;
 use sha2::{Digest as _, Sha256};
 
@@ -35,6 +36,10 @@ pub(crate) struct Args {
     /// The commit from which the server was built.
     #[arg(long)]
     commit: String,
+    /// Keeps finished rounds below this folder, for any machine of this kind. They are then told
+    /// apart by this clone's sources, from which both programs must have been built.
+    #[arg(long)]
+    keep: Option<PathBuf>,
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u64).range(1..))]
     rounds: u64,
     /// Divides the requests, the keys and the measured times, to try the command.
@@ -112,13 +117,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         machine::describe(&server, &[])?
     );
 
-    let identity = Sha256::new()
-        .chain_update(fs::read(&server.path)?)
-        .chain_update(fs::read(std::env::current_exe()?)?)
-        .chain_update(&setup);
-    let saved = paths::cache()?
-        .join("bench-results")
-        .join(hex::encode(&identity.finalize()[..8]));
+    let saved = folder_of_rounds(args, &server, &setup)?;
     fs::create_dir_all(&saved)?;
     say(&format!(
         "Finished rounds are kept in {}. Delete that folder to measure them again.",
@@ -127,6 +126,20 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 
     let rounds = measure_all(args, &saved)?;
     write_page(&args.write, describe_run(args, &setup), &rounds)
+}
+
+fn folder_of_rounds(args: &Args, server: &Program, setup: &str) -> Result<PathBuf> {
+    let mut identity = Sha256::new().chain_update(setup);
+    let parent = if let Some(parent) = &args.keep {
+        // No two trainings count the same, so each machine's guided build has another checksum.
+        identity.update(suites::sources_id(&paths::repository())?);
+        parent.clone()
+    } else {
+        identity.update(fs::read(&server.path)?);
+        identity.update(fs::read(std::env::current_exe()?)?);
+        paths::cache()?.join("bench-results")
+    };
+    Ok(parent.join(hex::encode(&identity.finalize()[..8])))
 }
 
 /// Replaces the measured sections of the page as it is now, and draws the chart.
