@@ -119,14 +119,17 @@ impl Suite {
         }
     }
 
-    /// The build that the suite tests in `make test-full`: a profile, or one that the suite makes.
+    /// The profile of the server that the suite tests in `make test-full`.
     pub(super) fn build(&self) -> &'static str {
         match self.whole_name {
             "install_guided" => "guided",
             "latency" => "fastest",
-            "archive_rounds" | "cluster_one_cpu" | "planted" => "dev",
-            "install_cargo" | "install_containerfile" => "own",
-            "install_arm64" => "arm64",
+            "archive_rounds"
+            | "cluster_one_cpu"
+            | "install_arm64"
+            | "install_cargo"
+            | "install_containerfile"
+            | "planted" => "dev",
             _ if self.group == Group::Sources => "dev",
             _ => "release",
         }
