@@ -12,6 +12,8 @@ const MIB: u64 = 1024 * 1024;
 const LIMIT_UNKNOWN: u64 = 1024 * MIB;
 /// cgroup v1 reports "no limit" as a number near 2^63.
 const NO_LIMIT: u64 = 1 << 60;
+/// A little more than an idle connection takes with TLS, HTTP/2 and one watch.
+pub(crate) const CONNECTION_BYTES: u64 = 64 * 1024;
 
 /// What the kernel allows this process now. Both can be changed while it runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,9 +32,14 @@ impl Bounds {
     }
 }
 
-/// The default of `--max-client-connections`: a quarter of the memory, at 64 KiB each.
+/// The client connections that fit a quarter of the memory.
+pub(crate) fn connections_planned(limit: u64) -> u64 {
+    limit / 4 / CONNECTION_BYTES
+}
+
+/// The default of `--max-client-connections`.
 pub(crate) fn connections_default(limit: u64) -> u64 {
-    (limit / 4 / (64 * 1024)).max(2048)
+    connections_planned(limit).max(2048)
 }
 
 /// Bytes that this process may use.

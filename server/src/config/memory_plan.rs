@@ -57,7 +57,7 @@ pub struct Shares {
 }
 
 /// The rest of the memory limit is for the allocator, the stacks and the kernel.
-const fn budget_within(limit: u64) -> u64 {
+pub(crate) const fn budget_within(limit: u64) -> u64 {
     limit / 5 * 4
 }
 

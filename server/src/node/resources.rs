@@ -7,12 +7,12 @@ use ballast_storage::dirs;
 
 use super::StartError;
 use super::listeners::{Listeners, TlsSides};
-use crate::config::Config;
 use crate::config::data_dir::DIR_MODE;
+use crate::config::{Config, memory, memory_plan};
 use crate::request::AuthSettings;
 use crate::serve::connections::Ports;
 use crate::telemetry::spans::Exporter;
-use crate::transport::net::connection_limit::ConnectionLimit;
+use crate::transport::net::connection_limit::{ConnectionLimit, ConnectionMemory};
 
 /// What a member starts with.
 pub(crate) struct Resources {
@@ -25,7 +25,9 @@ pub(crate) struct Resources {
 
 impl Resources {
     pub(crate) fn acquire(config: &Config, ports: &mut Ports) -> Result<Self, StartError> {
-        let connection_limit = ConnectionLimit::for_clients(config.client_limits.connections_max)?;
+        let connections_max = config.client_limits.connections_max;
+        let connection_limit =
+            ConnectionLimit::for_clients(connections_max, connection_memory(config))?;
         let listeners = Listeners::bind(config, ports)?;
         let spans = config.tracing.as_ref().map(Exporter::start).transpose();
         let spans = spans.map_err(StartError::Tracing)?;
@@ -42,5 +44,16 @@ impl Resources {
             auth,
             security,
         })
+    }
+}
+
+fn connection_memory(config: &Config) -> ConnectionMemory {
+    // Only the limit gets a member killed, so a smaller `--memory-bytes` refuses no connection.
+    let limit = memory::limit();
+    ConnectionMemory {
+        planned_connections: memory::connections_planned(limit) as usize,
+        bytes_each: memory::CONNECTION_BYTES,
+        resident_bytes_max: memory_plan::budget_within(limit).max(config.memory.total),
+        resident_bytes: || memory::own_bytes("RssAnon:").unwrap_or(0),
     }
 }

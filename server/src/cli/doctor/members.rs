@@ -309,8 +309,8 @@ fn advice_on_admission(failure: &Failure, text: &str) -> Option<&'static str> {
     let of_login = [Error::UserEmpty, Error::AuthFailed, Error::PermissionDenied];
     Some(if text.contains("too many client connections") {
         "the member runs, but has no connection to spare. Stop the client that holds too many, \
-         which `ss -tn` shows on its machine, or raise --max-client-connections and its limit of \
-         open files"
+         which `ss -tn` shows on its machine, or raise --max-client-connections and its limits of \
+         open files and memory"
     } else if text.contains("--await-role") {
         "the operator adds the awaited role when the accounts match the StoreCluster. Without the \
          operator, add that role with root's certificate, or restart the member without \

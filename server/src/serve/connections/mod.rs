@@ -33,7 +33,7 @@ use tokio_util::task::TaskTracker;
 use crate::runtime::threads::{noticing_moves, spawn_movable};
 use crate::transport::net::account::{Account, Eviction};
 use crate::transport::net::coalesce::{self, CoalescingWriter, OpenCalls};
-use crate::transport::net::connection_limit::ConnectionLimit;
+use crate::transport::net::connection_limit::{ConnectionLimit, Handshake};
 use crate::transport::net::metered::MeteredStream;
 use crate::transport::net::ping_limit::PingLimiter;
 use crate::transport::net::stream::{Security, Socket, Stream};
@@ -110,6 +110,7 @@ impl Listener {
             };
             let serving = connection(
                 socket,
+                limit.begin_handshake(),
                 security.clone(),
                 served.clone(),
                 settings,
@@ -191,6 +192,7 @@ fn http_builder(
 /// Serves one connection, until its client or `closing` ends it.
 async fn connection(
     socket: Socket,
+    handshake: Handshake,
     security: Security,
     served: Served,
     settings: ConnectionSettings,
@@ -203,6 +205,7 @@ async fn connection(
         opened = opening => opened,
         () = closing.wait() => None,
     };
+    drop(handshake);
     let Some(stream) = opened else { return };
 
     let is_peer = matches!(served, Served::Peer(_));

@@ -217,7 +217,7 @@ impl Served {
         // A flood of clients must not fail the member's health probes.
         if client.over_limit && !matches!(self, Served::HttpOnly(_, Endpoints::Metrics)) {
             return Err(Status::unavailable(
-                "ballast: too many client connections (--max-client-connections, ulimit -n)",
+                "ballast: too many client connections (--max-client-connections, ulimit -n, memory)",
             ));
         }
         client.caller.account.admit()
