@@ -8,6 +8,7 @@ use tonic::Status;
 use super::channel::NEEDS_TLS;
 use super::{Peers, probe};
 use crate::runtime::clock;
+use crate::transport::tls::NAME_NOT_ALLOWED;
 
 /// etcd's way, in which each member goes from `http` straight to `https`, does not work here.
 pub(super) const MOVE_TO_TLS: &str = "to move a running cluster to TLS, list both the http:// and the \
@@ -18,13 +19,17 @@ pub(super) const MOVE_TO_TLS: &str = "to move a running cluster to TLS, list bot
 const COMPLAINTS_MIN: u32 = 3;
 
 /// A part of an error's text, and its remedy. The first match counts.
-const REMEDIES: [(&str, &str); 8] = [
+const REMEDIES: [(&str, &str); 9] = [
     (NEEDS_TLS, MOVE_TO_TLS),
     ("certificate is valid for", WRONG_HOST),
     ("doesn't contain any SANs", WRONG_HOST),
     (
         "certificate has expired",
         "renew that peer's certificate or its CA, or correct the clocks",
+    ),
+    (
+        NAME_NOT_ALLOWED,
+        "give that peer a --peer-cert-file with a name that this member's --peer-cert-allowed-cn or --peer-cert-allowed-hostname allows",
     ),
     (
         "failed to verify certificate",
@@ -99,4 +104,15 @@ impl Peers {
 /// Whether the peer itself has sent this status, so that the link works.
 pub(super) fn is_refusal(status: &Status) -> bool {
     status.source().is_none() && status.code() != tonic::Code::DeadlineExceeded
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_whose_name_is_not_allowed_needs_a_certificate_and_no_start() {
+        let remedy = remedy_for_tls("client certificate authentication failed");
+        assert!(remedy.unwrap().contains("--peer-cert-allowed-cn"));
+    }
 }

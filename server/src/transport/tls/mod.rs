@@ -409,11 +409,14 @@ pub fn describe_error(error: &io::Error) -> String {
     }
 }
 
+/// etcd's words for a certificate without an allowed name. It uses them for a server's too.
+pub(crate) const NAME_NOT_ALLOWED: &str = "client certificate authentication failed";
+
 fn describe_certificate_error(error: &CertificateError) -> String {
     const OUT_OF_DATE: &str = "certificate has expired or is not yet valid: current time";
     let why = match error {
         CertificateError::NotValidForName => {
-            return "client certificate authentication failed".to_owned();
+            return NAME_NOT_ALLOWED.to_owned();
         }
         CertificateError::BadSignature => {
             return "tls: invalid signature by the certificate".to_owned();

@@ -42,8 +42,8 @@ use crate::wal::{EntryRef, Place, State, WalOptions};
 pub const COPY_ADVICE: &str = "keep this directory. If it is the only member's, or a backup that was \
     copied while the member ran, run `ballast restore --from DIR --data-dir NEW --name NAME \
     --initial-cluster NAME=URL --initial-advertise-peer-urls URL` (with any --wal-dir as \
-    --source-wal-dir), and start the member on NEW. Only if other members still serve, replace \
-    this member instead";
+    --source-wal-dir), and start the member on NEW (with a new --wal-dir, if it has one). Only if \
+    other members still serve, replace this member instead";
 
 /// No log reaches this index or number of a segment. Counting on from a greater one could overflow.
 const COUNT_MAX: u64 = i64::MAX as u64;
