@@ -10,6 +10,7 @@ mod history;
 mod history_file;
 mod list;
 mod phases;
+mod processes;
 mod programs;
 mod queue;
 mod record;

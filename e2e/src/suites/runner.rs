@@ -1,6 +1,6 @@
 //! Runs suites as processes, records their outcomes, and prints their output.
 //!
-//! Promises: at its timeout or at Ctrl-C, a suite is killed with its process group, and its
+//! Promises: at its timeout or at Ctrl-C, a suite is killed with its descendants, and its
 //! clusters are removed. The time in which it compiles does not count against its timeout.
 
 use std::fs::{self, File};
@@ -13,10 +13,11 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use ballast_testkit::process::LOG_TAILS;
 use ballast_testkit::seed;
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use super::list::Suite;
 use super::phases::Phases;
+use super::processes::family_of;
 use super::programs::Programs;
 use super::queue::Queue;
 use super::results::{Ended, Results};
@@ -154,7 +155,7 @@ fn run_to_end(suite: &Suite, mut command: Command, stopwatch: &mut Stopwatch) ->
 }
 
 fn wait_or_kill(suite: &Suite, child: &mut Child, stopwatch: &mut Stopwatch) -> Result<()> {
-    let group = Pid::from_child(child);
+    let leader = Pid::from_child(child);
     let timeout = Duration::from_secs(suite.timeout_secs);
     while !stopwatch.is_past(timeout) && !interrupt::has_come() {
         if let Some(status) = child.try_wait()? {
@@ -162,10 +163,16 @@ fn wait_or_kill(suite: &Suite, child: &mut Child, stopwatch: &mut Stopwatch) -> 
             return Ok(());
         }
         std::thread::sleep(Duration::from_millis(100));
-        stopwatch.look_at(group);
+        stopwatch.look_at(leader);
     }
 
-    kill_process_group(group, Signal::KILL)?;
+    // Go's tests and the judges of planted bugs have groups of their own.
+    let family = family_of(leader);
+    kill_process_group(leader, Signal::KILL)?;
+    for process in family {
+        // This fails if the process has ended meanwhile.
+        let _ = kill_process(process.id, Signal::KILL);
+    }
     child.wait()?;
     ensure!(!interrupt::has_come(), "interrupted");
     bail!("timed out")
@@ -176,6 +183,24 @@ mod tests {
     use super::*;
     use crate::host::packages;
     use crate::suites::list::named;
+    use crate::wait::wait_for_blocking;
+
+    #[test]
+    fn a_killed_suite_leaves_no_child_of_another_group() {
+        let suite = Suite {
+            timeout_secs: 2,
+            ..named("cases").unwrap()
+        };
+        // The lock is free again once every process of the script has ended.
+        let lock = tempfile::NamedTempFile::new().unwrap();
+        let mut script = Command::new("sh");
+        script.args(["-c", "exec 9>\"$0\"; flock 9; setsid sleep 600 & wait"]);
+        script.arg(lock.path());
+        assert!(run_to_end(&suite, script, &mut Stopwatch::start()).is_err());
+
+        let has_ended = || Ok(File::open(&lock)?.try_lock().ok());
+        wait_for_blocking("the child ends", Duration::from_secs(30), has_ended).unwrap();
+    }
 
     #[test]
     fn a_timeout_counts_a_test_but_no_compiler() {

@@ -3,11 +3,11 @@
 //! Suites call cargo, make and Go in many places, and only the first run on a machine has much to
 //! compile. So the stopwatch looks for compilers, and the suites need not report their builds.
 
-use std::fs;
 use std::time::{Duration, Instant};
 
 use rustix::process::Pid;
 
+use super::processes::family_of;
 use crate::wait;
 
 /// The process names of Rust's compiler, Go's compiler and linker, and the compiler of C.
@@ -33,14 +33,14 @@ impl Stopwatch {
         }
     }
 
-    /// Counts the time since the last look as a build, if the process group now has a compiler.
-    pub(super) fn look_at(&mut self, group: Pid) {
+    /// Counts the time since the last look as a build, if the suite now runs a compiler.
+    pub(super) fn look_at(&mut self, suite: Pid) {
         let since = self.last_look.elapsed();
         if since < LOOK_INTERVAL {
             return;
         }
         self.last_look += since;
-        if has_compiler(group) {
+        if has_compiler(suite) {
             self.compiling += since;
         }
     }
@@ -58,17 +58,9 @@ impl Stopwatch {
     }
 }
 
-fn has_compiler(group: Pid) -> bool {
-    // A process may end at any moment, so a file that cannot be read is no error.
-    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    processes
-        .filter_map(|process| fs::read_to_string(process.path().join("stat")).ok())
-        .any(|stat| group_of_compiler(&stat) == Some(group.as_raw_pid()))
-}
-
-/// `stat` begins with `PID (NAME) STATE PARENT GROUP`, and a name may have parentheses and spaces.
-fn group_of_compiler(stat: &str) -> Option<i32> {
-    let (name, rest) = stat.split_once('(')?.1.rsplit_once(')')?;
-    let group = rest.split_whitespace().nth(2)?.parse().ok()?;
-    COMPILERS.contains(&name).then_some(group)
+fn has_compiler(suite: Pid) -> bool {
+    let family = family_of(suite);
+    family
+        .iter()
+        .any(|process| COMPILERS.contains(&process.name.as_str()))
 }
