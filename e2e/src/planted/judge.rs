@@ -23,6 +23,8 @@ const SLOW_SEEDS: &str = "24";
 const HISTORIES: &str = "10000";
 /// A suite that runs longer is killed, and the bug counts as missed.
 const SUITE_TIMEOUT: Duration = Duration::from_mins(20);
+/// Without a bug, all rounds of `fault_overload_long` would not end within that time.
+const OVERLOAD_ROUNDS: &str = "60";
 /// The nemesis must catch a bug within this time.
 const NEMESIS_MINUTES: &str = "10";
 const SHOWN_BYTES_MAX: usize = 4_000;
@@ -61,7 +63,7 @@ impl Judge {
             "watch-seeds" => seeded(["--lib", "watch::tests::resumed::", "seed "])?,
             "diff" => return by_diff(&server()?),
             "nemesis" => by_nemesis(&server()?, self.faults.as_deref())?,
-            suite => failure_place(suites::command(suite)?, &server()?, "round ")?,
+            suite => by_suite(suite, &server()?)?,
         };
         Ok(vec![(self.suite.clone(), place)])
     }
@@ -76,6 +78,14 @@ fn build_server(tree: &Path, target: &Path) -> Result<PathBuf> {
         .env("CARGO_TARGET_DIR", target);
     run_checked(build, "the server does not compile")?;
     Ok(target.join("debug/ballast"))
+}
+
+fn by_suite(name: &str, server: &Path) -> Result<Option<String>> {
+    let mut suite = suites::command(name)?;
+    if name == "fault_overload_long" {
+        suite.env(suites::ROUNDS_VARIABLE, OVERLOAD_ROUNDS);
+    }
+    failure_place(suite, server, "round ")
 }
 
 fn by_nemesis(server: &Path, faults: Option<&str>) -> Result<Option<String>> {

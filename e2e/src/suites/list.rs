@@ -176,7 +176,7 @@ pub(super) enum Start {
     Make(&'static str),
 }
 
-pub(super) const ROUNDS_VARIABLE: &str = "BALLAST_ROUNDS";
+pub(crate) const ROUNDS_VARIABLE: &str = "BALLAST_ROUNDS";
 
 const fn suite(tier: Tier, name: &'static str, group: Group, secs: u64, start: Start) -> Suite {
     Suite {

@@ -29,7 +29,8 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context as _, Result, ensure};
 
 use self::history_file::HistoryFile;
-use self::list::{Group, ROUNDS_VARIABLE, SUITES, Suite, Tier};
+pub(crate) use self::list::ROUNDS_VARIABLE;
+use self::list::{Group, SUITES, Suite, Tier};
 use self::phases::Phases;
 use self::programs::Programs;
 use self::queue::Queue;
