@@ -13,6 +13,12 @@ pub fn cache() -> Result<PathBuf> {
     Ok(Path::new(&home).join(".cache/ballast"))
 }
 
+/// Whether a suite may take outcomes of the server under test from the cache. For a record it may
+/// not: they could be of another commit, or hide a failure that was interrupted.
+pub fn may_use_cached_outcomes() -> bool {
+    std::env::var_os("BALLAST_NO_RESUME").is_none()
+}
+
 /// The parent of all state directories: `$BALLAST_STATE`, or `/var/tmp/ballast-e2e`.
 pub fn state_root() -> PathBuf {
     std::env::var_os("BALLAST_STATE").map_or_else(|| "/var/tmp/ballast-e2e".into(), PathBuf::from)

@@ -149,7 +149,7 @@ pub fn run(args: &Args) -> Result<()> {
     fs::create_dir_all(&workplace.folder)?;
 
     let mut outcomes: Vec<Outcome> = workplace.load(OUTCOMES);
-    if args.resume {
+    if args.resume && paths::may_use_cached_outcomes() {
         let is_caught = |outcome: &&Outcome| outcome.tree == workplace.tree && outcome.caught();
         for known in outcomes.iter().filter(is_caught) {
             plants.retain(|plant| plant.name != known.plant.name);

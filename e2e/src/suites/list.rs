@@ -122,8 +122,7 @@ impl Suite {
     /// The profile of the server that the suite tests in `make test-full`.
     pub(super) fn build(&self) -> &'static str {
         match self.whole_name {
-            "install_guided" => "guided",
-            "latency" => "fastest",
+            "install_guided" | "latency" => "guided",
             "archive_rounds"
             | "cluster_one_cpu"
             | "install_arm64"
@@ -358,7 +357,7 @@ const LISTED: &[Suite] = {
     suite(Long, "etcd-common-long", Upstream, 3_000, Subcommand("peers etcd-common --long")),
     suite(Long, "etcd-e2e-long", Upstream, 3_000, Subcommand("peers etcd-e2e --long")),
     suite(Long, "slow_machines", Wire, 3_600, Make("bench-slow SLOW_TABLE=")),
-    suite(Long, "latency", Wire, 3_600, Make("latency LATENCY_TABLE=")),
+    suite(Long, "latency", Wire, 3_600, Make("latency PROFILE=guided LATENCY_TABLE=")),
     ]
 };
 

@@ -11,10 +11,11 @@ use anyhow::Result;
 use super::list::Suite;
 
 /// The variables of ours that describe the machine or the build, or only make a suite stricter.
-const HARMLESS_VARIABLES: [&str; 7] = [
+const HARMLESS_VARIABLES: [&str; 8] = [
     "BALLAST_ASSERT_ALL",
     "BALLAST_BIN",
     "BALLAST_CACHE",
+    "BALLAST_NO_RESUME",
     "BALLAST_NO_SKIPS",
     "BALLAST_SEED",
     "BALLAST_STATE",

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use sha2::Digest as _;
 
 use crate::host::command;
@@ -20,6 +20,12 @@ pub(super) fn head(root: &Path) -> Result<String> {
 pub(super) fn is_source(file: &str) -> bool {
     let is_page = Path::new(file).extension() == Some("md".as_ref());
     !is_page && !file.starts_with("docs/benchmarks/") && file != "e2e/record.jsonl"
+}
+
+/// The tracked files whose changes are not committed.
+pub(super) fn uncommitted_files(root: &Path) -> Result<Vec<String>> {
+    let names = git(root, &["diff", "--name-only", "-z", "HEAD", "--"])?;
+    Ok(names.split_terminator('\0').map(str::to_owned).collect())
 }
 
 /// A hash of the sources as they are on disk. Commits, pages and results do not change it.
@@ -46,11 +52,14 @@ fn untracked_files(root: &Path) -> Result<Vec<String>> {
     Ok(files.map(str::to_owned).collect())
 }
 
+pub(super) fn is_in_history(root: &Path, commit: &str) -> bool {
+    git(root, &["merge-base", "--is-ancestor", commit, "HEAD"]).is_ok()
+}
+
 /// The files that differ between two commits. A renamed file is listed under both names.
 pub(super) fn changed_files(root: &Path, from: &str, to: &str) -> Result<Vec<String>> {
     let diff = ["diff", "--name-only", "--no-renames", "-z", from, to, "--"];
-    let names = git(root, &diff)
-        .context("this clone may lack the commit; if it is shallow, run `git fetch --unshallow`")?;
+    let names = git(root, &diff)?;
     Ok(names.split_terminator('\0').map(str::to_owned).collect())
 }
 

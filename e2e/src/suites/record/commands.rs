@@ -10,6 +10,7 @@ use crate::host::paths;
 use crate::progress::say;
 use crate::suites::list::{SUITES, Suite};
 use crate::suites::results::Results as _;
+use crate::suites::sources;
 
 /// Arguments of `ballast-e2e record`.
 #[derive(Debug, clap::Args)]
@@ -58,6 +59,7 @@ impl Record {
     pub(super) fn name_candidate(&self) -> Result<()> {
         // This also keeps the line out of a file that is no record.
         self.read()?;
+        self.ensure_committed()?;
         let commit = self.head.clone();
         self.append(&Event::Candidate { commit })
     }
@@ -68,6 +70,7 @@ impl Record {
             let exists = !name.is_empty() && suites.iter().any(|suite| suite.name.contains(name));
             ensure!(exists, "no suite's name contains {name:?}");
         }
+        self.ensure_committed()?;
         let log = self.read()?;
         let changes = self.changes_since(self.commit_in(&log)?)?;
         if let Some(source) = changes.first_source() {
@@ -78,11 +81,18 @@ impl Record {
             );
         }
 
-        let is_repeated = |suite: &&Suite| {
+        let is_due = |suite: &Suite| {
             named.iter().any(|name| suite.name.contains(name))
                 || changes.has_guide_of(suite)
                 || log.has_failed(suite) && changes.can_affect(suite)
         };
+        // Otherwise the test that has failed could move into a part that is not repeated.
+        let goes_with = |suite: &Suite, other: &Suite| {
+            other.name == suite.name
+                || other.whole_name == suite.whole_name && changes.can_shift_parts()
+        };
+        let due: Vec<&Suite> = suites.iter().filter(|suite| is_due(suite)).collect();
+        let is_repeated = |suite: &&Suite| due.iter().any(|other| goes_with(suite, other));
         let repeated = suites.iter().filter(is_repeated);
         let repeated: Vec<String> = repeated.map(|suite| suite.name.to_owned()).collect();
         ensure!(
@@ -118,10 +128,25 @@ impl Record {
         Ok(())
     }
 
+    fn ensure_committed(&self) -> Result<()> {
+        let uncommitted = self.without_record(sources::uncommitted_files(&self.root)?);
+        match uncommitted.first_source() {
+            Some(source) => bail!("a record takes only commits, so commit {source} first"),
+            None => Ok(()),
+        }
+    }
+
+    /// The commit under test. Other clones lack one that a rebase or a squash has replaced.
     fn commit_in<'a>(&self, log: &'a Log) -> Result<&'a str> {
         let path = self.path.display();
-        log.commit().with_context(|| {
+        let commit = log.commit().with_context(|| {
             format!("{path} names no candidate: run `make test-full RECORD={path}`")
-        })
+        })?;
+        ensure!(
+            sources::is_in_history(&self.root, commit),
+            "the record tests {commit}, which is not in this branch: fetch the whole history, \
+             check out the branch that has it, or run `make record-candidate`"
+        );
+        Ok(commit)
     }
 }

@@ -109,12 +109,15 @@ impl Record {
             .with_context(|| format!("write {}", self.path.display()))
     }
 
-    /// The files that differ between `commit` and the clone's head, other than the record.
+    /// The files that differ between `commit` and the clone's head.
     fn changes_since(&self, commit: &str) -> Result<Changes> {
-        let mut files = sources::changed_files(&self.root, commit, &self.head)?;
-        // The record may lie in another clone than the one under test, so only its name is known.
+        Ok(self.without_record(sources::changed_files(&self.root, commit, &self.head)?))
+    }
+
+    /// The record may lie in another clone than the one under test, so only its name is known.
+    fn without_record(&self, mut files: Vec<String>) -> Changes {
         files.retain(|file| Path::new(file).file_name() != self.path.file_name());
-        Ok(Changes(files))
+        Changes(files)
     }
 }
 
@@ -128,6 +131,12 @@ impl Changes {
 
     fn has_guide_of(&self, suite: &Suite) -> bool {
         self.0.iter().any(|file| guides::follows(suite, file))
+    }
+
+    /// The lists of patches, scenarios and Kubernetes' tests are in the harness.
+    fn can_shift_parts(&self) -> bool {
+        let is_of_harness = |file: &String| file.starts_with("e2e/") && is_source(file);
+        self.0.iter().any(is_of_harness)
     }
 
     fn can_affect(&self, suite: &Suite) -> bool {

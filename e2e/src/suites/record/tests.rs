@@ -6,7 +6,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::host::{command, paths};
-use crate::suites::list::named;
+use crate::suites::list::{SUITES, named};
 
 const FILE: &str = "record.jsonl";
 /// Stands in for the Makefile of a candidate, and shows what a run would see.
@@ -271,6 +271,43 @@ fn a_release_needs_every_suite_on_todays_sources_and_guides() {
     // A source that becomes a page is a change of the sources.
     project.commit("git mv src/code src/code.md");
     assert_refused("src/code has changed");
+}
+
+#[test]
+fn a_mend_of_the_harness_repeats_all_parts_of_a_failed_suite() {
+    let project = Project::new();
+    end(&project.begin_run(), "administrator_2", false);
+    let mend = || project.record().mend(&SUITES, &["soak".to_owned()]);
+
+    project.shell("echo second >src/code").unwrap();
+    let refusal = mend().unwrap_err().to_string();
+    assert!(refusal.contains("commit src/code first"), "{refusal}");
+    project.commit("true");
+    assert_eq!(mend().unwrap(), ["administrator_2", "soak"]);
+
+    project.commit("mkdir e2e; touch e2e/list");
+    let expected = ["administrator_1", "administrator_2", "soak"];
+    assert_eq!(mend().unwrap(), expected);
+}
+
+#[test]
+fn a_history_that_was_rewritten_or_cut_is_refused() {
+    let project = Project::new();
+    pass_all_due(&project.begin_run());
+    let run = |first: &str| {
+        let refusal = project.shell(&format!("{first}; .ci/candidate {FILE}"));
+        refusal.unwrap_err().to_string()
+    };
+
+    project.commit("git checkout --orphan squashed");
+    for refusal in [project.refusal_of_release().unwrap(), run("true")] {
+        assert!(refusal.contains("not in this branch"), "{refusal}");
+    }
+
+    project.record().name_candidate().unwrap();
+    project.commit("true");
+    let refusal = run("git clone --depth=1 \"file://$PWD\" ../shallow; cd ../shallow");
+    assert!(refusal.contains("--unshallow"), "{refusal}");
 }
 
 #[test]

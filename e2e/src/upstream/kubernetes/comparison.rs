@@ -109,11 +109,13 @@ impl Comparison {
             let exists = all.iter().any(|test| test.id() == name);
             ensure!(exists, "{}: there is no test {name}", path.display());
         }
+
+        let mut server = Store::open(Program::under_test()?, folder)?;
+        if !paths::may_use_cached_outcomes() {
+            server.outcomes = Mutex::default();
+        }
         Ok(Self {
-            stores: [
-                Store::open(Program::etcd()?, folder)?,
-                Store::open(Program::under_test()?, folder)?,
-            ],
+            stores: [Store::open(Program::etcd()?, folder)?, server],
             tests: part::of(select(all, &args.packages, &args.run)?),
             list,
             again: args.again,
