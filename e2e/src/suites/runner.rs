@@ -56,7 +56,7 @@ impl Runner<'_> {
                 queue.retain(|suite| has_time(suite) && !interrupt::has_come());
                 while let Some(suite) = queue.start_next() {
                     let sender = sender.clone();
-                    scope.spawn(move || sender.send(self.run_one(&suite)));
+                    scope.spawn(move || sender.send(self.run_one(&suite)).is_ok());
                 }
                 if queue.is_idle() {
                     return Ok(outcomes);
