@@ -15,6 +15,7 @@ use crate::mismatch::{
 use crate::restored::{IMPORT, RESTORE, with_restored};
 
 const OUTVOTED: &str = "differs in its initial data";
+const TIE: &str = "neither has a majority";
 
 /// Three backups of one store: the second has one more lease, and the third a later value of `k`.
 async fn backups() -> (Cluster, [String; 3]) {
@@ -103,7 +104,7 @@ async fn three_backups_serve_nothing_and_the_one_that_is_restored_most_often_win
         restore_and_run(&mut cluster, index, RESTORE, file);
     }
     for member in &mut cluster.members.all {
-        member.wait_for_log("neither has a majority").await;
+        member.wait_for_log(TIE).await;
         assert_serves_no_keys(member).await;
     }
 
@@ -121,6 +122,30 @@ async fn three_backups_serve_nothing_and_the_one_that_is_restored_most_often_win
         })
         .await;
     }
+}
+
+/// The advice for a tie would have the user empty the third machine.
+#[tokio::test(flavor = "multi_thread")]
+async fn two_backups_offer_no_choice_between_them_beside_a_store_that_serves() {
+    let (_source, [early, _, late]) = backups().await;
+    let mut cluster = Cluster::prepare(3, &[]);
+    restore_and_run(&mut cluster, 0, IMPORT, &early);
+    restore_and_run(&mut cluster, 1, IMPORT, &late);
+    cluster.members[0].wait_for_log(TIE).await;
+
+    let third = &cluster.members[2];
+    let alone = [
+        format!("--initial-cluster={}={}", third.name, third.peer_url()),
+        "--initial-cluster-token=other".to_owned(),
+    ];
+    cluster.run_with(2, "new", &alone);
+    cluster.members[2].put_eventually("k", "newest").await;
+
+    eventually("the end of the tie", || async {
+        let problems = cluster.problems(&[0])?;
+        (!problems.contains(TIE) && problems.contains("cluster ID mismatch")).then_some(())
+    })
+    .await;
 }
 
 /// Without its file, a member is as one that has run before release 0.5.0.

@@ -27,6 +27,11 @@ fn lists(reply: &MembersReply, id: MemberId) -> bool {
     reply.members.iter().any(|member| member.id == id.0)
 }
 
+fn is_reply_of(reply: &MembersReply, id: MemberId) -> bool {
+    // A release before 0.5.0 does not name itself.
+    reply.member_id == id.0 || (reply.member_id == 0 && lists(reply, id))
+}
+
 impl Peers {
     /// Asks these peers, and returns those that have data for this member.
     pub(crate) async fn founders_with_data(&self, ids: &[MemberId]) -> Vec<FounderWithData> {
@@ -49,15 +54,23 @@ impl Peers {
         reply.data.filter(|_| is_other_cluster && lists_this_member)
     }
 
+    /// Whether a member that is not this peer runs at its address, and has applied commands.
+    pub(crate) async fn is_address_of_used_store(&self, id: MemberId) -> bool {
+        self.ask_at_address(id).await.is_some_and(|reply| {
+            !is_reply_of(&reply, id) && reply.data.is_some_and(|report| report.log_index > 1)
+        })
+    }
+
     /// None unless the process at the peer's address is that peer. A member that was added later
     /// has an ID that no restore derives, so a backup at its address does not pass for it.
     async fn ask_for_members(&self, id: MemberId) -> Option<MembersReply> {
+        let reply = self.ask_at_address(id).await?;
+        is_reply_of(&reply, id).then_some(reply)
+    }
+
+    async fn ask_at_address(&self, id: MemberId) -> Option<MembersReply> {
         let mut client = self.client(id, Purpose::Control)?;
         let reply = tokio::time::timeout(self.patience(), client.members(MembersRequest {}));
-        let reply = reply.await.ok()?.ok()?.into_inner();
-
-        // A release before 0.5.0 does not name itself.
-        let is_peer = reply.member_id == id.0 || (reply.member_id == 0 && lists(&reply, id));
-        is_peer.then_some(reply)
+        Some(reply.await.ok()?.ok()?.into_inner())
     }
 }

@@ -308,6 +308,12 @@ impl MutualCheck {
             return self.update(|ledger| ledger.forget_undecided(id));
         };
 
+        // The advice for a tie keeps one of these two, and empties the other listed addresses.
+        let is_tie = report.leader == 0 && raft.status().leader.is_none();
+        if is_tie && self.is_beside_used_store().await {
+            return self.update(|ledger| ledger.forget_undecided(id));
+        }
+
         if report.started_with_data || report.log_index > 1 {
             let evidence = Evidence {
                 kind: Kind::Origin,
@@ -317,6 +323,17 @@ impl MutualCheck {
             let revisions = raft.revisions();
             self.update(|ledger| ledger.record_report(id, report, Some(&evidence), revisions, &[]));
         }
+    }
+
+    /// Whether the member of a store that this one does not know runs at a listed address.
+    async fn is_beside_used_store(&self) -> bool {
+        let peers = self.context.raft.peers();
+        let mut silent = peers.silent();
+        silent.retain(|silence| silence.error == CLUSTER_ID_MISMATCH);
+        let asked = silent
+            .iter()
+            .map(|silence| peers.is_address_of_used_store(silence.id));
+        futures::future::join_all(asked).await.contains(&true)
     }
 
     /// The others may get their right disks back, while this member refuses all their messages.
