@@ -258,7 +258,7 @@ fn a_release_needs_every_suite_on_todays_sources_and_guides() {
     assert_refused("soak counts as missing");
     pass_all_due(&record);
 
-    project.commit("echo text >docs/other.md; mkdir docs/benchmarks; touch docs/benchmarks/a.svg");
+    project.commit("echo text >docs/tested.md; mkdir docs/benchmarks; touch docs/benchmarks/a.svg");
     assert_eq!(project.refusal_of_release(), None);
     assert!(project.mend(&[]).is_err());
 
