@@ -17,6 +17,8 @@ const DIFF_SEEDS: &str = "10";
 const DIFF_OPS: &str = "1000";
 /// The archive's seeded test must catch a bug within this many seeds.
 const ARCHIVE_SEEDS: &str = "20";
+/// The administrator must catch a bug within this many histories, of which three restore in place.
+const ADMIN_HISTORIES: &str = "8";
 /// The simulation of slow members must catch a bug within this many seeds, as many as CI runs.
 const SLOW_SEEDS: &str = "24";
 /// The operator's simulation must catch a bug within this many histories, as CI plays them.
@@ -113,6 +115,7 @@ fn by_seeded_test(
             .current_dir(tree)
             .env("CARGO_TARGET_DIR", target)
             .env("BALLAST_HISTORIES", HISTORIES)
+            .env("BALLAST_ADMIN_HISTORIES", ADMIN_HISTORIES)
             .env("BALLAST_SIM_SEEDS", SLOW_SEEDS)
             .env("BALLAST_ARCHIVE_SEEDS", ARCHIVE_SEEDS);
         command

@@ -97,8 +97,10 @@ fn number(variable: &str) -> Option<u64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_few_histories_give_one_answer_and_lose_nothing() {
-    // These restore different backups, fill an added member from one, and set all disks back.
-    play_all(seed::several(17..20).collect(), 3, BUSY_MACHINE).await;
+    // The first three restore different backups, fill an added member from one, and set all disks
+    // back. The judge of a planted bug asks for more.
+    let count = number("BALLAST_ADMIN_HISTORIES").unwrap_or(3);
+    play_all(seed::several(17..17 + count).collect(), 3, BUSY_MACHINE).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
