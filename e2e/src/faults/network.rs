@@ -13,8 +13,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::future::Future;
-use std::path::Path;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -24,7 +22,6 @@ use super::delay::Delay;
 use crate::host::netns::{NetworkNamespace, enter};
 use crate::host::packages;
 
-const PREFIX: &str = "ballastlab";
 const PEERS: &str = "10.77.1";
 const CLIENTS: &str = "10.77.2";
 const CLIENT_PORT: u16 = 2379;
@@ -73,7 +70,6 @@ pub struct Place {
 #[derive(Debug)]
 pub struct Network {
     hub: NetworkNamespace,
-    prefix: String,
     members: Mutex<BTreeMap<u8, NetworkNamespace>>,
     shaping: Mutex<Shaping>,
 }
@@ -121,16 +117,11 @@ impl Network {
     }
 
     pub fn new() -> Result<Self> {
-        static NEXT: AtomicUsize = AtomicUsize::new(0);
         packages::ensure_named(&["iproute2", "iptables", "nftables"])?;
-        delete_stale_namespaces();
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let prefix = format!("{PREFIX}-{}-{number}", std::process::id());
-        let hub = NetworkNamespace::named(&format!("{prefix}-hub"));
+        let hub = NetworkNamespace::temporary("hub");
         hub.add()?;
         let network = Self {
             hub,
-            prefix,
             members: Mutex::default(),
             shaping: Mutex::default(),
         };
@@ -172,7 +163,7 @@ impl Network {
 
     /// Creates a member's namespace and links. `number` must be unique and at least 1.
     pub fn add_member(&self, number: u8) -> Result<Place> {
-        let namespace = NetworkNamespace::named(&format!("{}-m{number}", self.prefix));
+        let namespace = NetworkNamespace::temporary(&format!("m{number}"));
         namespace.add()?;
         for (bridge, network, device) in
             [("peers", PEERS, "peer0"), ("clients", CLIENTS, "client0")]
@@ -295,23 +286,6 @@ fn rules(number: u8, links: &Links, silent_ports: &BTreeSet<u16>) -> String {
         "add table inet nemesis\ndelete table inet nemesis\ntable inet nemesis {{\n\
          chain input {{\ntype filter hook input priority 0;\n{rules}}}\n}}\n"
     )
-}
-
-/// Deletes the namespaces of processes that have exited.
-fn delete_stale_namespaces() {
-    let Ok(entries) = std::fs::read_dir("/run/netns") else {
-        return;
-    };
-    for entry in entries.flatten() {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        let mut words = name.split('-');
-        let (Some(PREFIX), Some(pid)) = (words.next(), words.next()) else {
-            continue;
-        };
-        if !Path::new("/proc").join(pid).exists() {
-            let _ = NetworkNamespace::named(&name).delete();
-        }
-    }
 }
 
 #[cfg(test)]

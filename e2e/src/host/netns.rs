@@ -3,12 +3,18 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Once;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context as _, Result, anyhow};
 use rustix::fd::AsFd as _;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::host::command;
+
+const FOLDER: &str = "/run/netns";
+/// Begins the name of a temporary namespace. The ID of its process comes next.
+const TEMPORARY: &str = "ballastlab-";
 
 /// A named network namespace.
 #[derive(Clone, Debug)]
@@ -24,8 +30,19 @@ impl NetworkNamespace {
         }
     }
 
+    /// A new name for a namespace that ends with this process. If the process is killed before it
+    /// can delete the namespace, the next process that needs such a name deletes it.
+    pub fn temporary(purpose: &str) -> Self {
+        static SWEEP: Once = Once::new();
+        static NEXT: AtomicUsize = AtomicUsize::new(0);
+        SWEEP.call_once(delete_abandoned);
+
+        let (process, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        Self::named(&format!("{TEMPORARY}{process}-{number}-{purpose}"))
+    }
+
     pub fn path(&self) -> PathBuf {
-        Path::new("/run/netns").join(&self.name)
+        Path::new(FOLDER).join(&self.name)
     }
 
     pub fn exists(&self) -> bool {
@@ -110,6 +127,23 @@ impl NetworkNamespace {
     /// and hide the cgroups.
     pub fn nsenter(&self) -> String {
         format!("--net={}", self.path().display())
+    }
+}
+
+/// Deletes the temporary namespaces of processes that have exited.
+fn delete_abandoned() {
+    let Ok(entries) = std::fs::read_dir(FOLDER) else {
+        return;
+    };
+    for entry in entries.flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let owner = name
+            .strip_prefix(TEMPORARY)
+            .and_then(|rest| rest.split('-').next());
+        if owner.is_some_and(|process| !Path::new("/proc").join(process).exists()) {
+            // Another process may be deleting it too.
+            let _ = NetworkNamespace::named(&name).delete();
+        }
     }
 }
 

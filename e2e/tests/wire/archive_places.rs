@@ -28,8 +28,7 @@ const PRUNE: [&str; 3] = ["archive", "prune", "--keep=1s"];
 const SEGMENTS: usize = 8;
 
 fn isolated(test: impl AsyncFnOnce() -> Result<()> + Send) -> Result<()> {
-    let name = format!("ballast-places-{:08x}", rand::random::<u32>());
-    let namespace = NetworkNamespace::named(&name);
+    let namespace = NetworkNamespace::temporary("places");
     namespace.add()?;
     let result = namespace.inside(|| tokio::runtime::Runtime::new()?.block_on(test()));
     namespace.delete()?;

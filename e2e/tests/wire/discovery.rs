@@ -137,7 +137,7 @@ fn found_and_restart() -> Result<()> {
 
 #[test]
 fn members_find_each_other_in_srv_records() -> Result<()> {
-    let namespace = NetworkNamespace::named(&format!("ballast-dns-{}", std::process::id()));
+    let namespace = NetworkNamespace::temporary("dns");
     namespace.add()?;
     let outcome = namespace.inside(found_and_restart);
     namespace.delete()?;

@@ -119,8 +119,7 @@ impl Suite {
             .sources
             .tests(&format!("integration/{}", test.package))?;
         let start = wait::now();
-        let namespace =
-            NetworkNamespace::named(&format!("ballast-k8s-{:08x}", rand::random::<u32>()));
+        let namespace = NetworkNamespace::temporary("k8s");
         // An API server looks for an address that is not loopback. The route leads nowhere.
         let outcome = namespace
             .create(&ADDRESS.to_string(), 24)
