@@ -1,8 +1,9 @@
-//! Notices Ctrl-C and SIGTERM, which do not reach children in their own process groups.
+//! Notices Ctrl-C, SIGTERM and a closed terminal, which do not reach children in their own process
+//! groups.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use tokio::signal::unix::{SignalKind, signal};
 
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
@@ -11,21 +12,29 @@ static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 pub fn catch() -> Result<()> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build()?;
-    let (mut interrupt, mut terminate) = {
+    let mut kinds = vec![SignalKind::interrupt(), SignalKind::terminate()];
+    if !ignores_hangups()? {
+        kinds.push(SignalKind::hangup());
+    }
+
+    for kind in kinds {
         let _inside = runtime.enter();
-        let interrupt = signal(SignalKind::interrupt())?;
-        (interrupt, signal(SignalKind::terminate())?)
-    };
-    std::thread::spawn(move || {
-        runtime.block_on(async {
-            tokio::select! {
-                _ = interrupt.recv() => {}
-                _ = terminate.recv() => {}
-            }
+        let mut signals = signal(kind)?;
+        runtime.spawn(async move {
+            signals.recv().await;
+            INTERRUPTED.store(true, Ordering::Relaxed);
         });
-        INTERRUPTED.store(true, Ordering::Relaxed);
-    });
+    }
+    std::thread::spawn(move || runtime.block_on(std::future::pending::<()>()));
     Ok(())
+}
+
+/// Whether this process was started under `nohup`. SIGHUP is the lowest bit of the mask.
+fn ignores_hangups() -> Result<bool> {
+    let status = std::fs::read_to_string("/proc/self/status")?;
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.context("the process's status lists no ignored signals")?;
+    Ok(u128::from_str_radix(mask.trim(), 16)? & 1 == 1)
 }
 
 pub fn has_come() -> bool {
