@@ -12,6 +12,12 @@ fn git(root: &Path, arguments: &[&str]) -> Result<String> {
     command::stdout(Command::new("git").args(arguments).current_dir(root))
 }
 
+/// Runs a command that lists files, and has `-z` among its arguments.
+fn listed_files(root: &Path, arguments: &[&str]) -> Result<Vec<String>> {
+    let names = git(root, arguments)?;
+    Ok(names.split_terminator('\0').map(str::to_owned).collect())
+}
+
 pub(super) fn head(root: &Path) -> Result<String> {
     Ok(git(root, &["rev-parse", "HEAD"])?.trim().to_owned())
 }
@@ -24,15 +30,13 @@ pub(super) fn is_source(file: &str) -> bool {
 
 /// The tracked files whose changes are not committed.
 pub(super) fn uncommitted_files(root: &Path) -> Result<Vec<String>> {
-    let names = git(root, &["diff", "--name-only", "-z", "HEAD", "--"])?;
-    Ok(names.split_terminator('\0').map(str::to_owned).collect())
+    listed_files(root, &["diff", "--name-only", "-z", "HEAD", "--"])
 }
 
 /// A hash of the sources as they are on disk. Commits, pages and results do not change it.
 pub fn sources_id(root: &Path) -> Result<String> {
-    let tracked = git(root, &["ls-files", "-z"])?;
     let mut files = untracked_files(root)?;
-    files.extend(tracked.split_terminator('\0').map(str::to_owned));
+    files.extend(listed_files(root, &["ls-files", "-z"])?);
     files.retain(|file| is_source(file) && root.join(file).is_file());
     files.sort();
 
@@ -44,12 +48,30 @@ pub fn sources_id(root: &Path) -> Result<String> {
     Ok(hex::encode(hash.finalize()))
 }
 
+/// A short hash of those files of a commit for which `is_wanted` holds. A rebase does not change it.
+pub(super) fn hash_of_files(
+    root: &Path,
+    commit: &str,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<String> {
+    let mut hash = sha2::Sha256::new();
+    for entry in listed_files(root, &["ls-tree", "-r", "-z", commit])? {
+        // The file's mode and the hash of its content stand before the tab.
+        if entry
+            .split_once('\t')
+            .is_some_and(|(_, file)| is_wanted(file))
+        {
+            hash.update(&entry);
+        }
+    }
+    Ok(hex::encode(&hash.finalize()[..6]))
+}
+
 /// The top folder is left out. It gets no new sources, but people write their logs there.
 fn untracked_files(root: &Path) -> Result<Vec<String>> {
-    let names = git(root, &["ls-files", "--others", "--exclude-standard", "-z"])?;
-    let is_wanted = |name: &&str| name.contains('/') && root.join(name).is_file();
-    let files = names.split_terminator('\0').filter(is_wanted);
-    Ok(files.map(str::to_owned).collect())
+    let mut files = listed_files(root, &["ls-files", "--others", "--exclude-standard", "-z"])?;
+    files.retain(|name| name.contains('/') && root.join(name).is_file());
+    Ok(files)
 }
 
 pub(super) fn is_in_history(root: &Path, commit: &str) -> bool {
@@ -59,8 +81,7 @@ pub(super) fn is_in_history(root: &Path, commit: &str) -> bool {
 /// The files that differ between two commits. A renamed file is listed under both names.
 pub(super) fn changed_files(root: &Path, from: &str, to: &str) -> Result<Vec<String>> {
     let diff = ["diff", "--name-only", "--no-renames", "-z", from, to, "--"];
-    let names = git(root, &diff)?;
-    Ok(names.split_terminator('\0').map(str::to_owned).collect())
+    listed_files(root, &diff)
 }
 
 /// The commit and, if the tree differs from it, a hash of the difference and of untracked files.

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result, bail, ensure};
 
 use super::log::{Event, Log};
-use super::{Record, doubts};
+use super::{Record, doubts, guides};
 use crate::host::paths;
 use crate::progress::say;
 use crate::suites::list::{SUITES, Suite};
 use crate::suites::results::Results as _;
-use crate::suites::sources;
+use crate::suites::sources::{self, is_source};
 
 /// Arguments of `ballast-e2e record`.
 #[derive(Debug, clap::Args)]
@@ -25,7 +25,8 @@ pub struct Args {
 enum Action {
     /// Make the last commit the candidate. Every suite is then due.
     Candidate,
-    /// Go on with the last commit. Failed suites and those of changed guides are then due.
+    /// Go on with the last commit. Failed and unsteady suites, and those of changed guides, are
+    /// then due.
     Mend {
         /// Also repeat the suites whose names contain this, or one of these with commas between.
         #[arg(long, value_delimiter = ',')]
@@ -81,17 +82,21 @@ impl Record {
             );
         }
 
-        let is_due = |suite: &Suite| {
-            named.iter().any(|name| suite.name.contains(name))
+        let mut due = Vec::new();
+        for suite in suites {
+            if named.iter().any(|name| suite.name.contains(name))
                 || changes.has_guide_of(suite)
-                || log.has_failed(suite) && changes.can_affect(suite)
-        };
+                || log.has_new_prospect(suite, &self.sources_of(suite)?)
+            {
+                due.push(suite);
+            }
+        }
+
         // Otherwise the test that has failed could move into a part that is not repeated.
         let goes_with = |suite: &Suite, other: &Suite| {
             other.name == suite.name
                 || other.whole_name == suite.whole_name && changes.can_shift_parts()
         };
-        let due: Vec<&Suite> = suites.iter().filter(|suite| is_due(suite)).collect();
         let is_repeated = |suite: &&Suite| due.iter().any(|other| goes_with(suite, other));
         let repeated = suites.iter().filter(is_repeated);
         let repeated: Vec<String> = repeated.map(|suite| suite.name.to_owned()).collect();
@@ -119,6 +124,13 @@ impl Record {
         for suite in suites.iter().filter(|suite| changes.has_guide_of(suite)) {
             let name = suite.name;
             problems.push(format!("a guide of {name} has changed since {commit:.8}"));
+        }
+
+        for file in sources::uncommitted_files(&self.root)? {
+            let is_guide = suites.iter().any(|suite| guides::follows(suite, &file));
+            if is_source(&file) || self.is_record(&file) || is_guide {
+                problems.push(format!("{file} has changes that are not committed"));
+            }
         }
 
         if !problems.is_empty() {

@@ -1,7 +1,8 @@
 //! Defines the lines of a record, and works out from them where each suite stands.
 //!
 //! Promises: a failure stays until its own seed passes. A pass of that seed counts only if the
-//! suite's sources have changed since the failure; otherwise the suite is unsteady.
+//! seed has never failed on the same sources; otherwise the suite is unsteady. The lines hold only
+//! facts, so these rules also hold after a merge has put two clones' lines in any order.
 //!
 //! Not here: files and Git (`mod.rs`).
 
@@ -31,8 +32,12 @@ pub(super) enum Event {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Run {
     pub suite: String,
-    pub result: Verdict,
+    /// Into how many parts the whole suite was divided.
+    pub parts: usize,
+    pub passed: bool,
     pub commit: String,
+    /// A hash of the commit's sources, and of the suite's guides.
+    pub sources: String,
     pub build: String,
     /// CI's suites have none, because they keep the fixed seeds of their sources.
     pub seed: Option<u64>,
@@ -43,11 +48,10 @@ pub(super) struct Run {
 }
 
 /// From the best to the worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Verdict {
     Passed,
-    /// The same seed has failed and then passed, on the same sources.
+    /// The same seed has both failed and passed, on the same sources.
     Unsteady,
     Failed,
 }
@@ -72,23 +76,47 @@ impl Log {
         })
     }
 
-    pub(super) fn runs(&self, suite: &Suite) -> impl DoubleEndedIterator<Item = &Run> {
-        let name = suite.name;
-        self.0.iter().filter_map(move |event| match event {
-            Event::Run(run) if run.suite == name => Some(run),
-            _ => None,
-        })
+    /// The runs of all suites. A pass is left out unless its commit was under test when it ended:
+    /// a run that began before a mend has not tested that mend.
+    pub(super) fn all_runs(&self) -> Vec<&Run> {
+        let (mut runs, mut under_test) = (Vec::new(), None);
+        for event in &self.0 {
+            match event {
+                Event::Candidate { commit } | Event::Mend { commit, .. } => {
+                    under_test = Some(commit);
+                }
+                Event::Run(run) if !run.passed || under_test == Some(&run.commit) => runs.push(run),
+                Event::Run(_) => {}
+            }
+        }
+        runs
     }
 
-    /// The run that decides the suite's result: of each seed's last run, the worst and then latest.
-    pub(super) fn deciding_run(&self, suite: &Suite) -> Option<&Run> {
-        let numbered = self.runs(suite).enumerate();
-        let last_of_seeds: BTreeMap<_, _> =
-            numbered.map(|(at, run)| (run.seed, (at, run))).collect();
-        let worst = last_of_seeds
-            .into_values()
-            .max_by_key(|(at, run)| (run.result, *at));
-        worst.map(|(_, run)| run)
+    pub(super) fn runs(&self, suite: &Suite) -> Vec<&Run> {
+        let mut runs = self.all_runs();
+        runs.retain(|run| run.suite == suite.name);
+        runs
+    }
+
+    /// The suite's verdict, and the run that decides it: of each seed's last run, the worst and
+    /// then the latest.
+    pub(super) fn verdict(&self, suite: &Suite) -> Option<(Verdict, &Run)> {
+        let runs = self.runs(suite);
+        let judge = |run: &Run| {
+            let has_failed_alike = runs.iter().any(|other| {
+                !other.passed && other.seed == run.seed && other.sources == run.sources
+            });
+            match (run.passed, has_failed_alike) {
+                (false, _) => Verdict::Failed,
+                (true, true) => Verdict::Unsteady,
+                (true, false) => Verdict::Passed,
+            }
+        };
+
+        let numbered = runs.iter().enumerate();
+        let last_of_seeds: BTreeMap<_, _> = numbered.map(|(at, run)| (run.seed, at)).collect();
+        let judged = last_of_seeds.into_values().map(|at| (judge(runs[at]), at));
+        judged.max().map(|(verdict, at)| (verdict, runs[at]))
     }
 
     /// Whether the suite has yet to run for the candidate, or for a mend that repeats it.
@@ -101,9 +129,9 @@ impl Log {
                     is_missing |= repeat.iter().any(|name| name == suite.name);
                     under_test = Some(commit);
                 }
-                // A run that began before a mend and ended after it has not tested that mend.
-                Event::Run(run) if run.suite == suite.name && under_test == Some(&run.commit) => {
-                    is_missing = false;
+                // With another number of parts, the same name stands for other tests.
+                Event::Run(run) if run.suite == suite.name && run.parts == suite.part.count => {
+                    is_missing &= under_test != Some(&run.commit);
                 }
                 Event::Run(_) => {}
             }
@@ -112,13 +140,23 @@ impl Log {
     }
 
     pub(super) fn has_failed(&self, suite: &Suite) -> bool {
-        self.deciding_run(suite)
-            .is_some_and(|run| run.result == Verdict::Failed)
+        matches!(self.verdict(suite), Some((Verdict::Failed, _)))
+    }
+
+    /// Whether a run on these sources could change the suite's verdict: a mend may have cured it,
+    /// or may have been taken back.
+    pub(super) fn has_new_prospect(&self, suite: &Suite, sources: &str) -> bool {
+        let Some((verdict, run)) = self.verdict(suite) else {
+            return false;
+        };
+        let has_failed_on_them = |run: &&Run| !run.passed && run.sources == sources;
+        run.sources != sources
+            && (verdict != Verdict::Passed || self.runs(suite).iter().any(has_failed_on_them))
     }
 
     /// What the record says of the suite, in a word or two.
     pub(super) fn standing(&self, suite: &Suite) -> &'static str {
-        match self.deciding_run(suite).map(|run| run.result) {
+        match self.verdict(suite).map(|(verdict, _)| verdict) {
             Some(Verdict::Failed) => "failed",
             Some(Verdict::Unsteady) => "unsteady",
             Some(Verdict::Passed) if !self.is_missing(suite) => PASSED,
@@ -128,8 +166,8 @@ impl Log {
 
     /// A seed that has yet to pass, even of an earlier candidate, or else the candidate's own.
     pub(super) fn seed(&self, suite: &Suite) -> Option<u64> {
-        if let Some(run) = self.deciding_run(suite)
-            && run.result != Verdict::Passed
+        if let Some((verdict, run)) = self.verdict(suite)
+            && verdict != Verdict::Passed
         {
             return run.seed;
         }
@@ -141,13 +179,6 @@ impl Log {
         let digest = Sha256::digest(format!("{} {}", self.candidate()?, suite.whole_name));
         let bytes = digest.first_chunk().expect("a digest has 32 bytes");
         Some(u32::from_be_bytes(*bytes).into())
-    }
-
-    /// The commit on which this seed has last failed, unless it has really passed since.
-    pub(super) fn open_failure(&self, suite: &Suite, seed: Option<u64>) -> Option<&str> {
-        let mut of_seed = self.runs(suite).filter(|run| run.seed == seed);
-        let last = of_seed.rfind(|run| run.result != Verdict::Unsteady)?;
-        (last.result == Verdict::Failed).then_some(&last.commit)
     }
 }
 

@@ -20,7 +20,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use k8s_openapi::jiff::Timestamp;
 
-use self::log::{Event, Log, PASSED, Run, Verdict};
+use self::log::{Event, Log, PASSED, Run};
 use super::list::{Suite, Tier};
 use super::results::{Ended, Results};
 use super::sources::{self, is_source, tree_id};
@@ -71,7 +71,11 @@ impl Record {
         let log = self.read()?;
         let has_run = suites.iter().filter(|suite| !log.is_missing(suite));
         let doubts = doubts(&log, has_run);
-        ensure!(doubts.is_empty(), "in the record, {}", doubts.join(", "));
+        ensure!(
+            doubts.is_empty(),
+            "in the record, {}; finish the pass, commit the mends, and run `make record-mend`",
+            doubts.join(", ")
+        );
         Ok(())
     }
 
@@ -114,10 +118,21 @@ impl Record {
         Ok(self.without_record(sources::changed_files(&self.root, commit, &self.head)?))
     }
 
-    /// The record may lie in another clone than the one under test, so only its name is known.
+    /// A hash of all that can change the suite's result at the clone's head.
+    fn sources_of(&self, suite: &Suite) -> Result<String> {
+        sources::hash_of_files(&self.root, &self.head, |file| {
+            is_source(file) && !self.is_record(file) || guides::follows(suite, file)
+        })
+    }
+
     fn without_record(&self, mut files: Vec<String>) -> Changes {
-        files.retain(|file| Path::new(file).file_name() != self.path.file_name());
+        files.retain(|file| !self.is_record(file));
         Changes(files)
+    }
+
+    /// The record may lie in another clone than the one under test, so only its name is known.
+    fn is_record(&self, file: &str) -> bool {
+        Path::new(file).file_name() == self.path.file_name()
     }
 }
 
@@ -137,10 +152,6 @@ impl Changes {
     fn can_shift_parts(&self) -> bool {
         let is_of_harness = |file: &String| file.starts_with("e2e/") && is_source(file);
         self.0.iter().any(is_of_harness)
-    }
-
-    fn can_affect(&self, suite: &Suite) -> bool {
-        self.first_source().is_some() || self.has_guide_of(suite)
     }
 }
 
@@ -167,7 +178,7 @@ impl Results for Record {
 
     fn expected_time(&self, suite: &Suite) -> Result<Duration> {
         let log = self.read()?;
-        let last_pass = log.runs(suite).rfind(|run| run.result != Verdict::Failed);
+        let last_pass = log.runs(suite).into_iter().rfind(|run| run.passed);
         let secs = last_pass.map_or(suite.timeout_secs, |run| run.secs);
         Ok(Duration::from_secs(secs))
     }
@@ -178,16 +189,12 @@ impl Results for Record {
 
     fn add(&self, ended: &Ended) -> Result<()> {
         let suite = &ended.suite;
-        let result = match self.read()?.open_failure(suite, ended.seed) {
-            _ if !ended.passed => Verdict::Failed,
-            Some(commit) if !self.changes_since(commit)?.can_affect(suite) => Verdict::Unsteady,
-            _ => Verdict::Passed,
-        };
-
         self.append(&Event::Run(Run {
             suite: suite.name.to_owned(),
-            result,
+            parts: suite.part.count,
+            passed: ended.passed,
             commit: self.head.clone(),
+            sources: self.sources_of(suite)?,
             build: suite.build().to_owned(),
             seed: ended.seed,
             secs: ended.took.as_secs(),
@@ -202,20 +209,32 @@ impl Results for Record {
                 "| {suite:<26} | {result:<8} | {commit:<8.8} | {build:<7} | {seed:>10} | {secs:>7} |\n"
             )
         };
-        let log = self.read()?;
-        let mut text = format!("# Suites on {}\n\n", log.commit().unwrap_or("no candidate"));
-        text += &row(["suite", "result", "commit", "build", "seed", "seconds"]);
-        text += &row([""; 6]).replace(' ', "-");
+        let row_of_run = |run: &Run, result: &str| {
+            let seed = run.seed.map_or("fixed".to_owned(), |seed| seed.to_string());
+            let secs = run.secs.to_string();
+            row([&run.suite, result, &run.commit, &run.build, &seed, &secs])
+        };
+        let titles = row(["suite", "result", "commit", "build", "seed", "seconds"]);
+        let head = titles + &row([""; 6]).replace(' ', "-");
 
+        let log = self.read()?;
+        let commit = log.commit().unwrap_or("no candidate");
+        let mut text = format!("# Suites on {commit}\n\n{head}");
         for suite in suites {
             let (name, standing) = (suite.name, log.standing(suite));
-            let Some(run) = log.deciding_run(suite) else {
+            let Some((_, run)) = log.verdict(suite) else {
                 text += &row([name, standing, "", "", "", ""]);
                 continue;
             };
-            let seed = run.seed.map_or("fixed".to_owned(), |seed| seed.to_string());
-            let secs = run.secs.to_string();
-            text += &row([name, standing, &run.commit, &run.build, &seed, &secs]);
+            text += &row_of_run(run, standing);
+        }
+
+        // An unrelated mend can come between a failure and a lucky pass, so these stay in view.
+        let mut failures = log.all_runs();
+        failures.retain(|run| !run.passed);
+        if !failures.is_empty() {
+            text += &format!("\n## Every failed run\n\n{head}");
+            text.extend(failures.iter().map(|run| row_of_run(run, "failed")));
         }
         Ok(text)
     }

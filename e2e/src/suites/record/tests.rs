@@ -44,7 +44,8 @@ impl Project {
 
     /// Commits what the script does, together with the record.
     fn commit(&self, script: &str) {
-        let commit = "git add -A; git -c user.name=test -c user.email=test@example.com commit -m x";
+        let commit = "git add -A; git -c user.name=test -c user.email=test@example.com \
+                      commit --allow-empty -m x";
         self.shell(&format!("{script}; {commit}")).unwrap();
     }
 
@@ -66,7 +67,9 @@ impl Project {
         self.record().mend(&suites(), &named)
     }
 
+    /// Commits the record first, as a release does.
     fn refusal_of_release(&self) -> Option<String> {
+        self.commit("true");
         let error = self.record().check(&suites()).err()?;
         Some(error.to_string())
     }
@@ -185,9 +188,85 @@ fn a_pass_without_a_change_of_the_sources_is_unsteady() {
     );
 
     project.commit("echo third >src/code");
-    project.mend(&["diff"]).unwrap();
+    assert_eq!(project.mend(&["soak"]).unwrap(), ["diff", "soak"]);
     pass_all_due(&project.begin_run());
     assert_eq!(project.refusal_of_release(), None);
+
+    let report = project.record().report(&suites()).unwrap();
+    let (_, failures) = report.split_once("Every failed run").unwrap();
+    assert!(failures.contains("| diff "), "{report}");
+}
+
+#[test]
+fn a_mend_that_is_taken_back_takes_its_pass_with_it() {
+    let project = Project::new();
+    end(&project.begin_run(), "diff", false);
+    project.commit("echo second >src/code");
+    project.mend(&["soak"]).unwrap();
+    pass_all_due(&project.begin_run());
+
+    project.commit("echo first >src/code");
+    assert_eq!(project.mend(&["soak"]).unwrap(), ["diff", "soak"]);
+    let record = project.begin_run();
+    pass_all_due(&record);
+    assert_eq!(standing(&record, "diff"), "unsteady");
+}
+
+#[test]
+fn no_order_of_two_clones_lines_hides_a_failure() {
+    for is_mended in [false, true] {
+        // The other clone passes on the candidate. This one fails there, or on a mend.
+        let project = Project::new();
+        end(&project.begin_run(), "diff", true);
+        let path = project.root().join(FILE);
+        let text = fs::read_to_string(&path).unwrap();
+        let (candidate, pass) = text.split_once('\n').unwrap();
+        fs::write(&path, candidate).unwrap();
+
+        if is_mended {
+            project.commit("echo second >src/code");
+            project.mend(&["diff"]).unwrap();
+        }
+        let record = project.begin_run();
+        end(&record, "diff", false);
+        let own = fs::read_to_string(&path).unwrap();
+
+        for place in 1..=own.lines().count() {
+            let mut lines: Vec<&str> = own.lines().collect();
+            lines.insert(place, pass);
+            fs::write(&path, lines.join("\n")).unwrap();
+            assert_ne!(standing(&record, "diff"), "passed", "{lines:#?}");
+        }
+    }
+}
+
+#[test]
+fn a_failure_on_a_commit_that_no_longer_exists_needs_a_mend_like_any_other() {
+    let project = Project::new();
+    end(&project.begin_run(), "diff", false);
+    project.commit("git checkout --orphan squashed");
+    project.record().name_candidate().unwrap();
+    project.shell("rm -rf ../cache").unwrap();
+    let record = project.begin_run();
+    pass_all_due(&record);
+    assert_eq!(standing(&record, "diff"), "unsteady");
+
+    project.commit("echo second >src/code");
+    project.mend(&["soak"]).unwrap();
+    pass_all_due(&project.begin_run());
+    assert_eq!(project.refusal_of_release(), None);
+}
+
+#[test]
+fn another_number_of_parts_makes_all_parts_due() {
+    let project = Project::new();
+    let record = project.begin_run();
+    end(&record, "administrator_1", true);
+
+    let mut part = named("administrator_1").unwrap();
+    assert!(record.due(&[part]).unwrap().is_empty());
+    part.part.count += 1;
+    assert_eq!(record.due(&[part]).unwrap().len(), 1);
 }
 
 #[test]
@@ -261,6 +340,16 @@ fn a_release_needs_every_suite_on_todays_sources_and_guides() {
     project.commit("echo text >docs/tested.md; mkdir docs/benchmarks; touch docs/benchmarks/a.svg");
     assert_eq!(project.refusal_of_release(), None);
     assert!(project.mend(&[]).is_err());
+
+    for file in ["src/code", FILE] {
+        project.shell(&format!("echo >>{file}")).unwrap();
+        let refusal = project.record().check(&suites()).unwrap_err().to_string();
+        assert!(
+            refusal.contains(&format!("{file} has changes")),
+            "{refusal}"
+        );
+        project.shell("git reset --hard").unwrap();
+    }
 
     project.commit("echo text >docs/tutorial.md");
     assert_refused("a guide of tutorial has changed");
