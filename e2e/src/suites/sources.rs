@@ -48,7 +48,7 @@ pub fn sources_id(root: &Path) -> Result<String> {
     Ok(hex::encode(hash.finalize()))
 }
 
-/// A short hash of those files of a commit for which `is_wanted` holds. A rebase does not change it.
+/// A short hash of the wanted files of a commit. A rebase alone does not change it.
 pub(super) fn hash_of_files(
     root: &Path,
     commit: &str,
