@@ -4,6 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, Result};
+use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
@@ -13,7 +14,8 @@ pub fn catch() -> Result<()> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build()?;
     let mut kinds = vec![SignalKind::interrupt(), SignalKind::terminate()];
-    if !ignores_hangups()? {
+    // Under `nohup`, the run must outlive its terminal.
+    if !is_ignored(std::process::id(), Signal::HUP)? {
         kinds.push(SignalKind::hangup());
     }
 
@@ -29,12 +31,12 @@ pub fn catch() -> Result<()> {
     Ok(())
 }
 
-/// Whether this process was started under `nohup`. SIGHUP is the lowest bit of the mask.
-fn ignores_hangups() -> Result<bool> {
-    let status = std::fs::read_to_string("/proc/self/status")?;
+/// Whether the process with this ID ignores the signal.
+pub fn is_ignored(process: u32, signal: Signal) -> Result<bool> {
+    let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.context("the process's status lists no ignored signals")?;
-    Ok(u128::from_str_radix(mask.trim(), 16)? & 1 == 1)
+    Ok(u64::from_str_radix(mask.trim(), 16)? & (1 << (signal.as_raw() - 1)) != 0)
 }
 
 pub fn has_come() -> bool {

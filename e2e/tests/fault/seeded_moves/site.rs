@@ -12,6 +12,7 @@ use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use ballast_e2e::host::interrupt;
 use ballast_e2e::host::pki::Pki;
 use ballast_e2e::servers::store_server::{Program, free_port};
 use ballast_e2e::wait::{Retry, wait_for};
@@ -313,11 +314,7 @@ impl Run<'_> {
     }
 
     fn ignores(&self, signal: Signal) -> bool {
-        let path = format!("/proc/{}/status", self.process.id());
-        let status = fs::read_to_string(path).unwrap_or_default();
-        let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-        let mask = mask.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok());
-        mask.is_some_and(|mask| mask & (1 << (signal.as_raw() - 1)) != 0)
+        interrupt::is_ignored(self.process.id(), signal).unwrap_or(false)
     }
 
     pub(super) async fn wait(&mut self) -> Result<ExitStatus> {
