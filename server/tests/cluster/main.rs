@@ -16,6 +16,7 @@ mod failover;
 mod fair_share;
 mod far_apart;
 mod forced;
+mod forgotten_term;
 mod harness;
 mod inbound;
 mod large_requests;

@@ -68,7 +68,7 @@ impl RaftNode {
 
     /// A vote is stored before it is granted, so this member has granted none in a later term.
     pub(super) fn stored_term(&self) -> u64 {
-        self.wal.vote().map_or(0, |vote| vote.term)
+        self.log.stored_term()
     }
 
     fn has_live_leader(&self) -> bool {

@@ -10,6 +10,7 @@
 //! | `empty_log.rs` | a member returns without its data | it stops |
 //! | `founded_again.rs` | a sole founder begins again while its cluster runs | it stops |
 //! | `rolled_back.rs` | a member returns with an old copy of its data | it stops |
+//! | `forgotten_term.rs` | such a member has stood in a later term before | it steps down |
 //! | `copy.rs` | a member runs twice, once on a copy of its data | the copy stops |
 //! | `diverged.rs` | the leader contradicts an entry of a follower | the follower refuses it |
 //! | `other_origin.rs` | members began with different data | they refuse each other |
@@ -25,6 +26,7 @@ pub(super) mod disk;
 pub(super) mod diverged;
 pub(super) mod empty_log;
 pub(super) mod files;
+pub(super) mod forgotten_term;
 mod founded_again;
 mod inbound;
 pub(super) mod initial_state;

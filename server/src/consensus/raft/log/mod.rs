@@ -188,6 +188,11 @@ impl LogStore {
         self.committed.load(Ordering::Acquire)
     }
 
+    /// The term of the stored vote, or 0.
+    pub(crate) fn stored_term(&self) -> u64 {
+        self.wal.vote().map_or(0, |vote| vote.term)
+    }
+
     /// CRC-32C of the command at this position, if the log has one there.
     pub(super) fn checksum(&self, at: LogPosition) -> Option<u32> {
         // A failed read has already stopped the member.

@@ -39,8 +39,8 @@ use crate::consensus::peer::{Client, Peers, Purpose, probe};
 use crate::consensus::raft::entry::{PeerNode, TypeConfig, position};
 use crate::consensus::raft::failure::StopSignal;
 use crate::consensus::raft::guards::other_origin::OriginGuard;
-use crate::consensus::raft::guards::refusals;
 use crate::consensus::raft::guards::rolled_back::Acknowledged;
+use crate::consensus::raft::guards::{forgotten_term, refusals};
 use crate::consensus::raft::landmarks::Landmarks;
 use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::log::cutoff::{FollowerLag, LogCutoff};
@@ -210,6 +210,14 @@ impl Peer {
 
     fn record_reply(&self) {
         self.peers.record_reply(self.target);
+    }
+
+    /// Every vote in a reply passes through here before openraft sees it.
+    fn safe_vote(&self, vote: Option<pb::Vote>) -> Option<pb::Vote> {
+        let own_id = self.peers.identity.member_id;
+        vote.map(|vote| {
+            forgotten_term::safe_to_adopt(vote, self.target, own_id, self.log.stored_term())
+        })
     }
 
     /// Refuses to send a snapshot that would open the store to everybody, or destroy writes.
@@ -392,7 +400,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         timed.done();
         let took = clock::now() - started;
         tracing::info!(to = %self.target, ?took, "sent merged snapshot");
-        let vote = wire::vote_from_pb(reply.vote)
+        let vote = wire::vote_from_pb(self.safe_vote(reply.vote))
             .map_err(|error| StreamingError::Network(NetworkError::from_string(error)))?;
         Ok(SnapshotResponse::new(vote))
     }
@@ -451,7 +459,7 @@ impl Peer {
         self.record_reply();
 
         let promise = Duration::from_millis(reply.promise_ms.into());
-        let answer = wire::append_reply_from_pb(reply).map_err(|error| unreadable(&error))?;
+        let answer = self.append_reply(reply)?;
         if matches!(answer, Err(AppendError::Conflict { .. })) {
             self.warn_of_rollback();
             return Err(rolled_back());
@@ -531,13 +539,24 @@ impl Peer {
         Ok(Box::pin(answers))
     }
 
+    fn append_reply(
+        &self,
+        mut reply: pb::AppendReply,
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        reply.higher_vote = self.safe_vote(reply.higher_vote);
+        wire::append_reply_from_pb(reply).map_err(|error| unreadable(&error))
+    }
+
     fn vote_reply(
         &self,
         reply: Result<tonic::Response<pb::VoteReply>, Status>,
     ) -> Result<pb::VoteReply, RPCError<TypeConfig>> {
         let reply = reply.map_err(|status| self.unreachable(&status))?;
         self.record_reply();
-        Ok(reply.into_inner())
+
+        let mut reply = reply.into_inner();
+        reply.vote = self.safe_vote(reply.vote);
+        Ok(reply)
     }
 }
 
@@ -570,9 +589,9 @@ impl AppendReplies<'_> {
                 Err(status) => return Some(Err(self.peer.unreachable(&status).into())),
             };
             self.peer.record_reply();
-            let answer = match wire::append_reply_from_pb(reply) {
+            let answer = match self.peer.append_reply(reply) {
                 Ok(answer) => answer,
-                Err(error) => return Some(Err(unreadable(&error))),
+                Err(error) => return Some(Err(error)),
             };
             match &answer {
                 Ok(matching) => self.matched = matching.as_ref().map_or(0, |at| position(at).index),
