@@ -7,7 +7,7 @@ use ballast_testkit::wait::eventually;
 use futures::StreamExt;
 
 use crate::corrupt::{ONLY_WARN, rebuild, stderr};
-use crate::harness::{Cluster, SERVES_PEERS};
+use crate::harness::{Cluster, QUICK_ELECTIONS, SERVES_PEERS};
 use crate::mismatch::{
     STOPPED, WARNED, assert_checks_leave_out_the_third, assert_serves_no_keys, save,
     wait_until_none_reports_a_mismatch,
@@ -124,21 +124,39 @@ async fn three_backups_serve_nothing_and_the_one_that_is_restored_most_often_win
     }
 }
 
-/// The advice for a tie would have the user empty the third machine.
 #[tokio::test(flavor = "multi_thread")]
-async fn two_backups_offer_no_choice_between_them_beside_a_store_that_serves() {
+async fn a_member_that_has_served_stops_for_a_tie_that_no_election_ends() {
+    let (_source, [early, ..]) = backups().await;
+    let mut cluster = Cluster::start(3, &[QUICK_ELECTIONS]).await;
+    cluster.members[0].put_eventually("k", "newest").await;
+
+    cluster.members[1].kill();
+    kill_and_empty(&mut cluster, 2);
+    // A member that still names a leader would count as a majority.
+    eventually("the loss of the leader", || async {
+        let status = cluster.members[0].status().await.ok()?;
+        (status.leader == 0).then_some(())
+    })
+    .await;
+    restore_and_run(&mut cluster, 2, IMPORT, &early);
+
+    cluster.members[0].wait_for_log(STOPPED).await;
+    assert_serves_no_keys(&cluster.members[0]).await;
+}
+
+/// The advice for a tie would have the user empty the third machine, whose store is founded with
+/// `flags`.
+async fn assert_no_choice_beside_a_store(command: &[&str], flags: &[&str]) {
     let (_source, [early, _, late]) = backups().await;
     let mut cluster = Cluster::prepare(3, &[]);
-    restore_and_run(&mut cluster, 0, IMPORT, &early);
-    restore_and_run(&mut cluster, 1, IMPORT, &late);
+    restore_and_run(&mut cluster, 0, command, &early);
+    restore_and_run(&mut cluster, 1, command, &late);
     cluster.members[0].wait_for_log(TIE).await;
 
     let third = &cluster.members[2];
-    let alone = [
-        format!("--initial-cluster={}={}", third.name, third.peer_url()),
-        "--initial-cluster-token=other".to_owned(),
-    ];
-    cluster.run_with(2, "new", &alone);
+    let alone = format!("--initial-cluster={}={}", third.name, third.peer_url());
+    let flags = flags.iter().map(|flag| (*flag).to_owned()).chain([alone]);
+    cluster.run_with(2, "new", &flags.collect::<Vec<_>>());
     cluster.members[2].put_eventually("k", "newest").await;
 
     eventually("the end of the tie", || async {
@@ -146,6 +164,25 @@ async fn two_backups_offer_no_choice_between_them_beside_a_store_that_serves() {
         (!problems.contains(TIE) && problems.contains("cluster ID mismatch")).then_some(())
     })
     .await;
+    assert!(cluster.members[0].get_serializable("k").await.is_err());
+}
+
+const OTHER_TOKEN: &str = "--initial-cluster-token=other";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_backups_offer_no_choice_between_them_beside_a_store_that_serves() {
+    assert_no_choice_beside_a_store(IMPORT, &[OTHER_TOKEN]).await;
+}
+
+/// Under the same token, the third member has the ID that the two expect, but does not list theirs.
+#[tokio::test(flavor = "multi_thread")]
+async fn two_backups_offer_no_choice_beside_a_store_that_has_gone_on_without_them() {
+    assert_no_choice_beside_a_store(IMPORT, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_backups_with_one_cluster_id_offer_no_choice_beside_a_store_that_serves() {
+    assert_no_choice_beside_a_store(RESTORE, &[OTHER_TOKEN]).await;
 }
 
 /// Without its file, a member is as one that has run before release 0.5.0.

@@ -54,10 +54,14 @@ impl Peers {
         reply.data.filter(|_| is_other_cluster && lists_this_member)
     }
 
-    /// Whether a member that is not this peer runs at its address, and has applied commands.
+    /// Whether a member of another cluster runs at this peer's address, has applied commands, and
+    /// cannot be a side in a mismatch: it is not that peer, or it does not list this member.
     pub(crate) async fn is_address_of_used_store(&self, id: MemberId) -> bool {
         self.ask_at_address(id).await.is_some_and(|reply| {
-            !is_reply_of(&reply, id) && reply.data.is_some_and(|report| report.log_index > 1)
+            let is_other_cluster = ClusterId(reply.cluster_id) != self.identity.cluster_id;
+            let is_side = is_reply_of(&reply, id) && lists(&reply, self.identity.member_id);
+            let is_used = reply.data.is_some_and(|report| report.log_index > 1);
+            is_other_cluster && !is_side && is_used
         })
     }
 

@@ -50,6 +50,8 @@ const OWN_HISTORY_INTERVAL: Duration = Duration::from_secs(1);
 const OTHER_CLUSTERS_INTERVAL: Duration = Duration::from_secs(1);
 /// A refusal counts as evidence for this many times a probe's time. A refused peer calls again.
 const REFUSAL_AGE_FACTOR: u32 = 5;
+/// A majority that has lost its leader has this many times a probe's time to elect the next one.
+const ELECTION_PATIENCE_FACTOR: u32 = 5;
 /// At the start a peer is asked up to this often, with this pause: it may be a few entries ahead,
 /// and a difference must be seen twice.
 const FIRST_PROBES_MAX: u32 = 10;
@@ -112,6 +114,7 @@ impl MutualCheck {
             tokio::join!(
                 self.follow_reports(),
                 self.follow_refusals(),
+                self.follow_elections(),
                 self.ask_other_clusters(),
                 self.look_for_own_history(),
                 self.read_when_in_doubt(),
@@ -282,23 +285,46 @@ impl MutualCheck {
         }
     }
 
+    /// Tells the ledger for how long the lack of a leader may be no more than an election.
+    async fn follow_elections(&self) {
+        let raft = &self.context.raft;
+        let patience = ELECTION_PATIENCE_FACTOR * raft.peers().patience();
+        // The context holds the sender, so these do not fail.
+        let elected = || async {
+            let mut changes = raft.changes();
+            let _ = changes.wait_for(|status| status.leader.is_some()).await;
+        };
+        let lost = || async {
+            let mut changes = raft.changes();
+            let _ = changes.wait_for(|status| status.leader.is_none()).await;
+        };
+
+        loop {
+            elected().await;
+            self.update(|ledger| ledger.set_recent_leader(true));
+
+            lost().await;
+            if timeout(patience, elected()).await.is_err() {
+                self.update(|ledger| ledger.set_recent_leader(false));
+            }
+        }
+    }
+
     /// Our own restores derive the cluster ID from the data too. So a founder of another origin may
     /// answer no probe, and is asked in another way.
     async fn ask_other_clusters(&self) {
-        let raft = &self.context.raft;
         let mut member_changes = self.context.cluster.changes();
         loop {
             // A member that is alone needs no timer.
             while self.context.cluster.other_ids().is_empty() {
                 let _ = member_changes.changed().await;
             }
-            sleep(OTHER_CLUSTERS_INTERVAL).await;
 
-            for silence in raft.peers().silent() {
-                if silence.error == CLUSTER_ID_MISMATCH {
-                    self.ask_other_cluster(silence.id).await;
-                }
+            self.look_for_used_store().await;
+            for id in self.peers_of_other_clusters() {
+                self.ask_other_cluster(id).await;
             }
+            sleep(OTHER_CLUSTERS_INTERVAL).await;
         }
     }
 
@@ -307,12 +333,6 @@ impl MutualCheck {
         let Some(report) = raft.peers().report_from_other_cluster(id).await else {
             return self.update(|ledger| ledger.forget_undecided(id));
         };
-
-        // The advice for a tie keeps one of these two, and empties the other listed addresses.
-        let is_tie = report.leader == 0 && raft.status().leader.is_none();
-        if is_tie && self.is_beside_used_store().await {
-            return self.update(|ledger| ledger.forget_undecided(id));
-        }
 
         if report.started_with_data || report.log_index > 1 {
             let evidence = Evidence {
@@ -325,15 +345,35 @@ impl MutualCheck {
         }
     }
 
-    /// Whether the member of a store that this one does not know runs at a listed address.
-    async fn is_beside_used_store(&self) -> bool {
-        let peers = self.context.raft.peers();
-        let mut silent = peers.silent();
-        silent.retain(|silence| silence.error == CLUSTER_ID_MISMATCH);
-        let asked = silent
-            .iter()
-            .map(|silence| peers.is_address_of_used_store(silence.id));
-        futures::future::join_all(asked).await.contains(&true)
+    /// Tells the ledger whether a store that has no place for this member runs at a listed address.
+    async fn look_for_used_store(&self) {
+        let raft = &self.context.raft;
+        let (peers, status) = (raft.peers(), raft.status());
+        if status.leader.is_some() {
+            return self.ledger.lock().set_beside_used_store(false);
+        }
+
+        // A restored member may find a tie before a probe has shown any other cluster ID.
+        let is_newly_restored = raft.started_with_data() && status.applied_index <= 1;
+        let suspects = if is_newly_restored {
+            peers.ids()
+        } else {
+            self.peers_of_other_clusters()
+        };
+
+        let asked = suspects
+            .into_iter()
+            .map(|id| peers.is_address_of_used_store(id));
+        let is_beside = futures::future::join_all(asked).await.contains(&true);
+        self.update(|ledger| ledger.set_beside_used_store(is_beside));
+    }
+
+    fn peers_of_other_clusters(&self) -> Vec<MemberId> {
+        let silent = self.context.raft.peers().silent().into_iter();
+        silent
+            .filter(|silence| silence.error == CLUSTER_ID_MISMATCH)
+            .map(|silence| silence.id)
+            .collect()
     }
 
     /// The others may get their right disks back, while this member refuses all their messages.

@@ -22,6 +22,15 @@ pub(crate) struct Evidence {
     pub(crate) is_of_leader: bool,
 }
 
+/// The signs that a tie between this member and a peer may not be the whole truth.
+#[derive(Debug, Default)]
+pub(super) struct Surroundings {
+    /// This member has a leader, or lost it too recently for an election to have ended.
+    has_recent_leader: bool,
+    /// A store that has no place for this member runs at a listed address.
+    is_beside_used_store: bool,
+}
+
 impl Ledger {
     /// Begins or ends the finding that the peer is apart. `refused` is what the guards have seen.
     pub(super) fn compare_beginnings(&mut self, id: MemberId, refused: Option<&Evidence>) {
@@ -153,6 +162,33 @@ impl Ledger {
             peer.mismatch = None;
         }
         peer.apart = Some(found);
+    }
+
+    /// Whether this member's majority may only be between two leaders, so that it need not stop for
+    /// the peer yet. The peer often causes that election: it was the leader, or has a later term.
+    pub(super) fn awaits_election(&self, peer: &Peer) -> bool {
+        let is_only_apart = peer.apart.is_some() && peer.mismatch.is_none();
+        // A leader that has returned with other data is still named here, but names none itself.
+        let lacks_leader = self.own.leader == 0 || peer.report.leader == 0;
+        // A silent voter counts too, because followers hear from each other only once a second.
+        let may_go_on = self.has_majority(|_, voter| voter.findings().next().is_none());
+
+        self.surroundings.has_recent_leader && is_only_apart && lacks_leader && may_go_on
+    }
+
+    pub(crate) fn set_recent_leader(&mut self, has_one: bool) {
+        self.surroundings.has_recent_leader = has_one;
+    }
+
+    pub(crate) fn set_beside_used_store(&mut self, is_beside: bool) {
+        self.surroundings.is_beside_used_store = is_beside;
+    }
+
+    /// The advice for a tie keeps one of the two sides, and empties the other listed addresses. It
+    /// must not be given while a third store runs there.
+    pub(super) fn is_false_choice(&self, peer: &Peer, tie: &Mismatch) -> bool {
+        let has_no_leader = self.own.leader == 0 && peer.report.leader == 0;
+        self.surroundings.is_beside_used_store && tie.kind() == Kind::Origin && has_no_leader
     }
 
     /// Another process has taken the peer's address, so the peer is no longer a side to choose.

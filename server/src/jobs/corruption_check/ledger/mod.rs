@@ -41,6 +41,7 @@ pub(super) struct Ledger {
     start: Start,
     /// A reading has not finished. Where compactions are frequent, none ever may.
     has_yielded: bool,
+    surroundings: apart::Surroundings,
     peers: BTreeMap<MemberId, Peer>,
 }
 
@@ -114,6 +115,7 @@ impl Ledger {
             is_voter: true,
             start,
             has_yielded: false,
+            surroundings: apart::Surroundings::default(),
             peers,
         }
     }
@@ -171,7 +173,9 @@ impl Ledger {
         let is_blamed = self.is_blamed();
         let of_peer = |peer: &Peer| {
             let found = peer.findings().min_by_key(|found| found.undecided)?;
-            if found.undecided && (is_blamed || self.expects_majority(peer)) {
+            if found.undecided
+                && (is_blamed || self.expects_majority(peer) || self.is_false_choice(peer, found))
+            {
                 return None;
             }
             Some(self.with_latest_figures(found.clone(), peer))
@@ -190,7 +194,9 @@ impl Ledger {
         // Neither a learner nor a member that is known to be wrong can put a voter in doubt.
         let casts_doubt = |id: MemberId| {
             let peer = &self.peers[&id];
-            (peer.listed.is_voter || !self.is_voter) && peer.own_blame(id).next().is_none()
+            (peer.listed.is_voter || !self.is_voter)
+                && peer.own_blame(id).next().is_none()
+                && !self.awaits_election(peer)
         };
         mismatch.kind() != Kind::Content && peer_in(mismatch, self.own_id).is_some_and(casts_doubt)
     }

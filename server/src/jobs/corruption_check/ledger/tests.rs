@@ -1,6 +1,7 @@
 //! Plays members whose ledgers exchange reports and hashes, against the truth about their data.
 
 use ballast_api::ballast::v1::Mismatches;
+use ballast_api::ballastpeerpb::Origin;
 use ballast_api::etcdserverpb::HashKvResponse;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -354,4 +355,68 @@ fn the_hashes_of_compactions_decide_even_if_no_reading_ever_finishes() {
     );
     assert_eq!(compact(6, 5, 8), (2, false));
     assert_eq!(compact(7, 6, 8), (2, true));
+}
+
+/// Member 0 of three, which has lately had a leader, and no report of either peer so far.
+fn member_that_names(leader: Option<MemberId>) -> Member {
+    let mut member = World::new(1, &[(0, 7)]).members.remove(0);
+    let peers = [1, 2].map(|id| (MemberId(id), listed(true, false)));
+    member.ledger.set_peers(&peers.into());
+
+    let report = DataReport {
+        leader: MemberId::to_wire(leader),
+        origin: Some(Origin::default()),
+        ..member.report()
+    };
+    member.ledger.set_own(report, true);
+    member.ledger.set_recent_leader(true);
+    member
+}
+
+fn hear_of_difference(member: &mut Member, peer: MemberId, kind: Kind) {
+    let evidence = Evidence {
+        kind,
+        text: "the guards have refused the peer".to_owned(),
+        is_of_leader: false,
+    };
+    let origin = Origin {
+        digest: u64::from(kind == Kind::Origin),
+        ..Origin::default()
+    };
+    let report = DataReport {
+        origin: Some(origin),
+        ..DataReport::default()
+    };
+
+    (member.ledger).record_report(peer, report, Some(&evidence), &member.revisions, &[]);
+    member.ledger.decide();
+}
+
+#[test]
+fn a_member_between_two_leaders_stops_for_a_tie_only_if_no_election_ends_it() {
+    let peer = MemberId(2);
+    for (kind, leader) in [
+        (Kind::Origin, None),
+        (Kind::Origin, Some(peer)),
+        (Kind::History, None),
+    ] {
+        let mut member = member_that_names(leader);
+        hear_of_difference(&mut member, peer, kind);
+        assert!(!member.is_stopped(), "{kind:?}, {leader:?}");
+        // The known mismatch keeps the peer's snapshots out meanwhile.
+        assert_eq!(member.ledger.mismatches().len(), 1, "{kind:?}, {leader:?}");
+
+        member.ledger.set_recent_leader(false);
+        assert!(member.is_stopped(), "{kind:?}, {leader:?}");
+    }
+}
+
+#[test]
+fn a_member_that_differs_from_both_peers_awaits_no_election() {
+    for kind in [Kind::Origin, Kind::History] {
+        let mut member = member_that_names(None);
+        hear_of_difference(&mut member, MemberId(1), kind);
+        hear_of_difference(&mut member, MemberId(2), kind);
+        assert!(member.is_stopped(), "{kind:?}");
+    }
 }
