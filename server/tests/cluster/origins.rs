@@ -142,6 +142,14 @@ async fn a_member_that_has_served_stops_for_a_tie_that_no_election_ends() {
 
     cluster.members[0].wait_for_log(STOPPED).await;
     assert_serves_no_keys(&cluster.members[0]).await;
+
+    // A read would wait for a leader for longer than a probe waits for this page.
+    let (_, page) = cluster.members[0].page("/readyz").await;
+    assert!(page.contains(TIE), "{page}");
+    assert!(
+        page.contains("linearizable_read failed: not tried"),
+        "{page}"
+    );
 }
 
 /// The advice for a tie would have the user empty the third machine, whose store is founded with

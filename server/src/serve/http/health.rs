@@ -153,6 +153,12 @@ impl Http {
         if !serializable && let Some(wait) = self.startup.wait() {
             return Err(wait.to_string());
         }
+        // Such a member may never get a leader, and a probe would give up before it learns why.
+        let is_stopped = self.context.mismatches.refusal().is_some();
+        if !serializable && is_stopped && self.context.raft.status().leader.is_none() {
+            return Err("not tried".to_owned());
+        }
+
         let request = pb::RangeRequest {
             key: Bytes::from_static(HEALTH_KEY),
             keys_only: true,
