@@ -5,7 +5,7 @@ use ballast_e2e::kubernetes::operator;
 use serde_json::Value;
 
 use super::store::Store;
-use super::world::{list, text, until};
+use super::world::{is, list, text, until};
 
 const STORES: u32 = 100;
 const RUNNING: u32 = 10;
@@ -36,8 +36,9 @@ pub(crate) fn create(scenario: &Store<'_>) -> Result<()> {
         if n < RUNNING {
             store.settle()?;
         } else {
-            store.wait_status("the pod fits no node", |status| {
-                text(&status["message"]).contains("didn't match")
+            // The status changes once more after a minute, when the pod is overdue.
+            store.wait_status("the pod is overdue, and fits no node", |status| {
+                is(status, "Degraded") && text(&status["message"]).contains("didn't match")
             })?;
         }
     }
