@@ -16,7 +16,7 @@ use kube::runtime::reflector::ObjectRef;
 use super::plan::{Attempt, Step, is_short_of_room};
 use super::shared_claims::SharedClaims;
 use super::turns::{Ticket, Turns};
-use super::view::{Chore, View};
+use super::view::{Chore, Presence, View};
 use crate::clock;
 use crate::crd::LastDefragmentation;
 use crate::crd::conditions::{self, NO_SPACE, reason};
@@ -62,6 +62,7 @@ pub struct StoreMemory {
     pub stranded: StrandedVolumes,
     no_space_since: Option<i64>,
     pub short_since: Option<i64>,
+    client_service_differed_at: Option<i64>,
     /// The cluster and the revision of the last linearizable read.
     pub revision: Option<(ClusterId, i64)>,
 }
@@ -162,6 +163,14 @@ impl StoreMemory {
         self.short_since = is_short_of_room(view).then(|| self.short_since.unwrap_or(view.now));
         view.chores.no_space_since = self.no_space_since;
         view.chores.short_since = self.short_since;
+    }
+
+    /// Tells the view when the client Service last had to be changed.
+    pub fn backdate_service(&mut self, view: &mut View) {
+        if view.client_service == Presence::Differs {
+            self.client_service_differed_at = Some(view.now);
+        }
+        view.client_service_differed_at = self.client_service_differed_at;
     }
 
     /// Shortens the backoff of a step that has not failed, but only waits for its turn.

@@ -110,6 +110,7 @@ fn services_and_volumes_match_the_golden_files() {
     let routes = Routes {
         serving_only: true,
         members: [(Ordinal(0), true), (Ordinal(1), false)].into(),
+        main_member: None,
     };
     golden("client-service.yaml", &build_client_service(&d, &routes));
     golden("peer-service.yaml", &build_peer_service(&d));

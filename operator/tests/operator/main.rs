@@ -17,6 +17,7 @@ mod in_place;
 mod labels;
 mod leader;
 mod limits;
+mod main_port;
 mod members;
 mod mismatch;
 mod moves;

@@ -86,7 +86,7 @@ const PLANNER: Layers = Layers {
         in_place bootstrap restore mirror
         rescue diagnose mismatch loss comeback
         quorum_loss pods certificates roll
-        repair shrink learner leftovers grow
+        repair shrink clients learner leftovers grow
         preflight
         alarms defrag auto_grow volumes
         archive backups bucket

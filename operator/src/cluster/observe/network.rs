@@ -11,6 +11,7 @@ use crate::cluster::build::pod::STORE_CONTAINER;
 use crate::cluster::build::service::{Routes, build_client_service, build_peer_service};
 use crate::cluster::desired::names::{Ordinal, member_port_name};
 use crate::cluster::ownership::presence;
+use crate::cluster::plan::main_member;
 use crate::cluster::view::{Presence, View};
 use crate::crd::labels::SERVING_LABEL;
 use crate::objects::{Kind, Objects, RequestError, contains};
@@ -68,6 +69,7 @@ fn routes(view: &View, live: &Live, client_service: Option<&Service>) -> Routes 
     Routes {
         serving_only,
         members,
+        main_member: main_member(view),
     }
 }
 

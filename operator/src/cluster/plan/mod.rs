@@ -14,6 +14,7 @@ mod backups;
 mod bootstrap;
 mod bucket;
 mod certificates;
+mod clients;
 mod comeback;
 mod defrag;
 mod diagnose;
@@ -51,6 +52,7 @@ pub use certificates::{
     authority_lost, awaits_lost_authority, clients_after_trust, expiry_message, secrets_went_back,
     switch_time,
 };
+pub use clients::main_member;
 pub use comeback::{Comeback, comeback};
 pub use defrag::{is_defragmenting, may_retry_defragmentation};
 pub use headroom::{has_headroom, has_too_much_data};

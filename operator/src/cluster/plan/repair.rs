@@ -11,7 +11,7 @@
 //! copy of some writes. The last voter is never removed, since no member could fill its successor.
 
 use super::questions::{evidence_of_loss, is_relocating, needs_other_volume};
-use super::{Next, Step, backups, grow, leader, preflight};
+use super::{Next, Step, backups, clients, grow, leader, preflight};
 use crate::cluster::quorum;
 use crate::cluster::view::{Slot, View};
 use crate::store::Group;
@@ -97,6 +97,7 @@ pub(super) fn volumes(view: &View, group: &Group) -> Next {
     if let Some(step) = preflight::placement(view, removal.slot)? {
         return Ok(Some(step));
     }
+    clients::are_rerouted(view, removal.slot)?;
     backups::none_running(view)?;
     Ok(Some(removal.next_step(view)))
 }

@@ -8,7 +8,7 @@
 //! and reverting the spec makes that member the outdated one.
 
 use super::questions::{has_certificates, is_outdated};
-use super::{Next, Step, StopCause, backups, defrag, leader, preflight, step_or_wait};
+use super::{Next, Step, StopCause, backups, clients, defrag, leader, preflight, step_or_wait};
 use crate::cluster::quorum;
 use crate::cluster::view::{Slot, View};
 use crate::cluster::wait::{Reason, Wait};
@@ -75,6 +75,7 @@ fn restart(view: &View, slot: &Slot) -> Next {
 
     // The restart also waits for a quiet moment.
     soak(view, slot)?;
+    clients::are_rerouted(view, slot)?;
     backups::none_running(view)?;
     if defrag::is_defragmenting(view) {
         return Err(Reason::WaitingForDefragmentation.because(format!(

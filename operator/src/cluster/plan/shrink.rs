@@ -6,7 +6,7 @@
 //!
 //! Growth takes precedence over shrinking, so every wanted ordinal already has a voter.
 
-use super::{Next, Step, backups, grow, leader};
+use super::{Next, Step, backups, clients, grow, leader};
 use crate::cluster::quorum;
 use crate::cluster::view::View;
 use crate::store::Group;
@@ -31,6 +31,7 @@ pub(super) fn plan(view: &View, group: &Group) -> Next {
     // The store loses nothing with an unhealthy voter, so a healthy majority is enough then.
     if slot.healthy {
         quorum::may_retire(view, group, slot)?;
+        clients::are_rerouted(view, slot)?;
         backups::none_running(view)?;
     } else {
         quorum::may_remove(view, group, slot)?;

@@ -2,7 +2,8 @@
 //!
 //! `<name>` is headless and gives DNS names to all members, because peers must reach a member
 //! before it can become ready. `<name>-client` routes clients to ready voters only: its main
-//! port to any of them, and one more port for each member to that member alone.
+//! port to any of them unless [`Routes`] names one, and one more port for each member to that member
+//! alone.
 
 use std::collections::BTreeMap;
 
@@ -22,23 +23,33 @@ pub struct Routes {
     pub serving_only: bool,
     /// For each ordinal, whether its pod has a port name of its own. If not, any voter stands in.
     pub members: BTreeMap<Ordinal, bool>,
+    /// The one member to which the main port leads, while the others are about to stop.
+    pub main_member: Option<Ordinal>,
+}
+
+impl Routes {
+    /// The target port that leads to this member alone, or else to any voter.
+    fn target(&self, member: Option<Ordinal>) -> IntOrString {
+        match member.filter(|ordinal| self.members.get(ordinal) == Some(&true)) {
+            Some(ordinal) => IntOrString::String(member_port_name(ordinal)),
+            None => IntOrString::Int(CLIENT_PORT.into()),
+        }
+    }
 }
 
 /// The Service for clients.
 pub fn build_client_service(desired: &Desired, routes: &Routes) -> Service {
-    let mut ports = vec![port("client", CLIENT_PORT)];
-    for (ordinal, is_named) in &routes.members {
-        let name = member_port_name(*ordinal);
-        let target = if *is_named {
-            IntOrString::String(name.clone())
-        } else {
-            IntOrString::Int(CLIENT_PORT.into())
-        };
+    let mut ports = vec![ServicePort {
+        target_port: Some(routes.target(routes.main_member)),
+        ..port("client", CLIENT_PORT)
+    }];
+    for ordinal in routes.members.keys().copied() {
         ports.push(ServicePort {
-            target_port: Some(target),
-            ..port(&name, member_port(*ordinal))
+            target_port: Some(routes.target(Some(ordinal))),
+            ..port(&member_port_name(ordinal), member_port(ordinal))
         });
     }
+
     let selector = if routes.serving_only {
         serving_selector
     } else {

@@ -71,6 +71,8 @@ pub struct View {
     pub transport: Transport,
     pub peer_service: Presence,
     pub client_service: Presence,
+    /// The last pass of this operator in which the client Service had yet to be changed.
+    pub client_service_differed_at: Option<i64>,
     pub budget: Presence,
     /// The store's claims, of data or backups, that Argo CD could prune.
     pub prunable_claims: Vec<String>,
@@ -153,6 +155,7 @@ impl View {
             transport: Transport::Plain,
             peer_service: Presence::Absent,
             client_service: Presence::Absent,
+            client_service_differed_at: None,
             budget: Presence::Absent,
             prunable_claims: Vec::new(),
             class_is_missing: false,
