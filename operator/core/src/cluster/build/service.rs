@@ -2,8 +2,8 @@
 //!
 //! `<name>` is headless and gives DNS names to all members, because peers must reach a member
 //! before it can become ready. `<name>-client` routes clients to ready voters only: its main
-//! port to any of them unless [`Routes`] names one, and one more port for each member to that member
-//! alone.
+//! port to any of them unless [`Routes`] names one, and one more port for each member to that
+//! member alone.
 
 use std::collections::BTreeMap;
 
