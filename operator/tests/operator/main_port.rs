@@ -75,8 +75,7 @@ async fn replacing_the_only_member_leads_no_client_to_one_that_is_about_to_leave
     let world = World::replicated(json!({ "replicas": 1 })).await;
     let members = world.member_ids();
 
-    let request = json!({ "metadata": { "annotations": { REPLACE_REQUEST: "" } } });
-    world.kube.change(CLAIMS, "data-sample-0", request);
+    world.annotate(CLAIMS, "data-sample-0", REPLACE_REQUEST);
     converge_without_failed_connection(&world).await;
     assert_ne!(world.member_ids(), members);
 }

@@ -14,14 +14,6 @@ use serde_json::{Value, json};
 use crate::support::report;
 use crate::support::world::{BUDGETS, CLAIMS, CLUSTERS, PODS, SECRETS, SERVICES, World};
 
-fn request(world: &World, kind: &str, name: &str, request: &str) {
-    world.kube.change(
-        kind,
-        name,
-        json!({ "metadata": { "annotations": { request: "" } } }),
-    );
-}
-
 fn min_available(world: &World) -> Value {
     world.kube.get(BUDGETS, "sample").unwrap()["spec"]["minAvailable"].clone()
 }
@@ -193,11 +185,11 @@ async fn metadata_reaches_every_object_without_a_restart() {
 async fn requests_are_carried_out_once() {
     let world = World::replicated(json!({})).await;
     let pods = world.pod_uids();
-    request(&world, PODS, "sample-0", RESTART_REQUEST);
-    request(&world, PODS, "sample-1", DEFRAGMENT_REQUEST);
-    request(&world, CLAIMS, "data-sample-2", REPLACE_REQUEST);
+    world.annotate(PODS, "sample-0", RESTART_REQUEST);
+    world.annotate(PODS, "sample-1", DEFRAGMENT_REQUEST);
+    world.annotate(CLAIMS, "data-sample-2", REPLACE_REQUEST);
     world.converge().await;
-    request(&world, PODS, "sample-2", LEAD_REQUEST);
+    world.annotate(PODS, "sample-2", LEAD_REQUEST);
     world.converge().await;
     world.assert_up_to_date();
     assert_ne!(world.pod_uids()[0], pods[0]);

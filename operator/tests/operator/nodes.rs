@@ -183,8 +183,7 @@ async fn a_replacement_proves_the_new_placement_and_gets_nothing_else_of_the_upd
         &["`kubectl ballast replace sample sample-2 -n default`"],
     );
 
-    let request = json!({ "metadata": { "annotations": { REPLACE_REQUEST: "" } } });
-    world.kube.change(CLAIMS, "data-sample-2", request);
+    world.annotate(CLAIMS, "data-sample-2", REPLACE_REQUEST);
     world.settle().await;
     let check = &world.pod(CHECK)["spec"];
     assert!(check["volumes"].is_null());

@@ -97,8 +97,7 @@ async fn a_webhook_that_keeps_a_lost_pod_from_returning_is_named() {
 async fn a_sound_member_is_not_removed_while_its_replacement_would_get_no_pod() {
     let world = World::replicated(json!({})).await;
     world.kube.refuse_with("/pods", 500, WEBHOOK_IS_DOWN);
-    let request = json!({ "metadata": { "annotations": { REPLACE_REQUEST: "" } } });
-    world.kube.change(CLAIMS, "data-sample-2", request);
+    world.annotate(CLAIMS, "data-sample-2", REPLACE_REQUEST);
     world.settle().await;
     assert_eq!(world.member_ids(), [1, 2, 3]);
     world.assert_degraded("RemoveMemberRefused", &["pods.example.com"]);

@@ -150,6 +150,12 @@ impl World {
             .change(CLUSTERS, "sample", Value::from_iter([("spec", spec)]));
     }
 
+    /// Sets an annotation by which a user asks the operator for something.
+    pub(crate) fn annotate(&self, collection: &str, name: &str, annotation: &str) {
+        let change = json!({ "metadata": { "annotations": { annotation: "" } } });
+        self.kube.change(collection, name, change);
+    }
+
     /// Marks the object as terminating since long ago, so that all deletion timeouts have passed.
     pub(crate) fn mark_terminating(&self, collection: &str, name: &str) {
         let change = json!({ "metadata": { "deletionTimestamp": "2020-01-01T00:00:00Z" } });
