@@ -55,7 +55,7 @@ spec:
       - {key: app.kubernetes.io/component, operator: NotIn, values: [store, check]}
   policyTypes: [Egress]
   egress:
-    # Yours: one port for each member.
+    # Yours: one port for each member, and at least these three.
     - ports: [{port: 2379}, {port: client}, {port: member-0}, {port: member-1}, {port: member-2}]
       to:
         - podSelector:
@@ -92,7 +92,7 @@ spec:
     matchLabels: {app: tenant-apiserver} # Yours: the clients.
   policyTypes: [Egress]
   egress:
-    # Yours: one port for each member.
+    # Yours: one port for each member, and at least these three.
     - ports: [{port: 2379}, {port: client}, {port: member-0}, {port: member-1}, {port: member-2}]
       to:
         - podSelector:

@@ -16,7 +16,7 @@ use kube::runtime::reflector::ObjectRef;
 use super::plan::{Attempt, Step, is_short_of_room};
 use super::shared_claims::SharedClaims;
 use super::turns::{Ticket, Turns};
-use super::view::{Chore, Presence, View};
+use super::view::{Chore, View};
 use crate::clock;
 use crate::crd::LastDefragmentation;
 use crate::crd::conditions::{self, NO_SPACE, reason};
@@ -62,7 +62,7 @@ pub struct StoreMemory {
     pub stranded: StrandedVolumes,
     no_space_since: Option<i64>,
     pub short_since: Option<i64>,
-    client_service_differed_at: Option<i64>,
+    main_port_current_since: Option<i64>,
     /// The cluster and the revision of the last linearizable read.
     pub revision: Option<(ClusterId, i64)>,
 }
@@ -165,12 +165,12 @@ impl StoreMemory {
         view.chores.short_since = self.short_since;
     }
 
-    /// Tells the view when the client Service last had to be changed.
-    pub fn backdate_service(&mut self, view: &mut View) {
-        if view.client_service == Presence::Differs {
-            self.client_service_differed_at = Some(view.now);
+    /// Tells the view in which pass this operator first saw the main port as it is now wanted.
+    pub fn backdate_main_port(&mut self, view: &mut View) {
+        if let Some(since) = &mut view.main_port_current_since {
+            *since = self.main_port_current_since.unwrap_or(*since);
         }
-        view.client_service_differed_at = self.client_service_differed_at;
+        self.main_port_current_since = view.main_port_current_since;
     }
 
     /// Shortens the backoff of a step that has not failed, but only waits for its turn.

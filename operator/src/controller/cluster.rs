@@ -126,7 +126,7 @@ async fn pass(
     let (mut view, live) = Box::pin(observing).await.map_err(in_stage("observe"))?;
     memory.stranded.backdate(&mut view);
     memory.backdate_space(&mut view);
-    memory.backdate_service(&mut view);
+    memory.backdate_main_port(&mut view);
     let decision = ctx.memory.turns.plan(&mut view, &memory.attempts);
     let (view, live) = (&view, &live);
     let desired = &view.desired;

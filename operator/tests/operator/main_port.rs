@@ -12,6 +12,12 @@ fn main_target(world: &World) -> Value {
     world.kube.get(SERVICES, "sample-client").unwrap()["spec"]["ports"][0]["targetPort"].clone()
 }
 
+fn is_member(world: &World, name: &str) -> bool {
+    let host = format!("//{name}.");
+    let members = &world.store.state().members;
+    members.iter().any(|member| member.peer_url.contains(&host))
+}
+
 /// The UIDs of the pods to which Kubernetes would route the main port, by their names.
 fn reached_pods(world: &World) -> BTreeMap<String, Value> {
     let target = main_target(world);
@@ -41,11 +47,12 @@ async fn converge_without_failed_connection(world: &World) {
         let reached = reached_pods(world);
         assert!(!reached.is_empty(), "{}", world.message());
 
-        let (pods, members) = (world.pod_uids(), world.store.state().members.clone());
+        let pods = world.pod_uids();
         for (name, uid) in reached_before.replace(reached) {
-            let host = format!("//{name}.");
-            let is_member = members.iter().any(|member| member.peer_url.contains(&host));
-            assert!(is_member, "{name} was removed while clients were led to it");
+            assert!(
+                is_member(world, &name),
+                "{name} was removed while clients were led to it"
+            );
             assert!(
                 pods.contains(&uid),
                 "{name} was stopped while clients were led to it"
@@ -108,6 +115,42 @@ async fn no_member_is_removed_while_kubernetes_refuses_to_change_the_service() {
     world.converge().await;
     assert_eq!(world.member_ids().len(), 3);
     assert_eq!(world.condition("Degraded")["status"], "True");
+}
+
+#[tokio::test]
+async fn another_difference_of_the_service_does_not_hold_up_a_scale_down() {
+    let world = World::replicated(json!({})).await;
+    world.edit(json!({ "replicas": 1 }));
+    for _ in 0..10 {
+        if main_target(&world) != "member-0" {
+            world.pass().await.unwrap();
+        }
+    }
+    assert_eq!(main_target(&world), "member-0");
+    assert_eq!(world.member_ids().len(), 3);
+
+    let other_type = json!({ "spec": { "type": "NodePort" } });
+    world.kube.change(SERVICES, "sample-client", other_type);
+    world.kube.refuse("services/sample-client", 403);
+    world.converge().await;
+    assert_eq!(world.member_ids().len(), 1, "{}", world.message());
+}
+
+#[tokio::test]
+async fn the_main_port_never_leads_only_to_a_member_whose_volume_is_about_to_go() {
+    let world = World::replicated(json!({})).await;
+    world.edit(json!({ "replicas": 1, "storage": { "storageClassName": "fast" } }));
+
+    let target_before = RefCell::new(main_target(&world));
+    let check = || {
+        let target = target_before.replace(main_target(&world));
+        if let Some(port_name) = target.as_str() {
+            let name = port_name.replace("member", "sample");
+            assert!(is_member(&world, &name), "{name} had all the clients");
+        }
+    };
+    world.converge_checking(check).await;
+    assert_eq!(world.member_ids().len(), 1);
 }
 
 #[tokio::test]

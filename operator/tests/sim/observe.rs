@@ -121,6 +121,8 @@ impl World {
         let service = |which| presence(self.services.contains(&which).then_some(true));
         view.peer_service = service(Singleton::PeerService);
         view.client_service = service(Singleton::ClientService);
+        // The model has no routes, so the main port of its Service never has to change.
+        view.main_port_current_since = view.client_service.is_usable().then_some(0);
         view.budget = if view.group.is_some() && (self.budget.is_some() || view.is_replicated()) {
             presence(self.budget.map(|live| live == wanted_budget(&view)))
         } else {

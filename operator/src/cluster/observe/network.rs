@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::core::v1::{Pod, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::Serialize;
 use serde_json::json;
 
@@ -9,7 +10,7 @@ use super::Live;
 use crate::cluster::build::budget::build_budget;
 use crate::cluster::build::pod::STORE_CONTAINER;
 use crate::cluster::build::service::{Routes, build_client_service, build_peer_service};
-use crate::cluster::desired::names::{Ordinal, member_port_name};
+use crate::cluster::desired::names::{CLIENT_PORT, Ordinal, member_port_name};
 use crate::cluster::ownership::presence;
 use crate::cluster::plan::main_member;
 use crate::cluster::view::{Presence, View};
@@ -35,6 +36,10 @@ pub(super) async fn observe(
     let built_client = build_client_service(&desired, &live.routes);
     view.peer_service = compare(view, peer.as_ref(), &build_peer_service(&desired));
     view.client_service = compare(view, client.as_ref(), &built_client);
+
+    // `StoreMemory::backdate_main_port` replaces this time by that of the first such pass.
+    let is_current = client.as_ref().and_then(main_target) == main_target(&built_client);
+    view.main_port_current_since = is_current.then_some(view.now);
 
     // The planner leaves alone a budget that is reported as current.
     let budget_presence = compare(view, budget.as_ref(), &build_budget(view));
@@ -71,6 +76,12 @@ fn routes(view: &View, live: &Live, client_service: Option<&Service>) -> Routes 
         members,
         main_member: main_member(view),
     }
+}
+
+fn main_target(service: &Service) -> Option<&IntOrString> {
+    let mut ports = service.spec.as_ref()?.ports.iter().flatten();
+    let main_port = ports.find(|port| port.port == i32::from(CLIENT_PORT))?;
+    main_port.target_port.as_ref()
 }
 
 /// Whether the planner may create or correct the PodDisruptionBudget now.

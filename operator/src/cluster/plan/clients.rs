@@ -6,9 +6,9 @@
 //! for 20 seconds if the pod's address is gone. So the port first leads only to a member that
 //! stays. The clients of a larger store are connected to every member, and need none of this.
 
-use super::grow;
+use super::{grow, repair};
 use crate::cluster::desired::names::Ordinal;
-use crate::cluster::view::{Presence, Slot, View};
+use crate::cluster::view::{Slot, View};
 use crate::cluster::wait::{Reason, Wait};
 
 /// How long kube-proxy gets to follow a change of the Service. It syncs at most once a second.
@@ -26,11 +26,12 @@ pub fn main_member(view: &View) -> Option<Ordinal> {
     first.usable_pod().filter(|pod| pod.marks.serving)?;
 
     // Either the first member stays and the temporary ones leave, or those cover for it.
-    let first_stays = first.is_voter() && grow::size(view) == 1;
+    let keeps_volume = |slot: &Slot| repair::why_volume_must_go(view, slot).is_none();
+    let first_stays = first.is_voter() && grow::size(view) == 1 && keeps_volume(first);
     let stays = |slot: &Slot| {
         (slot.ordinal == Ordinal::FIRST) == first_stays
             && !view.is_fenced(slot)
-            && !slot.replace_requested()
+            && keeps_volume(slot)
     };
     view.voters()
         .find(|slot| stays(slot) && slot.is_serving() && view.is_trusted(slot))
@@ -45,10 +46,8 @@ pub(super) fn are_rerouted(view: &View, slot: &Slot) -> Result<(), Wait> {
 
     // A user who has turned the soak down has asked for speed.
     let secs = REROUTE_SECS.min(view.desired.update.soak_secs);
-    let is_recent = |time: i64| view.now - time < secs;
-    let is_settled = view.client_service != Presence::Differs
-        && !view.client_service_differed_at.is_some_and(is_recent);
-    if is_settled {
+    let is_settled = |since: i64| view.now - since >= secs;
+    if view.main_port_current_since.is_some_and(is_settled) {
         return Ok(());
     }
 

@@ -102,7 +102,7 @@ pub(super) fn volumes(view: &View, group: &Group) -> Next {
     Ok(Some(removal.next_step(view)))
 }
 
-fn why_volume_must_go(view: &View, slot: &Slot) -> Option<&'static str> {
+pub(super) fn why_volume_must_go(view: &View, slot: &Slot) -> Option<&'static str> {
     if slot.replace_requested() {
         return Some(REQUESTED);
     }

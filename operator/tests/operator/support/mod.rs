@@ -118,6 +118,7 @@ pub(crate) fn healthy(desired: &Desired) -> View {
     };
     let mut view = View::new(Arc::new(desired.clone()), status, NOW);
     [view.peer_service, view.client_service, view.budget] = [Presence::Current; 3];
+    view.main_port_current_since = Some(CREATED);
     let backup = desired.backup.as_ref();
     view.backups.volume = backup
         .and_then(|b| build_backup_volume(desired, b))

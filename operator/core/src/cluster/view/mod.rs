@@ -71,8 +71,8 @@ pub struct View {
     pub transport: Transport,
     pub peer_service: Presence,
     pub client_service: Presence,
-    /// The last pass of this operator in which the client Service had yet to be changed.
-    pub client_service_differed_at: Option<i64>,
+    /// Since when that Service's main port has led where it should. None while it does not.
+    pub main_port_current_since: Option<i64>,
     pub budget: Presence,
     /// The store's claims, of data or backups, that Argo CD could prune.
     pub prunable_claims: Vec<String>,
@@ -155,7 +155,7 @@ impl View {
             transport: Transport::Plain,
             peer_service: Presence::Absent,
             client_service: Presence::Absent,
-            client_service_differed_at: None,
+            main_port_current_since: None,
             budget: Presence::Absent,
             prunable_claims: Vec::new(),
             class_is_missing: false,
