@@ -1,8 +1,8 @@
 //! Finds the lineage that the store continues, and resumes its timeline or begins a new one.
 //!
 //! Promises: a lineage is continued only by the store whose data it holds. Any other store gets a
-//! lineage of its own, which replaces none unless a person has said so. Neither a store that
-//! continues a lineage nor a confirmed successor waits for another store. Nothing is written in
+//! lineage of its own, which replaces none unless a person has said so. Neither a store that may
+//! continue a lineage nor a confirmed successor waits for another store. Nothing is written in
 //! plain text into an encrypted archive.
 
 use anyhow::{Result, ensure};
@@ -38,6 +38,8 @@ enum Place<'a> {
         /// The head of the lineage that the store has left, if the archive has any.
         left: Option<&'a Timeline>,
         reason: &'static str,
+        /// The store fits several open lineages, and nothing tells which of them is its own.
+        fits_several: bool,
     },
 }
 
@@ -130,6 +132,7 @@ impl<S: Source> Archiver<'_, S> {
                     lineage,
                     left,
                     reason,
+                    ..
                 } => {
                     let reason = reason.to_owned();
                     self.begin(&catalogue, left, lineage, reason).await?
@@ -202,6 +205,7 @@ impl<S: Source> Archiver<'_, S> {
             lineage: catalogue.new_lineage(&cluster_id),
             left: departure.as_ref().map(|departure| departure.head),
             reason: departure.map_or("the archive began", |departure| departure.reason),
+            fits_several: compacted_past.len() > 1,
         })
     }
 
@@ -269,6 +273,9 @@ impl<S: Source> Archiver<'_, S> {
                 }
                 (timelines, Role::Standby)
             }
+
+            // This store or a copy of it has archived here before, so no drill may lock it out.
+            Place::Apart { fits_several, .. } if *fits_several => return Vec::new(),
 
             // A person has given this store the folder. A clone or an old store that still runs
             // must not lock it out.

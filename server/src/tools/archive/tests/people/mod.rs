@@ -89,6 +89,11 @@ fn a_restore_warns_of_a_time_at_which_the_clock_was_ahead_although_the_next_mark
     play(451);
 }
 
+#[test]
+fn a_drill_does_not_lock_out_a_store_that_is_compacted_past_its_own_end_and_its_clones() {
+    play(670_946_744);
+}
+
 fn play(seed: u64) {
     let played = async { Box::pin(People::start(seed).play()).await };
     LocalSet::new().block_on(&paused_runtime(), played);
