@@ -157,11 +157,11 @@ fn put(key: &'static str, bytes: usize) -> pb::PutRequest {
     }
 }
 
-/// The cgroup's anonymous memory, and under v2 its sockets.
+/// The cgroup's anonymous memory, and under v2 its sockets and the kernel's structures.
 fn held_mib(cgroup: &MemoryLimit) -> Result<u64> {
     let mut held = 0;
     for line in fs::read_to_string(cgroup.file("memory.stat"))?.lines() {
-        if let Some(("rss" | "anon" | "sock", bytes)) = line.split_once(' ') {
+        if let Some(("rss" | "anon" | "sock" | "kernel", bytes)) = line.split_once(' ') {
             held += bytes.parse::<u64>()?;
         }
     }

@@ -14,6 +14,8 @@ const LIMIT_UNKNOWN: u64 = 1024 * MIB;
 const NO_LIMIT: u64 = 1 << 60;
 /// A little more than an idle connection takes with TLS, HTTP/2 and one watch.
 pub(crate) const CONNECTION_BYTES: u64 = 64 * 1024;
+/// The most that an empty socket costs in the kernel. A cgroup counts it, but `RssAnon` does not.
+pub(crate) const EMPTY_SOCKET_BYTES: u64 = 4 * 1024;
 
 /// What the kernel allows this process now. Both can be changed while it runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

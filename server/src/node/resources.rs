@@ -53,6 +53,7 @@ fn connection_memory(config: &Config) -> ConnectionMemory {
     ConnectionMemory {
         planned_connections: memory::connections_planned(limit) as usize,
         bytes_each: memory::CONNECTION_BYTES,
+        kernel_bytes_each: memory::EMPTY_SOCKET_BYTES,
         resident_bytes_max: memory_plan::budget_within(limit).max(config.memory.total),
         resident_bytes: || memory::own_bytes("RssAnon:").unwrap_or(0),
     }

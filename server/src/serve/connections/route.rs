@@ -25,7 +25,6 @@ use crate::serve::rpc::mux::{Mux, RequestBody};
 use crate::serve::rpc::peer::PeerMux;
 use crate::telemetry::metrics::grpc::{self, Kind};
 use crate::transport::caller::{Caller, LimitedNames};
-use crate::transport::net::account::MemoryAccounts;
 use crate::transport::net::grpc_frames::is_grpc;
 use crate::transport::net::receive::{Framing, ReceivedBody};
 use crate::transport::net::url::Url;
@@ -49,7 +48,7 @@ pub(crate) enum Served {
 pub(crate) struct Routes {
     grpc: Arc<Mux>,
     http: Arc<Http>,
-    accounts: Arc<MemoryAccounts>,
+    context: Arc<Context>,
     pprof: bool,
     /// HTTP has listeners of its own.
     split: bool,
@@ -85,7 +84,7 @@ impl Routes {
             limited: config.limited_names.clone(),
             grpc,
             http: Arc::clone(http),
-            accounts: Arc::clone(&context.accounts),
+            context: Arc::clone(context),
             pprof: config.pprof,
             split,
         })
@@ -124,7 +123,7 @@ impl Routes {
         if self.pprof && request.uri().path().starts_with(pprof::PATH) {
             return self
                 .http
-                .pprof(request.uri(), self.accounts.bytes() as u64)
+                .pprof(request.uri(), self.context.accounts.bytes() as u64)
                 .await;
         }
         let gateway = match &self.gateway {
@@ -169,7 +168,7 @@ impl Served {
         match self {
             Served::Grpc(routes) | Served::HttpOnly(routes, _) => {
                 let mut caller = routes.limited.caller(address, common_name);
-                caller.account = routes.accounts.open();
+                caller.account = routes.context.open_account();
                 caller
             }
             Served::Starting(_, limited) => limited.caller(address, common_name),

@@ -37,6 +37,8 @@ pub(crate) struct ConnectionMemory {
     /// So many connections are admitted whatever the memory.
     pub(crate) planned_connections: usize,
     pub(crate) bytes_each: u64,
+    /// What each takes in the kernel, and so outside `resident_bytes`.
+    pub(crate) kernel_bytes_each: u64,
     /// Further ones are admitted while the process has room below this size.
     pub(crate) resident_bytes_max: u64,
     pub(crate) resident_bytes: fn() -> u64,
@@ -129,8 +131,9 @@ impl ConnectionLimit {
         self.memory.is_none_or(|memory| {
             // When all clients reconnect, thousands are accepted before the first has its buffers.
             let promised_bytes = self.handshakes.load(Relaxed) as u64 * memory.bytes_each;
+            let unseen_bytes = promised_bytes + open as u64 * memory.kernel_bytes_each;
             open < memory.planned_connections
-                || (memory.resident_bytes)() + promised_bytes < memory.resident_bytes_max
+                || (memory.resident_bytes)() + unseen_bytes < memory.resident_bytes_max
         })
     }
 }
@@ -148,6 +151,7 @@ mod tests {
     const MEMORY: ConnectionMemory = ConnectionMemory {
         planned_connections: 5,
         bytes_each: 10,
+        kernel_bytes_each: 2,
         resident_bytes_max: 100,
         resident_bytes: || RESIDENT_BYTES.get(),
     };
@@ -168,7 +172,7 @@ mod tests {
         };
 
         assert_eq!(admitted(20, 1), 20, "cheap connections reach the limit");
-        assert_eq!(admitted(20, 10), 8);
+        assert_eq!(admitted(20, 10), 7);
         assert_eq!(admitted(500, 10), 5, "the planned ones always fit");
     }
 
@@ -178,7 +182,7 @@ mod tests {
         let limit = ConnectionLimit::new(20, Some(MEMORY));
         let accept = || Some((limit.try_acquire()?, limit.begin_handshake()));
         let (permits, handshakes): (Vec<_>, Vec<_>) = std::iter::from_fn(accept).unzip();
-        assert_eq!(permits.len(), 8);
+        assert_eq!(permits.len(), 7);
 
         drop(handshakes);
         assert!(limit.try_acquire().is_some());
