@@ -23,6 +23,8 @@ const WATCHED: &str = "watched";
 const OWN: &str = "own";
 const LARGE: &str = "large";
 const LARGE_BYTES: usize = 900_000;
+/// An empty member must accept this many watchers for each MiB of its limit.
+const WATCHERS_PER_MIB: u64 = 10;
 const JSON: Protocol = Protocol::Json;
 /// With this window, the socket fills first.
 const GRPC: Protocol = Protocol::Grpc {
@@ -37,6 +39,13 @@ struct Crowd {
     protocol: Protocol,
     writes: usize,
     value_bytes: usize,
+}
+
+impl Crowd {
+    /// Whether the member is so full with these watchers that it may refuse the next.
+    fn may_refuse_after(self, accepted: usize) -> bool {
+        accepted as u64 >= self.limit_mib * WATCHERS_PER_MIB
+    }
 }
 
 const fn crowd(limit_mib: u64, watchers: usize, protocol: Protocol) -> Crowd {
@@ -54,7 +63,7 @@ const CROWDS: [Crowd; 6] = [
     crowd(128, 1000, GRPC),
     crowd(256, 2000, GRPC),
     crowd(512, 2000, JSON),
-    // The connections alone take most of the budget.
+    // The connections alone would take most of the budget, so the member refuses some.
     crowd(128, 2000, GRPC),
     // The copies of a single event exceed the limit.
     Crowd {
@@ -125,7 +134,11 @@ async fn serve_beside(crowd: Crowd, member: &StoreServer, cgroup: &MemoryLimit) 
 
     let (address, mut frozen) = (member.endpoint().parse()?, Vec::new());
     for _ in 0..crowd.watchers {
-        frozen.push(Frozen::watch(address, crowd.protocol, WATCHED).await?);
+        match Frozen::watch(address, crowd.protocol, WATCHED).await {
+            Ok(watcher) => frozen.push(watcher),
+            Err(_) if crowd.may_refuse_after(frozen.len()) => break,
+            Err(error) => return Err(error),
+        }
     }
 
     // The sound client has the largest responses of all, and its watch would not survive a reset.
@@ -144,8 +157,9 @@ async fn serve_beside(crowd: Crowd, member: &StoreServer, cgroup: &MemoryLimit) 
         peak_mib = peak_mib.max(held_mib(cgroup)?);
     }
 
+    let accepted = frozen.len();
     let reset = frozen.iter().filter(|watcher| watcher.is_reset()).count();
-    println!("{crowd:?}: from {idle_mib} to {peak_mib} MiB, and {reset} were reset");
+    println!("{crowd:?}: from {idle_mib} to {peak_mib} MiB, and {reset} of {accepted} were reset");
     Ok(())
 }
 

@@ -166,6 +166,12 @@ impl MemoryPlan {
         self.shrunk(2 * POOL_MIN).min(POOL_MIN)
     }
 
+    /// The size of the process up to which idle connections may fill it. The rest of the budget is
+    /// for what they will send and receive.
+    pub(crate) fn idle_bytes_max(&self) -> u64 {
+        self.total.saturating_sub(self.connections_min())
+    }
+
     /// The applied writes that may wait for the database.
     pub fn pending_writes(&self) -> u64 {
         (self.total / 16).clamp(self.shrunk(16 * MIB), 64 * MIB)
@@ -192,23 +198,6 @@ impl MemoryPlan {
     /// The size from which updates are refused too.
     pub fn index_max_for_updates(&self) -> u64 {
         self.index_max().saturating_add(self.pool_min() / 2)
-    }
-
-    /// Whether these connections take more than their part of the budget even while they are idle.
-    pub(crate) fn is_crowd(&self, connections: u64) -> bool {
-        connections > memory::connections_planned(self.total)
-    }
-
-    /// The connections' `share` while they are a crowd. `other_bytes` is all that the member holds
-    /// beside that share, so it includes what the crowd takes while it is idle.
-    pub(crate) fn share_of_crowd(&self, share: u64, other_bytes: u64) -> u64 {
-        if self.connections.is_some() {
-            return share;
-        }
-
-        // The clients that read keep some room, however full the member is.
-        let least = share - self.connections_min() / 4 * 3;
-        self.total.saturating_sub(other_bytes).clamp(least, share)
     }
 
     /// `resident_bytes` is what the process really holds. Above the budget it shrinks the pool, to
@@ -257,21 +246,6 @@ mod tests {
         assert_eq!((pool(900), pool(2000)), (POOL_MIN, POOL_MIN));
         let unlimited = MemoryPlan::new(u64::MAX).shares(0, u64::MAX);
         assert_eq!(unlimited.responses, SHARE_MAX);
-    }
-
-    #[test]
-    fn a_crowd_gets_only_the_room_that_it_leaves_while_it_is_idle() {
-        let plan = MemoryPlan::within(128 * MIB);
-        let share = plan.shares(0, 0).connections;
-        let share_mib = |other_mib| plan.share_of_crowd(share, other_mib * MIB) / MIB;
-        assert_eq!([40, 92, 500].map(share_mib), [26, 10, 6]);
-        assert!(plan.is_crowd(2000) && !plan.is_crowd(400));
-
-        let with_flag = MemoryPlan {
-            connections: Some(MIB),
-            ..plan
-        };
-        assert_eq!(with_flag.share_of_crowd(MIB, 500 * MIB), MIB);
     }
 
     #[test]

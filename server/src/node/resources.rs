@@ -8,7 +8,8 @@ use ballast_storage::dirs;
 use super::StartError;
 use super::listeners::{Listeners, TlsSides};
 use crate::config::data_dir::DIR_MODE;
-use crate::config::{Config, memory, memory_plan};
+use crate::config::memory_plan::{self, MemoryPlan};
+use crate::config::{Config, memory};
 use crate::request::AuthSettings;
 use crate::serve::connections::Ports;
 use crate::telemetry::spans::Exporter;
@@ -50,11 +51,12 @@ impl Resources {
 fn connection_memory(config: &Config) -> ConnectionMemory {
     // Only the limit gets a member killed, so a smaller `--memory-bytes` refuses no connection.
     let limit = memory::limit();
+    let budget = memory_plan::budget_within(limit).max(config.memory.total);
     ConnectionMemory {
         planned_connections: memory::connections_planned(limit) as usize,
         bytes_each: memory::CONNECTION_BYTES,
         kernel_bytes_each: memory::EMPTY_SOCKET_BYTES,
-        resident_bytes_max: memory_plan::budget_within(limit).max(config.memory.total),
+        resident_bytes_max: MemoryPlan::new(budget).idle_bytes_max(),
         resident_bytes: || memory::own_bytes("RssAnon:").unwrap_or(0),
     }
 }

@@ -64,19 +64,6 @@ impl Context {
         self.divide_memory_beside(self.resident_bytes());
     }
 
-    /// Opens the account of a new connection.
-    pub(crate) fn open_account(&self) -> Account {
-        // Thousands of clients can connect between two calls of `watch_memory`.
-        if self.has_crowd() {
-            self.divide_memory();
-        }
-        self.accounts.open()
-    }
-
-    fn has_crowd(&self) -> bool {
-        self.limits.memory.is_crowd(self.accounts.count() as u64)
-    }
-
     /// Divides the memory, and resets stalled connections if it is short. Called once a second.
     pub(crate) fn watch_memory(&self) {
         let resident_bytes = self.resident_bytes();
@@ -91,27 +78,20 @@ impl Context {
 
     /// The memory that the kernel cannot take back. A cgroup's own total includes the page cache.
     fn resident_bytes(&self) -> u64 {
-        let empty_sockets = self.accounts.count() as u64 * memory::EMPTY_SOCKET_BYTES;
-        let sockets = empty_sockets + self.accounts.socket_bytes() as u64;
-        memory::own_bytes("RssAnon:").unwrap_or(0) + sockets
+        memory::own_bytes("RssAnon:").unwrap_or(0) + self.accounts.socket_bytes() as u64
     }
 
     fn divide_memory_beside(&self, resident_bytes: u64) {
         (self.memory.lease_bytes).store(self.lessor.memory_bytes(), Relaxed);
         let (plan, index_bytes) = (&self.limits.memory, self.index_bytes());
-        let mut shares = plan.shares(index_bytes, resident_bytes);
-        let charged = (self.accounts.rough_bytes() + self.accounts.socket_bytes()) as u64;
-        if self.has_crowd() {
-            let other_bytes = resident_bytes.saturating_sub(charged);
-            shares.connections = plan.share_of_crowd(shares.connections, other_bytes);
-        }
-
+        let shares = plan.shares(index_bytes, resident_bytes);
         self.budget.resize(shares.responses);
         self.accounts.limit(shares.connections as usize);
         self.hub.backlog.limit(shares.watch_queues);
         self.hub.limit_prev_kvs(self.budget.response_bytes_max());
-        let held = charged + self.hub.backlog.bytes() as u64;
-        let unused = (shares.pool).saturating_sub(self.budget.used_bytes() + held);
+        let held =
+            self.accounts.rough_bytes() + self.accounts.socket_bytes() + self.hub.backlog.bytes();
+        let unused = (shares.pool).saturating_sub(self.budget.used_bytes() + held as u64);
         self.store.limit_value_cache(unused);
 
         let is_nearly_full = index_bytes / NEARLY_FULL_PERCENT >= plan.index_max() / 100;

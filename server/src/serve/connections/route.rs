@@ -25,6 +25,7 @@ use crate::serve::rpc::mux::{Mux, RequestBody};
 use crate::serve::rpc::peer::PeerMux;
 use crate::telemetry::metrics::grpc::{self, Kind};
 use crate::transport::caller::{Caller, LimitedNames};
+use crate::transport::net::account::MemoryAccounts;
 use crate::transport::net::grpc_frames::is_grpc;
 use crate::transport::net::receive::{Framing, ReceivedBody};
 use crate::transport::net::url::Url;
@@ -48,7 +49,7 @@ pub(crate) enum Served {
 pub(crate) struct Routes {
     grpc: Arc<Mux>,
     http: Arc<Http>,
-    context: Arc<Context>,
+    accounts: Arc<MemoryAccounts>,
     pprof: bool,
     /// HTTP has listeners of its own.
     split: bool,
@@ -84,7 +85,7 @@ impl Routes {
             limited: config.limited_names.clone(),
             grpc,
             http: Arc::clone(http),
-            context: Arc::clone(context),
+            accounts: Arc::clone(&context.accounts),
             pprof: config.pprof,
             split,
         })
@@ -123,7 +124,7 @@ impl Routes {
         if self.pprof && request.uri().path().starts_with(pprof::PATH) {
             return self
                 .http
-                .pprof(request.uri(), self.context.accounts.bytes() as u64)
+                .pprof(request.uri(), self.accounts.bytes() as u64)
                 .await;
         }
         let gateway = match &self.gateway {
@@ -168,7 +169,7 @@ impl Served {
         match self {
             Served::Grpc(routes) | Served::HttpOnly(routes, _) => {
                 let mut caller = routes.limited.caller(address, common_name);
-                caller.account = routes.context.open_account();
+                caller.account = routes.accounts.open();
                 caller
             }
             Served::Starting(_, limited) => limited.caller(address, common_name),

@@ -140,11 +140,6 @@ impl MemoryAccounts {
         Account(Some(state))
     }
 
-    /// The number of open connections.
-    pub(crate) fn count(&self) -> usize {
-        self.open.lock().len()
-    }
-
     /// Takes effect with the next charge.
     pub(crate) fn limit(&self, bytes_max: usize) {
         self.bytes_max.store(bytes_max, Relaxed);
