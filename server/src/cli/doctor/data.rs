@@ -138,8 +138,8 @@ fn second_store(answers: &[&Answer]) -> Option<String> {
             .map(|answer| format!("{} in {}", answer.url, cluster(answer)));
         return Some(format!(
             "the endpoints are in different clusters, so their clients see different data: {}; if \
-             one member was restored alone, save a snapshot of each store, and then replace that \
-             member, or restore all",
+             only some members were restored, save a snapshot of each store, and then replace \
+             those members. Restore all only if you want to give up the data of the others",
             places.collect::<Vec<_>>().join(", ")
         ));
     }

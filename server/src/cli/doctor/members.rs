@@ -179,6 +179,7 @@ fn judge_links<'a>(survey: &'a Survey<'_>, verdict: &mut Verdict) -> Vec<&'a Mem
         running.extend(heard.map(|peer| &peer.peer).chain([&answer.name]));
     }
 
+    let has_quorum = (survey.answers.iter()).any(|answer| has_leader(survey, answer));
     let (mut named, mut down) = (BTreeSet::new(), Vec::new());
     for answer in &survey.answers {
         for peer in answer.silent_peers() {
@@ -208,14 +209,21 @@ fn judge_links<'a>(survey: &'a Survey<'_>, verdict: &mut Verdict) -> Vec<&'a Mem
                 );
                 let list = survey.command("etcdctl member list");
                 verdict.add(Finding::problem(Kind::LinkBroken, message).with([list]));
+            } else if peer.failure.contains(CLUSTER_ID_MISMATCH) {
+                // Only a split store gets here. The remedy in `refusal` could empty a third one.
+                let message = format!(
+                    "{silence}; a member of another cluster runs at that peer URL, and may have \
+                     the data that clients use. Ask doctor about its endpoint too, before you \
+                     change anything"
+                );
+                verdict.add(Finding::problem(Kind::PeerRefused, message));
             } else if named.insert(name) {
                 let mut members = survey.members().iter();
                 let member = members.find(|member| survey.name_of(member.id) == *name);
                 down.extend(member);
 
                 // A removal needs a quorum, and must go to the right store.
-                let removable = member
-                    .filter(|_| !verdict.has(Kind::NoQuorum) && !verdict.has(Kind::TwoStores));
+                let removable = member.filter(|_| has_quorum && !verdict.has(Kind::TwoStores));
                 verdict.add(member_down(survey, name, &silence, removable));
             }
         }

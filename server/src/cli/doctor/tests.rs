@@ -1,6 +1,7 @@
 //! Tests the findings for states that a test cannot cheaply give a real member.
 
-use ballast_api::ballast::v1::Timings;
+use ballast_api::ballast::v1::{Mismatch, Timings};
+use ballast_api::etcdserverpb::Member;
 use ballast_api::supervision::status;
 use ballast_text::mirror::{DECIDED_PREFIX, WRITE_BLOCK_PREFIX};
 use clap::{Args as _, FromArgMatches as _};
@@ -46,6 +47,14 @@ fn findings(change: impl FnOnce(&mut [Answer])) -> String {
     let found = printed["findings"].as_array().unwrap().iter();
     let found = found.map(|finding| format!("{} {}", finding["severity"], finding["kind"]));
     found.collect::<Vec<_>>().join(", ").replace('"', "")
+}
+
+fn member(id: u64) -> Member {
+    Member {
+        id,
+        name: format!("m{id}"),
+        ..Member::default()
+    }
 }
 
 fn report(answer: &mut Answer, key: &'static str, value: &str) {
@@ -147,6 +156,43 @@ fn no_command_goes_to_two_stores() {
         all[0].status.errors = vec!["alarm:NOSPACE".to_owned(), "alarm:CORRUPT".to_owned()];
     });
     assert!(verdict.has(Kind::TwoStores) && !verdict.has_commands());
+}
+
+#[test]
+fn a_third_store_beside_two_others_is_neither_said_to_be_down_nor_to_be_emptied() {
+    let verdict = judge(|all| {
+        all[0].header.cluster_id = 7;
+        all[0].timings.as_mut().unwrap().peers.push(PeerTimings {
+            peer: "m3".to_owned(),
+            failure: "cluster ID mismatch".to_owned(),
+            ..PeerTimings::default()
+        });
+    });
+
+    assert!(verdict.has(Kind::PeerRefused) && !verdict.has(Kind::MemberDown));
+    let printed = verdict.to_json().to_string();
+    assert!(printed.contains("before you change anything"), "{printed}");
+}
+
+#[test]
+fn no_removal_is_offered_without_a_leader_although_a_mismatch_hides_the_lost_quorum() {
+    let offers_removal = |leader| {
+        let verdict = judge(|all| {
+            all[0].mismatches = vec![Mismatch::default()];
+            all[0].timings.as_mut().unwrap().peers.push(PeerTimings {
+                peer: "m3".to_owned(),
+                ..PeerTimings::default()
+            });
+            for answer in all {
+                answer.status.leader = leader;
+                answer.members = Vec::from([1, 2, 3].map(member));
+            }
+        });
+
+        assert!(verdict.has(Kind::DataMismatch) && verdict.has(Kind::MemberDown));
+        verdict.to_json().to_string().contains("member remove")
+    };
+    assert_eq!([1, 0].map(offers_removal), [true, false]);
 }
 
 #[test]

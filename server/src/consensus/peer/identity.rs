@@ -122,8 +122,10 @@ pub fn check(
                 remote_peer_id = %from,
                 remote_cluster_id = %cluster,
                 local_cluster_id = %own.cluster_id,
-                advice = "another cluster lists this member's peer URL; if only some members were restored, clients now see two stores: save a \
-                    snapshot of each, keep one, and add the other's members to it with empty directories",
+                advice = "another cluster lists this member's peer URL; if only some members were \
+                    restored, there are now two stores: save a snapshot of each, or copy the data \
+                    directory of a member that does not answer. Then keep one store, and add the \
+                    other's members to it with empty directories",
                 "request cluster ID mismatch"
             );
         }

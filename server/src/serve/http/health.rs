@@ -156,7 +156,7 @@ impl Http {
         // Such a member may never get a leader, and a probe would give up before it learns why.
         let is_stopped = self.context.mismatches.refusal().is_some();
         if !serializable && is_stopped && self.context.raft.status().leader.is_none() {
-            return Err("not tried".to_owned());
+            return Err("not tried, because of a data mismatch".to_owned());
         }
 
         let request = pb::RangeRequest {
