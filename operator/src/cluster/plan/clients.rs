@@ -6,7 +6,8 @@
 //! for 20 seconds if the pod's address is gone. So the port first leads only to a member that
 //! stays. The clients of a larger store are connected to every member, and need none of this.
 
-use super::{grow, repair};
+use super::grow;
+use super::questions::why_volume_must_go;
 use crate::cluster::desired::names::Ordinal;
 use crate::cluster::view::{Slot, View};
 use crate::cluster::wait::{Reason, Wait};
@@ -26,7 +27,7 @@ pub fn main_member(view: &View) -> Option<Ordinal> {
     first.usable_pod().filter(|pod| pod.marks.serving)?;
 
     // Either the first member stays and the temporary ones leave, or those cover for it.
-    let keeps_volume = |slot: &Slot| repair::why_volume_must_go(view, slot).is_none();
+    let keeps_volume = |slot: &Slot| why_volume_must_go(view, slot).is_none();
     let first_stays = first.is_voter() && grow::size(view) == 1 && keeps_volume(first);
     let stays = |slot: &Slot| {
         (slot.ordinal == Ordinal::FIRST) == first_stays

@@ -9,6 +9,8 @@ use crate::store::{Alarm, AlarmType};
 
 /// A file system that has not been expanded online after this long needs a new mount.
 const ONLINE_RESIZE_SECS: i64 = 300;
+/// The reason for the removal of a member that a user wants replaced.
+pub(super) const REQUESTED: &str = "its replacement was requested";
 
 /// Whether a new store may be created. It must own both of its Services first, and must not
 /// start open if it should be closed.
@@ -106,6 +108,18 @@ pub(super) fn is_unsuitable(view: &View, volume: &Volume) -> bool {
 pub(super) fn needs_other_volume(view: &View, slot: &Slot) -> bool {
     let volume = slot.usable_volume();
     volume.is_some_and(|volume| is_unsuitable(view, volume)) && !view.is_fenced(slot)
+}
+
+/// Why a working member has to give up its volume, if it has to.
+pub(super) fn why_volume_must_go(view: &View, slot: &Slot) -> Option<&'static str> {
+    if slot.replace_requested() {
+        return Some(REQUESTED);
+    }
+    if slot.volume_is_terminating() {
+        let is_automatic = view.desired.repair.automatic;
+        return is_automatic.then_some("its volume is being deleted");
+    }
+    needs_other_volume(view, slot).then_some("its volume does not match spec.storage")
 }
 
 /// Whether a member with sound data is to be replaced, and nothing shows yet that its successor

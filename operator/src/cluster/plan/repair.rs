@@ -10,13 +10,11 @@
 //! While writes differ, only a request removes a member: even a damaged volume may hold the only
 //! copy of some writes. The last voter is never removed, since no member could fill its successor.
 
-use super::questions::{evidence_of_loss, is_relocating, needs_other_volume};
+use super::questions::{REQUESTED, evidence_of_loss, is_relocating, why_volume_must_go};
 use super::{Next, Step, backups, clients, grow, leader, preflight};
 use crate::cluster::quorum;
 use crate::cluster::view::{Slot, View};
 use crate::store::Group;
-
-const REQUESTED: &str = "its replacement was requested";
 
 /// A voter that should be replaced, with the reason that the user is given.
 struct Removal<'a> {
@@ -100,15 +98,4 @@ pub(super) fn volumes(view: &View, group: &Group) -> Next {
     clients::are_rerouted(view, removal.slot)?;
     backups::none_running(view)?;
     Ok(Some(removal.next_step(view)))
-}
-
-pub(super) fn why_volume_must_go(view: &View, slot: &Slot) -> Option<&'static str> {
-    if slot.replace_requested() {
-        return Some(REQUESTED);
-    }
-    if slot.volume_is_terminating() {
-        let is_automatic = view.desired.repair.automatic;
-        return is_automatic.then_some("its volume is being deleted");
-    }
-    needs_other_volume(view, slot).then_some("its volume does not match spec.storage")
 }
