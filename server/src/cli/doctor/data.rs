@@ -138,8 +138,9 @@ fn second_store(answers: &[&Answer]) -> Option<String> {
             .map(|answer| format!("{} in {}", answer.url, cluster(answer)));
         return Some(format!(
             "the endpoints are in different clusters, so their clients see different data: {}; if \
-             only some members were restored, save a snapshot of each store, and then replace \
-             those members. Restore all only if you want to give up the data of the others",
+             only some members were restored, save a snapshot of each store, keep the store whose \
+             data clients need, and add the other members to it with empty directories. Restore \
+             all only if you want to give up that data",
             places.collect::<Vec<_>>().join(", ")
         ));
     }

@@ -189,13 +189,18 @@ fn judge_links<'a>(survey: &'a Survey<'_>, verdict: &mut Verdict) -> Vec<&'a Mem
                 silence += &format!(": {}", peer.failure);
             }
 
+            // A split explains the refusals among the members asked, but not a further store.
+            let is_further_store =
+                peer.failure.contains(CLUSTER_ID_MISMATCH) && !running.contains(name);
+            let remedy = refusal(&peer.failure).filter(|_| !is_split(verdict) || is_further_store);
+
             if tells_of_expiry(&peer.failure) {
                 let message = format!(
                     "{silence}; renew that peer certificate, or correct the clock. A member reads \
                      its new files without a restart"
                 );
                 verdict.add(Finding::problem(Kind::CertificateExpired, message));
-            } else if let Some(remedy) = refusal(&peer.failure).filter(|_| !is_split(verdict)) {
+            } else if let Some(remedy) = remedy {
                 let message = format!("{silence}; as {} sees it, {remedy}", answer.name);
                 verdict.add(Finding::problem(Kind::PeerRefused, message));
             } else if running.contains(name) {
@@ -209,14 +214,6 @@ fn judge_links<'a>(survey: &'a Survey<'_>, verdict: &mut Verdict) -> Vec<&'a Mem
                 );
                 let list = survey.command("etcdctl member list");
                 verdict.add(Finding::problem(Kind::LinkBroken, message).with([list]));
-            } else if peer.failure.contains(CLUSTER_ID_MISMATCH) {
-                // Only a split store gets here. The remedy in `refusal` could empty a third one.
-                let message = format!(
-                    "{silence}; a member of another cluster runs at that peer URL, and may have \
-                     the data that clients use. Ask doctor about its endpoint too, before you \
-                     change anything"
-                );
-                verdict.add(Finding::problem(Kind::PeerRefused, message));
             } else if named.insert(name) {
                 let mut members = survey.members().iter();
                 let member = members.find(|member| survey.name_of(member.id) == *name);
@@ -235,10 +232,11 @@ fn judge_links<'a>(survey: &'a Survey<'_>, verdict: &mut Verdict) -> Vec<&'a Mem
 fn refusal(failure: &str) -> Option<&'static str> {
     if failure.contains(CLUSTER_ID_MISMATCH) {
         Some(
-            "a member of another cluster runs at that peer URL, so check the URL first. If that \
-             peer was founded with another --initial-cluster-token or --initial-cluster, stop it, \
-             move its data and WAL directories aside, and start it with the flags of the others. \
-             If it was restored, save a snapshot of it, and ask doctor about both sides' endpoints",
+            "a member of another cluster runs at that peer URL, so check the URL first. That peer \
+             may have the data that clients use: ask doctor about its endpoint too, before you \
+             change anything. Only if it holds nothing that you need, and was founded with \
+             another --initial-cluster-token or --initial-cluster, stop it, move its data and WAL \
+             directories aside, and start it with the flags of the others",
         )
     } else if failure.contains(MEMBER_ID_MISMATCH) {
         Some("another member runs at that peer URL; correct the URL with `etcdctl member update`")

@@ -159,19 +159,23 @@ fn no_command_goes_to_two_stores() {
 }
 
 #[test]
-fn a_third_store_beside_two_others_is_neither_said_to_be_down_nor_to_be_emptied() {
-    let verdict = judge(|all| {
-        all[0].header.cluster_id = 7;
-        all[0].timings.as_mut().unwrap().peers.push(PeerTimings {
-            peer: "m3".to_owned(),
-            failure: "cluster ID mismatch".to_owned(),
-            ..PeerTimings::default()
+fn a_store_that_was_not_asked_is_to_be_examined_before_anything_is_emptied() {
+    // The two members that answer are in one cluster, or in two.
+    for cluster_id in [0, 7] {
+        let verdict = judge(|all| {
+            all[0].header.cluster_id = cluster_id;
+            all[0].timings.as_mut().unwrap().peers.push(PeerTimings {
+                peer: "m3".to_owned(),
+                failure: "cluster ID mismatch".to_owned(),
+                ..PeerTimings::default()
+            });
         });
-    });
 
-    assert!(verdict.has(Kind::PeerRefused) && !verdict.has(Kind::MemberDown));
-    let printed = verdict.to_json().to_string();
-    assert!(printed.contains("before you change anything"), "{printed}");
+        assert!(verdict.has(Kind::PeerRefused) && !verdict.has(Kind::MemberDown));
+        let printed = verdict.to_json().to_string();
+        let place = |words| printed.find(words).expect(words);
+        assert!(place("before you change anything") < place("directories aside"));
+    }
 }
 
 #[test]
@@ -190,7 +194,10 @@ fn no_removal_is_offered_without_a_leader_although_a_mismatch_hides_the_lost_quo
         });
 
         assert!(verdict.has(Kind::DataMismatch) && verdict.has(Kind::MemberDown));
-        verdict.to_json().to_string().contains("member remove")
+        verdict
+            .to_json()
+            .to_string()
+            .contains("it is lost for good")
     };
     assert_eq!([1, 0].map(offers_removal), [true, false]);
 }

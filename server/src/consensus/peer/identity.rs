@@ -123,9 +123,9 @@ pub fn check(
                 remote_cluster_id = %cluster,
                 local_cluster_id = %own.cluster_id,
                 advice = "another cluster lists this member's peer URL; if only some members were \
-                    restored, there are now two stores: save a snapshot of each, or copy the data \
-                    directory of a member that does not answer. Then keep one store, and add the \
-                    other's members to it with empty directories",
+                    restored, clients now see two stores: save a snapshot of each, or copy the \
+                    data directory of a member that does not answer. Then keep one store, and add \
+                    the other's members to it with empty directories",
                 "request cluster ID mismatch"
             );
         }
