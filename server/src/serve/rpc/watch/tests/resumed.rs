@@ -1,5 +1,6 @@
 //! Tests watchers that resume after a restart, against a plain scan of the history.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use ballast_api::etcdserverpb as pb;
@@ -19,10 +20,12 @@ fn random_key(kind: &str, random: &mut StdRng) -> String {
     format!("{kind}/{}", random.random_range(0..6))
 }
 
-/// Writes transactions of puts and deletes, which may change one key several times.
+/// Writes transactions of puts and deletes, which may change one key several times. None puts a key
+/// twice, because the API refuses that.
 fn write_history(server: &Server, revisions: usize, random: &mut StdRng) {
     for _ in 0..revisions {
         server.write(|txn| {
+            let mut put_keys = HashSet::new();
             for _ in 0..random.random_range(1..4) {
                 let (kind, _) = *KINDS.choose_weighted(random, |kind| kind.1).unwrap();
                 let key = random_key(kind, random);
@@ -31,7 +34,10 @@ fn write_history(server: &Server, revisions: usize, random: &mut StdRng) {
                 match random.random_range(0..20) {
                     0 => _ = txn.delete_range(key.as_bytes(), end.as_bytes()).unwrap(),
                     1..5 => _ = txn.delete_range(key.as_bytes(), b"").unwrap(),
-                    _ => _ = txn.put(key.into(), value.into(), 0).unwrap(),
+                    _ if put_keys.insert(key.clone()) => {
+                        txn.put(key.into(), value.into(), 0).unwrap();
+                    }
+                    _ => {}
                 }
             }
         });
