@@ -1,5 +1,7 @@
 //! Judges the operator by the model's true state, without the planner's idea of health or quorum.
 
+use std::collections::BTreeSet;
+
 use ballast_api::MemberId;
 use ballast_operator::cluster::desired::names::{Holder, Ordinal};
 use ballast_operator::cluster::plan::{InPlaceStep, Step, StopCause};
@@ -357,10 +359,17 @@ impl World {
     /// The budget can only be right once the operator and the probes have caught up.
     pub(crate) fn check_eviction(&mut self, ordinal: Ordinal) {
         let (working, voters) = self.census();
+        let working_voters = self.raft.voters().filter(|peer| self.works(peer));
+        let working_voters: BTreeSet<_> = working_voters.map(|peer| peer.ordinal).collect();
+        let ready_pods = self.pods.iter().filter(|(_, pod)| pod.is_ready());
+        let ready_pods: BTreeSet<_> = ready_pods.map(|(ordinal, _)| *ordinal).collect();
+
+        // Equal numbers would not do: a pod on a dead node stays ready for a while, and a member
+        // that withholds its data still votes.
         let is_current = !self.operator.cut_off
             && !self.desired.paused
             && !self.operator.pending.iter().any(Step::is_action)
-            && self.pods.values().filter(|pod| pod.is_ready()).count() == working;
+            && ready_pods == working_voters;
         if is_current && voters > 1 && self.raft.at(ordinal).is_some_and(|peer| self.works(peer)) {
             self.record(ensure(
                 (working - 1) * 2 > voters,
