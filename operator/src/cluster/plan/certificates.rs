@@ -154,7 +154,11 @@ fn has_served_tls(view: &View, slot: &Slot) -> bool {
     let Some(volume) = &slot.volume else {
         return false;
     };
-    let is_voter = volume.marks.member_id.is_some() && !volume.marks.learner;
+
+    // The clients get their Secret once the first member has answered, which may be before its
+    // claim is annotated.
+    let is_founder = view.slots.values().all(|slot| slot.marked_id().is_none());
+    let is_voter = (is_founder || volume.marks.member_id.is_some()) && !volume.marks.learner;
     if !is_voter || !view.has_member(slot) {
         return false;
     }

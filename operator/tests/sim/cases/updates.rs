@@ -149,6 +149,28 @@ fn a_store_grows_after_tls_was_switched_during_its_first_start() {
 }
 
 #[test]
+fn clients_are_told_of_secrets_that_are_lost_at_any_step_of_the_first_start() {
+    // The clients' Secret can appear while the first claim still lacks its member's ID.
+    for refused in [None, Some("MarkVolume")] {
+        let mut world = created(json!({ "replicas": 1 }));
+        world.operator.refused = refused;
+        let end = world.clock.now + 120;
+        world.run_until(|starting| {
+            let mut bereft = starting.clone();
+            bereft.secrets.authority = None;
+            bereft.secrets.leaves.clear();
+            bereft.run_for(60);
+
+            bereft.end_outages();
+            bereft.run();
+            bereft.follow_advice();
+            bereft.converge();
+            starting.clock.now > end
+        });
+    }
+}
+
+#[test]
 fn an_upgrade_that_is_corrected_reaches_the_failed_member_while_another_is_damaged() {
     let mut world = store(3);
     world.edit(json!({ "image": image::CRASHING }));
