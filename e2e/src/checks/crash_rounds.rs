@@ -50,6 +50,8 @@ const LONG_ROUND_REVISIONS_MIN: i64 = 100;
 const LONG_ROUND_REVISIONS_MAX: i64 = 2_000;
 /// A series of at most this many rounds has no time to wait for defragmentations.
 const SHORT_SERIES_ROUNDS: usize = 20;
+/// One power cut in this many comes while the syncs are held; see `switch_off`.
+const HELD_ROUND_EVERY: usize = 3;
 
 /// Kills a running server under load at least `rounds` times, then stops it cleanly, and checks it
 /// after every restart. With `disk`, each kill is a power cut. Returns a summary.
@@ -81,7 +83,7 @@ pub async fn crash_rounds(
             }
             mixed.run().await;
             if let Some(disk) = disk {
-                disk.ask("off")?;
+                switch_off(disk, &mixed, number % HELD_ROUND_EVERY == 1).await?;
             }
             server.kill()?;
             let attempts = mixed.end().await?;
@@ -109,6 +111,21 @@ pub async fn crash_rounds(
         .await
         .context("after a clean stop")?;
     Ok(format!("{number} crashes, {}", witness.summary(&counts)))
+}
+
+/// Takes the disk's power away. Its syncs are instant, so a cut at a random time rarely falls
+/// between a write and its sync. With `holds_syncs`, no sync finishes for a while before the cut,
+/// which exposes a server that answers early.
+async fn switch_off(disk: &PowerCutFs, load: &MixedLoad, holds_syncs: bool) -> Result<()> {
+    if holds_syncs {
+        disk.ask("slow-sync 60000")?;
+        load.run().await;
+    }
+    disk.ask("off")?;
+
+    // The held syncs now fail. A process cannot end while it waits for one.
+    disk.ask("slow-sync 0")?;
+    Ok(())
 }
 
 /// Waits for more writes, and in a long series for a defragmentation. A round that only waits for
