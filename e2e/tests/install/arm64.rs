@@ -1,8 +1,8 @@
 //! Builds for arm64 on an amd64 machine, and runs the programs, package and images under QEMU.
 //!
 //! `BALLAST_ARM64_BIN` names a server that is already built, with the other programs beside it.
-//! Not here: receiving a snapshot. The server then executes itself, which under QEMU would need an
-//! entry in the machine's `binfmt_misc`.
+//! Not here: receiving a snapshot. The server then executes itself, which it can do only in the
+//! namespace of [`with_emulator`], and the members of a cluster run outside that namespace.
 
 #![cfg(target_arch = "x86_64")]
 
@@ -26,6 +26,8 @@ use crate::support::{C_LIBRARY_NOTICES, Registry, Unpacked, assert_notices, make
 const QEMU: &str = "qemu-aarch64-static";
 /// A script beside the programs, which runs the server under QEMU.
 const EMULATED: &str = "ballast-emulated";
+/// A script beside the programs, which runs its arguments under QEMU.
+const EMULATOR: &str = "emulator";
 const START_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The folder of the programs for arm64.
@@ -35,14 +37,33 @@ fn build() -> Result<PathBuf> {
     let folder = paths::cache()?.join("cross/arm64/programs");
     let built = std::env::var_os("BALLAST_ARM64_BIN").map(|server| ("BALLAST_BIN", server));
     stdout(make("programs", &folder)?.arg("ARCH=arm64").envs(built))?;
-    let script = format!(
-        "#!/bin/sh\nexec {QEMU} -L '{}' '{}/ballast' \"$@\"\n",
-        stdout(cross().args(["printenv", "BALLAST_SYSROOT"]))?.trim(),
-        folder.display()
-    );
-    fs::write(folder.join(EMULATED), script)?;
-    fs::set_permissions(folder.join(EMULATED), fs::Permissions::from_mode(0o755))?;
+
+    let sysroot = stdout(cross().args(["printenv", "BALLAST_SYSROOT"]))?;
+    let emulator = format!("{QEMU} -L '{}'", sysroot.trim());
+    let server = format!("{emulator} '{}/ballast'", folder.display());
+    for (name, command) in [(EMULATOR, emulator), (EMULATED, server)] {
+        let script = folder.join(name);
+        fs::write(&script, format!("#!/bin/sh\nexec {command} \"$@\"\n"))?;
+        fs::set_permissions(&script, fs::Permissions::from_mode(0o755))?;
+    }
     Ok(folder)
+}
+
+/// A command that runs its further arguments where the kernel hands programs for arm64 to QEMU, so
+/// that the server can execute itself. Since Linux 6.7, a user namespace can have a `binfmt_misc`
+/// of its own, which leaves the machine's unchanged.
+fn with_emulator() -> Command {
+    // The rule matches the field `e_machine`, at byte 18 of an ELF file.
+    let script = r#"
+        table=/proc/sys/fs/binfmt_misc
+        mount -t binfmt_misc none $table || { echo 'this test needs Linux 6.7' >&2; exit 1; }
+        printf ':arm64:M:18:%s::%s:' '\xb7\x00' "$0" > $table/register
+        exec "$@"
+    "#;
+    let mut command = Command::new("unshare");
+    command.args(["--map-root-user", "--mount", "sh", "-ec", script]);
+    command.arg(PROGRAMS.join(EMULATOR));
+    command
 }
 
 fn cross() -> Command {
@@ -60,7 +81,8 @@ fn no_program_needs_a_newer_glibc_than_a_release_promises() -> Result<()> {
 
 #[test]
 fn the_data_of_every_release_opens() -> Result<()> {
-    let output = Command::new("cargo")
+    let output = with_emulator()
+        .arg("cargo")
         .args(["test", "--locked", "--workspace", "--test", "released"])
         .current_dir(paths::repository())
         .env("BALLAST_TEST_SERVER", PROGRAMS.join(EMULATED))
