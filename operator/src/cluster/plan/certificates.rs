@@ -167,6 +167,13 @@ fn has_served_tls(view: &View, slot: &Slot) -> bool {
         return pod.transport.has_tls();
     }
 
+    // The founder's claim still has the transport of its creation. If TLS has been switched off
+    // since, only a client's certificate in the status shows that the member ever used it.
+    let client_end = recorded_end(view, &view.desired.secret(&Holder::Client));
+    if is_founder && !view.final_transport().has_tls() && client_end.is_none() {
+        return false;
+    }
+
     // While a store is converted to TLS, its claims are annotated before any member has a
     // certificate. So the annotation counts only once no pod is left that speaks plain text alone.
     volume.marks.transport.is_some_and(Transport::has_tls)
