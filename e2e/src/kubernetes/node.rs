@@ -23,6 +23,25 @@ use crate::images::PAUSE;
 use crate::wait::wait_for_blocking;
 
 const CONTAINERD_SOCKET: &str = "/run/containerd/containerd.sock";
+/// The kubelets evict pods when less than this share of the disk is free. Builds use the same disk,
+/// so it is far below Kubernetes' default.
+const DISK_FREE_PERCENT_MIN: u64 = 1;
+
+/// Fails unless the nodes in `state` can write `bytes` more before their kubelets evict pods.
+pub fn ensure_room(state: &Path, bytes: u64) -> Result<()> {
+    let disk = rustix::fs::statvfs(state)?;
+    let free = disk.f_bavail * disk.f_frsize;
+    let needed = bytes + disk.f_blocks * disk.f_frsize * DISK_FREE_PERCENT_MIN / 100;
+    ensure!(
+        free >= needed,
+        "the disk of {} has {} MiB free, but needs {} MiB, or the kubelets will evict the pods: \
+         make room, or set BALLAST_STATE to a folder on another disk",
+        state.display(),
+        free >> 20,
+        needed >> 20
+    );
+    Ok(())
+}
 
 /// A running node.
 pub struct Node {
@@ -339,6 +358,8 @@ disabled_plugins = ["io.containerd.snapshotter.v1.btrfs", "io.containerd.snapsho
         self.pki.client(&identity, &user, &["system:nodes"])?;
         let config = self.pki.kubeconfig(&identity, self.server)?;
         fs::write(folder.join("kubelet.kubeconfig"), config)?;
+
+        let disk_min = format!("{DISK_FREE_PERCENT_MIN}%");
         let config = json!({
             "apiVersion": "kubelet.config.k8s.io/v1beta1",
             "kind": "KubeletConfiguration",
@@ -360,8 +381,7 @@ disabled_plugins = ["io.containerd.snapshotter.v1.btrfs", "io.containerd.snapsho
             "clusterDNS": [family().dns],
             "clusterDomain": DOMAIN,
             "volumePluginDir": movable::install_driver(self.state)?,
-            // Builds share this disk, and filling it must not evict pods.
-            "evictionHard": { "memory.available": "100Mi", "nodefs.available": "1%", "imagefs.available": "1%" },
+            "evictionHard": { "memory.available": "100Mi", "nodefs.available": disk_min, "imagefs.available": disk_min },
             "imageGCHighThresholdPercent": 100,
             "imageGCLowThresholdPercent": 99,
             "nodeStatusUpdateFrequency": "5s",

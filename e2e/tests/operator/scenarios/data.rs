@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result, bail, ensure};
 use ballast_api::etcdserverpb::{self as pb, kv_client::KvClient};
 use ballast_e2e::host::{command, paths, tools};
-use ballast_e2e::kubernetes::{addons, s3, sample};
+use ballast_e2e::kubernetes::{addons, node, s3, sample};
 use ballast_e2e::progress::Progress;
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde_json::Value;
@@ -20,6 +20,10 @@ use super::world::{is, list, text, until};
 const VALUES_PER_MIB: usize = 16;
 /// The live data of the store that is defragmented. `BALLAST_LARGE_MIB` overrides it.
 const LARGE_MIB: usize = 1024;
+/// The disk that this store needs, in multiples of its live data. Each of three members has a
+/// database and a log of one and a half times that size, and then the defragmented copy. The rest
+/// is a margin.
+const LARGE_DISK_FACTOR: usize = 13;
 const BACKUP: &str = r"
 apiVersion: ballast.dev/v1alpha1
 kind: StoreBackup
@@ -224,6 +228,9 @@ pub(crate) fn no_space(store: &Store<'_>) -> Result<()> {
 /// Creates a large store, a third of whose database is free.
 pub(crate) fn create_fragmented(store: &Store<'_>) -> Result<()> {
     let mib = std::env::var("BALLAST_LARGE_MIB").map_or(Ok(LARGE_MIB), |mib| mib.parse())?;
+    let disk_bytes = u64::try_from((LARGE_DISK_FACTOR * mib) << 20)?;
+    node::ensure_room(store.world.cluster.state(), disk_bytes)?;
+
     store.create(
         "replicas: 3, storage: {size: 16Gi}, quota: 8Gi, defragmentation: {mode: Disabled}",
     )?;

@@ -287,10 +287,9 @@ impl<'a> Store<'a> {
 
     /// What a reader of a failure needs to see.
     pub(crate) fn describe(&self) -> String {
-        let events = format!("events --types=Warning --for=stc/{}", self.name);
         [
             "get ballast,pods,pvc -o wide",
-            &events,
+            "events --types=Warning",
             "logs writer --tail=10",
         ]
         .map(|line| self.kubectl(line).unwrap_or_else(|error| error.to_string()))
