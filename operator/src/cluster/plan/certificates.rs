@@ -156,7 +156,8 @@ fn has_served_tls(view: &View, slot: &Slot) -> bool {
     };
 
     // The clients get their Secret once the first member has answered, which may be before its
-    // claim is annotated.
+    // claim is annotated. Until then the claim has the transport of its creation, so a member that
+    // has since been started in plain text may cause a needless report. That is the safer mistake.
     let is_founder = view.slots.values().all(|slot| slot.marked_id().is_none());
     let is_voter = (is_founder || volume.marks.member_id.is_some()) && !volume.marks.learner;
     if !is_voter || !view.has_member(slot) {
@@ -165,13 +166,6 @@ fn has_served_tls(view: &View, slot: &Slot) -> bool {
 
     if let Some(pod) = &slot.pod {
         return pod.transport.has_tls();
-    }
-
-    // The founder's claim still has the transport of its creation. If TLS has been switched off
-    // since, only a client's certificate in the status shows that the member ever used it.
-    let client_end = recorded_end(view, &view.desired.secret(&Holder::Client));
-    if is_founder && !view.final_transport().has_tls() && client_end.is_none() {
-        return false;
     }
 
     // While a store is converted to TLS, its claims are annotated before any member has a

@@ -171,27 +171,6 @@ fn clients_are_told_of_secrets_that_are_lost_at_any_step_of_the_first_start() {
 }
 
 #[test]
-fn a_first_member_that_has_served_only_plain_text_locks_no_client_out() {
-    // The claim is created for TLS, and keeps saying so because it cannot be annotated.
-    let mut world = created(json!({ "replicas": 3 }));
-    world.operator.refused = Some("MarkVolume");
-    assert!(world.run_until(|world| !world.claims.is_empty()));
-    world.edit(json!({ "tls": { "mode": "Disabled" } }));
-    world.run_for(60);
-    assert_eq!(world.secrets.client_trust, 0);
-
-    world.edit(json!({ "paused": true }));
-    world.inject(0, Fault::DeletePod);
-    world.run_for(60);
-    world.edit(json!({ "paused": false }));
-    world.run_for(60);
-    assert!(!world.secrets.restart_locked_out_client());
-
-    world.end_outages();
-    world.converge();
-}
-
-#[test]
 fn an_upgrade_that_is_corrected_reaches_the_failed_member_while_another_is_damaged() {
     let mut world = store(3);
     world.edit(json!({ "image": image::CRASHING }));
