@@ -223,15 +223,18 @@ pub fn recorded(state: &Path) -> Result<Vec<Process>> {
     Ok(processes)
 }
 
-/// The process's start time in clock ticks since boot; `None` if it is gone or a zombie.
+/// The process's start time in clock ticks since boot; `None` if it has ended.
 fn start_time(pid: u32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The command name in parentheses may contain any character, so split after it.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-    if matches!(*fields.first()?, "Z" | "X") {
+    let (state, threads, started) = (*fields.first()?, *fields.get(17)?, fields.get(19)?);
+
+    // The state is that of the main thread. The ports stay in use until the last thread has ended.
+    if matches!(state, "Z" | "X") && matches!(threads, "0" | "1") {
         return None;
     }
-    fields.get(19)?.parse().ok()
+    started.parse().ok()
 }
 
 #[cfg(test)]
@@ -256,6 +259,38 @@ mod tests {
                 .expect("the records can be read")
                 .is_empty()
         );
+    }
+
+    #[test]
+    fn a_program_is_alive_until_its_last_thread_has_ended() {
+        const SOURCE: &str = "#include <pthread.h>
+            #include <unistd.h>
+            static void *linger(void *unused) { sleep(60); return unused; }
+            int main(void) {
+                pthread_t thread;
+                pthread_create(&thread, 0, linger, 0);
+                pthread_exit(0);
+            }";
+        let state = tempfile::tempdir().expect("a temporary folder");
+        let (source, program) = (state.path().join("linger.c"), state.path().join("linger"));
+        fs::write(&source, SOURCE).expect("the source can be written");
+        let mut compiler = Command::new("cc");
+        compiler.args(["-pthread", "-o"]).args([&program, &source]);
+        assert!(compiler.status().expect("cc starts").success());
+
+        let started = Program::new("linger", program)
+            .start(state.path())
+            .expect("the program starts");
+        let is_zombie = || {
+            let status = fs::read_to_string(format!("/proc/{}/status", started.id()))?;
+            Ok(status.contains("(zombie)").then_some(()))
+        };
+        wait_for_blocking("the main thread ends", Duration::from_secs(20), is_zombie)
+            .expect("the main thread ends");
+
+        assert!(started.alive());
+        started.kill().expect("the program can be killed");
+        assert!(!started.alive());
     }
 
     #[test]
