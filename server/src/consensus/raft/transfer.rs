@@ -8,6 +8,8 @@
 use std::time::Duration;
 
 use ballast_api::MemberId;
+use futures::StreamExt;
+use futures::stream::FuturesOrdered;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::timeout;
@@ -96,14 +98,25 @@ impl RaftNode {
         if !self.is_leader() {
             return;
         }
-        let ready = self.other_voters().into_iter();
-        let target = ready
-            .filter(|id| self.may_take_over(*id))
-            .min_by_key(|id| self.peers().active_since(*id));
-        if let Some(target) = target {
+        if let Some(target) = self.choose_successor().await {
             self.transfer_leadership(target).await;
         } else {
             tracing::info!("skipped leadership transfer; no other voter is ready to take over");
         }
+    }
+
+    /// The voter that has been connected longest, as in etcd. One with a disk fault comes last,
+    /// because it would resign at once, perhaps to this member.
+    async fn choose_successor(&self) -> Option<MemberId> {
+        let mut ready = self.other_voters();
+        ready.retain(|id| self.may_take_over(*id));
+        ready.sort_by_cached_key(|id| self.peers().active_since(*id));
+
+        let ask = |&id| async move { self.is_fit_to_lead(id).await.then_some(id) };
+        let answers: FuturesOrdered<_> = ready.iter().map(ask).collect();
+        let fit = answers.filter_map(std::future::ready).next().await;
+
+        // On a slow machine or link, a sound voter may answer too late.
+        fit.or(ready.first().copied())
     }
 }

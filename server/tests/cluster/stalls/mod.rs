@@ -8,6 +8,7 @@
 
 mod clients;
 mod held_lease;
+mod next_leader;
 mod oracle;
 mod plan;
 mod troubles;

@@ -149,6 +149,7 @@ impl RaftNode {
 
             let hang = self.find_hang(&mut stalls, &store, &applying);
             *self.disk.hang.lock() = hang;
+            self.log.set_disk_hangs(hang.is_some());
             let fault = self.disk_fault();
             if fault != std::mem::replace(&mut logged, fault) {
                 match fault {
@@ -241,6 +242,11 @@ impl RaftNode {
         };
         let better = healthy.iter().filter(is_better);
         Some(better.max_by_key(|voter| (voter.matched, voter.id))?.id)
+    }
+
+    /// Whether a voter answers soon, and has no disk fault.
+    pub(in crate::consensus::raft) async fn is_fit_to_lead(&self, id: MemberId) -> bool {
+        self.ask_if_healthy(id).await.is_some()
     }
 
     async fn ask_if_healthy(&self, id: MemberId) -> Option<Healthy> {

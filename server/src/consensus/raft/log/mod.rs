@@ -17,7 +17,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use ballast_api::etcdserverpb::RequestOp;
@@ -167,6 +167,7 @@ pub struct LogStore {
     recent: Arc<Mutex<EntryCache>>,
     committed: Arc<AtomicU64>,
     writes: Arc<Writes>,
+    disk_hangs: Arc<AtomicBool>,
     stop: StopSignal,
 }
 
@@ -179,6 +180,7 @@ impl LogStore {
             recent: Arc::new(Mutex::new(EntryCache::new(2 * store.recent_bytes_max()))),
             store,
             writes: Arc::default(),
+            disk_hangs: Arc::default(),
             stop,
         }
     }
@@ -193,10 +195,22 @@ impl LogStore {
         self.wal.vote().map_or(0, |vote| vote.term)
     }
 
+    pub(super) fn set_disk_hangs(&self, hangs: bool) {
+        self.disk_hangs.store(hangs, Ordering::Release);
+    }
+
     /// CRC-32C of the command at this position, if the log has one there.
+    ///
+    /// While the disk hangs, only cached entries have a checksum. Votes and appends ask for it, and
+    /// the quorum may need a member that can still write its log.
     pub(super) fn checksum(&self, at: LogPosition) -> Option<u32> {
-        // A failed read has already stopped the member.
-        let entries = self.read(at.index, at.index, 0).ok()?;
+        let entries = if self.disk_hangs.load(Ordering::Acquire) {
+            self.recent.lock().from(at.index, at.index, 0)?
+        } else {
+            // A failed read has already stopped the member.
+            self.read(at.index, at.index, 0).ok()?
+        };
+
         let entry = entries.first()?;
         (position(&entry.log_id) == at && matches!(entry.payload, EntryPayload::Normal(_)))
             .then(|| crc32c::crc32c(&encode_entry(entry).payload))
