@@ -98,15 +98,19 @@ impl RaftNode {
         if !self.is_leader() {
             return;
         }
-        if let Some(target) = self.choose_successor().await {
-            self.transfer_leadership(target).await;
-        } else {
+        let Some(target) = self.choose_successor().await else {
             tracing::info!("skipped leadership transfer; no other voter is ready to take over");
+            return;
+        };
+
+        // An election may have taken place while the voters were asked.
+        if self.is_leader() {
+            self.transfer_leadership(target).await;
         }
     }
 
-    /// The voter that has been connected longest, as in etcd. One with a disk fault comes last,
-    /// because it would resign at once, perhaps to this member.
+    /// The voter that has been connected longest, as in etcd. Those that report a sound disk come
+    /// first, because any other might resign at once, perhaps to this member.
     async fn choose_successor(&self) -> Option<MemberId> {
         let mut ready = self.other_voters();
         ready.retain(|id| self.may_take_over(*id));
