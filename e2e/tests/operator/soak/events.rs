@@ -11,7 +11,7 @@ use ballast_packaging::RELEASE;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::Soak;
+use super::{Soak, WAIT_FACTOR};
 use crate::scenarios::world::{is, list, text, until};
 use crate::scenarios::{members, updates};
 
@@ -170,10 +170,26 @@ fn runaway(soak: &Soak<'_>, event: &Event) -> Result<String> {
     named.context("the condition NoSpace never named the ConfigMaps")
 }
 
+/// Makes the member on the soak's own node the leader, and returns it.
+///
+/// This move and the member's loss are two changes of the leader, and four in 15 minutes raise an
+/// alert. The calendar shrinks more than that window, which may still hold an earlier event's.
+fn prepare_leaders_loss(soak: &Soak<'_>) -> Result<Value> {
+    let window_secs = 15 * 60 / WAIT_FACTOR;
+    let query = format!("changes(etcd_server_leader_changes_seen_total[{window_secs}s]) > 0");
+    each_second("the leader has been steady", || {
+        let members = soak.prometheus.labels(&query, "instance")?;
+        ensure!(members.is_empty(), "{members:?} have seen a change");
+        Ok(())
+    })?;
+
+    members::lead_from_own_node(soak.store)
+}
+
 /// The leader's node is drained. Its volume keeps the member there, until the node is back.
 fn drain(soak: &Soak<'_>, event: &Event) -> Result<String> {
     let store = soak.store;
-    let member = members::lead_from_own_node(store)?;
+    let member = prepare_leaders_loss(soak)?;
     let node = text(&member["node"]);
     let held = store
         .kubectl(&format!("drain {node} --delete-emptydir-data --timeout=4m"))
@@ -211,7 +227,7 @@ fn bucket(soak: &Soak<'_>, event: &Event) -> Result<String> {
 /// The leader's node goes silent with its volume. Later the platform replaces the node.
 fn lost_node(soak: &Soak<'_>, event: &Event) -> Result<String> {
     let store = soak.store;
-    let member = members::lead_from_own_node(store)?;
+    let member = prepare_leaders_loss(soak)?;
     store.world.cluster.node(text(&member["node"]))?.destroy()?;
     let held = hold(soak, event);
     members::remove_own_nodes(store)?;
