@@ -259,6 +259,14 @@ impl World {
     }
 
     fn unexpected(&self, states: &[State]) -> Option<String> {
+        // A leader with lease reads rightly answers until its lease ends, but takes no write.
+        let exited = states
+            .iter()
+            .filter(|state| matches!(state, State::Exited(_)));
+        if exited.count() >= self.majority() && states.iter().any(State::serves) {
+            return Some("a member serves, although a majority has exited".to_owned());
+        }
+
         // A member names its remedy only when most of its peers have refused it.
         let is_unsure = |state: &State| {
             state.says("waits for a leader to call")
