@@ -200,7 +200,12 @@ async fn connect_at(url: &Url, addresses: &[SocketAddr], dial: &Dial) -> io::Res
 
 #[cfg(test)]
 mod tests {
+    use tower::ServiceExt as _;
+
     use super::*;
+    use crate::transport::tls::Tls;
+    use crate::transport::tls::options::TlsOptions;
+    use crate::transport::tls::tests::Authority;
 
     #[tokio::test]
     async fn a_peer_is_dialled_from_the_source_address() {
@@ -210,5 +215,49 @@ mod tests {
         let dial = Dial::new(None, Duration::from_secs(1)).bound_to(Some(source));
         let _stream = connect(&url, &dial).await.unwrap();
         assert_eq!(peer.accept().await.unwrap().1.ip(), source);
+    }
+
+    #[test]
+    fn a_call_that_is_given_up_while_it_connects_holds_up_no_other_handshake() {
+        let authority = Authority::new();
+        authority.issue("peer", "peer", &["127.0.0.1"]);
+        let options = TlsOptions {
+            cert_file: Some(authority.file("peer.crt")),
+            key_file: Some(authority.file("peer.key")),
+            ..TlsOptions::for_tool(Some(authority.file("ca.crt")), None, None).unwrap()
+        };
+        let tls = Tls::load(options, &authority.file("data"), &[]).unwrap();
+
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.max_blocking_threads(1).enable_all().build();
+        runtime.unwrap().block_on(async {
+            // One handshake's read of the files waits for the only blocking thread.
+            let (release_thread, released) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || released.recv());
+            let mut earlier_read = std::pin::pin!(tls.server(&[]));
+            assert!(futures::poll!(&mut earlier_read).is_pending());
+
+            // A call's handshake queues behind it, and the call is given up.
+            let peer = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let url = Url::parse(&format!("https://{}", peer.local_addr().unwrap())).unwrap();
+            let dial = Dial::new(Some(Arc::clone(&tls)), Duration::from_secs(10));
+            let channel = open(&[url], &dial);
+            let call = tokio::spawn(channel.clone().oneshot(http::Request::default()));
+            let _connection = peer.accept().await.unwrap();
+            for _ in 0..10 {
+                tokio::task::yield_now().await;
+            }
+            call.abort();
+            assert!(call.await.unwrap_err().is_cancelled());
+
+            drop(release_thread);
+            let before_renewal = earlier_read.await.unwrap();
+            authority.issue("peer", "renewed", &["127.0.0.1"]);
+            let after_renewal = tls.server(&[]).await.unwrap();
+            assert!(
+                !Arc::ptr_eq(&before_renewal, &after_renewal),
+                "the next handshake could not read the files"
+            );
+        });
     }
 }

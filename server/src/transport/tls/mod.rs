@@ -40,6 +40,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{AlertDescription, CertificateError, ClientConfig, NamedGroup, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsConnector, client};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::transport::tls::options::{Side, TlsOptions};
 use chain::Certificate;
@@ -217,14 +218,22 @@ impl Tls {
         stream: S,
     ) -> io::Result<client::TlsStream<S>>
     where
-        S: AsyncRead + AsyncWrite + Unpin,
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let loaded = self.reload_or_keep().await;
-        let config = Arc::clone(&loaded.client);
         let name = ServerName::try_from(host.to_owned())
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let handshake = TlsConnector::from(config).connect(name, stream);
-        self.handshakes.finish(handshake).await
+
+        // When a call is given up, tonic keeps its attempt to connect, but stops polling it until
+        // the next call. A handshake queues with all others for the files and for a permit. Without
+        // a task of its own, it would then get its turn and never end it.
+        let this = Arc::clone(self);
+        let handshaking = tokio::spawn(async move {
+            let config = Arc::clone(&this.reload_or_keep().await.client);
+            let handshake = TlsConnector::from(config).connect(name, stream);
+            this.handshakes.finish(handshake).await
+        });
+        let ended = AbortOnDropHandle::new(handshaking).await;
+        ended.map_err(io::Error::other)?
     }
 }
 
