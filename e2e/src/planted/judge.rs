@@ -29,6 +29,7 @@ const SUITE_TIMEOUT: Duration = Duration::from_mins(20);
 const OVERLOAD_ROUNDS: &str = "60";
 /// The nemesis must catch a bug within this time.
 const NEMESIS_MINUTES: &str = "10";
+/// How much is shown from each end of a failed suite's output.
 const SHOWN_BYTES_MAX: usize = 4_000;
 
 /// For each check that ran, its name and where it failed, if it did.
@@ -178,14 +179,23 @@ fn failure_place(mut suite: Command, server: &Path, unit: &str) -> Result<Option
     if status.success() {
         return Ok(None);
     }
-    let shown: String = output.chars().take(SHOWN_BYTES_MAX).collect();
-    say(&shown);
+    say(&both_ends(&output));
     let found = output.lines().rev().find_map(|line| place(line, unit));
     match found {
         Some(place) => Ok(Some(place)),
         None if output.contains("panicked at") => Ok(Some("yes".to_owned())),
         None => bail!("the suite failed before it compared anything"),
     }
+}
+
+/// Leaves out the middle of a long output. Some suites name the failure first, and others last.
+fn both_ends(output: &str) -> String {
+    if output.len() <= 2 * SHOWN_BYTES_MAX {
+        return output.to_owned();
+    }
+    let start = &output[..output.floor_char_boundary(SHOWN_BYTES_MAX)];
+    let end = &output[output.ceil_char_boundary(output.len() - SHOWN_BYTES_MAX)..];
+    format!("{start}\n[...]\n{end}")
 }
 
 /// Extracts a place such as "seed 3, operation 71" from a line of output.
@@ -218,6 +228,14 @@ pub(super) fn run_checked(mut command: Command, what: &str) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_output_is_shown_with_its_last_error() {
+        let output = format!("seed 1\n{}\nError: window 18", "µ".repeat(100_000));
+        let shown = both_ends(&output);
+        assert!(shown.starts_with("seed 1") && shown.ends_with("Error: window 18"));
+        assert!(shown.len() < 3 * SHOWN_BYTES_MAX);
+    }
 
     #[test]
     fn a_place_is_read_from_a_report() {
