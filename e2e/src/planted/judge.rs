@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn a_long_output_is_shown_with_its_last_error() {
-        let output = format!("seed 1\n{}\nError: window 18", "µ".repeat(100_000));
+        let output = format!("seed 1\n{}\nError: window 18", "\u{b5}".repeat(100_000));
         let shown = both_ends(&output);
         assert!(shown.starts_with("seed 1") && shown.ends_with("Error: window 18"));
         assert!(shown.len() < 3 * SHOWN_BYTES_MAX);
