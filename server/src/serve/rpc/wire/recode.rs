@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 use ballast_api::error::Error;
 use bytes::Bytes;
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use super::messages::{Part, Reader};
@@ -29,8 +30,18 @@ pub(in crate::serve) async fn request(
     message: Bytes,
     work: impl FnOnce(Bytes) -> Result<Bytes, Status> + Send + 'static,
 ) -> Result<Bytes, Status> {
-    let turn = Turn::take(&REQUESTS, message.len()).await;
-    turn.run(|| work(message)).await
+    if message.len() <= INLINE_BYTES_MAX {
+        return work(message);
+    }
+
+    // A stream does not poll its next request while its client reads no responses. Without a task
+    // of its own, a request in the queue would then get its turn and never end it.
+    let recoding = tokio::spawn(async move {
+        let turn = Turn::take(&REQUESTS, message.len()).await;
+        turn.run(|| work(message)).await
+    });
+    let ended = AbortOnDropHandle::new(recoding).await;
+    ended.map_err(|_| Error::Stopped)?
 }
 
 /// Reads the next part of a response. The bytes of a message are those that `work` makes of it.
@@ -76,5 +87,32 @@ impl Turn {
             work()
         });
         done.await.map_err(|_| Error::Stopped)?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn requests_that_are_no_longer_polled_hold_up_no_other() {
+        let large = Bytes::from(vec![7; PERMITS * BYTES_PER_PERMIT]);
+
+        // Two streams queue their requests, and then their clients stop reading.
+        let all_permits = REQUESTS.acquire_many(PERMITS as u32).await.unwrap();
+        let mut stalled = [(); 2].map(|()| Box::pin(request(large.clone(), Ok)));
+        for waiting in &mut stalled {
+            assert!(futures::poll!(waiting).is_pending());
+        }
+        drop(all_permits);
+
+        let other = tokio::time::timeout(Duration::from_secs(10), request(large.clone(), Ok));
+        let recoded = other.await.expect("the stalled requests keep the permits");
+        assert!(recoded.unwrap() == large);
+        for waiting in stalled {
+            assert!(waiting.await.unwrap() == large);
+        }
     }
 }
