@@ -22,7 +22,8 @@ spec:
     - {name: BALLAST_ARCHIVE_TO, value: "ARCHIVE_URL"}
     - {name: BALLAST_ARCHIVE_IDENTITY, value: /secrets/identity}
     - {name: BALLAST_ARCHIVE_BUCKET_SECRETS, value: /secrets}
-    - {name: BALLAST_ARCHIVE_KEEP, value: 7d}
+    # Without this, the archive keeps what it was last told to, or 7d if it is new.
+    # - {name: BALLAST_ARCHIVE_KEEP, value: 30d}
     - {name: BALLAST_ARCHIVE_LISTEN, value: "127.0.0.1:2382"}
     - {name: ETCDCTL_ENDPOINTS, value: "https://127.0.0.1:2379"}
     - {name: ETCDCTL_CACERT, value: /pki/ca.crt}

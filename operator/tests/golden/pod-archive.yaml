@@ -31,9 +31,7 @@ spec:
     - --note={"spec":{"backup":{"archive":{"keepDaily":30,"scratchSize":"10Gi","storage":{"s3":{"bucket":"backups","credentialsSecretRef":{"name":"s3"},"endpoint":"http://s3.test","prefix":"all"}}},"deadlineSeconds":3600,"encryption":{"identitySecretRef":{"name":"key"}},"retention":{"count":2},"schedule":"@every 60s","storage":{"pvc":{"size":"2Gi"}},"suspend":false},"quota":"1Gi","replicas":1,"storage":{"size":"4Gi"},"tolerations":[{"operator":"Exists"}]}}
     - --interval=5s
     - --base-every=21600s
-    - --keep=604800s
     - --keep-daily=30
-    - --keep-weekly=0
     - --listen=0.0.0.0:2381
     - --endpoints=https://sample-client.default.svc:2379
     - --cacert=/etc/ballast/tls/ca.crt

@@ -28,6 +28,7 @@ pub mod keys;
 pub mod layout;
 pub mod pack;
 pub mod point;
+pub mod policy;
 pub mod records;
 pub mod report;
 pub mod retention;

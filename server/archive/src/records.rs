@@ -40,6 +40,8 @@ pub struct Records {
     pub all: Vec<Record>,
     pub(crate) problems: Vec<String>,
     last_number: u64,
+    /// How many of `all` are older than the newest record that cannot be read, if there is one.
+    before_unreadable: Option<usize>,
 }
 
 impl Records {
@@ -64,6 +66,7 @@ impl Records {
                 Ok(record) => records.all.extend(record),
                 Err(error) if error.is_refusal() || matches!(error, Error::Damaged { .. }) => {
                     records.problems.push(error.to_string());
+                    records.before_unreadable = Some(records.all.len());
                 }
                 Err(error) => return Err(error),
             }
@@ -86,6 +89,22 @@ impl Records {
                 policy,
                 keys,
             } if history == of => Some((*policy, &keys[..])),
+            _ => None,
+        })
+    }
+
+    /// Whether a record that cannot be read may hold a newer policy of this lineage.
+    pub fn may_hide_policy(&self, of: &Lineage) -> bool {
+        self.before_unreadable.is_some_and(|older| {
+            let mut newer = self.all.iter().skip(older);
+            !newer.any(|record| matches!(record, Record::Policy { history, .. } if history == of))
+        })
+    }
+
+    /// The lineage of each policy that was recorded.
+    pub(crate) fn lineages_with_policy(&self) -> impl Iterator<Item = &Lineage> {
+        self.all.iter().filter_map(|record| match record {
+            Record::Policy { history, .. } => Some(history),
             _ => None,
         })
     }

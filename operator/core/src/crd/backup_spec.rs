@@ -236,20 +236,21 @@ pub struct ArchiveSpec {
     #[x_kube(validation = duration_rule())]
     pub base_every: Option<String>,
 
-    /// How far back every second can be restored. Defaults to `7d`.
+    /// How far back every second can be restored. If the field is removed, the archive keeps its
+    /// last value. Defaults to `7d`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 32))]
     #[x_kube(validation = duration_rule())]
     pub keep: Option<String>,
 
-    /// Number of days for which one base snapshot each is kept, also beyond `keep`. Defaults to
-    /// `0`.
+    /// Number of days for which one base snapshot each is kept, also beyond `keep`. If the field is
+    /// removed, the archive keeps its last value. Defaults to `0`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 3660))]
     pub keep_daily: Option<i32>,
 
-    /// Number of weeks for which one base snapshot each is kept, also beyond `keep`. Defaults to
-    /// `0`.
+    /// Number of weeks for which one base snapshot each is kept, also beyond `keep`. If the field
+    /// is removed, the archive keeps its last value. Defaults to `0`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 520))]
     pub keep_weekly: Option<i32>,

@@ -130,7 +130,7 @@ async fn new_settings_replace_the_archiver_and_restart_no_member() {
     let member = uid(&world, "sample-0");
     let mut seen = Vec::new();
     for (change, flag, value) in [
-        (json!({}), "--keep", "604800s"),
+        (json!({}), "--interval", "5s"),
         (
             json!({ "archive": { "keep": "2 days" } }),
             "--keep",
@@ -159,6 +159,22 @@ async fn new_settings_replace_the_archiver_and_restart_no_member() {
     assert!(world.cluster()["status"]["archive"].is_null());
     assert!(world.condition("Archiving").is_null() && world.condition("BackupVerified").is_null());
     assert_eq!(uid(&world, "sample-0"), member);
+}
+
+#[tokio::test]
+async fn retention_that_the_spec_omits_is_left_to_the_archives_record() {
+    let world = single(json!({ "archive": { "keep": "30d", "keepDaily": 90 } })).await;
+    let flags = || ["--keep", "--keep-daily", "--keep-weekly"].map(|flag| world.flag(POD, flag));
+    assert_eq!(flags(), [Some("2592000s".into()), Some("90".into()), None]);
+
+    world.edit(json!({ "backup": { "archive": { "keep": null, "keepDaily": null } } }));
+    world.converge().await;
+    assert_eq!(flags(), [None, None, None]);
+
+    // To write a default is a decision, and reaches the archiver.
+    world.edit(spec(json!({ "archive": { "keep": "7d", "keepDaily": 0 } })));
+    world.converge().await;
+    assert_eq!(flags(), [Some("604800s".into()), Some("0".into()), None]);
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use ballast_archive::bucket::{Bucket, Location, Settings};
 use ballast_archive::keys::Keys;
 use ballast_archive::layout::{Name, Writer};
 use ballast_archive::point::Point;
-use ballast_archive::retention::Policy;
+use ballast_archive::policy::GivenPolicy;
 use ballast_archive::route::Wish;
 use ballast_text::duration;
 
@@ -162,26 +162,20 @@ impl PointArgs {
     }
 }
 
-/// What an archive keeps if nobody says otherwise.
-pub(super) const DEFAULT_POLICY: Policy = Policy {
-    keep: Duration::from_hours(7 * 24),
-    daily: 0,
-    weekly: 0,
-    needs_proof: true,
-};
 /// In place of a `--keep` that could mean two things.
 const KEEP_ALL: Duration = Duration::from_hours(3650 * 24);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct RetentionArgs {
-    /// How far back every second can be restored. An archiver's default is 7d.
+    /// How far back every second can be restored. Defaults to what the archive has recorded, or to
+    /// 7d in a new archive.
     #[arg(long, env = if_set("BALLAST_ARCHIVE_KEEP"), hide_env = true)]
     #[arg(value_name = "DURATION", value_parser = keep)]
     keep: Option<Keep>,
-    /// Keep one base snapshot for each of the last N days.
+    /// Keep one base snapshot for each of the last N days. Defaults to the recorded number, or 0.
     #[arg(long, env = if_set("BALLAST_ARCHIVE_KEEP_DAILY"), hide_env = true, value_name = "N")]
     keep_daily: Option<usize>,
-    /// Keep one base snapshot for each of the last N weeks.
+    /// Keep one base snapshot for each of the last N weeks. Defaults to the recorded number, or 0.
     #[arg(long, env = if_set("BALLAST_ARCHIVE_KEEP_WEEKLY"), hide_env = true, value_name = "N")]
     keep_weekly: Option<usize>,
     /// Confirms that this store replaces these clusters, whose timelines then expire. Each ID takes
@@ -204,14 +198,12 @@ fn keep(text: &str) -> Result<Keep, String> {
 }
 
 impl RetentionArgs {
-    /// `policy`, with the flags that were given.
-    pub(super) fn applied_to(&self, policy: Policy) -> Policy {
-        let keep = self.keep.clone().map(|keep| keep.0.unwrap_or(KEEP_ALL));
-        Policy {
-            keep: keep.unwrap_or(policy.keep),
-            daily: self.keep_daily.unwrap_or(policy.daily),
-            weekly: self.keep_weekly.unwrap_or(policy.weekly),
-            needs_proof: policy.needs_proof && !self.no_proofs,
+    pub(super) fn given(&self) -> GivenPolicy {
+        GivenPolicy {
+            keep: self.keep.clone().map(|keep| keep.0.unwrap_or(KEEP_ALL)),
+            daily: self.keep_daily,
+            weekly: self.keep_weekly,
+            needs_proof: !self.no_proofs,
         }
     }
 

@@ -8,14 +8,14 @@ use ballast_archive::catalogue::Catalogue;
 use ballast_archive::discover;
 use ballast_archive::documents::Lineage;
 use ballast_archive::layout::Name;
+use ballast_archive::policy::GivenPolicy;
 use ballast_archive::records::Record;
 use ballast_archive::retention::{self, Group, Policy, Suspended};
 use ballast_text::counted;
 use ballast_text::escape_lines;
 
-use super::args::{BucketArgs, DEFAULT_POLICY, RetentionArgs};
+use super::args::{BucketArgs, RetentionArgs};
 use crate::cli::args::BadArgs;
-use crate::cli::output::print_error;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "A flag that is not given has the value that the archiver has recorded.")]
@@ -59,7 +59,7 @@ pub(super) async fn prune(args: &Prune) -> Result<String> {
         }
         catalogue.records.all.push(record);
     }
-    let groups = expired(&catalogue, &args.retention)?;
+    let groups = expired(&catalogue, args.retention.given())?;
     if args.dry_run {
         let keys = groups.concat();
         let uris: String = keys.iter().map(|key| bucket.uri(key) + "\n").collect();
@@ -94,28 +94,26 @@ fn confirmations(catalogue: &Catalogue, replaces: &[String]) -> Result<Vec<Recor
 }
 
 /// For each open lineage, by its own policy.
-fn expired(catalogue: &Catalogue, flags: &RetentionArgs) -> Result<Vec<Group>> {
+fn expired(catalogue: &Catalogue, given: GivenPolicy) -> Result<Vec<Group>> {
     let heads = catalogue.heads(|timeline| !timeline.bases.is_empty());
     let (mut groups, mut suspended) = (Vec::new(), Vec::new());
     for head in &heads {
         let own = &head.about.lineage;
-        let recorded = catalogue.records.policy(own).map(|(policy, _keys)| policy);
-        let policy = flags.applied_to(recorded.unwrap_or(DEFAULT_POLICY));
-        if recorded.is_none() {
-            print_error(&format!(
-                "warning: the archiver of timeline {} has recorded no policy, so this keeps {} \
-                 hours, {} daily and {} weekly bases; give the archiver's --keep flags",
-                head.name(),
-                policy.keep.as_secs() / 3600,
-                policy.daily,
-                policy.weekly
-            ));
-        }
-        // A failed proof stops this command even if the archiver runs without proofs.
-        let strict = flags.applied_to(Policy {
-            needs_proof: true,
-            ..policy
-        });
+        let strict = given.complete(catalogue, own)?;
+        let recorded = catalogue.recorded_policy(own);
+        ensure!(
+            recorded.is_some() || given.keep.is_some(),
+            "nothing is deleted, because the archiver of timeline {} has recorded no policy; give \
+             that archiver's --keep flags",
+            head.name()
+        );
+
+        // If the archiver runs without proofs, its newest base is trusted here too. A proof that
+        // has failed still stops this command.
+        let policy = Policy {
+            needs_proof: strict.needs_proof && recorded.is_none_or(|policy| policy.needs_proof),
+            ..strict
+        };
         let expired = match retention::expired(catalogue, own, strict) {
             failed @ Err(Suspended::ProofFailed) => failed,
             _ => retention::expired(catalogue, own, policy),

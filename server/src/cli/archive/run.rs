@@ -16,7 +16,7 @@ use rustix::fs::Mode;
 use sha2::{Digest as _, Sha256};
 use tokio_util::sync::CancellationToken;
 
-use super::args::{DEFAULT_POLICY, ReadArgs, RetentionArgs};
+use super::args::{ReadArgs, RetentionArgs};
 use super::prover::ChildProver;
 use crate::cli::args::{BadArgs, address};
 use crate::cli::connect::{ClientArgs, if_set};
@@ -187,7 +187,7 @@ impl Args {
             .rsplit('/')
             .next()
             .unwrap_or_default();
-        let policy = self.retention.applied_to(DEFAULT_POLICY);
+        let policy = self.retention.given();
         let variables = std::env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned());
         let mut doubts = unknown_variables(variables);
         doubts.extend(self.to.1.as_ref().map(|why| format!("--to: {why}")));
@@ -196,7 +196,7 @@ impl Args {
                 .doubt()
                 .map(|why| why + "; until then, nothing expires"),
         );
-        if policy.keep < self.base_every {
+        if policy.keep.is_some_and(|keep| keep < self.base_every) {
             let why = "--keep is shorter than --base-every, and a base snapshot stays until the next one is tested";
             doubts.push(why.to_owned());
         }

@@ -229,7 +229,7 @@ fn pruning_needs_a_proof_and_leaves_the_window_and_the_base_before_it() {
     let (bucket, prune) = (sample::copy(), "archive prune bucket --keep=1ms");
     // As the archiver of release cc67d14 leaves it.
     fs::remove_dir_all(bucket.object("records")).unwrap();
-    bucket.refuses(prune, &["recorded no policy", "has passed a restore test"]);
+    bucket.refuses(prune, &["has passed a restore test"]);
     assert_eq!(bucket.verify("").outcome, Outcome::Passed);
     let ([first, second], before) = (sample::bases(&bucket), bucket.objects());
     let planned = bucket.run(&format!("{prune} --dry-run"));
@@ -237,11 +237,7 @@ fn pruning_needs_a_proof_and_leaves_the_window_and_the_base_before_it() {
         planned.contains(&first) && !planned.contains(&second),
         "{planned}"
     );
-    assert!(
-        bucket
-            .run("archive prune bucket")
-            .contains("deleted 0 objects")
-    );
+    bucket.refuses("archive prune bucket", &["recorded no policy"]);
     assert!(bucket.objects() == before);
 
     bucket.run(prune);

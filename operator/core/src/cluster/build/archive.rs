@@ -138,7 +138,28 @@ pub fn build_archiver(view: &View, archive: &DesiredArchive) -> Pod {
     allow_eviction(&mut pod.metadata);
     let hash = hash(&pod);
     set_hash(&mut pod.metadata, hash);
+
+    // The hash needs no mark of an omission: the pod's note has `spec.backup` as it was written.
+    leave_out_omitted_retention(&mut pod, archive);
     pod
+}
+
+/// Removes the flag of each field of retention that the spec omits. The archiver then takes the
+/// value that the archive has recorded, so that a manifest which loses a line deletes no backup.
+fn leave_out_omitted_retention(pod: &mut Pod, archive: &DesiredArchive) {
+    let written = &archive.portable_spec["backup"]["archive"];
+    let archiver = &mut pod.spec.get_or_insert_default().containers[0];
+    let flags = archiver.args.get_or_insert_default();
+
+    for (field, start) in [
+        ("keep", "--keep="),
+        ("keepDaily", "--keep-daily="),
+        ("keepWeekly", "--keep-weekly="),
+    ] {
+        if written[field].is_null() {
+            flags.retain(|flag| !flag.starts_with(start));
+        }
+    }
 }
 
 fn archiver_flags(view: &View, archive: &DesiredArchive) -> Vec<String> {

@@ -357,9 +357,12 @@ impl<S: Source> Archiver<'_, S> {
         // Whoever prunes the archive learns from the records what to keep. They also name the
         // encryption keys that the archiver has, which shows the bases that it can no longer read.
         let mut missing = catalogue.confirmations(own, &self.settings.replaces);
-        let policy = self.settings.policy;
         let keys = self.archive.keys.identity_fingerprints();
-        if catalogue.records.policy(own) != Some((policy, &keys)) {
+        let records = &catalogue.records;
+        // An unknown policy is not recorded. Each survey reports it, and prunes nothing.
+        if let Ok(policy) = self.settings.policy.complete(catalogue, own)
+            && (records.policy(own) != Some((policy, &keys)) || records.may_hide_policy(own))
+        {
             missing.push(Record::Policy {
                 history: own.clone(),
                 policy,
@@ -367,7 +370,7 @@ impl<S: Source> Archiver<'_, S> {
             });
         }
         for record in &missing {
-            self.patiently(async || catalogue.records.add(bucket, record).await)
+            self.patiently(async || records.add(bucket, record).await)
                 .await?;
         }
         Ok(())

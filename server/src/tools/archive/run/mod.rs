@@ -35,8 +35,8 @@ use anyhow::Result;
 use ballast_archive::clock;
 use ballast_archive::documents::{BaseDocument, TimelineDocument};
 use ballast_archive::layout::{Name, Writer};
+use ballast_archive::policy::GivenPolicy;
 use ballast_archive::report::{Proof, Role};
-use ballast_archive::retention::Policy;
 use ballast_archive::segment::Tip;
 use ballast_archive::timeline::Moment;
 use futures::future::LocalBoxFuture;
@@ -58,7 +58,7 @@ pub(crate) struct Settings {
     /// The time after which a segment is closed. Without one, the archiver takes bases only.
     pub(crate) interval: Option<Duration>,
     pub(crate) base_every: Duration,
-    pub(crate) policy: Policy,
+    pub(crate) policy: GivenPolicy,
     pub(crate) name: String,
     pub(crate) note: Option<String>,
     /// The cluster IDs of the stores that this one replaces, as a person has confirmed.

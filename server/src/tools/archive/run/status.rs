@@ -5,6 +5,7 @@
 //! write from being restored, is shown as a problem and leaves the archiver healthy.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::time::Duration;
 
 use ballast_archive::bucket::BucketError;
@@ -51,7 +52,7 @@ struct Problem {
 #[derive(Debug)]
 pub(super) struct FailedPrunes {
     pub(super) since: Instant,
-    last_error: BucketError,
+    last_error: String,
 }
 
 #[derive(Debug, Default)]
@@ -223,13 +224,13 @@ impl Status {
 
     /// Notes that what has expired could not be listed or deleted. That costs only space, so the
     /// archiver stays healthy.
-    pub(super) fn note_failed_prune(&self, error: &BucketError) {
+    pub(super) fn note_failed_prune(&self, error: &impl Display) {
         let mut facts = self.facts.lock();
         facts.prune_failures += 1;
         let earlier = facts.failed_prunes.take();
         facts.failed_prunes = Some(FailedPrunes {
             since: earlier.map_or_else(clock::monotonic, |earlier| earlier.since),
-            last_error: error.clone(),
+            last_error: error.to_string(),
         });
     }
 

@@ -4,6 +4,7 @@
 //! another member. A proof that kills the archiver is repeated ever more rarely.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -200,8 +201,18 @@ impl<S: Source> Tenure<'_, S> {
         let archiver = self.archiver;
         let status = &archiver.status;
 
+        // Another archiver may have recorded a longer retention since this one attached.
+        let lineage = &self.about.lineage;
+        let policy = match archiver.settings.policy.complete(catalogue, lineage) {
+            Ok(policy) => policy,
+            Err(error) => {
+                self.report_failed_prune(&error);
+                return false;
+            }
+        };
+
         // Nothing expires before a first proof has passed either, but that is no cause for alarm.
-        let expired = retention::expired(catalogue, &self.about.lineage, archiver.settings.policy);
+        let expired = retention::expired(catalogue, lineage, policy);
         let is_suspended = matches!(expired, Err(Suspended::ProofFailed));
         status.update(|facts| facts.is_retention_suspended = is_suspended);
 
@@ -226,11 +237,15 @@ impl<S: Source> Tenure<'_, S> {
                 false
             }
             Some(error) => {
-                status.note_failed_prune(&error);
-                tracing::warn!(%error, "failed to prune the archive; the next survey will retry");
+                self.report_failed_prune(&error);
                 false
             }
         }
+    }
+
+    fn report_failed_prune(&self, error: &impl Display) {
+        self.archiver.status.note_failed_prune(error);
+        tracing::warn!(%error, "failed to prune the archive; the next survey will retry");
     }
 }
 

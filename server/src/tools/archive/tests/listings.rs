@@ -25,7 +25,7 @@ fn beside_archiver(interval: Duration, steps: impl AsyncFnOnce(&Run, &Status)) {
         let mut run = Run::new(1);
         run.settings.interval = Some(interval);
         run.settings.base_every = BASE_EVERY;
-        run.settings.policy.keep = 7 * DAY;
+        run.settings.policy.keep = Some(7 * DAY);
         let status = run.new_status();
 
         let renewals = async {

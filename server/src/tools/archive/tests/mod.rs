@@ -240,7 +240,7 @@ impl Run {
             settings: Settings {
                 interval: Some(Duration::from_secs(1 + seed % 2 * 4)),
                 base_every: Duration::from_secs(50),
-                policy: POLICY,
+                policy: POLICY.into(),
                 name: "seeded".to_owned(),
                 note: None,
                 replaces: Vec::new(),

@@ -120,7 +120,8 @@ impl Machine {
                 keep: Duration::from_secs(100),
                 needs_proof: self.unit.needs_proof,
                 ..POLICY
-            },
+            }
+            .into(),
             name: "seeded".to_owned(),
             note: None,
             replaces: self.unit.replaces.clone(),
