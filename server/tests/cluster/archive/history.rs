@@ -295,17 +295,14 @@ async fn history_goes_on_through_a_missing_segment_and_a_restore() {
     );
 }
 
-#[tokio::test]
-async fn the_last_changes_are_found_without_the_segments_of_quiet_or_earlier_times() {
-    let (cluster, bucket) = (Cluster::start(1, &[]).await, Bucket::new());
-    let (member, mut last_base, mut revisions) = (&cluster.members[0], None, Vec::new());
+/// Archives a base before each of `spans`, and a segment for each of its words. Returns their
+/// revisions.
+async fn archive_spans(member: &Member, bucket: &Bucket, spans: &[&str]) -> Vec<i64> {
+    let (mut last_base, mut revisions) = (None, Vec::new());
     // Another note brings another base.
-    for (note, words) in ["a=1", "a=2", "b=1 b=2", "a", "c=1 c=2", "d=1"]
-        .into_iter()
-        .enumerate()
-    {
+    for (note, words) in spans.iter().enumerate() {
         let flags = [NO_PROOFS, &format!("--note={note}")];
-        let mut archiver = Archiver::spawn(&bucket, [member], &flags);
+        let mut archiver = Archiver::spawn(bucket, [member], &flags);
         let state = archiver.until("a base", |it| it.last_base > last_base);
         last_base = state.await.last_base;
         for word in words.split(' ') {
@@ -314,16 +311,58 @@ async fn the_last_changes_are_found_without_the_segments_of_quiet_or_earlier_tim
         }
         archiver.stop().await;
     }
+    revisions
+}
+
+#[tokio::test]
+async fn the_last_changes_are_found_without_the_segments_of_quiet_or_earlier_times() {
+    let (cluster, bucket) = (Cluster::start(1, &[]).await, Bucket::new());
+    let spans = ["a=1", "a=2", "b=1 b=2", "a", "d=1"];
+    let revisions = archive_spans(&cluster.members[0], &bucket, &spans).await;
     let of = |flags: &str| history(&bucket, &format!("{flags} --archive=bucket"));
     let all = of("a");
-    for unread in [revisions[2], revisions[5]] {
-        fs::write(bucket.object(&sample::segment(&bucket, unread)), "damaged").unwrap();
-    }
+
+    let unread = sample::segment(&bucket, revisions[2]);
+    fs::write(bucket.object(&unread), "damaged").unwrap();
     bucket.refuses("history a --archive=bucket", &["is damaged"]);
-    assert_eq!(of("d --last=1"), "9:d=1");
+    assert_eq!(of("d --last=1"), "7:d=1");
     assert_eq!(of("a --last=1"), "3:a=2 6:a");
     assert_eq!(of("a --last=2"), all);
     assert_eq!(of("a --last=50"), all);
+}
+
+#[tokio::test]
+async fn the_last_changes_include_a_key_that_came_and_went_between_two_bases() {
+    let (cluster, bucket) = (Cluster::start(1, &[]).await, Bucket::new());
+    let member = &cluster.members[0];
+    write(member, "still=1 a=first").await;
+    archive_spans(member, &bucket, &["a", "a=second a b=1", "b=2"]).await;
+
+    for keys in ["a", "a still", "a --prefix"] {
+        let flags = format!("{keys} --last=1 --archive=bucket");
+        let listed = history(&bucket, &flags);
+        assert!(listed.ends_with("5:a=second 6:a"), "{keys}: {listed}");
+        assert_eq!(lines(&bucket, &flags).1, "");
+    }
+}
+
+#[tokio::test]
+async fn the_last_change_is_refused_if_it_may_lie_in_a_gap() {
+    let (cluster, bucket) = (Cluster::start(1, &[]).await, Bucket::new());
+    let member = &cluster.members[0];
+    write(member, "still=1 back=1 changed=1 again=1").await;
+    archive_spans(member, &bucket, &["again"]).await;
+    let unarchived = "changed=2 changed again=2 again back back=2";
+    member.compact(write(member, unarchived).await).await;
+
+    let source = format!("--archive=bucket {}", endpoints(member));
+    for key in ["changed", "again"] {
+        let last = format!("history {key} --last=1 {source}");
+        bucket.refuses(&last, &[key, "revisions 7 to 12", "--since"]);
+    }
+    let of = |flags: &str| history(&bucket, &format!("{flags} {source}"));
+    assert_eq!(of("still back --last=1"), "2:still=1 3:back=1 12:back=2");
+    assert_eq!(of("again --since=30d"), "5:again=1 6:again");
 }
 
 #[test]
@@ -361,6 +400,10 @@ fn damage_and_points_that_the_archive_lacks_are_named() {
     bucket.refuses(
         "history k9 --archive=bucket --at=latest",
         &["--at=revision:6"],
+    );
+    bucket.refuses(
+        "history k5 --archive=bucket --last=1",
+        &["the last changes cannot be read"],
     );
 }
 

@@ -8,6 +8,7 @@
 //! A mark says only that its events are not later. They get its time if the mark before them is
 //! close, which it is not after a restart or an outage, or where the marks begin.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
@@ -38,6 +39,16 @@ pub(super) enum When {
     Unknown,
 }
 
+/// A key that was there before a gap, and of which nothing is known after it.
+///
+/// The key may have been written and deleted in the gap, so its last listed version need not be its
+/// last one.
+#[derive(Debug)]
+pub(super) struct OpenEnd {
+    pub(super) key: Vec<u8>,
+    pub(super) gap: RangeInclusive<i64>,
+}
+
 pub(super) struct Collector<'a> {
     selection: &'a Selection,
     pub(super) question: Question,
@@ -53,6 +64,9 @@ pub(super) struct Collector<'a> {
     restored_after: Option<i64>,
     /// A time at which the store had none of the events that are yet to be settled.
     pub(super) unchanged_at: Option<Timestamp>,
+    /// The keys that have been seen, each with the first gap since it was last seen. Keys under a
+    /// prefix are not among them, because they could be any number.
+    gaps_since_seen: BTreeMap<Vec<u8>, Option<RangeInclusive<i64>>>,
     answer: Answer<'a>,
 }
 
@@ -123,6 +137,7 @@ impl<'a> Collector<'a> {
             newest_waiting: 0,
             restored_after: None,
             unchanged_at: None,
+            gaps_since_seen: BTreeMap::new(),
             answer: Answer {
                 output,
                 is_past_point: false,
@@ -174,6 +189,12 @@ impl<'a> Collector<'a> {
                  end are kept; deletions among them are missing",
                 reached + 1
             ));
+            // A version can hide only in a gap that has room for both its put and its deletion.
+            if compacted > reached + 1 {
+                for gap in self.gaps_since_seen.values_mut() {
+                    gap.get_or_insert(reached + 1..=compacted);
+                }
+            }
         }
 
         // A store that has gone back uses its revisions again, so none of its records is known.
@@ -181,6 +202,16 @@ impl<'a> Collector<'a> {
             self.reached = 0;
         }
         Ok(self.reached)
+    }
+
+    /// A named key whose last change may lie in a gap, if there is one.
+    pub(super) fn open_end(&self) -> Option<OpenEnd> {
+        self.gaps_since_seen.iter().find_map(|(key, gap)| {
+            Some(OpenEnd {
+                gap: gap.clone()?,
+                key: key.clone(),
+            })
+        })
     }
 
     /// Forgets what has been read.
@@ -198,6 +229,16 @@ impl<'a> Collector<'a> {
         if let Some(old_end) = self.restored_after {
             for event in events {
                 self.note_if_restored(event, old_end)?;
+            }
+        }
+
+        // They also show that a key has outlived a gap.
+        if self.selection.count().is_some() {
+            for kv in events
+                .iter()
+                .filter_map(|event| self.selection.select(event))
+            {
+                self.gaps_since_seen.insert(kv.key.to_vec(), None);
             }
         }
 

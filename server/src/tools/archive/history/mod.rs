@@ -7,8 +7,9 @@
 //!     recording        holds an answer back until it is known to be long enough
 //!
 //! Promises: each version comes once, and again if a restore brings it back. The state at a point
-//! is exact, or is refused. A gap in the versions is named. Memory does not grow with the number of
-//! versions. It grows with the number of keys only in a search.
+//! is exact, or is refused. So are the last changes of a key that is named. A gap in the versions
+//! is named. Memory does not grow with the number of versions. It grows with the number of keys
+//! only in a search.
 //!
 //! Not here: what a value means. Kubernetes' objects are decoded by `kubectl ballast`.
 
@@ -23,7 +24,7 @@ mod spool;
 use std::io;
 use std::path::Path;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use ballast_api::etcdserverpb::RangeRequest;
 use ballast_api::mvccpb::{Event, KeyValue};
 use ballast_archive::catalogue::Catalogue;
@@ -34,11 +35,14 @@ use super::scratch::Scratch;
 use crate::consensus::client::{ClientError, Connection, range_of};
 pub(crate) use archived::Archived;
 use archived::Pass;
-use collect::Collector;
+use collect::{Collector, OpenEnd};
 use live::Live;
 use pieces::Piece;
 use recording::Recording;
-use search::{Found, Sought, search};
+use search::{Found, search};
+
+/// The advice for a user whose last changes cannot be told.
+const OLDER_CHANGES: &str = "to use what is kept, name a point, for example with --since=30d";
 
 /// Which keys are wanted.
 #[derive(Debug)]
@@ -167,6 +171,7 @@ impl<C: AsyncFn() -> Result<Connection, ClientError>> Reader<'_, C> {
 
         self.answer(question, catalogue.as_ref(), &Found::default(), output)
             .await
+            .map(drop)
     }
 
     /// Reads at least the `wanted` newest changes, from the latest base that has so many after it.
@@ -181,17 +186,23 @@ impl<C: AsyncFn() -> Result<Connection, ClientError>> Reader<'_, C> {
         let timelines = archived.timelines(&catalogue, all)?;
         let pieces: Vec<_> = timelines.iter().flat_map(Piece::all).collect();
 
+        // Without a store, nothing stands in for what follows a hole in the newest timeline.
+        if let Some(piece) = pieces.last().filter(|_| !has_store)
+            && let Some(hole) = piece.timeline.hole_after(piece.stretch.end)
+        {
+            bail!("the last changes cannot be read: {hole}; {OLDER_CHANGES}");
+        }
+
         let mut found = Found::default();
         let Some(newest_base) = pieces.last().and_then(|piece| piece.bases.last()) else {
-            return self.answer(all, Some(&catalogue), &found, output).await;
+            return self.answer_to_end(&catalogue, &found, output).await;
         };
 
         // Only reading the changes after the newest base can count them. Their versions are held
         // back, because older ones must come first if these are too few.
         found.base = Some(newest_base.name);
         let mut recent = Recording::since(newest_base.position.revision);
-        self.answer(all, Some(&catalogue), &found, &mut recent)
-            .await?;
+        self.answer_to_end(&catalogue, &found, &mut recent).await?;
         let missing = wanted.saturating_sub(recent.changes);
         if missing == 0 && recent.is_complete() {
             return Ok(recent.play(output)?);
@@ -200,16 +211,12 @@ impl<C: AsyncFn() -> Result<Connection, ClientError>> Reader<'_, C> {
         // Either the changes were too few, and an older base is needed, or they were too large to
         // record, and are read again from the same base.
         if missing > 0 {
-            let sought = Sought {
-                changes: missing,
-                has_later_changes: recent.changes > 0,
-            };
             let scratch = Scratch::new(self.scratch)?;
             found = search(
                 &archived.archive,
                 &pieces,
                 self.selection,
-                sought,
+                missing,
                 scratch.path(),
             )
             .await?;
@@ -217,22 +224,39 @@ impl<C: AsyncFn() -> Result<Connection, ClientError>> Reader<'_, C> {
         // The recording would otherwise stay in memory during the second reading.
         drop(recent);
 
-        if found.may_miss {
-            output.note(
-                "what came and went between two bases may be missing; --since reads every change",
+        self.answer_to_end(&catalogue, &found, output).await
+    }
+
+    /// Lists all changes from the base that was `found`, and fails if a key's last one may be lost.
+    async fn answer_to_end(
+        &self,
+        catalogue: &Catalogue,
+        found: &Found,
+        output: &mut dyn Output,
+    ) -> Result<()> {
+        let all = Question::Since(None);
+        if let Some(OpenEnd { key, gap }) = self.answer(all, Some(catalogue), found, output).await?
+        {
+            bail!(
+                "the last change of {} is unknown: it may be among revisions {} to {}, which are \
+                 not kept; {OLDER_CHANGES}",
+                key.escape_ascii(),
+                gap.start(),
+                gap.end()
             );
         }
-        self.answer(all, Some(&catalogue), &found, output).await
+        Ok(())
     }
 
     /// Reads the archive if its `catalogue` is given, and then the store if that has more to add.
+    /// Returns a key whose last change may be missing from the answer.
     async fn answer(
         &self,
         question: Question,
         catalogue: Option<&Catalogue>,
         found: &Found,
         output: &mut dyn Output,
-    ) -> Result<()> {
+    ) -> Result<Option<OpenEnd>> {
         let scratch = Scratch::new(self.scratch)?;
         let mut collector = Collector::new(self.selection, question, scratch.path(), output)?;
 
@@ -269,6 +293,7 @@ impl<C: AsyncFn() -> Result<Connection, ClientError>> Reader<'_, C> {
             }
         }
 
-        collector.finish()
+        collector.finish()?;
+        Ok(collector.open_end())
     }
 }

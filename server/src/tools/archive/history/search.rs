@@ -1,7 +1,9 @@
 //! Finds how far back the newest changes of some keys reach, by comparing bases from the newest on.
 //!
-//! A key's version counts its changes, so two bases tell how many lie between them. Segments
-//! between two that agree need not be read. Only a key that came and went meanwhile is missed.
+//! A key's version counts its changes, so two bases tell how many lie between them at least.
+//!
+//! Promises: segments are left out only between two bases that both hold every selected key, in the
+//! same version. A key that both bases lack may have come and gone between them.
 
 use std::collections::HashMap;
 use std::fs;
@@ -22,25 +24,14 @@ use crate::runtime::progress::Progress;
 use crate::tools::archive::Archive;
 use crate::tools::archive::fetch::fetch_base;
 
-/// What a search is to find.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Sought {
-    /// How many changes are wanted from before the newest base.
-    pub(super) changes: u64,
-    /// Whether the keys have changed after the newest base.
-    pub(super) has_later_changes: bool,
-}
-
 /// Where to begin reading, and which segments to leave out. The default restricts nothing.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     pub(super) base: Option<Name>,
     quiet: Vec<QuietSpan>,
-    /// Whether a key could have come and gone within a quiet span, unseen by the bases at its ends.
-    pub(super) may_miss: bool,
 }
 
-/// The revisions of two neighbouring bases in which the selected keys are equal.
+/// The revisions of two neighbouring bases that hold all selected keys in the same versions.
 #[derive(Debug)]
 struct QuietSpan {
     timeline: Name,
@@ -79,12 +70,13 @@ struct Visited {
     keys: Keys,
 }
 
-/// Goes back through the bases until enough changes lie after one. `pieces` are oldest first.
+/// Goes back through the bases until `wanted` changes lie between one and the newest. `pieces` are
+/// oldest first.
 pub(super) async fn search(
     archive: &Archive,
     pieces: &[Piece<'_>],
     selection: &Selection,
-    sought: Sought,
+    wanted: u64,
     scratch: &Path,
 ) -> Result<Found> {
     let mut bases = Vec::new();
@@ -97,8 +89,7 @@ pub(super) async fn search(
     let has_every_key = |keys: &Keys| Some(keys.len()) == selection.count();
 
     let mut found = Found::default();
-    let mut missing = sought.changes;
-    let mut has_seen_keys = sought.has_later_changes;
+    let mut missing = wanted;
     let mut later_base: Option<Visited> = None;
     for (piece, base) in bases.into_iter().rev() {
         // A base that cannot be decrypted ends the search without an error. If it were the newest,
@@ -123,18 +114,15 @@ pub(super) async fn search(
 
         if let Some(later) = &later_base {
             let changes = changes_between(&keys, &later.keys);
-            if changes == 0 && later.piece == piece {
+            if changes == 0 && later.piece == piece && has_every_key(&keys) {
                 found.quiet.push(QuietSpan {
                     timeline: base.timeline,
                     from: revision,
                     to: later.revision,
                 });
-                found.may_miss |= !has_every_key(&keys);
             }
             missing = missing.saturating_sub(changes);
-            has_seen_keys |= changes > 0;
         }
-        has_seen_keys |= has_every_key(&keys);
 
         found.base = Some(base.name);
         later_base = Some(Visited {
@@ -143,13 +131,6 @@ pub(super) async fn search(
             keys,
         });
         progress.advance(1);
-    }
-
-    // The search has found neither a change nor a base with every key. What the user looks for can
-    // then only have come and gone between two bases, so no segment may be skipped.
-    if !has_seen_keys {
-        found.quiet.clear();
-        found.may_miss = false;
     }
     Ok(found)
 }
