@@ -5,7 +5,7 @@
 //! Promises: responses are compared as `perform` and `watch` normalize them. HashKV and the whole
 //! keyspace are compared at the end of a script, and again after SIGKILL and after SIGTERM. A
 //! failure names the seed and the operation. Without etcd ([`run_seed_alone`]) the model is the
-//! only reference.
+//! only reference. etcd alone may leave the leases out of a range with `keys_only`.
 //!
 //! Not here: the scripts (`script`, `edges`).
 
@@ -293,10 +293,13 @@ impl Run {
                 anyhow::Ok((name, answer.with_context(|| format!("{name}: {op:?}"))?))
             });
         let answers = futures::future::try_join_all(calls).await?;
-        if answers
-            .iter()
-            .all(|(_, answer)| answer.text == expected.text)
-        {
+        let is_right = |(name, answer): &(&String, Answer)| {
+            answer.text == expected.text
+                || (*name == "etcd"
+                    && format!("{op:?}").contains("keys_only: true")
+                    && answer.lacks_only_leases_of(expected))
+        };
+        if answers.iter().all(is_right) {
             return Ok(());
         }
         let mut lines: Vec<(&str, &str)> = answers

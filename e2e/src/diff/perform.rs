@@ -53,6 +53,21 @@ impl Answer {
             code: String::new(),
         }
     }
+
+    /// Whether this is `expected`, except that some keys without a value have no lease. etcd 3.7
+    /// leaves the lease out of a range with `keys_only`.
+    pub fn lacks_only_leases_of(&self, expected: &Self) -> bool {
+        const BEFORE_LEASE: &str = r#"value: b"", lease: "#;
+        let found: Vec<&str> = self.text.split(BEFORE_LEASE).collect();
+        let expected: Vec<&str> = expected.text.split(BEFORE_LEASE).collect();
+
+        // Each part but the first begins with a lease.
+        let matches = |(found, expected): (&&str, &&str)| {
+            let after_lease = expected.trim_start_matches(|c: char| c == '-' || c.is_ascii_digit());
+            found == expected || found.strip_prefix('0') == Some(after_lease)
+        };
+        found.len() == expected.len() && found.iter().zip(&expected).all(matches)
+    }
 }
 
 /// A response that can clear the fields in which correct servers may differ.

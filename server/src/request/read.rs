@@ -152,7 +152,9 @@ impl Context {
             return self.large_read(Part::Range(request), read).await;
         }
 
-        let is_brief = keys <= BRIEF_KEYS_MAX;
+        // Earlier keys may be read from their records, which can be far larger than the response.
+        let lists_earlier_keys = request.keys_only && request.revision > 0;
+        let is_brief = keys <= BRIEF_KEYS_MAX && !lists_earlier_keys;
         self.small_read(Part::Range(request), is_brief, read).await
     }
 

@@ -489,3 +489,32 @@ async fn an_empty_range_end_on_the_wire_means_the_key_alone() {
     let left = kv.range(prefix("k")).await.unwrap().into_inner();
     assert_eq!(keys(&left), ["k2"]);
 }
+
+#[tokio::test]
+async fn a_list_of_keys_has_the_lease_of_each_version() {
+    let server = Server::start();
+    let mut client = server.client().await;
+    for id in [7, 8] {
+        let grant = pb::LeaseGrantRequest { ttl: 600, id };
+        client.lease.lease_grant(grant).await.unwrap();
+    }
+    for (key, lease) in [("k/kept", 7), ("k/moved", 7), ("k/none", 0), ("k/moved", 8)] {
+        let request = pb::PutRequest {
+            lease,
+            ..put(key, "v")
+        };
+        client.kv.put(request).await.unwrap();
+    }
+
+    for (revision, expected) in [(0, [7, 8, 0]), (4, [7, 7, 0])] {
+        let request = pb::RangeRequest {
+            keys_only: true,
+            revision,
+            ..crate::harness::prefix("k/")
+        };
+        let kvs = client.kv.range(request).await.unwrap().into_inner().kvs;
+        let leases: Vec<i64> = kvs.iter().map(|kv| kv.lease).collect();
+        assert_eq!(leases, expected, "at revision {revision}");
+        assert!(kvs.iter().all(|kv| kv.value.is_empty()));
+    }
+}

@@ -257,10 +257,6 @@ impl Model {
         if request.keys_only {
             for kv in &mut kvs {
                 kv.value = Bytes::new();
-                // etcd knows the lease only if it read the record, which sorting by value requires.
-                if request.sort_target != SortTarget::Value as i32 {
-                    kv.lease = 0;
-                }
             }
         }
         response.kvs = kvs;

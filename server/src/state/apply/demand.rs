@@ -141,7 +141,7 @@ impl<'a> Part<'a> {
             let (mut visited, mut is_lacking) = (0, false);
             // A revision that cannot be read is refused without the disk.
             if let Ok(at) = view.read_revision(revision) {
-                view.visit(Span::new(key, end), at, |_, record| {
+                view.visit(Span::new(key, end), at, |_, record, _| {
                     visited += 1;
                     is_lacking = view.cached_bytes(record.revision()).is_none();
                     !is_lacking && visited != limit
@@ -171,7 +171,11 @@ impl<'a> Part<'a> {
             Self::Compare(it) if is_of_value(it) => fetch(part.counts(view)),
             Self::Compare(_) => u64::from(part.counts(view).live) * INDEX_VISIT_BYTES,
             Self::Range(it) if it.revision > 0 => {
-                u64::from(part.counts(view).all) * INDEX_VISIT_BYTES
+                // The lease of a replaced version is read from its record, with the value.
+                let counts = part.counts(view);
+                let replaced_bytes = counts.bytes.saturating_sub(counts.live_bytes);
+                let for_leases = if it.keys_only { replaced_bytes } else { 0 };
+                u64::from(counts.all) * INDEX_VISIT_BYTES + for_leases
             }
             Self::Put(_) => fetch(part.counts(view)),
             _ => 0,

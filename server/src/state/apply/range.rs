@@ -129,9 +129,10 @@ fn options(request: &pb::RangeRequest) -> RangeOptions {
     }
 }
 
-/// Whether the range needs more than the index.
+/// Whether the range may need more than the index, which lacks the leases of replaced versions.
 pub(super) fn reads_values(request: &pb::RangeRequest) -> bool {
-    !(request.count_only || options(request).keys_only)
+    let lists_current_keys = options(request).keys_only && request.revision <= 0;
+    !(request.count_only || lists_current_keys)
 }
 
 /// True when the request wants keys in the store's own order, ascending.

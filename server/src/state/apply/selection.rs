@@ -1,7 +1,8 @@
 //! Chooses the keys of a large range from the index, so that their values can be read in pieces.
 //!
 //! Promises: the pieces add up to what `range.rs` answers on the same view, and their encoded size
-//! is known before any is read. Only a sort by value reads all values first.
+//! is known before any is read. Only a sort by value reads all values first, and a list of keys
+//! those of replaced versions, for their leases.
 //!
 //! etcd builds every response whole.
 
@@ -114,16 +115,16 @@ pub(crate) fn select(
         Ok(limit) => limit,
     };
     if is_ascending(request) {
-        scan(view, request, selection.at, |_, record| {
+        scan(view, request, selection.at, |_, record, _| {
             response.more = selection.count == limit;
             if !response.more {
                 selection.add(record.bytes as usize);
             }
             !response.more
-        });
+        })?;
         selection.keys = Keys::Ascending(selection.count);
     } else {
-        let mut records = sorted(view, request, selection.at);
+        let mut records = sorted(view, request, selection.at)?;
         response.more = records.len() > limit;
         records.truncate(limit);
         records.shrink_to_fit();
@@ -137,36 +138,54 @@ pub(crate) fn select(
     Ok((response, selection))
 }
 
-/// Visits the keys that pass the filters. The records' `bytes` are those of the response.
+/// Visits the keys that pass the filters. The records' `bytes` are those of the response. If only
+/// keys are wanted, the last argument of `visit` is the lease.
 fn scan(
     view: &View,
     request: &pb::RangeRequest,
     at: i64,
-    mut visit: impl FnMut(&[u8], Record) -> bool,
-) {
+    mut visit: impl FnMut(&[u8], Record, i64) -> bool,
+) -> Result<(), ReadError> {
+    let read_lease = |record: Record| Ok(view.values(&[record.revision()], at, false)?[0].lease);
     let span = Span::new(&request.key, &request.range_end);
-    view.visit(span, at, |key, mut record| {
-        if request.keys_only {
-            let numbers = without_value(Bytes::new(), record).encoded_len();
-            record.bytes = (numbers + field_bytes(key.len())) as u32;
+
+    let mut result = Ok(());
+    view.visit(span, at, |key, mut record, indexed_lease| {
+        if !range::passes_filters(request, record.create, record.main) {
+            return true;
         }
-        !range::passes_filters(request, record.create, record.main) || visit(key, record)
+        if !request.keys_only {
+            return visit(key, record, 0);
+        }
+
+        match indexed_lease.map_or_else(|| read_lease(record), Ok) {
+            Ok(lease) => {
+                let numbers = without_value(Bytes::new(), record, lease).encoded_len();
+                record.bytes = (numbers + field_bytes(key.len())) as u32;
+                visit(key, record, lease)
+            }
+            Err(error) => {
+                result = Err(error);
+                false
+            }
+        }
     });
+    result
 }
 
-fn sorted(view: &View, request: &pb::RangeRequest, at: i64) -> Vec<Record> {
+fn sorted(view: &View, request: &pb::RangeRequest, at: i64) -> Result<Vec<Record>, ReadError> {
     let (mut records, cut) = (Vec::new(), range::store_limit(request));
-    scan(view, request, at, |_, record| {
+    scan(view, request, at, |_, record, _| {
         records.push(record);
         records.len() != cut
-    });
+    })?;
     let field: fn(&Record) -> i64 = match target(request) {
         SortTarget::Version => |record| record.version,
         SortTarget::Create => |record| record.create,
         SortTarget::Mod => |record| record.main,
         SortTarget::Key | SortTarget::Value => {
             records.reverse();
-            return records;
+            return Ok(records);
         }
     };
     if descends(request) {
@@ -174,15 +193,16 @@ fn sorted(view: &View, request: &pb::RangeRequest, at: i64) -> Vec<Record> {
     } else {
         records.sort_by_key(field);
     }
-    records
+    Ok(records)
 }
 
-fn without_value(key: Bytes, record: Record) -> KeyValue {
+fn without_value(key: Bytes, record: Record, lease: i64) -> KeyValue {
     KeyValue {
         key,
         create_revision: record.create,
         mod_revision: record.main,
         version: record.version,
+        lease,
         ..KeyValue::default()
     }
 }
@@ -212,9 +232,9 @@ impl Selection {
             Keys::Ascending(0) => {}
             Keys::Ascending(left) => {
                 let mut next = Vec::new();
-                scan(&self.view, &self.request, self.at, |key, record| {
+                scan(&self.view, &self.request, self.at, |key, record, lease| {
                     if self.request.keys_only {
-                        kvs.push(without_value(Bytes::copy_from_slice(key), record));
+                        kvs.push(without_value(Bytes::copy_from_slice(key), record, lease));
                     } else {
                         records.push(record.revision());
                     }
@@ -224,7 +244,7 @@ impl Selection {
                         next = [key, b"\0"].concat();
                     }
                     goes_on
-                });
+                })?;
                 self.request.key = next.into();
             }
             Keys::Sorted(sorted) => {
@@ -235,8 +255,10 @@ impl Selection {
                         let read =
                             self.view
                                 .values(&std::mem::take(&mut records), self.at, false)?;
-                        let key = |kv: KeyValue| Bytes::copy_from_slice(&kv.key);
-                        kvs.extend(read.into_iter().map(|kv| without_value(key(kv), record)));
+                        for kv in read {
+                            let key = Bytes::copy_from_slice(&kv.key);
+                            kvs.push(without_value(key, record, kv.lease));
+                        }
                     }
                     if !has_room_after(record.bytes as usize) {
                         break;

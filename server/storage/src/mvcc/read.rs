@@ -46,7 +46,8 @@ pub struct RangeOptions {
     /// 0 means no limit.
     pub limit: usize,
     pub count_only: bool,
-    /// Key, create, mod and version from the index, no lease and no value (etcd 3.7).
+    /// Leaves out the values. The index has all other fields, except the lease of a version that
+    /// has since been replaced or deleted. Only such a version's record is read.
     pub keys_only: bool,
     /// If the result exceeds this size, fail with `TooLarge` before reading it. 0 means no limit.
     pub bytes_max: u64,
@@ -179,8 +180,13 @@ impl View {
     }
 
     /// Calls `visit` for each key of the span that exists at `at`, ascending, until it returns
-    /// false. Reads the index alone.
-    pub fn visit(&self, span: Span<'_>, at: i64, visit: impl FnMut(&[u8], Record) -> bool) {
+    /// false. Reads the index alone, so `visit` gets the lease only of a key's newest record.
+    pub fn visit(
+        &self,
+        span: Span<'_>,
+        at: i64,
+        visit: impl FnMut(&[u8], Record, Option<i64>) -> bool,
+    ) {
         for_each(&self.keyspace, &span, at, visit);
     }
 
@@ -398,7 +404,8 @@ pub(super) fn range(
     let mut seen = 0;
     let mut bytes = 0;
     let is_too_large = |bytes| options.bytes_max > 0 && bytes > options.bytes_max;
-    for_each(keyspace, &span, at, |key, record| {
+    let mut lacking_lease = Vec::new();
+    for_each(keyspace, &span, at, |key, record, lease| {
         if options.limit > 0 && seen == options.limit {
             all = false;
             return false;
@@ -413,11 +420,15 @@ pub(super) fn range(
         if is_too_large(bytes) {
             // The scan goes on only to report the size.
         } else if options.keys_only {
+            if lease.is_none() {
+                lacking_lease.push((kvs.len(), record.revision()));
+            }
             kvs.push(KeyValue {
                 key: Bytes::copy_from_slice(key),
                 create_revision: record.create,
                 mod_revision: record.main,
                 version: record.version,
+                lease: lease.unwrap_or_default(),
                 ..KeyValue::default()
             });
         } else {
@@ -441,6 +452,12 @@ pub(super) fn range(
             kvs.push(KeyValue::clone(&kv));
         }
     }
+
+    // These are read one at a time, because their values do not count towards `bytes_max`.
+    for (position, record) in lacking_lease {
+        let kv = shared.fetch(local, &[record], false)?.pop().flatten();
+        kvs[position].lease = kv.ok_or(ReadStop::Missing { record, at })?.lease;
+    }
     Ok(RangeResult {
         kvs,
         count,
@@ -456,18 +473,23 @@ pub fn is_worth_caching(page_bytes: u64, page_keys: usize, range_keys: i64) -> b
 }
 
 /// Calls `visit` for each key of the span that exists at `at`, ascending, until it returns false.
+/// Its last argument is the lease, if the record is the key's newest.
 fn for_each(
     keyspace: &Keyspace,
     span: &Span<'_>,
     at: i64,
-    mut visit: impl FnMut(&[u8], Record) -> bool,
+    mut visit: impl FnMut(&[u8], Record, Option<i64>) -> bool,
 ) {
+    let lease_at = |index: &KeyIndex| (index.head().main <= at).then(|| index.lease());
     if span.single {
-        if let Some(record) = keyspace.tree.get(span.start).and_then(|index| index.at(at)) {
-            visit(span.start, record);
+        if let Some(index) = keyspace.tree.get(span.start)
+            && let Some(record) = index.at(at)
+        {
+            visit(span.start, record, lease_at(index));
         }
         return;
     }
+
     let current = at >= keyspace.revision;
     let entries = if current {
         keyspace.tree.live_from(span.start)
@@ -478,12 +500,12 @@ fn for_each(
         if !span.is_before_end(key) {
             return;
         }
-        let record = if current {
-            Some(*index.head())
+        let (record, lease) = if current {
+            (Some(*index.head()), Some(index.lease()))
         } else {
-            index.at(at)
+            (index.at(at), lease_at(index))
         };
-        if record.is_some_and(|record| !visit(key, record)) {
+        if record.is_some_and(|record| !visit(key, record, lease)) {
             return;
         }
     }
@@ -508,7 +530,7 @@ fn count(keyspace: &Keyspace, recent: Option<&Values>, span: &Span<'_>, at: i64)
             return count_now(keyspace, span) - growth;
         }
         let mut count = 0;
-        for_each(keyspace, span, at, |_, _| {
+        for_each(keyspace, span, at, |_, _, _| {
             count += 1;
             true
         });

@@ -337,7 +337,6 @@ impl Run {
                 let mut kv = kv.clone();
                 if keys_only {
                     kv.value.clear();
-                    kv.lease = 0;
                 }
                 (key.clone(), kv)
             })
