@@ -118,6 +118,14 @@ impl Commit {
         Some(with_prev.get_or_init(|| self.plain(event).clone())).filter(|it| !it.is_empty())
     }
 
+    /// Whether the event replaced a version that [`Self::with_prev`] does not hold.
+    pub(crate) fn lacks_prev(&self, event: usize) -> bool {
+        let Event { kind, kv, .. } = &self.events[event];
+        let has_replaced = *kind == EventKind::Delete || kv.create_revision != kv.mod_revision;
+        let is_plain = |bytes: &Bytes| bytes.len() == self.plain(event).len();
+        has_replaced && self.with_prev(event).is_none_or(is_plain)
+    }
+
     pub(crate) fn has_deferred(&self) -> bool {
         self.has_deferred.load(Ordering::Acquire)
     }
@@ -163,7 +171,7 @@ impl Commit {
             slot.with_prev.get_or_init(Bytes::new);
             return;
         }
-        // If it was compacted in the meantime, etcd also sends the event without `prev_kv`. The
+        // If it was compacted in the meantime, the watchers that want it are cancelled. The
         // dispatcher and catch-up may race here, and either result will do.
         if let Some(bytes) = self.read_with_prev(event, view)
             && slot.with_prev.set(bytes).is_ok()

@@ -239,7 +239,7 @@ impl Hub {
         self.prev_bytes_max.store(bytes_max, Ordering::Relaxed);
     }
 
-    pub(super) fn prev_bytes_max(&self) -> u64 {
+    pub(crate) fn prev_bytes_max(&self) -> u64 {
         self.prev_bytes_max.load(Ordering::Relaxed)
     }
 

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use ballast_api::etcdserverpb as pb;
+use ballast_api::mvccpb::Event;
 use ballast_testkit::client::{Client, refused};
 use ballast_testkit::ports::{free_port, local_url};
 use ballast_testkit::process::listen_flags;
@@ -272,26 +273,66 @@ async fn a_transaction_that_would_occupy_every_member_for_long_is_refused() {
     refused(kv.txn(request).await.map(drop), Code::InvalidArgument, text);
 }
 
-#[tokio::test]
-async fn a_watcher_with_gzip_gets_previous_values_of_one_revision_only_within_the_budget() {
-    let server = Server::start_with(&[SMALL_BUDGET]);
-    fill_large(&server).await;
-    let mut client = server.client().await;
-    let deleted = client.kv.delete_range(delete("large/", false)).await;
-    let pb::RangeRequest { key, range_end, .. } = prefix("large/");
+/// The events that a watcher with gzip and `prev_kv` gets, until it has `wanted` or is cancelled.
+/// Returns the reason for that too.
+async fn watch_with_gzip(
+    server: &Server,
+    create: pb::WatchCreateRequest,
+    wanted: usize,
+) -> (Vec<Event>, String) {
     let request_union = Some(RequestUnion::CreateRequest(pb::WatchCreateRequest {
-        key,
-        range_end,
         prev_kv: true,
-        start_revision: deleted.unwrap().into_inner().header.unwrap().revision,
-        ..Default::default()
+        ..create
     }));
-    let gzip = client.watch.send_compressed(CompressionEncoding::Gzip);
+    let watch = server.client().await.watch;
+    let gzip = watch.send_compressed(CompressionEncoding::Gzip);
     let mut gzip = gzip.accept_compressed(CompressionEncoding::Gzip);
     let requests = futures::stream::iter([pb::WatchRequest { request_union }]);
     let mut stream = gzip.watch(requests).await.unwrap().into_inner();
-    assert!(stream.message().await.unwrap().unwrap().created);
-    let events = stream.message().await.unwrap().unwrap().events;
-    let with_previous = events.iter().filter(|event| event.prev_kv.is_some());
-    assert_eq!((events.len(), with_previous.count()), (8, 4));
+
+    let mut events = Vec::new();
+    while events.len() < wanted {
+        let response = stream.message().await.unwrap().unwrap();
+        if response.canceled {
+            return (events, response.cancel_reason);
+        }
+        events.extend(response.events);
+    }
+    (events, String::new())
+}
+
+#[tokio::test]
+async fn a_watcher_with_gzip_gets_all_previous_values_of_a_revision_or_is_cancelled() {
+    let server = Server::start_with(&[SMALL_BUDGET]);
+    fill_large(&server).await;
+    let mut kv = server.client().await.kv;
+    let small = kv.put(put("large/small", "v")).await.unwrap().into_inner();
+    kv.delete_range(delete("large/", false)).await.unwrap();
+
+    let pb::RangeRequest { key, range_end, .. } = prefix("large/");
+    let all = pb::WatchCreateRequest {
+        key,
+        range_end,
+        start_revision: small.header.unwrap().revision,
+        ..Default::default()
+    };
+    let (events, reason) = watch_with_gzip(&server, all.clone(), 10).await;
+    assert_eq!(events.len(), 1, "only the revision before the delete");
+    assert!(reason.contains("watch with fragment"), "{reason}");
+
+    // Each fragment is small enough, and so is the response for a single key.
+    let in_fragments = pb::WatchCreateRequest {
+        fragment: true,
+        ..all.clone()
+    };
+    let one_key = pb::WatchCreateRequest {
+        key: "large/small".into(),
+        range_end: "".into(),
+        ..all
+    };
+    for (create, wanted) in [(in_fragments, 10), (one_key, 2)] {
+        let (events, reason) = watch_with_gzip(&server, create, wanted).await;
+        assert_eq!((events.len(), reason.as_str()), (wanted, ""));
+        assert!(events[1..].iter().all(|event| event.prev_kv.is_some()));
+    }
 }

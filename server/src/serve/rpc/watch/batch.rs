@@ -4,18 +4,21 @@
 //! events share one up to etcd's 1,000 revisions, whatever their size. A revision is split only for
 //! a watcher that requested fragments.
 //!
-//! Promises: a large response is written a chunk at a time, so no watcher has a copy of it.
+//! Promises: a large response is written a chunk at a time, so no watcher has a copy of it. A
+//! watcher that asked for previous values gets them, or is refused at the first revision that lacks
+//! one. The exception is a watcher's very first revision, if that is the compacted one.
 //!
 //! etcd: sendFragments in server/etcdserver/api/v3rpc/watch.go; batches in watcher_group.go.
 
 use std::sync::Arc;
 
 use ballast_api::MemberId;
+use ballast_storage::mvcc::Store;
 use bytes::{Bytes, BytesMut};
 use tonic::Status;
 
 use super::deferred::Deferred;
-use super::session::Watchers;
+use super::session::{Watcher, Watchers};
 use crate::request::status;
 use crate::state::watch::frame::{self, Head, HeaderIds};
 use crate::state::watch::{Commit, Delivery, Events};
@@ -48,7 +51,33 @@ pub(super) struct Batch {
     /// The link of the current watcher's next event.
     cursor: u32,
     unfinished: Option<Response>,
-    pub(super) deferred: Option<Deferred>,
+    deferred: Option<Deferred>,
+    /// The store's compact revision, if a compaction has reached some of the events.
+    compacted: Option<i64>,
+}
+
+/// How far [`Batch::write`] has come.
+#[derive(Debug)]
+pub(super) enum Written {
+    All,
+    Part,
+    /// This watcher must be cancelled before the batch goes on.
+    Refused {
+        watch_id: i64,
+        why: Refusal,
+    },
+}
+
+/// Why a watcher cannot get the previous values of a revision.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Refusal {
+    Compacted {
+        compact_revision: i64,
+    },
+    /// The response would have to be held whole, and exceeds the limit for that.
+    TooLarge {
+        revision: i64,
+    },
 }
 
 /// A response that has been begun. It is one message, or a message for each fragment.
@@ -85,6 +114,8 @@ pub(super) struct ResponseSettings {
     /// Whether a chunk ends after the head of a large response. The conversion to gzip or JSON can
     /// then wait for its turn, before any event has been copied.
     pub(super) announces_large: bool,
+    /// The limit of one revision's events with their previous values, if that conversion follows.
+    pub(super) recoded_bytes_max: Option<u64>,
 }
 
 impl Batch {
@@ -127,6 +158,7 @@ impl Batch {
             cursor,
             unfinished: None,
             deferred: None,
+            compacted: None,
         }
     }
 
@@ -155,39 +187,104 @@ impl Batch {
         }
     }
 
+    /// Holds on to the previous values that are yet to be read, and notes whether some are gone.
+    pub(super) fn find_previous_values(&mut self, store: &Arc<Store>) {
+        self.deferred = Deferred::open(store, &self.sources);
+
+        // The view is taken last, so that it shows any compaction that has cost a value.
+        let compact_revision = store.view().compact_revision();
+        let mut commits = self.sources.iter().flat_map(|events| &events.commits);
+        let is_reached = commits.any(|commit| commit.revision <= compact_revision);
+        self.compacted = is_reached.then_some(compact_revision);
+    }
+
     /// The number of watchers with events, a lower bound on the number of responses.
     pub(super) fn watchers(&self) -> usize {
         self.order.len()
     }
 
-    /// Writes responses until `out` holds `bytes_max`. Returns true when the batch is complete.
+    /// Writes responses until `out` holds `bytes_max`.
     pub(super) fn write(
         &mut self,
         out: &mut BytesMut,
         bytes_max: usize,
         settings: ResponseSettings,
         watchers: &mut Watchers,
-    ) -> Result<bool, Status> {
+    ) -> Result<Written, Status> {
         self.reserve(out, bytes_max, watchers);
         while let Some((slot, _)) = self.order.get(self.at) {
             if out.len() >= bytes_max {
-                return Ok(false);
+                return Ok(Written::Part);
             }
-            if let Some(watcher) = watchers.by_slot_mut(*slot) {
-                watcher.idle = false;
-                let (watch_id, prev_kv, fragment) =
-                    (watcher.watch_id, watcher.prev_kv, watcher.fragment);
-                let bytes = self.begin_response(out, settings, watch_id, prev_kv, fragment);
-                let is_announced = settings.announces_large && bytes > bytes_max;
-                if is_announced || !self.finish_response(out, settings)? {
-                    return Ok(false);
-                }
-            } else {
+            let Some(watcher) = watchers.by_slot_mut(*slot) else {
                 // The watcher was cancelled between two chunks.
                 self.next_watcher();
+                continue;
+            };
+
+            // The watcher still gets the revisions before one that it is refused.
+            let until = match self.first_refusal(watcher, settings) {
+                Some((link, why)) if link == self.cursor => {
+                    let watch_id = watcher.watch_id;
+                    return Ok(Written::Refused { watch_id, why });
+                }
+                Some((link, _)) => link,
+                None => NIL,
+            };
+
+            watcher.idle = false;
+            let bytes = self.begin_response(out, settings, watcher, until);
+            let is_announced = settings.announces_large && bytes > bytes_max;
+            if is_announced || !self.finish_response(out, settings)? {
+                return Ok(Written::Part);
             }
         }
-        Ok(true)
+        Ok(Written::All)
+    }
+
+    /// The first link of the first revision whose previous values the current watcher cannot get.
+    fn first_refusal(
+        &self,
+        watcher: &Watcher,
+        settings: ResponseSettings,
+    ) -> Option<(u32, Refusal)> {
+        // Fragments are converted one by one, so they may add up to any size.
+        let bytes_max = settings
+            .recoded_bytes_max
+            .filter(|_| self.deferred.is_some() && !watcher.fragment);
+        if !watcher.prev_kv || (bytes_max.is_none() && self.compacted.is_none()) {
+            return None;
+        }
+
+        let revision_of = |link: u32| self.resolve(&self.links[link as usize]).0.revision;
+        let refusal_of = |links: &[u32]| {
+            // A client that is told of a compaction may resume at that revision, so a watch must be
+            // able to begin there. As in etcd, those events have no previous values.
+            let revision = revision_of(links[0]);
+            if let Some(compact_revision) = self.compacted
+                && revision <= compact_revision
+                && revision != watcher.start_revision
+                && links.iter().any(|link| self.lacks_prev(*link))
+            {
+                return Some(Refusal::Compacted { compact_revision });
+            }
+
+            let is_unread = |link: &u32| matches!(self.find(*link, true), Found::Unread(..));
+            let bytes: usize = links.iter().map(|link| self.len(*link, true)).sum();
+            let is_too_large = bytes as u64 > bytes_max? && links.iter().any(is_unread);
+            is_too_large.then_some(Refusal::TooLarge { revision })
+        };
+
+        let links: Vec<u32> = self.chain(self.cursor, NIL).collect();
+        links
+            .chunk_by(|one, next| revision_of(*one) == revision_of(*next))
+            .find_map(|of_revision| Some((of_revision[0], refusal_of(of_revision)?)))
+    }
+
+    /// Whether the event has a previous value that is neither loaded nor left to read.
+    fn lacks_prev(&self, link: u32) -> bool {
+        let (commit, event) = self.resolve(&self.links[link as usize]);
+        commit.lacks_prev(event) && !matches!(self.find(link, true), Found::Unread(..))
     }
 
     pub(super) fn is_within_response(&self) -> bool {
@@ -237,16 +334,16 @@ impl Batch {
         }
     }
 
-    /// Begins the response that starts at the cursor, and returns its size.
+    /// Begins a response with events from the cursor up to at most `until`, and returns its size.
     fn begin_response(
         &mut self,
         out: &mut BytesMut,
         settings: ResponseSettings,
-        watch_id: i64,
-        prev_kv: bool,
-        fragment: bool,
+        watcher: &Watcher,
+        until: u32,
     ) -> usize {
-        let (end, last_revision, bytes) = self.measure(prev_kv);
+        let (watch_id, prev_kv, fragment) = (watcher.watch_id, watcher.prev_kv, watcher.fragment);
+        let (end, last_revision, bytes) = self.measure(prev_kv, until);
         let head = Head {
             revision: self.history.unwrap_or(0).max(last_revision),
             term: settings.term,
@@ -332,12 +429,12 @@ impl Batch {
 
     /// Sizes the response that starts at the cursor. Returns the link after it, its last revision
     /// and the bytes of its events.
-    fn measure(&self, prev_kv: bool) -> (u32, i64, usize) {
+    fn measure(&self, prev_kv: bool, until: u32) -> (u32, i64, usize) {
         let mut at = self.cursor;
         let mut last_revision = 0;
         let mut revisions = 0;
         let mut bytes = 0;
-        while at != NIL {
+        while at != until {
             let link = &self.links[at as usize];
             let revision = self.resolve(link).0.revision;
             if revision != last_revision {

@@ -13,9 +13,10 @@ use crate::state::watch::{Commit, Events};
 #[derive(Debug)]
 pub(super) struct Deferred {
     store: Arc<Store>,
-    /// As in etcd, events of earlier revisions have no `prev_kv`, because they are compacted.
+    /// The previous values of earlier revisions are compacted.
     from: i64,
-    _cursor: Cursor,
+    /// None if a compaction has just passed. A missing record then ends the stream.
+    _cursor: Option<Cursor>,
 }
 
 impl Deferred {
@@ -28,7 +29,7 @@ impl Deferred {
         Some(Self {
             store: Arc::clone(store),
             from,
-            _cursor: store.cursor(from).ok()?,
+            _cursor: store.cursor(from).ok(),
         })
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Promises: `created` precedes the watcher's events, because one task writes both. Progress is
 //! written only after every event taken from the mailbox. A watcher gets no event that was applied
-//! after its user lost the permission.
+//! after its user lost the permission, or after the password of its token was changed.
 //!
 //! etcd: serverWatchStream in server/etcdserver/api/v3rpc/watch.go.
 
@@ -24,9 +24,8 @@ use tokio::time::Sleep;
 use tonic::{Status, Streaming};
 
 use super::Shared;
-use super::batch::{Batch, ResponseSettings};
+use super::batch::{Batch, Refusal, ResponseSettings, Written};
 use super::checks::{Checked, Checks};
-use super::deferred::Deferred;
 use crate::serve::rpc::wire::require_leader;
 use crate::state::auth::{Access, Epoch, Need};
 use crate::state::watch::frame::{self, Head};
@@ -62,7 +61,7 @@ pub(super) struct Watcher {
     pub(super) watch_id: i64,
     pub(super) prev_kv: bool,
     pub(super) fragment: bool,
-    start_revision: i64,
+    pub(super) start_revision: i64,
     range: KeyRange,
     progress_notify: bool,
     /// No event was sent since the last tick, so the next tick sends a progress notification.
@@ -136,11 +135,21 @@ fn cancel_reason(status: &Status) -> String {
     format!("rpc error: code = {code:?} desc = {message}")
 }
 
+/// As in etcd, the response that ends a compacted watcher has no revision and no reason.
+fn compacted_head(watch_id: i64, compact_revision: i64) -> Head {
+    Head {
+        watch_id,
+        canceled: true,
+        compact_revision,
+        ..Head::default()
+    }
+}
+
 pub(super) struct Session {
     shared: Arc<Shared>,
     /// Creates watchers, which needs valid credentials each time.
     caller: Caller,
-    /// The caller as the user of the existing watchers, which outlive a token.
+    /// The caller as the user of the existing watchers, which outlive a token's TTL.
     owner: Caller,
     /// The epoch at which all watchers were last checked.
     checked: Option<Epoch>,
@@ -311,11 +320,6 @@ impl Session {
     }
 
     fn cancel(&mut self, watch_id: i64, cancel_reason: String, out: &mut BytesMut) {
-        let Some(watcher) = self.watchers.remove(watch_id) else {
-            return;
-        };
-        self.unfollow_reads(&watcher);
-        self.stream.cancel(watcher.id);
         let head = Head {
             revision: self.stream.hub().revision(),
             watch_id,
@@ -323,7 +327,33 @@ impl Session {
             cancel_reason,
             ..Head::default()
         };
-        self.write_control(out, head);
+        self.remove(head, out);
+    }
+
+    /// Removes the watcher that `last` names, and sends it that response.
+    fn remove(&mut self, last: Head, out: &mut BytesMut) {
+        let Some(watcher) = self.watchers.remove(last.watch_id) else {
+            return;
+        };
+        self.unfollow_reads(&watcher);
+        self.stream.cancel(watcher.id);
+        self.write_control(out, last);
+    }
+
+    /// Cancels a watcher that cannot get the previous values that it asked for.
+    fn refuse(&mut self, watch_id: i64, why: Refusal, out: &mut BytesMut) {
+        match why {
+            Refusal::Compacted { compact_revision } => {
+                self.remove(compacted_head(watch_id, compact_revision), out);
+            }
+            Refusal::TooLarge { revision } => {
+                let status = Status::resource_exhausted(format!(
+                    "ballast: with prev_kv, the events of revision {revision} exceed half of \
+                     --response-memory-bytes; watch with fragment, or by gRPC without gzip"
+                ));
+                self.cancel(watch_id, cancel_reason(&status), out);
+            }
+        }
     }
 
     /// Whether users or roles have changed since the watchers were checked.
@@ -468,12 +498,7 @@ impl Session {
 
     fn take_batch(&mut self) -> Option<Batch> {
         let mut batch = Batch::take(&mut self.inbox, &mut self.watchers)?;
-        batch.deferred = Deferred::open(&self.shared.hub.store, &batch.sources);
-        if self.is_recoded && batch.deferred.take().is_some() {
-            tracing::warn!(
-                "previous values of one revision exceed half of --response-memory-bytes; its other watch events have no prev_kv"
-            );
-        }
+        batch.find_previous_values(&self.shared.hub.store);
         Some(batch)
     }
 
@@ -485,8 +510,13 @@ impl Session {
                 self.batch = self.take_batch();
             }
             if let Some(batch) = &mut self.batch {
-                if !batch.write(out, CHUNK_BYTES, settings, &mut self.watchers)? {
-                    break;
+                match batch.write(out, CHUNK_BYTES, settings, &mut self.watchers)? {
+                    Written::All => {}
+                    Written::Part => break,
+                    Written::Refused { watch_id, why } => {
+                        self.refuse(watch_id, why, out);
+                        continue;
+                    }
                 }
                 for events in &batch.sources {
                     self.stream.sent(events);
@@ -517,13 +547,7 @@ impl Session {
             return;
         };
         watcher.compacted = true;
-        // As in etcd, the response has no revision and no reason.
-        let head = Head {
-            watch_id: watcher.watch_id,
-            canceled: true,
-            compact_revision,
-            ..Head::default()
-        };
+        let head = compacted_head(watcher.watch_id, compact_revision);
         self.write_control(out, head);
     }
 
@@ -621,6 +645,7 @@ impl Session {
             leader: raft.leader,
             fragment_bytes: self.shared.config.fragment_bytes,
             announces_large: self.is_recoded,
+            recoded_bytes_max: self.is_recoded.then(|| self.shared.hub.prev_bytes_max()),
         }
     }
 }

@@ -193,6 +193,9 @@ async fn take(client: &mut Client, watchers: &mut HashMap<i64, Observed>) {
         if let Some(prev) = &event.prev_kv {
             assert!(seen.request.prev_kv && replaced && prev.key == kv.key);
             assert!(prev.mod_revision < kv.mod_revision);
+        } else if seen.request.prev_kv && replaced {
+            // Only a watcher that starts at the compacted revision goes on without one.
+            assert_eq!(kv.mod_revision, seen.request.start_revision);
         }
     }
     seen.events.extend(events);
@@ -210,9 +213,10 @@ fn check(seen: &Observed, all: &[EventSummary]) {
         "{:?}",
         seen.request
     );
-    // A watcher may be cancelled only if its start or its next event was compacted.
+    // A watcher may be cancelled only if its start or its next event was compacted. The previous
+    // value of an event is compacted one revision sooner.
     let next = expected.get(seen.events.len()).map_or(seen.from, |e| e.1);
-    assert!(seen.from.min(next) < seen.compacted);
+    assert!(seen.from.min(next) < seen.compacted + i64::from(seen.request.prev_kv));
 }
 
 fn run(seed: u64, plan: &Plan, streams: u64, late_share: f64) {
