@@ -2,7 +2,7 @@
 //!
 //! Promises: a member that lags refuses nothing that the cluster allows, because it catches up
 //! before it refuses. A write is checked again when it is applied, and a read after it was read.
-//! A watch or an observer outlives its token, but not its user or its permission.
+//! A watch or an observer outlives its token's TTL, but not its password, user or permission.
 //!
 //! etcd: AuthInfoFromCtx and doSerialize in server/etcdserver/v3_server.go.
 
@@ -152,12 +152,19 @@ impl Context {
         Ok(user)
     }
 
-    /// A stream's credentials count as a current token for as long as their user exists.
+    /// A stream's credentials count as a current token for as long as their user exists, and a
+    /// token's password stays the same.
     fn authorize_stream_user(&self, user: &StreamUser, need: Need<'_>) -> Result<Principal, Error> {
         let accounts = self.auth.accounts();
         if !accounts.has_user_since(&user.name, user.token_revision) {
             return Err(Error::PermissionDenied);
         }
+        if let Some(revision) = user.token_revision
+            && accounts.has_new_password_since(&user.name, revision)
+        {
+            return Err(Error::InvalidAuthToken);
+        }
+
         let user = Principal::Token(TokenUser {
             name: user.name.clone(),
             revision: accounts.revision(),

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use ballast_api::error::Error;
-use ballast_testkit::dynamic::password;
+use ballast_testkit::dynamic::{Session, password};
 use ballast_testkit::ports::{free_port, local_url};
 use ballast_testkit::process::{ServerProcess, listen_flags};
 use ballast_testkit::wait::{TIMEOUT, eventually, now};
@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use crate::authority::Authority;
 use crate::binary::ballast;
+use crate::harness::Server;
 use crate::security::Secured;
 
 pub(crate) const AUDIT: &str = "--audit-log-file={dir}/audit/log";
@@ -231,4 +232,47 @@ fn a_bad_auth_flag_stops_the_start_and_is_named() {
         let (log, name) = (process.log(), flag.split('=').next().unwrap());
         assert!(log.contains(name) && log.contains(why), "{flag}: {log}");
     }
+}
+
+#[tokio::test]
+async fn a_grant_that_would_leave_a_wider_permission_on_its_range_is_refused() {
+    let server = Server::start();
+    let root = Session::at(&server.url()).unwrap();
+    let permissions = [
+        ["READ", "a", ""],
+        ["READWRITE", "a", "b"],
+        ["READ", "a", "c"],
+    ];
+    root.add_user("ann", &permissions).await.unwrap();
+    let grant = async |access: &str, end: &str| {
+        let perm = json!({"permType": access, "key": "a", "range_end": end});
+        let request = json!({"name": "ann", "perm": perm});
+        root.call("Auth/RoleGrantPermission", request).await
+    };
+    let role = async || {
+        let role = root.call("Auth/RoleGet", json!({"role": "ann"})).await;
+        role.unwrap()["perm"].take()
+    };
+
+    let before = role().await;
+    for (access, end) in [("READ", "b"), ("WRITE", "b"), ("WRITE", "c")] {
+        let status = grant(access, end).await.unwrap_err();
+        assert_eq!(status.code(), tonic::Code::FailedPrecondition, "{status}");
+    }
+    assert_eq!(role().await, before);
+
+    // These repeat or widen a permission, replace the first one, or concern another range.
+    for (access, end) in [
+        ("READWRITE", "b"),
+        ("READWRITE", "c"),
+        ("WRITE", ""),
+        ("READ", "d"),
+    ] {
+        grant(access, end).await.unwrap();
+    }
+    let revoke = json!({"role": "ann", "key": "a", "range_end": "b"});
+    root.call("Auth/RoleRevokePermission", revoke)
+        .await
+        .unwrap();
+    grant("READ", "b").await.unwrap();
 }

@@ -61,6 +61,16 @@ impl Permission {
     pub fn has_range_of(&self, other: &Self) -> bool {
         self.key == other.key && self.range_end == other.range_end
     }
+
+    /// Whether a member refuses to grant this to a role that has `granted`.
+    ///
+    /// A grant replaces only the first permission with its key. It is refused if a later one has
+    /// the same range and allows more.
+    pub fn is_refused_beside(&self, granted: &[Self]) -> bool {
+        let mut later_with_key = granted.iter().filter(|old| old.key == self.key).skip(1);
+        self.access != Access::ReadWrite
+            && later_with_key.any(|old| old.has_range_of(self) && old.access != self.access)
+    }
 }
 
 /// One call of the Auth service. A call that was made already fails, because then the accounts are

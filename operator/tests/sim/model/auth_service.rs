@@ -44,6 +44,7 @@ pub(crate) fn apply(accounts: &mut Accounts, change: AccountChange) -> Option<()
         AccountChange::GrantPermission(role, new) => {
             // Only the first permission with this key can be replaced.
             let granted = roles.get_mut(&role)?;
+            require(!new.is_refused_beside(granted))?;
             match granted.iter_mut().find(|old| old.key == new.key) {
                 Some(old) if old.has_range_of(&new) => *old = new,
                 _ => granted.insert(granted.partition_point(|old| old.key <= new.key), new),

@@ -40,6 +40,8 @@ pub(super) struct Account {
     user: User,
     /// The auth revision before the user was added, or 0 if that was before this process started.
     added_after: u64,
+    /// The same for the last change of the password. Only the checks of streams read it.
+    password_changed_after: u64,
     pub(super) readable: KeySet,
     pub(super) writable: KeySet,
 }
@@ -107,6 +109,30 @@ impl Accounts {
             .is_ok_and(|account| revision.is_none_or(|at| account.added_after < at))
     }
 
+    /// Whether the user's password has changed since a token was valid at `revision`.
+    pub fn has_new_password_since(&self, name: &str, revision: u64) -> bool {
+        self.account(name)
+            .is_ok_and(|account| account.password_changed_after >= revision)
+    }
+
+    /// A permission on the very range of a grant that allows more, and that the grant would not
+    /// replace.
+    pub fn permission_outlasting(
+        &self,
+        request: &pb::AuthRoleGrantPermissionRequest,
+    ) -> Option<&Permission> {
+        let new = request.perm.as_ref().filter(|new| key_set::is_valid(new))?;
+        let all = &self.roles.get(request.name.as_bytes())?.key_permission;
+        let allows_more = |old: &Permission| {
+            let mut kinds = [permission::Type::Read, permission::Type::Write].into_iter();
+            kinds.any(|kind| allows(old, kind) && !allows(new, kind))
+        };
+
+        // The first permission with the key is replaced if it has the grant's range.
+        let mut later_with_key = all.iter().filter(|old| old.key == new.key).skip(1);
+        later_with_key.find(|old| old.range_end == new.range_end && allows_more(old))
+    }
+
     pub fn user(&self, name: &str) -> Result<User, Error> {
         Ok(self.account(name)?.user.clone())
     }
@@ -166,6 +192,9 @@ impl Accounts {
             AuthCommand::UserChangePassword(request) => {
                 let user = with_hash(self.user(&request.name)?, &request.hashed_password)?;
                 self.put_user(txn, user);
+                if let Some(account) = self.users.get_mut(request.name.as_bytes()) {
+                    account.password_changed_after = self.revision;
+                }
             }
             AuthCommand::UserGrantRole(request) => {
                 let mut user = self.user(&request.user)?;
@@ -315,21 +344,25 @@ impl Accounts {
     /// Keeps a user in memory, with the permissions that its roles have now.
     fn index(&mut self, user: User) {
         let keys = |kind: permission::Type| {
-            let kinds = [kind as i32, permission::Type::Readwrite as i32];
             let roles = user.roles.iter();
             let roles = roles.filter_map(|role| self.roles.get(role.as_bytes()));
             let granted = roles.flat_map(|role| &role.key_permission);
-            KeySet::of(granted.filter(|granted| kinds.contains(&granted.perm_type)))
+            KeySet::of(granted.filter(|granted| allows(granted, kind)))
         };
         let known = self.users.get(&user.name);
         let account = Account {
             added_after: known.map_or(self.revision, |account| account.added_after),
+            password_changed_after: known.map_or(0, |account| account.password_changed_after),
             readable: keys(permission::Type::Read),
             writable: keys(permission::Type::Write),
             user,
         };
         self.users.insert(account.user.name.clone(), account);
     }
+}
+
+fn allows(granted: &Permission, kind: permission::Type) -> bool {
+    [kind as i32, permission::Type::Readwrite as i32].contains(&granted.perm_type)
 }
 
 fn removes_root(command: AuthCommand<'_>) -> bool {

@@ -1,10 +1,10 @@
-//! A watch and an observer end with their permission or their user, but not with their token.
+//! A watch and an observer end with their permission, their user or their token's password.
 
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 use ballast_api::v3electionpb::election_client::ElectionClient;
 use ballast_api::v3electionpb::{LeaderRequest, LeaderResponse};
-use ballast_testkit::dynamic::Session;
+use ballast_testkit::dynamic::{Session, password};
 use ballast_testkit::wait::TIMEOUT;
 use futures::{StreamExt, stream};
 use pb::watch_client::WatchClient;
@@ -163,25 +163,41 @@ async fn enabling_authentication_ends_the_streams_whose_credentials_do_not_suffi
 }
 
 #[tokio::test]
-async fn a_stream_outlives_its_token() {
+async fn a_stream_outlives_its_token_but_not_its_password() {
     for flags in [&[][..], &[JWT]] {
         let store = Secured::start(flags).await;
         store.set_auth(true).await;
         store.proclaim("first").await;
         let session = store.plain.login("READ").await.unwrap();
         let mut reader = Reader::open(&session).await;
-        let change = json!({"name": "READ", "password": "new"});
-        store.as_root("Auth/UserChangePassword", change).await;
+        let mut with_certificate = Reader::open(&store.certificate("READ")).await;
+
+        // This ends all tokens of either kind.
+        store.set_auth(false).await;
+        store.set_auth(true).await;
         let range = session.call("KV/Range", json!({"key": KEY})).await;
         range.unwrap_err();
+        let other = json!({"name": "WRITE", "password": "new"});
+        store.as_root("Auth/UserChangePassword", other).await;
         store.proclaim("second").await;
         reader.assert_reads("second").await;
+        with_certificate.assert_reads("second").await;
 
         // A change of leader makes the observer read the queue again.
         store.as_root("KV/DeleteRange", json!({"key": KEY})).await;
         next(&mut reader.watch).await.unwrap();
+        next(&mut with_certificate.watch).await.unwrap();
         store.proclaim("third").await;
         reader.assert_reads("third").await;
+        with_certificate.assert_reads("third").await;
+
+        let change = json!({"name": "READ", "password": password("READ")});
+        store.as_root("Auth/UserChangePassword", change).await;
+        let mut after_login = Reader::open(&store.plain.login("READ").await.unwrap()).await;
+        store.proclaim("fourth").await;
+        reader.assert_ended(Error::InvalidAuthToken).await;
+        with_certificate.assert_reads("fourth").await;
+        after_login.assert_reads("fourth").await;
     }
 }
 

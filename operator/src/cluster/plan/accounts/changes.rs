@@ -112,7 +112,8 @@ fn for_role(role: &str, granted: &[Permission], declared: &[PermissionSpec]) -> 
     // the access to its range, so among them the widest access comes first.
     let mut wanted: Vec<Permission> = declared.iter().map(Permission::of).collect();
     wanted.sort_by_key(|permission| permission.access);
-    let missing = wanted.iter().filter(|new| !granted.contains(new));
+    let is_grantable = |new: &Permission| !granted.contains(new) && !new.is_refused_beside(granted);
+    let missing = wanted.iter().filter(|new| is_grantable(new));
     let mut changes: Vec<AccountChange> = missing.map(grant).collect();
 
     let mut revoked: Vec<&Permission> = Vec::new();
@@ -123,10 +124,45 @@ fn for_role(role: &str, granted: &[Permission], declared: &[PermissionSpec]) -> 
         match wanted.iter().find(|new| new.has_range_of(old)) {
             None => changes.push(revoke(old)),
             // As in etcd, a role can come to hold one range twice, and a revocation takes both.
-            Some(new) if granted.contains(new) => changes.extend([revoke(old), grant(new)]),
+            // A grant that would be refused also succeeds after the revocation.
+            Some(new) if !is_grantable(new) => changes.extend([revoke(old), grant(new)]),
             Some(_) => {}
         }
         revoked.push(old);
     }
     changes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::crd::Access;
+
+    #[test]
+    fn a_grant_that_the_store_would_refuse_follows_a_revocation() {
+        let spec = |access| PermissionSpec {
+            prefix: "/a/".to_owned(),
+            access,
+        };
+        let wide = Permission::of(&spec(Access::ReadWrite));
+        let narrow = Permission::of(&spec(Access::Read));
+        let single_key = Permission {
+            range_end: Vec::new(),
+            ..wide.clone()
+        };
+        let grant = AccountChange::GrantPermission("r".to_owned(), narrow);
+        let revoke =
+            |old: &Permission| AccountChange::RevokePermission("r".to_owned(), old.clone());
+        let narrowing = |granted: &[Permission]| for_role("r", granted, &[spec(Access::Read)]);
+
+        // The grant replaces the wider permission only if that is the first with its key.
+        assert_eq!(
+            narrowing(&[wide.clone(), single_key.clone()]),
+            [grant.clone(), revoke(&single_key)]
+        );
+        assert_eq!(
+            narrowing(&[single_key.clone(), wide.clone()]),
+            [revoke(&single_key), revoke(&wide), grant]
+        );
+    }
 }

@@ -1,6 +1,7 @@
 //! Implements the Auth service: changes go through the log, and queries wait for the read barrier.
 //!
-//! Promises: a password is hashed before it is proposed, and only for an administrator.
+//! Promises: a password is hashed before it is proposed, and only for an administrator. A grant
+//! that would leave a wider permission on its range is not proposed.
 //!
 //! etcd: server/etcdserver/api/v3rpc/auth.go.
 
@@ -59,6 +60,26 @@ impl AuthService {
         let user = self.context.administer(&caller, &description).await?;
         login::require_support(&self.context, enables).await?;
         Ok((caller, user, request))
+    }
+
+    /// Refuses a grant that seems to take access away, but would not. Apply must treat such a grant
+    /// as etcd and all releases do, so it is stopped here.
+    async fn check_grant(
+        &self,
+        request: &pb::AuthRoleGrantPermissionRequest,
+    ) -> Result<(), Status> {
+        // Another member may just have granted or revoked the wider permission.
+        let barrier = self.context.raft.read_barrier().await;
+        barrier.map_err(status::from_propose)?;
+
+        match self.context.auth.accounts().permission_outlasting(request) {
+            None => Ok(()),
+            Some(wider) => Err(Status::failed_precondition(format!(
+                "ballast: the role would keep its {} permission on this range, so nothing was \
+                 changed; revoke that permission, and then grant the new one",
+                wider.perm_type().as_str_name()
+            ))),
+        }
     }
 
     async fn change<P: Proposal + Clone>(&self, request: Request<P>) -> RpcResult<P::Response> {
@@ -237,7 +258,11 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthRoleGrantPermissionRequest>,
     ) -> RpcResult<pb::AuthRoleGrantPermissionResponse> {
-        self.change(request).await
+        let (caller, user, request) = self.admit_change(request).await?;
+        self.check_grant(&request).await?;
+        Ok(Response::new(
+            self.context.propose_as(&caller, user, request).await?,
+        ))
     }
 
     async fn role_revoke_permission(
