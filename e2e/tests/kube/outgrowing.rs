@@ -252,7 +252,8 @@ async fn with_an_empty_second_store_a_watcher_misses_changes_and_gets_no_error()
     let mut second = StoreServer::prepare_at(&Program::under_test()?, &[], site.second.clone())?;
     second.restart().await?;
     let copy = format!(
-        "ballast snapshot restore-prefix pods.db --prefix=/registry/pods/ --endpoints={}",
+        "ballast snapshot restore-prefix pods.db --prefix=/registry/pods/ --keep-revision \
+         --endpoints={}",
         second.endpoint()
     );
     stdout(&mut shell::command(site.folder.path(), &copy)?)?;

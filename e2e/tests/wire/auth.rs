@@ -49,7 +49,7 @@ impl Side {
         let mut server = StoreServer::prepare(program, &FLAGS)?;
         let mut restore = Command::new(tool);
         restore
-            .args(["snapshot", "restore"])
+            .args(["snapshot", "restore", "--bump-revision=0"])
             .arg(self.server.folder().join("s.db"));
         restore.arg("--data-dir").arg(server.data_dir());
         restore.args(["--initial-cluster", &server.config().initial()]);
@@ -219,10 +219,12 @@ async fn compare(ours: &mut Side, etcd: &mut Side, seed: u64) -> Result<()> {
     let mut outcomes = BTreeSet::new();
     for step in 0..CALLS {
         let (user, method, request) = script.next();
-        let (found, expected) = tokio::join!(
-            ours.call(user, method, request.clone()),
-            etcd.call(user, method, request.clone())
-        );
+        let found = ours.call(user, method, request.clone()).await;
+        // etcd accepts a grant that leaves a wider permission in force, so it does not get one.
+        if matches!(&found, Err(why) if why.contains("the role would keep its")) {
+            continue;
+        }
+        let expected = etcd.call(user, method, request.clone()).await;
         ensure!(
             found == expected,
             "seed {seed}, call {step}: {method} {request} as {:?}\n{found:?}\netcd: {expected:?}",

@@ -80,6 +80,7 @@ async fn restored(program: &Program, tool: &Path, file: &Path) -> Result<Hash> {
     let arguments = [
         "snapshot",
         "restore",
+        "--bump-revision=0",
         text(file),
         &format!("--data-dir={}", server.data_dir().display()),
         &format!("--initial-cluster=default={}", server.peer_url()),

@@ -5,8 +5,9 @@ use ballast_testkit::wait::eventually;
 
 use crate::harness::{Cluster, SERVES_PEERS, run_tool};
 
-/// The first keeps the cluster ID that the founders' flags give, and the second makes another.
-pub(crate) const RESTORE: &[&str] = &["snapshot", "restore"];
+/// The first keeps the cluster ID that the founders' flags give, and the second makes another. Both
+/// keep the revision, which leaves the members the least evidence of a restore.
+pub(crate) const RESTORE: &[&str] = &["snapshot", "restore", "--bump-revision=0"];
 pub(crate) const IMPORT: &[&str] = &["import"];
 
 /// Prepares `count` members, and restores these from a snapshot that holds the key `old`.
@@ -39,6 +40,22 @@ pub(crate) async fn restored(count: usize) -> Cluster {
     cluster.ready().await;
     cluster.assert_doctor_finds_nothing().await;
     cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hosts_that_restore_one_snapshot_with_the_defaults_agree_on_a_higher_revision() {
+    let mut cluster = with_restored(3, &[0, 1, 2], &["snapshot", "restore"], &[]).await;
+    for index in 0..3 {
+        cluster.run(index, "new");
+    }
+    cluster.ready().await;
+
+    cluster.wait_for_equal_hashes().await;
+    for member in cluster.members.iter() {
+        let header = member.status().await.unwrap().header.unwrap();
+        assert_eq!(header.revision, 1_000_000_002);
+    }
+    cluster.assert_doctor_finds_nothing().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -136,7 +136,10 @@ pub(crate) fn run(args: &[&str], path: &Path) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+/// Keeps the snapshot's revision, because the fixtures' recorded responses have it.
+pub(crate) const RESTORE: &[&str] = &["snapshot", "restore", "--bump-revision=0"];
+
 pub(crate) fn restore(snapshot: &Path, dir: &Path, flags: &[&str]) -> String {
-    let args = ["snapshot", "restore", "--data-dir", dir.to_str().unwrap()];
-    run(&[&args, flags].concat(), snapshot)
+    let data_dir = ["--data-dir", dir.to_str().unwrap()];
+    run(&[RESTORE, &data_dir, flags].concat(), snapshot)
 }

@@ -10,7 +10,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::binary::ballast;
 use crate::fixture::{Fixture, V0_1, checksums};
-use crate::member::{Member, restore, run};
+use crate::member::{Member, RESTORE, restore, run};
 
 /// Writes the snapshot again, with `bucket` and, if one is given, one more key in that bucket.
 fn extend(snapshot: &Path, bucket: &'static str, key: Option<&'static str>) {
@@ -31,19 +31,9 @@ fn extend(snapshot: &Path, bucket: &'static str, key: Option<&'static str>) {
 #[tokio::test]
 async fn a_newer_snapshot_is_refused_unless_the_user_gives_up_what_is_unknown() {
     for (command, bucket, key, named) in [
-        (
-            &["snapshot", "restore"][..],
-            "tenants",
-            Some("a"),
-            "tenants",
-        ),
-        (&["snapshot", "restore"], "tenants", None, "tenants"),
-        (
-            &["snapshot", "restore"],
-            "cluster",
-            Some("zone"),
-            "cluster/zone",
-        ),
+        (RESTORE, "tenants", Some("a"), "tenants"),
+        (RESTORE, "tenants", None, "tenants"),
+        (RESTORE, "cluster", Some("zone"), "cluster/zone"),
         (&["import"], "meta", Some("colour"), "meta/colour"),
     ] {
         let fixture = Fixture::snapshot(V0_1);

@@ -61,7 +61,7 @@ async fn etcd_does_not_start_on_any_directory_of_ballast_and_changes_nothing() -
 
     let (imported, restored) = (new_member()?, new_member()?);
     stdout(creating(&imported, "import").arg(&snapshot))?;
-    stdout(creating(&restored, "snapshot restore").arg(&snapshot))?;
+    stdout(creating(&restored, "snapshot restore --bump-revision=0").arg(&snapshot))?;
     let (mut used, mut with_placeholder) = (import(&snapshot).await?, import(&snapshot).await?);
     used.kill()?;
     with_placeholder.kill()?;

@@ -60,11 +60,11 @@ async fn a_tenant_saves_its_prefix_and_restores_it_alone_or_beside_others() -> R
         "snapshot restore-prefix {} --prefix=app/",
         endpoints(&behind)
     );
-    let printed = stdout(ballast(&restore).arg(&part))?;
-    assert!(
-        printed.contains("at revision 7, and this store was at 6"),
-        "{printed}"
-    );
+    fails(
+        ballast(&restore).arg(&part),
+        "at revision 7 and this store is at 6",
+    )?;
+    assert_eq!(list(&behind, "app/").await?, []);
     Ok(())
 }
 

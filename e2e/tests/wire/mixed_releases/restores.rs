@@ -42,8 +42,11 @@ impl Mixed {
         let initial = self.initial_cluster();
         let member = &mut self.members[index];
 
+        // Releases before 0.7.0 keep the revision by default, and later ones raise it.
         let mut restore = Command::new(&program.path);
-        restore.args(["snapshot", "restore"]).arg(file);
+        restore
+            .args(["snapshot", "restore", "--bump-revision=0"])
+            .arg(file);
         restore.args([
             "--name",
             &member.config().name,

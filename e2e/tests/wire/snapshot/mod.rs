@@ -25,6 +25,8 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 const LEASE: i64 = 7_587;
+/// Makes Ballast keep the snapshot's revision and history, as etcdutl does by default.
+const NO_BUMP: &str = "--bump-revision=0";
 const FORMATS: [&str; 4] = ["simple", "fields", "json", "table"];
 
 /// Writes a varied history: overwritten, deleted, recreated, large and leased keys.
@@ -240,7 +242,7 @@ async fn etcds_snapshot_restores_into_ours() -> Result<()> {
         assert_eq!(ballast(&arguments)?.ok()?, etcdutl(&arguments)?.ok()?);
     }
     let program = Program::under_test()?;
-    let mut server = restored(&program, &program.path, &file, &[]).await?;
+    let mut server = restored(&program, &program.path, &file, &[NO_BUMP]).await?;
     assert_same(&etcd, &server).await?;
     // The restored data survives a restart.
     server.stop().await?;
@@ -367,7 +369,8 @@ async fn a_bad_snapshot_is_refused_before_anything_is_touched() -> Result<()> {
     // `--skip-hash-check` accepts a file without a hash, but still checks its structure.
     let file = server.folder().join("bare.db");
     fs::write(&file, &good[..good.len() - 32])?;
-    let bare = restored(&program, &program.path, &file, &["--skip-hash-check"]).await?;
+    let flags = ["--skip-hash-check", NO_BUMP];
+    let bare = restored(&program, &program.path, &file, &flags).await?;
     assert_same(&server, &bare).await?;
     fs::write(&file, &good[..good.len() / 2])?;
     let to = StoreServer::prepare(&program, &[])?;
@@ -429,9 +432,12 @@ async fn a_bumped_restore_cancels_old_watchers_as_compacted() -> Result<()> {
         .try_for_each(|_| async { Ok(()) })
         .await?;
     let bump = format!("--bump-revision={BUMP}");
-    for flags in [&[bump.as_str()][..], &["--mark-compacted"]] {
+    for flags in [
+        [bump.as_str(), "--mark-compacted=false"],
+        [NO_BUMP, "--mark-compacted"],
+    ] {
         let to = StoreServer::prepare(&program, &[])?;
-        let answer = restore(&program.path, &file, &to, flags)?;
+        let answer = restore(&program.path, &file, &to, &flags)?;
         assert_eq!(answer.code, Some(128), "as etcdutl's");
         let expected = "--mark-compacted required if --revision-bump > 0";
         assert!(answer.stderr.contains(expected), "{}", answer.stderr);

@@ -12,10 +12,12 @@ use ballast_e2e::wait::{TIMEOUT, wait_for};
 use ballast_testkit::process::ServerProcess;
 
 use super::{
-    LEASE, all_keys, assert_same, boltcheck, delete, fill, key, put, restore, restored, save, text,
+    LEASE, NO_BUMP, all_keys, assert_same, boltcheck, delete, fill, key, put, restore, restored,
+    save, text,
 };
 
 const NO_HASH: &[&str] = &["--skip-hash-check=true"];
+const AS_IT_IS: &[&str] = &["--skip-hash-check", NO_BUMP];
 
 async fn start() -> Result<StoreServer> {
     StoreServer::start(&Program::under_test()?, &[]).await
@@ -75,7 +77,7 @@ async fn a_database_copied_from_etcd_restores_without_the_hash_check() -> Result
     etcd.stop().await?;
     let file = etcd.data_dir().join("member/snap/db");
     assert_refused(&file, &[])?;
-    let ours = start_from(&file, NO_HASH).await?;
+    let ours = start_from(&file, AS_IT_IS).await?;
     etcd.restart().await?;
     assert_same(&etcd, &ours).await
 }
@@ -98,7 +100,7 @@ async fn a_snapshot_of_an_empty_store_restores() -> Result<()> {
     let empty = start().await?;
     let file = save(&empty)?;
     for (flags, first_write) in [
-        (&[][..], 2),
+        (&[NO_BUMP][..], 2),
         (&["--bump-revision=1000000", "--mark-compacted"], 1_000_002),
     ] {
         let server = start_from(&file, flags).await?;
@@ -155,5 +157,5 @@ async fn a_file_of_etcd_3_4_with_64_kib_pages_restores() -> Result<()> {
     let old = file.with_extension("db.old");
     // The page size follows the page header, the magic number and the version.
     assert_eq!(fs::read(&old)?[24..28], 65_536_u32.to_le_bytes());
-    assert_same(&etcd, &start_from(&old, NO_HASH).await?).await
+    assert_same(&etcd, &start_from(&old, AS_IT_IS).await?).await
 }

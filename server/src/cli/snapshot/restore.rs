@@ -1,9 +1,14 @@
 //! `ballast snapshot restore`: creates a data directory for a new cluster from a snapshot file.
+//!
+//! Unlike etcdutl, it raises the revision unless it is told not to, so that the restored store
+//! gives no write a revision that clients have seen.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, anyhow, bail};
 use ballast_api::MemberId;
+use ballast_archive::clock;
+use ballast_archive::floor::{AHEAD_BUMP_MIN, revision_floor};
 use ballast_storage::backend::EngineKind;
 use ballast_storage::bolt::BoltFile;
 use ballast_storage::mvcc::{RestoreOptions, RestoreReport, restore_with_progress};
@@ -16,8 +21,10 @@ use crate::tools::offline::snapshot_file::{
 };
 use crate::tools::offline::staging::{Staging, check_free};
 
+/// What etcd's guide suggests. Hosts that restore the same snapshot must all add the same amount.
+const FIXED_BUMP: u64 = AHEAD_BUMP_MIN.cast_unsigned();
+
 #[derive(Debug, clap::Args)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(in crate::cli) struct Restore {
     /// The snapshot.
     file: PathBuf,
@@ -28,15 +35,16 @@ pub(in crate::cli) struct Restore {
     #[arg(long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", default_value = "false")]
     skip_hash_check: bool,
-    /// Add this much to the snapshot's revision. Adding the same amount in a second restore repeats
-    /// revisions; docs/operate/restore.md shows how to avoid that.
-    #[arg(long, default_value_t = 0)]
-    bump_revision: u64,
-    /// Mark all revisions before the bumped one as compacted. Required with --bump-revision, and
-    /// not allowed without it.
+    /// Add this much to the snapshot's revision; 0 keeps the revision and the history. By default,
+    /// a single member starts at a revision that follows the clock, and each of several members
+    /// adds 1000000000.
+    #[arg(long)]
+    bump_revision: Option<u64>,
+    /// Mark all revisions before the bumped one as compacted, which every bump does. The value
+    /// false keeps the revision and the history.
     #[arg(long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true)]
-    #[arg(default_missing_value = "true", default_value = "false")]
-    mark_compacted: bool,
+    #[arg(default_missing_value = "true")]
+    mark_compacted: Option<bool>,
     /// Disable authentication in the restored data. Users and roles are kept.
     #[arg(long)]
     disable_auth: bool,
@@ -54,11 +62,23 @@ pub(in crate::cli) struct Restore {
     target: TargetArgs,
 }
 
-pub(super) fn run_restore(args: &Restore) -> Result<String> {
-    if (args.bump_revision > 0) != args.mark_compacted {
-        let text = "--mark-compacted required if --revision-bump > 0";
-        bail!(BadArgs(text.to_owned()));
+impl Restore {
+    /// The bump that the flags ask for, or None if they leave it to the default.
+    fn requested_bump(&self) -> Result<Option<u64>> {
+        match (self.bump_revision, self.mark_compacted) {
+            (Some(0), Some(true)) | (Some(1..), Some(false)) => {
+                let text = "--mark-compacted required if --revision-bump > 0: --bump-revision and \
+                            --mark-compacted contradict each other, so give only one of them";
+                bail!(BadArgs(text.to_owned()))
+            }
+            (None, Some(false)) => Ok(Some(0)),
+            (bump, _) => Ok(bump),
+        }
     }
+}
+
+pub(super) fn run_restore(args: &Restore) -> Result<String> {
+    let requested_bump = args.requested_bump()?;
     let target = args.target.resolve();
     let target = target.map_err(|error| BadArgs(error.to_string()))?;
     if path::expand(&args.wal_dir).exists() {
@@ -68,13 +88,18 @@ pub(super) fn run_restore(args: &Restore) -> Result<String> {
     check_free(data_dir)?;
     refuse_packed(&args.file)?;
 
+    // Several hosts would each read another time, and then refuse each other's data.
+    let follows_clock = requested_bump.is_none() && target.members.len() == 1;
+    let floor = follows_clock.then(|| revision_floor(clock::now()));
+
     let cluster_id = target.cluster_id(&[]);
     let options = RestoreOptions {
         cluster_id: cluster_id.0,
         member_id: target.member_id.0,
         members: target.members,
         engine: args.storage_engine,
-        revision_bump: args.bump_revision,
+        revision_bump: requested_bump.unwrap_or(FIXED_BUMP),
+        revision_floor: floor.unwrap_or(0),
         disable_auth: args.disable_auth,
         skip_unknown: args.skip_unknown,
     };
@@ -167,17 +192,14 @@ mod tests {
     }
 
     #[test]
-    fn bump_revision_and_mark_compacted_require_each_other() {
+    fn flags_that_contradict_each_other_are_refused() {
         for words in [
-            &["--bump-revision", "5"][..],
-            &["--mark-compacted"],
-            &["--mark-compacted=true", "--bump-revision=0"],
+            ["--bump-revision=5", "--mark-compacted=false"],
+            ["--bump-revision=0", "--mark-compacted"],
         ] {
-            let error = run_restore(&restore_args(words)).unwrap_err();
-            let text = "--mark-compacted required if --revision-bump > 0";
-            assert_eq!(error.to_string(), text, "{words:?}");
+            let error = run_restore(&restore_args(&words)).unwrap_err().to_string();
+            assert!(error.contains("contradict each other"), "{error}");
         }
-        assert!(!restore_args(&["--mark-compacted=false"]).mark_compacted);
     }
 
     #[test]

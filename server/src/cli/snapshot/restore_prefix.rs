@@ -19,12 +19,22 @@ pub(in crate::cli) struct RestorePrefix {
     /// Restore the keys under this prefix instead.
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     dest_prefix: Option<String>,
+    /// Restore even into a store that is below the snapshot's revision. That store repeats
+    /// revisions, so restart every client that has used the snapshot's store.
+    #[arg(long)]
+    keep_revision: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
 
 pub(super) fn run_restore_prefix(args: &RestorePrefix) -> Result<String> {
     let dest = args.dest_prefix.as_ref().unwrap_or(&args.prefix);
-    let restore = prefix::restore(&args.file, &args.prefix, dest, args.client.connect());
+    let order = prefix::Order {
+        path: &args.file,
+        prefix: &args.prefix,
+        dest,
+        keeps_revision: args.keep_revision,
+    };
+    let restore = prefix::restore(order, args.client.connect());
     client::runtime()?.block_on(restore)
 }

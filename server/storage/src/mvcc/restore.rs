@@ -50,6 +50,8 @@ pub struct RestoreOptions {
     pub engine: EngineKind,
     /// If not 0, raises the revision by this amount and marks all earlier revisions compacted.
     pub revision_bump: u64,
+    /// If the snapshot is below this revision, the bump leads to it, whatever `revision_bump` says.
+    pub revision_floor: i64,
     /// Switch authentication off, as `etcdctl auth disable` does. Users and roles stay.
     pub disable_auth: bool,
     /// Leave out unknown buckets and entries, instead of refusing the snapshot.
@@ -374,8 +376,13 @@ impl<'a> Restore<'a> {
             .max(self.scheduled)
             .max(self.finished)
             .max(1);
-        if options.revision_bump > 0 {
-            revision = i64::try_from(options.revision_bump)
+        let bump = if revision < options.revision_floor {
+            options.revision_floor.abs_diff(revision)
+        } else {
+            options.revision_bump
+        };
+        if bump > 0 {
+            revision = i64::try_from(bump)
                 .ok()
                 .and_then(|bump| revision.checked_add(bump))
                 .ok_or_else(|| StorageError::Refused {

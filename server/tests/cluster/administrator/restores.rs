@@ -162,11 +162,8 @@ impl World {
     fn restore_origin(&mut self, index: usize, origin: &Origin) {
         let engines = ["--storage-engine=redb", "--storage-engine=sled"];
         let bump = format!("--bump-revision={}", origin.bump);
-        let mut command = RESTORE.to_vec();
-        command.push(engines.choose(&mut self.random).unwrap());
-        if origin.bump > 0 {
-            command.extend([&bump, "--mark-compacted"]);
-        }
+        let engine = *engines.choose(&mut self.random).unwrap();
+        let command = ["snapshot", "restore", &bump, engine];
         self.restore(index, &command, &origin.backup.file);
     }
 

@@ -2,8 +2,9 @@
 //!
 //! The store's revisions and lease IDs are shared with its other tenants, so the keys get new ones.
 //!
-//! Promises: no existing key is overwritten. After a failure or a signal, the keys written so far
-//! are deleted again. Memory holds the names of the keys and one transaction.
+//! Promises: no existing key is overwritten. Unless the user insists, no key gets a revision that
+//! the snapshot's store has served. After a failure or a signal, the keys written so far are
+//! deleted again. Memory holds the names of the keys and one transaction.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -32,13 +33,29 @@ use crate::tools::offline::snapshot_file::{open_verified, revision_of};
 const TXN_KEYS_MAX: usize = 128;
 const TXN_BYTES_MAX: usize = 512 << 10;
 
+/// Which keys to restore, and where.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Order<'a> {
+    /// The snapshot.
+    pub(crate) path: &'a Path,
+    pub(crate) prefix: &'a str,
+    /// The prefix that the keys get in the store.
+    pub(crate) dest: &'a str,
+    /// Write even if the store is below the snapshot's revision.
+    pub(crate) keeps_revision: bool,
+}
+
 /// Restores the keys under `prefix` as keys under `dest`. Returns a report for the user.
 pub(crate) async fn restore(
-    path: &Path,
-    prefix: &str,
-    dest: &str,
+    order: Order<'_>,
     connect: impl Future<Output = Result<Connection, ClientError>>,
 ) -> Result<String> {
+    let Order {
+        path,
+        prefix,
+        dest,
+        keeps_revision,
+    } = order;
     let file = open_verified(path)?;
     let newest = newest_revisions(&file, prefix)?;
     ensure!(
@@ -58,6 +75,15 @@ pub(crate) async fn restore(
         found.count == 0,
         "the store has {} with the prefix {dest:?}: delete them, or pass --dest-prefix",
         counted(found.count, "key")
+    );
+
+    let revision = found.header.unwrap_or_default().revision;
+    ensure!(
+        revision >= saved_at || keeps_revision,
+        "the snapshot is at revision {saved_at} and this store is at {revision}, so clients that \
+         remember revisions would miss changes; nothing was restored. Make a new store from the \
+         snapshot with `ballast restore --from FILE --data-dir DIR`, which raises the revision. \
+         Or add --keep-revision, and restart every client of these keys"
     );
 
     signals::survive_hangup()?;
@@ -80,18 +106,10 @@ pub(crate) async fn restore(
             Err(why) => format!("delete the prefix {dest:?}, which may be partly restored ({why})"),
         }));
     }
-    let mut text = format!(
+    Ok(format!(
         "restored {} with the prefix {dest:?}\n",
         counted(newest.len(), "key")
-    );
-    let revision = found.header.unwrap_or_default().revision;
-    if revision < saved_at {
-        text += &format!(
-            "warning: the snapshot is at revision {saved_at}, and this store was at {revision}; \
-             restart the clients that remember revisions\n"
-        );
-    }
-    Ok(text)
+    ))
 }
 
 /// Each record with its revision, and whether it is a tombstone.
