@@ -98,7 +98,7 @@ const TOOLS: &[Tool] = &[
         ],
         // Without a version the API server and the kubelet report v0.0.0 and reject each other.
         ldflags: &[
-            "-X k8s.io/component-base/version.gitVersion=v1.37.3",
+            "-X k8s.io/component-base/version.gitVersion=v1.37.4",
             "-X k8s.io/component-base/version.gitMajor=1",
             "-X k8s.io/component-base/version.gitMinor=37",
         ],
@@ -180,7 +180,7 @@ pub fn path(program: &str) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// The version of the Kubernetes that [`ensure`] has provided, such as `v1.37.3`.
+/// The version of the Kubernetes that [`ensure`] has provided, such as `v1.37.4`.
 pub fn kubernetes_version() -> Result<String> {
     let output = command::stdout(Command::new(path("kube-apiserver")?).arg("--version"))?;
     Ok(output.trim().trim_start_matches("Kubernetes ").to_owned())
