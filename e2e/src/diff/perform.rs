@@ -63,7 +63,8 @@ impl Answer {
 
         // Each part but the first begins with a lease.
         let matches = |(found, expected): (&&str, &&str)| {
-            let after_lease = expected.trim_start_matches(|c: char| c == '-' || c.is_ascii_digit());
+            let after_lease =
+                expected.trim_start_matches(|letter| matches!(letter, '-' | '0'..='9'));
             found == expected || found.strip_prefix('0') == Some(after_lease)
         };
         found.len() == expected.len() && found.iter().zip(&expected).all(matches)

@@ -33,6 +33,18 @@ impl Record {
         self.version == 0
     }
 
+    /// The key as a range of keys only reports it.
+    pub fn without_value(&self, key: Bytes, lease: i64) -> KeyValue {
+        KeyValue {
+            key,
+            create_revision: self.create,
+            mod_revision: self.main,
+            version: self.version,
+            lease,
+            value: Bytes::new(),
+        }
+    }
+
     pub(crate) fn live(self) -> Option<Self> {
         (!self.is_tombstone()).then_some(self)
     }

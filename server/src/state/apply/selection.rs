@@ -160,7 +160,7 @@ fn scan(
 
         match indexed_lease.map_or_else(|| read_lease(record), Ok) {
             Ok(lease) => {
-                let numbers = without_value(Bytes::new(), record, lease).encoded_len();
+                let numbers = record.without_value(Bytes::new(), lease).encoded_len();
                 record.bytes = (numbers + field_bytes(key.len())) as u32;
                 visit(key, record, lease)
             }
@@ -196,17 +196,6 @@ fn sorted(view: &View, request: &pb::RangeRequest, at: i64) -> Result<Vec<Record
     Ok(records)
 }
 
-fn without_value(key: Bytes, record: Record, lease: i64) -> KeyValue {
-    KeyValue {
-        key,
-        create_revision: record.create,
-        mod_revision: record.main,
-        version: record.version,
-        lease,
-        ..KeyValue::default()
-    }
-}
-
 /// The size of a field with a length and a tag of one byte.
 fn field_bytes(content: usize) -> usize {
     1 + encoded_len_varint(content as u64) + content
@@ -234,7 +223,7 @@ impl Selection {
                 let mut next = Vec::new();
                 scan(&self.view, &self.request, self.at, |key, record, lease| {
                     if self.request.keys_only {
-                        kvs.push(without_value(Bytes::copy_from_slice(key), record, lease));
+                        kvs.push(record.without_value(Bytes::copy_from_slice(key), lease));
                     } else {
                         records.push(record.revision());
                     }
@@ -257,7 +246,7 @@ impl Selection {
                                 .values(&std::mem::take(&mut records), self.at, false)?;
                         for kv in read {
                             let key = Bytes::copy_from_slice(&kv.key);
-                            kvs.push(without_value(key, record, kv.lease));
+                            kvs.push(record.without_value(key, kv.lease));
                         }
                     }
                     if !has_room_after(record.bytes as usize) {

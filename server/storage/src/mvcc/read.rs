@@ -423,14 +423,7 @@ pub(super) fn range(
             if lease.is_none() {
                 lacking_lease.push((kvs.len(), record.revision()));
             }
-            kvs.push(KeyValue {
-                key: Bytes::copy_from_slice(key),
-                create_revision: record.create,
-                mod_revision: record.main,
-                version: record.version,
-                lease: lease.unwrap_or_default(),
-                ..KeyValue::default()
-            });
+            kvs.push(record.without_value(Bytes::copy_from_slice(key), lease.unwrap_or_default()));
         } else {
             found.push(record.revision());
         }

@@ -190,6 +190,34 @@ async fn a_fresh_store_compacted_at_one_can_be_watched_from_one() {
 }
 
 #[tokio::test]
+async fn a_watcher_whose_previous_values_are_compacted_before_it_reads_them_is_cancelled() {
+    let server = Server::start();
+    // Each stream then reads the previous values itself, and only when its client reads.
+    server.hub.limit_prev_kvs(0);
+    let (mut with_prev, mut without) = (server.connect(), server.connect());
+    let request = pb::WatchCreateRequest {
+        prev_kv: true,
+        ..watch_range("k", "", 0)
+    };
+    with_prev.created(request).await;
+    without.created(watch_range("k", "", 0)).await;
+
+    let created = server.put("k", b"1");
+    let replaced = server.put("k", b"2");
+    let mut delivered = 0;
+    while delivered < 2 {
+        delivered += without.next().await.events.len();
+    }
+    server.compact(replaced);
+
+    let first = with_prev.next().await;
+    assert_eq!(events_of(&first), [("k".to_owned(), created, false)]);
+    let last = with_prev.next().await;
+    assert!(last.canceled && last.events.is_empty(), "{last:?}");
+    assert_eq!(last.compact_revision, replaced);
+}
+
+#[tokio::test]
 async fn prev_kv_is_sent_on_request_both_live_and_from_history() {
     let server = Server::start();
     let with_prev = |start| pb::WatchCreateRequest {
