@@ -51,6 +51,24 @@ pub(super) fn is_url(text: &str) -> bool {
     KINDS.iter().any(|(scheme, ..)| text.starts_with(scheme))
 }
 
+/// The flags that reach this bucket, each after a space.
+pub(super) fn flags_of(bucket: &BucketTarget) -> String {
+    let settings = json!(bucket);
+    let flags = [
+        ("endpoint", "/endpoint"),
+        ("region", "/region"),
+        ("account", "/account"),
+        ("credentials-secret", "/credentialsSecretRef/name"),
+        ("service-account", "/serviceAccountName"),
+        ("ca-secret", "/caSecretRef/name"),
+        ("proxy", "/proxy/url"),
+    ];
+    let given = flags.iter().filter_map(|(flag, field)| {
+        Some(format!(" --{flag} {}", settings.pointer(field)?.as_str()?))
+    });
+    given.collect()
+}
+
 impl BucketArgs {
     /// The Secrets that the flags name.
     pub(super) fn secrets(&self) -> impl Iterator<Item = &String> {

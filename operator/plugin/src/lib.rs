@@ -8,9 +8,11 @@ mod archive;
 mod backup;
 mod backups;
 mod bucket;
+mod clients;
 pub mod completion;
 mod confirm;
 mod deployment;
+mod erase;
 mod fleet;
 mod forward;
 mod in_place;
@@ -76,6 +78,7 @@ pub const EXAMPLES: &[&str] = &[
     "kubectl ballast move prod --cutover --stop statefulset/etcd",
     "kubectl ballast recover prod",
     "kubectl ballast accept-loss prod",
+    "kubectl ballast erase prod --dry-run",
     "kubectl ballast history prod shop/deployment/web --since 2d",
     "kubectl ballast history prod --deleted",
     "kubectl ballast diff prod shop/deployment/web --from 1h",
@@ -165,6 +168,8 @@ enum Command {
     Recover(recover::RecoverArgs),
     /// Give up the writes that a store has lost, and end the condition WritesLost.
     AcceptLoss(accept_loss::AcceptLossArgs),
+    /// Erase the volumes, Secrets, backups and archive that a deleted store has left.
+    Erase(Box<erase::EraseArgs>),
     /// List the versions of a Kubernetes object, print one of them, or list deletions.
     History(Box<history::HistoryArgs>),
     /// Show how a Kubernetes object in a store has changed.
@@ -197,6 +202,7 @@ impl Command {
             Self::Recover(args) => (!args.control.dry_run).then_some(&args.store),
             Self::Move(args) => (!args.dry_run).then_some(&args.name),
             Self::AcceptLoss(args) => Some(&args.store),
+            Self::Erase(args) => (!args.dry_run).then_some(&args.name),
             Self::Undelete(args) => args.source.store.as_ref(),
             Self::Status(_)
             | Self::Fleet(_)
@@ -321,6 +327,7 @@ impl Cli {
             Command::Move(args) => Box::pin(move_in::run(session, args)).await,
             Command::Recover(args) => Box::pin(recover::recover(session, args)).await,
             Command::AcceptLoss(args) => Box::pin(accept_loss::accept_loss(session, args)).await,
+            Command::Erase(args) => Box::pin(erase::erase(session, args)).await,
             Command::History(args) => {
                 Box::pin(async {
                     history::history(&args.source()?.open(session).await?, args).await

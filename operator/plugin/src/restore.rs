@@ -9,7 +9,7 @@ use ballast_operator_core::agent::{ArchiveNote, newest_archive};
 use ballast_operator_core::clock;
 use ballast_operator_core::cluster::quorum::FAULT_TOLERANT_SIZE;
 use ballast_operator_core::cluster::wait::Reason;
-use ballast_operator_core::crd::conditions::{self, DEGRADED, READY};
+use ballast_operator_core::crd::conditions::{self, DEGRADED, READY, RETAINED};
 use ballast_operator_core::crd::{StoreBackup, StoreCluster};
 use ballast_operator_core::objects::is_terminating;
 use clap::Args;
@@ -19,6 +19,7 @@ use serde_json::{Map, Value, json};
 
 use super::archive::{ensure_not_in_former, of_all_namesakes};
 use super::bucket::{BucketArgs, KINDS, Place, is_url};
+use super::clients::Clients;
 use super::output::{Output, note};
 use super::session::{Progress, Session, Store, list};
 use super::store_restore::ControlArgs;
@@ -116,10 +117,19 @@ pub(super) async fn restore(session: &Session<'_>, args: &RestoreArgs) -> Result
     let result = session
         .wait(async || progress(&session.store(name).await?))
         .await?;
-    Ok(Output::new(
+
+    let (store, mut text) = (
+        session.store(name).await?,
         format!("store {name}: {result}"),
-        json!(session.store(name).await?.object),
-    ))
+    );
+    let bootstrap = store.object.spec.bootstrap.as_ref();
+    let source = bootstrap.and_then(|bootstrap| bootstrap.restore.as_ref());
+    if let Clients::Restart(advice) | Clients::Depends(advice) =
+        Clients::after_restore(session, &store, source).await
+    {
+        text += &format!("\n{advice}");
+    }
+    Ok(Output::new(text, json!(store.object)))
 }
 
 async fn new_spec(session: &Session<'_>, args: &RestoreArgs, from: &str) -> Result<Value> {
@@ -370,6 +380,23 @@ fn copied(original: &Value) -> Fields {
     if let Some((storage, bytes)) = spec.get_mut("storage").zip(grown) {
         storage["size"] = json!(ballast_operator_core::quantity::exact(bytes));
     }
+
+    // An older store's `Delete` may be only the old default, which a new store would obey.
+    let status = &original["status"];
+    let mut conditions = status["conditions"].as_array().into_iter().flatten();
+    let is_deletion_meant =
+        conditions.any(|condition| condition["type"] == RETAINED && condition["status"] == "False");
+    if let Some(Value::Object(storage)) = spec.get_mut("storage")
+        && !is_deletion_meant
+    {
+        storage.remove("whenDeleted");
+    }
+
+    // Only a store that is founded empty is closed by default.
+    if status["closedByDefault"] == true {
+        spec.entry("auth").or_insert(json!({ "mode": "Enabled" }));
+    }
+
     spec.remove("cutover");
     spec.remove("fenced");
     spec.remove("paused");

@@ -17,6 +17,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde_json::json;
 
+use super::clients::Clients;
 use super::confirm::confirm;
 use super::output::{Output, Row, note, relative, summary};
 use super::room;
@@ -31,7 +32,7 @@ const STOPPED_RISK: &str = "A member that still runs goes on answering its clien
 const CONSEQUENCES: &str = "\
 The store keeps its name, Secrets and endpoints, and its old volumes are kept for a day.
 If a Kubernetes is stored in it:
-  - kube-apiserver goes on. kube-controller-manager and the scheduler restart by themselves.
+  - kube-controller-manager and the scheduler restart by themselves.
   - Restart all other controllers afterwards.
   - Volumes and cloud resources are not rolled back. Pods that the restored data lacks are stopped.
   - New Events fail for a minute.";
@@ -322,6 +323,14 @@ impl Restores {
             ));
         }
         lines.push(CONSEQUENCES.to_owned());
+
+        let source = plan.source.as_bootstrap();
+        lines.push(
+            match Clients::after_restore(session, &self.store, source.as_ref()).await {
+                Clients::GoOn => "  - kube-apiserver goes on.".to_owned(),
+                Clients::Restart(advice) | Clients::Depends(advice) => advice,
+            },
+        );
         lines.join("\n")
     }
 
@@ -344,7 +353,11 @@ impl Restores {
             &self.store.object.spec,
             &self.store.status.auth.as_ref()?.users,
         );
-        if spec.auth.as_ref()?.mode != AuthMode::Enabled {
+        let is_closed = match &spec.auth {
+            Some(auth) => auth.mode == AuthMode::Enabled,
+            None => self.store.status.closed_by_default,
+        };
+        if !is_closed {
             return None;
         }
 
@@ -488,7 +501,14 @@ async fn follow(session: &Session<'_>, name: &str) -> Result<Output> {
         let restore: StoreRestore = session.existing(name).await?;
         let (store, state) = (&restore.spec.cluster_ref.name, state(&restore));
         match restore.phase() {
-            Some(RestorePhase::Done) => Ok(Progress::Done(result(&restore))),
+            Some(RestorePhase::Done) => {
+                let (store, source) = (
+                    session.store(store).await?,
+                    restore.spec.source.as_bootstrap(),
+                );
+                let clients = Clients::after_restore(session, &store, source.as_ref()).await;
+                Ok(Progress::Done(result(&restore, clients)))
+            }
             _ if restore.is_finished() => {
                 bail!("StoreRestore {name}: {state}\nThe data of {store} was not replaced.")
             }
@@ -522,7 +542,7 @@ fn way_back(restore: &StoreRestore) -> Option<String> {
     ))
 }
 
-fn result(restore: &StoreRestore) -> String {
+fn result(restore: &StoreRestore, clients: Clients) -> String {
     let status = restore.status.clone().unwrap_or_default();
     let data = status.restored.unwrap_or_default();
     let as_of = data.time.as_ref().map(|time| format!(" as of {}", time.0));
@@ -553,9 +573,14 @@ fn result(restore: &StoreRestore) -> String {
         ("Old volumes:", Some(list(status.old_volumes.into_iter()))),
         ("To go back:", way_back(restore)),
     ]);
+
+    let certificates = match clients {
+        Clients::GoOn => String::new(),
+        Clients::Restart(advice) | Clients::Depends(advice) => format!("\n{advice}"),
+    };
     format!(
         "{} has the restored data, and goes on from revision {}\n{}\n\
-         Now restart the controllers that use it, other than Kubernetes' own.",
+         Now restart the controllers that use it, other than Kubernetes' own.{certificates}",
         restore.spec.cluster_ref.name,
         data.start_revision,
         summary(rows)

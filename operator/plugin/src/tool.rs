@@ -1,4 +1,4 @@
-//! Runs a command of `ballast archive` in a pod, which has the bucket's Secrets and its network.
+//! Runs `ballast archive` or the agent in a pod, which has the bucket's Secrets and its network.
 //!
 //! The pod is the user's, not the operator's. It is deleted when the command ends.
 
@@ -8,16 +8,19 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use ballast_archive::report::Listing;
 use ballast_operator_core::clock;
 use ballast_operator_core::cluster::build::archive::{ARCHIVE_CONTAINER, Runner};
+use ballast_operator_core::cluster::build::backup_file::{add_flags, bucket_flags, mount_bucket};
+use ballast_operator_core::cluster::build::helper::{GRACE_SECS, in_operator_image};
 use ballast_operator_core::cluster::build::neighbours::skip_in_velero;
 use ballast_operator_core::cluster::build::{BACKUP_COMPONENT, COMPONENT_LABEL};
 use ballast_operator_core::cluster::desired::pod_settings::PodSettings;
 use ballast_operator_core::cluster::desired::{Desired, Settings};
 use ballast_operator_core::cluster::helper_pod::create_helper;
 use ballast_operator_core::cluster::validate::validate;
+use ballast_operator_core::crd::BucketTarget;
 use ballast_operator_core::crd::labels::CLUSTER_LABEL;
 use ballast_operator_core::objects::request;
 use ballast_operator_core::pod_state::{self, Outcome};
-use k8s_openapi::api::core::v1::{LocalObjectReference, Pod};
+use k8s_openapi::api::core::v1::{Container, LocalObjectReference, Pod, PodSpec};
 use kube::ResourceExt;
 use kube::api::LogParams;
 use serde::de::DeserializeOwned;
@@ -96,6 +99,45 @@ impl Tool {
         })
     }
 
+    /// With the operator's image, which has the agent, and with this ServiceAccount.
+    pub(super) async fn of_operator(
+        session: &Session<'_>,
+        image: Option<&String>,
+        account: Option<&String>,
+    ) -> Result<Self> {
+        let deployed = operator_settings(session)
+            .await
+            .map(|settings| settings.agent_image);
+        let image = image.or(deployed.as_ref().filter(|image| !image.is_empty()));
+        let image =
+            image.context("cannot read the operator's Deployment: give the operator's --image")?;
+        Self::new(session, None, Some(image), account).await
+    }
+
+    /// A pod without metadata that runs `agent <verb> <flags>` on the bucket, once.
+    pub(super) fn agent_pod(&self, verb: &str, flags: Vec<String>, bucket: &BucketTarget) -> Pod {
+        let image = Settings {
+            agent_image: self.runner.image.clone(),
+            agent_pull_policy: self.runner.pull_policy.clone(),
+            ..Settings::default()
+        };
+        let container = Container {
+            name: ARCHIVE_CONTAINER.to_owned(),
+            ..in_operator_image(verb, None, &image, &self.runner.settings)
+        };
+        let mut pod = Pod {
+            spec: Some(PodSpec {
+                containers: vec![container],
+                ..self.runner.settings.spec("Never", GRACE_SECS)
+            }),
+            ..Pod::default()
+        };
+
+        add_flags(&mut pod, flags.into_iter().chain(bucket_flags(bucket)));
+        mount_bucket(&mut pod, bucket);
+        pod
+    }
+
     /// The archives and the backups below a folder.
     pub(super) async fn list(&self, session: &Session<'_>, place: &Place) -> Result<Listing> {
         let bucket = place.bucket()?;
@@ -130,7 +172,7 @@ impl Tool {
         pod.spec.get_or_insert_default().active_deadline_seconds = Some(deadline_secs);
         let name = pod.name_any();
         create_helper(&session.objects, &pod).await?;
-        note(&format!("running `ballast archive {verb}` in pod {name}"));
+        note(&format!("waiting for pod {name}, which reaches the bucket"));
         let result = tokio::select! {
             ended = tokio::time::timeout(timeout, Box::pin(output(session, &name))) => {
                 ended.ok().transpose()
@@ -260,6 +302,7 @@ async fn operator_settings(session: &Session<'_>) -> Option<Settings> {
     let secrets = variable("STORE_PULL_SECRETS").unwrap_or_default();
     Some(Settings {
         store_repository: variable("STORE_REPOSITORY")?,
+        agent_image: variable("OPERATOR_IMAGE").unwrap_or_default(),
         pull_secrets: secrets.split_terminator(',').map(str::to_owned).collect(),
         ..Settings::default()
     })

@@ -7,6 +7,8 @@
 
 mod archive;
 mod backup;
+mod bucket;
+mod erase;
 mod floor;
 mod identity;
 mod object;
@@ -24,8 +26,9 @@ use std::process::Command;
 
 pub use archive::{ArchiveNote, newest as newest_archive};
 pub use backup::BackupReport;
-use ballast_archive::bucket::{BucketError, Deletion};
+use ballast_archive::bucket::BucketError;
 use clap::Subcommand;
+pub use erase::{Erasure, LeftFolder, LeftFolders, is_uid};
 pub use floor::revision_floor;
 pub use object::{ObjectArgs, secrets_mount};
 use sha2::{Digest, Sha256};
@@ -33,6 +36,8 @@ pub use survey::Inspection;
 
 use self::archive::ArchiveArgs;
 use self::backup::{BackupArgs, FindArgs};
+use self::bucket::BucketArgs;
+use self::erase::FolderArgs;
 use self::restore::RestoreArgs;
 use self::survey::SurveyArgs;
 use self::verify::VerifyArgs;
@@ -81,15 +86,19 @@ pub enum AgentCommand {
         #[command(flatten)]
         object: ObjectArgs,
     },
+    /// Print the folders that the stores of one name have left in a bucket.
+    Leftovers(FolderArgs),
+    /// Erase some of those folders, unless they have changed since, and print the outcome.
+    Erase {
+        #[command(flatten)]
+        parent: FolderArgs,
+        /// A folder, as `leftovers` has printed it. May be repeated.
+        #[arg(long = "folder", value_name = "UID=FINGERPRINT", required = true)]
+        folders: Vec<String>,
+    },
     /// Test a bucket: write, read, list and delete an object.
     #[command(mut_arg("key", |arg| arg.required(true)))]
-    Bucket {
-        #[command(flatten)]
-        object: ObjectArgs,
-        /// Write "versioned" or "locked" to this file, if it exists and the bucket is that.
-        #[arg(long, default_value = TERMINATION_LOG)]
-        report: PathBuf,
-    },
+    Bucket(BucketArgs),
 }
 
 /// A failure of an agent command.
@@ -103,6 +112,8 @@ pub enum AgentError {
     },
     #[error(transparent)]
     Bucket(#[from] BucketError),
+    #[error(transparent)]
+    Archive(#[from] ballast_archive::Error),
     #[error(
         "cannot download {uri}: {code}: the object does not exist; give the object's whole key: \
          {section}.prefix is not added to it"
@@ -205,14 +216,9 @@ fn execute(command: AgentCommand) -> Result<(), AgentError> {
             Some(object) => object.delete(),
             None => remove(&file),
         },
-        AgentCommand::Bucket { object, report } => {
-            let found = match object.open()?.map(|object| object.check()).transpose()? {
-                Some(Deletion::Hides) if report.exists() => VERSIONED,
-                Some(Deletion::Refused) if report.exists() => LOCKED,
-                _ => return Ok(()),
-            };
-            fs::write(&report, found).map_err(io_error("write", &report))
-        }
+        AgentCommand::Leftovers(args) => erase::list(&args),
+        AgentCommand::Erase { parent, folders } => erase::erase(&parent, &folders),
+        AgentCommand::Bucket(args) => bucket::run(&args),
     }
 }
 

@@ -1,6 +1,8 @@
 //! Tests `kubectl ballast` against the in-memory API server, with and without the operator.
 
 mod archive;
+mod clients;
+mod erase;
 mod fleet;
 mod history;
 mod in_place;
@@ -259,6 +261,39 @@ async fn a_creation_that_the_client_repeats_makes_one_object_and_succeeds() {
 async fn restored_spec(world: &World, flags: &str) -> Value {
     let printed = run(world, &format!("restore new --dry-run {flags}")).await;
     yaml_serde::from_str::<Value>(&printed.unwrap()).unwrap()["spec"].take()
+}
+
+#[tokio::test]
+async fn a_copy_is_deleted_with_its_volumes_only_if_its_original_would_be() {
+    for (is_retained, copied) in [("True", Value::Null), ("False", json!("Delete"))] {
+        let world = &World::new();
+        world.apply(json!({ "storage": { "whenDeleted": "Delete" } }));
+        let conditions = json!([{ "type": "Retained", "status": is_retained }]);
+        let status = json!({ "status": { "conditions": conditions } });
+        world.kube.change(CLUSTERS, "sample", status);
+        world
+            .kube
+            .put(BACKUPS, json!(backup("b", "uid", Some(true))));
+
+        let spec = restored_spec(world, "--from b").await;
+
+        assert_eq!(spec["storage"]["whenDeleted"], copied);
+    }
+}
+
+#[tokio::test]
+async fn a_copy_of_a_store_that_is_closed_by_default_is_closed() {
+    let world = &World::new();
+    world.apply(json!({}));
+    world
+        .kube
+        .put(BACKUPS, json!(backup("b", "uid", Some(true))));
+    assert!(restored_spec(world, "--from b").await["auth"].is_null());
+
+    let status = json!({ "status": { "closedByDefault": true } });
+    world.kube.change(CLUSTERS, "sample", status);
+    let spec = restored_spec(world, "--from b").await;
+    assert_eq!(spec["auth"]["mode"], "Enabled");
 }
 
 fn bucket(secret: &str) -> Value {
