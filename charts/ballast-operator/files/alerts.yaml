@@ -266,7 +266,7 @@
       Store {{ $labels.namespace }}/{{ $labels.name }} went back although nobody restored it, and
       lacks writes that it had acknowledged.
     description: >-
-      The store keeps serving. To get the writes back, follow the advice of
+      The store may serve no keys until you choose. To get the writes back, follow the advice of
       `kubectl ballast status {{ $labels.name }} -n {{ $labels.namespace }}`.
 - alert: BallastMemberDataNearlyFull
   expr: |-

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use ballast_archive::report::{self, Listing, Summary, TimelineSummary};
 use ballast_operator_core::cluster::wait::Reason;
-use ballast_operator_core::crd::conditions::{self, DEGRADED, READY};
+use ballast_operator_core::crd::conditions::{self, DEGRADED, READY, reason};
 use ballast_operator_core::crd::{
     DataSource, MemberStatus, RestorePhase, Standing, StoreRestore, SurvivorSource,
 };
@@ -67,8 +67,10 @@ pub(super) async fn recover(session: &Session<'_>, args: &RecoverArgs) -> Result
     let degraded = conditions::get(&store.status.conditions, DEGRADED);
     let has_sides = store.status.lost_writes.is_some()
         || degraded.is_some_and(|degraded| degraded.reason == Reason::DataMismatch.name());
+    let has_quorum =
+        ready.is_some_and(|ready| ready.status == "True" || ready.reason == reason::WRITES_LOST);
     ensure!(
-        !conditions::is_true(&store.status.conditions, READY) || (has_sides && !kept.is_empty()),
+        !has_quorum || (has_sides && !kept.is_empty()),
         "{name} has a quorum, so there is nothing to recover; see `kubectl ballast status {name}`. \
          To go back in time, run `kubectl ballast restore {name} --in-place --at POINT`"
     );

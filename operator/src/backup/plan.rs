@@ -15,7 +15,7 @@ use crate::clock::is_in_future;
 use crate::cluster::build::backup::BACKUP_CONTAINER;
 use crate::cluster::build::backup_file::{BackupFile, COMPRESSED_SUFFIX, ENCRYPTED_SUFFIX};
 use crate::cluster::desired::{Desired, Destination};
-use crate::crd::conditions::{self, READY, backup_reason};
+use crate::crd::conditions::{self, READY, backup_reason, reason};
 use crate::crd::labels::HASH_ANNOTATION;
 use crate::crd::{BackupLocation, MemberStatus, Standing, StoreBackup, StoreBackupStatus, role};
 use crate::objects::{is_owned_by, is_terminating};
@@ -124,7 +124,9 @@ fn begin(view: &View) -> BackupStep {
         .others
         .iter()
         .find(|other| is_ahead_of(other, &view.backup));
-    let is_ready = conditions::is_true(&view.store.conditions, READY);
+    // A store that lost writes have stopped still serves snapshots, and should be saved first.
+    let is_ready = conditions::get(&view.store.conditions, READY)
+        .is_some_and(|ready| ready.status == "True" || ready.reason == reason::WRITES_LOST);
     let blocker = ahead
         .map(|other| format!("waiting for backup {} to finish", other.name_any()))
         .or_else(|| (!is_ready).then(|| format!("StoreCluster {name} is not ready")))

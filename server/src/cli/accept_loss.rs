@@ -21,9 +21,9 @@ use crate::tools::offline::check;
 #[command(
     about = "Gives up writes that a store or a member has lost",
     long_about = "Gives up writes that a store or a member has lost.\n\n\
-        With --endpoints, it ends the warnings of a running store that went back, and makes that\n\
-        store the archive's `latest`. Run `ballast doctor` first, which says how to get the\n\
-        writes back. With --data-dir, it lets a stopped member start again that has lost log\n\
+        With --endpoints, it lets a running store that went back go on without warnings, and\n\
+        makes that store the archive's `latest`. Run `ballast doctor` first, which says how to get\n\
+        the writes back. With --data-dir, it lets a stopped member start again that has lost log\n\
         entries. Do that only if a majority is out and no newer disk is left."
 )]
 pub(super) struct Args {

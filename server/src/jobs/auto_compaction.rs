@@ -41,8 +41,9 @@ pub(crate) async fn run(context: Arc<Context>, rule: AutoCompaction, stop: Cance
             () = tokio::time::sleep(schedule.step()) => {}
         }
         // A follower keeps sampling revisions, because it may become the leader. The revisions of a
-        // leader with the wrong data mean nothing to the other side.
-        if !context.raft.is_leader() || context.mismatches.refusal().is_some() {
+        // leader with the wrong data mean nothing to the other side, and a store that has lost
+        // writes stays as it is until a person has chosen.
+        if !context.raft.is_leader() || context.refusal_of_keys().is_some() {
             continue;
         }
         let Some(revision) = schedule.due(clock::now(), context.store.view().revision()) else {

@@ -28,6 +28,7 @@ const CHECKPOINTS_PER_ENTRY_MAX: usize = 1000;
 pub async fn follow_leadership(context: Arc<Context>, extend: Duration, stop: CancellationToken) {
     let Context { lessor, raft, .. } = &*context;
     let (mut changes, mut mismatches) = (raft.changes(), context.mismatches.changes());
+    let mut losses = context.losses.stop_changes();
     let mut led_term = None;
     let mut leader = None;
     loop {
@@ -39,7 +40,8 @@ pub async fn follow_leadership(context: Arc<Context>, extend: Duration, stop: Ca
             tracing::info!(%leader_id, "raft leader changed");
         }
         leader = now;
-        let is_stopped = mismatches.borrow_and_update().stopped;
+        let has_lost_writes = losses.borrow_and_update().is_some();
+        let is_stopped = mismatches.borrow_and_update().stopped || has_lost_writes;
         let term = (raft.is_leader() && !is_stopped).then(|| raft.status().term);
         if term != led_term {
             match term {
@@ -52,6 +54,7 @@ pub async fn follow_leadership(context: Arc<Context>, extend: Duration, stop: Ca
             () = stop.cancelled() => return,
             changed = changes.changed() => if changed.is_err() { return },
             _ = mismatches.changed() => {}
+            _ = losses.changed() => {}
         }
     }
 }

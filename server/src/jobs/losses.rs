@@ -11,6 +11,8 @@ use crate::request::Context;
 use crate::runtime::clock;
 
 const INTERVAL: Duration = Duration::from_secs(3);
+/// A member that has missed the report takes writes until it is told.
+const STOPPED_INTERVAL: Duration = Duration::from_millis(500);
 const REPEAT_AFTER: Duration = Duration::from_mins(1);
 
 /// Runs until `stop`.
@@ -22,7 +24,13 @@ async fn share_and_warn(context: &Context) -> ! {
     let mut warned_of = Vec::new();
     let mut warned_at = clock::now();
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        let is_stopped = context.losses.is_stopped();
+        tokio::time::sleep(if is_stopped {
+            STOPPED_INTERVAL
+        } else {
+            INTERVAL
+        })
+        .await;
         if context.losses.get() != Losses::default() {
             context.share_losses().await;
         }

@@ -189,7 +189,8 @@ impl Node {
             }
         };
         let node = node.join_cluster(&config, &mut open_to_clients).await?;
-        check.compare_at_start().await;
+        // The store may have stopped for lost writes while this member was down.
+        tokio::join!(check.compare_at_start(), node.context.ask_for_losses());
 
         node.load_data_limit();
         startup.enter(Stage::Ready);
@@ -268,7 +269,11 @@ impl Node {
     fn start_loops(&self, config: &Config) {
         self.context.launch.get_or_init(|| Launch::new(config));
 
+        // Before the jobs start, because a loss holds back some of them.
         let context = &self.context;
+        let revision = context.store.view().revision();
+        context.losses.open(self.data_dir.losses(), revision);
+
         self.serving.tasks.spawn(probe_peers(
             Arc::clone(&context.raft),
             self.serving.stop.clone(),
@@ -309,7 +314,6 @@ impl Node {
             Arc::clone(context),
             self.serving.stop.clone(),
         ));
-        context.losses.open(self.data_dir.losses());
         self.serving.tasks.spawn(jobs::losses::run(
             Arc::clone(context),
             self.serving.stop.clone(),

@@ -4,29 +4,40 @@
 //! So no backup carries it into a restored store, and earlier releases never see it.
 //!
 //! Promises: a loss survives restarts and the replacement of members. An accepted loss stays
-//! accepted if it is reported again. Neither a loss nor a fault of its file stops a member.
+//! accepted if it is reported again. A member serves no keys while it is below a loss that is
+//! marked to stop it. A fault of the file stops no member.
 //!
-//! Not here: finding a loss (`tools/archive/run/loss.rs`).
+//! Not here: finding a loss (`tools/archive/run/loss.rs`), and deciding whether it stops the store
+//! (`serve/rpc/archive/loss.rs`).
 
 use std::cmp::Reverse;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::time::Instant;
 
 use ballast_api::MemberId;
 use ballast_api::ballast::v1::{Loss, Losses, ShareLossesRequest};
 use ballast_storage::dirs;
+use ballast_text::loss::{advice, describe, stops};
+use futures::StreamExt as _;
 use futures::future::join_all;
+use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use prost::Message as _;
+use tokio::sync::watch;
+use tonic::Status;
 
 use super::Context;
 use crate::consensus::peer::Purpose;
+use crate::runtime::clock;
 use crate::runtime::tasks::blocking;
 
 /// The newest stay. Losses travel in a response's metadata, which some clients limit to 8 KiB.
 const LOSSES_MAX: usize = 4;
 const TIMELINES_MAX: usize = 32;
+/// A wall clock that has gained more than this on the monotonic clock has jumped.
+const CLOCK_JUMP_MS: i64 = 2000;
 
 /// The losses of this store, and the timelines to which its data was archived.
 #[derive(Debug, Default)]
@@ -35,16 +46,40 @@ pub(crate) struct KnownLosses {
     /// What the file holds. The lock is held while the file is written.
     saved: tokio::sync::Mutex<Losses>,
     path: OnceLock<PathBuf>,
+    /// The loss because of which this member serves no keys.
+    stop: watch::Sender<Option<Loss>>,
+    started: OnceLock<Started>,
+}
+
+/// When this member started, by both clocks.
+#[derive(Clone, Copy, Debug)]
+struct Started {
+    wall_ms: i64,
+    instant: Instant,
 }
 
 impl KnownLosses {
-    /// Reads the file, and keeps it current from now on. Blocking.
-    pub(crate) fn open(&self, path: PathBuf) {
+    /// Reads the file of a member at `revision`, and keeps it current from now on. Blocking.
+    pub(crate) fn open(&self, path: PathBuf, revision: i64) {
         match load(&path) {
             Ok(stored) => *self.known.lock() = stored,
             Err(error) => warn_of_file(&path, &error),
         }
         self.path.get_or_init(|| path);
+        self.started.get_or_init(|| Started {
+            wall_ms: clock::wall_ms(),
+            instant: clock::now(),
+        });
+        self.stop_or_resume(revision);
+    }
+
+    /// The time since which this member has run, so that its disk cannot have been set back. None
+    /// if the wall clock has jumped ahead, as when a machine is set back with its memory.
+    pub(crate) fn running_since_ms(&self) -> Option<i64> {
+        let started = self.started.get()?;
+        let run_ms = i64::try_from((clock::now() - started.instant).as_millis()).ok()?;
+        let missed_ms = clock::wall_ms() - started.wall_ms - run_ms;
+        (missed_ms < CLOCK_JUMP_MS).then_some(started.wall_ms)
     }
 
     pub(crate) fn get(&self) -> Losses {
@@ -57,9 +92,58 @@ impl KnownLosses {
         losses
     }
 
-    /// Adds `news` to what is known, and writes the file if that lacks anything.
-    pub(crate) async fn learn(&self, news: Losses) {
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.stop.borrow().is_some()
+    }
+
+    /// Changes whenever [`Self::is_stopped`] does.
+    pub(crate) fn stop_changes(&self) -> watch::Receiver<Option<Loss>> {
+        self.stop.subscribe()
+    }
+
+    /// The error for calls that concern keys, while a loss stops this member.
+    pub(crate) fn refusal(&self) -> Option<Status> {
+        self.stop.borrow().as_ref().map(refusal)
+    }
+
+    /// Resolves with [`Self::refusal`] as soon as there is one.
+    pub(crate) fn next_refusal(&self) -> impl Future<Output = Status> + Send + use<> {
+        let mut changes = self.stop_changes();
+        async move {
+            let stop = changes.wait_for(Option::is_some).await.ok();
+            let status = stop.and_then(|stop| stop.as_ref().map(refusal));
+            match status {
+                Some(status) => status,
+                None => std::future::pending().await,
+            }
+        }
+    }
+
+    /// Each member compares its own revision. So one whose right disk was put back goes on serving,
+    /// whatever its peers tell it.
+    fn stop_or_resume(&self, revision: i64) {
+        let known = self.known.lock();
+        let cause = known.losses.iter().find(|loss| stops(loss, revision));
+        if cause.is_some() == self.is_stopped() {
+            return;
+        }
+
+        self.stop.send_replace(cause.cloned());
+        if let Some(loss) = cause {
+            tracing::error!(
+                what = describe(loss),
+                advice = advice(loss, revision),
+                "the store has lost writes; this member serves no keys"
+            );
+        } else {
+            tracing::info!("lost writes no longer keep this member from serving keys");
+        }
+    }
+
+    /// Adds `news` to what a member at `revision` knows, and brings the file up to date.
+    async fn learn(&self, news: Losses, revision: i64) {
         merge(&mut self.known.lock(), news);
+        self.stop_or_resume(revision);
 
         let mut saved = self.saved.lock().await;
         let known = self.get();
@@ -76,30 +160,62 @@ impl KnownLosses {
 }
 
 impl Context {
+    /// The error for calls that concern keys, while a data mismatch or a loss stops this member.
+    pub(crate) fn refusal_of_keys(&self) -> Option<Status> {
+        self.mismatches.refusal().or_else(|| self.losses.refusal())
+    }
+
+    /// Adds `news` to what is known. That may stop this member, or let it serve again.
+    pub(crate) async fn learn_losses(&self, news: Losses) {
+        let revision = self.store.view().revision();
+        self.losses.learn(news, revision).await;
+    }
+
     /// Exchanges what is known with each peer that answers.
     pub(crate) async fn share_losses(&self) {
-        let peers = self.raft.peers();
-        let (leader, term) = self.leadership();
-        let exchange = |id| async move {
-            let mut client = peers.client(id, Purpose::Forward)?;
-            let reply = client.share_losses(ShareLossesRequest {
-                known: Some(self.losses.get()),
-                origin: self.origin_digest(),
-                leader,
-                term,
-            });
-            let reply = tokio::time::timeout(self.watch.election_timeout, reply).await;
-            Some(reply.ok()?.ok()?.into_inner())
-        };
-
-        let mut others = peers.ids();
+        let mut others = self.raft.peers().ids();
         others.retain(|id| *id != self.cluster.member_id);
-        let replies = join_all(others.into_iter().map(exchange)).await;
+        let replies = join_all(others.into_iter().map(|id| self.exchange_losses(id))).await;
+
         let mut news = Losses::default();
         for reply in replies.into_iter().flatten() {
             merge(&mut news, reply);
         }
-        self.losses.learn(news).await;
+        self.learn_losses(news).await;
+    }
+
+    /// Learns what a majority knows. Unlike [`Self::share_losses`], it waits for no member that is
+    /// not needed for that.
+    pub(crate) async fn ask_for_losses(&self) {
+        let ask = |id| async move { (id, self.exchange_losses(id).await) };
+        let mut replies: FuturesUnordered<_> =
+            self.raft.other_voters().into_iter().map(ask).collect();
+
+        let mut news = Losses::default();
+        let mut answered = vec![self.cluster.member_id];
+        while !self.raft.is_quorum(|id| answered.contains(&id))
+            && let Some((id, reply)) = replies.next().await
+        {
+            if let Some(reply) = reply {
+                merge(&mut news, reply);
+                answered.push(id);
+            }
+        }
+        self.learn_losses(news).await;
+    }
+
+    /// Tells a peer what is known, and returns what that peer knows.
+    async fn exchange_losses(&self, peer: MemberId) -> Option<Losses> {
+        let (leader, term) = self.leadership();
+        let mut client = self.raft.peers().client(peer, Purpose::Forward)?;
+        let reply = client.share_losses(ShareLossesRequest {
+            known: Some(self.losses.get()),
+            origin: self.origin_digest(),
+            leader,
+            term,
+        });
+        let reply = tokio::time::timeout(self.watch.election_timeout, reply).await;
+        Some(reply.ok()?.ok()?.into_inner())
     }
 
     /// Answers [`Self::share_losses`].
@@ -112,7 +228,7 @@ impl Context {
         if leader == 0 || !is_same_store {
             return Losses::default();
         }
-        self.losses.learn(request.known.unwrap_or_default()).await;
+        self.learn_losses(request.known.unwrap_or_default()).await;
         self.losses.get()
     }
 
@@ -127,6 +243,15 @@ impl Context {
     }
 }
 
+/// Unavailable, so that clients try again until a person has chosen.
+fn refusal(loss: &Loss) -> Status {
+    Status::unavailable(format!(
+        "ballast: this member serves no keys because the store has lost writes up to revision {}; \
+         see `ballast doctor --endpoints URL`",
+        loss.seen_revision
+    ))
+}
+
 fn merge(known: &mut Losses, news: Losses) {
     for loss in news.losses.into_iter().take(LOSSES_MAX) {
         let same = known.losses.iter_mut().find(|same| {
@@ -135,12 +260,18 @@ fn merge(known: &mut Losses, news: Losses) {
         match same {
             Some(same) => {
                 same.accepted |= loss.accepted;
+                same.stops |= loss.stops;
                 same.time_ms = same.time_ms.min(loss.time_ms);
             }
             None => known.losses.push(loss),
         }
     }
-    (known.losses).sort_by_key(|loss| Reverse((loss.time_ms, loss.seen_revision)));
+
+    // Later reports must not push out a loss for which the store waits.
+    known.losses.sort_by_key(|loss| {
+        let awaits_choice = loss.stops && !loss.accepted;
+        Reverse((awaits_choice, loss.time_ms, loss.seen_revision))
+    });
     known.losses.truncate(LOSSES_MAX);
 
     // A timeline's name begins with its time.

@@ -24,16 +24,18 @@ async fn a_stored_loss_is_reported_until_it_is_accepted_and_an_accepted_one_stay
     fixture.assert_served_by(&member).await;
 
     // No archiver runs, so the member knows all this only from its file.
-    let known = report_the_accepted_loss_again(&member).await;
+    let known = report(&member, GIVEN_UP, 245).await;
     assert_eq!(known.timelines, [CURRENT, LOST, GIVEN_UP]);
     assert_eq!(unaccepted_timelines(&member).await, [LOST]);
+    report(&member, LOST, 247).await;
 
     let doctor = ballast().args(["doctor", &endpoints]).output().unwrap();
     let way_back = format!("--timeline {LOST} --take-over --above 247");
     let findings = String::from_utf8_lossy(&doctor.stdout);
     assert!(findings.contains(&way_back), "{doctor:?}");
 
-    // The store is one write below the revision that clients have seen.
+    // The store is one write below the revision that clients have seen. It goes on serving, because
+    // an upgrade must not stop it.
     let accept = || {
         ballast()
             .args(["accept-loss", &endpoints])
@@ -62,10 +64,10 @@ async fn the_timeline_that_a_stored_loss_names_gives_the_writes_back() {
 }
 
 /// Reports as an archiver does, and returns all that the member then knows.
-async fn report_the_accepted_loss_again(member: &Member) -> Losses {
+async fn report(member: &Member, timeline: &str, seen_revision: i64) -> Losses {
     let loss = Loss {
-        seen_revision: 245,
-        timeline: GIVEN_UP.to_owned(),
+        seen_revision,
+        timeline: timeline.to_owned(),
         ..Loss::default()
     };
     let request = ReportLossRequest {

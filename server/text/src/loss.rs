@@ -1,8 +1,17 @@
-//! Words a loss of writes, for the members' logs, `ballast doctor` and the operator.
+//! Says what a loss of writes means, for the members' logs, `ballast doctor` and the operator.
 
 use ballast_api::ballast::v1::Loss;
 
 use crate::{escape_controls, shell_word};
+
+/// How a store goes on without a restart, although it will repeat revisions.
+pub const KEEP_REVISION: &str =
+    "`ballast accept-loss --keep-revision --endpoints URL`, and restart every client";
+
+/// Whether the loss keeps a member at `revision` from serving keys.
+pub fn stops(loss: &Loss, revision: i64) -> bool {
+    loss.stops && !loss.accepted && revision < loss.seen_revision
+}
 
 /// Says who has seen what the store lacks.
 pub fn describe(loss: &Loss) -> String {
@@ -33,12 +42,10 @@ pub fn advice(loss: &Loss, revision: i64) -> String {
         restore(&escape_controls(source), highest)
     };
 
-    let accept = "`ballast accept-loss --endpoints URL`";
     let give_up = if revision < loss.seen_revision {
-        let restart = restart_above(highest);
-        format!("{restart}; or run {accept} once the store has passed that revision")
+        format!("{}. Or run {KEEP_REVISION}", restart_above(highest))
     } else {
-        format!("run {accept}")
+        "run `ballast accept-loss --endpoints URL`".to_owned()
     };
 
     format!(

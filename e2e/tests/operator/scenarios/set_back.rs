@@ -3,7 +3,6 @@
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use super::advice;
 use super::archive::{archived, expect_value};
 use super::data::{range, volume_path};
 use super::store::Store;
@@ -42,34 +41,50 @@ pub(crate) fn get_back(store: &Store<'_>) -> Result<()> {
 pub(crate) fn accept_loss(store: &Store<'_>) -> Result<()> {
     let seen = set_all_back(store)?;
 
-    // Above the lost revisions, the loss is accepted without a restart.
+    store.wait_status("the store serves no keys", |status| !is(status, "Ready"))?;
+
+    // The advice is to save the store first, which needs no ready pod.
+    store.plugin("backup store --timeout=5m")?;
+    go_on_below(store)?;
     while revision(store)? <= seen {
         archived(store, SINCE)?;
     }
-    ensure!(
-        is(&store.status()?, "WritesLost"),
-        "new writes hide the loss"
-    );
-    advice::follow(store, &advice::in_status(store, "accept-loss")?)?;
     expect_whole(store, SINCE, seen)
+}
+
+/// Accepts the loss without a restart, so that the store takes writes again.
+fn go_on_below(store: &Store<'_>) -> Result<()> {
+    store.plugin("accept-loss store --keep-revision --timeout=5m")?;
+    store.wait_status("the store serves again", |status| is(status, "Ready"))?;
+    Ok(())
 }
 
 /// Lets all members go back together, so that only the operator and the archiver can notice.
 pub(super) fn set_all_back(store: &Store<'_>) -> Result<i64> {
     let seen = set_back(store, 3)?;
-    store.scale(3)?;
+    store.patch("replicas: 3")?;
 
+    wait_for_report(store)?;
+    store.wait_status("all members are back", |status| {
+        status["readyReplicas"] == 3
+    })?;
+    Ok(seen)
+}
+
+fn wait_for_report(store: &Store<'_>) -> Result<()> {
     let status = store.wait_status("the archiver reports the loss", |status| {
         is(status, "Degraded") && status["lostWrites"]["timeline"].is_string()
     })?;
     store.say(text(&status["message"]));
-    Ok(seen)
+    Ok(())
 }
 
 /// Lets two members go on from earlier copies. Returns the highest revision that clients saw.
 fn outvote_third_member(store: &Store<'_>) -> Result<i64> {
     let seen = set_back(store, 2)?;
     store.patch("replicas: 3, fenced: [store-2]")?;
+    wait_for_report(store)?;
+    go_on_below(store)?;
     archived(store, SINCE)?;
 
     store.patch("fenced: null")?;

@@ -155,7 +155,8 @@ fn pod_problem(view: &View, slot: &Slot, pod: &MemberPod) -> Option<Step> {
 
     // A learner is never ready. Nor is a member that refuses clients because of its data, which may
     // have no leader either; `mismatch.rs` explains that.
-    let is_sound = slot.healthy && (pod.state == PodState::Ready || slot.is_learner());
+    let is_ready = pod.state == PodState::Ready || slot.awaits_choice();
+    let is_sound = slot.healthy && (is_ready || slot.is_learner());
     let is_withheld = slot.refuses_clients()
         && (view.may_hold_only_copy(slot) || (slot.healthy && view.is_wrong(slot)));
     if is_sound || is_withheld {

@@ -26,8 +26,14 @@ pub(super) fn record_revision(status: &mut StoreClusterStatus, view: &View) {
 
 pub(super) fn condition(status: &StoreClusterStatus, view: &View) -> Option<ConditionState> {
     let loss = status.lost_writes.as_ref()?;
+    let effect = if view.awaits_choice() {
+        ", so it serves no keys until you choose"
+    } else {
+        ""
+    };
     let message = format!(
-        "the store went back although nobody restored it, and lacks writes up to revision {}; {}",
+        "the store went back although nobody restored it, and lacks writes up to revision \
+         {}{effect}; {}",
         loss.seen_revision,
         advice(view, loss)
     );
@@ -36,6 +42,15 @@ pub(super) fn condition(status: &StoreClusterStatus, view: &View) -> Option<Cond
         reason::WRITES_LOST,
         message,
     ))
+}
+
+/// The condition Ready of a store that lost writes have stopped.
+pub(super) fn not_ready(status: &StoreClusterStatus, view: &View) -> Option<ConditionState> {
+    let lost = condition(status, view).filter(|_| view.awaits_choice())?;
+    Some(ConditionState {
+        status: Status::False,
+        ..lost
+    })
 }
 
 /// The remedy that gets the writes back is first.

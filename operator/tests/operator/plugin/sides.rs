@@ -1,9 +1,11 @@
 //! Tests the commands for a store whose members differ, or that has lost writes.
 
 use ballast_api::ballast::v1::Loss;
+use ballast_operator::clock;
 use serde_json::json;
 
 use super::{assert_has, carry_out, run};
+use crate::archive;
 use crate::mismatch::outvoted;
 use crate::support::world::{BACKUPS, CLUSTERS, RESTORES, World};
 
@@ -159,4 +161,45 @@ async fn a_loss_that_the_archiver_has_found_names_its_timeline() {
     carry_out(world, "accept-loss sample").await;
     assert_eq!(world.status_and_reason("Degraded"), "False AsExpected");
     assert!(world.kube.names(RESTORES).is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_that_lost_writes_have_stopped_is_not_ready_but_is_archived_and_backed_up() {
+    let world = &World::replicated(archive::spec(json!({}))).await;
+    let through_service = world.flag(archive::POD, "--endpoints").unwrap();
+    world.store.state().revision = Some(5);
+    world.store.state().losses.push(Loss {
+        seen_revision: 50,
+        stops: true,
+        ..Loss::default()
+    });
+    world.converge().await;
+    assert_eq!(world.status_and_reason("Ready"), "False WritesLost");
+    assert_has(&world.message(), "serves no keys until you choose");
+
+    // The client Service leads to no pod that is not ready.
+    let endpoints = world.flag(archive::POD, "--endpoints").unwrap();
+    assert_has(&endpoints, "https://sample-2.sample.default.svc:2379");
+
+    let backup = json!({
+        "apiVersion": "ballast.dev/v1alpha1",
+        "kind": "StoreBackup",
+        "metadata": { "name": "first", "creationTimestamp": clock::now() },
+        "spec": { "clusterRef": { "name": "sample" } },
+    });
+    world.kube.put(BACKUPS, backup);
+    world.settle_backup("first").await;
+    let backup = world.kube.get(BACKUPS, "first").unwrap();
+    assert_eq!(backup["status"]["conditions"][0]["reason"], "Running");
+
+    let refusal = run(world, "recover sample --yes").await.unwrap_err();
+    assert_has(&refusal, "has a quorum");
+
+    carry_out(world, "accept-loss sample --keep-revision").await;
+    world.converge().await;
+    assert_eq!(world.status_and_reason("Ready"), "True StoreReady");
+    assert_eq!(
+        world.flag(archive::POD, "--endpoints"),
+        Some(through_service)
+    );
 }

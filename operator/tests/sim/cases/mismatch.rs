@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ballast_api::ballast::v1::Loss;
 use ballast_api::ballast::v1::mismatch::Kind;
 use ballast_operator::cluster::desired::names::Ordinal;
 use ballast_operator::crd::{RestorePhase, conditions};
@@ -110,20 +111,61 @@ fn no_member_is_stopped_to_recover_from_a_volume_that_cannot_be_used() {
     }
 }
 
-/// A store whose volumes were all set back while it hibernated, and that has written on since.
-fn set_back() -> World {
-    let mut world = store(3);
-    world.raft.revision = 500;
+fn set_back_while_hibernated(world: &mut World) {
     world.edit(json!({ "replicas": 0 }));
     world.run_for(60);
     world.set_back(1);
     world.edit(json!({ "replicas": 3 }));
-    world.converge();
+}
+
+/// A store whose volumes were all set back while it hibernated, and whose clients try to write.
+fn set_back() -> World {
+    let mut world = store(3);
+    world.raft.revision = 500;
+    set_back_while_hibernated(&mut world);
+    world.degrade("WritesLost");
 
     world.in_place.write_rate = 200;
     world.degrade("WritesLost");
-    world.assert(world.condition(conditions::READY).0 == "True");
+    world.assert(world.condition(conditions::READY) == ("False", "WritesLost"));
+    world.assert(world.raft.revision == 499);
     world
+}
+
+#[test]
+fn a_store_that_lost_writes_have_stopped_is_left_alone_and_still_repaired() {
+    let mut world = set_back();
+    let steps = world.steps.len();
+    world.run_for(7200);
+    world.assert(world.steps.len() == steps);
+
+    let old = world.raft.at(Ordinal(2)).unwrap().entry.id;
+    world.inject(2, Fault::Disk(Defect::Damaged));
+    world.run_for(1800);
+    world.assert(world.raft.member(old).is_none() && world.census() == (3, 3));
+    world.assert(world.condition(conditions::READY) == ("False", "WritesLost"));
+}
+
+#[test]
+fn a_loss_that_was_recorded_earlier_stops_nothing_and_a_new_one_does() {
+    let mut world = store(3);
+    world.raft.revision = 500;
+    world.raft.sides.was_set_back = true;
+    world.raft.sides.losses.push(Loss {
+        seen_revision: 600,
+        ..Loss::default()
+    });
+    world.degrade("WritesLost");
+    world.assert(world.times("ReportLoss").is_empty());
+    world.assert(world.condition(conditions::READY).0 == "True");
+
+    // New writes do not hide that loss, and it does not hide the next.
+    world.raft.revision = 700;
+    world.degrade("WritesLost");
+    set_back_while_hibernated(&mut world);
+    world.degrade("WritesLost");
+    world.assert(world.times("ReportLoss").len() == 1);
+    world.assert(world.condition(conditions::READY) == ("False", "WritesLost"));
 }
 
 #[test]
@@ -136,6 +178,7 @@ fn lost_writes_outlast_the_status_and_end_when_they_are_accepted() {
     Arc::make_mut(&mut world.desired).accepted_loss = Some(id);
     world.run_for(60);
     world.assert(world.condition(conditions::DEGRADED).0 == "False");
+    world.assert(world.condition(conditions::READY).0 == "True");
     world.assert(world.raft.sides.losses.is_empty());
 }
 

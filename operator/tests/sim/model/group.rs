@@ -400,6 +400,7 @@ impl World {
             Change::Disarm(alarm) => self.raft.alarms.retain(|raised| *raised != alarm),
             Change::ReportLoss { seen_revision, .. } => self.raft.sides.losses.push(Loss {
                 seen_revision,
+                stops: self.raft.revision < seen_revision,
                 ..Loss::default()
             }),
             Change::AcceptLoss => self.raft.sides.losses.clear(),

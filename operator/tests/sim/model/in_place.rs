@@ -271,7 +271,7 @@ impl World {
         }
         self.check_serving();
         self.in_place.last_served = self.clock.now;
-        if self.raft.alarms.is_empty() {
+        if self.raft.alarms.is_empty() && !self.raft.awaits_choice() {
             self.raft.revision += secs * self.in_place.write_rate;
         }
         let (raft, ghosts) = (&self.raft, &self.in_place.ghosts);

@@ -357,6 +357,7 @@ impl World {
                 process.is_working()
                     && process.disk.applied == LOG_END
                     && !self.raft.sides.is_stopped(process.id)
+                    && !self.raft.awaits_choice()
             };
             if pod.process.is_some_and(serves) {
                 pod.unready_at = None;

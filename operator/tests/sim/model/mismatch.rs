@@ -64,6 +64,12 @@ impl Raft {
         fork.map_or(self.revision, |fork| fork.revision)
     }
 
+    /// Whether lost writes keep all members from serving keys.
+    pub(crate) fn awaits_choice(&self) -> bool {
+        let stops = |loss: &Loss| loss.stops && self.revision < loss.seen_revision;
+        self.sides.losses.iter().any(stops)
+    }
+
     /// The mismatches that this member reports.
     pub(crate) fn mismatches_of(&self, id: MemberId) -> Vec<Mismatch> {
         let side = |member: MemberId, revision| Side {

@@ -26,8 +26,9 @@ pub(super) fn judge(survey: &Survey<'_>, verdict: &mut Verdict) {
     for answer in &survey.answers {
         let errors = answer.status.errors.iter();
         for error in errors.filter_map(|error| error.strip_prefix("ballast: ")) {
-            // A member that refuses keys repeats its mismatch as an error.
-            if answer.mismatches.is_empty() || !error.contains("data mismatch") {
+            // A member that refuses keys repeats its mismatch or its loss as an error.
+            let is_mismatch = !answer.mismatches.is_empty() && error.contains("data mismatch");
+            if !is_mismatch && !error.contains("has lost writes") {
                 let message = format!("{}: {error}", answer.url);
                 verdict.add(Finding::problem(Kind::MemberError, message));
             }
@@ -43,7 +44,12 @@ pub(super) fn judge(survey: &Survey<'_>, verdict: &mut Verdict) {
                 loss::advice(&lost, answer.header.revision),
             );
             if named.insert(what.clone()) {
-                let message = format!("lost writes: {what}; {advice}");
+                let effect = if loss::stops(&lost, answer.header.revision) {
+                    ", so it serves no keys until you choose"
+                } else {
+                    ""
+                };
+                let message = format!("lost writes: {what}{effect}; {advice}");
                 verdict.add(Finding::problem(Kind::WritesLost, message));
             }
         }

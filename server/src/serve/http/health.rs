@@ -126,7 +126,7 @@ impl Http {
         }
         // With `serializable` this is a liveness probe, and a restart would mend neither of these.
         if !query.serializable {
-            if let Some(refusal) = self.context.mismatches.refusal() {
+            if let Some(refusal) = self.context.refusal_of_keys() {
                 return refusal.message().to_owned();
             }
             if let Some(fault @ DiskFault::FilesGone) = self.disk_fault().await {
@@ -201,7 +201,7 @@ impl Http {
                 Check::DataCorruption if self.context.alarms.corrupt() => {
                     Err("alarm activated: CORRUPT".to_owned())
                 }
-                Check::DataCorruption if let Some(refusal) = self.context.mismatches.refusal() => {
+                Check::DataCorruption if let Some(refusal) = self.context.refusal_of_keys() => {
                     Err(refusal.message().to_owned())
                 }
                 Check::NonLearner if self.context.raft.status().is_learner => {

@@ -14,6 +14,7 @@ use ballast_api::etcdserverpb::maintenance_server::MaintenanceServer;
 use ballast_api::v3electionpb::election_server::ElectionServer;
 use ballast_api::v3lockpb::lock_server::LockServer;
 use futures::TryFutureExt;
+use futures::future::OptionFuture;
 use http::Request;
 use tokio::sync::watch;
 use tonic::Status;
@@ -29,18 +30,19 @@ use super::kv::KvService;
 use super::lease::LeaseService;
 use super::locks::{ElectionService, LockService};
 use super::maintenance::MaintenanceService;
-use super::reflection;
 use super::watch::WatchService;
 use super::wire::limit::LimitedBody;
 use super::wire::{Recoded, ResponseFuture, deadline, gzip, refuse, require_leader};
+use super::{peer, reflection};
 use crate::config::options::GRPC_OVERHEAD_BYTES;
 use crate::consensus::raft::RaftStatus;
 use crate::request::Context;
 use crate::request::call::{Call, Handling};
+use crate::request::losses::KnownLosses;
 use crate::runtime::test_seams;
 use crate::telemetry::metrics;
 use crate::telemetry::metrics::grpc::Kind;
-use crate::transport::caller::Caller;
+use crate::transport::caller::{Caller, REBUILD_PATH};
 use crate::transport::net::receive::ReceivedBody;
 
 const API_VERSION: &str = "client-api-version";
@@ -60,6 +62,10 @@ const SERVICES_WITHOUT_KEYS: [&str; 4] = [
     "/etcdserverpb.Auth/",
     "/grpc.reflection.",
 ];
+
+/// What a store that has lost writes serves besides. It takes reports and a person's acceptance,
+/// the archiver must record that acceptance, and a corrupt member can still be rebuilt.
+const SERVED_AFTER_LOSS: [&str; 2] = ["/ballast.v1.Archive/", REBUILD_PATH];
 
 /// A request body, straight from the connection or recoded from gzip or JSON.
 pub(crate) type RequestBody = http_body_util::Either<ReceivedBody, Body>;
@@ -179,8 +185,8 @@ impl Mux {
         Handling::new(handler, call)
     }
 
-    /// Serves a call, unless it concerns keys and this member's data is wrong. A call that lasts
-    /// also ends when that is found.
+    /// Serves a call, unless it concerns keys and this member's data is wrong or lacks writes. A
+    /// call that lasts also ends when that is found.
     fn serve_if_right(
         &self,
         request: Request<LimitedBody<RequestBody>>,
@@ -196,7 +202,9 @@ impl Mux {
         {
             return self.serve(request, caller);
         }
-        if let Some(refusal) = mismatches.refusal() {
+        let heeds_losses = is_brief || !SERVED_AFTER_LOSS.iter().any(|name| path.starts_with(name));
+        let losses = heeds_losses.then_some(&self.context.losses);
+        if let Some(refusal) = mismatches.refusal().or_else(|| losses?.refusal()) {
             return refuse(request, refusal);
         }
 
@@ -204,11 +212,18 @@ impl Mux {
         if is_brief {
             return handler;
         }
-        deadline::end_with(
-            handler,
+        let (mismatch, loss) = (
             mismatches.next_refusal(),
-            kind != Some(Kind::Unary),
-        )
+            losses.map(KnownLosses::next_refusal),
+        );
+        let end = async move {
+            tokio::select! {
+                biased;
+                refusal = mismatch => refusal,
+                Some(refusal) = OptionFuture::from(loss) => refusal,
+            }
+        };
+        deadline::end_with(handler, end, kind != Some(Kind::Unary))
     }
 
     fn serve(
@@ -247,6 +262,9 @@ impl Mux {
             "grpc.health.v1.Health" => self.health.clone().call(request),
             "ballast.v1.Insight" => self.insight.clone().call(request),
             "ballast.v1.Archive" => self.archive.clone().call(request),
+            "ballastpeerpb.Peer" if request.uri().path() == REBUILD_PATH => {
+                peer::serve_rebuild(&self.context, request.map(Body::new))
+            }
             "grpc.reflection.v1.ServerReflection" => reflection::V1(request.map(Body::new)),
             "grpc.reflection.v1alpha.ServerReflection" => {
                 reflection::V1_ALPHA(request.map(Body::new))

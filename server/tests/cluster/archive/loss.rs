@@ -11,24 +11,24 @@ use ballast_testkit::wait::eventually;
 use super::bucket::Bucket;
 use super::{Archiver, NO_PROOFS, all_keys, assert_latest_is};
 use crate::harness::{Cluster, Member, copy_dir, run_tool, tool};
-use crate::restored::restored;
+use crate::restored::{RESTORE, restored};
 
 async fn losses(member: &Member) -> Vec<Loss> {
     let status = || async { member.maintenance().status(pb::StatusRequest {}).await.ok() };
     supervision::losses(eventually("the status", status).await.metadata())
 }
 
-async fn wait_for_losses(member: &Member, count: usize) {
+pub(super) async fn wait_for_losses(member: &Member, count: usize) {
     let is_known = || async { (losses(member).await.len() == count).then_some(()) };
     eventually("the member knows the losses", is_known).await;
 }
 
-fn accept(member: &Member, flags: &[&str]) -> (bool, String) {
+pub(super) fn accept(member: &Member, flags: &[&str]) -> (bool, String) {
     tool(&[&["accept-loss", "--endpoints", &member.client_url()], flags].concat())
 }
 
 /// Starts an archiver, and waits until the members remember its timeline.
-async fn archive(bucket: &Bucket, members: &[Member]) -> Archiver {
+pub(super) async fn archive(bucket: &Bucket, members: &[Member]) -> Archiver {
     let archiver = Archiver::start(bucket, members, &[NO_PROOFS]).await;
     let timeline = archiver.state().await.unwrap().timeline.unwrap();
     for member in members {
@@ -41,11 +41,11 @@ async fn archive(bucket: &Bucket, members: &[Member]) -> Archiver {
     archiver
 }
 
-/// Restores the only member as etcd's tools do, which keeps the cluster ID.
+/// Restores the only member as etcd's tools do, which keeps the cluster ID and the revision.
 async fn restore_snapshot(cluster: &mut Cluster, file: &str) {
     cluster.members[0].kill();
     fs::remove_dir_all(cluster.members[0].data_dir()).unwrap();
-    cluster.create_data(0, &["snapshot", "restore", file]);
+    cluster.create_data(0, &[RESTORE, &[file]].concat());
     cluster.run(0, "new");
     cluster.ready().await;
 }
@@ -79,31 +79,30 @@ async fn a_disk_that_is_set_back_is_a_loss_until_accepted_and_a_restore_is_none(
     cluster.run(0, "new");
     wait_for_losses(&cluster.members[0], 1).await;
 
-    // The member says so by itself, also after a restart, and stays ready.
+    // The member says so by itself, also after a restart.
     drop(archiver);
     cluster.members[0].kill();
     cluster.run(0, "new");
-    cluster.ready().await;
+    wait_for_losses(&cluster.members[0], 1).await;
     let problems = cluster.problems(&[0]).unwrap();
     let way_back = format!("--timeline {timeline} --take-over --above {seen}");
     assert!(problems.contains(&way_back), "{problems}");
     let member = &mut cluster.members[0];
     assert!(member.metrics().await.contains("\nballast_writes_lost 1"));
-    assert_eq!(member.page("/readyz").await.0, 200);
+    assert_eq!(member.page("/readyz").await.0, 503);
     member.wait_for_log("the store has lost writes").await;
 
-    // The loss is accepted only once no revision would be served again.
+    // The loss is accepted only if a person insists, because a revision will be served again.
     let (is_accepted, refusal) = accept(member, &[]);
     assert!(!is_accepted && refusal.contains("--above"), "{refusal}");
-    member.put("new", "1").await.unwrap();
-    let revision = member.put("new", "2").await.unwrap();
     bucket.run(&format!("archive release bucket --timeline={unwanted}"));
     let mut archiver = archive(&bucket, &cluster.members).await;
-    archiver.reaches(revision).await;
     assert_eq!(bucket.summary().latest, None);
 
     let member = &cluster.members[0];
-    assert!(accept(member, &[]).0);
+    assert!(accept(member, &["--keep-revision"]).0);
+    let revision = member.put("new", "1").await.unwrap();
+    archiver.reaches(revision).await;
     assert!(member.metrics().await.contains("\nballast_writes_lost 0"));
     eventually("one history", || async { bucket.summary().latest }).await;
     assert_latest_is(&bucket, "", member).await;
@@ -142,7 +141,11 @@ async fn members_that_were_down_learn_of_a_loss_and_of_its_acceptance() {
     assert_eq!(problems.matches("lost writes:").count(), 1, "{problems}");
 
     cluster.stop(2).await;
-    cluster.members[1].put_eventually("k", "2").await;
+    eventually("a quorum", || async {
+        let list = pb::MemberListRequest { linearizable: true };
+        cluster.members[1].cluster().member_list(list).await.ok()
+    })
+    .await;
     assert!(accept(&cluster.members[1], &["--keep-revision"]).0);
     client.report_loss(report).await.unwrap();
     cluster.run(2, "existing");

@@ -7,6 +7,7 @@ use ballast_api::ballast::v1::Loss;
 
 use super::{Slot, View};
 use crate::clock;
+use crate::cluster::desired::names::Ordinal;
 use crate::crd::LostWrites;
 
 impl View {
@@ -30,6 +31,28 @@ impl View {
         report.map_or(&[], |report| &report.losses)
     }
 
+    /// Whether lost writes have stopped every member that would otherwise serve clients.
+    pub fn awaits_choice(&self) -> bool {
+        let mut serving = self.voters().filter(|slot| slot.is_serving()).peekable();
+        serving.peek().is_some() && serving.all(Slot::awaits_choice)
+    }
+
+    /// The members' own addresses, while the status records lost writes. The client Service leads
+    /// to no member that those have stopped, and the archiver must still say where the writes are.
+    pub fn endpoints_after_loss(&self) -> Option<Vec<String>> {
+        self.last_status.lost_writes.as_ref()?;
+
+        let is_wrong = |ordinal: &Ordinal| {
+            let slot = self.slots.get(ordinal);
+            slot.is_some_and(|slot| self.is_wrong(slot))
+        };
+        let urls: Vec<String> = Ordinal::below(self.desired.replicas)
+            .filter(|ordinal| !is_wrong(ordinal))
+            .map(|ordinal| self.desired.client_url(ordinal, self.client_scheme()))
+            .collect();
+        (!urls.is_empty()).then_some(urls)
+    }
+
     /// All evidence of lost writes. The status keeps it, because new writes soon hide the gap.
     pub fn lost_writes(&self) -> Option<LostWrites> {
         let recorded = self.last_status.lost_writes.as_ref();
@@ -46,11 +69,18 @@ impl View {
             .max_by_key(|loss| loss.seen_revision)
             .map(|loss| loss.timeline.clone());
 
+        // What the operator has seen itself is reported even if the members know of a loss already.
+        // That one may be older, or may come from an archive whose writes they cannot place.
+        let covers = |loss: &Loss| {
+            loss.seen_revision >= seen_revision && (loss.stops || loss.timeline.is_empty())
+        };
+        let has_news = unreached.is_some() || recorded.is_some_and(|loss| !loss.reported);
+
         Some(LostWrites {
             time: recorded.map_or_else(|| clock::at(self.now), |loss| loss.time.clone()),
             seen_revision,
             timeline: archived.or_else(|| recorded?.timeline.clone()),
-            reported: !reported.is_empty() || recorded.is_some_and(|loss| loss.reported),
+            reported: !has_news || reported.iter().any(covers),
         })
     }
 }

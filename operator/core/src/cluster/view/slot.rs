@@ -2,6 +2,7 @@
 
 use ballast_api::MemberId;
 use ballast_api::supervision::exit;
+use ballast_text::loss;
 
 use super::{MemberPod, PodState, Presence, Volume};
 use crate::cluster::desired::names::Ordinal;
@@ -89,9 +90,20 @@ impl Slot {
         self.pod.as_ref()?.lost_node.as_ref()
     }
 
+    /// A member that awaits a choice fails its probe, but counts as ready. Nothing is wrong with
+    /// it, and its store must still be backed up, archived, repaired and restored.
     pub fn pod_is_ready(&self) -> bool {
-        self.usable_pod()
-            .is_some_and(|pod| pod.state == PodState::Ready)
+        self.usable_pod().is_some_and(|pod| {
+            pod.state == PodState::Ready || (self.healthy && self.awaits_choice())
+        })
+    }
+
+    /// Whether the member serves no keys until a person has chosen what to do about lost writes.
+    pub fn awaits_choice(&self) -> bool {
+        self.report().is_some_and(|report| {
+            let mut losses = report.losses.iter();
+            !report.stopped && losses.any(|lost| loss::stops(lost, report.revision))
+        })
     }
 
     /// When the member started, if it is running. It may be waiting for a leader in silence.

@@ -1,12 +1,14 @@
 //! Takes a report of lost writes, and a person's acceptance of that loss.
 //!
 //! Promises: a report accepts nothing. Unless the person insists, no loss is accepted while the
-//! store would serve a revision again that clients have seen.
+//! store would serve a revision again that clients have seen. Only a new report of the store's own
+//! writes stops the store.
 
 use ballast_api::ballast::v1::{
-    AcceptLossRequest, AcceptLossResponse, Losses, ReportLossRequest, ReportLossResponse,
+    AcceptLossRequest, AcceptLossResponse, Loss, Losses, ReportLossRequest, ReportLossResponse,
+    TimelineEnd,
 };
-use ballast_text::loss::{describe, restart_above};
+use ballast_text::loss::{KEEP_REVISION, describe, restart_above};
 use tonic::Status;
 
 use crate::request::Context;
@@ -33,24 +35,79 @@ pub(super) async fn report(
         return Err(Status::failed_precondition(text));
     }
 
+    // A member that is cut off could neither tell the others nor answer for them.
+    context.catch_up().await?;
+    if !news.losses.is_empty() {
+        // The report may be new only to this member.
+        context.ask_for_losses().await;
+    }
+
+    let store = Reported {
+        known: context.losses.get(),
+        revision: context.store.view().revision(),
+        running_since_ms: context.losses.running_since_ms(),
+    };
     for loss in &mut news.losses {
         shorten(&mut loss.archive, ARCHIVE_BYTES_MAX);
         shorten(&mut loss.timeline, TIMELINE_BYTES_MAX);
-        (loss.time_ms, loss.accepted) = (super::now_ms(), false);
+        loss.stops = store.must_stop_for(loss);
+        (loss.time_ms, loss.accepted, loss.own_end) = (super::now_ms(), false, None);
     }
     for timeline in &mut news.timelines {
         shorten(timeline, TIMELINE_BYTES_MAX);
     }
 
-    // A member that is cut off could neither tell the others nor answer for them.
-    context.catch_up().await?;
-    context.losses.learn(news).await;
+    context.learn_losses(news).await;
     context.share_losses().await;
     let origin = context.raft.origin();
     Ok(ReportLossResponse {
         known: Some(context.losses.get()),
         began_empty: origin.is_some_and(|origin| origin.digest == 0),
     })
+}
+
+/// The store as a report finds it.
+struct Reported {
+    known: Losses,
+    revision: i64,
+    running_since_ms: Option<i64>,
+}
+
+impl Reported {
+    /// Whether the report is new, and shows that the store would repeat revisions of its own.
+    fn must_stop_for(&self, loss: &Loss) -> bool {
+        if self.revision >= loss.seen_revision || self.has_heard_of(loss) {
+            return false;
+        }
+        // The operator compares only what one cluster has answered.
+        if loss.timeline.is_empty() {
+            return true;
+        }
+
+        // An archiver before 0.7.0 names no end.
+        let end = loss.own_end.clone().unwrap_or_else(|| TimelineEnd {
+            timeline: loss.timeline.clone(),
+            revision: loss.seen_revision,
+            time_ms: 0,
+        });
+
+        // Another store's timeline is unknown here, and a restored directory knows none at all. A
+        // clone can extend one of this store's, but a store that ran meanwhile has not gone back.
+        let is_own = self.known.timelines.contains(&end.timeline);
+        let is_of_clone = self
+            .running_since_ms
+            .is_some_and(|since| since < end.time_ms);
+        is_own && !is_of_clone && self.revision < end.revision
+    }
+
+    /// The operator and the archiver may both report one loss, and a person chooses only once.
+    fn has_heard_of(&self, loss: &Loss) -> bool {
+        self.known.losses.iter().any(|earlier| {
+            let is_other_witness = earlier.timeline.is_empty() != loss.timeline.is_empty();
+            earlier.seen_revision == loss.seen_revision
+                && (earlier.timeline == loss.timeline || (earlier.accepted && is_other_witness))
+        })
+    }
 }
 
 pub(super) async fn accept(
@@ -68,8 +125,7 @@ pub(super) async fn accept(
     let seen = accepted.iter().map(|loss| loss.seen_revision).max();
     if let Some(seen) = seen.filter(|seen| revision < *seen && !request.keep_revision) {
         return Err(Status::failed_precondition(format!(
-            "ballast: the store is at revision {revision}, but {}. Or repeat this command once the \
-             store has passed that revision. Or add --keep-revision, and restart every client",
+            "ballast: the store is at revision {revision}, but {}. Or run {KEEP_REVISION}",
             restart_above(seen)
         )));
     }
@@ -82,7 +138,7 @@ pub(super) async fn accept(
         losses: accepted.clone(),
         ..Losses::default()
     };
-    context.losses.learn(news).await;
+    context.learn_losses(news).await;
     context.share_losses().await;
     Ok(AcceptLossResponse { accepted })
 }

@@ -85,7 +85,7 @@ impl Maintenance for MaintenanceService {
                 .iter()
                 .map(alarm_text),
         );
-        let refusal = context.mismatches.refusal();
+        let refusal = context.refusal_of_keys();
         errors.extend(refusal.map(|refusal| refusal.message().to_owned()));
         if let Some(fault @ DiskFault::FilesGone) = context.raft.disk_fault() {
             errors.push(format!("ballast: {fault}"));

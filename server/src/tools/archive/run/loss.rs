@@ -10,10 +10,11 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use ballast_api::ballast::v1::{Loss, Losses, ReportLossRequest, ReportLossResponse};
+use ballast_api::ballast::v1::{Loss, Losses, ReportLossRequest, ReportLossResponse, TimelineEnd};
 use ballast_archive::catalogue::{Catalogue, Depth, load_timeline};
 use ballast_archive::documents::Lineage;
 use ballast_archive::records::Record;
+use ballast_archive::timeline::Timeline;
 
 use super::compare::position;
 use super::looks::LATER_LOOK_INTERVAL;
@@ -52,6 +53,7 @@ impl<S: Source> Archiver<'_, S> {
                     seen_revision: compared.tip.position.revision,
                     archive: catalogue.uri.clone(),
                     timeline: head.name().to_string(),
+                    own_end: own_end(catalogue, &head.about.lineage, &remembered),
                     ..Loss::default()
                 });
             }
@@ -140,6 +142,22 @@ impl<S: Source> Tenure<'_, S> {
         }
         Ok(())
     }
+}
+
+/// The end of the lineage's last timeline among those that the members remember. A disk may have
+/// been copied before the archiver began the lineage's later timelines.
+fn own_end(catalogue: &Catalogue, lineage: &Lineage, remembered: &[String]) -> Option<TimelineEnd> {
+    let end_if_remembered = |timeline: &Timeline| {
+        let name = timeline.name().to_string();
+        let end = timeline.end().filter(|_| remembered.contains(&name))?;
+        Some(TimelineEnd {
+            timeline: name,
+            revision: end.position.revision,
+            time_ms: end.time.as_millisecond(),
+        })
+    };
+    let timelines = catalogue.timelines_of(lineage);
+    timelines.into_iter().rev().find_map(end_if_remembered)
 }
 
 fn is_earlier(lineage: &Lineage, own: &Lineage) -> bool {
