@@ -1,6 +1,9 @@
 //! Compresses with zstd and then encrypts with age, so that `age -d | zstd -d` undoes it.
 
+use std::fs::File;
 use std::io::{self, Read, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
 
 use age::DecryptError;
 use age::stream::StreamWriter;
@@ -17,6 +20,13 @@ pub enum UnpackError {
     WrongKey,
     #[error("{0}")]
     Unreadable(String),
+}
+
+/// Like [`File::create`], for a copy of a store: only its owner may read a new file.
+pub fn create_private(path: &Path) -> io::Result<File> {
+    let mut options = File::options();
+    options.write(true).create(true).truncate(true);
+    options.mode(0o600).open(path)
 }
 
 /// Packs what is written to it. The result is complete only after [`Self::finish`].

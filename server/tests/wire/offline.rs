@@ -1,6 +1,7 @@
 //! The offline commands, which inspect or rewrite the data of a stopped member.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
@@ -284,6 +285,26 @@ async fn defrag_returns_the_space_of_a_member_that_does_not_run() {
         .unwrap()
         .into_inner();
     assert_eq!(found.kvs[0].value, vec![99; 100_000]);
+}
+
+#[tokio::test]
+async fn a_saved_snapshot_is_private_also_over_a_readable_leftover() {
+    let server = Server::start();
+    server.kv().await.put(put("/k", "v")).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let (file, leftover) = (dir.path().join("s.db"), dir.path().join("s.db.part"));
+    let endpoints = format!("--endpoints={}", server.url());
+
+    for flags in [&[][..], &["--prefix=/"]] {
+        fs::write(&leftover, "").unwrap();
+        fs::set_permissions(&leftover, fs::Permissions::from_mode(0o644)).unwrap();
+        let save = ["snapshot", "save", text(&file), &endpoints];
+        let (code, printed) = code_and_output(&[&save, flags].concat());
+        assert_eq!(code, 0, "{printed}");
+
+        let mode = file.metadata().unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o600, "{flags:?}");
+    }
 }
 
 #[tokio::test]

@@ -2,14 +2,14 @@
 //!
 //! The file gets its final name only when it is complete, verified and synced, so a run after a
 //! crash can trust a file of that name. A backup that is to be encrypted never reaches its
-//! destination as plain text, not even under a temporary name.
+//! destination as plain text, not even under a temporary name. Only its owner may read the file.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use ballast_archive::keys::Keys;
-use ballast_archive::pack::Packer;
+use ballast_archive::pack::{Packer, create_private};
 use clap::Args;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::{Deserialize, Serialize};
@@ -136,10 +136,16 @@ fn fetch(args: &BackupArgs, keys: &Keys) -> Result<BackupReport, AgentError> {
     Ok(report)
 }
 
-fn save(args: &BackupArgs, to: &Path) -> Result<BackupReport, AgentError> {
-    if to.exists() {
-        fs::remove_file(to).map_err(io_error("remove", to))?;
+/// The file of an interrupted run would pass its mode on to the backup.
+fn remove_leftover(path: &Path) -> Result<(), AgentError> {
+    if path.exists() {
+        fs::remove_file(path).map_err(io_error("remove", path))?;
     }
+    Ok(())
+}
+
+fn save(args: &BackupArgs, to: &Path) -> Result<BackupReport, AgentError> {
+    remove_leftover(to)?;
     let target = to.display().to_string();
     let endpoints = format!("--endpoints={}", args.endpoint);
     let mut save = vec!["snapshot", "save", &target, &endpoints];
@@ -160,8 +166,9 @@ fn save_packed(
     to: &Path,
     keys: &Keys,
 ) -> Result<BackupReport, AgentError> {
+    remove_leftover(to)?;
     let pack = || {
-        let mut packer = Packer::new(BufWriter::new(File::create(to)?), keys)?;
+        let mut packer = Packer::new(BufWriter::new(create_private(to)?), keys)?;
         io::copy(&mut File::open(plain)?, &mut packer)?;
         packer.finish()?.flush()
     };

@@ -10,6 +10,7 @@ use std::time::Duration;
 use ballast_archive::bucket::{
     Bucket, BucketError, Deletion, Location, Settings, Upload, is_valid_key,
 };
+use ballast_archive::pack::create_private;
 use clap::{ArgGroup, Args};
 use serde::de::DeserializeOwned;
 use tokio::runtime::{Builder, Runtime};
@@ -133,7 +134,7 @@ impl Object {
 
     /// Resumes where it broke off, for as long as it makes progress.
     pub(super) fn download(&self, path: &Path) -> Result<(), AgentError> {
-        let mut file = File::create(path).map_err(io_error("create", path))?;
+        let mut file = create_private(path).map_err(io_error("create", path))?;
         let sink = |chunk: &[u8]| file.write_all(chunk);
         let bucket = self.bucket.with_patience(PATIENT);
         if self.run(bucket.download(&self.key, sink))? {
@@ -163,6 +164,12 @@ impl Object {
     /// Writes, reads, lists and deletes the object. Returns what a deletion does.
     pub(super) fn check(&self) -> Result<Deletion, AgentError> {
         self.run(self.bucket.with_patience(BRIEF).check(&self.key))
+    }
+
+    /// Runs requests about other objects of the bucket.
+    pub(super) fn in_bucket<T>(&self, work: impl AsyncFnOnce(Bucket) -> T) -> T {
+        self.runtime
+            .block_on(work(self.bucket.with_patience(BRIEF)))
     }
 
     fn run<T>(&self, work: impl Future<Output = Result<T, BucketError>>) -> Result<T, AgentError> {

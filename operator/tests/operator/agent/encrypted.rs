@@ -1,6 +1,7 @@
 //! Tests backups that the agent compresses and encrypts, and their restores.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 
 use ballast_archive::keys::Keys;
 use ballast_operator::agent::BackupReport;
@@ -57,6 +58,26 @@ fn a_compressed_backup_is_reported_as_it_is_stored_and_restored_by_that_hash() {
     restore(&sandbox, &format!("--sha256={}", report.sha256)).unwrap();
     let error = restore(&sandbox, "--sha256=00").unwrap_err();
     assert!(error.contains("is not the recorded backup"), "{error}");
+}
+
+#[test]
+fn a_compressed_backup_and_its_unpacked_copy_are_private() {
+    let script = r#"mkdir "$5"; cp "$3" "$5/db"; stat --format=%a "$3" > unpacked-mode"#;
+    let sandbox = Sandbox::new(&restoring(script));
+
+    // An interrupted run of an earlier release has left a readable file.
+    let leftover = sandbox.path(&format!("{FILE}.part"));
+    fs::create_dir_all(leftover.parent().unwrap()).unwrap();
+    fs::write(&leftover, "").unwrap();
+    fs::set_permissions(&leftover, fs::Permissions::from_mode(0o644)).unwrap();
+
+    sandbox.run(&format!("{BACKUP} --compress-in=~")).unwrap();
+    let permissions = sandbox.path(FILE).metadata().unwrap().permissions();
+    assert_eq!(permissions.mode() & 0o777, 0o600);
+
+    restore(&sandbox, "").unwrap();
+    let unpacked_mode = fs::read_to_string(sandbox.path("unpacked-mode")).unwrap();
+    assert_eq!(unpacked_mode, "600\n");
 }
 
 #[test]

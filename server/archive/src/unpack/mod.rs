@@ -142,7 +142,7 @@ pub fn unpack(
     let file = File::open(packed).map_err(unreadable(packed))?;
     let (format, _) = recognise(&mut &file).map_err(unreadable(packed))?;
     let search = || {
-        let out = File::create(to)?;
+        let out = pack::create_private(to)?;
         let disk = rustix::fs::fstatvfs(&out)?;
         let room = disk.f_bavail.saturating_mul(disk.f_frsize) / 100 * FREE_DISK_PERCENT;
         let mut search = Search::new(

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use clap::builder::NonEmptyStringValueParser;
 
 use crate::cli::connect::ClientArgs;
@@ -29,7 +29,7 @@ pub(super) fn run_save(args: &Save) -> Result<String> {
     let _on_signal = RemoveOnSignal::new(&part);
     let saved = client::runtime()?.block_on(save(args, &part));
     if saved.is_err() {
-        // Best effort: a leftover file is harmless, and the next save overwrites it.
+        // Best effort: a leftover file is harmless, and the next save replaces it.
         let _ = fs::remove_file(&part);
     }
     saved
@@ -44,6 +44,11 @@ async fn save(args: &Save, part: &Path) -> Result<String> {
         );
     }
     let member = args.client.connect().await?;
+
+    // A file that is already there would pass its mode on to the snapshot.
+    if part.is_file() {
+        fs::remove_file(part).with_context(|| format!("remove {}", part.display()))?;
+    }
     let details = match &args.prefix {
         Some(prefix) => {
             member
