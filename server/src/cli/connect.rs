@@ -180,6 +180,18 @@ impl ClientArgs {
         }
     }
 
+    /// Takes what the flags leave open from a member's own settings for its client ports.
+    pub(super) fn with_files_of_member(self, member: &TlsOptions) -> Self {
+        let cert = (member.client_cert_file.clone()).or_else(|| member.cert_file.clone());
+        let key = (member.client_key_file.clone()).or_else(|| member.key_file.clone());
+        Self {
+            cacert: self.cacert.or_else(|| member.trusted_ca_file.clone()),
+            cert: self.cert.or(cert),
+            key: self.key.or(key),
+            ..self
+        }
+    }
+
     /// Takes what the flags leave open from a folder with the keys of a Kubernetes Secret.
     pub(super) fn with_files_of(&self, dir: &Path) -> Result<Self, ClientError> {
         let file = |name| Some(dir.join(name)).filter(|path| path.exists());

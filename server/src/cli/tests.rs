@@ -13,7 +13,7 @@ fn parse(advice: &Advice) -> Result<(), String> {
     let arguments = &advice.arguments;
     match arguments[0].as_str() {
         "help" => Ok(()),
-        "rebuild" => parse_server_flags(&arguments[1..]),
+        "rebuild" => parse_server_flags(&super::rebuild::split_flags(&arguments[1..]).0),
         "wal" => {
             let is_name =
                 !advice.is_instruction && arguments[1..].iter().all(|word| word == "dump");

@@ -62,8 +62,10 @@ flags! {
     /// Serve the API as JSON over HTTP too.
     ENABLE_GRPC_GATEWAY = flag("enable-grpc-gateway", "true", Bool, Used)
         .see("compatibility.md#json-gateway");
-    /// The origins from which browsers may send HTTP requests.
-    CORS = flag("cors", "*", Text, Used);
+    /// The origins from which browsers may send requests, or `*` for all.
+    CORS = flag("cors", "", Text, Used)
+        .default_means("none")
+        .see("../operate/tls.md#requests-from-web-pages");
     /// The host names that HTTP requests without TLS may use.
     HOST_WHITELIST = flag("host-whitelist", "*", Text, Used);
 
@@ -187,7 +189,7 @@ flags! {
     KEY_FILE = flag("key-file", "", Path, Used);
     /// The CAs that verify client certificates. Clients must then present one.
     TRUSTED_CA_FILE = flag("trusted-ca-file", "", Path, Used);
-    /// Require a certificate from each client.
+    /// Require a certificate from each client. This needs a CA file and a client URL with TLS.
     CLIENT_CERT_AUTH = flag("client-cert-auth", "false", Bool, Used);
     /// A client's certificate must contain one of these host names.
     CLIENT_CERT_ALLOWED_HOSTNAME = flag("client-cert-allowed-hostname", "", Text, Used);

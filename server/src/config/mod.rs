@@ -175,8 +175,24 @@ pub struct Config {
 impl Config {
     /// Reads the command line (without the program's name), the environment and any file they name.
     pub fn load(args: &[String], env: &[(OsString, OsString)]) -> Result<Self, Stop> {
-        let values = Values::from_args(args)?.complete(env)?;
-        Self::from_values(&values).map_err(Stop::BadConfig)
+        let values = Values::from_args(args)?;
+        if !values.asks_for_version {
+            return Self::from_values(&values.complete(env)?).map_err(Stop::BadConfig);
+        }
+
+        // The operator tries a member's flags with `--version` before it stops the member. That
+        // pod lacks the member's files and memory, so most other checks could fail without cause.
+        let has_other_flags = args.len() > 1;
+        if has_other_flags && let Ok(values) = values.complete(env) {
+            tls::check_client_cert_auth(&values).map_err(Stop::BadConfig)?;
+        }
+        Err(Stop::Version)
+    }
+
+    /// True when a client URL serves gRPC only to clients with a certificate.
+    pub(crate) fn clients_need_certificates(&self) -> bool {
+        self.client_tls.requires_certificates()
+            && self.listen_client_urls.iter().any(Url::is_secure)
     }
 
     /// How long a request may wait for its response, by etcd's formula.

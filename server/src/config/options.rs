@@ -56,7 +56,7 @@ pub struct HttpAccess {
 }
 
 impl HttpAccess {
-    /// Takes comma-separated lists. An empty list allows everything, like `*`.
+    /// Takes comma-separated lists. An empty list allows no origin, but every host.
     pub fn new(origins: &str, hosts: &str) -> Self {
         let list = |text: &str| -> Vec<String> {
             text.split(',')
@@ -76,11 +76,11 @@ impl HttpAccess {
     }
 
     pub fn allows_host(&self, host: &str) -> bool {
-        Self::allows(&self.hosts, host)
+        self.hosts.is_empty() || Self::allows(&self.hosts, host)
     }
 
     fn allows(list: &[String], item: &str) -> bool {
-        list.is_empty() || list.iter().any(|allowed| allowed == "*" || allowed == item)
+        list.iter().any(|allowed| allowed == "*" || allowed == item)
     }
 }
 
@@ -89,11 +89,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_allows_what_it_names_and_an_empty_one_all() {
+    fn a_list_allows_what_it_names_and_an_empty_one_every_host_but_no_origin() {
         let access = HttpAccess::new("http://a,http://b", "");
         assert!(access.allows_origin("http://b"));
         assert!(!access.allows_origin("http://c"));
         assert!(access.allows_host("anything"));
         assert!(HttpAccess::new("*", "*").allows_host("x"));
+        assert!(!HttpAccess::new("", "").allows_origin("http://a"));
     }
 }

@@ -22,7 +22,6 @@ impl Values {
     pub fn from_args(args: &[String]) -> Result<Self, Stop> {
         let mut values = Values::default();
         let mut file = None;
-        let mut version = false;
         let mut rest = args.iter().peekable();
         while let Some(arg) = rest.next() {
             let Some(name) = arg.strip_prefix('-').filter(|name| !name.is_empty()) else {
@@ -49,7 +48,8 @@ impl Values {
                 return Err(Stop::Help);
             }
             if name == "version" {
-                version = inline.is_none_or(|value| parse_bool(&value).unwrap_or(true));
+                values.asks_for_version =
+                    inline.is_none_or(|value| parse_bool(&value).unwrap_or(true));
                 continue;
             }
             let flag = flags::find(name);
@@ -84,9 +84,6 @@ impl Values {
                 None if name == "config-file" => file = Some(value),
                 None => values.warnings.push(format!("flag --{name} is ignored")),
             }
-        }
-        if version {
-            return Err(Stop::Version);
         }
         values.from_file = file.filter(|path| !path.is_empty());
         Ok(values)
@@ -284,7 +281,7 @@ mod tests {
         ] {
             assert_eq!(args(line), Err(expected), "{line}");
         }
-        assert_eq!(args("--version"), Err(Stop::Version));
+        assert!(args("--version").unwrap().asks_for_version);
         assert_eq!(args("-h"), Err(Stop::Help));
         assert!(run("--auto-tls=false --snapshot 1").warnings.len() == 1);
         assert_eq!(run("-v --name a").text(flags::NAME), "a");

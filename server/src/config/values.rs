@@ -45,6 +45,8 @@ pub struct Values {
     /// To be logged once logging works.
     pub warnings: Vec<String>,
     pub from_file: Option<String>,
+    /// The command line has `--version`.
+    pub(super) asks_for_version: bool,
 }
 
 impl Values {

@@ -14,6 +14,7 @@ use crate::runtime::tasks::Group;
 use crate::serve::connections::{ConnectionSettings, Listener, Ports, Routes, Served};
 use crate::serve::http::{Endpoints, Http};
 use crate::serve::rpc::peer::PeerMux;
+use crate::serve::rpc::peer_access::PeerAccess;
 use crate::transport::net::connection_limit::ConnectionLimit;
 use crate::transport::net::stream::Security;
 use crate::transport::net::url::{Endpoint, Url};
@@ -32,7 +33,8 @@ impl Node {
             config.request_timeout(),
             config.http_access.clone(),
         ));
-        let mux = PeerMux::new(&self.context, Arc::clone(&http));
+        let access = PeerAccess::new(config, &security.peer, &security.client);
+        let mux = PeerMux::new(&self.context, access, Arc::clone(&http));
         let settings = ConnectionSettings {
             concurrent_streams_max: config.concurrent_streams_max,
             keepalive_interval: Some(channel::ACCEPTED_PING_INTERVAL),
@@ -275,7 +277,11 @@ impl Listeners {
         let group = Group::default();
         for bound in &self.0 {
             group.tasks.spawn(Arc::clone(&bound.listener).serve(
-                Served::Starting(Arc::clone(startup), config.limited_names.clone()),
+                Served::Starting {
+                    startup: Arc::clone(startup),
+                    limited: config.limited_names.clone(),
+                    access: config.http_access.clone(),
+                },
                 security.of(&bound.urls, bound.traffic),
                 client_settings(config),
                 connection_limit.clone(),

@@ -16,6 +16,9 @@ use tonic::{Request, Status};
 use crate::transport::net::account::Account;
 use crate::transport::net::ticks::Ticks;
 
+/// The call of `ballast rebuild`. It is the only one of the Peer service that client ports serve.
+pub const REBUILD_PATH: &str = "/ballastpeerpb.Peer/FetchSnapshot";
+
 /// The sender of a request. The default has no credentials. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
@@ -25,6 +28,8 @@ pub struct Caller {
     pub account: Account,
     /// When the connection's watch streams send their periodic progress.
     pub ticks: Ticks,
+    /// The connection has a verified certificate, which may lack a common name.
+    pub has_certificate: bool,
     /// The common name of the verified client certificate.
     pub common_name: Option<Arc<str>>,
     pub scope: Scope,
@@ -142,7 +147,8 @@ impl Scope {
                 "/ballast.v1.Archive/Base"
                 | "/ballast.v1.Archive/Follow"
                 | "/ballast.v1.Archive/Witness"
-                | "/etcdserverpb.Maintenance/Snapshot" => self == Self::Backup,
+                | "/etcdserverpb.Maintenance/Snapshot"
+                | REBUILD_PATH => self == Self::Backup,
                 _ => false,
             }
     }

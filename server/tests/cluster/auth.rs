@@ -172,7 +172,9 @@ async fn a_change_holds_at_once_on_other_members_and_fails_no_other_user() {
 /// The test plays a follower that has not applied the latest auth commands.
 #[tokio::test]
 async fn apply_refuses_what_a_lagging_member_has_admitted() {
-    let cluster = Cluster::start(1, &[FAST]).await;
+    let mut cluster = Cluster::start(1, &[FAST]).await;
+    // A sole member would take no proposal from a peer.
+    cluster.members.add_unstarted(true).await.unwrap();
     let header = cluster.members[0].status().await.unwrap().header.unwrap();
     let root = anonymous(&cluster, 0).enable_auth().await.unwrap();
     root.add_user("ann", &[["WRITE", "a", "b"]]).await.unwrap();

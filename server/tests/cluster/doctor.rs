@@ -479,11 +479,16 @@ async fn a_member_that_skips_its_syncs_is_a_warning_and_one_store_under_two_name
 #[tokio::test]
 async fn a_member_that_turns_clients_away_gets_the_remedy_for_its_reason() {
     let mut cluster = Cluster::prepare(1, &[]);
-    cluster.run_with(
-        0,
-        "new",
-        &["--client-cert-auth", "--await-role=confirmed"].map(str::to_owned),
-    );
+    let authority = Authority::new();
+    let (plain, port) = (cluster.members[0].client_url(), free_port());
+    let flags = [
+        format!("--listen-client-urls={plain},https://127.0.0.1:{port}"),
+        format!("--trusted-ca-file={}", authority.file("ca.crt").display()),
+        "--auto-tls".to_owned(),
+        "--client-cert-auth".to_owned(),
+        "--await-role=confirmed".to_owned(),
+    ];
+    cluster.run_with(0, "new", &flags);
     cluster.members[0].wait_for_log(READY).await;
     assert_first(&cluster, "problem Unreachable", "without --await-role");
 

@@ -28,6 +28,7 @@ mod moves;
 mod no_majority;
 mod not_ready;
 mod origins;
+mod peer_port;
 mod relay;
 mod reminders;
 mod replication;

@@ -17,6 +17,7 @@ use ballast_server::request::Context;
 use ballast_server::serve::rpc::kv::KvService;
 use ballast_server::serve::rpc::lease::LeaseService;
 use ballast_server::serve::rpc::peer::PeerService;
+use ballast_server::serve::rpc::peer_access::Standing;
 use ballast_server::transport::caller::Caller;
 use ballast_server::transport::net::stream::Socket;
 use futures::future::BoxFuture;
@@ -117,6 +118,7 @@ pub(crate) async fn serve(context: Arc<Context>, election: Duration) -> io::Resu
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
     let peer = PeerServer::new(PeerService {
         context: Arc::clone(&context),
+        standing: Standing::Anonymous,
     })
     .max_decoding_message_size(usize::MAX)
     .max_encoding_message_size(usize::MAX);

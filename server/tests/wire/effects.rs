@@ -380,7 +380,7 @@ fn cors_origins_and_the_host_whitelist_are_enforced() {
             ),
         )
     };
-    let open = Server::start();
+    let open = Server::start_with(&["--cors=*"]);
     let response = request_from(open.port, "GET", "evil.example", "http://page.example");
     assert_eq!(status(&response), "200");
     assert!(

@@ -366,7 +366,7 @@ async fn a_whole_number_may_be_written_in_any_form_and_keeps_every_digit() {
 
 #[tokio::test]
 async fn a_websocket_takes_a_token_from_a_subprotocol_or_from_a_cookie_of_its_own_host() {
-    let server = Server::start_with(&["--bcrypt-cost=4"]);
+    let server = Server::start_with(&["--bcrypt-cost=4", "--cors=*"]);
     let session = ballast_testkit::dynamic::Session::at(&server.url()).unwrap();
     let token = session.enable_auth().await.unwrap().token.unwrap();
     let cookie = ("Cookie", format!("theme=dark; token={token}"));

@@ -20,6 +20,7 @@ use ballast_testkit::client::peer_request;
 use ballast_testkit::dynamic::{Session, password};
 use ballast_testkit::process::READY;
 use serde_json::{Value, json};
+use tonic::metadata::AsciiMetadataValue;
 
 /// A member that misses a round of [`Mixed::write`] needs a snapshot.
 const SHORT_LOG: [&str; 2] = ["--snapshot-count=5", "--snapshot-catchup-entries=1"];
@@ -476,8 +477,11 @@ async fn the_first_release_gets_past_authentication_neither_by_log_nor_by_rebuil
         ..ResponseHeader::default()
     };
     let peer = PeerClient::new(Session::at(&cluster.members[0].peer_url())?.channel);
+    let token = cluster.token.clone().context("root has no token")?;
+    let token: AsciiMetadataValue = token.parse()?;
     let fetch = || async {
-        let request = peer_request(FetchSnapshotRequest { format: 1 }, id, &leader);
+        let mut request = peer_request(FetchSnapshotRequest { format: 1 }, id, &leader);
+        request.metadata_mut().insert("token", token.clone());
         peer.clone().fetch_snapshot(request).await.map(drop)
     };
     let refusal = fetch()

@@ -118,6 +118,7 @@ fn sections_share_options_through_anchors() {
         "client-transport-security: &tls
   cert-file: /c
   key-file: /k
+  trusted-ca-file: /a
   client-cert-auth: yes
   allowed-cn: ['Doe, Jane', 007]
 peer-transport-security:
@@ -125,6 +126,8 @@ peer-transport-security:
   cert-file: /p
   allowed-cn: a,b
   skip-client-san-verification: on
+listen-client-urls: https://127.0.0.1:1
+advertise-client-urls: https://127.0.0.1:1
 watch-progress-notify-interval: 5000000000",
     );
     let (client, peer) = (config.client_tls, config.peer_tls);

@@ -140,6 +140,8 @@ pub(crate) fn from_values(
     values: &Values,
     warnings: &mut Vec<String>,
 ) -> Result<(TlsOptions, TlsOptions), String> {
+    check_client_cert_auth(values)?;
+
     let versions = suites::versions(
         values.text(flags::TLS_MIN_VERSION),
         values.text(flags::TLS_MAX_VERSION),
@@ -169,10 +171,34 @@ pub(crate) fn from_values(
     Ok((client, peer))
 }
 
+/// Refuses `--client-cert-auth` where it would keep nobody out. It reads no file and no state of
+/// the machine, so a check on another machine gives the same result.
+pub(super) fn check_client_cert_auth(values: &Values) -> Result<(), String> {
+    if !values.bool(flags::CLIENT_CERT_AUTH) {
+        return Ok(());
+    }
+
+    if values.path(flags::TRUSTED_CA_FILE).is_none() {
+        let why = "--client-cert-auth needs --trusted-ca-file: without it, the member would admit \
+                   every client that has a certificate from a public CA";
+        return Err(why.to_owned());
+    }
+
+    let mut urls = Vec::new();
+    for flag in [flags::LISTEN_CLIENT_URLS, flags::LISTEN_CLIENT_HTTP_URLS] {
+        urls.extend(Url::parse_list(values.text(flag))?);
+    }
+    if !urls.iter().any(Url::is_secure) {
+        let why = "--client-cert-auth needs an https URL in --listen-client-urls: without TLS, the \
+                   member would serve every client without asking for a certificate";
+        return Err(why.to_owned());
+    }
+    Ok(())
+}
+
 /// Reads the common names of the maintenance and backup certificates.
 pub(crate) fn limited_names(values: &Values) -> Result<LimitedNames, String> {
-    let verifies =
-        values.path(flags::TRUSTED_CA_FILE).is_some() || values.bool(flags::CLIENT_CERT_AUTH);
+    let verifies = values.path(flags::TRUSTED_CA_FILE).is_some();
     let names = |flag: &Flag| {
         // A stray space must not leave a certificate unlimited.
         let names = values.list(flag);
@@ -227,7 +253,7 @@ pub(crate) fn check_urls(config: &Config, warnings: &mut Vec<String>) -> Result<
         warn_if_plaintext(url, peer, "HTTP", "peer-url", warnings);
         if client.requires_certificates() && !peer.requires_certificates() && !is_local(url) {
             warnings.push(format!(
-                "clients need a certificate but peers do not, so every key can be read through {url}; set --peer-trusted-ca-file"
+                "clients need a certificate but peers do not, so once the cluster has a second member, every key can be read through {url}; set --peer-trusted-ca-file"
             ));
         }
     }

@@ -206,7 +206,9 @@ fn flags_and_urls_that_do_not_fit_are_refused_in_etcds_words() {
         let why = config(line).unwrap_err();
         assert!(why.starts_with(expected), "{line}: {why}");
     }
-    let config = config("--auto-tls --cert-file /c --key-file /k --client-cert-auth").unwrap();
+    let line = "--auto-tls --cert-file /c --key-file /k --client-cert-auth --trusted-ca-file /a \
+                --listen-client-http-urls https://127.0.0.1:1";
+    let config = config(line).unwrap();
     for expected in [
         "ignoring client auto TLS since certs given",
         "scheme is http or unix while key and cert files are present; ignoring key and cert files",

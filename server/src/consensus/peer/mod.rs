@@ -280,7 +280,7 @@ impl Peers {
                 ping_timeout: self.dial.ping_timeout * purpose.ping_timeout_factor(),
                 ..self.dial.clone()
             };
-            let header = IdentityHeader::new(self.identity, id, &self.origin);
+            let header = self.header_for(id);
             let channel = channel::open_watched(&urls, &dial, flow.liveness(*purpose));
             let channel = Counted::calling(channel, Some(&metrics));
             PeerClient::with_interceptor(channel, header)
@@ -345,14 +345,16 @@ impl Peers {
         Some(known.get(&id)?.clients[purpose as usize].clone())
     }
 
+    /// Names this member as the sender of requests to `id`.
+    pub(crate) fn header_for(&self, id: MemberId) -> IdentityHeader {
+        IdentityHeader::new(self.identity, id, &self.origin)
+    }
+
     /// A client with a connection of its own, for a member that need not be a peer.
     pub fn client_at(&self, id: MemberId, urls: &[String]) -> Client {
         let urls: Vec<Url> = urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
         let channel = Counted::calling(channel::open(&urls, &self.dial), None);
-        PeerClient::with_interceptor(
-            channel,
-            IdentityHeader::new(self.identity, id, &self.origin),
-        )
+        PeerClient::with_interceptor(channel, self.header_for(id))
     }
 
     pub fn ids(&self) -> Vec<MemberId> {

@@ -293,6 +293,12 @@ impl RaftNode {
         self.group_in_effect().voter_ids().map(MemberId).collect()
     }
 
+    /// Whether the effective membership has this member, and no other voter or learner.
+    pub(crate) fn is_only_node(&self) -> bool {
+        let group = self.group_in_effect();
+        group.nodes().map(|(id, _)| *id).eq([self.member_id.0])
+    }
+
     /// Whether `counts` holds for a quorum of the effective membership.
     pub(crate) fn is_quorum(&self, counts: impl Fn(MemberId) -> bool) -> bool {
         is_quorum(

@@ -210,7 +210,7 @@ async fn connection(
 
     let is_peer = matches!(served, Served::Peer(_));
     let client = Client {
-        caller: served.caller(remote, stream.common_name()),
+        caller: served.caller(remote, stream.certified_names()),
         secure: stream.is_secure(),
         over_limit,
         upgrade: Arc::default(),

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either};
-use http::header::ORIGIN;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
@@ -15,11 +14,12 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::config::Config;
+use crate::config::options::HttpAccess;
 use crate::request::Context;
 use crate::request::call::Handling;
 use crate::request::startup::Startup;
 use crate::serve::gateway::{self, Gateway, websocket};
-use crate::serve::http::{Endpoints, Http, answer_while_starting, pprof};
+use crate::serve::http::{Endpoints, Http, admit_origin, answer_while_starting, pprof};
 use crate::serve::rpc::mux::{Mux, RequestBody};
 use crate::serve::rpc::peer::PeerMux;
 use crate::telemetry::metrics::grpc::{self, Kind};
@@ -27,7 +27,7 @@ use crate::transport::caller::{Caller, LimitedNames};
 use crate::transport::net::account::MemoryAccounts;
 use crate::transport::net::grpc_frames::is_grpc;
 use crate::transport::net::receive::{Framing, ReceivedBody};
-use crate::transport::net::url::Url;
+use crate::transport::tls::names::Names;
 
 type ResponseFuture = BoxFuture<'static, Result<Response<Body>, !>>;
 
@@ -40,7 +40,11 @@ pub(crate) enum Served {
     /// The peer API.
     Peer(Box<PeerMux>),
     /// A metrics URL, until the member has started Raft.
-    Starting(Arc<Startup>, LimitedNames),
+    Starting {
+        startup: Arc<Startup>,
+        limited: LimitedNames,
+        access: HttpAccess,
+    },
 }
 
 /// The handlers for client requests.
@@ -75,12 +79,9 @@ impl Routes {
     pub(crate) fn new(context: &Arc<Context>, http: &Arc<Http>, config: &Config) -> Arc<Self> {
         let grpc = Arc::new(Mux::new(context));
         let split = !config.listen_client_http_urls.is_empty();
-        let tls = &config.client_tls;
-        let requires_certificates =
-            tls.requires_certificates() && config.listen_client_urls.iter().any(Url::is_secure);
         Arc::new(Self {
             gateway: config.grpc_gateway.then(|| Gateway::new(Arc::clone(&grpc))),
-            gateway_needs_tls: split && requires_certificates,
+            gateway_needs_tls: split && config.clients_need_certificates(),
             limited: config.limited_names.clone(),
             grpc,
             http: Arc::clone(http),
@@ -130,7 +131,8 @@ impl Routes {
             Some(gateway) if gateway::covers(request.uri().path()) => gateway,
             _ => return self.http.serve(request, Endpoints::Client).await,
         };
-        if let Some(why) = self.gateway_refuses(&request, client) {
+        if self.gateway_needs_tls && !client.secure {
+            let why = "ballast: clients need a certificate here; use the gateway on an https URL";
             return gateway::refusal(&Status::permission_denied(why));
         }
         if !websocket::is_requested(&request) {
@@ -144,36 +146,25 @@ impl Routes {
             Err(status) => gateway::refusal(&status),
         }
     }
-
-    fn gateway_refuses<B>(&self, request: &Request<B>, client: &Client) -> Option<&'static str> {
-        if self.gateway_needs_tls && !client.secure {
-            return Some(
-                "ballast: clients need a certificate here; use the gateway on an https URL",
-            );
-        }
-        // Browsers send a simple POST or open a WebSocket without a preflight request, so omitting
-        // the CORS headers would stop neither.
-        let foreign =
-            request.headers().contains_key(ORIGIN) && self.http.allowed_origin(request).is_none();
-        foreign.then_some("ballast: the origin of this request is not in --cors")
-    }
 }
 
 impl Served {
-    pub(super) fn caller(
-        &self,
-        address: Option<SocketAddr>,
-        common_name: Option<String>,
-    ) -> Caller {
-        match self {
+    /// `certified` is from the verified certificate of the connection, if it has one.
+    pub(super) fn caller(&self, address: Option<SocketAddr>, certified: Option<Names>) -> Caller {
+        let has_certificate = certified.is_some();
+        let common_name = certified.and_then(|names| names.common_name);
+
+        let mut caller = match self {
             Served::Grpc(routes) | Served::HttpOnly(routes, _) => {
                 let mut caller = routes.limited.caller(address, common_name);
                 caller.account = routes.accounts.open();
                 caller
             }
-            Served::Starting(_, limited) => limited.caller(address, common_name),
+            Served::Starting { limited, .. } => limited.caller(address, common_name),
             Served::Peer(_) => LimitedNames::default().caller(address, common_name),
-        }
+        };
+        caller.has_certificate = has_certificate;
+        caller
     }
 
     pub(super) fn answer(
@@ -182,7 +173,7 @@ impl Served {
         framing: Framing,
         client: &Client,
     ) -> Either<Handling, ResponseFuture> {
-        if let Err(status) = self.admit(client) {
+        if let Err(status) = self.admit(&request, client) {
             let refusal = if is_grpc(&request) {
                 status.into_http()
             } else {
@@ -205,20 +196,27 @@ impl Served {
             Served::Grpc(routes) => routes.http(request, Endpoints::Client, client),
             Served::HttpOnly(routes, endpoints) => routes.http(request, *endpoints, client),
             Served::Peer(mux) => mux.answer(request, &client.caller),
-            Served::Starting(startup, _) => {
+            Served::Starting { startup, .. } => {
                 let reply = answer_while_starting(startup, request.uri().path(), &client.caller);
                 std::future::ready(Ok(reply)).boxed()
             }
         })
     }
 
-    fn admit(&self, client: &Client) -> Result<(), Status> {
+    fn admit(&self, request: &Request<Incoming>, client: &Client) -> Result<(), Status> {
         // A flood of clients must not fail the member's health probes.
         if client.over_limit && !matches!(self, Served::HttpOnly(_, Endpoints::Metrics)) {
             return Err(Status::unavailable(
                 "ballast: too many client connections (--max-client-connections, ulimit -n, memory)",
             ));
         }
+
+        let access = match self {
+            Served::Grpc(routes) | Served::HttpOnly(routes, _) => &routes.http.access,
+            Served::Peer(mux) => &mux.http.access,
+            Served::Starting { access, .. } => access,
+        };
+        admit_origin(access, request, client.secure)?;
         client.caller.account.admit()
     }
 

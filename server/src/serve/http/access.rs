@@ -1,11 +1,48 @@
-//! Applies `--host-whitelist` and `--cors` to HTTP requests on client URLs.
+//! Applies `--cors` to every request, and `--host-whitelist` to HTTP requests on client URLs.
 //!
 //! etcd: the access controller in server/embed/serve.go.
 
+use std::net::IpAddr;
+
 use http::{Method, Request, Response, StatusCode, header};
+use tonic::Status;
 use tonic::body::Body;
 
 use super::{Http, Reply, text};
+use crate::config::options::HttpAccess;
+
+/// Refuses a request from a web page that `--cors` does not name. A browser sends a simple POST or
+/// opens a WebSocket without asking first, so omitting the CORS headers would stop neither.
+pub(crate) fn admit_origin<B>(
+    access: &HttpAccess,
+    request: &Request<B>,
+    secure: bool,
+) -> Result<(), Status> {
+    let Some(origin) = request.headers().get(header::ORIGIN) else {
+        return Ok(());
+    };
+
+    let origin = String::from_utf8_lossy(origin.as_bytes());
+    if access.allows_origin(&origin) || is_own_origin(&origin, request, secure) {
+        return Ok(());
+    }
+    Err(Status::permission_denied(
+        "ballast: the origin of this request is not in --cors",
+    ))
+}
+
+/// Whether the origin is this server itself, as some WebSocket libraries send it. They differ in
+/// its scheme.
+fn is_own_origin<B>(origin: &str, request: &Request<B>, secure: bool) -> bool {
+    let authority = origin.split_once("://").map_or(origin, |(_, rest)| rest);
+    if !authority.eq_ignore_ascii_case(host(request)) {
+        return false;
+    }
+
+    // A page's owner can point its name at this server. Under TLS, the browser would notice that.
+    let name = host_name(request);
+    secure || name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok()
+}
 
 impl Http {
     /// Refuses a plain-text request for an unknown host; otherwise runs `answer` and adds CORS
@@ -47,7 +84,7 @@ impl Http {
     }
 
     /// The value of Access-Control-Allow-Origin. `None` if the request's origin is not allowed.
-    pub fn allowed_origin<B>(&self, request: &Request<B>) -> Option<header::HeaderValue> {
+    fn allowed_origin<B>(&self, request: &Request<B>) -> Option<header::HeaderValue> {
         if self.access.allows_origin("*") {
             return Some(header::HeaderValue::from_static("*"));
         }
@@ -58,14 +95,19 @@ impl Http {
     }
 }
 
-/// The requested host name, without the port and without the brackets of an IPv6 address.
-fn host_name<B>(request: &Request<B>) -> String {
+/// The requested host, with any port.
+fn host<B>(request: &Request<B>) -> &str {
     let header = request.headers().get(header::HOST);
-    let host = match header.and_then(|host| host.to_str().ok()) {
+    match header.and_then(|host| host.to_str().ok()) {
         Some(host) => host,
         // HTTP/2 carries the host in `:authority`.
         None => request.uri().authority().map_or("", |host| host.as_str()),
-    };
+    }
+}
+
+/// The requested host name, without the port and without the brackets of an IPv6 address.
+fn host_name<B>(request: &Request<B>) -> String {
+    let host = host(request);
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
         _ => host,

@@ -27,6 +27,7 @@ use crate::state::auth::Need;
 use crate::telemetry::audit::{Action, Event};
 use crate::telemetry::metrics::grpc;
 use crate::transport::caller::Caller;
+pub(crate) use access::admit_origin;
 use health::{LIVEZ, Query, READYZ};
 
 /// Which endpoints a listener has.
@@ -51,7 +52,7 @@ pub struct Http {
     startup: Arc<Startup>,
     /// How long a health check waits for its read: the normal request timeout.
     request_timeout: Duration,
-    access: HttpAccess,
+    pub(crate) access: HttpAccess,
 }
 
 type Reply = Response<Body>;

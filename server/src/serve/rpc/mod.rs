@@ -19,6 +19,7 @@ mod locks;
 pub(crate) mod maintenance;
 pub(crate) mod mux;
 pub mod peer;
+pub mod peer_access;
 mod quota;
 mod reflection;
 pub(crate) mod watch;

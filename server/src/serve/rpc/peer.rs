@@ -3,6 +3,8 @@
 //! Promises: every method except `Members` rejects callers from another cluster and removed
 //! members. A download of the store is written to the audit log.
 //!
+//! Not here: what a caller may do without a member's certificate (`peer_access.rs`).
+//!
 //! etcd: server/etcdserver/api/rafthttp/http.go, server/etcdserver/api/etcdhttp/peer.go.
 
 use std::pin::Pin;
@@ -24,9 +26,11 @@ use tower::Service;
 
 use super::cluster::members;
 use super::lease::keep_alive::renew_as_leader;
+use super::peer_access::{PeerAccess, Standing};
+use super::wire::ResponseFuture;
 use super::{lease, maintenance};
 use crate::consensus::peer::identity::{self, MemberIdentity};
-use crate::consensus::peer::{Peers, probe};
+use crate::consensus::peer::probe;
 use crate::consensus::raft::class::Class;
 use crate::consensus::raft::refusals::Role;
 use crate::consensus::raft::{DiskFault, snapshot};
@@ -38,7 +42,7 @@ use crate::serve::http::{Endpoints, Http};
 use crate::state::cluster::has_run;
 use crate::telemetry::audit::{Action, Event, StreamedAction};
 use crate::telemetry::metrics::peer::SnapshotTimer;
-use crate::transport::caller::Caller;
+use crate::transport::caller::{Caller, REBUILD_PATH};
 use crate::transport::net::grpc_frames::is_grpc;
 
 /// A peer message may exceed `--max-request-bytes` by this much. A batch adds about 1 MiB to its
@@ -51,17 +55,26 @@ const NOT_FOR_CLIENTS: &str = "this is the member's peer port, which serves no c
 
 type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// The Peer service.
+/// The Peer service, for the callers of one standing.
 #[derive(Clone, Debug)]
 pub struct PeerService {
     pub context: Arc<Context>,
+    pub standing: Standing,
 }
 
 impl PeerService {
-    /// Checks the sender's identity and returns the message.
+    /// Checks the sender of a call that gives or takes data, and returns the message.
     fn admit<T>(&self, request: Request<T>) -> Result<T, Status> {
         self.check_sender(&request)?;
+        self.check_standing()?;
         Ok(request.into_inner())
+    }
+
+    /// Call it after the guards, which must also see the calls of a cluster that this member does
+    /// not know. A stream calls it for each message, because it may outlast the other members, or
+    /// the time without users.
+    fn check_standing(&self) -> Result<(), Status> {
+        self.standing.admit_to_data(&self.context)
     }
 
     /// Checks the sender of a call that only a leader makes.
@@ -107,6 +120,7 @@ impl PeerService {
         if request.last.is_some_and(|last| last.term > 0) {
             self.context.raft.empty_log.check_never_ran(from).await?;
         }
+        self.check_standing()?;
         Ok(request)
     }
 
@@ -135,17 +149,30 @@ impl PeerService {
         raft.status().leader.is_some() || (!is_apart && raft.refusals().may_lead())
     }
 
-    /// Checks the sender of `FetchSnapshot`, and returns its member id.
-    fn admit_rebuild<T>(&self, request: &Request<T>) -> Result<MemberId, Status> {
-        let from = self.check_sender(request)?;
-        if self.context.auth.epoch().is_enabled()
-            && self.context.raft.peers().without_auth().contains(&from)
-        {
-            return Err(Status::failed_precondition(format!(
-                "member {from} last ran a release without authentication; start it with a newer one first"
-            )));
+    /// Checks the sender of `FetchSnapshot`, and returns the event for the audit log.
+    async fn admit_rebuild(
+        &self,
+        caller: &Caller,
+        metadata: &MetadataMap,
+    ) -> Result<Event, Status> {
+        let context = &self.context;
+        let deny = |refusal| context.deny(caller, FETCH_SNAPSHOT, refusal, String::new);
+        let from = self.check_identity(metadata).map_err(deny)?;
+
+        // The command asks each member in turn, and needs credentials only for the leader.
+        if !context.raft.is_leader() {
+            return Err(Error::NotLeader.into());
         }
-        Ok(from)
+        let user = self.standing.admit_to_copy(context, caller).await?;
+
+        if context.auth.epoch().is_enabled() && context.raft.peers().without_auth().contains(&from)
+        {
+            return Err(deny(Status::failed_precondition(format!(
+                "member {from} last ran a release without authentication; start it with a newer one first"
+            ))));
+        }
+        let subject = format!("member:{from}");
+        Ok(Event::new(caller, &user, FETCH_SNAPSHOT, &subject))
     }
 }
 
@@ -175,8 +202,11 @@ impl Peer for PeerService {
         request: Request<Streaming<peerpb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let from = self.admit_leader(request.metadata()).await?;
-        let requests = request.into_inner();
+        self.check_standing()?;
+
+        let (service, requests) = (self.clone(), request.into_inner());
         let requests = requests.inspect(move |request| log_if_too_large(from, request));
+        let requests = requests.map(move |request| service.check_standing().and(request));
         let replies = Arc::clone(&self.context.raft).append_stream(requests);
         Ok(Response::new(Box::pin(replies)))
     }
@@ -188,11 +218,16 @@ impl Peer for PeerService {
         request: Request<Streaming<peerpb::AppendRequest>>,
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
         self.admit_leader(request.metadata()).await?;
-        let requests = request.into_inner();
-        let raft = Arc::clone(&self.context.raft);
+        let (service, requests) = (self.clone(), request.into_inner());
         let replies = requests.then(move |request| {
-            let raft = Arc::clone(&raft);
-            async move { raft.heartbeat(request?).await }
+            let (raft, admitted) = (Arc::clone(&service.context.raft), service.check_standing());
+            async move {
+                if let Err(refusal) = admitted {
+                    raft.show_heartbeat_to_guards(request?)?;
+                    return Err(refusal);
+                }
+                raft.heartbeat(request?).await
+            }
         });
         Ok(Response::new(Box::pin(replies)))
     }
@@ -220,6 +255,7 @@ impl Peer for PeerService {
         let from = self.check_sender(&request)?;
         self.check_data(from, request.metadata(), Role::Other)
             .await?;
+        self.check_standing()?;
         let request = request.into_inner();
         self.context.raft.transfer(request).await.map(Response::new)
     }
@@ -229,6 +265,8 @@ impl Peer for PeerService {
         request: Request<Streaming<peerpb::SnapshotPart>>,
     ) -> Result<Response<peerpb::SnapshotReply>, Status> {
         let from = self.admit_leader(request.metadata()).await?;
+        self.check_standing()?;
+
         let timed = SnapshotTimer::receiving(from);
         let receiving = async {
             answers::admit_snapshot(&self.context, from).await?;
@@ -259,10 +297,14 @@ impl Peer for PeerService {
         request: Request<Streaming<peerpb::Proposals>>,
     ) -> Result<Response<Self::ProposeStream>, Status> {
         let from = self.check_sender(&request)?;
-        let batches = request.into_inner();
+        self.check_standing()?;
+
+        let (service, batches) = (self.clone(), request.into_inner());
         let batches = batches.inspect(move |batch| log_if_too_large(from, batch));
-        let raft = Arc::clone(&self.context.raft);
-        let batches = batches.map(move |batch| raft.refusals().admit(from).and(batch));
+        let batches = batches.map(move |batch| {
+            service.context.raft.refusals().admit(from)?;
+            service.check_standing().and(batch)
+        });
         let refusals = Arc::clone(&self.context.raft).propose_stream(batches);
         Ok(Response::new(Box::pin(refusals)))
     }
@@ -274,6 +316,7 @@ impl Peer for PeerService {
         let (from, term) = (self.check_sender(&request)?, request.get_ref().term);
         let class = self.check_data(from, request.metadata(), Role::Other);
         class.await?.require_same_log()?;
+        self.check_standing()?;
 
         match self.context.raft.read_index_for(from, term).await {
             Some(index) => Ok(Response::new(peerpb::ReadIndexReply { index })),
@@ -387,7 +430,7 @@ impl Peer for PeerService {
         &self,
         request: Request<peerpb::VersionsRequest>,
     ) -> Result<Response<peerpb::VersionsReply>, Status> {
-        self.admit(request)?;
+        self.check_sender(&request)?;
         Ok(Response::new(peerpb::VersionsReply {
             server: Version::own().to_string(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
@@ -400,11 +443,10 @@ impl Peer for PeerService {
         &self,
         request: Request<peerpb::FetchSnapshotRequest>,
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
-        let caller = Caller::of(&request)?;
-        let from = self.admit_rebuild(&request).map_err(|refusal| {
-            self.context
-                .deny(&caller, FETCH_SNAPSHOT, refusal, String::new)
-        })?;
+        let mut caller = Caller::of(&request)?;
+        caller.method = FETCH_SNAPSHOT;
+        let event = self.admit_rebuild(&caller, request.metadata()).await?;
+
         // Confirm leadership with a quorum: this member may have been deposed without knowing.
         if self.context.raft.confirmed_index().await.is_none() {
             return Err(Error::NotLeader.into());
@@ -415,10 +457,8 @@ impl Peer for PeerService {
         let store = Arc::clone(&self.context.store);
         let format_max = request.get_ref().format;
         let parts = self.context.raft.snapshot_for_rebuild(store, format_max);
-        let mut action = self.context.auth_settings.audit.clone().map(|log| {
-            let event = Event::new(&caller, "", FETCH_SNAPSHOT, &format!("member:{from}"));
-            StreamedAction::begin(Action { log, event })
-        });
+        let audit = self.context.auth_settings.audit.clone();
+        let mut action = audit.map(|log| StreamedAction::begin(Action { log, event }));
         let end = stream::poll_fn(move |_| {
             if let Some(action) = action.take() {
                 action.complete();
@@ -432,7 +472,8 @@ impl Peer for PeerService {
         &self,
         request: Request<peerpb::HashRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
-        let request = self.admit(request)?;
+        self.check_sender(&request)?;
+        let request = request.into_inner();
         let response = if request.in_background {
             answers::hash_in_background(&self.context, request.revision).await?
         } else {
@@ -464,25 +505,29 @@ impl Peer for PeerService {
     }
 }
 
+/// Answers the call of `ballast rebuild` on a client port, where a client certificate can be shown.
+/// The request has its [`Caller`].
+pub(super) fn serve_rebuild(context: &Arc<Context>, request: HttpRequest<Body>) -> ResponseFuture {
+    let service = PeerService {
+        context: Arc::clone(context),
+        standing: Standing::Client,
+    };
+    PeerServer::new(service).call(request)
+}
+
 /// Routes requests on a peer port: gRPC to the Peer service, the rest to the HTTP endpoints.
 #[derive(Clone, Debug)]
 pub struct PeerMux {
-    peer: PeerServer<PeerService>,
-    peers: Arc<Peers>,
-    http: Arc<Http>,
+    context: Arc<Context>,
+    access: PeerAccess,
+    pub(crate) http: Arc<Http>,
 }
 
 impl PeerMux {
-    pub fn new(context: &Arc<Context>, http: Arc<Http>) -> Self {
-        let service = PeerService {
-            context: Arc::clone(context),
-        };
-        let request_bytes_max = context.limits.request_bytes_max;
+    pub fn new(context: &Arc<Context>, access: PeerAccess, http: Arc<Http>) -> Self {
         Self {
-            peer: PeerServer::new(service)
-                .max_decoding_message_size(request_bytes_max.saturating_add(MESSAGE_SLACK_BYTES))
-                .max_encoding_message_size(usize::MAX),
-            peers: Arc::clone(context.raft.peers()),
+            context: Arc::clone(context),
+            access,
             http,
         }
     }
@@ -499,14 +544,27 @@ impl PeerMux {
             }
 
             // The other calls are not audited, and some are on the path of every read.
-            if request.uri().path().ends_with(FETCH_SNAPSHOT) {
-                request.extensions_mut().insert(caller.clone());
+            if request.uri().path() == REBUILD_PATH {
+                let caller = caller.for_call(FETCH_SNAPSHOT, request.headers());
+                request.extensions_mut().insert(caller);
             }
-            let request = self.peers.count_received(request);
-            let mut service = self.peers.answering(self.peer.clone(), &request);
+            let peers = self.context.raft.peers();
+            let request = peers.count_received(request);
+            let mut service = peers.answering(self.server_for(caller), &request);
             return service.call(request);
         }
         let http = Arc::clone(&self.http);
         async move { Ok(http.serve(request, Endpoints::Peer).await) }.boxed()
+    }
+
+    fn server_for(&self, caller: &Caller) -> PeerServer<PeerService> {
+        let service = PeerService {
+            context: Arc::clone(&self.context),
+            standing: self.access.standing(caller),
+        };
+        let request_bytes_max = self.context.limits.request_bytes_max;
+        PeerServer::new(service)
+            .max_decoding_message_size(request_bytes_max.saturating_add(MESSAGE_SLACK_BYTES))
+            .max_encoding_message_size(usize::MAX)
     }
 }

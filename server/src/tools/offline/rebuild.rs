@@ -3,7 +3,8 @@
 //!     1 lock and open the member's data   for its identity and its peers' URLs
 //!     2 compare the members' hashes       a majority must agree with the leader, unless the
 //!                                         leader has the data of a member known to be higher
-//!     3 stream the leader's snapshot      checksums are verified
+//!     3 stream the leader's snapshot      checksums are verified; it comes from a client URL if
+//!                                         the peer port asks for credentials
 //!     4 install it                        takes effect when CURRENT names the new database
 //!
 //! Promises: the member keeps its ID, its log and its vote. Without them it could vote twice in a
@@ -23,18 +24,22 @@ use std::time::Duration;
 use ballast_api::ballast::v1::mismatch::Kind;
 use ballast_api::ballast::v1::{Mismatch, Mismatches};
 use ballast_api::ballastpeerpb as peerpb;
-use ballast_api::etcdserverpb::Member;
+use ballast_api::ballastpeerpb::peer_client::PeerClient;
+use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
+use ballast_api::etcdserverpb::{Member, StatusRequest};
 use ballast_api::{ClusterId, MemberId};
 use ballast_storage::mvcc::{IncomingSnapshot, InstallOptions, Store};
 use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, StorageError};
 use ballast_text::mismatch::{advice, describe, is_outvoted, sides};
 use prost::Message as _;
-use tonic::{Status, Streaming};
+use tonic::service::interceptor::InterceptedService;
+use tonic::{Code, Status, Streaming};
 
 use crate::config::Config;
 use crate::config::data_dir::{DataDir, DataDirError};
 use crate::config::nesting;
+use crate::consensus::client::{ClientError, Connection, Endpoints};
 use crate::consensus::peer::identity::MemberIdentity;
 use crate::consensus::peer::{Dial, Peers, Purpose};
 use crate::consensus::raft::{landmarks, origin, snapshot};
@@ -46,6 +51,16 @@ use crate::transport::tls::{Tls, TlsError};
 /// Attempts to get a snapshot that is not behind this member's applied index.
 const ATTEMPTS_MAX: u32 = 30;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const REQUEST: peerpb::FetchSnapshotRequest = peerpb::FetchSnapshotRequest {
+    format: snapshot::FORMAT,
+};
+
+type Parts = Streaming<peerpb::SnapshotPart>;
+
+/// Says where and how to reach a member as a client, given the client URLs that it advertises.
+pub(crate) trait AsClient: AsyncFn(&[String]) -> Result<Endpoints, ClientError> {}
+
+impl<F: AsyncFn(&[String]) -> Result<Endpoints, ClientError>> AsClient for F {}
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RebuildError {
@@ -65,6 +80,12 @@ pub(crate) enum RebuildError {
     #[error("found no leader among the other members: {0}")]
     NoLeader(String),
     #[error(
+        "the leader {leader} gives its data only for a member's peer certificate, or for the \
+         credentials of a snapshot: pass --user, or --cacert, --cert and --key, and --endpoints \
+         if its client URLs cannot be reached from here: {why}"
+    )]
+    Credentials { leader: MemberId, why: String },
+    #[error(
         "the store has no other member to copy from; if `ballast check` finds damage in this \
          directory, restore a backup"
     )]
@@ -83,12 +104,18 @@ pub(crate) enum RebuildError {
 }
 
 /// Returns the log position of the new data.
-pub(crate) fn rebuild(config: &Config) -> Result<LogPosition, RebuildError> {
+pub(crate) fn rebuild(
+    config: &Config,
+    as_client: &impl AsClient,
+) -> Result<LogPosition, RebuildError> {
     let runtime = tokio::runtime::Runtime::new().map_err(RebuildError::Runtime)?;
-    runtime.block_on(open_and_replace(config))
+    runtime.block_on(open_and_replace(config, as_client))
 }
 
-async fn open_and_replace(config: &Config) -> Result<LogPosition, RebuildError> {
+async fn open_and_replace(
+    config: &Config,
+    as_client: &impl AsClient,
+) -> Result<LogPosition, RebuildError> {
     nesting::check_before_reading(&config.data_dir)?;
     if !config.data_dir.join("member").exists() {
         return Err(RebuildError::NoIdentity {
@@ -98,7 +125,7 @@ async fn open_and_replace(config: &Config) -> Result<LogPosition, RebuildError> 
     let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
     let tls = Tls::load(config.peer_tls.clone(), &config.data_dir, &[])?;
     let store = node::open_store(config, &data_dir.db).await?;
-    let replaced = replace(config, &data_dir, &store, &tls).await;
+    let replaced = replace(config, &data_dir, &store, &tls, as_client).await;
     let closing = Arc::clone(&store);
     // A failure to close the old database does not affect the result.
     let _ = tokio::task::spawn_blocking(move || closing.close()).await;
@@ -110,6 +137,7 @@ async fn replace(
     data_dir: &DataDir,
     store: &Arc<Store>,
     tls: &Arc<Tls>,
+    as_client: &impl AsClient,
 ) -> Result<LogPosition, RebuildError> {
     let identity = identity(store, &config.data_dir)?;
     let mut others = Vec::new();
@@ -123,9 +151,10 @@ async fn replace(
         let id = MemberId(member.id);
         if id != identity.member_id {
             peers.set(id, &member.peer_ur_ls);
-            others.push(id);
+            others.push(member);
         }
     }
+    let other_ids: Vec<_> = others.iter().map(|member| MemberId(member.id)).collect();
     let known = mismatches::load(&data_dir.mismatches())?;
 
     let (own_id, own_applied) = (identity.member_id, store.applied());
@@ -135,10 +164,17 @@ async fn replace(
         if attempt > 0 {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
-        let (leader, mut parts) = request_snapshot(&peers, &others).await?;
+        let (leader, mut parts) = request_snapshot(&peers, &others, as_client).await?;
         check_verdicts(&known, own_id, leader)?;
         if !higher.contains(&leader) {
-            check_leader(&peers, leader, &others, &higher, config.corruption.timeout).await?;
+            check_leader(
+                &peers,
+                leader,
+                &other_ids,
+                &higher,
+                config.corruption.timeout,
+            )
+            .await?;
         }
 
         let head = read_head(&mut parts).await?;
@@ -252,26 +288,79 @@ fn identity(store: &Store, path: &Path) -> Result<MemberIdentity, RebuildError> 
 /// Requests a snapshot from each member in turn; only the leader accepts. Returns its ID too.
 async fn request_snapshot(
     peers: &Peers,
-    others: &[MemberId],
-) -> Result<(MemberId, Streaming<peerpb::SnapshotPart>), RebuildError> {
+    others: &[Member],
+    as_client: &impl AsClient,
+) -> Result<(MemberId, Parts), RebuildError> {
     if others.is_empty() {
         return Err(RebuildError::OnlyMember);
     }
 
     let mut refusals = Vec::new();
-    for id in others {
-        let Some(mut client) = peers.client(*id, Purpose::Snapshot) else {
+    for member in others {
+        let id = MemberId(member.id);
+        let Some(mut client) = peers.client(id, Purpose::Snapshot) else {
             continue;
         };
-        let request = peerpb::FetchSnapshotRequest {
-            format: snapshot::FORMAT,
-        };
-        match client.fetch_snapshot(request).await {
-            Ok(parts) => return Ok((*id, parts.into_inner())),
+        match client.fetch_snapshot(REQUEST).await {
+            Ok(parts) => return Ok((id, parts.into_inner())),
+            Err(status) if status.code() == Code::PermissionDenied => {
+                let parts = request_as_client(peers, member, as_client).await;
+                let parts = parts.map_err(|why| RebuildError::Credentials { leader: id, why })?;
+                return Ok((id, parts));
+            }
             Err(status) => refusals.push(format!("{id}: {}", status.message())),
         }
     }
     Err(RebuildError::NoLeader(refusals.join("; ")))
+}
+
+/// Requests the snapshot at the leader's client URLs. A plain peer URL could not take a client
+/// certificate, and would expose a token.
+async fn request_as_client(
+    peers: &Peers,
+    leader: &Member,
+    as_client: &impl AsClient,
+) -> Result<Parts, String> {
+    let endpoints = as_client(&leader.client_ur_ls).await;
+    let endpoints = endpoints.map_err(|error| error.to_string())?;
+
+    let mut failures = Vec::new();
+    for url in &endpoints.urls {
+        let request = async {
+            let connection = endpoints.connect_to(url).await?;
+            request_if_leader(peers, MemberId(leader.id), &connection).await
+        };
+        match request.await {
+            Ok(Some(parts)) => return Ok(parts),
+            Ok(None) => failures.push(format!("{url} belongs to another member")),
+            Err(error) => failures.push(error.to_string()),
+        }
+    }
+    Err(failures.join("; "))
+}
+
+/// None if another member answers, which would take the request for a sign of a wrong peer URL.
+async fn request_if_leader(
+    peers: &Peers,
+    leader: MemberId,
+    connection: &Connection,
+) -> Result<Option<Parts>, ClientError> {
+    let ask = async |channel| {
+        MaintenanceClient::new(channel)
+            .status(StatusRequest {})
+            .await
+    };
+    let header = connection.call(ask).await?.header.unwrap_or_default();
+    if header.member_id != leader.0 {
+        return Ok(None);
+    }
+
+    let fetch = async |channel| {
+        let channel = InterceptedService::new(channel, peers.header_for(leader));
+        let mut client = PeerClient::new(channel).max_decoding_message_size(usize::MAX);
+        client.fetch_snapshot(REQUEST).await
+    };
+    connection.call(fetch).await.map(Some)
 }
 
 /// Checks that a majority of members have the leader's hash at the leader's revision, or one of the
@@ -305,9 +394,7 @@ async fn check_leader(
     Err(RebuildError::LeaderWrong { leader })
 }
 
-async fn read_head(
-    parts: &mut Streaming<peerpb::SnapshotPart>,
-) -> Result<peerpb::SnapshotHead, RebuildError> {
+async fn read_head(parts: &mut Parts) -> Result<peerpb::SnapshotHead, RebuildError> {
     let failure = |status: Status| RebuildError::Snapshot(status.message().to_owned());
     let first = parts.message().await.map_err(failure)?;
     let head = first.and_then(|part| part.head);

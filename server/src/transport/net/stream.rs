@@ -148,13 +148,13 @@ impl Stream {
         }
     }
 
-    /// The common name in the remote certificate. A listener asks for a certificate only if it
-    /// verifies it.
-    pub fn common_name(&self) -> Option<String> {
+    /// The names in the remote certificate. A listener asks for a certificate only if it verifies
+    /// it.
+    pub(crate) fn certified_names(&self) -> Option<Names> {
         let Stream::Tls(stream) = self else {
             return None;
         };
-        Names::of(stream.get_ref().1.peer_certificates()?.first()?)?.common_name
+        Names::of(stream.get_ref().1.peer_certificates()?.first()?)
     }
 
     /// Performs the TLS handshake if one is due. On failure, logs the error and returns None.

@@ -189,14 +189,21 @@ impl Tls {
     /// Whether this side accepts the certificates of `other`'s clients, whatever their names.
     pub fn accepts_clients_of(&self, other: &Self) -> bool {
         let verifies = |tls: &Self| tls.options.can_serve() && tls.options.requires_certificates();
-        let options = &self.options;
-        let any_name = options.allowed_cns.is_empty() && options.allowed_hostnames.is_empty();
-        if !(any_name && verifies(self) && verifies(other)) {
+        if !(self.options.allows_any_name() && verifies(self) && verifies(other)) {
             return false;
         }
         let [own, others] = [self, other].map(|tls| Arc::clone(&tls.current.lock().verifier));
         let is_trusted = |ca: &Certificate| own.trusted().iter().any(|own| own.vouches_for(ca));
         others.trusted().iter().any(is_trusted)
+    }
+
+    /// The common name in the certificate that this side presents on outgoing connections.
+    pub(crate) fn own_common_name(&self) -> Option<String> {
+        let loaded = Arc::clone(&self.current.lock());
+        let files = &loaded.files;
+        let own = files.own_client.as_ref().or(files.own.as_ref())?;
+        let chain = pem::certificates(&own.cert.bytes).ok()?;
+        names::Names::of(&chain.first()?.der)?.common_name
     }
 
     /// The configuration for one incoming handshake, whose client has offered these groups.

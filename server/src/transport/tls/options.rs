@@ -82,6 +82,11 @@ impl TlsOptions {
         self.trusted_ca_file.is_some() || self.client_cert_auth
     }
 
+    /// True when no flag limits the names in the remote certificate.
+    pub fn allows_any_name(&self) -> bool {
+        self.allowed_cns.is_empty() && self.allowed_hostnames.is_empty()
+    }
+
     /// The options of a command-line tool. Without `cacert` it trusts the system's CAs.
     pub fn for_tool(
         cacert: Option<PathBuf>,

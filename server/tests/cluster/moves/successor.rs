@@ -41,6 +41,11 @@ async fn a_server_that_would_not_replace_the_source_is_refused_before_writes_are
 
     for (flags, words) in [
         ("--no-such-flag".to_owned(), "not defined: -no-such-flag"),
+        ("--client-cert-auth".to_owned(), "needs --trusted-ca-file"),
+        (
+            format!("--client-cert-auth --trusted-ca-file={path}/ca.crt"),
+            "needs an https URL",
+        ),
         (format!("--log-outputs={path}/no/log"), "cannot write to"),
         (format!("--data-dir={path}"), "but the copy is in"),
         (format!("--wal-dir={path}"), "holds another store's log"),

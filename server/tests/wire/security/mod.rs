@@ -2,7 +2,9 @@
 
 mod gate;
 mod logs;
+mod origins;
 mod peers;
+mod settings;
 mod streams;
 
 use std::assert_matches;

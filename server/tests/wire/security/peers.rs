@@ -154,6 +154,66 @@ async fn a_download_through_the_peer_port_is_audited() {
     );
 }
 
+/// Whether the member sends its store to this caller, who may have a token too.
+async fn gives_copy(store: &Secured, mut peer: PeerClient<Channel>, token: Option<&str>) -> bool {
+    let listed = peer.members(peerpb::MembersRequest {}).await.unwrap();
+    let receiver = pb::ResponseHeader {
+        cluster_id: listed.get_ref().cluster_id,
+        member_id: listed.get_ref().member_id,
+        ..Default::default()
+    };
+    let mut request = peer_request(peerpb::FetchSnapshotRequest { format: 1 }, 0xabc, &receiver);
+    if let Some(token) = token {
+        let token = token.parse().unwrap();
+        request.metadata_mut().insert("token", token);
+    }
+
+    match peer.fetch_snapshot(request).await {
+        Ok(mut parts) => parts.get_mut().message().await.unwrap().is_some(),
+        Err(refusal) => {
+            let log = store.server.log();
+            assert_eq!(refusal.code(), Code::PermissionDenied, "{refusal}\n{log}");
+            false
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_plain_peer_port_gives_no_copy_while_clients_need_a_certificate() {
+    let store = Secured::start(&[]).await;
+    let url = local_url(store.server.peer_port);
+    let peer = PeerClient::new(Session::at(&url).unwrap().channel);
+    assert!(!gives_copy(&store, peer.clone(), None).await);
+
+    store.set_auth(true).await;
+    let root = store.plain.login("root").await.unwrap();
+    assert!(!gives_copy(&store, peer, root.token.as_deref()).await);
+}
+
+#[tokio::test]
+async fn with_one_ca_a_sole_member_gives_a_copy_for_its_own_certificate_but_not_for_a_users() {
+    let store = Secured::with_peer_tls(&[]).await;
+    store.set_auth(true).await;
+    assert!(gives_copy(&store, store.peer("server"), None).await);
+    assert!(!gives_copy(&store, store.peer("user"), None).await);
+
+    // In a cluster, each member may have a name of its own.
+    let url = format!("https://127.0.0.1:{}", free_port());
+    let add = json!({"peerURLs": [url], "isLearner": true});
+    let root = store.certificate("root");
+    root.call("Cluster/MemberAdd", add).await.unwrap();
+    store.authority.issue("second", "second", &[]);
+    assert!(gives_copy(&store, store.peer("second"), None).await);
+}
+
+#[tokio::test]
+async fn a_peer_certificate_with_an_allowed_name_gets_a_copy_without_a_user() {
+    let store = Secured::with_peer_tls(&["--peer-cert-allowed-cn=server,second"]).await;
+    store.set_auth(true).await;
+    store.authority.issue("second", "second", &[]);
+    assert!(gives_copy(&store, store.peer("second"), None).await);
+}
+
 #[tokio::test]
 async fn a_peer_message_may_exceed_the_request_limit_but_not_without_bound() {
     let server = Server::start();

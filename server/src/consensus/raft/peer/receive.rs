@@ -126,6 +126,15 @@ impl RaftNode {
         Ok(wire::append_reply_to_pb(&answer))
     }
 
+    /// Lets the guards judge a heartbeat whose sender this member will not follow. A member whose
+    /// disk was set back to a time when it was alone learns of that in no other way.
+    pub(crate) fn show_heartbeat_to_guards(
+        &self,
+        request: pb::AppendRequest,
+    ) -> Result<(), Status> {
+        self.rollback.check_heartbeat(&self.decode_append(request)?)
+    }
+
     pub async fn vote(&self, request: pb::VoteRequest) -> Result<pb::VoteReply, Status> {
         let occasion = if request.leadership_transfer {
             Occasion::Transfer
