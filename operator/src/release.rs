@@ -6,7 +6,7 @@
 use kube::api::{ApiResource, DynamicObject, ListParams};
 use kube::{Api, Client, ResourceExt};
 
-use crate::cluster::cleanup::retain_volume;
+use crate::cluster::cleanup::retain_volumes;
 use crate::crd::labels::{BACKUP_FINALIZER, CLUSTER_FINALIZER};
 use crate::crd::{StoreBackup, StoreCluster};
 use crate::objects::{Kind, Objects};
@@ -17,7 +17,7 @@ pub async fn release(client: &Client, scopes: &[Option<&str>]) -> anyhow::Result
         for object in list::<StoreCluster>(client, *scope).await? {
             let namespace = &object.namespace().unwrap_or_default();
             let objects = Objects { client, namespace };
-            retain_volume(&objects, &object).await?;
+            retain_volumes(&objects, &object).await?;
             objects
                 .set_finalizer::<StoreCluster>(&object.metadata, CLUSTER_FINALIZER, false)
                 .await?;

@@ -471,8 +471,9 @@ spec:
                 type: object
               auth:
                 description: |-
-                  Authentication, which needs TLS and members of 0.5.0 or later. If omitted, the operator
-                  neither enables nor disables it, and changes no user.
+                  Authentication, which needs TLS and members of 0.5.0 or later. If omitted, a store that
+                  is founded empty with a client's `permissions` has it enabled for good. In other stores the
+                  operator then neither enables nor disables it, and changes no user.
                 properties:
                   mode:
                     description: |-
@@ -508,7 +509,9 @@ spec:
                         minimum: 0
                         type: integer
                       keep:
-                        description: How far back every second can be restored. Defaults to `7d`.
+                        description: |-
+                          How far back every second can be restored. If the field is removed, the archive keeps its
+                          last value. Defaults to `7d`.
                         maxLength: 32
                         minLength: 1
                         type: string
@@ -517,16 +520,16 @@ spec:
                           rule: self.matches('^ *([0-9][0-9.]* *[A-Za-z]+ *)+$')
                       keepDaily:
                         description: |-
-                          Number of days for which one base snapshot each is kept, also beyond `keep`. Defaults to
-                          `0`.
+                          Number of days for which one base snapshot each is kept, also beyond `keep`. If the field is
+                          removed, the archive keeps its last value. Defaults to `0`.
                         format: int32
                         maximum: 3660
                         minimum: 0
                         type: integer
                       keepWeekly:
                         description: |-
-                          Number of weeks for which one base snapshot each is kept, also beyond `keep`. Defaults to
-                          `0`.
+                          Number of weeks for which one base snapshot each is kept, also beyond `keep`. If the field
+                          is removed, the archive keeps its last value. Defaults to `0`.
                         format: int32
                         maximum: 520
                         minimum: 0
@@ -2187,6 +2190,12 @@ spec:
                 items:
                   description: A client with its own certificate.
                   properties:
+                    annotations:
+                      additionalProperties:
+                        type: string
+                      description: Annotations of this client's Secret alone, such as those that let a tool copy it.
+                      maxProperties: 64
+                      type: object
                     commonName:
                       description: Common name of the certificate, which is the user once auth is enabled. Defaults to `name`.
                       maxLength: 64
@@ -2199,8 +2208,8 @@ spec:
                       type: string
                     permissions:
                       description: |-
-                        The keys that the client may use while `auth.mode` is Enabled. If omitted, the client needs
-                        a user that somebody else has made.
+                        The keys that the client may use. A new store enforces them, and any other once `auth.mode`
+                        is Enabled. If omitted, the client needs a user that somebody else has made.
                       items:
                         description: What a client may do with the keys under a prefix.
                         properties:
@@ -2442,7 +2451,9 @@ spec:
                 type: object
               paused:
                 default: false
-                description: While true the operator observes and reports but changes nothing.
+                description: |-
+                  While true the operator observes and reports, and changes nothing except that it keeps a
+                  deletion from taking retained volumes and certificates along.
                 type: boolean
               prefixQuotas:
                 description: |-
@@ -2665,8 +2676,10 @@ spec:
                     minLength: 1
                     type: string
                   whenDeleted:
-                    default: Delete
-                    description: Whether the volume is deleted or retained when the StoreCluster is deleted.
+                    default: Retain
+                    description: |-
+                      Whether the volumes and the certificates are retained or deleted when the StoreCluster is
+                      deleted. The condition Retained says if a `Delete` of an older store needs a confirmation.
                     enum:
                     - Delete
                     - Retain
@@ -3068,8 +3081,21 @@ spec:
                 - enabled
                 type: object
               bucketCheck:
-                description: The last test of `spec.backup.storage.s3`.
+                description: The last test of the bucket of `spec.backup.storage`, or else of the archive's.
                 properties:
+                  earlierArchive:
+                    description: The newest archive that an earlier StoreCluster of this name has left in the bucket.
+                    properties:
+                      clusterID:
+                        description: The archived store's cluster ID, hexadecimal.
+                        type: string
+                      uri:
+                        description: URL of the archive's folder.
+                        type: string
+                    required:
+                    - clusterID
+                    - uri
+                    type: object
                   error:
                     description: Why the test failed, if it did.
                     type: string
@@ -3117,6 +3143,11 @@ spec:
               clientSecretName:
                 description: The Secret with the endpoints and a client certificate.
                 type: string
+              closedByDefault:
+                description: |-
+                  Whether the store has authentication also without `spec.auth`, because it was founded with
+                  a client's permissions.
+                type: boolean
               clusterID:
                 description: The store's cluster ID, hexadecimal. Once it is set, no member starts on an empty volume.
                 type: string
@@ -3162,11 +3193,11 @@ spec:
               conditions:
                 default: []
                 description: |-
-                  Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; ClientRestartNeeded,
-                  CertificateWarning, AuthWarning, Slow, LowMemory, Concentrated, WritesLost, Reconciling and
-                  Stalled while they are true; Archiving and BackupVerified if the spec asks for an archive or
-                  for restore tests; Compacting and Authenticated once members have reported on them;
-                  Mirroring with `bootstrap.mirror`.
+                  Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted, Retained;
+                  ClientRestartNeeded, CertificateWarning, AuthWarning, EarlierArchive, Slow, LowMemory,
+                  Concentrated, WritesLost, Reconciling and Stalled while they are true; Archiving and
+                  BackupVerified if the spec asks for an archive or for restore tests; Compacting and
+                  Authenticated once members have reported on them; Mirroring with `bootstrap.mirror`.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:

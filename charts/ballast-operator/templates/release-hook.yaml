@@ -6,7 +6,7 @@ the Job runs after the release is deleted and needs its own permissions.
 - apiGroups: ["ballast.dev"]
   resources: ["storeclusters", "storebackups"]
   verbs: ["list", "patch"]
-# To remove the owner reference from claims with `whenDeleted: Retain`.
+# To remove the owner reference from claims that outlast their StoreCluster.
 - apiGroups: [""]
   resources: ["persistentvolumeclaims"]
   verbs: ["get", "list", "patch"]

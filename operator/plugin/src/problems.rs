@@ -53,6 +53,7 @@ pub(super) async fn find(session: &Session<'_>, store: &Store) -> Vec<Problem> {
         (BACKUP_VERIFIED, "False"),
         (COMPACTING, "False"),
         (conditions::AUTH_WARNING, "True"),
+        (conditions::EARLIER_ARCHIVE, "True"),
     ] {
         if let Some(condition) = conditions::get(&store.status.conditions, type_)
             && condition.status == bad
@@ -134,6 +135,7 @@ fn has_advice(name: &str) -> bool {
         reason::ARCHIVER_FAILING,
         reason::BACKUP_OVERDUE,
         reason::BUCKET_CHECK_FAILED,
+        reason::EARLIER_ARCHIVE,
         reason::KEYS_NEAR_LIMIT,
         reason::KEYS_REFUSED,
         reason::LAST_BACKUP_FAILED,

@@ -3,12 +3,15 @@
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret};
 use kube::ResourceExt;
 use kube::api::DynamicObject;
+use serde::Deserialize;
 use serde_json::json;
 
-use super::build::neighbours::keep_from_pruning;
 use super::build::secret::{Certificate, is_issued, issued_name};
+use super::desired::deletion::DeletionPolicy;
+use super::ownership::mark_as_retained;
 use crate::crd::labels::CLUSTER_UID_LABEL;
-use crate::objects::{Objects, RequestError, is_owned_by};
+use crate::crd::{CertificateStatus, WhenDeleted};
+use crate::objects::{Kind, Objects, RequestError, is_owned_by};
 
 /// Timeout for pods to terminate, which a pod on a lost node never does. Kubernetes keeps the claim
 /// for as long as the pod exists.
@@ -20,11 +23,12 @@ pub(crate) async fn cleanup(
     cluster: &DynamicObject,
     now: i64,
 ) -> Result<bool, RequestError> {
-    retain_volume(objects, cluster).await?;
+    retain_volumes(objects, cluster).await?;
     // `--cascade=orphan` sets this finalizer, and removes it after the owner references.
     let orphaning = cluster.finalizers().iter().any(|name| name == "orphan");
     if !orphaning {
-        leave_secrets(objects, cluster).await?;
+        retain_secrets(objects, cluster).await?;
+        delete_issued_secrets(objects, cluster).await?;
     }
     let since = cluster.metadata.deletion_timestamp.as_ref();
     if since.is_some_and(|since| now > since.0.as_second() + PODS_TIMEOUT_SECS) {
@@ -39,33 +43,24 @@ pub(crate) async fn cleanup(
     Ok(pods.is_empty())
 }
 
-/// Retains the certificates with the volumes, and deletes the copies that cert-manager has issued,
-/// which have no owner.
-async fn leave_secrets(objects: &Objects<'_>, cluster: &DynamicObject) -> Result<(), RequestError> {
-    let (spec, uid) = (&cluster.data["spec"], cluster.uid().unwrap_or_default());
-    let listed = cluster.data["status"]["certificates"].as_array();
-    for entry in listed.into_iter().flatten() {
-        let Some(name) = entry["name"].as_str() else {
-            continue;
-        };
-        if spec["tls"]["issuerRef"].is_object() {
-            let ours = |certificate: &Certificate| is_owned_by(certificate, &uid);
-            delete_issued(objects, &issued_name(name), ours).await?;
-        }
-        if spec["storage"]["whenDeleted"] != "Delete"
-            && entry["notAfter"].is_string()
-            && let Some(secret) = objects.get::<Secret>(name).await?
-            && is_owned_by(&secret, &uid)
-        {
-            let mut kept = secret.metadata.clone();
-            keep_from_pruning(&mut kept);
-            let mut owners = secret.owner_references().to_vec();
-            owners.retain(|owner| owner.uid != uid);
-            let change = json!({ "annotations": kept.annotations, "ownerReferences": owners });
-            objects
-                .patch::<Secret>(&secret.metadata, json!({ "metadata": change }))
-                .await?;
-        }
+/// The entries of `status.certificates`. The operator may not list Secrets.
+fn listed_certificates(cluster: &DynamicObject) -> Vec<CertificateStatus> {
+    Vec::deserialize(&cluster.data["status"]["certificates"]).unwrap_or_default()
+}
+
+/// Deletes the copies of certificates that cert-manager has issued, which have no owner.
+async fn delete_issued_secrets(
+    objects: &Objects<'_>,
+    cluster: &DynamicObject,
+) -> Result<(), RequestError> {
+    if !cluster.data["spec"]["tls"]["issuerRef"].is_object() {
+        return Ok(());
+    }
+
+    let uid = cluster.uid().unwrap_or_default();
+    for listed in listed_certificates(cluster) {
+        let ours = |certificate: &Certificate| is_owned_by(certificate, &uid);
+        delete_issued(objects, &issued_name(&listed.name), ours).await?;
     }
     Ok(())
 }
@@ -89,28 +84,75 @@ pub(super) async fn delete_issued(
     }
 }
 
+/// Whether the deletion of this StoreCluster takes its data along. An unknown policy does not.
+pub(crate) fn deletes_data(cluster: &DynamicObject) -> bool {
+    let (spec, status) = (&cluster.data["spec"], &cluster.data["status"]);
+    let when_deleted = WhenDeleted::deserialize(&spec["storage"]["whenDeleted"]);
+    let conditions = Vec::deserialize(&status["conditions"]).unwrap_or_default();
+
+    DeletionPolicy::of(
+        when_deleted.unwrap_or(WhenDeleted::Retain),
+        &cluster.metadata,
+    )
+    .after(&conditions)
+    .deletes_data()
+}
+
 /// Removes the owner reference from claims that must be retained. The planner does this too, but
-/// the deletion may directly follow the change of policy. An unknown policy counts as `Retain`.
-pub(crate) async fn retain_volume(
+/// the deletion may directly follow the change of policy, and the spec may be unreadable.
+pub(crate) async fn retain_volumes(
     objects: &Objects<'_>,
     cluster: &DynamicObject,
 ) -> Result<(), RequestError> {
-    if cluster.data["spec"]["storage"]["whenDeleted"] == "Delete" {
+    if deletes_data(cluster) {
         return Ok(());
     }
-    let uid = cluster.uid().unwrap_or_default();
+
     // Not by label: a claim that has lost its labels would still be garbage-collected.
-    let claims: Vec<PersistentVolumeClaim> = objects.list("").await?;
-    for claim in claims.iter().filter(|claim| is_owned_by(*claim, &uid)) {
-        let others: Vec<_> = claim
-            .owner_references()
-            .iter()
-            .filter(|o| o.uid != uid)
-            .collect();
-        let change = json!({ "metadata": { "ownerReferences": others } });
-        objects
-            .patch::<PersistentVolumeClaim>(&claim.metadata, change)
-            .await?;
+    let uid = cluster.uid().unwrap_or_default();
+    for claim in objects.list::<PersistentVolumeClaim>("").await? {
+        disown(objects, &claim, &uid).await?;
     }
     Ok(())
+}
+
+/// Does the same for the Secrets with certificates.
+pub(crate) async fn retain_secrets(
+    objects: &Objects<'_>,
+    cluster: &DynamicObject,
+) -> Result<(), RequestError> {
+    if deletes_data(cluster) {
+        return Ok(());
+    }
+
+    let uid = cluster.uid().unwrap_or_default();
+    for listed in listed_certificates(cluster) {
+        if listed.not_after.is_some()
+            && let Some(secret) = objects.get::<Secret>(&listed.name).await?
+        {
+            disown(objects, &secret, &uid).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Takes `uid` from the object's owners, if it is one.
+pub(super) async fn disown<K: Kind>(
+    objects: &Objects<'_>,
+    object: &K,
+    uid: &str,
+) -> Result<(), RequestError> {
+    if !is_owned_by(object, uid) {
+        return Ok(());
+    }
+
+    let mut kept = object.meta().clone();
+    mark_as_retained(&mut kept, uid);
+    let mut owners = object.owner_references().to_vec();
+    owners.retain(|owner| owner.uid != uid);
+
+    let change = json!({ "annotations": kept.annotations, "ownerReferences": owners });
+    objects
+        .patch::<K>(object.meta(), json!({ "metadata": change }))
+        .await
 }

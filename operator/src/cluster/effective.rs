@@ -1,19 +1,20 @@
-//! Computes the volume size, quota, compaction and TLS settings that are actually applied. Pure.
+//! Computes the settings that are actually applied, from the spec and the store's past. Pure.
 //!
 //! A value in the spec that would harm the store is not applied. The member keeps its current
 //! value, and a finding reports the difference.
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use serde_json::json;
 
 use super::build::inputs::PodInputs;
 use super::build::pod::STORE_CONTAINER;
 use super::desired::Desired;
 use super::plan::has_headroom;
 use super::version::is_first_release;
-use super::view::{Presence, Transport, View};
+use super::view::{Presence, Transport, View, Volume};
 use super::wait::Reason;
-use crate::crd::{CompactionMode, CompactionSpec, StoreClusterStatus};
+use crate::crd::{AuthMode, CompactionMode, CompactionSpec, StoreClusterStatus};
 use crate::pod_state;
 use crate::quantity::{self, human};
 
@@ -30,12 +31,15 @@ pub fn resolve(view: &View, running: Option<&Pod>) -> Desired {
         pod: running,
         status: &view.last_status,
     };
+    deletion(&mut desired, view);
     storage(&mut desired, view);
     storage_class(&mut desired, view);
     archived_size(&mut desired, view);
     quota(&mut desired, view, &running);
     keep_quota_above_data(&mut desired, view, &running);
     compaction(&mut desired, &running);
+    close_by_default(&mut desired, view, &running);
+    keep_auth_in_force(&mut desired, view);
     tls(&mut desired, view);
     keep_tls_under_auth(&mut desired, view);
     desired
@@ -63,6 +67,83 @@ impl Running<'_> {
                 .chain(flag.and_then(|bytes| bytes.parse().ok()))
                 .max()
         })
+    }
+}
+
+/// A `Delete` is a person's if the store is new, or has had another policy since the default
+/// changed. Without a status the claims tell, because an older store may have been handed back.
+fn deletion(desired: &mut Desired, view: &View) {
+    let conditions = &view.last_status.conditions;
+    let is_new = conditions.is_empty() && !view.all_volumes().any(is_of_older_store);
+    desired.deletion = desired.deletion.after(conditions).confirmed_if(is_new);
+}
+
+fn is_of_older_store(volume: &Volume) -> bool {
+    // Only a claim that a user has prepared records no transport.
+    volume.marks.transport.is_some() && !volume.marks.has_known_policy && !volume.retired
+}
+
+/// Enables authentication without `spec.auth`, where no client can have relied on an open store.
+fn close_by_default(desired: &mut Desired, view: &View, running: &Running<'_>) {
+    let is_remembered = view.last_status.closed_by_default
+        || (view.volumes()).any(|volume| volume.marks.is_closed_by_default);
+    let begins_closed =
+        desired.auth.is_undecided() && running.pod.is_none() && is_founded_empty(view);
+
+    let auth = &mut desired.auth;
+    auth.is_closed_by_default =
+        (is_remembered || begins_closed) && auth.mode != Some(AuthMode::Disabled);
+    auth.is_implied = auth.is_closed_by_default && auth.mode.is_none();
+    if !auth.is_implied {
+        return;
+    }
+    auth.mode = Some(AuthMode::Enabled);
+
+    // A store that is restored from the archive alone must be closed too.
+    if let Some(archive) = desired
+        .backup
+        .as_mut()
+        .and_then(|backup| backup.archive.as_mut())
+    {
+        archive.portable_spec["auth"] = json!({ "mode": AuthMode::Enabled });
+    }
+}
+
+/// Whether the store has yet to start, and will start without data. A claim that it has not created
+/// may hold any.
+fn is_founded_empty(view: &View) -> bool {
+    let desired = &view.desired;
+    let found_no_archive =
+        |volume: &Volume| volume.restored_revision.is_some() && volume.restored_point.is_none();
+    let restores_nothing = (desired.restore.as_ref())
+        .is_none_or(|restore| restore.is_optional() && view.volumes().any(found_no_archive));
+
+    !view.has_run()
+        && restores_nothing
+        && desired.mirror.is_none()
+        && view.volumes().all(|volume| !volume.inherited)
+}
+
+/// Leaves out the settings that would get around authentication.
+fn keep_auth_in_force(desired: &mut Desired, view: &View) {
+    if !desired.auth.is_enabled() {
+        return;
+    }
+
+    let undoes_auth =
+        |flag: &String, _: &mut String| flag.trim_prefix("experimental-") == "unsafe-ignore-auth";
+    for (flag, _) in desired.options.extract_if(.., undoes_auth) {
+        let why = format!("options: {flag} would undo spec.auth and is ignored");
+        desired.findings.push(Reason::InvalidSpec.because(why));
+    }
+
+    // The API server refuses this beside `spec.auth`, but knows nothing of the default.
+    if desired.auth.is_implied && view.has_run() && desired.tls.allow_plaintext == Some(true) {
+        desired.tls.allow_plaintext = Some(false);
+        desired.findings.push(Reason::InvalidSpec.because(
+            "authentication would lock out clients without a certificate: set spec.auth.mode to \
+             Disabled first; still refusing plain text",
+        ));
     }
 }
 

@@ -1,9 +1,11 @@
 //! Decides whether a live object belongs to a store, and whether it is up to date.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use std::collections::BTreeMap;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::{Resource, ResourceExt};
 
-use super::build::neighbours::is_as_specified;
+use super::build::neighbours::{is_as_specified, keep_from_pruning};
 use super::build::{MANAGED_BY_LABEL, store_labels};
 use super::desired::Desired;
 use super::view::Presence;
@@ -23,8 +25,21 @@ pub(crate) fn is_ours<K: Resource<DynamicType = ()>>(desired: &Desired, object: 
     let named = has_label(object, CLUSTER_LABEL, &desired.name)
         && (has_label(object, MANAGED_BY_LABEL, MANAGER)
             || K::kind(&()) == "PersistentVolumeClaim");
-    is_owned_by(object, &desired.uid)
-        || (!controlled && (named || has_label(object, CLUSTER_UID_LABEL, &desired.uid)))
+    is_owned_by(object, &desired.uid) || (!controlled && (named || names_uid(object, &desired.uid)))
+}
+
+/// Whether the object records this UID. Without the annotation, a retained object would count as
+/// somebody else's as soon as a tool had replaced its labels.
+pub(crate) fn names_uid(object: &impl Resource, uid: &str) -> bool {
+    let annotated = object.annotations().get(CLUSTER_UID_LABEL);
+    has_label(object, CLUSTER_UID_LABEL, uid) || annotated.is_some_and(|found| found == uid)
+}
+
+/// Prepares the metadata of an object that is to outlast the StoreCluster with this UID.
+pub(crate) fn mark_as_retained(metadata: &mut ObjectMeta, uid: &str) {
+    keep_from_pruning(metadata);
+    let annotations = metadata.annotations.get_or_insert_default();
+    annotations.insert(CLUSTER_UID_LABEL.to_owned(), uid.to_owned());
 }
 
 /// Whether the owner is this StoreCluster, or an earlier one of its name.
@@ -47,13 +62,16 @@ pub(crate) fn presence<K: Resource<DynamicType = ()>>(
     }
 }
 
-/// Whether the object has the store's labels and the annotations of `spec.metadata`.
-pub(crate) fn has_metadata(desired: &Desired, live: &impl Resource) -> bool {
-    let mut annotations = desired.metadata.annotations.iter();
+/// Whether the object has the store's labels, and these annotations.
+pub(crate) fn has_metadata(
+    desired: &Desired,
+    annotations: &BTreeMap<String, String>,
+    live: &impl Resource,
+) -> bool {
     store_labels(desired)
         .iter()
         .all(|(key, value)| has_label(live, key, value))
-        && annotations.all(|(key, value)| {
+        && annotations.iter().all(|(key, value)| {
             let found = live.annotations().get(key);
             found.is_some_and(|found| is_as_specified(key, value, found))
         })

@@ -10,11 +10,13 @@
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::ObjectReference;
-use kube::api::DynamicObject;
+use kube::Resource;
+use kube::api::{ApiResource, DynamicObject};
 use kube::runtime::controller::Action;
 use serde_json::json;
 
 use super::{Context, Reconcile, ReconcileError, in_stage};
+use crate::advice::in_namespace;
 use crate::clock;
 use crate::cluster::apply::{Applier, ApplyError};
 use crate::cluster::desired::Desired;
@@ -26,7 +28,7 @@ use crate::cluster::wait::Reason;
 use crate::cluster::{cleanup, observe, status};
 use crate::crd::conditions::{
     self, ARCHIVING, AUTH_WARNING, BACKUP_VERIFIED, CERTIFICATE_WARNING, CLIENT_RESTART_NEEDED,
-    COMPACTING, DEGRADED, LOW_MEMORY, NO_SPACE, READY, SLOW, WRITES_LOST,
+    COMPACTING, DEGRADED, EARLIER_ARCHIVE, LOW_MEMORY, NO_SPACE, READY, SLOW, WRITES_LOST,
 };
 use crate::crd::labels::CLUSTER_FINALIZER;
 use crate::crd::{StoreCluster, StoreClusterStatus};
@@ -82,6 +84,7 @@ async fn dispatch(
                 namespace = objects.namespace,
                 "removed finalizer of deleted store"
             );
+            publish_leftovers(&live, name, ctx).await;
         }
         return Ok(Action::await_change());
     }
@@ -92,6 +95,13 @@ async fn dispatch(
     match parse(&live, ctx) {
         Ok((cluster, desired)) => Box::pin(pass(objects, &cluster, desired, memory, ctx)).await,
         Err(error) => {
+            // A deletion in the foreground takes what is owned before the finalizer runs.
+            let retaining = async {
+                cleanup::retain_volumes(objects, &live).await?;
+                cleanup::retain_secrets(objects, &live).await
+            };
+            retaining.await.map_err(in_stage("apply"))?;
+
             ctx.metrics.observed(
                 [objects.namespace, name],
                 &StoreClusterStatus::default(),
@@ -106,6 +116,25 @@ async fn dispatch(
             Ok(ctx.requeue(IDLE_SECS))
         }
     }
+}
+
+/// Says what a deleted store leaves, and how to erase that.
+async fn publish_leftovers(live: &DynamicObject, name: &str, ctx: &Context) {
+    let has_backups = live.data["spec"]["backup"].is_object();
+    let left = match (cleanup::deletes_data(live), has_backups) {
+        (true, false) => return,
+        (true, true) => "its backups and any archive",
+        (false, false) => "its volumes and its certificates",
+        (false, true) => "its volumes, its certificates, its backups and any archive",
+    };
+
+    let about = live.object_ref(&ApiResource::erase::<StoreCluster>(&()));
+    let note =
+        format!("the store has left {left}: to erase them, run `kubectl ballast erase {name}`");
+    let note = in_namespace(&note, about.namespace.as_deref().unwrap_or_default());
+    ctx.events
+        .normal(&about, "Delete", "DataRemains", &note)
+        .await;
 }
 
 fn parse(live: &DynamicObject, ctx: &Context) -> anyhow::Result<(StoreCluster, Desired)> {
@@ -287,6 +316,7 @@ async fn publish_condition_changes(
         (CLIENT_RESTART_NEEDED, true),
         (CERTIFICATE_WARNING, true),
         (AUTH_WARNING, true),
+        (EARLIER_ARCHIVE, true),
         (LOW_MEMORY, true),
         (SLOW, true),
         (WRITES_LOST, true),

@@ -4,6 +4,7 @@ metadata:
   annotations:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    ballast.dev/cluster-uid: 11111111-2222-3333-4444-555555555555
     ballast.dev/transport: tls
   labels:
     app.kubernetes.io/component: store
@@ -14,12 +15,6 @@ metadata:
     ballast.dev/cluster-uid: 11111111-2222-3333-4444-555555555555
   name: data-sample-0
   namespace: default
-  ownerReferences:
-  - apiVersion: ballast.dev/v1alpha1
-    controller: true
-    kind: StoreCluster
-    name: sample
-    uid: 11111111-2222-3333-4444-555555555555
 spec:
   accessModes:
   - ReadWriteOnce

@@ -21,6 +21,7 @@ use ballast_operator::cluster::build::pod::Start;
 use ballast_operator::cluster::build::service::{Routes, build_client_service, build_peer_service};
 use ballast_operator::cluster::build::volume::{build_backup_volume, build_data_volume};
 use ballast_operator::cluster::desired::Desired;
+use ballast_operator::cluster::desired::deletion::DeletionPolicy;
 use ballast_operator::cluster::desired::names::Ordinal;
 use ballast_operator::cluster::view::{Transport, VolumeMarks};
 use ballast_operator::crd::{ArchiveSource, BackupLocation, MemberStatus};
@@ -218,9 +219,10 @@ fn only_edits_that_need_a_restart_change_the_pod_hash() {
 fn a_retained_volume_has_no_owner_and_backups_never_have_one() {
     let owners =
         |volume: PersistentVolumeClaim| volume.metadata.owner_references.unwrap_or_default().len();
-    let retain = desired_with(json!({ "storage": { "whenDeleted": "Retain" } }));
-    assert_eq!(owners(data_volume(&desired())), 1);
-    assert_eq!(owners(data_volume(&retain)), 0);
+    let mut doomed = desired();
+    doomed.deletion = DeletionPolicy::Delete;
+    assert_eq!(owners(data_volume(&desired())), 0);
+    assert_eq!(owners(data_volume(&doomed)), 1);
     let backup = desired().backup.unwrap();
     assert_eq!(owners(build_backup_volume(&desired(), &backup).unwrap()), 0);
 }

@@ -11,6 +11,7 @@ mod build_golden;
 mod cel;
 mod certificates;
 mod chores;
+mod deletion;
 mod edits;
 mod generated;
 mod in_place;

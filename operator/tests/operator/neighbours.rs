@@ -240,7 +240,7 @@ async fn objects_that_velero_hands_back_are_adopted_without_a_restart() {
     let owned = [PODS, CLAIMS, SECRETS, SERVICES, BUDGETS];
     let everything = [PODS, CLAIMS, SECRETS, SERVICES, BUDGETS, CLUSTERS];
     for kinds in [everything.as_slice(), &[PODS, CLAIMS, SERVICES, BUDGETS]] {
-        let world = World::replicated(json!({})).await;
+        let world = World::replicated(json!({ "storage": { "whenDeleted": "Delete" } })).await;
         let client = world.credentials("sample-client");
         for kind in kinds {
             hand_back(&world, kind);

@@ -289,7 +289,10 @@ fn a_new_store_waits_for_the_backup_it_is_restored_from() {
     ] {
         let got = step(&d, |o| {
             lose_pod(o);
-            o.slot_mut(Ordinal(0)).volume.as_mut().unwrap().marks = VolumeMarks::default();
+            o.slot_mut(Ordinal(0)).volume.as_mut().unwrap().marks = VolumeMarks {
+                has_known_policy: true,
+                ..VolumeMarks::default()
+            };
             o.last_status.cluster_id = None;
             o.backups.restore_source = outcome.map(|outcome| Box::new(backup("b", UID, outcome)));
         });

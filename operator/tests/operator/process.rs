@@ -66,7 +66,7 @@ async fn status_fields_of_a_newer_release_are_kept() {
 
 #[tokio::test]
 async fn deletions_need_no_operator_after_the_uninstall_hook() {
-    let world = World::running(json!({})).await;
+    let world = World::running(json!({ "storage": { "whenDeleted": "Delete" } })).await;
     world.kube.put(BACKUPS, json!(backup("b", UID, Some(true))));
     world.settle_backup("b").await;
     world.edit(json!({ "storage": { "whenDeleted": "Retain" } }));

@@ -110,7 +110,7 @@ async fn retain_applies_even_if_the_spec_is_invalid_or_paused() {
         json!({ "paused": true }),
         json!({ "replicas": "many" }),
     ] {
-        let world = World::running(json!({})).await;
+        let world = World::running(json!({ "storage": { "whenDeleted": "Delete" } })).await;
         assert!(world.volume_is_owned());
         world.edit(json!({ "storage": { "whenDeleted": "Retain" } }));
         world.edit(also.clone());

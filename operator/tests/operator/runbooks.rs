@@ -14,7 +14,7 @@ const CONDITIONS: &str = include_str!("../../core/src/crd/conditions.rs");
 const HARMLESS: &str = "
     StoreReady MutualTLS Plaintext UpToDate AsExpected SpaceAvailable WaitingForCompaction
     NotConfigured Suspended LastBackupSucceeded WaitingForFirstBackup Switched ProofPassed
-    WaitingForFirstProof Pending Running Completed Failed AccountsMatch";
+    WaitingForFirstProof Pending Running Completed Failed AccountsMatch Retain Delete";
 
 fn alerts() -> Vec<Value> {
     let mut alerts: Vec<Value> = yaml_serde::from_str(CHART_ALERTS).unwrap();

@@ -13,7 +13,7 @@ use ballast_operator::cluster::plan::{
     DefragCause, InPlaceStep, Singleton, Step, StopCause, comeback, is_relocating,
 };
 use ballast_operator::cluster::view::{MemberPod, PodMarks, Presence, View, Volume, VolumeMarks};
-use ballast_operator::crd::{StoreBackup, WhenDeleted};
+use ballast_operator::crd::StoreBackup;
 use ballast_operator::store::accounts::AccountChange;
 use ballast_operator::store::{Alarm, AlarmType, Change, Member, Scheme};
 use kube::ResourceExt;
@@ -74,13 +74,17 @@ impl World {
                 let claim = self.claim_mut(claim(n));
                 (claim.facts.requested, claim.expands_at) = (desired.storage_bytes, Some(now + 10));
             }
+            Step::KeepData => self.keep_data()?,
             Step::SetVolumeOwner(name) => {
                 let facts = &mut self.claim_mut(name).facts;
-                facts.owned = desired.storage.when_deleted == WhenDeleted::Delete;
+                facts.owned = desired.deletion.deletes_data();
                 (facts.inherited, facts.presence) = (false, Presence::Current);
             }
             Step::DeleteVolume(name) => self.claim_mut(name).facts.presence = Presence::Terminating,
-            Step::RetainVolume(name) => self.claim_mut(name).facts.retired = true,
+            Step::RetainVolume(name) => {
+                let facts = &mut self.claim_mut(name).facts;
+                (facts.retired, facts.owned) = (true, false);
+            }
 
             Step::CreatePod {
                 ordinal,
@@ -208,6 +212,14 @@ impl World {
         Ok(())
     }
 
+    fn keep_data(&mut self) -> Applied {
+        while let Some(index) = self.claims.iter().position(|claim| claim.facts.owned) {
+            self.call()?;
+            self.claims[index].facts.owned = false;
+        }
+        Ok(())
+    }
+
     fn stop_pod(&mut self, view: &View, ordinal: Ordinal, cause: StopCause) -> Applied {
         if cause == StopCause::OutOfDate {
             let claim = self.claim_mut(&volume(view, ordinal).name);
@@ -237,7 +249,7 @@ impl World {
             ordinal,
             presence: Presence::Current,
             marks: marks.clone(),
-            owned: desired.storage.when_deleted == WhenDeleted::Delete,
+            owned: desired.deletion.deletes_data(),
             class: desired.storage.storage_class_name.clone(),
             requested: view.new_volume_bytes(),
             pending: true,

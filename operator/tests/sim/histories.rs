@@ -22,7 +22,7 @@ use serde_json::json;
 use crate::adversary::FAULTS;
 use crate::model::World;
 use crate::model::restore::bootstrap;
-use crate::{accounts, in_place, moves, obstacles};
+use crate::{accounts, deletion, in_place, moves, obstacles};
 
 const HISTORIES: u64 = 100;
 /// A run of this many, as by `make histories`, must reach every kind of step.
@@ -311,6 +311,11 @@ fn random_histories_with_obstacles_stop_nothing_in_vain_and_name_the_cause() {
 #[test]
 fn random_histories_of_accounts_lock_nobody_out_and_let_nobody_in() {
     run_histories(accounts::play, accounts::KINDS, 5);
+}
+
+#[test]
+fn random_histories_of_deletions_take_no_volume_without_its_owners_word() {
+    run_histories(deletion::play, deletion::KINDS, 2);
 }
 
 /// Each pass builds the archiver's pod, so there are fewer of these.

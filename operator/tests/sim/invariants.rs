@@ -41,6 +41,21 @@ impl World {
         )
     }
 
+    /// The verdict on a state in which a deletion would take more than `tolerated` claims along.
+    ///
+    /// Kubernetes deletes a claim that has the StoreCluster as its owner. So no step may give a
+    /// claim that owner unasked, and none may have it when the StoreCluster is deleted.
+    pub(crate) fn check_owned_claims(&self, tolerated: usize) -> Verdict {
+        ensure(
+            self.has_owners_word || self.owned_claims() <= tolerated,
+            "a volume with the only copy goes without its owner's word",
+        )
+    }
+
+    pub(crate) fn owned_claims(&self) -> usize {
+        self.claims.iter().filter(|claim| claim.facts.owned).count()
+    }
+
     pub(crate) fn record(&mut self, verdict: Verdict) {
         self.violation = self.violation.or(verdict.err());
     }
@@ -82,7 +97,8 @@ impl World {
     /// Judges a step before it is tried, so that a refusal cannot hide it. The view only supplies
     /// the step's arguments.
     pub(crate) fn check_step(&self, view: &View, step: &Step) -> Verdict {
-        ensure(!self.desired.paused, "a paused store is changed")?;
+        let may_act = !self.desired.paused || *step == Step::KeepData;
+        ensure(may_act, "a paused store is changed")?;
         self.check_in_place_step(view, step)?;
         self.check_mismatch_step(step)?;
         let claim = |name: &str| &self.claims[self.claim_index(name).unwrap()];

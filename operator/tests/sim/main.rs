@@ -14,6 +14,7 @@ mod accounts;
 mod adversary;
 mod apply;
 mod cases;
+mod deletion;
 mod histories;
 mod in_place;
 mod invariants;

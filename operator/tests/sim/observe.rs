@@ -3,6 +3,8 @@
 use std::mem::take;
 use std::sync::Arc;
 
+use ballast_operator::clock;
+use ballast_operator::cluster::build::backup_file::bucket_hash;
 use ballast_operator::cluster::build::helper::Helper;
 use ballast_operator::cluster::build::inputs::PodInputs;
 use ballast_operator::cluster::build::pod::STORE_CONTAINER;
@@ -14,12 +16,13 @@ use ballast_operator::cluster::view::{
     Account, Authority, Awaited, Cause, Certificates, Check, CheckState, Holdup, Leaf, PodState,
     Presence, Response, Supply, View,
 };
+use ballast_operator::crd::{BucketCheck, BucketTarget};
 use ballast_operator::store::{Group, MemberReport, Progress};
 use k8s_openapi::api::core::v1;
 use serde_json::json;
 
 use crate::model::kubelet::{MISSING_CLASS, NO_SANDBOX, Node, Pod, SPREAD_NODES, Sandbox};
-use crate::model::{Inputs, World, image};
+use crate::model::{Inputs, START, World, image};
 
 /// `is_current` is None for an absent object.
 fn presence(is_current: Option<bool>) -> Presence {
@@ -27,6 +30,19 @@ fn presence(is_current: Option<bool>) -> Presence {
         None => Presence::Absent,
         Some(false) => Presence::Differs,
         Some(true) => Presence::Current,
+    }
+}
+
+/// The model has no bucket that could fail its test.
+fn passed_test(bucket: &BucketTarget) -> BucketCheck {
+    BucketCheck {
+        settings_hash: bucket_hash(bucket),
+        time: clock::at(START),
+        error: None,
+        failures: 0,
+        versioned: None,
+        locked: None,
+        earlier_archive: None,
     }
 }
 
@@ -57,6 +73,7 @@ impl World {
         let mut view = View::new(self.desired.clone(), take(&mut self.status), self.clock.now);
         view.stable_inputs = self.stable.as_ref().map(|inputs| inputs.hash.clone());
         view.defragmentation = self.defragmentation();
+        view.last_status.bucket_check = self.desired.tested_bucket().map(passed_test);
         view.backups.all.clone_from(&self.backups);
         view.backups.restore_pod = self.restore.as_ref().map(|pod| pod.object.clone());
         let started = self.backups.iter().filter(|backup| backup.has_started());

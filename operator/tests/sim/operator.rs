@@ -141,8 +141,9 @@ impl World {
         } else if self.operator.refused == Some(step.name()) {
             result = Err(REFUSED);
         } else {
-            let verdict = self.check_comeback(step);
+            let (verdict, owned_before) = (self.check_comeback(step), self.owned_claims());
             result = self.apply(view, step);
+            self.record(self.check_owned_claims(owned_before));
             if result.is_ok() {
                 self.record(verdict);
             }

@@ -27,6 +27,10 @@ pub const DEGRADED: &str = "Degraded";
 pub const ENCRYPTED: &str = "Encrypted";
 /// The members limit each client to its permissions.
 pub const AUTHENTICATED: &str = "Authenticated";
+/// The volumes and the certificates outlast the StoreCluster.
+pub const RETAINED: &str = "Retained";
+/// A new store began empty beside a predecessor's archive. Present only while true.
+pub const EARLIER_ARCHIVE: &str = "EarlierArchive";
 /// The permissions probably do not work as their author intends. Present only while true.
 pub const AUTH_WARNING: &str = "AuthWarning";
 /// Clients that read `ca.crt` only at startup must restart. Present only while true.
@@ -68,6 +72,10 @@ pub mod reason {
     pub const PREFIXES_OVERLAP: &str = "PrefixesOverlap";
     pub const DOUBTFUL_PREFIX: &str = "DoubtfulPrefix";
     pub const NO_COMPACTION: &str = "NoCompaction";
+    pub const RETAIN: &str = "Retain";
+    pub const DELETE: &str = "Delete";
+    pub const DELETE_UNCONFIRMED: &str = "DeleteUnconfirmed";
+    pub const EARLIER_ARCHIVE: &str = "EarlierArchive";
     pub const OUTLIVES_AUTHORITY: &str = "OutlivesAuthority";
     pub const TRUSTS_WHOLE_ROOT: &str = "TrustsWholeRoot";
     pub const UP_TO_DATE: &str = "UpToDate";

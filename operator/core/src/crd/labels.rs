@@ -8,6 +8,7 @@
 /// On every object of a store, and on its StoreBackups: the name of the StoreCluster.
 pub const CLUSTER_LABEL: &str = "ballast.dev/cluster";
 /// On the objects of a store: the UID of the StoreCluster. Unlike its name, it is never reused.
+/// Retained claims and Secrets have no owner, and repeat it as an annotation.
 pub const CLUSTER_UID_LABEL: &str = "ballast.dev/cluster-uid";
 /// On the pod of a voter that may serve clients.
 pub const SERVING_LABEL: &str = "ballast.dev/serving";
@@ -47,6 +48,8 @@ pub const VERIFY_REQUEST: &str = "ballast.dev/verify";
 pub const WITHOUT_QUORUM_REQUEST: &str = "ballast.dev/without-quorum";
 /// On a StoreCluster: give up the `status.lostWrites` whose `<time>/<seenRevision>` is the value.
 pub const ACCEPT_LOSS_REQUEST: &str = "ballast.dev/accept-loss";
+/// On a StoreCluster, if `true`: its `whenDeleted: Delete` is not just an old default.
+pub const CONFIRM_DELETE_REQUEST: &str = "ballast.dev/confirm-delete";
 /// On a StoreCluster: a restore test of its archive that the plugin has seen fail, as JSON.
 pub const FAILED_PROOF_ANNOTATION: &str = "ballast.dev/failed-proof";
 
@@ -76,6 +79,12 @@ pub const MEMBER_ID_ANNOTATION: &str = "ballast.dev/member-id";
 pub const LEARNER_ANNOTATION: &str = "ballast.dev/learner";
 /// On a claim: its member must refuse clients until the operator has confirmed the accounts.
 pub const AWAITS_ACCOUNTS_ANNOTATION: &str = "ballast.dev/awaits-accounts";
+/// On a claim: the store has authentication without `spec.auth`, because of its first permissions.
+pub const CLOSED_BY_DEFAULT_ANNOTATION: &str = "ballast.dev/closed-by-default";
+/// On a claim: the store's `storage.whenDeleted` was not the default of an earlier release.
+pub const KNOWN_POLICY_ANNOTATION: &str = "ballast.dev/known-policy";
+/// On a claim: `spec.backup` as JSON, if that names a bucket. It outlasts the StoreCluster.
+pub const ARCHIVE_ANNOTATION: &str = "ballast.dev/archive";
 /// On a claim: `storage.storageClassName` when the claim was first annotated.
 pub const STORAGE_CLASS_ANNOTATION: &str = "ballast.dev/storage-class";
 /// On a claim: `<time>/<bytes>` of its last expansion by `storage.autoGrow`.
@@ -123,6 +132,8 @@ pub const PREVIOUS_UNTIL_ANNOTATION: &str = "ballast.dev/previous-until";
 pub const RESTART_CLIENTS_ANNOTATION: &str = "ballast.dev/restart-clients";
 /// On any Secret of a store: when it got its current authority, in seconds since the epoch.
 pub const AUTHORITY_SINCE_ANNOTATION: &str = "ballast.dev/authority-since";
+/// On any Secret of a store: the keys of the annotations that it has from the spec, with commas.
+pub const FROM_SPEC_ANNOTATION: &str = "ballast.dev/from-spec";
 /// On a holder's Secret: the digest of the authority that signed its certificate.
 pub const AUTHORITY_ANNOTATION: &str = "ballast.dev/authority";
 /// On a holder's Secret: the hash of the names and the lifetime that its certificate was to have.

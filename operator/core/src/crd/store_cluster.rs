@@ -236,8 +236,9 @@ pub struct StoreClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsSpec>,
 
-    /// Authentication, which needs TLS and members of 0.5.0 or later. If omitted, the operator
-    /// neither enables nor disables it, and changes no user.
+    /// Authentication, which needs TLS and members of 0.5.0 or later. If omitted, a store that
+    /// is founded empty with a client's `permissions` has it enabled for good. In other stores the
+    /// operator then neither enables nor disables it, and changes no user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auth: Option<AuthSpec>,
 
@@ -269,7 +270,8 @@ pub struct StoreClusterSpec {
     #[schemars(length(max = 9))]
     pub fenced: Option<Vec<String>>,
 
-    /// While true the operator observes and reports but changes nothing.
+    /// While true the operator observes and reports, and changes nothing except that it keeps a
+    /// deletion from taking retained volumes and certificates along.
     #[serde(default)]
     pub paused: bool,
 }
@@ -340,7 +342,8 @@ pub struct StorageSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub when_scaled: Option<WhenScaled>,
 
-    /// Whether the volume is deleted or retained when the StoreCluster is deleted.
+    /// Whether the volumes and the certificates are retained or deleted when the StoreCluster is
+    /// deleted. The condition Retained says if a `Delete` of an older store needs a confirmation.
     #[serde(default)]
     pub when_deleted: WhenDeleted,
 }
@@ -349,9 +352,9 @@ pub struct StorageSpec {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum WhenDeleted {
     /// The volume is deleted with the StoreCluster. Backups are not.
-    #[default]
     Delete,
     /// The volume is kept, and a later StoreCluster of the same name adopts it.
+    #[default]
     Retain,
 }
 

@@ -17,11 +17,11 @@ pub struct StoreClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 
-    /// Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; ClientRestartNeeded,
-    /// CertificateWarning, AuthWarning, Slow, LowMemory, Concentrated, WritesLost, Reconciling and
-    /// Stalled while they are true; Archiving and BackupVerified if the spec asks for an archive or
-    /// for restore tests; Compacting and Authenticated once members have reported on them;
-    /// Mirroring with `bootstrap.mirror`.
+    /// Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted, Retained;
+    /// ClientRestartNeeded, CertificateWarning, AuthWarning, EarlierArchive, Slow, LowMemory,
+    /// Concentrated, WritesLost, Reconciling and Stalled while they are true; Archiving and
+    /// BackupVerified if the spec asks for an archive or for restore tests; Compacting and
+    /// Authenticated once members have reported on them; Mirroring with `bootstrap.mirror`.
     #[serde(default)]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
@@ -57,6 +57,11 @@ pub struct StoreClusterStatus {
     /// Whether authentication is enabled, and the clients' users.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auth: Option<super::AuthStatus>,
+
+    /// Whether the store has authentication also without `spec.auth`, because it was founded with
+    /// a client's permissions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub closed_by_default: bool,
 
     /// The zones of the members' nodes, in a store of three or more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -150,7 +155,7 @@ pub struct StoreClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_backup_time: Option<Time>,
 
-    /// The last test of `spec.backup.storage.s3`.
+    /// The last test of the bucket of `spec.backup.storage`, or else of the archive's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket_check: Option<BucketCheck>,
 
@@ -409,6 +414,19 @@ pub struct BucketCheck {
     /// allows their deletion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locked: Option<bool>,
+    /// The newest archive that an earlier StoreCluster of this name has left in the bucket.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier_archive: Option<EarlierArchive>,
+}
+
+/// The archive of a deleted StoreCluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct EarlierArchive {
+    /// URL of the archive's folder.
+    pub uri: String,
+    /// The archived store's cluster ID, hexadecimal.
+    #[serde(rename = "clusterID")]
+    pub cluster_id: String,
 }
 
 /// A completed restore.

@@ -4,6 +4,8 @@
     reason = "KubeSchema copies each struct into a function's body"
 )]
 
+use std::collections::BTreeMap;
+
 use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -138,9 +140,13 @@ pub struct ClientSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64))]
     pub common_name: Option<String>,
-    /// The keys that the client may use while `auth.mode` is Enabled. If omitted, the client needs
-    /// a user that somebody else has made.
+    /// The keys that the client may use. A new store enforces them, and any other once `auth.mode`
+    /// is Enabled. If omitted, the client needs a user that somebody else has made.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 16), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["prefix"]))]
     pub permissions: Option<Vec<PermissionSpec>>,
+    /// Annotations of this client's Secret alone, such as those that let a tool copy it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("maxProperties" = 64))]
+    pub annotations: Option<BTreeMap<String, String>>,
 }

@@ -14,8 +14,8 @@ use crate::cluster::build::helper::restored_revision;
 use crate::cluster::build::neighbours::keep_from_pruning;
 use crate::cluster::build::store_labels;
 use crate::cluster::build::volume::build_backup_volume;
+use crate::cluster::cleanup::disown;
 use crate::cluster::desired::names::Ordinal;
-use crate::crd::WhenDeleted;
 use crate::crd::labels::{
     GROWN_ANNOTATION, PROGRESS_ANNOTATION, RESTORED_FOR_ANNOTATION, RESTORED_POINT_ANNOTATION,
     RESTORED_REVISION_ANNOTATION, RETIRED_ANNOTATION,
@@ -45,15 +45,29 @@ impl Applier<'_> {
     pub(super) async fn set_volume_owner(&self, name: &str) -> Applied {
         let (desired, claim) = (&self.view.desired, required(self.live.claims.get(name))?);
         let mut owners = self.other_owners(claim);
-        owners.extend(
-            (desired.storage.when_deleted == WhenDeleted::Delete).then(|| desired.owner.clone()),
-        );
+        if desired.deletion.deletes_data() {
+            owners.push(desired.owner.clone());
+        }
         let change = json!({ "metadata": {
             "labels": store_labels(desired),
-            "annotations": desired.metadata.annotations,
+            "annotations": desired.claim_annotations,
             "ownerReferences": owners,
         } });
         self.patch(claim, change).await
+    }
+
+    /// Takes the StoreCluster from the owners of all claims and certificates, in one pass.
+    pub(super) async fn keep_data(&self) -> Applied {
+        let (view, uid) = (self.view, &self.view.desired.uid);
+        for volume in view.all_volumes() {
+            let claim = required(self.live.claims.get(&volume.name))?;
+            disown(self.objects, claim, uid).await?;
+        }
+        for name in &view.certificates.owned {
+            let secret = required(self.live.secrets.found.get(name))?;
+            disown(self.objects, secret, uid).await?;
+        }
+        Ok(())
     }
 
     pub(super) async fn protect_volume(&self, name: &str) -> Applied {

@@ -118,6 +118,7 @@ impl Applier<'_> {
                 self.grow(self.claim(*ordinal)?, &desired.storage.size)
                     .await
             }
+            Step::KeepData => self.keep_data().await,
             Step::SetVolumeOwner(name) => self.set_volume_owner(name).await,
             Step::GrowVolume(ordinal, bytes) => self.auto_grow(*ordinal, *bytes).await,
             Step::ProtectVolume(name) => self.protect_volume(name).await,
@@ -176,8 +177,11 @@ impl Applier<'_> {
             Step::CreateBackupVolume => self.create_backup_volume().await,
             Step::UpdateBackupVolume => self.grow_backup_volume().await,
             Step::CheckBucket => {
-                self.create_helper(&build_bucket_pod(desired, required(desired.bucket())?))
-                    .await
+                self.create_helper(&build_bucket_pod(
+                    desired,
+                    required(desired.tested_bucket())?,
+                ))
+                .await
             }
             Step::RestorePod(source) => {
                 self.create_helper(&build_restore_pod(

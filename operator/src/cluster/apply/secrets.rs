@@ -1,19 +1,20 @@
 //! Applies the steps that write Secrets and cert-manager Certificates.
 
 use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt;
+use kube::api::ObjectMeta;
 use serde_json::{Value, json};
 
 use super::{Applied, Applier, ApplyError, required};
-use crate::cluster::build::neighbours::keep_from_pruning;
 use crate::cluster::build::secret::{
-    self, Certificate, SecretData, authority_data, holder_data, issued_name, roots_data,
-    source_hash, subject,
+    self, Certificate, SecretData, authority_data, dropped_annotations, holder_data, issued_name,
+    roots_data, source_hash, spec_annotations, subject,
 };
 use crate::cluster::build::{hash, owned};
 use crate::cluster::cleanup::delete_issued;
 use crate::cluster::desired::Source;
 use crate::cluster::desired::names::Holder;
-use crate::cluster::ownership::is_ours;
+use crate::cluster::ownership::{is_ours, mark_as_retained};
 use crate::cluster::plan::{awaits_lost_authority, clients_after_trust};
 use crate::cluster::view::{Cause, Clients};
 use crate::crd::labels::{
@@ -188,11 +189,14 @@ impl Applier<'_> {
 
     /// Creates the Secret, or replaces its data unless it has changed since it was read.
     async fn write(&self, name: String, data: SecretData, annotations: Annotations) -> Applied {
-        let live = self.live.secrets.found.get(&name);
-        let mut metadata = owned(&self.view.desired, name);
+        let (desired, live) = (&self.view.desired, self.live.secrets.found.get(&name));
+        let mut metadata = ObjectMeta {
+            annotations: Some(spec_annotations(desired, &name)),
+            ..owned(desired, name)
+        };
         let owners = self.live.secrets.owners(self.view, live);
         if owners.is_empty() {
-            keep_from_pruning(&mut metadata);
+            mark_as_retained(&mut metadata, &desired.uid);
         }
         metadata.owner_references = Some(owners);
         let set = annotations
@@ -207,9 +211,18 @@ impl Applier<'_> {
         let Some(live) = live else {
             return self.create(&built).await;
         };
+
+        // A merge patch removes only what it names. The operator's own value for a key that the
+        // spec has dropped stays.
         let mut change = json!(built);
-        for (key, _) in annotations.iter().filter(|(_, value)| value.is_none()) {
-            change["metadata"]["annotations"][key] = Value::Null;
+        let unset = annotations.iter().filter(|(_, value)| value.is_none());
+        for key in dropped_annotations(desired, live)
+            .into_iter()
+            .chain(unset.map(|(key, _)| *key))
+        {
+            if !built.annotations().contains_key(key) {
+                change["metadata"]["annotations"][key] = Value::Null;
+            }
         }
         for (key, _) in live.data.iter().flatten() {
             if change["data"].get(key).is_none() {

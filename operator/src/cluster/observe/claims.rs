@@ -13,11 +13,11 @@ use crate::cluster::build::volume::{capacity_bytes, is_pending, requested_bytes}
 use crate::cluster::build::{MANAGED_BY_LABEL, marks};
 use crate::cluster::desired::Desired;
 use crate::cluster::desired::names::{Ordinal, parse_volume_name};
-use crate::cluster::ownership::{has_metadata, is_ours, presence};
+use crate::cluster::ownership::{has_metadata, is_ours, names_uid, presence};
 use crate::cluster::view::{PodState, Presence, Transport, View, Volume};
 use crate::crd::labels::{
-    CLUSTER_UID_LABEL, GROWN_ANNOTATION, OLD_VOLUMES_ANNOTATION, PROGRESS_ANNOTATION,
-    REPLACE_REQUEST, REPLACED_ANNOTATION, RESTORED_FOR_ANNOTATION, RESTORED_POINT_ANNOTATION,
+    GROWN_ANNOTATION, OLD_VOLUMES_ANNOTATION, PROGRESS_ANNOTATION, REPLACE_REQUEST,
+    REPLACED_ANNOTATION, RESTORED_FOR_ANNOTATION, RESTORED_POINT_ANNOTATION,
     RESTORED_REVISION_ANNOTATION, RETIRED_ANNOTATION, STAGED_AFTER_ANNOTATION,
     STAGED_FOR_ANNOTATION,
 };
@@ -96,13 +96,15 @@ fn summarise(desired: &Desired, claim: &PersistentVolumeClaim) -> Option<Volume>
     let name = claim.name_any();
     let (ordinal, serial) = parse_volume_name(&desired.name, &name)?;
     let owned = is_owned_by(claim, &desired.uid);
+    let is_current =
+        |claim: &PersistentVolumeClaim| has_metadata(desired, &desired.claim_annotations, claim);
     let mut volume = Volume {
         name,
         ordinal,
         serial,
-        presence: presence(desired, Some(claim), |claim| has_metadata(desired, claim)),
+        presence: presence(desired, Some(claim), is_current),
         owned,
-        inherited: !owned && !has_label(claim, CLUSTER_UID_LABEL, &desired.uid),
+        inherited: !owned && !names_uid(claim, &desired.uid),
         requested: requested_bytes(claim).unwrap_or(desired.storage_bytes),
         ..Volume::default()
     };

@@ -127,7 +127,7 @@ fn running_inputs(wanted: &PodInputs, pod: &Pod) -> RunningInputs {
 
 /// Whether a member's pod has all labels and annotations that it should have, and an owner.
 fn has_member_metadata(desired: &Desired, pod: &Pod) -> bool {
-    has_metadata(desired, pod)
+    has_metadata(desired, &desired.metadata.annotations, pod)
         && pod.annotations().contains_key(INPUTS_ANNOTATION)
         && !pod.owner_references().is_empty()
         && eviction_changes(desired, pod.annotations()).count() == 0

@@ -13,14 +13,16 @@
 //! A *leaf* is the Secret of one holder: a member, a client, the operator or the backup pods. A
 //! leaf has *switched* once its certificate comes from the authority that should sign from now on.
 
+use super::questions::DECIDE_ON_AUTH;
 use super::{Next, ReasonExt, Step, accounts, blocker, repair, roll, shrink, transport};
 use crate::clock;
+use crate::cluster::build::secret::subject;
 use crate::cluster::desired::Source;
 use crate::cluster::desired::names::Holder;
 use crate::cluster::view::{
     Authority, Cause, Clients, Expiry, Leaf, Presence, Response, Slot, Supply, Transport, View,
 };
-use crate::cluster::wait::{Reason, Wait};
+use crate::cluster::wait::{Reason, Wait, first_few};
 use crate::crd::conditions;
 use crate::crd::conditions::CLIENT_RESTART_NEEDED;
 use crate::crd::labels::RESTART_CLIENTS_ANNOTATION;
@@ -46,6 +48,7 @@ pub(super) fn plan(view: &View) -> Vec<Step> {
         steps.extend(plan_supply(holder, leaf));
         steps.extend(plan_leaf(view, holder, leaf));
     }
+    steps.extend(refuse_limited_clients(view));
     if let Some(expiry) = &certificates.expiry
         && expiry.is_near
     {
@@ -62,18 +65,56 @@ fn is_withheld(view: &View, holder: &Holder, leaf: &Leaf) -> bool {
     let Holder::NamedClient(client) = holder else {
         return false;
     };
-    let is_new =
-        leaf.certificate.is_none() && recorded_end(view, &view.desired.secret(holder)).is_none();
 
-    // While `spec.auth` is pending or refused, any certificate reads everything. But clients that
-    // still use plain text need theirs first.
-    let is_open =
-        view.is_open_against_spec() && view.pods().all(|pod| pod.transport == Transport::Tls);
+    // While `spec.auth` is pending or refused, any certificate reads everything.
+    let is_open = view.is_open_against_spec() && requires_certificates(view);
 
     // Only the certificate that a client holds shows that it could log in as its user before.
     let gains_user = leaf.certificate.is_none() || leaf.is_renamed;
 
-    (is_new && is_open) || (gains_user && accounts::may_get_foreign_rights(view, client))
+    (is_new(view, holder, leaf) && is_open)
+        || would_be_unlimited(view, holder, leaf)
+        || (gains_user && accounts::may_get_foreign_rights(view, client))
+}
+
+/// Whether the holder has never had a certificate.
+fn is_new(view: &View, holder: &Holder, leaf: &Leaf) -> bool {
+    leaf.certificate.is_none() && recorded_end(view, &view.desired.secret(holder)).is_none()
+}
+
+/// Whether a certificate is what lets a client in. Clients that still use plain text can do
+/// everything anyway, and need their certificates first.
+fn requires_certificates(view: &View) -> bool {
+    view.pods().all(|pod| pod.transport == Transport::Tls)
+}
+
+/// Whether the holder is a new client with permissions, in a store that would not check them.
+fn would_be_unlimited(view: &View, holder: &Holder, leaf: &Leaf) -> bool {
+    if !view.ignores_permissions() || !is_new(view, holder, leaf) {
+        return false;
+    }
+
+    let user = subject(&view.desired, holder).common_name;
+    let permissions = view.desired.auth.clients.get(&user);
+    permissions.is_some_and(|all| !all.is_empty())
+        && view.transport == Transport::Tls
+        && requires_certificates(view)
+}
+
+/// Says why those clients get no certificate.
+fn refuse_limited_clients(view: &View) -> Option<Step> {
+    let secrets: Vec<String> = (view.certificates.leaves.iter())
+        .filter(|(holder, leaf)| would_be_unlimited(view, holder, leaf))
+        .map(|(holder, _)| view.desired.secret(holder))
+        .collect();
+
+    (!secrets.is_empty()).then(|| {
+        Reason::AuthRefused.wait(format!(
+            "the store does not check permissions, so a new client that has any gets no \
+             certificate ({}): {DECIDE_ON_AUTH}",
+            first_few(&secrets)
+        ))
+    })
 }
 
 /// The next step for the authority's Secret: the start of a rotation, its end, or a wait between.
@@ -204,7 +245,7 @@ pub fn secrets_went_back(view: &View) -> bool {
 }
 
 /// The end of the certificate in this Secret, as the last status has it.
-fn recorded_end(view: &View, secret: &str) -> Option<i64> {
+pub fn recorded_end(view: &View, secret: &str) -> Option<i64> {
     let mut recorded = view.last_status.certificates.iter();
     let certificate = recorded.find(|certificate| certificate.name == secret)?;
     Some(certificate.not_after.as_ref()?.0.as_second())

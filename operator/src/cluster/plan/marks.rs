@@ -11,6 +11,7 @@
 //! marks of an archive.
 
 use super::Step;
+use crate::cluster::desired::deletion::DeletionPolicy;
 use crate::cluster::view::{MemberPod, PodMarks, Presence, Slot, View, VolumeMarks};
 
 /// The annotations of a claim that has no member yet.
@@ -22,6 +23,8 @@ pub(super) fn of_new_volume(view: &View) -> VolumeMarks {
         size: Some(view.desired.storage_bytes),
         class: Some(class_in_spec(view)),
         awaits_accounts: view.awaits_confirmation(),
+        is_closed_by_default: view.remembers_closing(),
+        has_known_policy: has_known_policy(view),
         ..VolumeMarks::default()
     }
 }
@@ -41,6 +44,10 @@ fn inputs_of_new_member(view: &View) -> Option<String> {
         .pods()
         .any(|pod| [stable, placed].contains(&&pod.inputs));
     (!was_restored_in_place || is_running).then(|| placed.clone())
+}
+
+fn has_known_policy(view: &View) -> bool {
+    view.desired.deletion != DeletionPolicy::Unconfirmed
 }
 
 /// `storage.storageClassName`, or an empty string if it is not set.
@@ -64,8 +71,11 @@ pub(super) fn volume(view: &View, slot: &Slot) -> Option<Step> {
         return (wanted != volume.marks).then_some(Step::MarkVolume(slot.ordinal, wanted));
     }
 
-    // Without a quorum the other annotations are the best that is known, so they stay as they are.
     wanted.awaits_accounts = view.awaits_confirmation();
+    wanted.is_closed_by_default = view.remembers_closing();
+    wanted.has_known_policy = has_known_policy(view);
+
+    // Without a quorum the other annotations are the best that is known, so they stay as they are.
     let Some(group) = &view.group else {
         return (wanted != volume.marks).then_some(Step::MarkVolume(slot.ordinal, wanted));
     };

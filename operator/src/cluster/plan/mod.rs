@@ -47,10 +47,10 @@ pub(crate) use accounts::{etcdctl, shell_name};
 pub use alarms::{is_nearly_full, usage_source};
 pub use auto_grow::{grown_size, is_short_of_room};
 pub use backups::{active_backup, expired_backups, next_backup};
-pub use bucket::bucket_check;
+pub use bucket::{bucket_check, may_want_earlier_data};
 pub use certificates::{
-    authority_lost, awaits_lost_authority, clients_after_trust, expiry_message, secrets_went_back,
-    switch_time,
+    authority_lost, awaits_lost_authority, clients_after_trust, expiry_message, recorded_end,
+    secrets_went_back, switch_time,
 };
 pub use clients::main_member;
 pub use comeback::{Comeback, comeback};
@@ -229,6 +229,9 @@ fn pending(view: &View, attempts: &[Attempt]) -> Vec<Step> {
     if view.desired.paused {
         pause(view, &mut pending);
     }
+
+    // A deletion may come at any time, so neither a pause nor a restore holds this back.
+    pending.splice(..0, volumes::retention(view));
     pending
 }
 

@@ -11,6 +11,9 @@ use crate::store::{Alarm, AlarmType};
 const ONLINE_RESIZE_SECS: i64 = 300;
 /// The reason for the removal of a member that a user wants replaced.
 pub(super) const REQUESTED: &str = "its replacement was requested";
+/// The advice for a store whose clients have permissions that it does not check.
+pub(super) const DECIDE_ON_AUTH: &str = "set spec.auth.mode to Enabled, which limits each client \
+    to its permissions, or to Disabled, which lets every client use all keys";
 
 /// Whether a new store may be created. It must own both of its Services first, and must not
 /// start open if it should be closed.

@@ -103,6 +103,8 @@ pub enum Step {
     UpdateVolume(Ordinal),
     /// Requests this many bytes for a data volume, under `storage.autoGrow`.
     GrowVolume(Ordinal, i64),
+    /// Takes the StoreCluster from the owners of its claims and certificates.
+    KeepData,
     /// Sets the claim's labels, and its owner according to `whenDeleted`.
     SetVolumeOwner(String),
     /// Annotates a claim so that Argo CD does not prune it.
@@ -239,6 +241,7 @@ impl Step {
             Self::RecordProgress(_) => "RecordProgress",
             Self::UpdateVolume(_) => "UpdateVolume",
             Self::GrowVolume(..) => "GrowVolume",
+            Self::KeepData => "KeepData",
             Self::SetVolumeOwner(_) => "SetVolumeOwner",
             Self::ProtectVolume(_) => "ProtectVolume",
             Self::DeleteVolume(_) => "DeleteVolume",
@@ -329,6 +332,7 @@ impl Step {
             Self::GrowVolume(ordinal, bytes) => {
                 format!("growing {}'s volume to {}", member(ordinal), human(*bytes))
             }
+            Self::KeepData => "letting the volumes and certificates outlast a deletion".into(),
             Self::SetVolumeOwner(claim) => format!("updating the owner and labels of {claim}"),
             Self::ProtectVolume(claim) => format!("protecting volume {claim} from pruning"),
             Self::DeleteVolume(claim) => format!("deleting volume {claim}, which has no member"),

@@ -11,7 +11,6 @@ use crate::cluster::build::volume::{is_pending, requested_bytes};
 use crate::cluster::ownership::presence;
 use crate::cluster::view::{Presence, Slot, View};
 use crate::cluster::wait::Reason;
-use crate::crd::WhenDeleted;
 use crate::quantity::{self, human};
 
 /// Keeps Argo CD from pruning claims that lack the annotation against it. Earlier releases have
@@ -21,19 +20,24 @@ pub(super) fn protection(view: &View) -> Vec<Step> {
     claims.map(Step::ProtectVolume).collect()
 }
 
-/// Gives a claim the store's labels, and the owner that `whenDeleted` asks for. Kubernetes deletes
-/// an owned claim together with its StoreCluster.
+/// Frees what must outlast the StoreCluster, which Kubernetes would delete with its owner. This
+/// cannot be left to the finalizer, for which a deletion in the foreground does not wait.
+pub(super) fn retention(view: &View) -> Option<Step> {
+    let owns_data =
+        view.all_volumes().any(|volume| volume.owned) || !view.certificates.owned.is_empty();
+    (owns_data && !view.desired.deletion.deletes_data()).then_some(Step::KeepData)
+}
+
+/// Gives a claim the store's labels, and the StoreCluster as its owner if a deletion is to take it.
 pub(super) fn owner(view: &View, slot: &Slot) -> Option<Step> {
     let volume = slot.usable_volume()?;
-    let should_be_owned = view.desired.storage.when_deleted == WhenDeleted::Delete;
-    let is_current = volume.owned == should_be_owned && volume.presence != Presence::Differs;
-    if is_current {
+    let lacks_owner = view.desired.deletion.deletes_data() && !volume.owned;
+    if !lacks_owner && volume.presence != Presence::Differs {
         return None;
     }
 
-    // An owned claim is updated at once, so that `Retain` protects it immediately. Any other is
-    // adopted only after the new store has answered: deleting a StoreCluster that never ran must
-    // not delete the data of an earlier one.
+    // A claim without this owner is adopted only after the new store has answered: deleting a
+    // StoreCluster that never ran must not delete the data of an earlier one.
     let has_answered = view.last_status.cluster_id.is_some();
     let is_in_use = has_answered && (!volume.inherited || slot.member.is_some());
     (volume.owned || is_in_use).then(|| Step::SetVolumeOwner(volume.name.clone()))

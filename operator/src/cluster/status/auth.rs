@@ -16,6 +16,8 @@ use crate::store::accounts::{Accounts, ROOT};
 const USERS_MAX: usize = 1000;
 
 pub(super) fn record(status: &mut StoreClusterStatus, view: &View) {
+    status.closed_by_default = view.remembers_closing();
+
     if let Some(recorded) = &mut status.auth {
         let is_stopped = view.pods().next().is_none();
         recorded.hibernated = is_stopped && (recorded.hibernated || view.desired.replicas == 0);
@@ -30,6 +32,11 @@ pub(super) fn record(status: &mut StoreClusterStatus, view: &View) {
     let Some(enabled) = view.auth_is_enabled() else {
         return;
     };
+
+    // No client of a new store can have relied on open access if its restored data is closed.
+    let is_first_answer = status.auth.is_none() && view.desired.restore.is_some();
+    status.closed_by_default |= is_first_answer && enabled && view.desired.auth.is_undecided();
+
     let recorded = status.auth.get_or_insert_default();
     recorded.enabled = enabled;
 

@@ -110,7 +110,8 @@ pub(super) fn backup_ready(view: &View) -> ConditionState {
     if let Some(error) = &backup.schedule_error {
         return ConditionState::new(Status::False, reason::INVALID_SCHEDULE, error);
     }
-    let check = bucket_check(view);
+    // The condition Archiving speaks for a bucket that only the archive uses.
+    let check = bucket_check(view).filter(|_| view.desired.bucket().is_some());
     if let Some(error) = check.as_ref().and_then(|check| check.error.as_ref()) {
         let message = format!(
             "the backup bucket failed its test: {error}; \

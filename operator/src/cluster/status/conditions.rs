@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 
 use super::backups::backup_ready;
 use super::{
-    archive, auth, certificates, loss, memory, mirror, overdue, proofs, slow, space, stalled,
+    archive, auth, certificates, loss, memory, mirror, overdue, proofs, retention, slow, space,
+    stalled,
 };
 use crate::clock;
 use crate::cluster::desired::names::Holder;
@@ -61,6 +62,7 @@ pub(super) fn record(
     let writes_lost = loss::condition(status, view);
     let authenticated = auth::authenticated(status, view, decision);
     let auth_warning = auth::warning(status, view);
+    let earlier_archive = retention::earlier_archive(status, view);
     let (archiving, verified) = (archive::archiving(view), proofs::verified(status, view));
     let (short, message) =
         summary(&ready, &progressing, &degraded, &no_space).unwrap_or_else(|| {
@@ -82,16 +84,7 @@ pub(super) fn record(
     let ready_generation = ready_generation(view, decision, &ready);
     conditions::set(all, conditions::READY, ready, ready_generation, &now);
 
-    let (reconciling, stalled) = if problems.is_empty() {
-        // A rotation waits for clients for days, and must not hold back a deployment.
-        let is_at_work = progressing.status == Status::True
-            && progressing.reason != Reason::RotatingAuthority.name();
-        (is_at_work.then(|| progressing.clone()), None)
-    } else if stalled::may_pass(view, &problems) {
-        (Some(degraded.clone()), None)
-    } else {
-        (None, Some(degraded.clone()))
-    };
+    let (reconciling, stalled) = for_gitops(view, &problems, &progressing, &degraded);
     for (type_, state) in [
         (conditions::PROGRESSING, Some(progressing)),
         (conditions::BACKUP_READY, Some(backup_ready(view))),
@@ -105,6 +98,11 @@ pub(super) fn record(
         (conditions::COMPACTING, compacting),
         (conditions::DEGRADED, Some(degraded)),
         (conditions::ENCRYPTED, Some(encrypted(view))),
+        (
+            conditions::RETAINED,
+            Some(retention::retained(view, decision)),
+        ),
+        (conditions::EARLIER_ARCHIVE, earlier_archive),
         (conditions::AUTHENTICATED, authenticated),
         (conditions::AUTH_WARNING, auth_warning),
         (
@@ -123,6 +121,25 @@ pub(super) fn record(
             Some(state) => conditions::set(all, type_, state, generation, &now),
             None => all.retain(|condition| condition.type_ != type_),
         }
+    }
+}
+
+/// The conditions Reconciling and Stalled, of which at most one is present.
+fn for_gitops(
+    view: &View,
+    problems: &[ConditionState],
+    progressing: &ConditionState,
+    degraded: &ConditionState,
+) -> (Option<ConditionState>, Option<ConditionState>) {
+    if problems.is_empty() {
+        // A rotation waits for clients for days, and must not hold back a deployment.
+        let is_at_work = progressing.status == Status::True
+            && progressing.reason != Reason::RotatingAuthority.name();
+        (is_at_work.then(|| progressing.clone()), None)
+    } else if stalled::may_pass(view, problems) {
+        (Some(degraded.clone()), None)
+    } else {
+        (None, Some(degraded.clone()))
     }
 }
 
@@ -161,6 +178,10 @@ fn ready(
     decision: &Decision,
     attempts: &[Attempt],
 ) -> ConditionState {
+    if let Some(stopped) = loss::not_ready(status, view) {
+        return stopped;
+    }
+
     let client = view.certificates.leaves.get(&Holder::Client);
     let lacks_secret = client.is_some_and(|leaf| leaf.presence == Presence::Absent);
     let is_forming = !conditions::is_true(&status.conditions, conditions::READY)

@@ -19,6 +19,7 @@ mod overdue;
 mod placement;
 mod proofs;
 mod restore;
+mod retention;
 mod slow;
 mod space;
 mod stalled;
@@ -32,7 +33,8 @@ use super::build::inputs::PodInputs;
 use super::build::store_selector;
 use super::desired::names::Holder;
 use super::plan::{
-    Attempt, Decision, Step, is_rolled_out, may_retry_defragmentation, secrets_went_back,
+    Attempt, Decision, Step, is_rolled_out, may_retry_defragmentation, recorded_end,
+    secrets_went_back,
 };
 use super::version::image_tag;
 use super::view::{Defragmentation, View};
@@ -147,10 +149,14 @@ fn record_certificates(status: &mut StoreClusterStatus, view: &View) {
         .authority
         .iter()
         .map(|a| (desired.authority_secret(), a.not_after));
-    let leaves = all
-        .leaves
-        .iter()
-        .map(|(holder, leaf)| (desired.secret(holder), leaf.not_after));
+    let leaves = all.leaves.iter().map(|(holder, leaf)| {
+        // A client whose Secret was lost must not count as a new one, which may get no certificate.
+        let name = desired.secret(holder);
+        let is_named = matches!(holder, Holder::NamedClient(_)) && all.authority.is_some();
+        let recorded = || recorded_end(view, &name).filter(|_| is_named);
+        let not_after = leaf.not_after.or_else(recorded);
+        (name, not_after)
+    });
     let surplus = all.surplus.iter().map(|name| (name.clone(), None));
     status.certificates = authority
         .chain(leaves)

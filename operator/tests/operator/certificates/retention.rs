@@ -56,7 +56,7 @@ async fn a_client_goes_on_when_a_retained_store_is_deleted_and_applied_again() {
 
 #[tokio::test]
 async fn a_deletion_directly_after_the_change_to_retain_keeps_the_authority() {
-    let world = World::replicated(json!({})).await;
+    let world = World::replicated(json!({ "storage": { "whenDeleted": "Delete" } })).await;
     world.edit(json!({ "storage": { "whenDeleted": "Retain" } }));
     world.kube.delete(CLUSTERS, "sample");
     world.settle().await;
@@ -65,7 +65,7 @@ async fn a_deletion_directly_after_the_change_to_retain_keeps_the_authority() {
 
 #[tokio::test]
 async fn secrets_that_are_handed_back_with_a_former_owner_or_none_are_adopted() {
-    let world = World::replicated(json!({})).await;
+    let world = World::replicated(json!({ "storage": { "whenDeleted": "Delete" } })).await;
     let owners = metadata(&world, "sample-ca")["ownerReferences"].clone();
     let client = world.credentials("sample-client");
     let mut former = owners.clone();

@@ -130,7 +130,8 @@ async fn released_stores_are_taken_over_with_nothing_but_marks() {
         let comparable = |object: &Value| {
             let mut all = object["status"]["conditions"].as_array().unwrap().clone();
             all.retain(|condition| {
-                condition["type"] != "BackupReady" && condition["type"] != "Encrypted"
+                let type_ = condition["type"].as_str().unwrap();
+                !["BackupReady", "Encrypted", "Retained"].contains(&type_)
             });
             for condition in &mut all {
                 condition["message"].take();
@@ -141,6 +142,7 @@ async fn released_stores_are_taken_over_with_nothing_but_marks() {
             all
         };
         assert_eq!(comparable(&after), comparable(&before), "{name}");
+        assert_eq!(after["spec"], before["spec"], "{name}");
         for field in ["clusterID", "restore", "lastBackup"] {
             assert_eq!(after["status"][field], before["status"][field], "{name}");
         }

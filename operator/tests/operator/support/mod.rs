@@ -127,7 +127,7 @@ pub(crate) fn healthy(desired: &Desired) -> View {
         name: desired.volume_name(Ordinal(0), 1),
         serial: 1,
         presence: Presence::Current,
-        owned: true,
+        owned: desired.deletion.deletes_data(),
         requested: desired.storage_bytes,
         marks: VolumeMarks {
             cluster_id: Some(ClusterId(0xabc)),
@@ -136,6 +136,7 @@ pub(crate) fn healthy(desired: &Desired) -> View {
             inputs: Some(view.inputs.clone()),
             size: Some(desired.storage_bytes),
             class: Some(String::new()),
+            has_known_policy: true,
             ..VolumeMarks::default()
         },
         ..Volume::default()

@@ -30,6 +30,8 @@ pub(crate) struct Auth {
     pub in_backup: Accounts,
     /// The data was founded under `spec.auth`, and its accounts have never matched that spec.
     pub must_stay_closed: bool,
+    /// The store was founded empty, with permissions and without `spec.auth`.
+    pub is_founded_closed: bool,
 }
 
 /// A call that somebody makes as root, about one of these users and roles.
@@ -106,7 +108,8 @@ impl World {
 
     pub(super) fn restore_accounts(&mut self) {
         self.auth.accounts = self.auth.in_backup.clone();
-        self.auth.must_stay_closed = self.desired.auth.is_enabled();
+        let begins_closed = self.auth.is_founded_closed && self.status.cluster_id.is_none();
+        self.auth.must_stay_closed = self.desired.auth.is_enabled() || begins_closed;
     }
 
     pub(crate) fn admission(&self, pod: &Pod) -> Option<Admission> {
@@ -149,7 +152,10 @@ impl World {
 
     fn judge_call(&self, view: &View, before: &Accounts, change: &AccountChange) -> Verdict {
         let (after, mode) = (&self.auth.accounts, self.desired.auth.mode);
-        ensure(mode.is_some(), "accounts change without spec.auth")?;
+        ensure(
+            mode.is_some() || self.auth.is_founded_closed,
+            "accounts change without spec.auth",
+        )?;
 
         for name in STRANGERS {
             ensure(

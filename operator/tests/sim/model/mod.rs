@@ -121,6 +121,8 @@ pub(crate) struct World {
     /// The parsed `status.stableInputs`.
     pub stable: Option<Arc<Inputs>>,
     pub claims: Vec<Claim>,
+    /// A person has written the `whenDeleted: Delete` of the spec.
+    pub has_owners_word: bool,
     pub pods: BTreeMap<Ordinal, Pod>,
     pub check: Option<CheckPod>,
     pub restore: Option<RestorePod>,
@@ -165,6 +167,7 @@ impl World {
             },
             rng: SmallRng::seed_from_u64(0),
             inputs: Inputs::of(PodInputs::of(&desired)),
+            has_owners_word: spec["storage"]["whenDeleted"] == "Delete",
             spec,
             desired,
             status: StoreClusterStatus::default(),
@@ -198,6 +201,9 @@ impl World {
     /// Merges `patch` into the spec.
     pub(crate) fn edit(&mut self, patch: Value) {
         self.log(format_args!("EDIT {patch}"));
+        if let Some(policy) = patch["storage"]["whenDeleted"].as_str() {
+            self.has_owners_word = policy == "Delete";
+        }
         merge(&mut self.spec, patch);
         self.desired = desired(&self.spec, self.desired.generation.unwrap() + 1);
         self.inputs = Inputs::of(PodInputs::of(&self.desired));

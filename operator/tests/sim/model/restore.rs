@@ -49,10 +49,11 @@ impl World {
         self.restore.as_mut().unwrap().object.status = serde_json::from_value(status).unwrap();
     }
 
-    /// Deletes the StoreCluster with `Retain` and applies it again, as a GitOps program may. A
+    /// Deletes the StoreCluster and applies it again on its claims, as a GitOps program may. A
     /// backup program that hands back the StoreCluster with its claims leaves the same.
     pub(crate) fn recreate(&mut self) {
         self.log(format_args!("THE STORE IS DELETED AND APPLIED AGAIN"));
+        self.record(self.check_owned_claims(0));
         for ordinal in self.pods.keys().copied().collect::<Vec<_>>() {
             self.delete_pod(ordinal);
         }
@@ -68,7 +69,13 @@ impl World {
         self.lose_status();
         (self.check, self.restore, self.saved_status) = (None, None, None);
         self.operator.defragmenting = None;
-        self.edit(json!({ "storage": { "whenDeleted": "Retain" } }));
+        self.edit(json!({}));
+    }
+
+    /// Deletes the store with all of its data, and applies it again.
+    pub(crate) fn delete_with_data(&mut self) {
+        self.log(format_args!("THE STORE IS DELETED WITH ITS DATA"));
+        self.begin_again(self.spec.clone());
     }
 
     /// Deletes the store with all of its data, and restores a backup under the same name.

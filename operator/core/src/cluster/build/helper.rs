@@ -220,7 +220,9 @@ pub fn build_bucket_pod(desired: &Desired, bucket: &BucketTarget) -> Pod {
         containers: vec![agent],
         ..settings.spec("Never", GRACE_SECS)
     };
-    let pod = helper_pod(desired, Helper::Bucket, bucket_hash(bucket), spec);
+    let mut pod = helper_pod(desired, Helper::Bucket, bucket_hash(bucket), spec);
+    let own_folder = bucket.key(&desired.bucket_folder());
+    add_flags(&mut pod, [format!("--own-folder={own_folder}")]);
     BackupFile::object(bucket, key).grant_access(pod)
 }
 

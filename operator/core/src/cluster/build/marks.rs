@@ -7,8 +7,9 @@ use serde_json::{Value, json};
 
 use crate::cluster::view::{Retention, Transport, VolumeMarks};
 use crate::crd::labels::{
-    AWAITS_ACCOUNTS_ANNOTATION, CLUSTER_ID_ANNOTATION, EPOCH_ANNOTATION, INPUTS_ANNOTATION,
-    LEARNER_ANNOTATION, MEMBER_ID_ANNOTATION, OTHER_CLUSTER_ANNOTATION, RESTORED_FROM_ANNOTATION,
+    AWAITS_ACCOUNTS_ANNOTATION, CLOSED_BY_DEFAULT_ANNOTATION, CLUSTER_ID_ANNOTATION,
+    EPOCH_ANNOTATION, INPUTS_ANNOTATION, KNOWN_POLICY_ANNOTATION, LEARNER_ANNOTATION,
+    MEMBER_ID_ANNOTATION, OTHER_CLUSTER_ANNOTATION, RESTORED_FROM_ANNOTATION,
     STORAGE_CLASS_ANNOTATION, TRANSPORT_ANNOTATION, VOLUME_SIZE_ANNOTATION,
 };
 
@@ -49,14 +50,26 @@ pub fn volume_annotations(marks: &VolumeMarks) -> BTreeMap<String, String> {
             AWAITS_ACCOUNTS_ANNOTATION,
             marks.awaits_accounts.then(|| true.to_string()),
         ),
+        (
+            CLOSED_BY_DEFAULT_ANNOTATION,
+            marks.is_closed_by_default.then(|| true.to_string()),
+        ),
+        (
+            KNOWN_POLICY_ANNOTATION,
+            marks.has_known_policy.then(|| true.to_string()),
+        ),
     ])
 }
 
-/// The same as a merge patch. It removes the one annotation that does not last.
+/// The same as a merge patch. It removes the annotations that no longer hold.
 pub fn volume_annotations_patch(marks: &VolumeMarks) -> Value {
-    let mut patch = json!(volume_annotations(marks));
-    if !marks.awaits_accounts {
-        patch[AWAITS_ACCOUNTS_ANNOTATION] = Value::Null;
+    let mut patch = json!({
+        AWAITS_ACCOUNTS_ANNOTATION: null,
+        CLOSED_BY_DEFAULT_ANNOTATION: null,
+        KNOWN_POLICY_ANNOTATION: null,
+    });
+    for (key, value) in volume_annotations(marks) {
+        patch[key] = value.into();
     }
     patch
 }
@@ -84,6 +97,8 @@ pub fn volume_marks(annotations: &BTreeMap<String, String>) -> VolumeMarks {
         restored_from: annotations.get(RESTORED_FROM_ANNOTATION).cloned(),
         other_cluster: hex(OTHER_CLUSTER_ANNOTATION).map(ClusterId),
         awaits_accounts: annotations.contains_key(AWAITS_ACCOUNTS_ANNOTATION),
+        is_closed_by_default: annotations.contains_key(CLOSED_BY_DEFAULT_ANNOTATION),
+        has_known_policy: annotations.contains_key(KNOWN_POLICY_ANNOTATION),
     }
 }
 

@@ -16,6 +16,7 @@ use crate::cluster::desired::names::Holder;
 use crate::cluster::desired::{Desired, Source};
 use crate::cluster::view::View;
 use crate::crd::IssuerRef;
+use crate::crd::labels::FROM_SPEC_ANNOTATION;
 use crate::store::accounts::ROOT;
 use crate::tls::{BACKUP_NAME, Chain, Credentials, MEMBER_NAME, OPERATOR_NAME, Subject};
 
@@ -62,6 +63,36 @@ pub fn source_hash(desired: &Desired) -> String {
         Source::CertManager(issuer) => hash(&(issuer, tls.trust)),
         Source::Secrets(names) => hash(&(names, tls.trust)),
     }
+}
+
+/// The annotations that the spec gives to the Secret of this name, and the record of their keys.
+///
+/// An annotation may make a tool copy the Secret, so it must go when the spec drops it.
+pub fn spec_annotations(desired: &Desired, secret: &str) -> BTreeMap<String, String> {
+    let mut annotations = desired.metadata.annotations.clone();
+    for (client, own) in &desired.tls.client_annotations {
+        if !own.is_empty() && desired.secret(&Holder::NamedClient(client.clone())) == secret {
+            annotations.extend(own.clone());
+        }
+    }
+
+    if !annotations.is_empty() {
+        let keys: Vec<&str> = annotations.keys().map(String::as_str).collect();
+        annotations.insert(FROM_SPEC_ANNOTATION.to_owned(), keys.join(","));
+    }
+    annotations
+}
+
+/// The keys of the annotations that the Secret has from an earlier spec, and no longer should.
+pub fn dropped_annotations<'a>(desired: &Desired, live: &'a Secret) -> Vec<&'a str> {
+    let Some(recorded) = live.annotations().get(FROM_SPEC_ANNOTATION) else {
+        return Vec::new();
+    };
+
+    let wanted = spec_annotations(desired, &live.name_any());
+    (recorded.split(',').chain([FROM_SPEC_ANNOTATION]))
+        .filter(|key| !wanted.contains_key(*key))
+        .collect()
 }
 
 /// What the holder's certificate must say.

@@ -1,8 +1,8 @@
 //! Builds the claims for a member's data and for backups.
 //!
-//! With `whenDeleted: Delete` the StoreCluster owns the data claim. With `Retain` the claim has no
-//! owner, and a later StoreCluster of the same name adopts it. The backup claim never has an owner,
-//! because backups must outlive the store.
+//! The StoreCluster owns a data claim only if its deletion is to take the data along. Otherwise the
+//! claim has no owner, and a later StoreCluster of the same name adopts it. The backup claim never
+//! has an owner, because backups must outlive the store.
 
 use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimSpec, VolumeResourceRequirements,
@@ -14,7 +14,6 @@ use super::neighbours::keep_from_pruning;
 use super::{COMPONENT_LABEL, owned};
 use crate::cluster::desired::{Desired, DesiredBackup};
 use crate::cluster::view::VolumeMarks;
-use crate::crd::WhenDeleted;
 use crate::quantity;
 
 /// The data claim of a member.
@@ -25,12 +24,11 @@ pub fn build_data_volume(
     marks: &VolumeMarks,
 ) -> PersistentVolumeClaim {
     let mut metadata = owned(desired, name);
-    metadata
-        .annotations
-        .get_or_insert_default()
-        .extend(volume_annotations(marks));
+    let mut annotations = desired.claim_annotations.clone();
+    annotations.extend(volume_annotations(marks));
+    metadata.annotations = Some(annotations);
     keep_from_pruning(&mut metadata);
-    if desired.storage.when_deleted == WhenDeleted::Retain {
+    if !desired.deletion.deletes_data() {
         metadata.owner_references = None;
     }
     let size = if bytes == desired.storage_bytes {

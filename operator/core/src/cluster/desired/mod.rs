@@ -2,6 +2,7 @@
 //!
 //! Not here: how a spec becomes a `Desired`, which is in `validate/` and `effective.rs`.
 
+pub mod deletion;
 pub mod names;
 pub mod pod_settings;
 
@@ -11,6 +12,7 @@ use k8s_openapi::api::core::v1::{ObjectReference, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
+use self::deletion::DeletionPolicy;
 use self::names::Ordinal;
 use self::pod_settings::PodSettings;
 use super::wait::Wait;
@@ -57,6 +59,10 @@ pub struct Desired {
     pub pull_policy: &'static str,
     pub storage: StorageSpec,
     pub storage_bytes: i64,
+    /// What counts in place of `storage.when_deleted`.
+    pub deletion: DeletionPolicy,
+    /// The annotations of the members' claims: those of `metadata`, the UID, and the bucket.
+    pub claim_annotations: BTreeMap<String, String>,
     pub auto_grow: Option<DesiredGrowth>,
     pub quota_bytes: i64,
     /// The quota equals the schema's default, so a volume too small for it is not a user error.
@@ -209,6 +215,8 @@ pub struct DesiredTls {
     pub extra_names: Vec<String>,
     /// The name and the common name of each further client.
     pub clients: Vec<(String, String)>,
+    /// The annotations of each further client's own Secret, by the client's name.
+    pub client_annotations: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 /// `spec.auth`, and the permissions in `spec.clients`.
@@ -216,6 +224,10 @@ pub struct DesiredTls {
 pub struct DesiredAuth {
     /// None leaves the store's accounts as they are.
     pub mode: Option<AuthMode>,
+    /// The store has authentication unless the spec disables it. `effective.rs` decides that.
+    pub is_closed_by_default: bool,
+    /// `mode` comes from that default, and not from the spec.
+    pub is_implied: bool,
     /// The permissions by common name. Without any, somebody else keeps that user.
     pub clients: BTreeMap<String, Vec<PermissionSpec>>,
 }
@@ -225,10 +237,14 @@ impl DesiredAuth {
         self.mode == Some(AuthMode::Enabled)
     }
 
+    /// Whether a client has permissions, and nothing says whether they are to be enforced.
+    pub fn is_undecided(&self) -> bool {
+        self.mode.is_none() && self.clients.values().any(|all| !all.is_empty())
+    }
+
     /// Whether the spec suggests that its clients should not see each other's keys.
     pub fn expects_separation(&self) -> bool {
-        let has_permissions = self.clients.values().any(|all| !all.is_empty());
-        self.is_enabled() || (self.mode.is_none() && (self.clients.len() > 1 || has_permissions))
+        self.is_enabled() || self.is_undecided() || (self.mode.is_none() && self.clients.len() > 1)
     }
 }
 
@@ -239,6 +255,11 @@ impl Desired {
             Destination::Bucket(bucket) => Some(bucket),
             Destination::Claim(..) => None,
         }
+    }
+
+    /// The bucket that is tested, and searched for a predecessor's archive.
+    pub fn tested_bucket(&self) -> Option<&BucketTarget> {
+        self.bucket().or_else(|| Some(&self.archive()?.bucket))
     }
 
     /// The members' election timeout as a multiple of its default, and at least 1. Whoever raises

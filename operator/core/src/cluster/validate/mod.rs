@@ -14,14 +14,17 @@ use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::{Resource, ResourceExt};
 
+use super::desired::deletion::DeletionPolicy;
 use super::desired::{
     Desired, DesiredDefragmentation, DesiredGrowth, DesiredRepair, DesiredUpdate, Settings,
 };
 use super::wait::Reason;
-use crate::crd::labels::{ACCEPT_LOSS_REQUEST, FAILED_PROOF_ANNOTATION};
+use crate::crd::labels::{
+    ACCEPT_LOSS_REQUEST, ARCHIVE_ANNOTATION, CLUSTER_UID_LABEL, FAILED_PROOF_ANNOTATION,
+};
 use crate::crd::{
-    DEFAULT_QUOTA, DefragmentationMode, DefragmentationSpec, PvcTarget, RepairMode, Resources,
-    StoreCluster, StoreClusterSpec, UpdateStrategy,
+    DEFAULT_QUOTA, DefragmentationMode, DefragmentationSpec, ExtraMetadata, PvcTarget, RepairMode,
+    Resources, StoreCluster, StoreClusterSpec, UpdateStrategy,
 };
 use crate::quantity;
 use crate::schedule::Schedule;
@@ -50,6 +53,8 @@ pub fn validate(cluster: &StoreCluster, settings: &Settings) -> Result<Desired, 
     let uid = cluster.uid().ok_or(Incomplete("uid"))?;
     let backup = backup::validate(spec, &name, &uid, &mut invalid);
     let quota_percent = spec.quota.0.strip_suffix('%').and_then(|n| n.parse().ok());
+    let metadata = pods::metadata(spec, &mut invalid);
+    let claim_annotations = claim_annotations(spec, &metadata, &uid);
     Ok(Desired {
         namespace: cluster.namespace().ok_or(Incomplete("namespace"))?,
         uid,
@@ -68,6 +73,8 @@ pub fn validate(cluster: &StoreCluster, settings: &Settings) -> Result<Desired, 
         pull_policy: spec.image_pull_policy.as_str(),
         storage: spec.storage.clone(),
         storage_bytes: size("storage.size", &spec.storage.size, &mut invalid).unwrap_or(0),
+        deletion: DeletionPolicy::of(spec.storage.when_deleted, cluster.meta()),
+        claim_annotations,
         auto_grow: auto_grow(spec, &mut invalid),
         quota_bytes: match quota_percent {
             Some(_) => 0,
@@ -77,7 +84,7 @@ pub fn validate(cluster: &StoreCluster, settings: &Settings) -> Result<Desired, 
         quota_percent,
         pod: pods::settings(spec, settings),
         options: pods::options(spec, &mut invalid),
-        metadata: pods::metadata(spec, &mut invalid),
+        metadata,
         tls: tls::validate(spec, &mut invalid),
         auth: tls::auth(spec),
         update: update(spec),
@@ -104,6 +111,24 @@ fn size(field: &str, size: &Quantity, invalid: &mut Vec<String>) -> Option<i64> 
     quantity::bytes(size)
         .map_err(|error| invalid.push(format!("{field}: {error}")))
         .ok()
+}
+
+fn claim_annotations(
+    spec: &StoreClusterSpec,
+    metadata: &ExtraMetadata,
+    uid: &str,
+) -> BTreeMap<String, String> {
+    let mut annotations = metadata.annotations.clone();
+    annotations.insert(CLUSTER_UID_LABEL.to_owned(), uid.to_owned());
+
+    // A retained claim is all that can lead `kubectl ballast erase` to a deleted store's bucket.
+    if let Some(backup) = &spec.backup
+        && backup.archive_bucket().is_some()
+    {
+        let record = serde_json::json!(backup).to_string();
+        annotations.insert(ARCHIVE_ANNOTATION.to_owned(), record);
+    }
+    annotations
 }
 
 fn auto_grow(spec: &StoreClusterSpec, invalid: &mut Vec<String>) -> Option<DesiredGrowth> {

@@ -8,7 +8,7 @@ use super::{requirements, size};
 use crate::cluster::desired::names::{Ordinal, ordinal_of};
 use crate::cluster::desired::pod_settings::PodSettings;
 use crate::cluster::desired::{PREFIX_QUOTA, Settings};
-use crate::crd::{AuthMode, ExtraMetadata, StoreClusterSpec};
+use crate::crd::{ExtraMetadata, StoreClusterSpec};
 
 /// Prefixes of the flags that the operator sets, or that would undo its work.
 const RESERVED_OPTIONS: &[&str] = &[
@@ -71,7 +71,6 @@ pub(super) fn options(
     spec: &StoreClusterSpec,
     invalid: &mut Vec<String>,
 ) -> BTreeMap<String, String> {
-    let auth_mode = spec.auth.as_ref().map(|auth| auth.mode);
     let mut options = BTreeMap::new();
     for (flag, value) in spec.options.iter().flatten() {
         let flag = flag.trim_start_matches('-');
@@ -82,10 +81,6 @@ pub(super) fn options(
         } else if RESERVED_OPTIONS.iter().any(|own| current.starts_with(own)) {
             invalid.push(format!(
                 "options: {flag} is managed by the operator and is ignored"
-            ));
-        } else if current == "unsafe-ignore-auth" && auth_mode == Some(AuthMode::Enabled) {
-            invalid.push(format!(
-                "options: {flag} would undo spec.auth and is ignored"
             ));
         } else {
             options.insert(flag.to_owned(), value.clone());
@@ -131,7 +126,7 @@ pub(super) fn metadata(spec: &StoreClusterSpec, invalid: &mut Vec<String>) -> Ex
     metadata
 }
 
-fn is_user_key(key: &str) -> bool {
+pub(super) fn is_user_key(key: &str) -> bool {
     match key.split_once('/') {
         None => is_name(key, 63, "-_."),
         Some(

@@ -1,7 +1,10 @@
 //! Validates `spec.tls`, `spec.auth` and `spec.clients`.
 
+use std::collections::BTreeMap;
+
+use super::pods::is_user_key;
 use crate::cluster::desired::{DesiredAuth, DesiredTls, Source};
-use crate::crd::{Plaintext, StoreClusterSpec, TlsMode};
+use crate::crd::{ClientSpec, Plaintext, StoreClusterSpec, TlsMode};
 use crate::tls::RESERVED_NAMES;
 
 const DAY_SECS: i64 = 86_400;
@@ -14,13 +17,15 @@ pub(super) fn auth(spec: &StoreClusterSpec) -> DesiredAuth {
     });
     DesiredAuth {
         mode: spec.auth.as_ref().map(|auth| auth.mode),
+        is_closed_by_default: false,
+        is_implied: false,
         clients: clients.collect(),
     }
 }
 
 pub(super) fn validate(spec: &StoreClusterSpec, invalid: &mut Vec<String>) -> DesiredTls {
     let tls = spec.tls.clone().unwrap_or_default();
-    let mut clients = Vec::new();
+    let (mut clients, mut client_annotations) = (Vec::new(), BTreeMap::new());
     for client in spec.clients.iter().flatten() {
         let name = &client.name;
         let common_name = client.common_name.as_ref().unwrap_or(name);
@@ -30,6 +35,7 @@ pub(super) fn validate(spec: &StoreClusterSpec, invalid: &mut Vec<String>) -> De
             ));
         } else if tls.secrets.is_none() {
             clients.push((name.clone(), common_name.clone()));
+            client_annotations.insert(name.clone(), annotations(client, invalid));
         } else if client.permissions.is_none() {
             // A client with permissions gets its user, and brings its own certificate.
             invalid.push(format!(
@@ -55,5 +61,18 @@ pub(super) fn validate(spec: &StoreClusterSpec, invalid: &mut Vec<String>) -> De
         validity_secs: tls.validity_seconds.map_or(365 * DAY_SECS, i64::from),
         extra_names: tls.extra_names.unwrap_or_default(),
         clients,
+        client_annotations,
     }
+}
+
+/// Drops what Kubernetes would refuse, because the client's certificate could not be renewed.
+fn annotations(client: &ClientSpec, invalid: &mut Vec<String>) -> BTreeMap<String, String> {
+    let mut annotations = client.annotations.clone().unwrap_or_default();
+    for (key, _) in annotations.extract_if(.., |key, _| !is_user_key(key)) {
+        invalid.push(format!(
+            "clients: the annotation {key:?} of {} is invalid or reserved, and is ignored",
+            client.name
+        ));
+    }
+    annotations
 }

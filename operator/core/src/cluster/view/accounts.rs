@@ -6,6 +6,7 @@
 //! name has the StoreCluster's UID, the epoch and the generation, so no earlier one counts.
 
 use super::{Slot, Transport, View};
+use crate::cluster::desired::Source;
 use crate::cluster::version::{image_tag, lacks_gate};
 use crate::crd::{AuthMode, UserStatus};
 use crate::store::accounts::{Accounts, CONFIRMATION_PREFIX, ROLE_PREFIX, ROOT};
@@ -133,28 +134,57 @@ impl View {
 
     /// Whether the spec asks for authentication, and yet any certificate can use all keys.
     pub fn is_open_against_spec(&self) -> bool {
-        let recorded = self.last_status.auth.as_ref().map(|auth| auth.enabled);
         self.desired.auth.is_enabled()
-            && self.auth_is_enabled().or(recorded) == Some(false)
+            && self.auth_was_enabled() == Some(false)
             && !self.is_closed()
     }
 
+    /// Whether clients have permissions, and the store is not known to check any. Only its owner
+    /// may close such a store, because its clients may rely on more than they declare.
+    pub fn ignores_permissions(&self) -> bool {
+        self.desired.auth.is_undecided() && self.auth_was_enabled() != Some(true)
+    }
+
+    /// Whether authentication is enabled, or was when the store last answered.
+    fn auth_was_enabled(&self) -> Option<bool> {
+        let recorded = self.last_status.auth.as_ref().map(|auth| auth.enabled);
+        self.auth_is_enabled().or(recorded)
+    }
+
+    /// Whether the claims and the status must record that the store is closed by default. A store
+    /// that is refused may yet be founded without permissions.
+    pub fn remembers_closing(&self) -> bool {
+        self.desired.auth.is_closed_by_default && (self.has_run() || self.auth_refusal().is_none())
+    }
+
     /// Why this store cannot have the authentication that its spec asks for, whatever its accounts.
-    pub fn auth_refusal(&self) -> Option<&'static str> {
-        if !self.desired.auth.is_enabled() {
+    pub fn auth_refusal(&self) -> Option<String> {
+        let desired = &self.desired;
+        if !desired.auth.is_enabled() {
             return None;
         }
 
-        if self.image_lacks_gate() {
-            return Some(
-                "spec.auth needs members of release 0.5.0 or later, because older ones would be \
-                 open after a restore: raise spec.version, or remove spec.auth",
-            );
-        }
-        (self.final_transport() != Transport::Tls).then_some(
-            "spec.auth would lock out the clients that use plain text: once all clients have \
-             certificates, set spec.tls to {mode: Enabled, plaintext: Refused}, or remove spec.auth",
-        )
+        let obstacle = if self.image_lacks_gate() {
+            "needs members of release 0.5.0 or later, because older ones would be open after a \
+             restore: raise spec.version"
+        } else if self.final_transport() != Transport::Tls {
+            "would lock out the clients that use plain text: once all clients have certificates, \
+             set spec.tls to {mode: Enabled, plaintext: Refused}"
+        } else if matches!(&desired.tls.source, Source::Secrets(names) if names.client.is_none()) {
+            "would lock out the operator: let spec.tls.secrets.client name a certificate whose \
+             common name is root"
+        } else {
+            return None;
+        };
+
+        Some(if desired.auth.is_implied {
+            format!(
+                "the clients' permissions need authentication, which {obstacle}, or set \
+                 spec.auth.mode to Disabled, which lets every client use all keys"
+            )
+        } else {
+            format!("spec.auth {obstacle}, or remove spec.auth")
+        })
     }
 
     /// Whether the spec's image is known to lack `--await-role`. If it is not known, a member that

@@ -32,6 +32,7 @@ impl Presence {
 /// What the operator records on a data claim. These marks make a lost status harmless, and let
 /// members be restarted while there is no quorum to ask.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent records")]
 pub struct VolumeMarks {
     /// 0 until the first restore in place, and on a claim that is only staged.
     pub epoch: u32,
@@ -52,6 +53,10 @@ pub struct VolumeMarks {
     pub other_cluster: Option<ClusterId>,
     /// The data is new or restored, and the operator has yet to confirm its accounts.
     pub awaits_accounts: bool,
+    /// The store has authentication unless its spec disables it.
+    pub is_closed_by_default: bool,
+    /// The store's `whenDeleted` was known not to be the default of an earlier release.
+    pub has_known_policy: bool,
 }
 
 /// A data claim.
@@ -202,6 +207,8 @@ pub struct Certificates {
     pub leaves: BTreeMap<Holder, Leaf>,
     /// Secrets of former members and clients, and those that cert-manager no longer has to renew.
     pub surplus: Vec<String>,
+    /// Secrets with certificates that Kubernetes would delete with the StoreCluster.
+    pub owned: Vec<String>,
     pub expiry: Option<Expiry>,
 }
 

@@ -323,6 +323,12 @@ impl View {
         self.slots.values().filter_map(|slot| slot.volume.as_ref())
     }
 
+    /// All of the store's data claims: also those of former members, and those outside the slots.
+    pub fn all_volumes(&self) -> impl Iterator<Item = &Volume> {
+        let former = self.slots.values().flat_map(|slot| &slot.former);
+        self.volumes().chain(former).chain(&self.in_place.outside)
+    }
+
     pub fn pods(&self) -> impl Iterator<Item = &MemberPod> {
         self.slots.values().filter_map(Slot::usable_pod)
     }

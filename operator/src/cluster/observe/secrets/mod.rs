@@ -16,12 +16,14 @@ use self::supply::{Offer, source_name};
 use super::read_missing;
 use crate::cluster::build::hash;
 use crate::cluster::build::neighbours::is_kept_from_pruning;
-use crate::cluster::build::secret::{credentials, holder_data, issued_name, source_hash, subject};
+use crate::cluster::build::secret::{
+    credentials, dropped_annotations, holder_data, issued_name, source_hash, spec_annotations,
+    subject,
+};
 use crate::cluster::desired::names::Holder;
 use crate::cluster::desired::{Desired, Source};
 use crate::cluster::ownership::{has_metadata, is_namesake, is_ours, presence};
 use crate::cluster::view::{Certificates, Leaf, Supply, View};
-use crate::crd::WhenDeleted;
 use crate::crd::labels::{
     AUTHORITY_ANNOTATION, AUTHORITY_SINCE_ANNOTATION, AUTHORITY_SOURCE_ANNOTATION,
     SUBJECT_ANNOTATION,
@@ -117,6 +119,7 @@ impl Secrets {
             authority,
             leaves,
             surplus,
+            owned: self.owned_names(desired, needed),
             expiry: self.expiry(view),
         })
     }
@@ -175,6 +178,17 @@ impl Secrets {
             .collect()
     }
 
+    /// Those of the `needed` Secrets that hold certificates, and have the StoreCluster as an owner.
+    fn owned_names(&self, desired: &Desired, needed: BTreeSet<String>) -> Vec<String> {
+        let is_owned = |name: &String| {
+            let secret = self.found.get(name);
+            secret.is_some_and(|secret| is_owned_by(secret, &desired.uid))
+        };
+        (needed.into_iter())
+            .filter(|name| self.uses_tls && is_owned(name))
+            .collect()
+    }
+
     /// Whether the authority's Secret is not known to be written for the present `spec.tls`.
     fn source_has_changed(&self, desired: &Desired) -> bool {
         let Some(secret) = self.own(desired, &desired.authority_secret()) else {
@@ -214,7 +228,7 @@ impl Secrets {
     /// those they get a new owner only after the new store has answered.
     pub(crate) fn owners(&self, view: &View, live: Option<&Secret>) -> Vec<OwnerReference> {
         let desired = &view.desired;
-        let is_retained = self.uses_tls && desired.storage.when_deleted != WhenDeleted::Delete;
+        let is_retained = self.uses_tls && !desired.deletion.deletes_data();
         let has_answered = view.last_status.cluster_id.is_some();
         let is_inherited =
             !has_answered && live.is_some_and(|live| !is_owned_by(live, &desired.uid));
@@ -239,7 +253,9 @@ impl Secrets {
         // Argo CD could prune a Secret that has no owner.
         let is_safe_from_pruning =
             !wanted_owners.is_empty() || is_kept_from_pruning(&live.metadata);
-        has_metadata(&view.desired, live)
+        let annotations = spec_annotations(&view.desired, &live.name_any());
+        has_metadata(&view.desired, &annotations, live)
+            && dropped_annotations(&view.desired, live).is_empty()
             && wanted_owners == uids(live.owner_references())
             && is_safe_from_pruning
     }

@@ -2,6 +2,8 @@
 //!
 //! Not here: crashes, restores and random edits of the accounts, which `tests/sim` covers.
 
+mod by_default;
+
 use ballast_operator::store::accounts::{AccountChange, Accounts};
 use kube::core::cel::validate_cel;
 use serde_json::{Value, json};
@@ -71,6 +73,13 @@ impl World {
     }
 }
 
+/// A store that was open when its two clients got their certificates, and has no `spec.auth`.
+async fn open_with_limited_clients() -> World {
+    let world = shared(json!({ "auth": { "mode": "Disabled" } })).await;
+    world.change_to(json!({ "auth": null })).await;
+    world
+}
+
 #[tokio::test]
 async fn only_the_first_pod_of_a_new_store_awaits_the_accounts() {
     let world = shared(json!({})).await;
@@ -113,7 +122,7 @@ async fn a_closed_store_is_opened_by_disabled_and_not_by_a_reverted_manifest() {
 
 #[tokio::test]
 async fn a_serving_store_says_that_it_is_open_and_is_closed_without_a_restart() {
-    let world = shared(json!({ "auth": null })).await;
+    let world = open_with_limited_clients().await;
     let gauge =
         |value| format!(r#"open_to_all_clients{{name="sample",namespace="default"}} {value}"#);
     world.assert_up_to_date();
@@ -145,7 +154,8 @@ async fn a_store_that_could_not_be_closed_is_neither_created_nor_changed() {
     world.assert_says("Degraded", "True AuthRefused", "0.5.0 or later");
     assert!(world.kube.names(PODS).is_empty() && world.kube.names(CLAIMS).is_empty());
 
-    let world = shared(json!({ "auth": null, "tls": { "mode": "Disabled" } })).await;
+    let disabled = json!({ "mode": "Disabled" });
+    let world = shared(json!({ "auth": disabled, "tls": disabled })).await;
     world
         .change_to(json!({ "auth": { "mode": "Enabled" }, "tls": null }))
         .await;
@@ -155,7 +165,8 @@ async fn a_store_that_could_not_be_closed_is_neither_created_nor_changed() {
 
 #[tokio::test]
 async fn an_older_store_with_clients_also_says_that_it_is_open() {
-    let world = shared(json!({ "version": "0.4.0", "auth": null })).await;
+    let clients = json!([{ "name": "a" }, { "name": "b" }]);
+    let world = shared(json!({ "version": "0.4.0", "auth": null, "clients": clients })).await;
     world.assert_says("Authenticated", "False OpenToAllClients", "all keys");
 }
 

@@ -1,0 +1,253 @@
+//! Tests what outlasts a deleted StoreCluster, also one that has the default of earlier releases.
+//!
+//! Kubernetes deletes what a StoreCluster owns, so these tests look at the owner references.
+
+use ballast_operator::clock;
+use serde_json::{Value, json};
+
+use crate::archive;
+use crate::support::printed::assert_commands_parse;
+use crate::support::world::{BUDGETS, CLAIMS, CLUSTERS, PODS, SECRETS, SERVICES, World};
+
+/// Three claims, and the Secrets of the CA, the members, the operator, the backups and a client.
+const ALL: usize = 10;
+
+fn policy(when_deleted: &str) -> Value {
+    json!({ "storage": { "whenDeleted": when_deleted } })
+}
+
+impl World {
+    /// The number of claims and Secrets that would go with the StoreCluster.
+    fn doomed(&self) -> usize {
+        let is_owned = |collection, name: &String| {
+            self.kube.get(collection, name).unwrap()["metadata"]["ownerReferences"][0].is_object()
+        };
+        let count = |collection| {
+            let names = self.kube.names(collection);
+            names
+                .iter()
+                .filter(|name| is_owned(collection, name))
+                .count()
+        };
+        count(CLAIMS) + count(SECRETS)
+    }
+
+    /// A store as the operator of release 0.6.0 has left it, with `metadata` on its StoreCluster.
+    async fn with_old_default(metadata: Value) -> Self {
+        let world = Self::replicated(policy("Delete")).await;
+        let mut conditions = world.cluster()["status"]["conditions"].take();
+        let all = conditions.as_array_mut().unwrap();
+        all.retain(|condition| condition["type"] != "Retained");
+
+        let change = json!({ "metadata": metadata, "status": { "conditions": conditions } });
+        world.kube.change(CLUSTERS, "sample", change);
+        for claim in world.kube.names(CLAIMS) {
+            let change =
+                json!({ "metadata": { "annotations": { "ballast.dev/known-policy": null } } });
+            world.kube.change(CLAIMS, &claim, change);
+        }
+
+        assert_eq!(world.doomed(), ALL);
+        world
+    }
+
+    /// Deletes the StoreCluster, and creates one with this spec.
+    pub(crate) async fn apply_again(&self, mut spec: Value) {
+        self.kube.delete(CLUSTERS, "sample");
+        self.settle().await;
+        for collection in [SERVICES, BUDGETS] {
+            for name in self.kube.names(collection) {
+                self.kube.force_delete(collection, &name);
+            }
+        }
+
+        spec["backup"] = Value::Null;
+        self.apply(spec);
+        self.converge().await;
+    }
+}
+
+fn managed_by(operation: &str) -> Value {
+    let fields = json!({ "f:spec": { "f:storage": { "f:whenDeleted": {} } } });
+    json!({ "managedFields": [{ "manager": "helm", "operation": operation, "fieldsV1": fields }] })
+}
+
+fn last_applied(spec: &Value) -> Value {
+    let manifest = json!({ "spec": spec }).to_string();
+    json!({ "annotations": { "kubectl.kubernetes.io/last-applied-configuration": manifest } })
+}
+
+#[tokio::test]
+async fn by_default_a_store_comes_back_with_its_volumes_and_its_certificates() {
+    let world = World::replicated(json!({})).await;
+    assert_eq!(world.doomed(), 0);
+    assert_eq!(world.status_and_reason("Retained"), "True Retain");
+    let (client, claims) = (world.credentials("sample-client"), world.kube.names(CLAIMS));
+
+    world.apply_again(world.cluster()["spec"].take()).await;
+
+    world.assert_up_to_date();
+    assert!(world.event_reasons().contains(&"DataRemains".to_owned()));
+    assert_eq!(world.credentials("sample-client"), client);
+    assert_eq!((world.kube.names(CLAIMS), world.doomed()), (claims, 0));
+}
+
+#[tokio::test]
+async fn retained_objects_that_lose_their_labels_stay_the_stores() {
+    let world = World::replicated(json!({})).await;
+    let (client, pods) = (world.credentials("sample-client"), world.pod_uids());
+    for collection in [CLAIMS, SECRETS] {
+        for name in world.kube.names(collection) {
+            let change = json!({ "metadata": { "labels": null } });
+            world.kube.change(collection, &name, change);
+        }
+    }
+
+    world.converge().await;
+
+    world.assert_up_to_date();
+    assert_eq!(world.credentials("sample-client"), client);
+    assert_eq!(world.pod_uids(), pods);
+}
+
+#[tokio::test]
+async fn delete_is_enough_in_a_new_store_also_on_the_volumes_of_a_retained_one() {
+    let world = World::replicated(policy("Delete")).await;
+    assert_eq!(world.doomed(), ALL);
+    assert_eq!(world.status_and_reason("Retained"), "False Delete");
+
+    let spec = world.cluster()["spec"].take();
+    world.edit(policy("Retain"));
+    world.converge().await;
+    world.apply_again(spec).await;
+    assert_eq!(world.doomed(), ALL);
+}
+
+#[tokio::test]
+async fn one_pass_protects_an_older_store_and_changes_neither_its_spec_nor_its_pods() {
+    let unrelated = last_applied(&json!({ "storage": { "size": "4Gi" } }));
+    for (metadata, edit) in [
+        (managed_by("Update"), json!({})),
+        (unrelated, json!({ "paused": true })),
+        (json!({}), json!({ "replicas": "unreadable" })),
+    ] {
+        let world = World::with_old_default(metadata).await;
+        world.edit(edit.clone());
+        let (spec, pods) = (world.cluster()["spec"].take(), world.pod_uids());
+
+        world.pass().await.unwrap();
+        assert_eq!(world.doomed(), 0, "{edit}");
+
+        world.converge().await;
+        assert_eq!(world.doomed(), 0, "{edit}");
+        assert_eq!(
+            (world.cluster()["spec"].take(), world.pod_uids()),
+            (spec, pods)
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_older_store_that_is_deleted_before_its_first_pass_keeps_its_data() {
+    let world = World::with_old_default(json!({})).await;
+    world.kube.delete(CLUSTERS, "sample");
+    world.settle().await;
+    assert_eq!(world.doomed(), 0);
+}
+
+#[tokio::test]
+async fn the_status_says_how_to_confirm_an_old_delete() {
+    let world = World::with_old_default(json!({})).await;
+    world.converge().await;
+    assert_eq!(
+        world.status_and_reason("Retained"),
+        "True DeleteUnconfirmed"
+    );
+    assert_eq!(world.status_and_reason("Degraded"), "False AsExpected");
+    let message = world.condition("Retained")["message"].to_string();
+    assert_commands_parse(&message);
+    assert!(
+        message.contains("ballast.dev/confirm-delete=true"),
+        "{message}"
+    );
+
+    let confirmation = json!({ "annotations": { "ballast.dev/confirm-delete": "true" } });
+    (world.kube).change(CLUSTERS, "sample", json!({ "metadata": confirmation }));
+    world.converge().await;
+    assert_eq!(world.doomed(), ALL);
+}
+
+#[tokio::test]
+async fn a_delete_that_a_manifest_is_known_to_have_needs_no_confirmation() {
+    for metadata in [managed_by("Apply"), last_applied(&policy("Delete"))] {
+        let world = World::with_old_default(metadata).await;
+        world.converge().await;
+        assert_eq!(world.doomed(), ALL);
+    }
+}
+
+#[tokio::test]
+async fn an_older_store_that_is_handed_back_is_not_taken_for_a_new_one() {
+    let world = World::with_old_default(json!({})).await;
+    world.converge().await;
+
+    world.apply_again(world.cluster()["spec"].take()).await;
+
+    assert_eq!(
+        world.status_and_reason("Retained"),
+        "True DeleteUnconfirmed"
+    );
+    assert_eq!(world.doomed(), 0);
+}
+
+#[tokio::test]
+async fn a_store_names_an_earlier_archive_unless_it_has_that_stores_data() {
+    const URI: &str = "s3://backups/all/default/sample/earlier/archive";
+    for (cluster_id, is_named) in [("f00", true), ("abc", false)] {
+        let mut spec = archive::spec(json!({}));
+        spec["backup"]["schedule"] = Value::Null;
+        let world = World::running(spec).await;
+        let just_created = json!({ "metadata": { "creationTimestamp": clock::now() } });
+        world.kube.change(CLUSTERS, "sample", just_created);
+        world.settle().await;
+        let flag = world.flag("sample-bucket", "--own-folder").unwrap();
+        assert!(flag.starts_with("all/default/sample/"), "{flag}");
+
+        let found = json!({ "uri": URI, "clusterID": cluster_id });
+        world.container_ends("sample-bucket", 0, &format!("versioned\n{found}"));
+        world.settle().await;
+
+        assert!(world.kube.get(PODS, "sample-bucket").is_none());
+        let message = world.condition("EarlierArchive")["message"].to_string();
+        assert_eq!(message.contains(URI), is_named, "{message}");
+    }
+}
+
+#[tokio::test]
+async fn a_clients_annotations_are_on_its_secret_alone_and_go_with_the_spec() {
+    const COPY: &str = "example.com/copy-to";
+    let annotated = |world: &World, key: &str| {
+        let mut names = world.kube.names(SECRETS);
+        names.retain(|name| {
+            world.kube.get(SECRETS, name).unwrap()["metadata"]["annotations"][key].is_string()
+        });
+        names
+    };
+    let world = World::replicated(json!({
+        "metadata": { "annotations": { "team": "a" } },
+        "clients": [{ "name": "a", "annotations": { COPY: "tenant-a" } }, { "name": "b" }],
+    }))
+    .await;
+    assert_eq!(annotated(&world, COPY), ["sample-client-a"]);
+    assert_eq!(annotated(&world, "team"), world.kube.names(SECRETS));
+    let client = world.credentials("sample-client-a");
+
+    let reserved = json!({ "ballast.dev/subject": "mine" });
+    world.edit(json!({ "metadata": null, "clients": [{ "name": "a", "annotations": reserved }] }));
+    world.converge().await;
+
+    assert_eq!(annotated(&world, COPY), [""; 0]);
+    assert_eq!(annotated(&world, "team"), [""; 0]);
+    assert_eq!(world.credentials("sample-client-a"), client);
+    assert_eq!(world.status_and_reason("Degraded"), "True InvalidSpec");
+}
