@@ -21,7 +21,7 @@ const STORE: &str = "
 apiVersion: ballast.dev/v1alpha1
 kind: StoreCluster
 metadata: {name: sample}
-spec: {version: 0.7.0, replicas: 1, storage: {size: 4Gi, whenDeleted: Retain}}";
+spec: {version: 0.7.0, replicas: 1, storage: {size: 4Gi}}";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_chart_is_installed_upgraded_and_uninstalled() -> Result<()> {

@@ -151,7 +151,7 @@ pub(crate) fn restore_to_a_time(store: &Store<'_>) -> Result<()> {
 pub(crate) fn worst_day(store: &Store<'_>) -> Result<()> {
     archived(store, "last")?;
     let old = store.wait_status("a proof passes", |status| is(status, "BackupVerified"))?;
-    store.kubectl("delete stc store --cascade=foreground --timeout=4m")?;
+    store.delete_with_volumes()?;
     let listing: Value = serde_json::from_str(&store.plugin(&format!(
         "backups --from s3://{}/{} --endpoint {} --credentials-secret {} -o json",
         s3::BUCKET,
@@ -179,7 +179,7 @@ pub(crate) fn worst_day(store: &Store<'_>) -> Result<()> {
 /// The store and its Secrets are gone. The commands are those of the page "Disaster recovery".
 pub(crate) fn only_the_bucket(store: &Store<'_>) -> Result<()> {
     archived(store, "very last")?;
-    store.kubectl("delete stc store --cascade=foreground --timeout=4m")?;
+    store.delete_with_volumes()?;
     store.kubectl("delete secrets --all")?;
     let mut documents = super::PAGE.split("---\n");
     let secret = documents.find_map(|it| it.split_once("\nEND\n"));

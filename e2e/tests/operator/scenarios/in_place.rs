@@ -206,7 +206,8 @@ pub(crate) fn roll_back_tenant(scenario: &Store<'_>) -> Result<()> {
     let result = create(store)
         .and_then(|()| roll_back_thrice(store))
         .with_context(|| store.describe());
-    store.kubectl("delete deployment/tenant-apiserver stc/store --ignore-not-found")?;
+    store.kubectl("delete deployment/tenant-apiserver --ignore-not-found")?;
+    store.delete_with_volumes()?;
     store.kubectl("delete storerestores --all")?;
     result
 }

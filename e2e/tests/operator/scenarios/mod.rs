@@ -11,6 +11,7 @@ mod certificates;
 mod changed_store;
 mod crashes;
 pub(crate) mod data;
+mod deletion;
 mod events;
 mod first_release;
 mod hosting;
@@ -210,6 +211,18 @@ const SCENARIOS: &[Scenario] = &[
             ("in-place", in_place::roll_back_once),
         ],
         load: false,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "deletion",
+        create: deletion::create,
+        steps: &[
+            ("by-mistake", deletion::by_mistake),
+            ("with-volumes", deletion::with_volumes),
+            ("on-purpose", deletion::on_purpose),
+        ],
+        load: false,
+        long_only: true,
         ..DEFAULT
     },
     Scenario {

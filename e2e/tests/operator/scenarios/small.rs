@@ -24,7 +24,8 @@ const CLIENTS: usize = 16;
 pub(crate) fn serve_control_plane(scenario: &Store<'_>) -> Result<()> {
     let store = Store::new(scenario.world, "default", "store");
     let outcome = start_and_serve(&store);
-    store.kubectl("delete deployment/tenant-apiserver stc/store --ignore-not-found")?;
+    store.kubectl("delete deployment/tenant-apiserver --ignore-not-found")?;
+    store.delete_with_volumes()?;
     outcome
 }
 

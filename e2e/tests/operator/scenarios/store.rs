@@ -21,7 +21,7 @@ pub(crate) struct Store<'a> {
 }
 
 /// The files of a Secret with a certificate, in PEM.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Credentials {
     pub authority: String,
     pub certificate: String,
@@ -114,6 +114,18 @@ impl<'a> Store<'a> {
     pub(crate) fn create(&self, fields: &str) -> Result<()> {
         self.apply(&self.manifest(fields)?)?;
         self.settle()
+    }
+
+    /// Deletes the StoreCluster, and the members' volumes and the certificates that it leaves.
+    pub(crate) fn delete_with_volumes(&self) -> Result<()> {
+        let name = self.name;
+        self.kubectl(&format!(
+            "delete stc {name} --cascade=foreground --ignore-not-found --timeout=5m"
+        ))?;
+
+        let selector = format!("ballast.dev/cluster={name},app.kubernetes.io/component=store");
+        self.kubectl(&format!("delete pvc,secret -l {selector} --timeout=2m"))
+            .map(drop)
     }
 
     pub(crate) fn patch(&self, fields: &str) -> Result<()> {

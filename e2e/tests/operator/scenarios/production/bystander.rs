@@ -19,11 +19,7 @@ pub(super) fn during(store: &Store<'_>, action: impl FnOnce() -> Result<()>) -> 
     let result = expect_untouched(&bystander, action);
 
     // Later scenarios use this name in the default namespace.
-    let deletion = format!(
-        "delete stc {} --cascade=foreground --timeout=5m",
-        store.name
-    );
-    result.and(bystander.kubectl(&deletion).map(drop))
+    result.and(bystander.delete_with_volumes())
 }
 
 fn expect_untouched(bystander: &Store<'_>, action: impl FnOnce() -> Result<()>) -> Result<()> {
