@@ -40,7 +40,6 @@ spec:
   replicas: 3
   storage:
     size: 16Gi
-    whenDeleted: Retain
   quota: 45%
   resources:
     requests: {cpu: 100m, memory: 1Gi}

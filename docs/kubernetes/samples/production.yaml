@@ -17,8 +17,6 @@ spec:
   replicas: 3
   storage:
     size: 16Gi # Yours: see docs/operate/sizing.md.
-    # The volumes outlive a StoreCluster that is deleted by mistake.
-    whenDeleted: Retain
   # The rest of a volume is for the log and for a defragmentation.
   quota: 45%
   # Each member sizes its caches by its memory limit.
