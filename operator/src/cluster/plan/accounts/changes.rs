@@ -112,20 +112,28 @@ fn for_role(role: &str, granted: &[Permission], declared: &[PermissionSpec]) -> 
     // the access to its range, so among them the widest access comes first.
     let mut wanted: Vec<Permission> = declared.iter().map(Permission::of).collect();
     wanted.sort_by_key(|permission| permission.access);
-    let is_grantable = |new: &Permission| !granted.contains(new) && !new.is_refused_beside(granted);
-    let missing = wanted.iter().filter(|new| is_grantable(new));
-    let mut changes: Vec<AccountChange> = missing.map(grant).collect();
+    let (mut changes, mut kept) = (Vec::new(), granted.to_vec());
+    for new in wanted.iter().filter(|new| !granted.contains(new)) {
+        // The store refuses to narrow a permission that is not the first with its key, so those
+        // before it go first. Only a person can have granted them.
+        while new.is_refused_beside(&kept)
+            && let Some(first) = kept.iter().find(|old| old.key == new.key).cloned()
+        {
+            kept.retain(|old| !old.has_range_of(&first));
+            changes.push(revoke(&first));
+        }
+        changes.push(grant(new));
+    }
 
     let mut revoked: Vec<&Permission> = Vec::new();
-    for old in granted.iter().filter(|old| !wanted.contains(old)) {
+    for old in kept.iter().filter(|old| !wanted.contains(old)) {
         if revoked.iter().any(|other| other.has_range_of(old)) {
             continue;
         }
         match wanted.iter().find(|new| new.has_range_of(old)) {
             None => changes.push(revoke(old)),
             // As in etcd, a role can come to hold one range twice, and a revocation takes both.
-            // A grant that would be refused also succeeds after the revocation.
-            Some(new) if !is_grantable(new) => changes.extend([revoke(old), grant(new)]),
+            Some(new) if granted.contains(new) => changes.extend([revoke(old), grant(new)]),
             Some(_) => {}
         }
         revoked.push(old);
@@ -162,6 +170,10 @@ mod tests {
         );
         assert_eq!(
             narrowing(&[single_key.clone(), wide.clone()]),
+            [revoke(&single_key), grant.clone()]
+        );
+        assert_eq!(
+            narrowing(&[single_key.clone(), wide.clone(), wide.clone()]),
             [revoke(&single_key), revoke(&wide), grant]
         );
     }
