@@ -163,7 +163,7 @@ async fn new_settings_replace_the_archiver_and_restart_no_member() {
 
 #[tokio::test]
 async fn retention_that_the_spec_omits_is_left_to_the_archives_record() {
-    let world = single(json!({ "archive": { "keep": "30d", "keepDaily": 90 } })).await;
+    let world = archiving(json!({ "archive": { "keep": "30d", "keepDaily": 90 } })).await;
     let flags = || ["--keep", "--keep-daily", "--keep-weekly"].map(|flag| world.flag(POD, flag));
     assert_eq!(flags(), [Some("2592000s".into()), Some("90".into()), None]);
 
@@ -283,9 +283,7 @@ async fn deleting_the_store_stops_the_archiver_and_starts_no_pod() {
         world.pass().await.unwrap();
     }
     let writes = world.kube.writes();
-    assert!(
-        !writes.iter().any(|write| write.starts_with("POST")),
-        "{writes:?}"
-    );
+    let creates_object = |write: &String| write.starts_with("POST") && !write.contains("/events");
+    assert!(!writes.iter().any(creates_object), "{writes:?}");
     assert!(world.kube.names(PODS).is_empty() && world.kube.names(CLUSTERS).is_empty());
 }

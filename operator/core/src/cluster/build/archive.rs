@@ -341,6 +341,10 @@ fn grant_archive(pod: &mut Pod, bucket: &BucketTarget, to: &Destination<'_>) {
 /// The store's endpoints, but for those of members with wrong data: under
 /// `--data-mismatch-action=warn` such a member would go on feeding the archive.
 fn sources(view: &View) -> Vec<String> {
+    if let Some(members) = view.endpoints_after_loss() {
+        return members;
+    }
+
     let wrong = view.slots.values().filter(|slot| view.is_wrong(slot));
     let ports: Vec<_> = wrong
         .map(|slot| format!(":{}", member_port(slot.ordinal)))
