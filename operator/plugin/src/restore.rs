@@ -7,13 +7,15 @@ use anyhow::{Context as _, Result, bail, ensure};
 use ballast_archive::point::Point;
 use ballast_operator_core::agent::{ArchiveNote, newest_archive};
 use ballast_operator_core::clock;
+use ballast_operator_core::cluster::build::COMPONENT_LABEL;
 use ballast_operator_core::cluster::quorum::FAULT_TOLERANT_SIZE;
 use ballast_operator_core::cluster::wait::Reason;
 use ballast_operator_core::crd::conditions::{self, DEGRADED, READY, RETAINED};
+use ballast_operator_core::crd::labels::CLUSTER_LABEL;
 use ballast_operator_core::crd::{StoreBackup, StoreCluster};
 use ballast_operator_core::objects::is_terminating;
 use clap::Args;
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use kube::api::{ApiResource, DynamicObject};
 use serde_json::{Map, Value, json};
 
@@ -108,6 +110,7 @@ pub(super) async fn restore(session: &Session<'_>, args: &RestoreArgs) -> Result
             data: json!(object),
         });
     }
+    ensure_no_kept_volumes(session, name).await?;
     match session.create::<StoreCluster>(json!(object)).await {
         Err(error) if error.is_conflict() => {
             bail!("StoreCluster {name} exists: a restore needs a new name, or --in-place")
@@ -130,6 +133,26 @@ pub(super) async fn restore(session: &Session<'_>, args: &RestoreArgs) -> Result
         text += &format!("\n{advice}");
     }
     Ok(Output::new(text, json!(store.object)))
+}
+
+/// Fails if a deleted store of this name has left its members' claims. A new StoreCluster would
+/// take them, with their old data in place of the data that it is to get.
+pub(super) async fn ensure_no_kept_volumes(session: &Session<'_>, name: &str) -> Result<()> {
+    let objects = &session.objects;
+    let selector = format!("{CLUSTER_LABEL}={name},{COMPONENT_LABEL}=store");
+    let claims = match objects.list::<PersistentVolumeClaim>(&selector).await {
+        // A user who may not list claims may still create a store.
+        Err(error) if error.is_refusal() => return Ok(()),
+        listed => listed?,
+    };
+
+    ensure!(
+        claims.iter().all(is_terminating)
+            || objects.get_untyped::<StoreCluster>(name).await?.is_some(),
+        "a deleted store {name} has left its volumes. Choose another name, or give up their data \
+         with `kubectl delete pvc -l {selector}`"
+    );
+    Ok(())
 }
 
 async fn new_spec(session: &Session<'_>, args: &RestoreArgs, from: &str) -> Result<Value> {
@@ -480,7 +503,9 @@ fn progress(store: &Store) -> Result<Progress> {
             .contains(&degraded.reason.as_str())
     {
         bail!(
-            "{}; the operator keeps trying until you run `kubectl delete stc {name}`",
+            "{}; the operator keeps trying until you run `kubectl delete stc {name}`. Its volumes \
+             stay, so try again under another name, or first give up their data with `kubectl \
+             delete pvc -l {CLUSTER_LABEL}={name},{COMPONENT_LABEL}=store`",
             degraded.message
         );
     }

@@ -2,7 +2,7 @@
 //!
 //! Each StoreCluster writes to `PREFIX/NAMESPACE/NAME/UID`. Another Kubernetes may have a store of
 //! the same namespace and name in the same bucket. So a folder is erased only if this Kubernetes
-//! records its UID, if a recorded store went on with its volumes, or if `--from` covers it.
+//! records its UID, if a recorded store went on with its volumes, or if `--from` names its UID.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use ballast_operator_core::agent::{Erasure, LeftFolder, LeftFolders, is_uid};
 use ballast_operator_core::clock;
 use ballast_operator_core::cluster::build::backup_file::BackupFile;
-use ballast_operator_core::crd::labels::ARCHIVE_ANNOTATION;
+use ballast_operator_core::crd::labels::{ARCHIVE_ANNOTATION, FORMER_ARCHIVES_ANNOTATION};
 use ballast_operator_core::crd::{BackupArtifact, BackupSpec, BucketTarget};
 use ballast_operator_core::quantity::human;
 use ballast_text::counted;
@@ -36,15 +36,8 @@ pub(super) struct Folder {
 struct Parent {
     bucket: BucketTarget,
     key: String,
-    named: Named,
-}
-
-/// The folders that the user has named with `--from`.
-#[derive(Clone, PartialEq)]
-enum Named {
-    None,
-    One(String),
-    All,
+    /// The UIDs of the folders that `--from` names, or that a claim records as former archives.
+    named: BTreeSet<String>,
 }
 
 /// The buckets that were listed, each with what runs its pods.
@@ -148,17 +141,32 @@ fn parents(session: &Session<'_>, args: &EraseArgs, left: &mut Leftovers) -> Res
         all.push(Parent::named(place.bucket()?, &place.key, &store)?);
     }
 
+    let mut reachable: Vec<BucketTarget> = all.iter().map(|given| given.bucket.clone()).collect();
     for mut bucket in recorded {
-        let key = bucket.key(&store);
+        let (key, named) = (bucket.key(&store), BTreeSet::new());
         if args.from.is_none() {
             let settings = as_backup_section(&bucket);
             bucket = args.bucket.place(&bucket.root(), &settings)?.bucket()?;
         }
+        reachable.push(bucket.clone());
+        Parent { bucket, key, named }.add_to(&mut all);
+    }
 
-        let is_known = |known: &Parent| known.key == key && known.bucket.is_same_bucket(&bucket);
-        if !all.iter().any(is_known) {
-            let named = Named::None;
-            all.push(Parent { bucket, key, named });
+    // Of an archive under an earlier prefix or in an earlier bucket, only the URI is recorded.
+    let former: BTreeSet<String> = to_erase(&left.claims)
+        .filter_map(|claim| claim.annotations().get(FORMER_ARCHIVES_ANNOTATION))
+        .flat_map(|uris| uris.lines().map(str::to_owned))
+        .collect();
+    for uri in former {
+        let mut buckets = reachable.iter();
+        if let Some(bucket) = buckets.find(|bucket| is_within(&uri, &bucket.root())) {
+            Parent::named(bucket.clone(), bucket.plain_key(&uri), &store)?.add_to(&mut all);
+        } else {
+            left.remarks.push(session.scoped(&format!(
+                "NOT SEEN: the store once had an archive in another bucket. To erase it, add that \
+                 bucket's flags to `kubectl ballast erase {} --from {uri}`.",
+                args.name
+            )));
         }
     }
     Ok(all)
@@ -216,19 +224,29 @@ impl Parent {
         let store: Vec<&str> = store.split('/').collect();
         let named = if parts[..length].ends_with(&store) {
             parts.truncate(length);
-            named.map_or(Named::All, |uid| Named::One(uid.to_owned()))
+            named.map(str::to_owned).into_iter().collect()
         } else {
             ensure!(
                 length + 2 != parts.len(),
-                "--from names an archive that is not in a folder {}",
+                "the archive {key} is not in a folder {}",
                 store.join("/")
             );
             parts.extend(store);
-            Named::All
+            BTreeSet::new()
         };
 
         let key = parts.join("/");
         Ok(Self { bucket, key, named })
+    }
+
+    /// If the folder is among them already, its first settings stay.
+    fn add_to(self, all: &mut Vec<Self>) {
+        let is_same =
+            |known: &&mut Self| known.key == self.key && known.bucket.is_same_bucket(&self.bucket);
+        match all.iter_mut().find(is_same) {
+            Some(known) => known.named.extend(self.named),
+            None => all.push(self),
+        }
     }
 
     fn uri(&self) -> String {
@@ -264,10 +282,9 @@ impl Parent {
             );
 
             let is_own = is_recorded || !found.cluster_ids.is_disjoint(&later_cluster_ids);
-            let is_named = self.named == Named::All || self.named == Named::One(found.uid.clone());
             let kept = if found.is_being_written {
                 Some("it is still being written".to_owned())
-            } else if is_own || is_named {
+            } else if is_own || self.named.contains(&found.uid) {
                 later_cluster_ids.extend(found.cluster_ids.iter().cloned());
                 None
             } else {

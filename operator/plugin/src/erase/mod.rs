@@ -31,8 +31,8 @@ use super::tool::Interrupted;
 pub(super) struct EraseArgs {
     /// Name of the deleted StoreCluster.
     pub name: String,
-    /// Also erase all that stores of this namespace and name have left below this s3://, gs:// or
-    /// az:// URL. Needed only if no PVC and no StoreBackup records the bucket.
+    /// Also look below this s3://, gs:// or az:// URL. A folder that no PVC and no StoreBackup
+    /// records is erased only if the URL names it, with its UID.
     #[arg(long, value_name = "URL")]
     from: Option<String>,
     /// Image of the pods that reach the bucket. Defaults to the operator's own image.

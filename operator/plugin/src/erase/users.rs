@@ -100,7 +100,8 @@ impl Users {
 
         // Some API servers leave the kind out of a list's items.
         for object in &mut objects {
-            object.types.get_or_insert_default().kind = resource.kind.clone();
+            let types = object.types.get_or_insert_default();
+            types.kind.clone_from(&resource.kind);
         }
         Ok(objects)
     }

@@ -26,6 +26,7 @@ use k8s_openapi::api::core::v1::Secret;
 use serde_json::{Value, json};
 
 use super::output::{Output, note};
+use super::restore::ensure_no_kept_volumes;
 use super::session::{Session, Store};
 use super::tool::choose_user;
 use service::ClientService;
@@ -153,6 +154,7 @@ async fn start(
     {
         session.existing::<Secret>(secret).await?;
     }
+    ensure_no_kept_volumes(session, name).await?;
     match session.create::<StoreCluster>(manifest).await {
         Err(error) if error.is_conflict() => {
             let store = session.store(name).await?;

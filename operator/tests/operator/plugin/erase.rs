@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use ballast_archive::documents::{self, ArchiveDocument, Lineage, TimelineDocument};
 use ballast_archive::layout::{Name, Object, Position, SegmentName, Writer};
+use ballast_operator::crd::labels::FORMER_ARCHIVES_ANNOTATION;
 use ballast_testkit::s3::{FakeS3, variables};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -444,11 +445,14 @@ async fn erase_finds_the_bucket_by_a_claim_by_a_backup_or_by_flags() {
         let output = tenant.run(ERASE).await.unwrap();
         if lost.len() > 1 {
             assert_has(&output, "name it with --from URL");
-            let line = format!(
-                "{ERASE} --from s3://backups/{NAMESAKES}/ {}",
-                tenant.access()
-            );
-            tenant.run(&line).await.unwrap();
+
+            // Only its UID tells the folder from that of a silent store in another Kubernetes.
+            for (folder, is_kept) in [("", true), (UID, false)] {
+                let url = format!("s3://backups/{NAMESAKES}/{folder}");
+                let line = format!("{ERASE} --from {url} {}", tenant.access());
+                tenant.run(&line).await.unwrap();
+                assert_eq!(tenant.has_folder(UID), is_kept);
+            }
         }
         assert_eq!(tenant.everything(), BTreeSet::new(), "{lost:?}");
     }
@@ -529,4 +533,37 @@ async fn erase_can_skip_an_unreadable_bucket_and_keeps_the_backups_in_it() {
     assert_eq!(tenant.world.kube.names(CLAIMS), [""; 0]);
     assert_eq!(tenant.world.kube.names(BACKUPS), ["in-bucket"]);
     assert!(tenant.has_folder(UID));
+}
+
+#[tokio::test(start_paused = true)]
+async fn erase_takes_a_former_archive_in_the_same_bucket_and_names_one_in_another() {
+    let tenant = Tenant::deleted().await;
+    let folder = format!("earlier/default/sample/{UID}");
+    tenant.write_archive(&folder, "abc");
+    let uris = format!("s3://backups/{folder}/archive\ns3://far/{folder}/archive");
+    let recorded = json!({ "metadata": { "annotations": { FORMER_ARCHIVES_ANNOTATION: uris } } });
+    tenant.world.kube.change(CLAIMS, "data-sample-0", recorded);
+
+    let output = tenant.run(ERASE).await.unwrap();
+
+    assert_eq!(tenant.everything(), BTreeSet::new());
+    assert_has(&output, &format!("--from s3://far/{folder}/archive"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_new_store_is_restored_or_moved_onto_the_volumes_of_a_deleted_one() {
+    let tenant = Tenant::deleted().await;
+    let kube = &tenant.world.kube;
+    let restore = "restore sample --from on-claim --size 1Gi --wait=false";
+
+    for line in [
+        restore,
+        "move sample --from http://etcd.test:2379 --size 1Gi --wait=false",
+    ] {
+        assert_has(&tenant.run(line).await.unwrap_err(), "has left its volumes");
+    }
+    assert_eq!(kube.names(CLUSTERS), [""; 0]);
+
+    kube.force_delete(CLAIMS, "data-sample-0");
+    tenant.run(restore).await.unwrap();
 }
