@@ -17,7 +17,7 @@ use std::sync::OnceLock;
 use std::time::Instant;
 
 use ballast_api::MemberId;
-use ballast_api::ballast::v1::{Loss, Losses, ShareLossesRequest};
+use ballast_api::ballast::v1::{Loss, Losses, ShareLossesReply, ShareLossesRequest};
 use ballast_storage::dirs;
 use ballast_text::loss::{advice, describe, stops};
 use futures::StreamExt as _;
@@ -58,6 +58,44 @@ struct Started {
     instant: Instant,
 }
 
+/// Since when a member has run, and the revision that it has reached.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Uptime {
+    /// The member's disk has not been set back after this time. A member of a release before 0.7.0
+    /// does not tell, and so counts as having always run.
+    pub(crate) since_ms: i64,
+    pub(crate) revision: i64,
+}
+
+impl Uptime {
+    /// That of a member which vouches for no time at all.
+    const NEVER: Self = Self {
+        since_ms: i64::MAX,
+        revision: 0,
+    };
+}
+
+/// A peer's answer in an exchange of losses.
+struct Answer {
+    known: Losses,
+    uptime: Uptime,
+}
+
+impl From<ShareLossesReply> for Answer {
+    fn from(reply: ShareLossesReply) -> Self {
+        Self {
+            known: Losses {
+                losses: reply.losses,
+                timelines: reply.timelines,
+            },
+            uptime: Uptime {
+                since_ms: reply.running_since_ms,
+                revision: reply.revision,
+            },
+        }
+    }
+}
+
 impl KnownLosses {
     /// Reads the file of a member at `revision`, and keeps it current from now on. Blocking.
     pub(crate) fn open(&self, path: PathBuf, revision: i64) {
@@ -75,7 +113,7 @@ impl KnownLosses {
 
     /// The time since which this member has run, so that its disk cannot have been set back. None
     /// if the wall clock has jumped ahead, as when a machine is set back with its memory.
-    pub(crate) fn running_since_ms(&self) -> Option<i64> {
+    fn running_since_ms(&self) -> Option<i64> {
         let started = self.started.get()?;
         let run_ms = i64::try_from((clock::now() - started.instant).as_millis()).ok()?;
         let missed_ms = clock::wall_ms() - started.wall_ms - run_ms;
@@ -171,17 +209,27 @@ impl Context {
         self.losses.learn(news, revision).await;
     }
 
-    /// Exchanges what is known with each peer that answers.
-    pub(crate) async fn share_losses(&self) {
+    pub(crate) fn uptime(&self) -> Uptime {
+        let uptime = |since_ms| Uptime {
+            since_ms,
+            revision: self.store.view().revision(),
+        };
+        self.losses.running_since_ms().map_or(Uptime::NEVER, uptime)
+    }
+
+    /// Exchanges what is known with each peer that answers. Returns the uptimes of those peers.
+    pub(crate) async fn share_losses(&self) -> Vec<Uptime> {
         let mut others = self.raft.peers().ids();
         others.retain(|id| *id != self.cluster.member_id);
         let replies = join_all(others.into_iter().map(|id| self.exchange_losses(id))).await;
 
-        let mut news = Losses::default();
+        let (mut news, mut uptimes) = (Losses::default(), Vec::new());
         for reply in replies.into_iter().flatten() {
-            merge(&mut news, reply);
+            merge(&mut news, reply.known);
+            uptimes.push(reply.uptime);
         }
         self.learn_losses(news).await;
+        uptimes
     }
 
     /// Learns what a majority knows. Unlike [`Self::share_losses`], it waits for no member that is
@@ -197,7 +245,7 @@ impl Context {
             && let Some((id, reply)) = replies.next().await
         {
             if let Some(reply) = reply {
-                merge(&mut news, reply);
+                merge(&mut news, reply.known);
                 answered.push(id);
             }
         }
@@ -205,7 +253,7 @@ impl Context {
     }
 
     /// Tells a peer what is known, and returns what that peer knows.
-    async fn exchange_losses(&self, peer: MemberId) -> Option<Losses> {
+    async fn exchange_losses(&self, peer: MemberId) -> Option<Answer> {
         let (leader, term) = self.leadership();
         let mut client = self.raft.peers().client(peer, Purpose::Forward)?;
         let reply = client.share_losses(ShareLossesRequest {
@@ -215,21 +263,29 @@ impl Context {
             term,
         });
         let reply = tokio::time::timeout(self.watch.election_timeout, reply).await;
-        Some(reply.ok()?.ok()?.into_inner())
+        Some(reply.ok()?.ok()?.into_inner().into())
     }
 
     /// Answers [`Self::share_losses`].
-    pub(crate) async fn receive_losses(&self, request: ShareLossesRequest) -> Losses {
+    pub(crate) async fn receive_losses(&self, request: ShareLossesRequest) -> ShareLossesReply {
         // While machines are restored in turn, the old store still runs under the same IDs. A
         // member that does not know its origin is recognised by its leader.
         let (leader, term) = self.leadership();
         let is_same_store = request.origin == self.origin_digest()
             || (request.leader, request.term) == (leader, term);
-        if leader == 0 || !is_same_store {
-            return Losses::default();
+        let (known, uptime) = if leader != 0 && is_same_store {
+            self.learn_losses(request.known.unwrap_or_default()).await;
+            (self.losses.get(), self.uptime())
+        } else {
+            (Losses::default(), Uptime::NEVER)
+        };
+
+        ShareLossesReply {
+            losses: known.losses,
+            timelines: known.timelines,
+            running_since_ms: uptime.since_ms,
+            revision: uptime.revision,
         }
-        self.learn_losses(request.known.unwrap_or_default()).await;
-        self.losses.get()
     }
 
     /// The leader's ID, or 0, and the term.

@@ -11,7 +11,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use ballast_api::ballast::v1::{Losses, ShareLossesRequest};
+use ballast_api::ballast::v1::{ShareLossesReply, ShareLossesRequest};
 use ballast_api::error::Error;
 use ballast_api::{MemberId, ballastpeerpb as peerpb, etcdserverpb as pb};
 use futures::future::BoxFuture;
@@ -411,7 +411,7 @@ impl Peer for PeerService {
     async fn share_losses(
         &self,
         request: Request<ShareLossesRequest>,
-    ) -> Result<Response<Losses>, Status> {
+    ) -> Result<Response<ShareLossesReply>, Status> {
         let request = self.admit(request)?;
         Ok(Response::new(self.context.receive_losses(request).await))
     }

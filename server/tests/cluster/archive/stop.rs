@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use ballast_api::ballast::v1::archive_client::ArchiveClient;
-use ballast_api::ballast::v1::{Loss, Losses, ReportLossRequest};
+use ballast_api::ballast::v1::{Loss, Losses, ReportLossRequest, TimelineEnd};
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::dynamic::{Session, password};
 use ballast_testkit::process::READY;
 use ballast_testkit::wait::{TIMEOUT, eventually};
 use futures::{StreamExt as _, stream};
+use jiff::Timestamp;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 use serde_json::json;
@@ -30,12 +31,42 @@ async fn report(member: &Member, timeline: &str, seen_revision: i64) {
         stops: true,
         ..Loss::default()
     };
+    let news = Losses {
+        losses: vec![loss],
+        ..Losses::default()
+    };
+    tell(member, news).await;
+}
+
+/// Reports that a timeline which the members remember went on to revision 100, until `ended`.
+async fn report_own(member: &Member, timeline: &str, ended: Option<Timestamp>) {
+    let remember = Losses {
+        timelines: vec![timeline.to_owned()],
+        ..Losses::default()
+    };
+    tell(member, remember).await;
+
+    let loss = Loss {
+        seen_revision: 100,
+        timeline: timeline.to_owned(),
+        own_end: ended.map(|time| TimelineEnd {
+            timeline: timeline.to_owned(),
+            revision: 100,
+            time_ms: time.as_millisecond(),
+        }),
+        ..Loss::default()
+    };
+    let news = Losses {
+        losses: vec![loss],
+        ..Losses::default()
+    };
+    tell(member, news).await;
+}
+
+async fn tell(member: &Member, news: Losses) {
     let request = ReportLossRequest {
         cluster_id: member.status().await.unwrap().header.unwrap().cluster_id,
-        news: Some(Losses {
-            losses: vec![loss],
-            ..Losses::default()
-        }),
+        news: Some(news),
     };
 
     let mut client = ArchiveClient::connect(member.client_url()).await.unwrap();
@@ -163,6 +194,54 @@ async fn a_clones_writes_to_the_stores_own_timeline_do_not_stop_it() {
 
     learn_of_loss(&original, &bucket).await;
     assert_serves_keys(&original.members[0]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_member_that_ran_during_a_clones_writes_keeps_the_store_serving() {
+    let mut cluster = Cluster::start(3, &[]).await;
+    cluster.members[0].put("k", "v").await.unwrap();
+    let ended = Timestamp::now();
+
+    for (restarted, timeline) in [(0, "first"), (1, "second"), (2, "third")] {
+        cluster.stop(restarted).await;
+        cluster.run(restarted, "existing");
+        cluster.ready().await;
+
+        report_own(&cluster.members[0], timeline, Some(ended)).await;
+        if restarted < 2 {
+            assert_serves_keys(&cluster.members[0]).await;
+        }
+    }
+
+    // Now every disk may have been set back.
+    assert_serves_no_keys(&cluster.members[0]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_report_of_an_archiver_that_names_no_end_stops_no_store() {
+    let cluster = Cluster::start(1, &[]).await;
+    report_own(&cluster.members[0], "own", None).await;
+    wait_for_losses(&cluster.members[0], 1).await;
+    assert_serves_keys(&cluster.members[0]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_that_is_copied_back_again_after_the_acceptance_stops_again() {
+    let bucket = Bucket::new();
+    let mut cluster = archived_and_copied(&bucket).await;
+    write_and_archive(&cluster, &bucket).await;
+    restart_on_copy(&mut cluster, &bucket).await;
+    learn_of_loss(&cluster, &bucket).await;
+
+    assert!(accept(&cluster.members[0], &["--keep-revision"]).0);
+    let archiver = archive(&bucket, &cluster.members).await;
+    eventually("one history", || async { bucket.summary().latest }).await;
+    archiver.stop().await;
+    write_and_archive(&cluster, &bucket).await;
+
+    restart_on_copy(&mut cluster, &bucket).await;
+    learn_of_loss(&cluster, &bucket).await;
+    assert_serves_no_keys(&cluster.members[0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,12 +6,12 @@
 
 use ballast_api::ballast::v1::{
     AcceptLossRequest, AcceptLossResponse, Loss, Losses, ReportLossRequest, ReportLossResponse,
-    TimelineEnd,
 };
 use ballast_text::loss::{KEEP_REVISION, describe, restart_above};
 use tonic::Status;
 
 use crate::request::Context;
+use crate::request::losses::Uptime;
 use crate::transport::caller::Caller;
 
 const ARCHIVE_BYTES_MAX: usize = 1024;
@@ -37,15 +37,20 @@ pub(super) async fn report(
 
     // A member that is cut off could neither tell the others nor answer for them.
     context.catch_up().await?;
-    if !news.losses.is_empty() {
-        // The report may be new only to this member.
+
+    // The report may be new only to this member. And any one member may be able to show that the
+    // writes of a timeline were a clone's, so each is asked about those.
+    let mut uptimes = vec![context.uptime()];
+    if news.losses.iter().any(|loss| loss.own_end.is_some()) {
+        uptimes.extend(context.share_losses().await);
+    } else if !news.losses.is_empty() {
         context.ask_for_losses().await;
     }
 
     let store = Reported {
         known: context.losses.get(),
         revision: context.store.view().revision(),
-        running_since_ms: context.losses.running_since_ms(),
+        uptimes,
     };
     for loss in &mut news.losses {
         shorten(&mut loss.archive, ARCHIVE_BYTES_MAX);
@@ -70,7 +75,8 @@ pub(super) async fn report(
 struct Reported {
     known: Losses,
     revision: i64,
-    running_since_ms: Option<i64>,
+    /// Of each member that has answered, including this one.
+    uptimes: Vec<Uptime>,
 }
 
 impl Reported {
@@ -84,19 +90,24 @@ impl Reported {
             return true;
         }
 
-        // An archiver before 0.7.0 names no end.
-        let end = loss.own_end.clone().unwrap_or_else(|| TimelineEnd {
-            timeline: loss.timeline.clone(),
-            revision: loss.seen_revision,
-            time_ms: 0,
-        });
+        // Without an end, nothing tells the store's own writes from a clone's.
+        let Some(end) = &loss.own_end else {
+            return false;
+        };
 
-        // Another store's timeline is unknown here, and a restored directory knows none at all. A
-        // clone can extend one of this store's, but a store that ran meanwhile has not gone back.
-        let is_own = self.known.timelines.contains(&end.timeline);
-        let is_of_clone = self
-            .running_since_ms
-            .is_some_and(|since| since < end.time_ms);
+        // Another store's timeline is unknown here, and a restored directory knows none at all. If
+        // the store has been told of a timeline before, it has written nothing to that one since.
+        let mut earlier_losses = self.known.losses.iter();
+        let is_own = self.known.timelines.contains(&end.timeline)
+            && !earlier_losses.any(|earlier| earlier.timeline == end.timeline);
+
+        // A clone can extend one of this store's timelines. But a member that ran meanwhile has not
+        // gone back, so writes that it lacks were never the store's.
+        let ran_without_them =
+            |member: &Uptime| member.since_ms < end.time_ms && member.revision < loss.seen_revision;
+        let is_of_clone = self.uptimes.iter().any(ran_without_them);
+
+        // A later timeline is no evidence alone, because a clone or a drill can begin one too.
         is_own && !is_of_clone && self.revision < end.revision
     }
 

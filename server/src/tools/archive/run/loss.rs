@@ -144,8 +144,8 @@ impl<S: Source> Tenure<'_, S> {
     }
 }
 
-/// The end of the lineage's last timeline among those that the members remember. A disk may have
-/// been copied before the archiver began the lineage's later timelines.
+/// The end of the last timeline that the members remember, of the lineage or else of those that it
+/// has replaced. A disk may have been copied before the later timelines and lineages began.
 fn own_end(catalogue: &Catalogue, lineage: &Lineage, remembered: &[String]) -> Option<TimelineEnd> {
     let end_if_remembered = |timeline: &Timeline| {
         let name = timeline.name().to_string();
@@ -156,8 +156,11 @@ fn own_end(catalogue: &Catalogue, lineage: &Lineage, remembered: &[String]) -> O
             time_ms: end.time.as_millisecond(),
         })
     };
-    let timelines = catalogue.timelines_of(lineage);
-    timelines.into_iter().rev().find_map(end_if_remembered)
+
+    let predecessors = catalogue.predecessors(lineage);
+    let lineages = predecessors.iter().chain([lineage]);
+    let timelines = lineages.flat_map(|each| catalogue.timelines_of(each));
+    timelines.rev().find_map(end_if_remembered)
 }
 
 fn is_earlier(lineage: &Lineage, own: &Lineage) -> bool {
