@@ -110,8 +110,7 @@ impl TargetArgs {
             .filter(|(_, value)| !value.is_empty())
             .map(|(flag, value)| format!("--{}={value}", flag.name))
             .collect();
-        // ETCD_ variables configure servers, not tools.
-        let mut config = Config::load(&words, &[]).map_err(anyhow::Error::msg)?;
+        let mut config = Config::load_for_tool(&words).map_err(anyhow::Error::msg)?;
         // Unlike a server, a tool does not derive the list from the member's name.
         if !self.initial_cluster.is_empty() {
             config

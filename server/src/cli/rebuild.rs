@@ -28,7 +28,7 @@ Examples:
 
 pub(super) fn run(words: &[String]) -> Result<String> {
     let (member_flags, client_flags) = split_flags(words);
-    let config = match Config::load(&member_flags, &[]) {
+    let config = match Config::load_for_tool(&member_flags) {
         Ok(config) => config,
         Err(Stop::Help | Stop::Version) => return Ok(ballast_text::command_line::fit(HELP)),
         Err(why) => bail!(BadArgs(why.to_string())),

@@ -54,6 +54,8 @@ pub use values::{Stop, Values};
 
 /// The request timeout is this plus two election timeouts.
 const REQUEST_TIMEOUT_BASE: Duration = Duration::from_secs(5);
+/// Checks `--client-cert-auth` wherever it is set, and then prints the version.
+const VERSION_WITH_CHECK: &str = "--version=check";
 
 /// The policy for automatic compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -182,11 +184,29 @@ impl Config {
 
         // The operator tries a member's flags with `--version` before it stops the member. That
         // pod lacks the member's files and memory, so most other checks could fail without cause.
-        let has_other_flags = args.len() > 1;
-        if has_other_flags && let Ok(values) = values.complete(env) {
-            tls::check_client_cert_auth(&values).map_err(Stop::BadConfig)?;
+        // A bare `--version` must work in any environment, so variables alone need the long form.
+        let is_explicit_check = args.iter().any(|arg| arg == VERSION_WITH_CHECK);
+        if is_explicit_check || args.len() > 1 {
+            match values.complete(env) {
+                Ok(values) => tls::check_client_cert_auth(&values).map_err(Stop::BadConfig)?,
+                Err(stop) if is_explicit_check => return Err(stop),
+                Err(_) => {}
+            }
         }
         Err(Stop::Version)
+    }
+
+    /// Reads a member's flags for a tool, which serves no clients. `ETCD_` variables configure
+    /// servers only.
+    pub(crate) fn load_for_tool(args: &[String]) -> Result<Self, Stop> {
+        let values = Values::from_args(args)?;
+        if values.asks_for_version {
+            return Err(Stop::Version);
+        }
+
+        let mut values = values.complete(&[])?;
+        values.is_for_tool = true;
+        Self::from_values(&values).map_err(Stop::BadConfig)
     }
 
     /// True when a client URL serves gRPC only to clients with a certificate.

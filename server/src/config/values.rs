@@ -47,6 +47,8 @@ pub struct Values {
     pub from_file: Option<String>,
     /// The command line has `--version`.
     pub(super) asks_for_version: bool,
+    /// A tool reads the values, so no listener will be opened with them.
+    pub(super) is_for_tool: bool,
 }
 
 impl Values {

@@ -347,4 +347,8 @@ async fn a_rebuild_over_plain_peer_urls_needs_the_certificate_of_a_snapshot() {
 
     // Without users, the member's own certificate is as good as any client's.
     rebuild_prints(&[&own_flags[..], &[&data_dir]].concat(), "rebuilt ").await;
+
+    // The command opens no listener, so this flag needs no client URL beside it.
+    let flags = [&own_flags[..], &["--client-cert-auth", &data_dir]].concat();
+    rebuild_prints(&flags, "rebuilt ").await;
 }

@@ -140,7 +140,9 @@ pub(crate) fn from_values(
     values: &Values,
     warnings: &mut Vec<String>,
 ) -> Result<(TlsOptions, TlsOptions), String> {
-    check_client_cert_auth(values)?;
+    if !values.is_for_tool {
+        check_client_cert_auth(values)?;
+    }
 
     let versions = suites::versions(
         values.text(flags::TLS_MIN_VERSION),

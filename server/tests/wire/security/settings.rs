@@ -60,6 +60,33 @@ fn the_version_alone_is_printed_whatever_the_variables_are() {
     assert!(command.output().unwrap().status.success());
 }
 
+#[test]
+fn the_check_before_an_upgrade_reads_flags_variables_and_files() {
+    let authority = Authority::new();
+    let text = "client-transport-security:\n  client-cert-auth: true\n";
+    std::fs::write(authority.file("open.yml"), text).unwrap();
+    let check = |flag: Option<&str>, variable: Option<(&str, &str)>| {
+        let mut command = ballast();
+        command.current_dir(authority.file("")).envs(variable);
+        command.args(flag).arg("--version=check").output().unwrap()
+    };
+
+    let needs_ca = "needs --trusted-ca-file";
+    for (flag, variable, words) in [
+        (Some("--client-cert-auth"), None, needs_ca),
+        (Some("--config-file=open.yml"), None, needs_ca),
+        (None, Some(("ETCD_CLIENT_CERT_AUTH", "true")), needs_ca),
+        (None, Some(("ETCD_CONFIG_FILE", "open.yml")), needs_ca),
+        (None, Some(("ETCD_CONFIG_FILE", "absent.yml")), "absent.yml"),
+    ] {
+        let output = check(flag, variable);
+        let printed = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success(), "{output:?}");
+        assert!(printed.contains(words), "{printed}");
+    }
+    assert!(check(None, Some(("ETCD_NAME", "sound"))).status.success());
+}
+
 #[tokio::test]
 async fn other_certificate_flags_beside_plain_urls_still_start() {
     let authority = Authority::new();
