@@ -128,10 +128,8 @@ impl Standing {
         let needs_users = || context.auth.epoch().is_enabled() && !context.auth_settings.ignored;
         match self {
             Self::Member => false,
-            // Without users, a client may do everything anyway. And in a cluster, the certificate
-            // may be that of another member.
-            Self::MemberOrClient => needs_users() && is_sole_member(context),
-            Self::Anonymous => needs_users(),
+            // Without users, a client may do everything anyway.
+            Self::MemberOrClient | Self::Anonymous => needs_users(),
             Self::Uncertified | Self::Client => true,
         }
     }
