@@ -365,6 +365,24 @@ async fn the_last_change_is_refused_if_it_may_lie_in_a_gap() {
     assert_eq!(of("again --since=30d"), "5:again=1 6:again");
 }
 
+#[tokio::test]
+async fn the_last_change_under_a_prefix_is_refused_unless_one_follows_the_gap() {
+    let (cluster, bucket) = (Cluster::start(1, &[]).await, Bucket::new());
+    let member = &cluster.members[0];
+    write(member, "o/k=first").await;
+    archive_spans(member, &bucket, &["o/k"]).await;
+    let unarchived = "o/k=second o/k other=1";
+    member.compact(write(member, unarchived).await).await;
+
+    let source = format!("--archive=bucket {}", endpoints(member));
+    let last = format!("o/ --prefix --last=1 {source}");
+    bucket.refuses(&format!("history {last}"), &["revisions 4 to 6", "--since"]);
+
+    write(member, "o/new=1").await;
+    let listed = history(&bucket, &last);
+    assert!(listed.ends_with("7:o/new=1"), "{listed}");
+}
+
 #[test]
 fn damage_and_points_that_the_archive_lacks_are_named() {
     let bucket = sample::copy();

@@ -39,13 +39,14 @@ pub(super) enum When {
     Unknown,
 }
 
-/// A key that was there before a gap, and of which nothing is known after it.
+/// Keys that were there before a gap, and of which no change is known after it.
 ///
-/// The key may have been written and deleted in the gap, so its last listed version need not be its
+/// A key may have been written and deleted in the gap, so the last listed version need not be the
 /// last one.
 #[derive(Debug)]
 pub(super) struct OpenEnd {
-    pub(super) key: Vec<u8>,
+    /// The named key. None means the keys under the prefixes, taken together.
+    pub(super) key: Option<Vec<u8>>,
     pub(super) gap: RangeInclusive<i64>,
 }
 
@@ -67,6 +68,10 @@ pub(super) struct Collector<'a> {
     /// The keys that have been seen, each with the first gap since it was last seen. Keys under a
     /// prefix are not among them, because they could be any number.
     gaps_since_seen: BTreeMap<Vec<u8>, Option<RangeInclusive<i64>>>,
+    /// The revision of the newest selected event, or 0 if there has been none.
+    newest_selected: i64,
+    /// The last gap that has followed a selected event.
+    last_gap: Option<RangeInclusive<i64>>,
     answer: Answer<'a>,
 }
 
@@ -138,6 +143,8 @@ impl<'a> Collector<'a> {
             restored_after: None,
             unchanged_at: None,
             gaps_since_seen: BTreeMap::new(),
+            newest_selected: 0,
+            last_gap: None,
             answer: Answer {
                 output,
                 is_past_point: false,
@@ -194,6 +201,7 @@ impl<'a> Collector<'a> {
                 for gap in self.gaps_since_seen.values_mut() {
                     gap.get_or_insert(reached + 1..=compacted);
                 }
+                self.last_gap = (self.newest_selected > 0).then(|| reached + 1..=compacted);
             }
         }
 
@@ -204,12 +212,18 @@ impl<'a> Collector<'a> {
         Ok(self.reached)
     }
 
-    /// A named key whose last change may lie in a gap, if there is one.
+    /// The keys whose last change may lie in a gap, if there are any.
     pub(super) fn open_end(&self) -> Option<OpenEnd> {
+        // Any key may have come and gone under a prefix, so only a later change settles its end.
+        if self.selection.count().is_none() {
+            let gap = self.last_gap.clone()?;
+            return (self.newest_selected < *gap.end()).then_some(OpenEnd { key: None, gap });
+        }
+
         self.gaps_since_seen.iter().find_map(|(key, gap)| {
             Some(OpenEnd {
                 gap: gap.clone()?,
-                key: key.clone(),
+                key: Some(key.clone()),
             })
         })
     }
@@ -219,6 +233,8 @@ impl<'a> Collector<'a> {
         self.cluster = None;
         self.reached = 0;
         self.newest_waiting = 0;
+        self.newest_selected = 0;
+        self.last_gap = None;
         self.spool.take(i64::MAX, |_| Ok(()))?;
         self.spool.clear_state()
     }
@@ -246,6 +262,7 @@ impl<'a> Collector<'a> {
             self.reached = self.reached.max(revision_of(event));
             if self.selection.select(event).is_some() {
                 self.newest_waiting = self.newest_waiting.max(revision_of(event));
+                self.newest_selected = self.newest_selected.max(revision_of(event));
                 self.spool.push(event)?;
             }
         }

@@ -7,9 +7,9 @@
 //!     recording        holds an answer back until it is known to be long enough
 //!
 //! Promises: each version comes once, and again if a restore brings it back. The state at a point
-//! is exact, or is refused. So are the last changes of a key that is named. A gap in the versions
-//! is named. Memory does not grow with the number of versions. It grows with the number of keys
-//! only in a search.
+//! is exact, or is refused. So are the last changes of a key that is named, and the newest change
+//! under a prefix. A gap in the versions is named. Memory does not grow with the number of
+//! versions. It grows with the number of keys only in a search.
 //!
 //! Not here: what a value means. Kubernetes' objects are decoded by `kubectl ballast`.
 
@@ -237,10 +237,13 @@ impl<C: AsyncFn() -> Result<Connection, ClientError>> Reader<'_, C> {
         let all = Question::Since(None);
         if let Some(OpenEnd { key, gap }) = self.answer(all, Some(catalogue), found, output).await?
         {
+            let keys = key.map_or_else(
+                || "these keys".to_owned(),
+                |named| named.escape_ascii().to_string(),
+            );
             bail!(
-                "the last change of {} is unknown: it may be among revisions {} to {}, which are \
-                 not kept; {OLDER_CHANGES}",
-                key.escape_ascii(),
+                "the last change of {keys} is unknown: it may be among revisions {} to {}, which \
+                 are not kept; {OLDER_CHANGES}",
                 gap.start(),
                 gap.end()
             );
