@@ -77,7 +77,9 @@ impl Lease {
         } else {
             self.ttl_secs
         };
-        Duration::from_secs(u64::try_from(secs).unwrap_or(0))
+
+        // An imported lease may have any TTL, and its deadline must fit the clock.
+        Duration::from_secs(u64::try_from(secs.min(LEASE_TTL_SECS_MAX)).unwrap_or(0))
     }
 }
 

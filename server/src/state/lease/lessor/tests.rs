@@ -43,6 +43,21 @@ fn grant_rejects_a_zero_id_a_huge_ttl_and_a_duplicate() {
 }
 
 #[test]
+fn a_leader_times_an_imported_lease_with_a_larger_ttl_than_a_grant_takes() {
+    let lessor = lessor();
+    let imported = leasepb::Lease {
+        id: 1,
+        ttl: i64::MAX,
+        remaining_ttl: 0,
+    };
+    lessor.load(vec![imported], Vec::new());
+
+    lessor.promote(1, Duration::from_secs(1));
+
+    assert_eq!(lessor.expired(10), []);
+}
+
+#[test]
 fn only_a_leader_renews_and_expires() {
     let lessor = lessor();
     lessor.grant(LeaseId(1), 0).unwrap();
