@@ -3024,6 +3024,32 @@ spec:
                 required:
                 - uri
                 type: object
+              archiveSearch:
+                description: The search that a store makes if it has begun without a restore.
+                properties:
+                  error:
+                    description: Why the search failed, if it did.
+                    type: string
+                  found:
+                    description: The newest of those archives.
+                    properties:
+                      clusterID:
+                        description: The archived store's cluster ID, hexadecimal.
+                        type: string
+                      uri:
+                        description: URL of the archive's folder.
+                        type: string
+                    required:
+                    - clusterID
+                    - uri
+                    type: object
+                  time:
+                    description: Time at which the search started.
+                    format: date-time
+                    type: string
+                required:
+                - time
+                type: object
               auth:
                 description: Whether authentication is enabled, and the clients' users.
                 properties:
@@ -3081,21 +3107,8 @@ spec:
                 - enabled
                 type: object
               bucketCheck:
-                description: The last test of the bucket of `spec.backup.storage`, or else of the archive's.
+                description: The last test of `spec.backup.storage.s3`.
                 properties:
-                  earlierArchive:
-                    description: The newest archive that an earlier StoreCluster of this name has left in the bucket.
-                    properties:
-                      clusterID:
-                        description: The archived store's cluster ID, hexadecimal.
-                        type: string
-                      uri:
-                        description: URL of the archive's folder.
-                        type: string
-                    required:
-                    - clusterID
-                    - uri
-                    type: object
                   error:
                     description: Why the test failed, if it did.
                     type: string

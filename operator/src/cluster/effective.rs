@@ -109,8 +109,8 @@ fn close_by_default(desired: &mut Desired, view: &View, running: &Running<'_>) {
     }
 }
 
-/// Whether the store has yet to start, and will start without data. A claim that it has not created
-/// may hold any.
+/// Whether the store has yet to start, and will start without data. A claim that a user has
+/// prepared may hold any.
 fn is_founded_empty(view: &View) -> bool {
     let desired = &view.desired;
     let found_no_archive =
@@ -118,10 +118,14 @@ fn is_founded_empty(view: &View) -> bool {
     let restores_nothing = (desired.restore.as_ref())
         .is_none_or(|restore| restore.is_optional() && view.volumes().any(found_no_archive));
 
+    // The operator records a size on the claims that it creates. If an earlier StoreCluster had
+    // admitted clients to one, that claim would also have a cluster ID.
+    let is_the_operators = |volume: &Volume| !volume.inherited || volume.marks.size.is_some();
+
     !view.has_run()
         && restores_nothing
         && desired.mirror.is_none()
-        && view.volumes().all(|volume| !volume.inherited)
+        && view.volumes().all(is_the_operators)
 }
 
 /// Leaves out the settings that would get around authentication.

@@ -120,14 +120,25 @@ async fn dispatch(
 
 /// Says what a deleted store leaves, and how to erase that.
 async fn publish_leftovers(live: &DynamicObject, name: &str, ctx: &Context) {
-    let has_backups = live.data["spec"]["backup"].is_object();
-    let left = match (cleanup::deletes_data(live), has_backups) {
-        (true, false) => return,
-        (true, true) => "its backups and any archive",
-        (false, false) => "its volumes and its certificates",
-        (false, true) => "its volumes, its certificates, its backups and any archive",
-    };
+    let mut left = Vec::new();
+    if !cleanup::deletes_data(live) {
+        left.push("its volumes and its certificates".to_owned());
+    }
+    if live.data["spec"]["backup"].is_object() {
+        left.push("any backups".to_owned());
+    }
 
+    // Once the volumes are gone, nothing else in the cluster records these.
+    let status = &live.data["status"];
+    let former = status["formerArchives"].as_array().into_iter().flatten();
+    let archives = former.chain([&status["archive"]]);
+    let uris = archives.filter_map(|archive| archive["uri"].as_str());
+    left.extend(uris.map(|uri| format!("the archive {uri}")));
+    if left.is_empty() {
+        return;
+    }
+
+    let left = left.join(", and ");
     let about = live.object_ref(&ApiResource::erase::<StoreCluster>(&()));
     let note =
         format!("the store has left {left}: to erase them, run `kubectl ballast erase {name}`");

@@ -72,8 +72,8 @@ fn managed_by(operation: &str) -> Value {
     json!({ "managedFields": [{ "manager": "helm", "operation": operation, "fieldsV1": fields }] })
 }
 
-fn last_applied(spec: &Value) -> Value {
-    let manifest = json!({ "spec": spec }).to_string();
+fn last_applied(manifest: &Value) -> Value {
+    let manifest = manifest.to_string();
     json!({ "annotations": { "kubectl.kubernetes.io/last-applied-configuration": manifest } })
 }
 
@@ -125,9 +125,12 @@ async fn delete_is_enough_in_a_new_store_also_on_the_volumes_of_a_retained_one()
 
 #[tokio::test]
 async fn one_pass_protects_an_older_store_and_changes_neither_its_spec_nor_its_pods() {
-    let unrelated = last_applied(&json!({ "storage": { "size": "4Gi" } }));
+    let unrelated = last_applied(&json!({ "spec": { "storage": { "size": "4Gi" } } }));
+    let last_applied_output =
+        last_applied(&json!({ "metadata": { "uid": "some" }, "spec": policy("Delete") }));
     for (metadata, edit) in [
         (managed_by("Update"), json!({})),
+        (last_applied_output, json!({})),
         (unrelated, json!({ "paused": true })),
         (json!({}), json!({ "replicas": "unreadable" })),
     ] {
@@ -179,7 +182,10 @@ async fn the_status_says_how_to_confirm_an_old_delete() {
 
 #[tokio::test]
 async fn a_delete_that_a_manifest_is_known_to_have_needs_no_confirmation() {
-    for metadata in [managed_by("Apply"), last_applied(&policy("Delete"))] {
+    for metadata in [
+        managed_by("Apply"),
+        last_applied(&json!({ "spec": policy("Delete") })),
+    ] {
         let world = World::with_old_default(metadata).await;
         world.converge().await;
         assert_eq!(world.doomed(), ALL);
@@ -210,11 +216,11 @@ async fn a_store_names_an_earlier_archive_unless_it_has_that_stores_data() {
         let just_created = json!({ "metadata": { "creationTimestamp": clock::now() } });
         world.kube.change(CLUSTERS, "sample", just_created);
         world.settle().await;
-        let flag = world.flag("sample-bucket", "--own-folder").unwrap();
+        let flag = world.flag("sample-bucket", "--s3-key").unwrap();
         assert!(flag.starts_with("all/default/sample/"), "{flag}");
 
         let found = json!({ "uri": URI, "clusterID": cluster_id });
-        world.container_ends("sample-bucket", 0, &format!("versioned\n{found}"));
+        world.container_ends("sample-bucket", 0, &found.to_string());
         world.settle().await;
 
         assert!(world.kube.get(PODS, "sample-bucket").is_none());

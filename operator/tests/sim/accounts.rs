@@ -32,8 +32,6 @@ pub(crate) fn play(world: &mut World) {
         "bootstrap": world.rng.random::<bool>().then(|| bootstrap("first.db")),
     });
     world.begin_again(spec);
-    world.auth.is_founded_closed =
-        world.desired.auth.is_undecided() && world.desired.restore.is_none();
     world.operator.sparse_status = false;
     world.in_place.write_rate = 200;
     world.run_until(|world| world.raft.leader.is_some());

@@ -4,7 +4,6 @@ use std::mem::take;
 use std::sync::Arc;
 
 use ballast_operator::clock;
-use ballast_operator::cluster::build::backup_file::bucket_hash;
 use ballast_operator::cluster::build::helper::Helper;
 use ballast_operator::cluster::build::inputs::PodInputs;
 use ballast_operator::cluster::build::pod::STORE_CONTAINER;
@@ -16,7 +15,7 @@ use ballast_operator::cluster::view::{
     Account, Authority, Awaited, Cause, Certificates, Check, CheckState, Holdup, Leaf, PodState,
     Presence, Response, Supply, View,
 };
-use ballast_operator::crd::{BucketCheck, BucketTarget};
+use ballast_operator::crd::ArchiveSearch;
 use ballast_operator::store::{Group, MemberReport, Progress};
 use k8s_openapi::api::core::v1;
 use serde_json::json;
@@ -33,16 +32,12 @@ fn presence(is_current: Option<bool>) -> Presence {
     }
 }
 
-/// The model has no bucket that could fail its test.
-fn passed_test(bucket: &BucketTarget) -> BucketCheck {
-    BucketCheck {
-        settings_hash: bucket_hash(bucket),
+/// The model's bucket has no archive of an earlier store.
+fn empty_search() -> ArchiveSearch {
+    ArchiveSearch {
         time: clock::at(START),
         error: None,
-        failures: 0,
-        versioned: None,
-        locked: None,
-        earlier_archive: None,
+        found: None,
     }
 }
 
@@ -73,7 +68,7 @@ impl World {
         let mut view = View::new(self.desired.clone(), take(&mut self.status), self.clock.now);
         view.stable_inputs = self.stable.as_ref().map(|inputs| inputs.hash.clone());
         view.defragmentation = self.defragmentation();
-        view.last_status.bucket_check = self.desired.tested_bucket().map(passed_test);
+        view.last_status.archive_search = self.desired.archive_bucket().map(|_| empty_search());
         view.backups.all.clone_from(&self.backups);
         view.backups.restore_pod = self.restore.as_ref().map(|pod| pod.object.clone());
         let started = self.backups.iter().filter(|backup| backup.has_started());

@@ -23,7 +23,7 @@ fn fields(store: &Store<'_>) -> Result<String> {
 pub(crate) fn create(store: &Store<'_>) -> Result<()> {
     store.create(&fields(store)?)?;
     let has_seen_bucket =
-        |status: &serde_json::Value| is(status, "Archiving") && status["bucketCheck"].is_object();
+        |status: &serde_json::Value| is(status, "Archiving") && status["archiveSearch"].is_object();
     store
         .wait_status("the store uses its bucket", has_seen_bucket)
         .map(drop)

@@ -1,4 +1,4 @@
-//! Tests a store's bucket, and looks there for the archive of an earlier store of its name.
+//! Tests a store's bucket, or looks there for the archive of an earlier store of its name.
 
 use std::fs;
 use std::path::PathBuf;
@@ -17,11 +17,12 @@ use crate::crd::EarlierArchive;
 pub struct BucketArgs {
     #[command(flatten)]
     object: ObjectArgs,
-    /// The whole key of the store's folder. The folders beside it are those of earlier stores.
+    /// Instead of the test, find the newest archive in the folders beside the one that the key
+    /// names.
     #[arg(long)]
-    own_folder: Option<String>,
-    /// Write the findings to this file, if it exists: "versioned" or "locked" if the bucket is
-    /// that, and on a line of its own the newest earlier archive, as JSON.
+    search: bool,
+    /// Write the finding to this file, if it exists: "versioned" or "locked" if the bucket is that,
+    /// or the archive as JSON.
     #[arg(long, default_value = TERMINATION_LOG)]
     report: PathBuf,
 }
@@ -31,25 +32,24 @@ pub(super) fn run(args: &BucketArgs) -> Result<(), AgentError> {
         return Ok(());
     };
 
-    let mut findings = Vec::new();
-    match object.check()? {
-        Deletion::Hides => findings.push(VERSIONED.to_owned()),
-        Deletion::Refused => findings.push(LOCKED.to_owned()),
-        Deletion::Frees => {}
-    }
-
-    // The store can use its bucket even if it may not read what others have left there.
-    if let Some((parent, own)) = (args.own_folder.as_ref()).and_then(|key| key.rsplit_once('/')) {
-        match object.in_bucket(async |bucket| earlier_archive(&bucket.folder(parent), own).await) {
-            Ok(found) => findings.extend(found.map(|archive| json!(archive).to_string())),
-            Err(error) => tracing::warn!(%error, "cannot look for an earlier store's archive"),
+    let finding = if args.search {
+        let found = object.in_bucket(async |bucket, own_folder| {
+            let (parent, own) = own_folder.rsplit_once('/').unwrap_or(("", own_folder));
+            earlier_archive(&bucket.folder(parent), own).await
+        })?;
+        found.map(|archive| json!(archive).to_string())
+    } else {
+        match object.check()? {
+            Deletion::Hides => Some(VERSIONED.to_owned()),
+            Deletion::Refused => Some(LOCKED.to_owned()),
+            Deletion::Frees => None,
         }
-    }
+    };
 
-    if findings.is_empty() || !args.report.exists() {
-        return Ok(());
+    match finding.filter(|_| args.report.exists()) {
+        Some(finding) => fs::write(&args.report, finding).map_err(io_error("write", &args.report)),
+        None => Ok(()),
     }
-    fs::write(&args.report, findings.join("\n")).map_err(io_error("write", &args.report))
 }
 
 /// Of the archives in the folders other than `own`, the one that was begun last and has a base.

@@ -166,10 +166,10 @@ impl Object {
         self.run(self.bucket.with_patience(BRIEF).check(&self.key))
     }
 
-    /// Runs requests about other objects of the bucket.
-    pub(super) fn in_bucket<T>(&self, work: impl AsyncFnOnce(Bucket) -> T) -> T {
-        self.runtime
-            .block_on(work(self.bucket.with_patience(BRIEF)))
+    /// Runs requests about the surroundings of the object. `work` gets the bucket and the key.
+    pub(super) fn in_bucket<T>(&self, work: impl AsyncFnOnce(Bucket, &str) -> T) -> T {
+        let bucket = self.bucket.with_patience(REMOVAL);
+        self.runtime.block_on(work(bucket, &self.key))
     }
 
     fn run<T>(&self, work: impl Future<Output = Result<T, BucketError>>) -> Result<T, AgentError> {

@@ -85,6 +85,8 @@ pub const CLOSED_BY_DEFAULT_ANNOTATION: &str = "ballast.dev/closed-by-default";
 pub const KNOWN_POLICY_ANNOTATION: &str = "ballast.dev/known-policy";
 /// On a claim: `spec.backup` as JSON, if that names a bucket. It outlasts the StoreCluster.
 pub const ARCHIVE_ANNOTATION: &str = "ballast.dev/archive";
+/// On a claim: the URIs of `status.formerArchives`, one on each line.
+pub const FORMER_ARCHIVES_ANNOTATION: &str = "ballast.dev/former-archives";
 /// On a claim: `storage.storageClassName` when the claim was first annotated.
 pub const STORAGE_CLASS_ANNOTATION: &str = "ballast.dev/storage-class";
 /// On a claim: `<time>/<bytes>` of its last expansion by `storage.autoGrow`.

@@ -47,9 +47,9 @@ pub use store_cluster::{
     StoreCluster, StoreClusterSpec, WhenDeleted, WhenScaled, WindowSpec,
 };
 pub use store_cluster_status::{
-    BucketCheck, CertificateStatus, Columns, EarlierArchive, LastBackup, LastDefragmentation,
-    LostWrites, MemberStatus, Operation, RestoreStatus, Standing, StoreClusterStatus, StoreSizes,
-    role,
+    ArchiveSearch, BucketCheck, CertificateStatus, Columns, EarlierArchive, LastBackup,
+    LastDefragmentation, LostWrites, MemberStatus, Operation, RestoreStatus, Standing,
+    StoreClusterStatus, StoreSizes, role,
 };
 pub use store_restore::{
     DataSource, Evictions, KEEP_OLD_VOLUMES_SECS, RestorePhase, RestoredData, StoreRestore,

@@ -155,9 +155,13 @@ pub struct StoreClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_backup_time: Option<Time>,
 
-    /// The last test of the bucket of `spec.backup.storage`, or else of the archive's.
+    /// The last test of `spec.backup.storage.s3`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket_check: Option<BucketCheck>,
+
+    /// The search that a store makes if it has begun without a restore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive_search: Option<ArchiveSearch>,
 
     /// What `spec.backup.archive` can restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -414,9 +418,19 @@ pub struct BucketCheck {
     /// allows their deletion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locked: Option<bool>,
-    /// The newest archive that an earlier StoreCluster of this name has left in the bucket.
+}
+
+/// A search for the archives that earlier StoreClusters of this name have left in the bucket.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ArchiveSearch {
+    /// Time at which the search started.
+    pub time: Time,
+    /// Why the search failed, if it did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub earlier_archive: Option<EarlierArchive>,
+    pub error: Option<String>,
+    /// The newest of those archives.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub found: Option<EarlierArchive>,
 }
 
 /// The archive of a deleted StoreCluster.

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use super::build::archive::{build_archive_restore_pod, build_archiver};
 use super::build::backup::{build_backup, build_scheduled_backup, build_survivor_backup};
 use super::build::budget::build_budget;
-use super::build::helper::{build_bucket_pod, build_restore_pod};
+use super::build::helper::{build_bucket_pod, build_restore_pod, build_search_pod};
 use super::build::marks::volume_annotations_patch;
 use super::build::service::{build_client_service, build_peer_service};
 use super::build::volume::build_data_volume;
@@ -177,11 +177,12 @@ impl Applier<'_> {
             Step::CreateBackupVolume => self.create_backup_volume().await,
             Step::UpdateBackupVolume => self.grow_backup_volume().await,
             Step::CheckBucket => {
-                self.create_helper(&build_bucket_pod(
-                    desired,
-                    required(desired.tested_bucket())?,
-                ))
-                .await
+                self.create_helper(&build_bucket_pod(desired, required(desired.bucket())?))
+                    .await
+            }
+            Step::SearchBucket => {
+                let pod = build_search_pod(desired, required(desired.archive_bucket())?);
+                self.create_helper(&pod).await
             }
             Step::RestorePod(source) => {
                 self.create_helper(&build_restore_pod(

@@ -47,7 +47,7 @@ pub(crate) use accounts::{etcdctl, shell_name};
 pub use alarms::{is_nearly_full, usage_source};
 pub use auto_grow::{grown_size, is_short_of_room};
 pub use backups::{active_backup, expired_backups, next_backup};
-pub use bucket::{bucket_check, may_want_earlier_data};
+pub use bucket::{archive_search, bucket_check, may_want_earlier_data};
 pub use certificates::{
     authority_lost, awaits_lost_authority, clients_after_trust, expiry_message, recorded_end,
     secrets_went_back, switch_time,

@@ -177,6 +177,8 @@ pub enum Step {
     CreateBackupVolume,
     UpdateBackupVolume,
     CheckBucket,
+    /// Looks for the archive of an earlier store of this name.
+    SearchBucket,
     RestorePod(Box<RestoreSource>),
     RestoreArchive(Box<ArchiveRestore>),
     /// Annotates the data claim as restored.
@@ -280,6 +282,7 @@ impl Step {
             Self::CreateBackupVolume => "CreateBackupVolume",
             Self::UpdateBackupVolume => "UpdateBackupVolume",
             Self::CheckBucket => "CheckBucket",
+            Self::SearchBucket => "SearchBucket",
             Self::RestorePod(_) | Self::RestoreArchive(_) => "RestorePod",
             Self::RecordRestore => "RecordRestore",
             Self::StartMirror(Task::CutOver { .. }) => "StartCutover",
@@ -390,6 +393,7 @@ impl Step {
             Self::CreateBackupVolume => "creating the backup volume".into(),
             Self::UpdateBackupVolume => "requesting a larger backup volume".into(),
             Self::CheckBucket => "testing access to the backup bucket".into(),
+            Self::SearchBucket => "looking for the archive of an earlier store".into(),
             Self::RestorePod(_) => "starting to restore the backup".into(),
             Self::RestoreArchive(_) => "looking for the archive to restore".into(),
             Self::RecordRestore => "the restore has ended".into(),
@@ -420,6 +424,7 @@ impl Step {
                 | Self::DisarmNoSpace
                 | Self::ReportLoss(_)
                 | Self::CheckBucket
+                | Self::SearchBucket
                 | Self::DeleteHelper(Helper::Bucket)
                 | Self::CreateBackup { .. }
                 | Self::DeleteBackup { .. }

@@ -3,7 +3,7 @@
 use kube::ResourceExt;
 
 use crate::clock::{self, is_in_future};
-use crate::cluster::plan::{bucket_check, next_backup};
+use crate::cluster::plan::{archive_search, bucket_check, next_backup};
 use crate::cluster::view::View;
 use crate::crd::conditions::{self, ConditionState, Status, reason};
 use crate::crd::{LastBackup, StoreBackup, StoreClusterStatus};
@@ -12,6 +12,7 @@ use crate::objects::is_terminating;
 pub(super) fn record(status: &mut StoreClusterStatus, view: &View) {
     status.next_backup_time = next_backup(view).map(clock::at);
     status.bucket_check = bucket_check(view);
+    status.archive_search = archive_search(view);
 
     // An object may come back without its status for a while. Without an object, nothing watches
     // the file, so the status must not vouch for it.
@@ -110,8 +111,7 @@ pub(super) fn backup_ready(view: &View) -> ConditionState {
     if let Some(error) = &backup.schedule_error {
         return ConditionState::new(Status::False, reason::INVALID_SCHEDULE, error);
     }
-    // The condition Archiving speaks for a bucket that only the archive uses.
-    let check = bucket_check(view).filter(|_| view.desired.bucket().is_some());
+    let check = bucket_check(view);
     if let Some(error) = check.as_ref().and_then(|check| check.error.as_ref()) {
         let message = format!(
             "the backup bucket failed its test: {error}; \

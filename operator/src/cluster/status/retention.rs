@@ -39,7 +39,7 @@ pub(super) fn retained(view: &View, decision: &Decision) -> ConditionState {
 
 /// Names the archive of an earlier StoreCluster of this name, if this one began without its data.
 pub(super) fn earlier_archive(status: &StoreClusterStatus, view: &View) -> Option<ConditionState> {
-    let earlier = status.bucket_check.as_ref()?.earlier_archive.as_ref()?;
+    let earlier = status.archive_search.as_ref()?.found.as_ref()?;
 
     // A store that was applied again on its volumes has its predecessor's cluster ID.
     let has_its_data = status.cluster_id.as_ref() == Some(&earlier.cluster_id);
@@ -51,7 +51,8 @@ pub(super) fn earlier_archive(status: &StoreClusterStatus, view: &View) -> Optio
     let message = format!(
         "this store began empty, but an earlier StoreCluster of its name has left the archive \
          {uri}: to get that data back, run \
-         `kubectl ballast restore {store} --in-place --from={uri} --at latest`"
+         `kubectl ballast restore {store} --in-place --from={uri} --at latest`; \
+         `kubectl ballast backups {store}` lists any older archives"
     );
     Some(ConditionState::new(
         Status::True,

@@ -36,6 +36,21 @@ async fn a_new_store_is_closed_from_its_first_pod_and_stays_so_without_its_permi
 }
 
 #[tokio::test]
+async fn the_empty_claim_of_a_store_that_never_ran_does_not_leave_its_successor_open() {
+    let world = World::new();
+    world.store.state().release = Some("0.5.0".to_owned());
+    world.apply(json!({ "version": "0.5.0", "backup": null }));
+    world.settle().await;
+    assert_eq!(world.kube.names(CLAIMS), ["data-sample-0"]);
+
+    world.store.set_report(Some(report()));
+    let spec = json!({ "version": "0.5.0", "clients": [client("a", "/a/")] });
+    world.apply_again(spec).await;
+
+    world.assert_says("Authenticated", "True AccountsMatch", "limited");
+}
+
+#[tokio::test]
 async fn only_disabled_opens_such_a_store_and_then_for_good() {
     let world = shared(json!({ "auth": null })).await;
     let pods = world.pod_uids();

@@ -62,9 +62,7 @@ impl World {
                     .insert(host, self.credentials(secret));
             }
             match (name.as_str(), &pod["status"]) {
-                ("sample-check" | "sample-bucket", Value::Null) => {
-                    self.container_ends(&name, 0, "")
-                }
+                ("sample-check", Value::Null) => self.container_ends(&name, 0, ""),
                 (_, Value::Null) => self.make_ready(&name),
                 _ => {}
             }

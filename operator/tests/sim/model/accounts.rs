@@ -199,6 +199,10 @@ impl World {
 
     /// Checks what the running members let their clients and the operator do.
     pub(super) fn check_admission(&mut self) {
+        let will_begin_empty =
+            !self.raft.has_data && self.pods.is_empty() && self.desired.restore.is_none();
+        self.auth.is_founded_closed |= will_begin_empty && self.desired.auth.is_undecided();
+
         let mode = self.desired.auth.mode;
         if self.auth.must_stay_closed && (mode == Some(AuthMode::Disabled) || self.accounts_match())
         {

@@ -213,17 +213,30 @@ pub fn restored_revision(pod: &Pod) -> Option<&String> {
 
 /// The pod that tests a bucket, in the folder that the store's backups go to.
 pub fn build_bucket_pod(desired: &Desired, bucket: &BucketTarget) -> Pod {
-    let settings = desired.backup_pod();
     let key = bucket.key(&format!("{}/access-check", desired.bucket_folder()));
+    BackupFile::object(bucket, key).grant_access(bucket_pod(desired, bucket_hash(bucket)))
+}
+
+/// The pod that looks beside the store's folder for the archives of earlier stores of its name.
+pub fn build_search_pod(desired: &Desired, bucket: &BucketTarget) -> Pod {
+    let mut pod = bucket_pod(desired, search_hash(bucket));
+    add_flags(&mut pod, ["--search".to_owned()]);
+    BackupFile::object(bucket, bucket.key(&desired.bucket_folder())).grant_access(pod)
+}
+
+/// Tells the pod of a search from that of a test, which has the same name.
+pub fn search_hash(bucket: &BucketTarget) -> String {
+    format!("search-{}", bucket_hash(bucket))
+}
+
+fn bucket_pod(desired: &Desired, hash: String) -> Pod {
+    let settings = desired.backup_pod();
     let agent = in_operator_image(Helper::Bucket.name(), None, &desired.settings, &settings);
     let spec = PodSpec {
         containers: vec![agent],
         ..settings.spec("Never", GRACE_SECS)
     };
-    let mut pod = helper_pod(desired, Helper::Bucket, bucket_hash(bucket), spec);
-    let own_folder = bucket.key(&desired.bucket_folder());
-    add_flags(&mut pod, [format!("--own-folder={own_folder}")]);
-    BackupFile::object(bucket, key).grant_access(pod)
+    helper_pod(desired, Helper::Bucket, hash, spec)
 }
 
 /// A helper pod that is out of date when its `hash` changes.

@@ -60,8 +60,10 @@ fn shows_request(metadata: &ObjectMeta) -> bool {
     let annotation = |key: &str| metadata.annotations.as_ref()?.get(key);
     let is_confirmed = annotation(CONFIRM_DELETE_REQUEST).is_some_and(|value| value == "true");
 
+    // A manifest with a UID is the output of `kubectl get`, and so has the stored default.
     let was_applied = annotation(LAST_APPLIED)
         .and_then(|manifest| manifest.parse::<Value>().ok())
+        .filter(|manifest| manifest["metadata"]["uid"].is_null())
         .is_some_and(|manifest| manifest["spec"]["storage"]["whenDeleted"] == "Delete");
 
     // A server-side apply owns only the fields that it sent. Other writes also own the defaults.

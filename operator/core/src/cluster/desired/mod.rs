@@ -257,9 +257,9 @@ impl Desired {
         }
     }
 
-    /// The bucket that is tested, and searched for a predecessor's archive.
-    pub fn tested_bucket(&self) -> Option<&BucketTarget> {
-        self.bucket().or_else(|| Some(&self.archive()?.bucket))
+    /// The bucket that holds the archive, or that would if the store kept one.
+    pub fn archive_bucket(&self) -> Option<&BucketTarget> {
+        self.backup.as_ref()?.archive_bucket.as_ref()
     }
 
     /// The members' election timeout as a multiple of its default, and at least 1. Whoever raises

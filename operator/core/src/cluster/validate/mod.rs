@@ -21,6 +21,7 @@ use super::desired::{
 use super::wait::Reason;
 use crate::crd::labels::{
     ACCEPT_LOSS_REQUEST, ARCHIVE_ANNOTATION, CLUSTER_UID_LABEL, FAILED_PROOF_ANNOTATION,
+    FORMER_ARCHIVES_ANNOTATION,
 };
 use crate::crd::{
     DEFAULT_QUOTA, DefragmentationMode, DefragmentationSpec, ExtraMetadata, PvcTarget, RepairMode,
@@ -54,7 +55,7 @@ pub fn validate(cluster: &StoreCluster, settings: &Settings) -> Result<Desired, 
     let backup = backup::validate(spec, &name, &uid, &mut invalid);
     let quota_percent = spec.quota.0.strip_suffix('%').and_then(|n| n.parse().ok());
     let metadata = pods::metadata(spec, &mut invalid);
-    let claim_annotations = claim_annotations(spec, &metadata, &uid);
+    let claim_annotations = claim_annotations(cluster, &metadata, &uid);
     Ok(Desired {
         namespace: cluster.namespace().ok_or(Incomplete("namespace"))?,
         uid,
@@ -114,19 +115,27 @@ fn size(field: &str, size: &Quantity, invalid: &mut Vec<String>) -> Option<i64> 
 }
 
 fn claim_annotations(
-    spec: &StoreClusterSpec,
+    cluster: &StoreCluster,
     metadata: &ExtraMetadata,
     uid: &str,
 ) -> BTreeMap<String, String> {
     let mut annotations = metadata.annotations.clone();
     annotations.insert(CLUSTER_UID_LABEL.to_owned(), uid.to_owned());
 
-    // A retained claim is all that can lead `kubectl ballast erase` to a deleted store's bucket.
-    if let Some(backup) = &spec.backup
+    // A retained claim is all that can lead `kubectl ballast erase` to a deleted store's buckets.
+    if let Some(backup) = &cluster.spec.backup
         && backup.archive_bucket().is_some()
     {
         let record = serde_json::json!(backup).to_string();
         annotations.insert(ARCHIVE_ANNOTATION.to_owned(), record);
+    }
+    let former = cluster
+        .status
+        .iter()
+        .flat_map(|status| &status.former_archives);
+    let uris: Vec<&str> = former.map(|archive| archive.uri.as_str()).collect();
+    if !uris.is_empty() {
+        annotations.insert(FORMER_ARCHIVES_ANNOTATION.to_owned(), uris.join("\n"));
     }
     annotations
 }
