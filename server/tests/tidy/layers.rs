@@ -122,9 +122,9 @@ const BACKUP: Layers = Layers {
 const PLUGIN: Layers = Layers {
     folder: "operator/plugin/src/",
     modules: "
-        completion status report fleet top shell members move_in objects
+        completion status report fleet top shell members move_in objects erase
         accept_loss backup verify recover in_place backups restore store_restore
-        tool platform problems sides live archive forward room bucket
+        clients tool platform problems sides live archive forward room bucket
         session deployment confirm output proxy",
 };
 
