@@ -90,12 +90,10 @@ pub(crate) fn deletes_data(cluster: &DynamicObject) -> bool {
     let when_deleted = WhenDeleted::deserialize(&spec["storage"]["whenDeleted"]);
     let conditions = Vec::deserialize(&status["conditions"]).unwrap_or_default();
 
-    DeletionPolicy::of(
-        when_deleted.unwrap_or(WhenDeleted::Retain),
-        &cluster.metadata,
-    )
-    .after(&conditions)
-    .deletes_data()
+    let when_deleted = when_deleted.unwrap_or(WhenDeleted::Retain);
+    DeletionPolicy::of(when_deleted, &cluster.metadata, &conditions)
+        .after(&conditions)
+        .deletes_data()
 }
 
 /// Removes the owner reference from claims that must be retained. The planner does this too, but

@@ -126,8 +126,14 @@ async fn delete_is_enough_in_a_new_store_also_on_the_volumes_of_a_retained_one()
 #[tokio::test]
 async fn one_pass_protects_an_older_store_and_changes_neither_its_spec_nor_its_pods() {
     let unrelated = last_applied(&json!({ "spec": { "storage": { "size": "4Gi" } } }));
-    let last_applied_output =
-        last_applied(&json!({ "metadata": { "uid": "some" }, "spec": policy("Delete") }));
+    let output = json!({
+        "storage": { "whenDeleted": "Delete" },
+        "defragmentation": {},
+        "imagePullPolicy": "IfNotPresent",
+        "paused": false,
+        "security": {},
+    });
+    let last_applied_output = last_applied(&json!({ "spec": output }));
     for (metadata, edit) in [
         (managed_by("Update"), json!({})),
         (last_applied_output, json!({})),
@@ -173,6 +179,15 @@ async fn the_status_says_how_to_confirm_an_old_delete() {
         message.contains("ballast.dev/confirm-delete=true"),
         "{message}"
     );
+
+    // This may be the stored object, which a user has read and applied again.
+    (world.kube).change(
+        CLUSTERS,
+        "sample",
+        json!({ "metadata": managed_by("Apply") }),
+    );
+    world.converge().await;
+    assert_eq!(world.doomed(), 0);
 
     let confirmation = json!({ "annotations": { "ballast.dev/confirm-delete": "true" } });
     (world.kube).change(CLUSTERS, "sample", json!({ "metadata": confirmation }));

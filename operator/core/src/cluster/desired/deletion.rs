@@ -13,6 +13,8 @@ use crate::crd::labels::CONFIRM_DELETE_REQUEST;
 
 /// The manifest that `kubectl apply` last sent, without any default.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// Fields that the API server fills in, and that hardly anybody writes all together.
+const DEFAULTED_FIELDS: [&str; 4] = ["defragmentation", "imagePullPolicy", "paused", "security"];
 
 /// What the deletion of a StoreCluster does to its volumes and its certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,13 +26,19 @@ pub enum DeletionPolicy {
 }
 
 impl DeletionPolicy {
-    /// The policy as far as the StoreCluster's spec and metadata tell it.
-    pub fn of(when_deleted: WhenDeleted, metadata: &ObjectMeta) -> Self {
-        match when_deleted {
-            WhenDeleted::Retain => Self::Retain,
-            WhenDeleted::Delete if shows_request(metadata) => Self::Delete,
-            WhenDeleted::Delete => Self::Unconfirmed,
+    /// The policy as far as the StoreCluster's spec and metadata tell it. `recorded` are its
+    /// conditions.
+    pub fn of(when_deleted: WhenDeleted, metadata: &ObjectMeta, recorded: &[Condition]) -> Self {
+        if when_deleted == WhenDeleted::Retain {
+            return Self::Retain;
         }
+
+        // Only the manifest that the store had at first counts. A later one may be a copy of the
+        // stored object, so once the status has asked for a confirmation, nothing else will do.
+        let has_asked = conditions::get(recorded, RETAINED)
+            .is_some_and(|condition| condition.reason == reason::DELETE_UNCONFIRMED);
+        let is_confirmed = annotation(metadata, CONFIRM_DELETE_REQUEST) == Some("true");
+        Self::Unconfirmed.confirmed_if(is_confirmed || (!has_asked && was_applied(metadata)))
     }
 
     /// The policy in the light of the store's conditions. Once they have recorded a `Retain` or a
@@ -55,22 +63,32 @@ impl DeletionPolicy {
     }
 }
 
-/// Whether the metadata shows that a person has asked for `Delete`.
-fn shows_request(metadata: &ObjectMeta) -> bool {
-    let annotation = |key: &str| metadata.annotations.as_ref()?.get(key);
-    let is_confirmed = annotation(CONFIRM_DELETE_REQUEST).is_some_and(|value| value == "true");
+fn annotation<'a>(metadata: &'a ObjectMeta, key: &str) -> Option<&'a str> {
+    Some(metadata.annotations.as_ref()?.get(key)?)
+}
 
-    // A manifest with a UID is the output of `kubectl get`, and so has the stored default.
-    let was_applied = annotation(LAST_APPLIED)
+/// Whether a person's manifest is known to have had `Delete`.
+fn was_applied(metadata: &ObjectMeta) -> bool {
+    let on_client = annotation(metadata, LAST_APPLIED)
         .and_then(|manifest| manifest.parse::<Value>().ok())
-        .filter(|manifest| manifest["metadata"]["uid"].is_null())
-        .is_some_and(|manifest| manifest["spec"]["storage"]["whenDeleted"] == "Delete");
+        .is_some_and(|manifest| {
+            let spec = &manifest["spec"];
+            spec["storage"]["whenDeleted"] == "Delete" && !has_all_defaults(spec, "")
+        });
 
     // A server-side apply owns only the fields that it sent. Other writes also own the defaults.
-    let was_applied_on_server = (metadata.managed_fields.iter().flatten())
+    let on_server = (metadata.managed_fields.iter().flatten())
         .filter(|entry| entry.operation.as_deref() == Some("Apply"))
-        .filter_map(|entry| entry.fields_v1.as_ref())
-        .any(|fields| fields.0["f:spec"]["f:storage"]["f:whenDeleted"].is_object());
+        .filter_map(|entry| Some(&entry.fields_v1.as_ref()?.0["f:spec"]))
+        .any(|spec| {
+            spec["f:storage"]["f:whenDeleted"].is_object() && !has_all_defaults(spec, "f:")
+        });
 
-    is_confirmed || was_applied || was_applied_on_server
+    on_client || on_server
+}
+
+/// Whether a manifest was made from the output of `kubectl get`, and so has the stored default.
+fn has_all_defaults(spec: &Value, key_prefix: &str) -> bool {
+    let has = |field: &&str| !spec[format!("{key_prefix}{field}")].is_null();
+    DEFAULTED_FIELDS.iter().all(has)
 }

@@ -56,6 +56,10 @@ pub fn validate(cluster: &StoreCluster, settings: &Settings) -> Result<Desired, 
     let quota_percent = spec.quota.0.strip_suffix('%').and_then(|n| n.parse().ok());
     let metadata = pods::metadata(spec, &mut invalid);
     let claim_annotations = claim_annotations(cluster, &metadata, &uid);
+    let conditions = cluster
+        .status
+        .as_ref()
+        .map_or_default(|status| &status.conditions[..]);
     Ok(Desired {
         namespace: cluster.namespace().ok_or(Incomplete("namespace"))?,
         uid,
@@ -74,7 +78,7 @@ pub fn validate(cluster: &StoreCluster, settings: &Settings) -> Result<Desired, 
         pull_policy: spec.image_pull_policy.as_str(),
         storage: spec.storage.clone(),
         storage_bytes: size("storage.size", &spec.storage.size, &mut invalid).unwrap_or(0),
-        deletion: DeletionPolicy::of(spec.storage.when_deleted, cluster.meta()),
+        deletion: DeletionPolicy::of(spec.storage.when_deleted, cluster.meta(), conditions),
         claim_annotations,
         auto_grow: auto_grow(spec, &mut invalid),
         quota_bytes: match quota_percent {
