@@ -9,7 +9,8 @@
 use ballast_api::supervision::exit;
 
 use super::questions::{
-    evidence_of_loss, has_certificates, is_outdated, lacks_mark_of_closing, needs_remount,
+    evidence_of_loss, has_certificates, is_outdated, is_version_refused, lacks_mark_of_closing,
+    needs_remount,
 };
 use super::{ReasonExt, Step, StopCause, backups};
 use crate::cluster::build::pod::Start;
@@ -139,7 +140,8 @@ pub(super) fn keeps_stable_inputs(view: &View, volume: &Volume) -> bool {
     };
     let given = volume.marks.inputs.as_ref();
     let is_untouched = given == Some(stable) || view.is_relocated(volume);
-    view.is_replicated() && is_untouched && given != Some(&view.inputs)
+    let is_held_back = view.is_replicated() || is_version_refused(view);
+    is_held_back && is_untouched && given != Some(&view.inputs)
 }
 
 /// Whether the claim is annotated as holding another cluster's data. Its member must not run: a

@@ -6,10 +6,10 @@
 
 use kube::ResourceExt;
 
-use super::questions::{DECIDE_ON_AUTH, is_outdated, is_relocating};
+use super::questions::{DECIDE_ON_AUTH, is_outdated, is_relocating, is_version_refused};
 use super::{Next, Step, archive, blocker};
 use crate::cluster::build::helper::Helper;
-use crate::cluster::version::{FIRST_RELEASE, image_tag, is_release, may_follow};
+use crate::cluster::version::{FIRST_RELEASE, is_release, may_follow};
 use crate::cluster::view::{CheckState, MemberPod, Presence, Slot, View};
 use crate::cluster::wait::{Reason, Wait};
 use crate::crd::labels::REPLACE_REQUEST;
@@ -24,17 +24,20 @@ pub(super) fn plan(view: &View, slot: &Slot) -> Next {
         return Ok(None);
     };
 
-    // The checks that guard an upgrade must not bar the way back from one that has failed halfway,
-    // to the inputs that all members last ran.
-    let is_rollback = view.stable_inputs.as_ref() == Some(&view.inputs);
-    if !is_rollback {
-        require_auth_mode(view)?;
+    if is_version_refused(view) {
+        return Err(Reason::AuthRefused.because(format!(
+            "keeping the current version, because the store does not check its clients' \
+             permissions: {DECIDE_ON_AUTH}"
+        )));
     }
 
     if let Some(step) = run_check(view, slot)? {
         return Ok(Some(step));
     }
 
+    // The remaining checks guard an upgrade. They must not bar the way back from one that has
+    // failed halfway, to the inputs that all members last ran.
+    let is_rollback = view.stable_inputs.as_ref() == Some(&view.inputs);
     if is_rollback || pod.image == view.desired.image {
         return Ok(None);
     }
@@ -126,21 +129,6 @@ pub(super) fn relocation_advice(view: &View, slot: &Slot) -> String {
 fn needs_check(view: &View, pod: &MemberPod) -> bool {
     let gains_tls = view.transport.has_tls() && !pod.transport.has_tls();
     pod.needs_check || gains_tls
-}
-
-/// Requires that the owner of a store which ignores its clients' permissions has decided on
-/// `spec.auth` before a new version. An update that has reached a member goes on.
-fn require_auth_mode(view: &View) -> Result<(), Wait> {
-    let wanted_tag = image_tag(&view.desired.image);
-    let runs_version = view.pods().any(|pod| image_tag(&pod.image) == wanted_tag);
-    if runs_version || !view.ignores_permissions() {
-        return Ok(());
-    }
-
-    Err(Reason::AuthRefused.because(format!(
-        "keeping the current version, because the store does not check its clients' permissions: \
-         {DECIDE_ON_AUTH}"
-    )))
 }
 
 /// Requires that the new release is known, and may follow that of every member that answers.

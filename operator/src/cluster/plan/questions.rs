@@ -2,7 +2,9 @@
 
 use ballast_api::supervision::exit;
 
+use crate::cluster::build::inputs::PodInputs;
 use crate::cluster::desired::names::{Holder, Ordinal};
+use crate::cluster::version::image_tag;
 use crate::cluster::view::{AccountsRead, MemberPod, PodState, Slot, View, Volume};
 use crate::crd::{AuthMode, Standing};
 use crate::store::{Alarm, AlarmType};
@@ -22,6 +24,18 @@ pub(super) fn may_create(view: &View) -> bool {
         && view.auth_refusal().is_none()
         && view.peer_service.is_usable()
         && view.client_service.is_usable()
+}
+
+/// Whether the spec's version must wait for a decision on `spec.auth`. An update that has reached a
+/// member goes on.
+pub(super) fn is_version_refused(view: &View) -> bool {
+    if !view.ignores_permissions() {
+        return false;
+    }
+
+    let is_wanted = |image: &str| image_tag(image) == image_tag(&view.desired.image);
+    let ran_it = PodInputs::stable(&view.last_status).is_some_and(|last| is_wanted(&last.image));
+    !ran_it && !view.pods().any(|pod| is_wanted(&pod.image))
 }
 
 /// Whether the member's pod must be replaced.

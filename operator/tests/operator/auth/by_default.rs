@@ -164,6 +164,10 @@ async fn an_open_store_takes_other_changes_but_no_new_version_until_its_owner_de
     world.assert_says("Degraded", "True AuthRefused", "spec.auth.mode");
     assert_eq!(world.pod_uids(), pods);
 
+    world.kube.force_delete(PODS, "sample-0");
+    world.converge().await;
+    assert_eq!(images(&world), ["ballast:0.5.0"], "after an eviction");
+
     let decided = json!({ "auth": { "mode": "Disabled" } });
     world.change_to(decided).await;
     assert_eq!(images(&world), ["ballast:0.5.1"]);
