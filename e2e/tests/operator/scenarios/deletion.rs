@@ -77,7 +77,14 @@ pub(crate) fn on_purpose(store: &Store<'_>) -> Result<()> {
         "a live store was erased"
     );
     store.kubectl("delete stc store --cascade=foreground --timeout=4m")?;
-    store.say(store.plugin("erase store --yes")?.trim());
+    let printed = store.plugin("erase store --yes")?;
+    store.say(printed.trim());
+
+    // No volume tells whose the folders of its two predecessors are, so each has to be named.
+    let kept = printed.lines().filter(|line| line.contains("--from"));
+    for advice in kept {
+        follow(store, &format!("{} --yes", quoted(advice, "erase")?))?;
+    }
 
     store.kubectl("wait --for=delete pvc -l ballast.dev/cluster=store --timeout=2m")?;
     let secrets = store.kubectl("get secrets -o name")?;
