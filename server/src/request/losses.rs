@@ -58,11 +58,11 @@ struct Started {
     instant: Instant,
 }
 
-/// Since when a member has run, and the revision that it has reached.
+/// Since when a member has run in touch with a leader, and the revision that it has reached.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Uptime {
-    /// The member's disk has not been set back after this time. A member of a release before 0.7.0
-    /// does not tell, and so counts as having always run.
+    /// After this time the member's disk has not been set back, and the member has not been cut
+    /// off. A member of a release before 0.7.0 does not tell, and so counts as having always run.
     pub(crate) since_ms: i64,
     pub(crate) revision: i64,
 }
@@ -210,8 +210,8 @@ impl Context {
     }
 
     pub(crate) fn uptime(&self) -> Uptime {
-        let uptime = |since_ms| Uptime {
-            since_ms,
+        let uptime = |started_ms: i64| Uptime {
+            since_ms: started_ms.max(self.raft.returned_ms()),
             revision: self.store.view().revision(),
         };
         self.losses.running_since_ms().map_or(Uptime::NEVER, uptime)

@@ -20,6 +20,7 @@ use openraft::{Instant as _, ServerState};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use crate::consensus::raft::attendance::Attendance;
 use crate::consensus::raft::entry::{Stored, TypeConfig, position};
 use crate::consensus::raft::members::pending_voters;
 use crate::consensus::raft::node::RaftNode;
@@ -33,6 +34,7 @@ pub(super) struct Leadership {
     leads: AtomicBool,
     leads_alone: AtomicBool,
     contact: LeaderContact,
+    attendance: Mutex<Attendance>,
     /// When this member learned of the current leader.
     elected_at: Mutex<Option<Instant>>,
     /// The last term in which this member resigned; 0 for none.
@@ -166,6 +168,11 @@ impl RaftNode {
         self.leadership.contact.lasts(window)
     }
 
+    /// When this member last came back from a long time without a leader, since 1970; 0 for never.
+    pub(crate) fn returned_ms(&self) -> i64 {
+        self.leadership.attendance.lock().returned_ms()
+    }
+
     /// Keeps the published status, `leads` and `leads_alone` in step with openraft.
     pub(super) async fn follow_leadership(self: Arc<Self>) {
         let (metrics, mut role_changes) = (self.raft().server_metrics(), self.role_changes());
@@ -295,6 +302,11 @@ impl RaftNode {
             return;
         }
         let leadership = &self.leadership;
+        if view.leader.is_some() {
+            let mut attendance = leadership.attendance.lock();
+            attendance.record(view.alone && view.leads, self.timeouts.election);
+        }
+
         // Subscribers are notified when `leads` changes, as well as when the leader does.
         let led = leadership.leads.swap(view.leads, Ordering::AcqRel);
         let unchanging = !self.member_changes.is_in_flight();

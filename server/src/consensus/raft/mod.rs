@@ -8,11 +8,12 @@
 //!   on votes, and `pace.rs` keeps the times of `timeouts.rs`. `role.rs` wakes them when this
 //!   member's role changes.
 //! - `log/` and `state_machine.rs` are openraft's storage, `peer/` and `snapshot/` its network.
-//! - `guards/` handles faults that openraft does not, and `origin.rs`, `revisions.rs` and
-//!   `landmarks.rs` remember what members compare.
+//! - `guards/` handles faults that openraft does not, and `origin.rs`, `revisions.rs`,
+//!   `landmarks.rs` and `attendance.rs` remember what members compare.
 //!
 //! etcd: server/etcdserver/raft.go and the raft library.
 
+mod attendance;
 mod election;
 pub mod entry;
 mod failure;

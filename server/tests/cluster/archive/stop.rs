@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 use super::bucket::Bucket;
 use super::loss::{accept, archive, wait_for_losses};
 use super::{Archiver, NO_PROOFS};
-use crate::harness::{Cluster, Member, copy_dir, run_tool};
+use crate::harness::{Cluster, Member, QUICK_ELECTIONS, copy_dir, run_tool};
 use crate::mismatch::save;
 use crate::restored::RESTORE;
 
@@ -215,6 +215,26 @@ async fn one_member_that_ran_during_a_clones_writes_keeps_the_store_serving() {
 
     // Now every disk may have been set back.
     assert_serves_no_keys(&cluster.members[0]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_was_cut_off_does_not_make_lost_writes_a_clones() {
+    let mut cluster = Cluster::start(3, &[QUICK_ELECTIONS]).await;
+    cluster.members[0].put_eventually("k", "v").await;
+
+    // The third member runs on while the others may have written, and been set back.
+    let ended = Timestamp::now();
+    for index in [0, 1] {
+        cluster.members[index].kill();
+    }
+    tokio::time::sleep(Duration::from_secs(7)).await;
+    for index in [0, 1] {
+        cluster.run(index, "existing");
+    }
+    cluster.ready().await;
+
+    report_own(&cluster.members[2], "own", Some(ended)).await;
+    assert_serves_no_keys(&cluster.members[2]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

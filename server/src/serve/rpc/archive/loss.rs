@@ -101,8 +101,8 @@ impl Reported {
         let is_own = self.known.timelines.contains(&end.timeline)
             && !earlier_losses.any(|earlier| earlier.timeline == end.timeline);
 
-        // A clone can extend one of this store's timelines. But a member that ran meanwhile has not
-        // gone back, so writes that it lacks were never the store's.
+        // A clone can extend one of this store's timelines. But a member that ran meanwhile, in
+        // touch with a leader, has not gone back, so writes that it lacks were never the store's.
         let ran_without_them =
             |member: &Uptime| member.since_ms < end.time_ms && member.revision < loss.seen_revision;
         let is_of_clone = self.uptimes.iter().any(ran_without_them);
