@@ -3036,11 +3036,20 @@ spec:
                       clusterID:
                         description: The archived store's cluster ID, hexadecimal.
                         type: string
+                      revision:
+                        description: The revision at which that timeline ends.
+                        format: int64
+                        type: integer
+                      timeline:
+                        description: The archive's last timeline.
+                        type: string
                       uri:
                         description: URL of the archive's folder.
                         type: string
                     required:
                     - clusterID
+                    - revision
+                    - timeline
                     - uri
                     type: object
                   time:

@@ -221,26 +221,54 @@ async fn an_older_store_that_is_handed_back_is_not_taken_for_a_new_one() {
     assert_eq!(world.doomed(), 0);
 }
 
+const EARLIER_URI: &str = "s3://backups/all/default/sample/earlier/archive";
+const EARLIER_TIMELINE: &str = "20260301T110000.000Z-6b40ee213f7365";
+
+/// A new store, with the cluster ID `abc` and at revision 7, that finds such an archive.
+async fn after_search(cluster_id: &str, revision: i64) -> World {
+    let mut spec = archive::spec(json!({}));
+    spec["backup"]["schedule"] = Value::Null;
+    let world = World::running(spec).await;
+    let just_created = json!({ "metadata": { "creationTimestamp": clock::now() } });
+    world.kube.change(CLUSTERS, "sample", just_created);
+    world.settle().await;
+    let flag = world.flag("sample-bucket", "--s3-key").unwrap();
+    assert!(flag.starts_with("all/default/sample/"), "{flag}");
+
+    let found = json!({
+        "uri": EARLIER_URI, "clusterID": cluster_id, "timeline": EARLIER_TIMELINE,
+        "revision": revision,
+    });
+    world.container_ends("sample-bucket", 0, &found.to_string());
+    world.settle().await;
+    assert!(world.kube.get(PODS, "sample-bucket").is_none());
+    world
+}
+
+#[tokio::test]
+async fn volumes_that_went_back_while_the_store_was_deleted_have_lost_writes() {
+    for (cluster_id, revision) in [("abc", 7), ("f00", 12)] {
+        let world = after_search(cluster_id, revision).await;
+        assert!(world.condition("WritesLost").is_null());
+    }
+
+    let world = after_search("abc", 12).await;
+    let loss = &world.kube.get(CLUSTERS, "sample").unwrap()["status"]["lostWrites"];
+    assert_eq!(
+        (&loss["seenRevision"], &loss["reported"]),
+        (&json!(12), &json!(true))
+    );
+    let message = world.condition("WritesLost")["message"].to_string();
+    let source = format!("--from={EARLIER_URI} --at latest --timeline {EARLIER_TIMELINE}");
+    assert!(message.contains(&source), "{message}");
+}
+
 #[tokio::test]
 async fn a_store_names_an_earlier_archive_unless_it_has_that_stores_data() {
-    const URI: &str = "s3://backups/all/default/sample/earlier/archive";
     for (cluster_id, is_named) in [("f00", true), ("abc", false)] {
-        let mut spec = archive::spec(json!({}));
-        spec["backup"]["schedule"] = Value::Null;
-        let world = World::running(spec).await;
-        let just_created = json!({ "metadata": { "creationTimestamp": clock::now() } });
-        world.kube.change(CLUSTERS, "sample", just_created);
-        world.settle().await;
-        let flag = world.flag("sample-bucket", "--s3-key").unwrap();
-        assert!(flag.starts_with("all/default/sample/"), "{flag}");
-
-        let found = json!({ "uri": URI, "clusterID": cluster_id });
-        world.container_ends("sample-bucket", 0, &found.to_string());
-        world.settle().await;
-
-        assert!(world.kube.get(PODS, "sample-bucket").is_none());
+        let world = after_search(cluster_id, 5).await;
         let message = world.condition("EarlierArchive")["message"].to_string();
-        assert_eq!(message.contains(URI), is_named, "{message}");
+        assert_eq!(message.contains(EARLIER_URI), is_named, "{message}");
     }
 }
 

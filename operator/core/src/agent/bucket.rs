@@ -66,10 +66,14 @@ async fn earlier_archive(parent: &Bucket, own: &str) -> Result<Option<EarlierArc
     for (_, archive) in archives.iter().rev() {
         let catalogue = Catalogue::load(archive, Depth::Newest(1)).await?;
         let mut timelines = catalogue.in_order().into_iter();
-        if let Some(timeline) = timelines.rfind(|timeline| !timeline.bases.is_empty()) {
+        if let Some(timeline) = timelines.rfind(|timeline| !timeline.bases.is_empty())
+            && let Some(end) = timeline.end()
+        {
             return Ok(Some(EarlierArchive {
                 uri: catalogue.uri.clone(),
                 cluster_id: timeline.about.lineage.cluster_id.clone(),
+                timeline: timeline.name().to_string(),
+                revision: end.position.revision,
             }));
         }
     }

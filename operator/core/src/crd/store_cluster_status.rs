@@ -441,6 +441,10 @@ pub struct EarlierArchive {
     /// The archived store's cluster ID, hexadecimal.
     #[serde(rename = "clusterID")]
     pub cluster_id: String,
+    /// The archive's last timeline.
+    pub timeline: String,
+    /// The revision at which that timeline ends.
+    pub revision: i64,
 }
 
 /// A completed restore.

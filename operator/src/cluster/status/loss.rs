@@ -1,9 +1,10 @@
 //! Records the store's revision and its lost writes, and computes the condition WritesLost.
 
-use crate::cluster::plan::Step;
+use crate::clock;
+use crate::cluster::plan::{Step, archive_search};
 use crate::cluster::view::View;
 use crate::crd::conditions::{ConditionState, Status, reason};
-use crate::crd::{LostWrites, StoreClusterStatus};
+use crate::crd::{EarlierArchive, LostWrites, StoreClusterStatus};
 
 pub(super) fn record(status: &mut StoreClusterStatus, view: &View, done: Option<&Step>) {
     status.lost_writes = match done {
@@ -12,8 +13,28 @@ pub(super) fn record(status: &mut StoreClusterStatus, view: &View, done: Option<
             reported: true,
             ..loss
         }),
-        _ => view.lost_writes(),
+        _ => view.lost_writes().or_else(|| lost_while_deleted(view)),
     };
+}
+
+/// The archive of a deleted StoreCluster, if this one was applied again on its volumes.
+fn own_earlier_archive(view: &View) -> Option<EarlierArchive> {
+    let earlier = archive_search(view)?.found?;
+    (view.last_status.cluster_id.as_ref() == Some(&earlier.cluster_id)).then_some(earlier)
+}
+
+/// The revision that the operator had seen went with the deleted StoreCluster, so its archive
+/// stands in. That counts once, when it is found, or an accepted loss would come back.
+fn lost_while_deleted(view: &View) -> Option<LostWrites> {
+    let is_new = archive_search(view) != view.last_status.archive_search;
+    let earlier = own_earlier_archive(view).filter(|_| is_new)?;
+
+    (view.current_revision()? < earlier.revision).then(|| LostWrites {
+        time: clock::at(view.now),
+        seen_revision: earlier.revision,
+        timeline: Some(earlier.timeline),
+        reported: false,
+    })
 }
 
 /// Adds the revision to a status that is written anyway. Members must stop to be set back, and that
@@ -71,7 +92,12 @@ fn advice(view: &View, loss: &LostWrites) -> String {
     }
 
     let source = match &loss.timeline {
-        Some(timeline) => format!("--at latest --timeline {timeline}"),
+        Some(timeline) => {
+            // A timeline's name begins with its time.
+            let earlier = own_earlier_archive(view).filter(|earlier| *timeline <= earlier.timeline);
+            let from = earlier.map_or_default(|earlier| format!("--from={} ", earlier.uri));
+            format!("{from}--at latest --timeline {timeline}")
+        }
         None => "--from BACKUP".to_owned(),
     };
     format!(
