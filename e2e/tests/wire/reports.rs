@@ -491,7 +491,8 @@ fn help_flags(program: &Program) -> Result<BTreeMap<String, String>> {
     Ok(flags)
 }
 
-/// Checks that every flag in etcd's `--help` exists, with the same default.
+/// Checks that every flag in etcd's `--help` exists, with the same default, except that `--cors`
+/// allows no origin.
 fn compare_flags() -> Result<()> {
     /// etcd's help lists these, but they are not flags.
     const NOT_FLAGS: [&str; 2] = ["discovery", "discovery-proxy"];
@@ -515,6 +516,7 @@ fn compare_flags() -> Result<()> {
         }
         match ours.get(name) {
             None => differences.push(format!("--{name} is not known")),
+            Some(own) if name == "cors" => ensure!(own.is_empty(), "--cors allows {own:?}"),
             // etcd lists some flags without a default.
             Some(own) if own == default || default.is_empty() => {}
             Some(_) if REWORDED.contains(&name.as_str()) => {}
