@@ -9,9 +9,9 @@ mod rehearse;
 mod resources;
 mod start_over;
 mod start_raft;
+mod stop;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use ballast_api::API_VERSION;
 use ballast_api::ballast::v1::Mismatches;
@@ -32,7 +32,6 @@ use crate::request::mismatches::holds_up;
 use crate::request::reminders::Launch;
 use crate::request::startup::{Stage, Startup};
 use crate::request::{Context, Limits, MemberRules};
-use crate::runtime::logging;
 use crate::runtime::tasks::Group;
 use crate::state::defrag::{self, Cause};
 use crate::state::lease::Lessor;
@@ -46,13 +45,6 @@ use start_raft::start_raft;
 pub(crate) use open_store::open_store;
 pub(crate) use rehearse::{rehearse_data, rehearse_log};
 pub(crate) use resources::Resources;
-
-/// How long client requests may continue once shutdown begins.
-const DRAIN: Duration = Duration::from_secs(2);
-/// How long peer requests may continue after that.
-const PEERS_DRAIN: Duration = Duration::from_millis(200);
-/// How long a restart waits for clients to take the ends of their calls.
-const RESTART_DRAIN: Duration = Duration::from_secs(1);
 
 /// Why a member does not start.
 #[derive(Debug, thiserror::Error)]
@@ -368,50 +360,6 @@ impl Node {
                 ),
             }
         });
-    }
-
-    /// Leaves new connections to the next process, and ends the open calls with errors that clients
-    /// retry. Nothing is written, because the database in memory is obsolete.
-    pub(crate) async fn end_calls_for_restart(&mut self) {
-        // The connections are told first, so that a client does not retry on one of them.
-        let serving = std::mem::take(&mut self.serving);
-        serving.stop.cancel();
-        self.context.raft.fail_requests();
-        self.context.hub.close();
-        self.context.insight.stopping.cancel();
-        serving.end(RESTART_DRAIN).await;
-    }
-
-    /// Hands over leadership, drains requests, and flushes everything to disk.
-    pub(crate) async fn stop(self) -> Result<(), StorageError> {
-        self.stop_keeping_lock().await.map(drop)
-    }
-
-    async fn stop_keeping_lock(mut self) -> Result<DataDir, StorageError> {
-        tracing::info!("stopping");
-        self.context.raft.hand_over().await;
-        self.context.raft.fail_requests_if_removed();
-        self.context.hub.close();
-        self.context.insight.stopping.cancel();
-        if !self.serving.end(DRAIN).await {
-            tracing::warn!("client connections did not drain in time; closing them");
-        }
-        logging::silence_openraft();
-        self.context.raft.shutdown().await;
-        // Peer streams are long-lived and end only when Raft has stopped.
-        self.peering.end(PEERS_DRAIN).await;
-        let store = Arc::clone(&self.context.store);
-        let spans = self.spans.take();
-        let closed = tokio::task::spawn_blocking(move || {
-            if let Some(spans) = spans {
-                spans.stop();
-            }
-            store.close()
-        })
-        .await;
-        closed.unwrap_or(Ok(()))?;
-        tracing::info!("stopped");
-        Ok(self.data_dir)
     }
 }
 
