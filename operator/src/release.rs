@@ -1,12 +1,12 @@
 //! Removes the operator's finalizers from all objects after an uninstall.
 //!
 //! Deletions would otherwise wait for an operator that is gone. Stores keep running, and a
-//! reinstalled operator adds the finalizers again.
+//! reinstalled operator adds the finalizers again. Until then a deleted store leaves its volumes.
 
 use kube::api::{ApiResource, DynamicObject, ListParams};
 use kube::{Api, Client, ResourceExt};
 
-use crate::cluster::cleanup::retain_volumes;
+use crate::cluster::cleanup::disown_volumes;
 use crate::crd::labels::{BACKUP_FINALIZER, CLUSTER_FINALIZER};
 use crate::crd::{StoreBackup, StoreCluster};
 use crate::objects::{Kind, Objects};
@@ -17,7 +17,7 @@ pub async fn release(client: &Client, scopes: &[Option<&str>]) -> anyhow::Result
         for object in list::<StoreCluster>(client, *scope).await? {
             let namespace = &object.namespace().unwrap_or_default();
             let objects = Objects { client, namespace };
-            retain_volumes(&objects, &object).await?;
+            disown_volumes(&objects, &object).await?;
             objects
                 .set_finalizer::<StoreCluster>(&object.metadata, CLUSTER_FINALIZER, false)
                 .await?;

@@ -1,6 +1,9 @@
 //! Finalizes a deleted StoreCluster, even if its spec is invalid or its store is down.
+//!
+//! Promises: the volumes and the certificates follow `whenDeleted` as it stands at the deletion. They
+//! have no owner for that reason: Kubernetes would act on a policy that was changed a moment before.
 
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret, Service};
 use kube::ResourceExt;
 use kube::api::DynamicObject;
 use serde::Deserialize;
@@ -8,8 +11,9 @@ use serde_json::json;
 
 use super::build::secret::{Certificate, is_issued, issued_name};
 use super::desired::deletion::DeletionPolicy;
-use super::ownership::mark_as_retained;
-use crate::crd::labels::CLUSTER_UID_LABEL;
+use super::desired::names::parse_volume_name;
+use super::ownership::{mark_as_retained, names_uid};
+use crate::crd::labels::{CLUSTER_UID_LABEL, REPLACED_ANNOTATION, RETIRED_ANNOTATION};
 use crate::crd::{CertificateStatus, WhenDeleted};
 use crate::objects::{Kind, Objects, RequestError, is_owned_by};
 
@@ -17,30 +21,84 @@ use crate::objects::{Kind, Objects, RequestError, is_owned_by};
 /// for as long as the pod exists.
 const PODS_TIMEOUT_SECS: i64 = 120;
 
-/// Deletes the store's pods. Returns whether the finalizer may be removed.
+/// Deletes the store's pods, and its data if the owner has asked for that. Returns whether the
+/// finalizer may be removed.
 pub(crate) async fn cleanup(
     objects: &Objects<'_>,
     cluster: &DynamicObject,
     now: i64,
 ) -> Result<bool, RequestError> {
-    retain_volumes(objects, cluster).await?;
-    // `--cascade=orphan` sets this finalizer, and removes it after the owner references.
-    let orphaning = cluster.finalizers().iter().any(|name| name == "orphan");
-    if !orphaning {
-        retain_secrets(objects, cluster).await?;
+    let uid = cluster.uid().unwrap_or_default();
+    let of_store = format!("{CLUSTER_UID_LABEL}={uid}");
+    disown_data(objects, cluster).await?;
+
+    // `--cascade=orphan` sets this finalizer, and removes it after the owner references. From then
+    // on only the Services tell of it, which any other deletion leaves owned or takes away.
+    let services: Vec<Service> = objects.list(&of_store).await?;
+    let awaits_orphaning = cluster.finalizers().iter().any(|name| name == "orphan");
+    let is_orphaning = awaits_orphaning
+        || (!services.is_empty() && !services.iter().any(|service| is_owned_by(service, &uid)));
+    if !is_orphaning {
         delete_issued_secrets(objects, cluster).await?;
     }
+    if !is_orphaning && deletes_data(cluster) {
+        delete_volumes(objects, cluster).await?;
+        delete_certificates(objects, cluster).await?;
+    }
+
     let since = cluster.metadata.deletion_timestamp.as_ref();
     if since.is_some_and(|since| now > since.0.as_second() + PODS_TIMEOUT_SECS) {
         return Ok(true);
     }
-    let uid = cluster.uid().unwrap_or_default();
-    let mut pods: Vec<Pod> = objects.list(&format!("{CLUSTER_UID_LABEL}={uid}")).await?;
-    pods.retain(|pod| !orphaning && !pod.owner_references().is_empty());
+    let mut pods: Vec<Pod> = objects.list(&of_store).await?;
+    pods.retain(|pod| !awaits_orphaning && !pod.owner_references().is_empty());
     for pod in &pods {
         objects.delete(pod).await?;
     }
     Ok(pods.is_empty())
+}
+
+/// Deletes the members' claims, but none that `whenScaled` has retained or an earlier store has left.
+async fn delete_volumes(
+    objects: &Objects<'_>,
+    cluster: &DynamicObject,
+) -> Result<(), RequestError> {
+    for claim in objects.list::<PersistentVolumeClaim>("").await? {
+        let has = |annotation| claim.annotations().contains_key(annotation);
+        let is_retained = has(RETIRED_ANNOTATION) && !has(REPLACED_ANNOTATION);
+        let is_of_member = parse_volume_name(&cluster.name_any(), &claim.name_any()).is_some();
+
+        if is_of_member && !is_retained && belongs_only_to(cluster, &claim) {
+            objects.delete(&claim).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn delete_certificates(
+    objects: &Objects<'_>,
+    cluster: &DynamicObject,
+) -> Result<(), RequestError> {
+    // A store that has never answered leaves the volumes of an earlier one, and so its CA too.
+    let has_answered = cluster.data["status"]["clusterID"].is_string();
+    let is_inherited = |secret: &Secret| {
+        !has_answered && secret.creation_timestamp() < cluster.creation_timestamp()
+    };
+
+    for listed in listed_certificates(cluster) {
+        if let Some(secret) = objects.get::<Secret>(&listed.name).await?
+            && belongs_only_to(cluster, &secret)
+            && !is_inherited(&secret)
+        {
+            objects.delete(&secret).await?;
+        }
+    }
+    Ok(())
+}
+
+/// An object with an owner of its own lasts as long as that owner does.
+fn belongs_only_to(cluster: &DynamicObject, object: &impl Kind) -> bool {
+    names_uid(object, &cluster.uid().unwrap_or_default()) && object.owner_references().is_empty()
 }
 
 /// The entries of `status.certificates`. The operator may not list Secrets.
@@ -96,32 +154,13 @@ pub(crate) fn deletes_data(cluster: &DynamicObject) -> bool {
         .deletes_data()
 }
 
-/// Removes the owner reference from claims that must be retained. The planner does this too, but
-/// the deletion may directly follow the change of policy, and the spec may be unreadable.
-pub(crate) async fn retain_volumes(
+/// Takes the StoreCluster from the owners of its claims and certificates, where an earlier release
+/// has put it. The planner does this too, but needs a pass and a readable spec for that.
+pub(crate) async fn disown_data(
     objects: &Objects<'_>,
     cluster: &DynamicObject,
 ) -> Result<(), RequestError> {
-    if deletes_data(cluster) {
-        return Ok(());
-    }
-
-    // Not by label: a claim that has lost its labels would still be garbage-collected.
-    let uid = cluster.uid().unwrap_or_default();
-    for claim in objects.list::<PersistentVolumeClaim>("").await? {
-        disown(objects, &claim, &uid).await?;
-    }
-    Ok(())
-}
-
-/// Does the same for the Secrets with certificates.
-pub(crate) async fn retain_secrets(
-    objects: &Objects<'_>,
-    cluster: &DynamicObject,
-) -> Result<(), RequestError> {
-    if deletes_data(cluster) {
-        return Ok(());
-    }
+    disown_volumes(objects, cluster).await?;
 
     let uid = cluster.uid().unwrap_or_default();
     for listed in listed_certificates(cluster) {
@@ -130,6 +169,18 @@ pub(crate) async fn retain_secrets(
         {
             disown(objects, &secret, &uid).await?;
         }
+    }
+    Ok(())
+}
+
+pub(crate) async fn disown_volumes(
+    objects: &Objects<'_>,
+    cluster: &DynamicObject,
+) -> Result<(), RequestError> {
+    // Not by label: a claim that has lost its labels would still be garbage-collected.
+    let uid = cluster.uid().unwrap_or_default();
+    for claim in objects.list::<PersistentVolumeClaim>("").await? {
+        disown(objects, &claim, &uid).await?;
     }
     Ok(())
 }

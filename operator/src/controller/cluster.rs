@@ -96,11 +96,8 @@ async fn dispatch(
         Ok((cluster, desired)) => Box::pin(pass(objects, &cluster, desired, memory, ctx)).await,
         Err(error) => {
             // A deletion in the foreground takes what is owned before the finalizer runs.
-            let retaining = async {
-                cleanup::retain_volumes(objects, &live).await?;
-                cleanup::retain_secrets(objects, &live).await
-            };
-            retaining.await.map_err(in_stage("apply"))?;
+            let disowned = cleanup::disown_data(objects, &live).await;
+            disowned.map_err(in_stage("apply"))?;
 
             ctx.metrics.observed(
                 [objects.namespace, name],

@@ -216,13 +216,13 @@ fn only_edits_that_need_a_restart_change_the_pod_hash() {
 }
 
 #[test]
-fn a_retained_volume_has_no_owner_and_backups_never_have_one() {
+fn no_volume_has_an_owner() {
     let owners =
         |volume: PersistentVolumeClaim| volume.metadata.owner_references.unwrap_or_default().len();
     let mut doomed = desired();
     doomed.deletion = DeletionPolicy::Delete;
     assert_eq!(owners(data_volume(&desired())), 0);
-    assert_eq!(owners(data_volume(&doomed)), 1);
+    assert_eq!(owners(data_volume(&doomed)), 0);
     let backup = desired().backup.unwrap();
     assert_eq!(owners(build_backup_volume(&desired(), &backup).unwrap()), 0);
 }

@@ -1,8 +1,9 @@
 //! Tests what outlasts a deleted StoreCluster, also one that has the default of earlier releases.
 //!
-//! Kubernetes deletes what a StoreCluster owns, so these tests look at the owner references.
+//! The fake API server collects no garbage, so these tests also look at the owner references.
 
 use ballast_operator::clock;
+use ballast_operator::crd::labels::RETIRED_ANNOTATION;
 use serde_json::{Value, json};
 
 use crate::archive;
@@ -17,7 +18,7 @@ fn policy(when_deleted: &str) -> Value {
 }
 
 impl World {
-    /// The number of claims and Secrets that would go with the StoreCluster.
+    /// The number of claims and Secrets that Kubernetes would delete with the StoreCluster.
     fn doomed(&self) -> usize {
         let is_owned = |collection, name: &String| {
             self.kube.get(collection, name).unwrap()["metadata"]["ownerReferences"][0].is_object()
@@ -30,6 +31,14 @@ impl World {
                 .count()
         };
         count(CLAIMS) + count(SECRETS)
+    }
+
+    /// Deletes the StoreCluster. Returns the number of claims and Secrets that outlast it.
+    pub(crate) async fn delete_store(&self) -> usize {
+        self.kube.delete(CLUSTERS, "sample");
+        self.settle().await;
+        assert!(self.kube.get(CLUSTERS, "sample").is_none());
+        self.kube.names(CLAIMS).len() + self.kube.names(SECRETS).len() - self.doomed()
     }
 
     /// A store as the operator of release 0.6.0 has left it, with `metadata` on its StoreCluster.
@@ -46,6 +55,13 @@ impl World {
                 json!({ "metadata": { "annotations": { "ballast.dev/known-policy": null } } });
             world.kube.change(CLAIMS, &claim, change);
         }
+        let owners = world.pod("sample-0")["metadata"]["ownerReferences"].take();
+        for collection in [CLAIMS, SECRETS] {
+            for name in world.kube.names(collection) {
+                let change = json!({ "metadata": { "ownerReferences": owners } });
+                world.kube.change(collection, &name, change);
+            }
+        }
 
         assert_eq!(world.doomed(), ALL);
         world
@@ -53,8 +69,7 @@ impl World {
 
     /// Deletes the StoreCluster, and creates one with this spec.
     pub(crate) async fn apply_again(&self, mut spec: Value) {
-        self.kube.delete(CLUSTERS, "sample");
-        self.settle().await;
+        self.delete_store().await;
         for collection in [SERVICES, BUDGETS] {
             for name in self.kube.names(collection) {
                 self.kube.force_delete(collection, &name);
@@ -113,14 +128,81 @@ async fn retained_objects_that_lose_their_labels_stay_the_stores() {
 #[tokio::test]
 async fn delete_is_enough_in_a_new_store_also_on_the_volumes_of_a_retained_one() {
     let world = World::replicated(policy("Delete")).await;
-    assert_eq!(world.doomed(), ALL);
     assert_eq!(world.status_and_reason("Retained"), "False Delete");
 
     let spec = world.cluster()["spec"].take();
     world.edit(policy("Retain"));
     world.converge().await;
     world.apply_again(spec).await;
-    assert_eq!(world.doomed(), ALL);
+    assert_eq!(world.delete_store().await, 0);
+}
+
+#[tokio::test]
+async fn a_change_to_retain_counts_although_the_operator_has_not_seen_it() {
+    let world = World::replicated(policy("Delete")).await;
+    assert_eq!(world.doomed(), 0);
+
+    world.edit(policy("Retain"));
+    assert_eq!(world.delete_store().await, ALL);
+}
+
+#[tokio::test]
+async fn delete_follows_kubernetes_cascade_also_after_the_garbage_collector_has_acted() {
+    let orphan = |world: &World, service: &str| {
+        let change = json!({ "metadata": { "ownerReferences": null } });
+        world.kube.change(SERVICES, service, change);
+    };
+    let in_foreground = |world: &World, service: &str| world.kube.force_delete(SERVICES, service);
+
+    for (collect, left) in [(orphan as fn(&World, &str), ALL), (in_foreground, 0)] {
+        let world = World::replicated(policy("Delete")).await;
+        for service in world.kube.names(SERVICES) {
+            collect(&world, &service);
+        }
+        assert_eq!(world.delete_store().await, left);
+    }
+}
+
+#[tokio::test]
+async fn delete_spares_a_retained_claim_a_copy_and_what_has_another_owner() {
+    let world = World::replicated(policy("Delete")).await;
+    let claim = world.kube.get(CLAIMS, "data-sample-0").unwrap();
+    for name in ["my-copy", "data-sample-7"] {
+        let mut copy = claim.clone();
+        copy["metadata"]["name"] = json!(name);
+        world.kube.put(CLAIMS, copy);
+    }
+    let retired = json!({ "annotations": { RETIRED_ANNOTATION: clock::now() } });
+    (world.kube).change(CLAIMS, "data-sample-7", json!({ "metadata": retired }));
+    let owner = json!({ "apiVersion": "v1", "kind": "ConfigMap", "name": "mine", "uid": "mine" });
+    let owned = json!({ "metadata": { "ownerReferences": [owner] } });
+    world.kube.change(SECRETS, "sample-client", owned);
+
+    world.delete_store().await;
+
+    assert_eq!(world.kube.names(CLAIMS), ["data-sample-7", "my-copy"]);
+    assert_eq!(world.kube.names(SECRETS), ["sample-client"]);
+}
+
+#[tokio::test]
+async fn a_store_that_never_answered_deletes_nothing_of_an_earlier_one() {
+    let world = World::replicated(json!({})).await;
+    let mut spec = world.cluster()["spec"].take();
+    spec["storage"]["whenDeleted"] = json!("Delete");
+    world.store.set_report(None);
+    world.apply_again(spec).await;
+
+    let later = clock::at(clock::now().0.as_second() + 1);
+    let change = json!({ "metadata": { "creationTimestamp": later } });
+    world.kube.change(CLUSTERS, "sample", change);
+    let before = (world.kube.names(CLAIMS), world.kube.names(SECRETS));
+
+    world.delete_store().await;
+    assert_eq!(
+        (world.kube.names(CLAIMS), world.kube.names(SECRETS)),
+        before
+    );
+    assert_eq!(before.0.len(), 3);
 }
 
 #[tokio::test]
@@ -159,9 +241,7 @@ async fn one_pass_protects_an_older_store_and_changes_neither_its_spec_nor_its_p
 #[tokio::test]
 async fn an_older_store_that_is_deleted_before_its_first_pass_keeps_its_data() {
     let world = World::with_old_default(json!({})).await;
-    world.kube.delete(CLUSTERS, "sample");
-    world.settle().await;
-    assert_eq!(world.doomed(), 0);
+    assert_eq!(world.delete_store().await, ALL);
 }
 
 #[tokio::test]
@@ -187,12 +267,15 @@ async fn the_status_says_how_to_confirm_an_old_delete() {
         json!({ "metadata": managed_by("Apply") }),
     );
     world.converge().await;
-    assert_eq!(world.doomed(), 0);
+    assert_eq!(
+        world.status_and_reason("Retained"),
+        "True DeleteUnconfirmed"
+    );
 
     let confirmation = json!({ "annotations": { "ballast.dev/confirm-delete": "true" } });
     (world.kube).change(CLUSTERS, "sample", json!({ "metadata": confirmation }));
     world.converge().await;
-    assert_eq!(world.doomed(), ALL);
+    assert_eq!(world.delete_store().await, 0);
 }
 
 #[tokio::test]
@@ -203,7 +286,8 @@ async fn a_delete_that_a_manifest_is_known_to_have_needs_no_confirmation() {
     ] {
         let world = World::with_old_default(metadata).await;
         world.converge().await;
-        assert_eq!(world.doomed(), ALL);
+        assert_eq!(world.doomed(), 0);
+        assert_eq!(world.delete_store().await, 0);
     }
 }
 
@@ -218,7 +302,8 @@ async fn an_older_store_that_is_handed_back_is_not_taken_for_a_new_one() {
         world.status_and_reason("Retained"),
         "True DeleteUnconfirmed"
     );
-    assert_eq!(world.doomed(), 0);
+    world.delete_store().await;
+    assert_eq!(world.kube.names(CLAIMS).len(), 3);
 }
 
 const EARLIER_URI: &str = "s3://backups/all/default/sample/earlier/archive";

@@ -237,7 +237,7 @@ fn hand_back(world: &World, kind: &str) {
 
 #[tokio::test]
 async fn objects_that_velero_hands_back_are_adopted_without_a_restart() {
-    let owned = [PODS, CLAIMS, SECRETS, SERVICES, BUDGETS];
+    let owned = [PODS, SERVICES, BUDGETS];
     let everything = [PODS, CLAIMS, SECRETS, SERVICES, BUDGETS, CLUSTERS];
     for kinds in [everything.as_slice(), &[PODS, CLAIMS, SERVICES, BUDGETS]] {
         let world = World::replicated(json!({ "storage": { "whenDeleted": "Delete" } })).await;
@@ -255,6 +255,7 @@ async fn objects_that_velero_hands_back_are_adopted_without_a_restart() {
             let metadata = &object["metadata"];
             assert_eq!(&metadata["ownerReferences"][0]["uid"], store, "{metadata}");
         }
+        assert_eq!(world.delete_store().await, 0);
     }
 }
 

@@ -111,13 +111,12 @@ async fn retain_applies_even_if_the_spec_is_invalid_or_paused() {
         json!({ "replicas": "many" }),
     ] {
         let world = World::running(json!({ "storage": { "whenDeleted": "Delete" } })).await;
-        assert!(world.volume_is_owned());
         world.edit(json!({ "storage": { "whenDeleted": "Retain" } }));
         world.edit(also.clone());
         world.kube.delete(CLUSTERS, "sample");
         world.settle().await;
         assert!(world.kube.get(CLUSTERS, "sample").is_none(), "{also}");
-        assert!(!world.volume_is_owned(), "{also}");
+        assert_eq!(world.kube.names(CLAIMS), ["data-sample-0"], "{also}");
     }
 }
 

@@ -77,7 +77,7 @@ impl World {
             Step::KeepData => self.keep_data()?,
             Step::SetVolumeOwner(name) => {
                 let facts = &mut self.claim_mut(name).facts;
-                facts.owned = desired.deletion.deletes_data();
+                facts.owned = false;
                 (facts.inherited, facts.presence) = (false, Presence::Current);
             }
             Step::DeleteVolume(name) => self.claim_mut(name).facts.presence = Presence::Terminating,
@@ -249,7 +249,6 @@ impl World {
             ordinal,
             presence: Presence::Current,
             marks: marks.clone(),
-            owned: desired.deletion.deletes_data(),
             class: desired.storage.storage_class_name.clone(),
             requested: view.new_volume_bytes(),
             pending: true,

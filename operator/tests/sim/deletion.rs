@@ -1,7 +1,6 @@
 //! Plays histories in which a StoreCluster is deleted, also one that has the old default.
 
 use ballast_operator::cluster::desired::names::Ordinal;
-use ballast_operator::cluster::plan::Step;
 use ballast_operator::crd::conditions::RETAINED;
 use rand::prelude::*;
 use serde_json::json;
@@ -72,14 +71,12 @@ impl World {
         (self.status.conditions).retain(|condition| condition.type_ != RETAINED);
     }
 
-    /// Deletes the StoreCluster in the foreground, as soon as the operator has seen its spec.
+    /// Deletes the StoreCluster in the foreground. Only an older store needs the operator first.
     fn delete_and_apply(&mut self) {
-        let next = self.operator.passes + 1;
-        self.run_until(|world| {
-            world.operator.passes >= next && !world.operator.pending.contains(&Step::KeepData)
-        });
+        self.run_until(|world| world.owned_claims() == 0);
 
-        if self.has_owners_word && self.owned_claims() > 0 {
+        if self.deletes_data() {
+            self.record(self.check_owners_word());
             self.delete_with_data();
         } else {
             self.recreate();

@@ -44,10 +44,23 @@ impl World {
     /// The verdict on a state in which a deletion would take more than `tolerated` claims along.
     ///
     /// Kubernetes deletes a claim that has the StoreCluster as its owner. So no step may give a
-    /// claim that owner unasked, and none may have it when the StoreCluster is deleted.
+    /// claim that owner, and none may have it when the StoreCluster is deleted.
     pub(crate) fn check_owned_claims(&self, tolerated: usize) -> Verdict {
         ensure(
-            self.has_owners_word || self.owned_claims() <= tolerated,
+            self.owned_claims() <= tolerated,
+            "a volume would go with the StoreCluster, whatever its policy says by then",
+        )
+    }
+
+    /// Whether the finalizer would delete the volumes. It knows only the StoreCluster.
+    pub(crate) fn deletes_data(&self) -> bool {
+        let policy = self.desired.deletion.after(&self.status.conditions);
+        policy.deletes_data()
+    }
+
+    pub(crate) fn check_owners_word(&self) -> Verdict {
+        ensure(
+            self.has_owners_word,
             "a volume with the only copy goes without its owner's word",
         )
     }

@@ -23,7 +23,7 @@ pub const CLOSED_LABEL: &str = "ballast.dev/closed";
 
 // Finalizers.
 
-/// Blocks the deletion of a StoreCluster until its pods are gone and a retained claim has no owner.
+/// Blocks the deletion of a StoreCluster until its pods are gone and `whenDeleted` is followed.
 pub const CLUSTER_FINALIZER: &str = "ballast.dev/cluster";
 /// Blocks the deletion of a StoreBackup until its file is removed or kept.
 pub const BACKUP_FINALIZER: &str = "ballast.dev/backup";

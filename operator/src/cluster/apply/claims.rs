@@ -44,14 +44,10 @@ impl Applier<'_> {
 
     pub(super) async fn set_volume_owner(&self, name: &str) -> Applied {
         let (desired, claim) = (&self.view.desired, required(self.live.claims.get(name))?);
-        let mut owners = self.other_owners(claim);
-        if desired.deletion.deletes_data() {
-            owners.push(desired.owner.clone());
-        }
         let change = json!({ "metadata": {
             "labels": store_labels(desired),
             "annotations": desired.claim_annotations,
-            "ownerReferences": owners,
+            "ownerReferences": self.other_owners(claim),
         } });
         self.patch(claim, change).await
     }

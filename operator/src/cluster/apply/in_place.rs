@@ -73,7 +73,7 @@ impl Applier<'_> {
                 annotations[OLD_VOLUMES_ANNOTATION] = json!(retention_text(*retention));
                 self.annotate(claim(name)?, annotations).await
             }
-            // The claim keeps its owner, so that it follows `whenDeleted`.
+            // Unlike a retained claim, a replaced one follows `whenDeleted`.
             InPlaceStep::RetireVolume(name, retention) => {
                 let annotations = json!({
                     RETIRED_ANNOTATION: clock::at(view.now),

@@ -194,7 +194,7 @@ impl Applier<'_> {
             annotations: Some(spec_annotations(desired, &name)),
             ..owned(desired, name)
         };
-        let owners = self.live.secrets.owners(self.view, live);
+        let owners = self.live.secrets.owners(desired, live);
         if owners.is_empty() {
             mark_as_retained(&mut metadata, &desired.uid);
         }

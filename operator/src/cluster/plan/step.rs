@@ -105,7 +105,7 @@ pub enum Step {
     GrowVolume(Ordinal, i64),
     /// Takes the StoreCluster from the owners of its claims and certificates.
     KeepData,
-    /// Sets the claim's labels, and its owner according to `whenDeleted`.
+    /// Sets the claim's labels, which name the StoreCluster that it belongs to.
     SetVolumeOwner(String),
     /// Annotates a claim so that Argo CD does not prune it.
     ProtectVolume(String),
@@ -336,7 +336,7 @@ impl Step {
                 format!("growing {}'s volume to {}", member(ordinal), human(*bytes))
             }
             Self::KeepData => "letting the volumes and certificates outlast a deletion".into(),
-            Self::SetVolumeOwner(claim) => format!("updating the owner and labels of {claim}"),
+            Self::SetVolumeOwner(claim) => format!("updating the labels of {claim}"),
             Self::ProtectVolume(claim) => format!("protecting volume {claim} from pruning"),
             Self::DeleteVolume(claim) => format!("deleting volume {claim}, which has no member"),
             Self::RetainVolume(claim) => format!("retaining volume {claim} of a former member"),

@@ -20,23 +20,22 @@ pub(super) fn protection(view: &View) -> Vec<Step> {
     claims.map(Step::ProtectVolume).collect()
 }
 
-/// Frees what must outlast the StoreCluster, which Kubernetes would delete with its owner. This
-/// cannot be left to the finalizer, for which a deletion in the foreground does not wait.
+/// Frees the data that an earlier release has given an owner, with which Kubernetes would delete it.
+/// This cannot be left to the finalizer, for which a deletion in the foreground does not wait.
 pub(super) fn retention(view: &View) -> Option<Step> {
     let owns_data =
         view.all_volumes().any(|volume| volume.owned) || !view.certificates.owned.is_empty();
-    (owns_data && !view.desired.deletion.deletes_data()).then_some(Step::KeepData)
+    owns_data.then_some(Step::KeepData)
 }
 
-/// Gives a claim the store's labels, and the StoreCluster as its owner if a deletion is to take it.
+/// Gives a claim the store's labels. From then on it follows this store's `whenDeleted`.
 pub(super) fn owner(view: &View, slot: &Slot) -> Option<Step> {
     let volume = slot.usable_volume()?;
-    let lacks_owner = view.desired.deletion.deletes_data() && !volume.owned;
-    if !lacks_owner && volume.presence != Presence::Differs {
+    if volume.presence != Presence::Differs {
         return None;
     }
 
-    // A claim without this owner is adopted only after the new store has answered: deleting a
+    // A claim of another store is adopted only after the new store has answered: deleting a
     // StoreCluster that never ran must not delete the data of an earlier one.
     let has_answered = view.last_status.cluster_id.is_some();
     let is_in_use = has_answered && (!volume.inherited || slot.member.is_some());

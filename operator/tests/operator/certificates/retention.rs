@@ -43,45 +43,28 @@ async fn a_client_goes_on_when_a_retained_store_is_deleted_and_applied_again() {
     }
 
     world.apply(spec);
-    world.edit(json!({ "backup": null, "storage": { "whenDeleted": "Delete" } }));
-    world.store.set_report(None);
-    world.converge().await;
-    assert_eq!(owned_secrets(&world), [""; 0], "the store has not answered");
-    world.store.set_report(Some(crate::support::report()));
+    world.edit(json!({ "backup": null }));
     world.converge().await;
     world.assert_up_to_date();
     assert!(goes_on(&world, &client));
-    assert_eq!(owned_secrets(&world), world.kube.names(SECRETS));
 }
 
 #[tokio::test]
-async fn a_deletion_directly_after_the_change_to_retain_keeps_the_authority() {
-    let world = World::replicated(json!({ "storage": { "whenDeleted": "Delete" } })).await;
-    world.edit(json!({ "storage": { "whenDeleted": "Retain" } }));
-    world.kube.delete(CLUSTERS, "sample");
-    world.settle().await;
-    assert_eq!(owned_secrets(&world), [""; 0]);
-}
-
-#[tokio::test]
-async fn secrets_that_are_handed_back_with_a_former_owner_or_none_are_adopted() {
-    let world = World::replicated(json!({ "storage": { "whenDeleted": "Delete" } })).await;
-    let owners = metadata(&world, "sample-ca")["ownerReferences"].clone();
+async fn secrets_that_are_handed_back_with_a_former_owner_lose_it() {
+    let world = World::replicated(json!({})).await;
     let client = world.credentials("sample-client");
-    let mut former = owners.clone();
+    let mut former = world.pod("sample-0")["metadata"]["ownerReferences"].take();
     former[0]["uid"] = json!("former");
-    for handed_back in [former, Value::Null] {
-        for name in world.kube.names(SECRETS) {
-            let change = json!({ "metadata": { "ownerReferences": handed_back } });
-            world.kube.change(SECRETS, &name, change);
-        }
-        converge_undisturbed(&world).await;
-        world.assert_up_to_date();
-        for name in world.kube.names(SECRETS) {
-            assert_eq!(metadata(&world, &name)["ownerReferences"], owners, "{name}");
-        }
-        assert_eq!(world.credentials("sample-client"), client);
+    for name in world.kube.names(SECRETS) {
+        let change = json!({ "metadata": { "ownerReferences": former } });
+        world.kube.change(SECRETS, &name, change);
     }
+
+    converge_undisturbed(&world).await;
+
+    world.assert_up_to_date();
+    assert_eq!(owned_secrets(&world), [""; 0]);
+    assert_eq!(world.credentials("sample-client"), client);
 }
 
 #[tokio::test]

@@ -127,7 +127,6 @@ pub(crate) fn healthy(desired: &Desired) -> View {
         name: desired.volume_name(Ordinal(0), 1),
         serial: 1,
         presence: Presence::Current,
-        owned: desired.deletion.deletes_data(),
         requested: desired.storage_bytes,
         marks: VolumeMarks {
             cluster_id: Some(ClusterId(0xabc)),

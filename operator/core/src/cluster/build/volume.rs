@@ -16,7 +16,7 @@ use crate::cluster::desired::{Desired, DesiredBackup};
 use crate::cluster::view::VolumeMarks;
 use crate::quantity;
 
-/// The data claim of a member.
+/// The data claim of a member. It has no owner, because only the finalizer may decide to delete it.
 pub fn build_data_volume(
     desired: &Desired,
     name: String,
@@ -28,9 +28,7 @@ pub fn build_data_volume(
     annotations.extend(volume_annotations(marks));
     metadata.annotations = Some(annotations);
     keep_from_pruning(&mut metadata);
-    if !desired.deletion.deletes_data() {
-        metadata.owner_references = None;
-    }
+    metadata.owner_references = None;
     let size = if bytes == desired.storage_bytes {
         desired.storage.size.clone()
     } else {

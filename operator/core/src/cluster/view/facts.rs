@@ -69,7 +69,7 @@ pub struct Volume {
     /// `Differs` if labels or annotations of the store are missing.
     pub presence: Presence,
     pub marks: VolumeMarks,
-    /// The StoreCluster is among the claim's owners.
+    /// The StoreCluster is among the claim's owners, as an operator up to release 0.6.0 left it.
     pub owned: bool,
     /// An earlier StoreCluster of this name left the claim, or a user prepared it.
     pub inherited: bool,

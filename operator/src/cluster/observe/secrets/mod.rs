@@ -224,20 +224,14 @@ impl Secrets {
         self.authority.trust.clone()
     }
 
-    /// The owners that a Secret should have. Certificates are retained with the volumes, and like
-    /// those they get a new owner only after the new store has answered.
-    pub(crate) fn owners(&self, view: &View, live: Option<&Secret>) -> Vec<OwnerReference> {
-        let desired = &view.desired;
-        let is_retained = self.uses_tls && !desired.deletion.deletes_data();
-        let has_answered = view.last_status.cluster_id.is_some();
-        let is_inherited =
-            !has_answered && live.is_some_and(|live| !is_owned_by(live, &desired.uid));
-
+    /// The owners that a Secret should have. Certificates share the fate of the volumes, so the
+    /// StoreCluster does not own them.
+    pub(crate) fn owners(&self, desired: &Desired, live: Option<&Secret>) -> Vec<OwnerReference> {
         // Other owners stay. An earlier StoreCluster of this name must not, or the garbage
         // collector would delete the Secret.
         let mut owners = live.map_or_else(Vec::new, |live| live.owner_references().to_vec());
         owners.retain(|owner| !is_namesake(desired, owner));
-        if !is_retained && !is_inherited {
+        if !self.uses_tls {
             owners.push(desired.owner.clone());
         }
         owners
@@ -248,7 +242,7 @@ impl Secrets {
         let uids = |owners: &[OwnerReference]| -> BTreeSet<String> {
             owners.iter().map(|owner| owner.uid.clone()).collect()
         };
-        let wanted_owners = uids(&self.owners(view, Some(live)));
+        let wanted_owners = uids(&self.owners(&view.desired, Some(live)));
 
         // Argo CD could prune a Secret that has no owner.
         let is_safe_from_pruning =
