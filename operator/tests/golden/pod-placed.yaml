@@ -124,7 +124,7 @@ spec:
     startupProbe:
       failureThreshold: 86400
       httpGet:
-        path: /livez
+        path: /readyz/serializable_read
         port: 2381
         scheme: HTTP
       periodSeconds: 1

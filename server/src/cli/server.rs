@@ -23,7 +23,8 @@ use crate::config::options::MemoryLock;
 use crate::config::{data_dir, nesting};
 use crate::consensus::bootstrap::forcing;
 use crate::consensus::raft::End;
-use crate::node::{Node, Resources, StartError};
+use crate::node::{Node, Resources, StartError, Unready};
+use crate::request::startup::Stage;
 use crate::runtime::fatal::{Exit, exit_now};
 use crate::runtime::threads::Threads;
 use crate::runtime::{logging, program};
@@ -166,40 +167,65 @@ async fn serve(config: Config) -> anyhow::Result<Option<SignalKind>> {
         signal_hook::flag::register_usize(number, Arc::clone(&STOP_SIGNAL), number as usize)?;
     }
 
-    let mut ports = inherited_ports();
-    let starting = start(config, &mut ports);
-    let mut node = tokio::select! {
-        node = starting => match node {
-            Err(StartError::Ended(End::Removed)) => {
-                log_removal();
-                return Ok(None);
-            }
-            Err(StartError::Ended(End::RestartRequired)) => re_exec(OPEN_SNAPSHOT, &ports),
-            Err(StartError::StartOver) => re_exec("join a founder that was restored", &ports),
-            node => node?,
-        },
-        _ = interrupt.recv() => return Ok(Some(SignalKind::interrupt())),
-        _ = terminate.recv() => return Ok(Some(SignalKind::terminate())),
+    let mut next_signal = async || {
+        tokio::select! {
+            _ = interrupt.recv() => SignalKind::interrupt(),
+            _ = terminate.recv() => SignalKind::terminate(),
+        }
     };
+
+    let mut ports = inherited_ports();
+    let (mut node, unready) = tokio::select! {
+        started = start(config, &mut ports) => started?,
+        received = next_signal() => return Ok(Some(received)),
+    };
+
+    // From here on a signal stops the member in order, so that it keeps what it has learnt.
+    let ready = tokio::select! {
+        ready = Box::pin(node.become_ready(unready)) => ready,
+        received = next_signal() => return stop_at_signal(node, ports, received).await,
+    };
+    match ready {
+        Err(StartError::Ended(End::Removed)) => {
+            log_removal();
+            return Ok(None);
+        }
+        Err(StartError::Ended(End::RestartRequired)) => {
+            node.end_calls_for_restart().await;
+            re_exec(OPEN_SNAPSHOT, &ports)
+        }
+        Err(StartError::StartOver) => {
+            node.start_over().await?;
+            re_exec("join a founder that was restored", &ports)
+        }
+        ready => ready?,
+    }
+
     systemd::notify_ready();
-    let received = tokio::select! {
-        _ = interrupt.recv() => SignalKind::interrupt(),
-        _ = terminate.recv() => SignalKind::terminate(),
+    tokio::select! {
+        received = next_signal() => stop_at_signal(node, ports, received).await,
         // After a failure the node is not stopped, because that would write to failed storage.
         end = node.failed() => match end {
-            End::Failed { .. } => return Err(end).context("this member cannot continue"),
+            End::Failed { .. } => Err(end).context("this member cannot continue"),
             End::Removed => {
                 log_removal();
                 drop(ports);
                 node.stop().await?;
-                return Ok(None);
+                Ok(None)
             }
             End::RestartRequired => {
                 node.end_calls_for_restart().await;
                 re_exec(OPEN_SNAPSHOT, &ports)
             }
         },
-    };
+    }
+}
+
+async fn stop_at_signal(
+    node: Node,
+    ports: Ports,
+    received: SignalKind,
+) -> anyhow::Result<Option<SignalKind>> {
     tracing::info!(
         signal = received.as_raw_value(),
         "received signal; shutting down"
@@ -212,7 +238,7 @@ async fn serve(config: Config) -> anyhow::Result<Option<SignalKind>> {
 
 /// Starts the member, after adopting etcd's data if it is to. The adoption comes as late as it can,
 /// because etcd does not start on the directory afterwards.
-async fn start(config: Config, ports: &mut Ports) -> Result<Node, StartError> {
+async fn start(config: Config, ports: &mut Ports) -> Result<(Node, Unready), StartError> {
     let dir = &config.data_dir;
 
     // Acquiring the resources may write certificates, so a wrong directory is refused before it.
@@ -226,6 +252,7 @@ async fn start(config: Config, ports: &mut Ports) -> Result<Node, StartError> {
     let resources = Resources::acquire(&config, ports)?;
 
     if is_adopting {
+        resources.startup.enter(Stage::ConvertingEtcdData);
         let adopted = adopt::adopt(&config, &resources).await;
         let adopted = adopted.with_context(|| dir.display().to_string());
         adopted.map_err(|error| StartError::Adoption(with_causes(&error)))?;

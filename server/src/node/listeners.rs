@@ -198,6 +198,12 @@ struct Bound {
     traffic: Traffic,
 }
 
+impl Bound {
+    fn is_for_metrics(&self) -> bool {
+        self.traffic == Traffic::Http(Endpoints::Metrics)
+    }
+}
+
 /// The client and metrics listeners. They are bound first, so that an address in use fails fast.
 pub(super) struct Listeners(Vec<Bound>);
 
@@ -261,12 +267,11 @@ impl Listeners {
 
     /// Separates the metrics listeners from the client listeners.
     pub(super) fn split(self) -> (Self, Self) {
-        let is_metrics = |bound: &Bound| bound.traffic == Traffic::Http(Endpoints::Metrics);
-        let (metrics, clients) = self.0.into_iter().partition(is_metrics);
+        let (metrics, clients) = self.0.into_iter().partition(Bound::is_for_metrics);
         (Self(metrics), Self(clients))
     }
 
-    /// Answers with what the member waits for, until the returned guard is dropped.
+    /// Has the metrics listeners answer for the start, until the returned guard is dropped.
     pub(super) fn serve_while_starting(
         &self,
         startup: &Arc<Startup>,
@@ -275,7 +280,7 @@ impl Listeners {
         config: &Config,
     ) -> DropGuard {
         let group = Group::default();
-        for bound in &self.0 {
+        for bound in self.0.iter().filter(|bound| bound.is_for_metrics()) {
             group.tasks.spawn(Arc::clone(&bound.listener).serve(
                 Served::Starting {
                     startup: Arc::clone(startup),

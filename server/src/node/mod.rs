@@ -32,14 +32,16 @@ use crate::request::mismatches::holds_up;
 use crate::request::reminders::Launch;
 use crate::request::startup::{Stage, Startup};
 use crate::request::{Context, Limits, MemberRules};
-use crate::runtime::tasks::Group;
+use crate::runtime::tasks::{Group, blocking};
+use crate::serve::http::Http;
 use crate::state::defrag::{self, Cause};
 use crate::state::lease::Lessor;
 use crate::telemetry::metrics::{self, GateState};
 use crate::telemetry::spans::Exporter;
-use crate::transport::net::connection_limit::TooFewFiles;
+use crate::transport::net::connection_limit::{ConnectionLimit, TooFewFiles};
 use crate::transport::net::url::Url;
 use crate::transport::tls::TlsError;
+use listeners::{Listeners, TlsSides};
 use start_raft::start_raft;
 
 pub(crate) use open_store::open_store;
@@ -82,8 +84,8 @@ pub(crate) enum StartError {
     Stopped(String),
     #[error(transparent)]
     Ended(End),
-    /// The process must restart, to join a founder that was restored.
-    #[error("the member has given up the ID of an empty cluster")]
+    /// The member must [start over](Node::start_over), to join a founder that was restored.
+    #[error("the member must give up the ID of an empty cluster")]
     StartOver,
 }
 
@@ -99,38 +101,46 @@ pub(crate) struct Node {
     data_dir: DataDir,
 }
 
-impl Node {
-    /// Opens the data and starts the member. Returns once it serves clients.
-    pub(crate) async fn start(config: Config, resources: Resources) -> Result<Self, StartError> {
-        let startup = Startup::new(&config.initial_cluster.advertised);
-        tokio::select! {
-            started = Self::start_in_stages(config, resources, &startup) => started,
-            never = startup.warn_regularly() => match never {},
-        }
-    }
+/// What a member that runs Raft still needs to become ready.
+pub(crate) struct Unready {
+    config: Config,
+    startup: Arc<Startup>,
+    check: Arc<MutualCheck>,
+    clients: Listeners,
+    connection_limit: ConnectionLimit,
+    security: TlsSides,
+    http: Arc<Http>,
+}
 
-    async fn start_in_stages(
+impl Node {
+    /// Opens the data, starts Raft, and serves peers and probes.
+    pub(crate) async fn start(
         mut config: Config,
         resources: Resources,
-        startup: &Arc<Startup>,
-    ) -> Result<Self, StartError> {
+    ) -> Result<(Self, Unready), StartError> {
         let Resources {
             connection_limit,
             listeners,
             spans,
             auth,
             security,
+            startup,
+            early_answers,
         } = resources;
-        let (metrics, clients) = listeners.split();
-        let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
-        entry::refuse_newer_log(&data_dir.wal)?;
-        startup.note_forcing(Forcing::decide(&mut config, &data_dir)?);
-        let starting = metrics.serve_while_starting(startup, &connection_limit, &security, &config);
 
+        startup.enter(Stage::ReadingLog);
+        let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
+        let wal = data_dir.wal.clone();
+        blocking(move || entry::refuse_newer_log(&wal))
+            .await
+            .map_err(|error| StartError::Stopped(error.to_string()))??;
+        startup.note_forcing(Forcing::decide(&mut config, &data_dir)?);
+
+        startup.enter(Stage::ReadingDatabase);
         let store = open_store(&config, &data_dir.db).await?;
         startup.enter(Stage::FindingCluster);
         let identity = bootstrap::identity(&config, &security.peer, &store, &data_dir.db).await?;
-        startup.enter(Stage::OpeningData);
+        startup.enter(Stage::ReadingDatabase);
         if config.snap_db_placeholder {
             data_dir.create_snap_db_placeholder()?;
         }
@@ -143,7 +153,7 @@ impl Node {
         );
 
         let tls = &security.peer;
-        let raft = start_raft(&replica, &config, &identity, tls, &data_dir, startup).await?;
+        let raft = start_raft(&replica, &config, &identity, tls, &data_dir, &startup).await?;
         let rules = MemberRules {
             strict: config.strict_reconfig_check,
             learners_max: config.learners_max,
@@ -170,58 +180,67 @@ impl Node {
         startup.enter(Stage::Following(Arc::downgrade(&node.context)));
 
         // Peers must reach this member before there can be a leader.
-        let http = node.serve_peers(&security, &config, startup)?;
+        let http = node.serve_peers(&security, &config, &startup)?;
         // Probes and scrapes must work while there is no leader.
-        drop(starting);
+        drop(early_answers);
+        let (metrics, clients) = listeners.split();
         node.serve(metrics, &connection_limit, &security, &config, &http);
+
+        let unready = Unready {
+            config,
+            startup,
+            check,
+            clients,
+            connection_limit,
+            security,
+            http,
+        };
+        Ok((node, unready))
+    }
+
+    /// Returns once the member serves clients, unless it must stop or restart first.
+    pub(crate) async fn become_ready(&self, unready: Unready) -> Result<(), StartError> {
+        let Unready {
+            config,
+            startup,
+            check,
+            clients,
+            connection_limit,
+            security,
+            http,
+        } = unready;
         let mut clients = Some(clients);
-        let mut open_to_clients = |node: &Self| {
+        let mut open_to_clients = || {
             if let Some(clients) = clients.take() {
-                node.serve(clients, &connection_limit, &security, &config, &http);
+                self.serve(clients, &connection_limit, &security, &config, &http);
             }
         };
-        let node = node.join_cluster(&config, &mut open_to_clients).await?;
-        // The store may have stopped for lost writes while this member was down.
-        tokio::join!(check.compare_at_start(), node.context.ask_for_losses());
 
-        node.load_data_limit();
+        tokio::select! {
+            published = self.publish(&config) => published?,
+            never = self.open_if_held_up(&mut open_to_clients) => match never {},
+            end = self.failed() => return Err(StartError::Ended(end)),
+            () = self.find_restored_founder() => return Err(StartError::StartOver),
+        }
+        // The store may have stopped for lost writes while this member was down.
+        tokio::join!(check.compare_at_start(), self.context.ask_for_losses());
+
+        self.load_data_limit();
         startup.enter(Stage::Ready);
-        node.context.mismatches.set_open_early(false);
-        open_to_clients(&node);
+        self.context.mismatches.set_open_early(false);
+        open_to_clients();
         tracing::info!(
             etcd_version = API_VERSION,
             ballast_version = env!("CARGO_PKG_VERSION"),
             "ready to serve client requests"
         );
-        node.convert();
-        Ok(node)
-    }
-
-    /// Returns once the member can serve, unless it must stop or restart first.
-    async fn join_cluster(
-        mut self,
-        config: &Config,
-        open_to_clients: impl FnOnce(&Self),
-    ) -> Result<Self, StartError> {
-        tokio::select! {
-            published = self.publish(config) => published.map(|()| self),
-            never = self.open_if_held_up(open_to_clients) => match never {},
-            end = self.failed() => {
-                if matches!(end, End::RestartRequired) {
-                    self.end_calls_for_restart().await;
-                }
-                Err(StartError::Ended(end))
-            }
-            () = self.find_restored_founder() => {
-                self.start_over().await?;
-                Err(StartError::StartOver)
-            }
-        }
+        self.convert();
+        Ok(())
     }
 
     /// A member whose data differs may never become ready, and may hold the only copy of some
     /// writes. It opens its client ports all the same, for Status and for a backup.
-    async fn open_if_held_up(&self, open_to_clients: impl FnOnce(&Self)) -> ! {
+    async fn open_if_held_up(&self, open_to_clients: impl FnOnce()) -> ! {
         let (known, own_id) = (&self.context.mismatches, self.context.cluster.member_id);
         let is_held_up = |known: &Mismatches| {
             (known.mismatches.iter()).any(|mismatch| holds_up(mismatch, own_id))
@@ -229,7 +248,7 @@ impl Node {
 
         if known.changes().wait_for(is_held_up).await.is_ok() {
             known.set_open_early(true);
-            open_to_clients(self);
+            open_to_clients();
         }
         std::future::pending().await
     }

@@ -3,7 +3,10 @@
 //! Promises: nothing in the folder `member` is read or changed. So a mistake in these flags is
 //! found while the data can still go back to another program.
 
+use std::sync::Arc;
+
 use ballast_storage::dirs;
+use tokio_util::sync::DropGuard;
 
 use super::StartError;
 use super::listeners::{Listeners, TlsSides};
@@ -11,6 +14,7 @@ use crate::config::data_dir::DIR_MODE;
 use crate::config::memory_plan::{self, MemoryPlan};
 use crate::config::{Config, memory};
 use crate::request::AuthSettings;
+use crate::request::startup::Startup;
 use crate::serve::connections::Ports;
 use crate::telemetry::spans::Exporter;
 use crate::transport::net::connection_limit::{ConnectionLimit, ConnectionMemory};
@@ -22,6 +26,9 @@ pub(crate) struct Resources {
     pub(super) spans: Option<Exporter>,
     pub(super) auth: AuthSettings,
     pub(super) security: TlsSides,
+    pub(crate) startup: Arc<Startup>,
+    /// The metrics port answers for the start until this is dropped.
+    pub(super) early_answers: DropGuard,
 }
 
 impl Resources {
@@ -38,12 +45,20 @@ impl Resources {
         let auth = AuthSettings::load(&config.auth).map_err(StartError::Auth)?;
         let security = TlsSides::load(config)?;
 
+        // Probes get an answer before any data is read.
+        let startup = Startup::new(&config.initial_cluster.advertised);
+        let early_answers =
+            listeners.serve_while_starting(&startup, &connection_limit, &security, config);
+        tokio::spawn(Arc::clone(&startup).warn_regularly());
+
         Ok(Self {
             connection_limit,
             listeners,
             spans,
             auth,
             security,
+            startup,
+            early_answers,
         })
     }
 }

@@ -71,6 +71,7 @@ pub(super) async fn start_raft(
 
     // A forced member has left its peers once its log is open.
     let has_run_with_peers = replica.store.applied().index > 0 && !config.force_new_cluster;
+    startup.enter(Stage::ReadingLog);
     let parts = open_parts(&options, &replica.store, applier).await?;
     if config.gate(gates::INITIAL_CORRUPT_CHECK) && has_run_with_peers {
         let others = alarms::Others {
@@ -79,12 +80,12 @@ pub(super) async fn start_raft(
             classifier: &Classifier::new(&parts, &options.peers),
             timeout: config.corruption.timeout,
         };
-        startup.enter(Stage::ComparingHashes);
-        let checked = alarms::check_at_start(local.member_id, &replica.store, &others);
+        let checked = alarms::check_at_start(local.member_id, &replica.store, &others, startup);
         checked.await.map_err(StartError::Corrupt)?;
-        startup.enter(Stage::OpeningData);
     }
 
+    // Raft applies the entries that the database lacks.
+    startup.enter(Stage::ReadingLog);
     let raft = RaftNode::start_on(parts, options, Arc::clone(&replica.store)).await?;
     forcing::record(config)?;
     Ok(raft)

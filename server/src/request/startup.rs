@@ -1,6 +1,8 @@
 //! Says what a member that is not ready yet waits for, and what to do about it.
 //!
 //! Such a member has no client port. So it says this in its log, and on its metrics port.
+//!
+//! Promises: a start counts as alive while it reads, however slowly, and while it waits for others.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -14,10 +16,13 @@ use super::mismatches::holds_up;
 use crate::consensus::bootstrap::forcing::{Forcing, TO_FORCE_AGAIN};
 use crate::consensus::peer::identity::{CLUSTER_ID_MISMATCH, MEMBER_ID_MISMATCH};
 use crate::runtime::clock;
+use crate::runtime::effort::{Effort, LastProgress};
 use crate::transport::net::url::Url;
 
 const FIRST_WARNING_AFTER: Duration = Duration::from_secs(20);
 const REPEAT_AFTER: Duration = Duration::from_mins(1);
+/// A start that has neither read, written nor computed for this long is no longer alive.
+const STANDSTILL_MAX: Duration = Duration::from_mins(5);
 
 /// How far a member's start has come.
 #[derive(Debug)]
@@ -26,19 +31,38 @@ pub struct Startup {
     advertised_peer_urls: Vec<String>,
     stage: Mutex<Stage>,
     forcing: Mutex<Forcing>,
+    /// None if the kernel does not show progress.
+    last_progress: Mutex<Option<LastProgress>>,
 }
 
-/// The stages of a start, in their order.
+/// The stages of a start.
 #[derive(Clone, Debug)]
 pub(crate) enum Stage {
-    OpeningData,
+    /// Only with `--adopt-etcd-data`.
+    ConvertingEtcdData,
+    ReadingLog,
+    ReadingDatabase,
     /// A member without data looks for the others.
     FindingCluster,
-    /// Only with the gate `InitialCorruptCheck`.
-    ComparingHashes,
+    /// Only with the gate `InitialCorruptCheck`: first the peers' hashes, then this member's.
+    AskingForHashes,
+    Hashing,
     /// Raft runs, and the member needs a leader and its entries.
     Following(Weak<Context>),
     Ready,
+}
+
+impl Stage {
+    /// What the member reads in this stage. None if it depends on other machines.
+    fn reads(&self) -> Option<&'static str> {
+        match self {
+            Self::ConvertingEtcdData => Some("etcd's data, which it converts"),
+            Self::ReadingLog => Some("its write-ahead log"),
+            Self::ReadingDatabase => Some("its database"),
+            Self::Hashing => Some("all of its records, for the gate InitialCorruptCheck"),
+            Self::FindingCluster | Self::AskingForHashes | Self::Following(_) | Self::Ready => None,
+        }
+    }
 }
 
 /// What a member waits for.
@@ -98,13 +122,36 @@ impl Startup {
         Arc::new(Self {
             began: clock::now(),
             advertised_peer_urls: advertised_peer_urls.iter().map(Url::to_string).collect(),
-            stage: Mutex::new(Stage::OpeningData),
+            stage: Mutex::new(Stage::ReadingLog),
             forcing: Mutex::new(Forcing::NotAsked),
+            last_progress: Mutex::new(progress_now()),
         })
     }
 
     pub(crate) fn enter(&self, stage: Stage) {
+        *self.last_progress.lock() = progress_now();
         *self.stage.lock() = stage;
+    }
+
+    /// Fails if the member's own work has stood still for minutes. A restart would only begin a slow
+    /// start again, and would bring back no peer.
+    pub(crate) fn check_alive(&self) -> Result<(), String> {
+        let reads = self.stage.lock().reads();
+        let Some((source, effort)) = reads.zip(Effort::so_far()) else {
+            return Ok(());
+        };
+
+        let mut last_progress = self.last_progress.lock();
+        let standstill = last_progress
+            .as_mut()
+            .map_or_default(|last| last.look(clock::now(), effort));
+        if standstill < STANDSTILL_MAX {
+            return Ok(());
+        }
+        Err(format!(
+            "this member has made no progress for {} s in reading {source}; check its disk",
+            standstill.as_secs()
+        ))
     }
 
     pub(crate) fn note_forcing(&self, forcing: Forcing) {
@@ -115,18 +162,16 @@ impl Startup {
         clock::now() - self.began
     }
 
-    /// Logs the wait for as long as it is polled.
-    pub(crate) async fn warn_regularly(&self) -> ! {
+    /// Logs the wait until the member is ready.
+    pub(crate) async fn warn_regularly(self: Arc<Self>) {
         tokio::time::sleep(FIRST_WARNING_AFTER).await;
-        loop {
-            if let Some(wait) = self.wait() {
-                tracing::warn!(
-                    waited = ?Duration::from_secs(self.elapsed().as_secs()),
-                    waits_for = wait.what,
-                    advice = wait.advice,
-                    "this member is not ready"
-                );
-            }
+        while let Some(wait) = self.wait() {
+            tracing::warn!(
+                waited = ?Duration::from_secs(self.elapsed().as_secs()),
+                waits_for = wait.what,
+                advice = wait.advice,
+                "this member is not ready"
+            );
             tokio::time::sleep(REPEAT_AFTER).await;
         }
     }
@@ -135,19 +180,18 @@ impl Startup {
     pub(crate) fn wait(&self) -> Option<Wait> {
         let stage = self.stage.lock().clone();
         Some(match stage {
-            Stage::OpeningData => Wait::new(
-                "data",
-                "its database and its log to open",
-                "a large store takes a while after a crash; if this lasts, check the disk with `ballast doctor DIR`",
-            ),
+            Stage::ConvertingEtcdData | Stage::ReadingLog | Stage::ReadingDatabase => {
+                wait_for_reading("data", stage.reads()?)
+            }
+            Stage::Hashing => wait_for_reading("hashes", stage.reads()?),
             Stage::FindingCluster => Wait::new(
                 "cluster",
                 "the other members of --initial-cluster, or of its discovery",
                 "start them, and check that their names resolve and that their peer ports are open",
             ),
-            Stage::ComparingHashes => Wait::new(
+            Stage::AskingForHashes => Wait::new(
                 "hashes",
-                "the hashes that the gate InitialCorruptCheck compares",
+                "the other members' hashes, which the gate InitialCorruptCheck compares",
                 "each member reads all of its data for that",
             ),
             Stage::Following(context) => self.wait_in_raft(&*context.upgrade()?),
@@ -226,6 +270,21 @@ impl Startup {
             _ => advice.to_owned(),
         }
     }
+}
+
+fn progress_now() -> Option<LastProgress> {
+    Effort::so_far().map(|effort| LastProgress::new(clock::now(), effort))
+}
+
+fn wait_for_reading(label: &'static str, source: &str) -> Wait {
+    let mut what = format!("its disk, and is reading {source}");
+    if let Some(effort) = Effort::so_far() {
+        what += &format!(" ({} MB since the start)", effort.read_bytes / 1_000_000);
+    }
+
+    let advice = "a large store takes a while, above all after a crash; if the reading stands still, check the disk with \
+        `ballast doctor DIR`";
+    Wait::new(label, what, advice)
 }
 
 /// A member takes no entries or snapshot from a leader with other data.

@@ -3,6 +3,7 @@
 //! Every other layer uses these, the tools included. Nothing here knows of keys or of members.
 
 pub(crate) mod clock;
+pub(crate) mod effort;
 pub(crate) mod fatal;
 pub(crate) mod leftovers;
 pub(crate) mod logging;

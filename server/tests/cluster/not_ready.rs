@@ -5,6 +5,7 @@ use ballast_testkit::http::get;
 use ballast_testkit::ports::free_port;
 use ballast_testkit::server::MemberConfig;
 use ballast_testkit::wait::eventually;
+use rustix::fs::{CWD, Mode, mkfifoat};
 
 use crate::harness::Cluster;
 
@@ -100,13 +101,57 @@ async fn the_metrics_port_answers_while_a_member_looks_for_its_cluster() {
     let mut cluster = Cluster::prepare(2, &[]);
     let url = run_with_metrics(&mut cluster, 0, "existing");
 
-    for path in ["/readyz", "/livez", "/health"] {
+    for path in ["/readyz", "/readyz/serializable_read", "/health"] {
         let waits = "waits for the other members of --initial-cluster";
         assert_eq!(page_with(&format!("{url}{path}"), waits).await, 503);
     }
     page_with(&format!("{url}/metrics"), r#"{waits_for="cluster"}"#).await;
+    assert_alive(&url).await;
 
     cluster.run(1, "new");
     cluster.ready().await;
+    assert_alive(&url).await;
+}
+
+async fn assert_alive(url: &str) {
     assert_eq!(page_with(&format!("{url}/livez"), "ok").await, 200);
+    let health = format!("{url}/health?exclude=NOSPACE&serializable=true");
+    assert_eq!(page_with(&health, r#""health":"true""#).await, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_is_alive_from_its_first_read_says_what_it_reads_and_heeds_a_signal() {
+    let mut cluster = Cluster::start(1, &[]).await;
+    cluster.members[0].put_eventually("k", "v").await;
+    cluster.stop(0).await;
+
+    // The start reads this file first, and a pipe without a writer never lets that read end.
+    let mark = cluster.members[0].data_dir().join("member/wal/synced.mark");
+    let kept = std::fs::read(&mark).unwrap();
+    std::fs::remove_file(&mark).unwrap();
+    mkfifoat(CWD, &mark, Mode::RUSR | Mode::WUSR).unwrap();
+
+    let url = run_with_metrics(&mut cluster, 0, "existing");
+    let reading = page_with(&format!("{url}/readyz"), "is reading its write-ahead log").await;
+    assert_eq!(reading, 503);
+    assert_alive(&url).await;
+    cluster.stop(0).await;
+
+    std::fs::remove_file(&mark).unwrap();
+    std::fs::write(&mark, kept).unwrap();
+    cluster.run(0, "existing");
+    let value = cluster.members[0].get_eventually("k").await;
+    assert_eq!(value.as_deref(), Some("v"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_waits_for_a_quorum_is_alive_and_stops_in_order() {
+    let mut cluster = Cluster::prepare(2, &[]);
+    let url = run_with_metrics(&mut cluster, 0, "new");
+    page_with(&format!("{url}/readyz"), "linearizable_read failed").await;
+    assert_alive(&url).await;
+
+    cluster.stop(0).await;
+    let log = cluster.members[0].log();
+    assert!(log.contains(r#""msg":"stopped""#), "{log}");
 }

@@ -46,7 +46,8 @@ const SERVER_FOLDERS: [Layers; 7] = [
     Layers {
         folder: "server/src/runtime/",
         modules: "
-        fatal logging leftovers signals version test_seams tasks threads progress clock program",
+        fatal logging leftovers signals version test_seams tasks threads progress effort clock
+        program",
     },
 ];
 

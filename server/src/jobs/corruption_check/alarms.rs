@@ -27,6 +27,7 @@ use crate::config::options::CorruptionChecks;
 use crate::consensus::peer::Peers;
 use crate::consensus::raft::class::Classifier;
 use crate::request::Context;
+use crate::request::startup::{Stage, Startup};
 
 /// The member of an alarm when no majority says which one is corrupt.
 const UNDECIDED: MemberId = MemberId(0);
@@ -97,16 +98,33 @@ pub(crate) async fn check_at_start(
     own_id: MemberId,
     store: &Arc<Store>,
     others: &Others<'_>,
+    startup: &Startup,
 ) -> Result<(), String> {
     tracing::info!(
         local_member_id = %own_id,
         timeout = ?others.timeout,
         "starting initial corruption check"
     );
+
+    // The peers come first, because without an answer there is no reason to read every record.
+    startup.enter(Stage::AskingForHashes);
+    let answers = others.hashes_at(store.view().revision()).await;
+    let log_success = |compared_with: usize| {
+        tracing::info!(
+            local_member_id = %own_id,
+            compared_with,
+            "initial corruption checking passed; no corruption"
+        );
+    };
+    if answers.is_empty() {
+        log_success(0);
+        return Ok(());
+    }
+
+    startup.enter(Stage::Hashing);
     let own = hash(store, 0)
         .await
         .map_err(|error| format!("{own_id} failed to fetch hash ({error})"))?;
-    let answers = others.hashes_at(own.hash_revision).await;
     let hashes = comparable(own_id, &own, &answers);
     let mismatches = hashes.iter().filter(|(_, hash)| *hash != own.hash);
     for (id, hash) in mismatches {
@@ -121,11 +139,7 @@ pub(crate) async fn check_at_start(
     }
     match compare_hashes(&hashes, others.ids.len() + 1) {
         Verdict::Equal => {
-            tracing::info!(
-                local_member_id = %own_id,
-                compared_with = hashes.len() - 1,
-                "initial corruption checking passed; no corruption"
-            );
+            log_success(hashes.len() - 1);
             Ok(())
         }
         Verdict::Corrupt(wrong) if !wrong.contains(&own_id) => {

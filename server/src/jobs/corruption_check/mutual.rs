@@ -119,11 +119,10 @@ impl MutualCheck {
                 self.look_for_own_history(),
                 self.read_when_in_doubt(),
                 self.hand_over_while_stopped(),
-                self.store_changes(),
                 self.repeat_warnings(),
             )
         };
-        stop.run_until_cancelled(all).await;
+        tokio::join!(stop.run_until_cancelled(all), self.store_changes(&stop));
     }
 
     /// Compares revisions with the voters that answer, so that a member with the wrong data serves
@@ -411,10 +410,14 @@ impl MutualCheck {
         }
     }
 
-    async fn store_changes(&self) {
+    /// A stop waits for this, because the member may have shown a verdict that is not stored yet.
+    async fn store_changes(&self, stop: &CancellationToken) {
         loop {
-            self.changed.notified().await;
-            self.verdicts.store().await;
+            tokio::select! {
+                biased;
+                () = self.changed.notified() => self.verdicts.store().await,
+                () = stop.cancelled() => return,
+            }
         }
     }
 

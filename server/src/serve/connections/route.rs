@@ -197,7 +197,7 @@ impl Served {
             Served::HttpOnly(routes, endpoints) => routes.http(request, *endpoints, client),
             Served::Peer(mux) => mux.answer(request, &client.caller),
             Served::Starting { startup, .. } => {
-                let reply = answer_while_starting(startup, request.uri().path(), &client.caller);
+                let reply = answer_while_starting(startup, request.uri(), &client.caller);
                 std::future::ready(Ok(reply)).boxed()
             }
         })

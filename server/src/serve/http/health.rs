@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{Http, Reply, not_found, text};
 use crate::consensus::raft::DiskFault;
 use crate::request::read::HEALTH_KEY;
+use crate::request::startup::Startup;
 use crate::runtime::clock;
 use crate::telemetry::metrics;
 use crate::transport::net::account::Account;
@@ -78,19 +79,13 @@ impl Query {
 impl Http {
     pub(super) async fn health(&self, query: &Query) -> Reply {
         let reason = self.unhealthy(query).await;
-        let body = serde_json::json!({
-            "health": if reason.is_empty() { "true" } else { "false" },
-            "reason": reason,
-        });
         if reason.is_empty() {
             metrics::HEALTH_SUCCESS.inc();
-            let mut reply = text(StatusCode::OK, body.to_string());
-            reply.headers_mut().remove("x-content-type-options");
-            return reply;
+        } else {
+            metrics::HEALTH_FAILURES.inc();
+            tracing::warn!(output = %health_body(&reason), "/health error");
         }
-        metrics::HEALTH_FAILURES.inc();
-        tracing::warn!(output = %body, "/health error");
-        text(StatusCode::SERVICE_UNAVAILABLE, format!("{body}\n"))
+        health_reply(&reason)
     }
 
     pub(super) async fn checks(&self, kind: &str, checks: &[Check], query: &Query) -> Reply {
@@ -228,6 +223,46 @@ impl Http {
         report.push_str("ok\n");
         text(StatusCode::OK, report)
     }
+}
+
+/// Answers a probe while the member has no data to check. It is alive then, but not ready.
+pub(super) fn while_starting(startup: &Startup, path: &str, query: &Query) -> Reply {
+    let asks_if_alive = match path {
+        "/livez" | "/livez/serializable_read" => true,
+        "/health" => query.serializable,
+        _ => false,
+    };
+    let reason = if asks_if_alive {
+        startup.check_alive().err()
+    } else {
+        let wait = startup.wait().map(|wait| wait.to_string());
+        Some(wait.unwrap_or_else(|| "this member is not ready".to_owned()))
+    };
+
+    match reason {
+        reason if path == "/health" => health_reply(&reason.unwrap_or_default()),
+        Some(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason + "\n"),
+        None => text(StatusCode::OK, "ok\n".to_owned()),
+    }
+}
+
+/// The reason is empty if the member is healthy.
+fn health_body(reason: &str) -> serde_json::Value {
+    serde_json::json!({
+        "health": reason.is_empty().to_string(),
+        "reason": reason,
+    })
+}
+
+fn health_reply(reason: &str) -> Reply {
+    let body = health_body(reason);
+    if !reason.is_empty() {
+        return text(StatusCode::SERVICE_UNAVAILABLE, format!("{body}\n"));
+    }
+
+    let mut reply = text(StatusCode::OK, body.to_string());
+    reply.headers_mut().remove("x-content-type-options");
+    reply
 }
 
 #[cfg(test)]

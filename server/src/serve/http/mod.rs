@@ -13,7 +13,7 @@ use std::time::Duration;
 use ballast_api::{API_VERSION, etcdserverpb as pb};
 use ballast_text::escape_controls;
 use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode, header};
+use http::{Method, Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
 use tonic::Status;
 use tonic::body::Body;
@@ -246,7 +246,8 @@ impl Http {
 }
 
 /// Answers on a metrics URL while the member has yet to open its data and start Raft.
-pub(crate) fn answer_while_starting(startup: &Startup, path: &str, caller: &Caller) -> Reply {
+pub(crate) fn answer_while_starting(startup: &Startup, uri: &Uri, caller: &Caller) -> Reply {
+    let path = uri.path();
     if !caller.scope.allows_http(path) {
         return text(StatusCode::FORBIDDEN, "Forbidden\n".to_owned());
     }
@@ -254,14 +255,7 @@ pub(crate) fn answer_while_starting(startup: &Startup, path: &str, caller: &Call
         let body = metrics::render_while_starting(startup);
         return reply(StatusCode::OK, "text/plain; charset=utf-8", body);
     }
-
-    let reason = startup.wait().map(|wait| wait.to_string());
-    let reason = reason.unwrap_or_default();
-    let body = match path {
-        "/health" => serde_json::json!({"health": "false", "reason": reason}).to_string(),
-        _ => reason,
-    };
-    text(StatusCode::SERVICE_UNAVAILABLE, body + "\n")
+    health::while_starting(startup, path, &Query::of(uri.query().unwrap_or_default()))
 }
 
 /// One member in the response of `/members`.

@@ -155,9 +155,10 @@ fn store_container(ordinal: Ordinal, inputs: &PodInputs, args: Vec<String>) -> C
             // By this second name, a port of the client Service selects this pod alone.
             port(&member_port_name(ordinal), CLIENT_PORT),
         ]),
-        // A restart would only begin a long recovery again, so the startup has a day. After it,
-        // /livez waits for neither a sync nor a peer.
-        startup_probe: Some(probe("/livez", 1, 86_400)),
+        // The startup probe passes once the member has opened its data, and the planner counts the
+        // member as running from then on. A restart would only begin a long recovery again, so
+        // that may take a day. /livez waits for neither a sync nor a peer.
+        startup_probe: Some(probe("/readyz/serializable_read", 1, 86_400)),
         liveness_probe: Some(probe("/livez", 10, 6)),
         resources: inputs.pod.resources.clone(),
         security_context: Some(container_security()),
