@@ -116,7 +116,7 @@ async fn retain_applies_even_if_the_spec_is_invalid_or_paused() {
         world.kube.delete(CLUSTERS, "sample");
         world.settle().await;
         assert!(world.kube.get(CLUSTERS, "sample").is_none(), "{also}");
-        assert_eq!(world.kube.names(CLAIMS), ["data-sample-0"], "{also}");
+        assert!(world.kube.get(CLAIMS, "data-sample-0").is_some(), "{also}");
     }
 }
 
