@@ -9,24 +9,34 @@ use super::Node;
 use crate::config::data_dir::DataDir;
 use crate::runtime::logging;
 
-/// How long client requests may continue once shutdown begins.
-const DRAIN: Duration = Duration::from_secs(2);
+/// How long open calls may continue once the member takes no new ones. etcd's client repeats no
+/// write, RangeStream or snapshot that is cut off. A pod has 30 seconds to stop, which must also
+/// cover the hand-over before this time and the last flush after it.
+const DRAIN: Duration = Duration::from_secs(10);
 /// How long peer requests may continue after that.
 const PEERS_DRAIN: Duration = Duration::from_millis(200);
-/// How long a restart waits for clients to take the ends of their calls.
-const RESTART_DRAIN: Duration = Duration::from_secs(1);
 
 impl Node {
-    /// Leaves new connections to the next process, and ends the open calls with errors that clients
-    /// retry. Nothing is written, because the database in memory is obsolete.
+    /// Leaves new connections to the next process. The responses that are being sent may finish,
+    /// but calls that wait for Raft fail, because this process applies no further entry.
     pub(crate) async fn end_calls_for_restart(&mut self) {
         // The connections are told first, so that a client does not retry on one of them.
+        self.serving.stop.cancel();
+        self.context.raft.fail_requests();
+        self.drain_clients().await;
+    }
+
+    /// Takes no new call, and gives the open ones [`DRAIN`] to finish. Streams that would never
+    /// finish, such as watches, end at once with an error after which clients resume elsewhere.
+    async fn drain_clients(&mut self) {
         let serving = std::mem::take(&mut self.serving);
         serving.stop.cancel();
-        self.context.raft.fail_requests();
         self.context.hub.close();
         self.context.insight.stopping.cancel();
-        serving.end(RESTART_DRAIN).await;
+
+        if !serving.end(DRAIN).await {
+            tracing::warn!("client connections did not drain in time; closing them");
+        }
     }
 
     /// Hands over leadership, drains requests, and flushes everything to disk.
@@ -38,11 +48,7 @@ impl Node {
         tracing::info!("stopping");
         self.context.raft.hand_over().await;
         self.context.raft.fail_requests_if_removed();
-        self.context.hub.close();
-        self.context.insight.stopping.cancel();
-        if !self.serving.end(DRAIN).await {
-            tracing::warn!("client connections did not drain in time; closing them");
-        }
+        self.drain_clients().await;
         logging::silence_openraft();
         self.context.raft.shutdown().await;
         // Peer streams are long-lived and end only when Raft has stopped.

@@ -36,6 +36,7 @@ mod restored;
 mod rolling;
 mod snapshot_restart;
 mod stalls;
+mod stops;
 mod storage_suite;
 mod supervision;
 mod tls;

@@ -40,6 +40,7 @@ pub(crate) async fn assert_serves_no_keys(member: &Member) {
         assert_eq!(refusal.code(), Code::Unavailable);
         assert!(refusal.message().contains("data mismatch"), "{refusal}");
     }
+    crate::stops::assert_sends_streamed_lists_elsewhere(member).await;
     assert_eq!(member.page("/readyz").await.0, 503);
     assert_eq!(member.page("/health").await.0, 503);
     assert_eq!(member.page("/livez").await.0, 200);

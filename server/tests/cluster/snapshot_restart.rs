@@ -20,6 +20,7 @@ use tonic::{Code, Status, Streaming};
 
 use crate::harness::{Cluster, Member};
 use crate::relay::{self, Relay};
+use crate::stops::UnreadList;
 
 const SHORT_LOG: [&str; 4] = [
     "--snapshot-count=100",
@@ -87,6 +88,7 @@ async fn a_running_member_refuses_no_connection_and_ends_its_streams_with_unavai
     let creates = stream::iter([pb::WatchRequest { request_union }]).chain(stream::pending());
     let watch = client.watch.watch(creates).await.unwrap().into_inner();
     let keepalives = client.lease.lease_keep_alive(stream::pending()).await;
+    let list = UnreadList::open(member).await;
 
     member.pause();
     relays[index].close().await;
@@ -113,6 +115,8 @@ async fn a_running_member_refuses_no_connection_and_ends_its_streams_with_unavai
                 "the connection broke: {status:?}"
             );
         }
+        list.assert_whole_after_a_pause().await;
+
         let is_ready_again = || Some(member.log().split_once(RESTART)?.1.contains(READY));
         eventually("the restart", || async { is_ready_again()?.then_some(()) }).await;
         has_restarted.store(true, Relaxed);

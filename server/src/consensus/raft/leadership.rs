@@ -7,6 +7,9 @@
 //!   terms are applied.
 //! - It is another member, and a message from it has arrived within an election timeout.
 //!
+//! So no member names a leader for a moment during each hand-over. That differs from being cut off:
+//! the term has risen, which takes a hand-over or the pre-votes of a quorum.
+//!
 //! etcd: the SoftState of the raft library, with CheckQuorum.
 
 use std::sync::Arc;
@@ -19,6 +22,7 @@ use openraft::metrics::RaftServerMetrics;
 use openraft::{Instant as _, ServerState};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
+use tokio::time::timeout_at;
 
 use crate::consensus::raft::attendance::Attendance;
 use crate::consensus::raft::entry::{Stored, TypeConfig, position};
@@ -26,6 +30,9 @@ use crate::consensus::raft::members::pending_voters;
 use crate::consensus::raft::node::RaftNode;
 use crate::consensus::raft::{ProposeError, RaftStatus};
 use crate::runtime::clock;
+
+/// Election timeouts that calls which require a leader go on without one, as etcd's streams do.
+pub(crate) const NO_LEADER_ELECTIONS: u32 = 3;
 
 /// What this member knows of the leader, and of its own part as one.
 #[derive(Debug, Default)]
@@ -39,7 +46,16 @@ pub(super) struct Leadership {
     elected_at: Mutex<Option<Instant>>,
     /// The last term in which this member resigned; 0 for none.
     resigned_term: AtomicU64,
+    succession: Mutex<Option<Succession>>,
     wake: Notify,
+}
+
+/// A hand-over or an election that has begun, and whose leader this member does not name yet.
+#[derive(Clone, Copy, Debug)]
+struct Succession {
+    term: u64,
+    /// When calls stop waiting for that leader.
+    due: Instant,
 }
 
 impl Leadership {
@@ -166,6 +182,23 @@ impl RaftNode {
     /// How much longer the last message from the leader lies within `window`.
     pub(super) fn leader_contact_lasts(&self, window: Duration) -> Option<Duration> {
         self.leadership.contact.lasts(window)
+    }
+
+    /// Records that a hand-over or an election for `term` has begun.
+    pub(super) fn expect_leader(&self, term: u64) {
+        let due = clock::now() + self.timeouts.election * NO_LEADER_ELECTIONS;
+        *self.leadership.succession.lock() = Some(Succession { term, due });
+    }
+
+    /// Whether there is a leader, after waiting out a hand-over or an election that is under way.
+    /// A member that is cut off sees neither, and answers at once.
+    pub(crate) async fn has_leader_after_succession(&self) -> bool {
+        let succession = *self.leadership.succession.lock();
+        if let Some(Succession { due, .. }) = succession {
+            // Boxed, because requests rarely get here and would all carry this future.
+            let _ = Box::pin(timeout_at(due.into(), self.wait_for_leader())).await;
+        }
+        self.leadership.status().leader.is_some()
     }
 
     /// When this member last came back from a long time without a leader, since 1970; 0 for never.
@@ -322,6 +355,12 @@ impl RaftNode {
         if view.leader.is_some() && view.leader != leadership.status().leader {
             *leadership.elected_at.lock() = Some(clock::now());
         }
+
+        // A call that finds no leader must find the succession, so that begins before the status
+        // is published, and ends after it.
+        if view.term > leadership.status().term {
+            self.expect_leader(view.term);
+        }
         leadership.published.send_if_modified(|current| {
             let changed = led != view.leads
                 || (current.leader, current.term, current.is_learner)
@@ -329,6 +368,10 @@ impl RaftNode {
             *current = status;
             changed
         });
+        if view.leader.is_some() {
+            let mut succession = leadership.succession.lock();
+            succession.take_if(|succession| succession.term <= view.term);
+        }
     }
 }
 

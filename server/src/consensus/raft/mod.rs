@@ -45,6 +45,7 @@ pub use failure::{End, ProposeError, StartError};
 pub(crate) use guards::class;
 pub use guards::disk::DiskFault;
 pub use guards::refusals;
+pub(crate) use leadership::NO_LEADER_ELECTIONS;
 pub use node::RaftNode;
 pub use options::RaftOptions;
 pub use status::RaftStatus;

@@ -51,6 +51,7 @@ impl RaftNode {
         };
         timeout(self.timeouts.election * 3, ready).await.ok()?;
         let (mut changes, term) = (self.changes(), self.status().term);
+        self.expect_leader(term + 1);
         self.raft().trigger().transfer_leader(target.0).await.ok()?;
         let elected = changes.wait_for(|now| now.term > term && now.leader.is_some());
         // Slow disks may need the whole timeout, but a target that has stopped needs none.

@@ -40,7 +40,7 @@ use crate::transport::net::stream::{Security, Socket, Stream};
 use crate::transport::net::unread::Event;
 use authority::AnyAuthority;
 use charged::ChargedBody;
-use closing::Closing;
+use closing::{Closing, only_confirmation_is_missing};
 use head_timer::HeadTimer;
 pub(crate) use listener::Listener;
 pub(crate) use ports::Ports;
@@ -253,7 +253,11 @@ async fn connection(
             outcome = connection.as_mut() => outcome,
             () = closing.wait() => {
                 connection.as_mut().graceful_shutdown();
-                connection.await
+                tokio::select! {
+                    biased;
+                    outcome = connection => outcome,
+                    () = only_confirmation_is_missing(&calls, &account) => Ok(()),
+                }
             }
         };
         let session = upgrade.lock().take();
@@ -267,14 +271,13 @@ async fn connection(
     let serving = noticing_moves(serving, || {
         metered.with_stream(MeteredStream::register_here);
     });
-    until_drained_or_evicted(serving, &metered, &account, &closing, remote).await;
+    until_drained_or_evicted(serving, &metered, &account, remote).await;
 }
 
 async fn until_drained_or_evicted<E: Display>(
     serving: impl Future<Output = Result<(), E>>,
     metered: &CoalescingWriter<MeteredStream>,
     account: &Account,
-    closing: &Closing,
     remote: Option<SocketAddr>,
 ) {
     let serving = async {
@@ -284,7 +287,8 @@ async fn until_drained_or_evicted<E: Display>(
         }
 
         // The kernel keeps the unsent bytes of a closed socket, where no account would see them.
-        if closing.stop.run_until_cancelled(account.drain()).await == Some(false) {
+        // And it would drop them, with the end of a response, at the client's next frame.
+        if !account.drain().await {
             metered.with_stream(MeteredStream::reset_on_close);
         }
     };

@@ -22,6 +22,7 @@ use crate::serve::gateway::{self, Gateway, websocket};
 use crate::serve::http::{Endpoints, Http, admit_origin, answer_while_starting, pprof};
 use crate::serve::rpc::mux::{Mux, RequestBody};
 use crate::serve::rpc::peer::PeerMux;
+use crate::serve::rpc::wire::send_elsewhere;
 use crate::telemetry::metrics::grpc::{self, Kind};
 use crate::transport::caller::{Caller, LimitedNames};
 use crate::transport::net::account::MemoryAccounts;
@@ -175,7 +176,7 @@ impl Served {
     ) -> Either<Handling, ResponseFuture> {
         if let Err(status) = self.admit(&request, client) {
             let refusal = if is_grpc(&request) {
-                status.into_http()
+                send_elsewhere(request.uri().path(), status)
             } else {
                 gateway::refusal(&status)
             };

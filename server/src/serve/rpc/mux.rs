@@ -13,8 +13,8 @@ use ballast_api::etcdserverpb::cluster_server::ClusterServer;
 use ballast_api::etcdserverpb::maintenance_server::MaintenanceServer;
 use ballast_api::v3electionpb::election_server::ElectionServer;
 use ballast_api::v3lockpb::lock_server::LockServer;
-use futures::TryFutureExt;
 use futures::future::OptionFuture;
+use futures::{FutureExt, TryFutureExt};
 use http::Request;
 use tokio::sync::watch;
 use tonic::Status;
@@ -32,7 +32,9 @@ use super::locks::{ElectionService, LockService};
 use super::maintenance::MaintenanceService;
 use super::watch::WatchService;
 use super::wire::limit::LimitedBody;
-use super::wire::{Recoded, ResponseFuture, deadline, gzip, refuse, require_leader};
+use super::wire::{
+    Recoded, ResponseFuture, deadline, gzip, refuse, refuse_with, require_leader, send_elsewhere,
+};
 use super::{peer, reflection};
 use crate::config::options::GRPC_OVERHEAD_BYTES;
 use crate::consensus::raft::RaftStatus;
@@ -128,7 +130,11 @@ impl Mux {
         self.context.deny(caller, method, refusal, String::new)
     }
 
-    pub(crate) fn answer(&self, mut request: Request<RequestBody>, caller: &Caller) -> Handling {
+    pub(crate) fn answer(
+        self: &Arc<Self>,
+        mut request: Request<RequestBody>,
+        caller: &Caller,
+    ) -> Handling {
         match gzip::take_encoding(request.headers_mut()) {
             Ok(false) => self.answer_plain(request, caller),
             Ok(true) => {
@@ -145,7 +151,11 @@ impl Mux {
         }
     }
 
-    fn answer_plain(&self, mut request: Request<RequestBody>, caller: &Caller) -> Handling {
+    fn answer_plain(
+        self: &Arc<Self>,
+        mut request: Request<RequestBody>,
+        caller: &Caller,
+    ) -> Handling {
         test_seams::print_authority(request.uri());
         let path = request.uri().path();
         let Some((service, method)) = path.strip_prefix('/').and_then(|path| path.split_once('/'))
@@ -188,7 +198,7 @@ impl Mux {
     /// Serves a call, unless it concerns keys and this member's data is wrong or lacks writes. A
     /// call that lasts also ends when that is found.
     fn serve_if_right(
-        &self,
+        self: &Arc<Self>,
         request: Request<LimitedBody<RequestBody>>,
         caller: Caller,
         kind: Option<Kind>,
@@ -202,9 +212,13 @@ impl Mux {
         {
             return self.serve(request, caller);
         }
+        if let Some(status) = mismatches.refusal() {
+            let refusal = send_elsewhere(path, status);
+            return refuse_with(request, refusal);
+        }
         let heeds_losses = is_brief || !SERVED_AFTER_LOSS.iter().any(|name| path.starts_with(name));
         let losses = heeds_losses.then_some(&self.context.losses);
-        if let Some(refusal) = mismatches.refusal().or_else(|| losses?.refusal()) {
+        if let Some(refusal) = losses.and_then(KnownLosses::refusal) {
             return refuse(request, refusal);
         }
 
@@ -227,11 +241,10 @@ impl Mux {
     }
 
     fn serve(
-        &self,
-        mut request: Request<LimitedBody<RequestBody>>,
+        self: &Arc<Self>,
+        request: Request<LimitedBody<RequestBody>>,
         caller: Caller,
     ) -> ResponseFuture {
-        let requires_leader = require_leader::is_requested(request.headers());
         if !LEARNER_METHODS.contains(&request.uri().path()) && self.context.cluster.is_learner() {
             return refuse(request, Error::NotSupportedForLearner.into());
         }
@@ -239,9 +252,26 @@ impl Mux {
         if version.is_some_and(|version| str::from_utf8(version.as_bytes()).is_err()) {
             return refuse(request, Error::InvalidClientAPIVersion.into());
         }
-        if requires_leader && self.leadership.borrow().leader.is_none() {
-            return refuse(request, Error::NoLeader.into());
+        let requires_leader = require_leader::is_requested(request.headers());
+        if !requires_leader || self.leadership.borrow().leader.is_some() {
+            return self.route(request, caller);
         }
+
+        let mux = Arc::clone(self);
+        Box::pin(async move {
+            let handler = match require_leader::admit(&mux.context).await {
+                Ok(()) => mux.route(request, caller),
+                Err(error) => refuse(request, error.into()),
+            };
+            handler.await
+        })
+    }
+
+    fn route(
+        &self,
+        mut request: Request<LimitedBody<RequestBody>>,
+        caller: Caller,
+    ) -> ResponseFuture {
         if request.uri().path().starts_with("/etcdserverpb.KV/") {
             return self.kv.clone().serve(request, caller);
         }
@@ -259,6 +289,12 @@ impl Mux {
             "etcdserverpb.Maintenance" => self.maintenance.clone().call(request),
             "etcdserverpb.Cluster" => self.cluster.clone().call(request),
             "etcdserverpb.Auth" => self.auth.clone().call(request),
+            "grpc.health.v1.Health" if request.uri().path().ends_with("/Watch") => {
+                // This stream never ends by itself, and would hold up the member's stop.
+                let stopping = self.context.insight.stopping.clone().cancelled_owned();
+                let stopped = stopping.map(|()| Status::from(Error::Stopped));
+                deadline::end_with(self.health.clone().call(request), stopped, true)
+            }
             "grpc.health.v1.Health" => self.health.clone().call(request),
             "ballast.v1.Insight" => self.insight.clone().call(request),
             "ballast.v1.Archive" => self.archive.clone().call(request),

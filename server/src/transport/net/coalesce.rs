@@ -59,6 +59,10 @@ struct Inner<S> {
 pub(crate) struct OpenCalls(Arc<()>);
 
 impl OpenCalls {
+    pub(crate) fn are_none(&self) -> bool {
+        Arc::strong_count(&self.0) == 1
+    }
+
     /// More than a watch and one request, which is all that kube-apiserver usually has open on a
     /// connection.
     fn are_many(&self) -> bool {

@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
 /// How long a message waits before it is refused.
-const WAIT_MAX: Duration = Duration::from_secs(30);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Bytes per permit, because a semaphore grants fewer than 2^32 permits at once.
 const UNIT_BYTES: u64 = 4096;
 /// A connection's half of a lane is counted in this many parts, whatever the lane's size is now.
@@ -96,6 +96,16 @@ impl Lane {
         bytes: u64,
         halves: Option<&Halves>,
     ) -> Result<Permit, Status> {
+        self.take_within(bytes, halves, WAIT_MAX).await
+    }
+
+    /// Like [`Self::take`], for a message that is refused only after `wait_max`.
+    pub(crate) async fn take_within(
+        self: &Arc<Self>,
+        bytes: u64,
+        halves: Option<&Halves>,
+        wait_max: Duration,
+    ) -> Result<Permit, Status> {
         let taking = async {
             let parts = match halves {
                 Some(halves) => {
@@ -113,11 +123,11 @@ impl Lane {
             Some(Permit { lane, units, parts })
         };
 
-        // After Unavailable, etcd's client tries a read on another member.
-        let taken = tokio::time::timeout(WAIT_MAX, taking).await.ok().flatten();
+        // After Unavailable, etcd's client tries a Range on another member.
+        let taken = tokio::time::timeout(wait_max, taking).await.ok().flatten();
         taken.ok_or_else(|| {
             Status::unavailable(format!(
-                "ballast: too many requests: this one waited {WAIT_MAX:?} for memory, and had no effect"
+                "ballast: too many requests: this one waited {wait_max:?} for memory, and had no effect"
             ))
         })
     }

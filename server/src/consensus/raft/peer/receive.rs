@@ -167,6 +167,12 @@ impl RaftNode {
             return Ok(pb::TransferLeaderReply { refusal });
         }
 
+        // A member that finishes its calls before a restart applies nothing, and so cannot lead.
+        if request.to == self.member_id.0 && *self.stopping().borrow() {
+            let refusal = "the member is stopping".to_owned();
+            return Ok(pb::TransferLeaderReply { refusal });
+        }
+
         if request.to == self.member_id.0 {
             self.confirm_log(&request).await?;
         }
@@ -175,6 +181,7 @@ impl RaftNode {
         let term = request.from_leader().leader_id.term;
         if term == self.stored_term() {
             self.await_leader(term + 1);
+            self.expect_leader(term + 1);
         }
         let outcome = self
             .raft()

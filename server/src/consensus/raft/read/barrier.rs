@@ -11,6 +11,7 @@
 //! etcd: linearizableReadLoop in server/etcdserver/v3_server.go.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ballast_api::MemberId;
@@ -38,6 +39,7 @@ type Waiter = oneshot::Sender<Result<(), ProposeError>>;
 pub(crate) struct Barrier {
     waiting: Mutex<Vec<Waiter>>,
     wake: Notify,
+    is_closed: AtomicBool,
 }
 
 impl Barrier {
@@ -46,7 +48,16 @@ impl Barrier {
         let (waiter, result) = oneshot::channel();
         self.waiting.lock().push(waiter);
         self.wake.notify_one();
+        if self.is_closed.load(Ordering::Acquire) {
+            self.close();
+        }
         result.await.unwrap_or(Err(ProposeError::Stopping))
+    }
+
+    /// Fails the queued reads and all later ones, because no further round will run.
+    fn close(&self) {
+        self.is_closed.store(true, Ordering::Release);
+        answer(self.take(), Err(ProposeError::Stopping));
     }
 
     /// Takes the queued reads, and drops the cancelled ones.
@@ -77,9 +88,7 @@ impl RaftNode {
         loop {
             tokio::select! {
                 () = self.barrier.wake.notified() => {}
-                _ = stopping.wait_for(|stopping| *stopping) => {
-                    return answer(self.barrier.take(), Err(ProposeError::Stopping));
-                }
+                _ = stopping.wait_for(|stopping| *stopping) => return self.barrier.close(),
             }
             while !self.barrier.waiting.lock().is_empty() {
                 let leader = tokio::select! {
@@ -92,7 +101,7 @@ impl RaftNode {
                     }
                 };
                 let Ok(leader) = leader else {
-                    return answer(self.barrier.take(), Err(ProposeError::Stopping));
+                    return self.barrier.close();
                 };
                 let round = self.barrier.take();
                 if let Some(index) = self.run_round(leader).await {

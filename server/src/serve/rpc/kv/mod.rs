@@ -16,7 +16,8 @@ use tonic::body::Body;
 
 use super::quota;
 use super::wire::direct::{streaming, unary, unary_read};
-use super::wire::{Requests, ResponseFuture, unknown_method};
+use super::wire::{RANGE_STREAM_PATH, Requests, ResponseFuture, send_elsewhere, unknown_method};
+use crate::consensus::raft::ProposeError;
 use crate::request::admission::fair_share::Work;
 use crate::request::admission::prefix_quota::Growth;
 use crate::request::read::{Answer, Answered};
@@ -58,7 +59,7 @@ impl KvService {
             "/etcdserverpb.KV/Compact" => unary(call.into_body(), |it| async move {
                 self.compact(&caller, it).await
             }),
-            "/etcdserverpb.KV/RangeStream" => streaming(call.into_body(), |request| {
+            RANGE_STREAM_PATH => streaming(call.into_body(), |request| {
                 self.range_stream(caller, request)
             }),
             _ => unknown_method(call),
@@ -113,11 +114,12 @@ impl KvService {
         check::range_stream(&request)?;
         let span = call::child(|| spans::range_stream(&request));
         if !request.serializable {
-            self.context
-                .raft
-                .read_barrier()
-                .await
-                .map_err(status::from_propose)?;
+            match self.context.raft.read_barrier().await {
+                Err(ProposeError::Stopping) => {
+                    return Ok(send_elsewhere(RANGE_STREAM_PATH, Error::Stopped.into()));
+                }
+                passed => passed.map_err(status::from_propose)?,
+            }
         }
         let need = Need::Range(Access::Read, &request.key, &request.range_end);
         let user = self.context.authorize(&caller, need).await?;

@@ -117,15 +117,11 @@ impl WatchService {
     }
 
     fn open(&self, request: Request<impl Requests>, caller: Caller) -> Result<WatchBody, Status> {
-        let status = *self.shared.leadership.borrow();
-        if status.is_learner {
+        if self.shared.leadership.borrow().is_learner {
             return Err(Error::NotSupportedForLearner.into());
         }
         let (parts, body) = request.into_parts();
         let needs_leader = require_leader::is_requested(&parts.headers);
-        if needs_leader && status.leader.is_none() {
-            return Err(Error::NoLeader.into());
-        }
         let is_recoded = parts.extensions.get::<Recoded>().is_some();
         // `wire/limit.rs` has already enforced the size limit, with etcd's error.
         let inbound = Streaming::new_request(RequestDecoder, body, None, Some(usize::MAX));

@@ -21,7 +21,7 @@ use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
 use tokio::time::Sleep;
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use super::Shared;
 use super::batch::{Batch, Refusal, ResponseSettings, Written};
@@ -272,9 +272,15 @@ impl Session {
     fn poll_requests(&mut self, cx: &mut Context<'_>, out: &mut BytesMut) -> Result<(), Status> {
         while out.len() < CHUNK_BYTES {
             if let Some(request) = self.checks.next(cx) {
-                // Users and roles may have changed while the request waited.
-                if matches!(request, Checked::Create(..)) {
-                    self.checked = None;
+                match &request {
+                    // Users and roles may have changed while the request waited.
+                    Checked::Create(..) => self.checked = None,
+                    // This member could not decide. etcd's client gives up a watch that is refused,
+                    // but resumes the watches of a stream that ends.
+                    Checked::RefusedCreate(status) if status.code() == Code::Unavailable => {
+                        return Err(status.clone());
+                    }
+                    _ => {}
                 }
                 self.handle(request, out);
                 continue;

@@ -18,10 +18,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Response};
-use http_body_util::BodyExt;
-use tonic::Status;
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
 use tonic::body::Body;
+use tonic::{Code, Status};
 
+use crate::request::status;
+
+pub(super) const RANGE_STREAM_PATH: &str = "/etcdserverpb.KV/RangeStream";
 const FIRST_DATA_WAIT: Duration = Duration::from_millis(200);
 
 pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, !>> + Send>>;
@@ -43,16 +47,35 @@ pub(super) fn unknown_method(request: Request<impl Requests>) -> ResponseFuture 
     refuse(request, status)
 }
 
+/// The response to a call that this member cannot serve, although another one could.
+///
+/// After Unavailable, etcd's client repeats a Range at its next endpoint, but never a RangeStream.
+/// So that stream is reset as unprocessed, and gRPC itself then sends it again, once.
+pub(crate) fn send_elsewhere(path: &str, status: Status) -> Response<Body> {
+    if path != RANGE_STREAM_PATH || status.code() != Code::Unavailable {
+        return status.into_http();
+    }
+    let reset = futures::stream::iter([Err::<Frame<Bytes>, _>(status::cut_off())]);
+    direct::response(Body::new(StreamBody::new(reset)))
+}
+
+pub(super) fn refuse<B>(request: Request<B>, status: Status) -> ResponseFuture
+where
+    B: http_body::Body + Send + Unpin + 'static,
+{
+    refuse_with(request, status.into_http())
+}
+
 /// Waits briefly for the request's first data. An earlier response resets the stream, and curl then
 /// reports the reset instead of the status.
-pub(super) fn refuse<B>(request: Request<B>, status: Status) -> ResponseFuture
+pub(super) fn refuse_with<B>(request: Request<B>, refusal: Response<Body>) -> ResponseFuture
 where
     B: http_body::Body + Send + Unpin + 'static,
 {
     let mut body = request.into_body();
     Box::pin(async move {
         let _ = tokio::time::timeout(FIRST_DATA_WAIT, body.frame()).await;
-        Ok(status.into_http())
+        Ok(refusal)
     })
 }
 
@@ -60,8 +83,6 @@ where
 mod tests {
     use futures::channel::mpsc;
     use futures::poll;
-    use http_body::Frame;
-    use http_body_util::StreamBody;
     use tokio::time::Instant;
 
     use super::*;

@@ -1,22 +1,33 @@
-//! Detects calls that require a leader, and ends their streams when the member has none.
+//! Refuses calls that require a leader, and ends their streams, when the member has none.
 //!
 //! etcd: `WithRequireLeader`, and monitorLeader in server/etcdserver/api/v3rpc/interceptor.go.
 
 use std::time::Duration;
 
+use ballast_api::error::Error;
 use http::HeaderMap;
 use tokio::sync::watch;
 
-use crate::consensus::raft::RaftStatus;
-
-/// Election timeouts without a leader after which these streams end, as in etcd.
-const NO_LEADER_ELECTIONS: u32 = 3;
+use crate::consensus::raft::{NO_LEADER_ELECTIONS, RaftStatus};
+use crate::request::Context;
 
 /// Whether the call's metadata requires a leader.
 pub(in crate::serve::rpc) fn is_requested(metadata: &HeaderMap) -> bool {
     metadata
         .get("hasleader")
         .is_some_and(|value| value == "true")
+}
+
+/// Decides on a new call that has found no leader. etcd's client gives a watch up after `NoLeader`,
+/// so that error is kept for a member that really has lost its leader.
+pub(in crate::serve::rpc) async fn admit(context: &Context) -> Result<(), Error> {
+    if context.raft.has_leader_after_succession().await {
+        Ok(())
+    } else if context.insight.stopping.is_cancelled() {
+        Err(Error::Stopped)
+    } else {
+        Err(Error::NoLeader)
+    }
 }
 
 /// Resolves when the member has had no leader for [`NO_LEADER_ELECTIONS`] election timeouts.

@@ -22,6 +22,8 @@ use crate::runtime::clock;
 const PROGRESS_BYTES: usize = 16 * 1024;
 /// With this much in the socket, the offered chunks probably wait for the socket, not for a window.
 const FULL_SOCKET_BYTES: usize = 64 * 1024;
+/// A last packet that is not yet acknowledged holds a page or two.
+const LAST_PACKET_BYTES: usize = 2 * OUTPUT_UNIT_BYTES;
 /// How often a socket is measured after its connection has been served.
 const DRAIN_INTERVAL_MIN: Duration = Duration::from_millis(5);
 const DRAIN_INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -196,14 +198,21 @@ impl Account {
         }
     }
 
+    /// Whether a part of a response still waits for the client's window, or in the socket.
+    pub(crate) fn has_unsent_bytes(&self) -> bool {
+        self.0.as_ref().is_some_and(|state| {
+            state.output.offered.load(Relaxed) > 0
+                || state.measure(clock::now()).socket_bytes > LAST_PACKET_BYTES
+        })
+    }
+
     /// Waits until the socket is nearly empty. Returns false if the client has stopped reading it.
     pub(crate) async fn drain(&self) -> bool {
         let Some(state) = &self.0 else { return true };
         let mut interval = DRAIN_INTERVAL_MIN;
         loop {
-            // A last packet that is not yet acknowledged holds a page or two.
             let measured = state.measure(clock::now());
-            if measured.socket_bytes <= 2 * OUTPUT_UNIT_BYTES {
+            if measured.socket_bytes <= LAST_PACKET_BYTES {
                 return true;
             }
             if measured.waited >= Some(DRAIN_STALL_MAX) {

@@ -495,8 +495,7 @@ async fn fragments_stay_below_the_limit() {
     assert_eq!(events, response.events);
 }
 
-/// Without a leader, a new stream that requires one is rejected, and an open one ends after three
-/// election timeouts.
+/// Without a leader, a stream that requires one ends after three election timeouts.
 #[tokio::test]
 async fn streams_that_require_a_leader() {
     let server = Server::start();
@@ -515,11 +514,6 @@ async fn streams_that_require_a_leader() {
     let end = strict.end().await;
     assert_eq!(
         (end.code(), end.message()),
-        (Code::Unavailable, "etcdserver: no leader")
-    );
-    let refused = server.try_connect(true).err().unwrap();
-    assert_eq!(
-        (refused.code(), refused.message()),
         (Code::Unavailable, "etcdserver: no leader")
     );
     let revision = server.put("k", b"v");
