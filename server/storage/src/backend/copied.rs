@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::{Batch, Engine, EngineSize, Pairs, Tally};
-use crate::error::StorageError;
+use crate::error::{Cause, StorageError};
 
 /// An engine opened on a copy. Dropping it removes the copy.
 #[derive(Debug)]
@@ -15,6 +15,7 @@ pub(super) struct Copied<E> {
     /// None only during drop: the engine must close before its files are removed.
     engine: Option<E>,
     dir: PathBuf,
+    original: PathBuf,
 }
 
 impl<E> Copied<E> {
@@ -27,14 +28,32 @@ impl<E> Copied<E> {
         let mut copy = Self {
             engine: None,
             dir: std::env::temp_dir().join(name),
+            original: path.to_owned(),
         };
         copy_dir(path, &copy.dir)?;
-        copy.engine = Some(open(&copy.dir)?);
+        copy.engine = Some(open(&copy.dir).map_err(|error| copy.name_original(error))?);
         Ok(copy)
     }
 
-    fn engine(&self) -> &E {
-        self.engine.as_ref().expect("only drop takes the engine")
+    fn run<T>(&self, work: impl FnOnce(&E) -> Result<T, StorageError>) -> Result<T, StorageError> {
+        let engine = self.engine.as_ref().expect("only drop takes the engine");
+        work(engine).map_err(|error| self.name_original(error))
+    }
+
+    /// Puts the original's path into an error, because the copy is gone when a person reads it.
+    /// Only a full disk is the copy's own fault.
+    fn name_original(&self, mut error: StorageError) -> StorageError {
+        if error.cause() != Cause::DiskFull
+            && let StorageError::Io { path, .. }
+            | StorageError::Engine { path, .. }
+            | StorageError::Damaged { path, .. }
+            | StorageError::DamagedRecord { path, .. }
+            | StorageError::Refused { path, .. } = &mut error
+            && let Ok(inside) = path.strip_prefix(&self.dir)
+        {
+            *path = self.original.iter().chain(inside).collect();
+        }
+        error
     }
 }
 
@@ -67,21 +86,21 @@ impl<E> Drop for Copied<E> {
 
 impl<E: Engine> Engine for Copied<E> {
     fn write(&self, batch: &Batch) -> Result<(), StorageError> {
-        self.engine().write(batch)
+        self.run(|engine| engine.write(batch))
     }
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.engine().get(key)
+        self.run(|engine| engine.get(key))
     }
     fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, StorageError> {
-        self.engine().get_many(keys)
+        self.run(|engine| engine.get_many(keys))
     }
     fn scan(&self, start: &[u8], end: &[u8], bytes_max: usize) -> Result<Pairs, StorageError> {
-        self.engine().scan(start, end, bytes_max)
+        self.run(|engine| engine.scan(start, end, bytes_max))
     }
     fn size(&self) -> Result<EngineSize, StorageError> {
-        self.engine().size()
+        self.run(Engine::size)
     }
     fn tally(&self) -> Result<Option<Tally>, StorageError> {
-        self.engine().tally()
+        self.run(Engine::tally)
     }
 }

@@ -17,7 +17,7 @@
 //!     a database but no CURRENT      -> CURRENT was deleted: refuse, never start empty
 //!
 //! An open engine keeps working when its database is renamed or removed: it uses only its open file
-//! descriptors.
+//! descriptors. Its errors take the name from [`present_path`].
 //!
 //! etcd: one file, replaced by a rename at the end of a defragmentation
 //! (server/storage/backend/backend.go).
@@ -264,6 +264,17 @@ pub fn remove_slowly(
         files::free(&file, pause);
     }
     Ok(())
+}
+
+/// Where the database is now that was opened at `opened`: publishing renames it while it is open.
+pub(super) fn present_path(opened: &Path) -> PathBuf {
+    let name = opened.file_name().unwrap_or_default().to_string_lossy();
+    match name.strip_suffix(UNPUBLISHED) {
+        Some(published) if matches!(opened.try_exists(), Ok(false)) => {
+            opened.with_file_name(published)
+        }
+        _ => opened.to_owned(),
+    }
 }
 
 fn is_database(file: &str) -> bool {

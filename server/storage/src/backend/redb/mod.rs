@@ -52,6 +52,7 @@ use self::blocks::Fault;
 use self::bulk_file::BulkFile;
 use self::records::Records;
 pub(crate) use self::records::{Unpacker, pack_uncompressed};
+use super::current::present_path;
 use super::overlay::Overlay;
 use super::tally::Digest;
 use super::{
@@ -101,7 +102,7 @@ struct Totals {
 }
 
 pub(super) struct Redb {
-    path: PathBuf,
+    opened_path: PathBuf,
     file: File,
     /// None only during drop.
     database: Option<Database>,
@@ -120,7 +121,7 @@ pub(super) struct Redb {
 impl std::fmt::Debug for Redb {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Redb")
-            .field("path", &self.path)
+            .field("path", &self.path())
             .finish_non_exhaustive()
     }
 }
@@ -187,7 +188,7 @@ impl Redb {
             .map_err(|panic| StorageError::engine(op, path, Cause::Other, &panic))?
             .map_err(|error| engine_error(op, path, &error.into()))?;
         Ok(Self {
-            path: path.to_owned(),
+            opened_path: path.to_owned(),
             // A second descriptor, used only for the size. It stays valid after a rename.
             file: File::open(path).map_err(|e| StorageError::io("open", path, e))?,
             database: Some(database),
@@ -229,7 +230,7 @@ impl Redb {
         ];
         if let Some(name) = tables.iter().find(|name| !known.contains(&name.as_str())) {
             return Err(StorageError::newer(
-                &self.path,
+                &self.path(),
                 &format!("the table {name:?}"),
             ));
         }
@@ -263,8 +264,13 @@ impl Redb {
             })
     }
 
+    /// The path to name in an error.
+    fn path(&self) -> PathBuf {
+        present_path(&self.opened_path)
+    }
+
     fn error(&self, op: &'static str, detail: &dyn Display) -> StorageError {
-        StorageError::engine(op, &self.path, Cause::Other, detail)
+        StorageError::engine(op, &self.path(), Cause::Other, detail)
     }
 
     /// Runs `work` unless the engine is broken; a panic breaks it.
@@ -277,7 +283,7 @@ impl Redb {
             return Err(self.error(op, &format!("stopped after: {first}")));
         }
         match catch_panic(work) {
-            Ok(result) => result.map_err(|fault| error_of(fault, op, &self.path)),
+            Ok(result) => result.map_err(|fault| error_of(fault, op, &self.path())),
             Err(reason) => Err(self.error(op, self.broken.get_or_init(|| reason))),
         }
     }
@@ -347,7 +353,7 @@ impl Redb {
             let _reader = self.put_off_reclaiming(commit, after)?;
             Ok(txn.commit())
         })?;
-        committed.map_err(|e| engine_error("commit", &self.path, &e.into()))?;
+        committed.map_err(|e| engine_error("commit", &self.path(), &e.into()))?;
         *tally = after.tally;
         self.saved.store(after.saved, Ordering::Relaxed);
         Ok(())
@@ -443,7 +449,7 @@ impl Drop for Redb {
         let database = self.database.take();
         if let Err(reason) = catch_panic(move || drop(database)) {
             // All acknowledged writes are already synced; the next open repairs the file.
-            tracing::error!(path = %self.path.display(), reason, "failed to close the database; the next start repairs it");
+            tracing::error!(path = %self.path().display(), reason, "failed to close the database; the next start repairs it");
         }
     }
 }
@@ -553,7 +559,7 @@ impl Engine for Redb {
         let meta = self
             .file
             .metadata()
-            .map_err(|e| StorageError::io("stat", &self.path, e))?;
+            .map_err(|e| StorageError::io("stat", &self.path(), e))?;
         let bytes = meta.blocks() * STAT_BLOCK_BYTES;
         Ok(EngineSize {
             allocated: bytes.saturating_sub(EMPTY_DATABASE_BYTES).max(SIZE_MIN),

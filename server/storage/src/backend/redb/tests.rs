@@ -153,11 +153,21 @@ fn pages_change_places(table: char) {
     let (front, back) = bytes.split_at_mut(high);
     front[low..][..4096].swap_with_slice(&mut back[..4096]);
     fs::write(&path, &bytes).unwrap();
-    let engine = Redb::open(&path, CACHE).unwrap();
-    let scanned = engine.scan(b"k", b"m", usize::MAX);
-    let error = scanned.map(|pairs| pairs.len()).unwrap_err();
-    assert!(error.to_string().contains("out of order"), "{error}");
-    assert!(error.to_string().contains("x.redb"), "{error}");
+
+    // A defragmentation opens its copy under another name, and keeps it open after the rename.
+    let unpublished = dir.path().join("x.redb.new");
+    fs::rename(&path, &unpublished).unwrap();
+    let engine = Redb::open(&unpublished, CACHE).unwrap();
+    let assert_damage_in = |name: &str| {
+        let scanned = engine.scan(b"k", b"m", usize::MAX);
+        let error = scanned.map(|pairs| pairs.len()).unwrap_err().to_string();
+        assert!(error.contains("out of order"), "{error}");
+        let mut words = error.split([' ', ':']);
+        assert!(words.any(|word| word.ends_with(name)), "{error}");
+    };
+    assert_damage_in("x.redb.new");
+    fs::rename(&unpublished, &path).unwrap();
+    assert_damage_in("x.redb");
 }
 
 /// A backend that panics on write once `is_closing` is set. redb writes while closing.

@@ -43,6 +43,7 @@ use parking_lot::Mutex;
 use sled::Db;
 
 use super::contents::ContentsFile;
+use super::current::present_path;
 use super::tally::Digest;
 use super::{
     Batch, Engine, EngineSize, Pairs, RESERVED_PREFIX, SIZE_MIN, STAT_BLOCK_BYTES, Tally,
@@ -78,7 +79,7 @@ const LOCK_RETRIES_MAX: usize = 2_500;
 const READ_RETRIES_MAX: usize = 1_000;
 
 pub(super) struct Sled {
-    path: PathBuf,
+    opened_path: PathBuf,
     db: Db,
     /// A second descriptor, used only for the size.
     file: File,
@@ -113,7 +114,7 @@ struct Head {
 impl std::fmt::Debug for Sled {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Sled")
-            .field("path", &self.path)
+            .field("path", &self.path())
             .finish_non_exhaustive()
     }
 }
@@ -152,7 +153,7 @@ impl Sled {
         let file = path.join("db");
         let file = File::open(&file).map_err(|e| StorageError::io("open", &file, e))?;
         let mut engine = Self {
-            path: path.to_owned(),
+            opened_path: path.to_owned(),
             db,
             file,
             small_files: 0,
@@ -188,20 +189,21 @@ impl Sled {
 
     /// Syncs the settings file and the directories, which sled does not.
     fn sync_metadata(&self) -> Result<(), StorageError> {
-        let parent = self.path.parent().unwrap_or(Path::new("."));
-        for path in [
-            &self.path.join("conf"),
-            &self.path.join("blobs"),
-            &self.path,
-            parent,
-        ] {
+        let dir = &self.opened_path;
+        let parent = dir.parent().unwrap_or(Path::new("."));
+        for path in [&dir.join("conf"), &dir.join("blobs"), dir, parent] {
             crate::dirs::sync(path)?;
         }
         Ok(())
     }
 
+    /// The path to name in an error.
+    fn path(&self) -> PathBuf {
+        present_path(&self.opened_path)
+    }
+
     fn error(&self, op: &'static str, detail: impl Into<String>) -> StorageError {
-        StorageError::engine(op, &self.path, Cause::Other, &detail.into())
+        StorageError::engine(op, &self.path(), Cause::Other, &detail.into())
     }
 
     /// Runs `work` unless the engine is broken; a panic breaks it.
@@ -214,7 +216,7 @@ impl Sled {
             return Err(self.error(op, format!("stopped after: {first}")));
         }
         match catch_panic(work) {
-            Ok(result) => result.map_err(|error| engine_error(op, &self.path, &error)),
+            Ok(result) => result.map_err(|error| engine_error(op, &self.path(), &error)),
             Err(reason) => {
                 let reason = self.broken.get_or_init(|| reason).clone();
                 Err(self.error(op, reason))
@@ -297,7 +299,7 @@ impl Sled {
 
     fn damaged(&self, op: &'static str, key: &[u8], what: &str) -> StorageError {
         let detail = format!("record {} is damaged: {what}", key.escape_ascii());
-        StorageError::engine(op, &self.path, Cause::Damage, &detail)
+        StorageError::engine(op, &self.path(), Cause::Damage, &detail)
     }
 
     /// Adds a put or delete of `key` to the batch and updates the totals.
@@ -378,7 +380,7 @@ impl Engine for Sled {
         }
         ops.insert(&TALLY_KEY, after.to_bytes());
         let listed = self.contents.lock().add(batch);
-        listed.map_err(|e| StorageError::io("write the list of contents in", &self.path, e))?;
+        listed.map_err(|e| StorageError::io("write the list of contents in", &self.path(), e))?;
         self.run("write", || self.db.apply_batch(ops))?;
         self.run("flush", || self.flush())?;
         *written = after;
@@ -421,7 +423,7 @@ impl Engine for Sled {
         let meta = self
             .file
             .metadata()
-            .map_err(|e| StorageError::io("stat", &self.path, e))?;
+            .map_err(|e| StorageError::io("stat", &self.path(), e))?;
         let allocated = meta.blocks() * STAT_BLOCK_BYTES + self.small_files;
         // The data may be in the segment that `EMPTY_DATABASE_BYTES` excludes.
         let pairs = self.written.lock().tally.bytes;

@@ -1,7 +1,7 @@
 //! Tests specific to the sled engine; `tests/storage/engine.rs` covers all engines.
 
 use super::*;
-use crate::backend::batch;
+use crate::backend::{EngineKind, batch};
 
 const CACHE: u64 = 1 << 20;
 
@@ -130,6 +130,29 @@ fn a_database_with_a_missing_file_is_refused_and_not_recreated() {
         let error = Sled::open(&dir.path().join("x.sled"), CACHE).unwrap_err();
         assert!(error.to_string().contains("x.sled"), "{error}");
     }
+}
+
+#[test]
+fn a_check_names_the_damaged_database_and_not_its_temporary_copy() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(open(dir.path()));
+    let path = dir.path().join("x.sled");
+    fs::write(path.join("conf"), "short").unwrap();
+
+    let error = EngineKind::Sled.open_unchanged(&path, CACHE).unwrap_err();
+    assert!(error.to_string().contains("x.sled"), "{error}");
+}
+
+#[test]
+fn an_error_names_a_database_as_it_is_called_once_it_is_published() {
+    let dir = tempfile::tempdir().unwrap();
+    let [unpublished, published] = ["x.sled.new", "x.sled"].map(|name| dir.path().join(name));
+    let engine = Sled::open(&unpublished, CACHE).unwrap();
+    fs::rename(&unpublished, &published).unwrap();
+
+    engine.broken.set("a panic".to_owned()).unwrap();
+    let error = engine.get(b"k").unwrap_err().to_string();
+    assert!(error.contains("x.sled: "), "{error}");
 }
 
 /// Damage must cause an error or a tally mismatch. If sled mistakes it for a torn tail, the
