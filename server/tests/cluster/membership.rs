@@ -1,5 +1,8 @@
 //! Adding, promoting, updating and removing members, and rejecting those that do not belong.
 
+use std::cell::Cell;
+
+use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::client::refused;
 use ballast_testkit::ports::{free_port, local_url};
@@ -28,19 +31,21 @@ async fn a_cluster_grows_from_one_to_five_through_learners_and_shrinks_to_three(
         let id = cluster.members[leader].id().await;
         let follower = (leader + 1) % cluster.members.len();
         let request = pb::MemberRemoveRequest { id };
+        let has_timed_out = Cell::new(false);
         eventually("a removal", || async {
-            let removed = cluster.members[follower]
-                .cluster()
-                .member_remove(request)
-                .await;
-            match removed {
-                Ok(response) => Some(response),
-                // An earlier attempt succeeded, but its response was lost.
-                Err(status) if status.code() == Code::NotFound => {
-                    Some(tonic::Response::new(pb::MemberRemoveResponse::default()))
+            let mut client = cluster.members[follower].cluster();
+            match client.member_remove(request).await {
+                Ok(_) => return Some(()),
+                // The members have not been connected for long enough.
+                Err(status) if Error::Unhealthy.is(&status) => {}
+                // After a stall of the machine, the outcome is unknown.
+                Err(status) if status.message().contains("timed out") => has_timed_out.set(true),
+                Err(status) if Error::MemberNotFound.is(&status) && has_timed_out.get() => {
+                    return Some(());
                 }
-                Err(_) => None,
+                Err(status) => panic!("{status:?}"),
             }
+            None
         })
         .await;
         assert!(cluster.members[leader].wait_exit().await.success());
@@ -204,6 +209,21 @@ async fn a_voter_that_joins_under_load_gets_its_vote() {
     cluster.members[0].wait_for_log("Promote").await;
     writers.shutdown().await;
     cluster.wait_for_equal_hashes().await;
+}
+
+/// Reported in siderolabs/talos#7423.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_removes_itself_answers_with_success_and_exits() {
+    let mut cluster = Cluster::start(3, &["--strict-reconfig-check=false"]).await;
+    let follower = (cluster.leader().await + 1) % 3;
+    let id = cluster.members[follower].id().await;
+
+    let mut client = cluster.members[follower].cluster();
+    let answer = client.member_remove(pb::MemberRemoveRequest { id }).await;
+    let left = answer.unwrap().into_inner().members;
+    assert_eq!(left.len(), 2);
+    assert!(left.iter().all(|member| member.id != id), "{left:?}");
+    assert!(cluster.members[follower].wait_exit().await.success());
 }
 
 #[tokio::test(flavor = "multi_thread")]

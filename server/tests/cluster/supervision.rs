@@ -109,8 +109,8 @@ async fn a_wiped_member_and_a_removed_member_have_their_own_exit_statuses() {
     cluster.ready().await;
     let id = cluster.members[2].id().await;
     let mut client = cluster.members[0].cluster();
-    // The response may be lost if the removed member was the leader.
-    let _ = client.member_remove(pb::MemberRemoveRequest { id }).await;
+    let request = pb::MemberRemoveRequest { id };
+    client.member_remove(request).await.unwrap();
     assert_exits(&mut cluster.members[2], exit::REMOVED).await;
     cluster.run(2, "existing");
     assert_exits(&mut cluster.members[2], exit::REMOVED).await;

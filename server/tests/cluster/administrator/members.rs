@@ -1,5 +1,8 @@
 //! Asks the store for its members, and removes, adds and moves them.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::client::Client;
 use ballast_testkit::wait::{eventually, wait_for};
@@ -83,9 +86,20 @@ impl World {
     }
 
     pub(super) async fn remove_id(&self, id: u64) {
+        let is_first = &AtomicBool::new(true);
         self.request("member not found", |mut client| async move {
             let request = pb::MemberRemoveRequest { id };
-            client.cluster.member_remove(request).await
+            let is_first = is_first.swap(false, Ordering::Relaxed);
+            let asked = client.status().await?.header.unwrap().member_id;
+            let answer = client.cluster.member_remove(request).await;
+
+            // The next attempt would find no such member, and so hide this error.
+            let has_stopped = matches!(&answer, Err(status) if Error::Stopped.is(status));
+            assert!(
+                !(is_first && asked == id && has_stopped),
+                "member {id:x} stopped instead of answering its own removal"
+            );
+            answer
         })
         .await;
     }

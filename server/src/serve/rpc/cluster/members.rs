@@ -1,9 +1,11 @@
 //! Validates membership changes and carries them out on the leader.
 //!
 //!     any member:  forwards the change to the leader, responds once it is applied locally
+//!                  or, if it has removed itself, once the leader has applied it
 //!     the leader:  waits for earlier changes, runs etcd's checks in etcd's order, proposes it
 //!
-//! Promises: a member id is never reused. A change whose outcome is unknown is not retried.
+//! Promises: a member id is never reused. A change whose outcome is unknown is not retried. A
+//! change that the leader has confirmed is never reported as failed.
 //!
 //! etcd: AddMember and the others in server/etcdserver/server.go, ValidateConfigurationChange in
 //! server/etcdserver/api/membership/cluster.go.
@@ -45,12 +47,18 @@ pub(super) async fn change(
     } else {
         changed.await?
     };
+
+    // The leader sends a member nothing from its removal on, not even that entry.
+    let own_id = context.cluster.member_id.0;
+    if matches!(requested, ChangeRequest::Remove(remove) if remove.id == own_id) {
+        return Ok(reply);
+    }
+
+    // The wait only lets the client's next call see the change here. The change is made, even if
+    // this member lags or stops.
     let mut applied = context.raft.applied();
     let caught_up = applied.wait_for(|applied| *applied >= reply.index);
-    let caught_up = tokio::time::timeout(timeout, caught_up).await;
-    caught_up
-        .map_err(|_| Error::Timeout)?
-        .map_err(|_| Error::Stopped)?;
+    let _ = tokio::time::timeout(timeout, caught_up).await;
     Ok(reply)
 }
 
