@@ -1,6 +1,7 @@
 //! Relays snapshot chunks to a reader, through a temporary file if the reader delays a compaction.
 //!
-//!     store --chunks--> reader                until a compaction has waited too long
+//!     store --chunks--> reader                until a compaction has waited too long, or a write
+//!                                             waits for the space that it would free
 //!     store --chunks--> file --> reader       then: the store is read at disk speed and released
 //!
 //! Promises: chunks keep their order. The file is unnamed, so a crash leaves nothing behind, and it
@@ -17,29 +18,29 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_storage::mvcc::Store;
+use ballast_storage::mvcc::{DiskLoan, Store};
 use ballast_storage::{StorageError, space};
 use bytes::Bytes;
 use prost::Message;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::time::{Instant, MissedTickBehavior};
 use tonic::Status;
 
 use crate::runtime::tasks::blocking;
 use crate::runtime::threads::may_block;
+use crate::state::defrag::HOLD_MAX;
 
 /// The snapshot is aborted if the reader takes no chunk for this long.
 pub(crate) const STALL_MAX: Duration = Duration::from_mins(1);
-/// How long a compaction waits for the reader before the file is used.
+/// How long a compaction waits for the reader before the file is used, unless writes need room.
 const COMPACTION_WAIT: Duration = Duration::from_secs(20);
-/// How long a compaction waits when the disk has no space for the file.
-const COMPACTION_WAIT_MAX: Duration = Duration::from_mins(10);
 /// The file leaves this much disk space to the database and the WAL, on top of the reserve of
 /// [`space::check`]: 512 MiB in all.
 const FREE_BYTES_MIN: u64 = 480 << 20;
 /// The file is synced after this many bytes, so that a WAL sync never waits behind gigabytes.
 const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Short, because writes may wait for the file.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Chunks buffered for the reader.
 const CHUNKS_AHEAD_MAX: usize = 2;
 
@@ -77,10 +78,8 @@ pub(crate) fn relay<M: Message + Default>(
     mpsc::Receiver<M>,
     impl Future<Output = Result<(), RelayError>> + Send,
 ) {
-    let mut dir = store.database_path();
-    dir.pop();
     let (reader, chunks) = mpsc::channel(CHUNKS_AHEAD_MAX);
-    let spool = Spool::new(dir, FREE_BYTES_MIN);
+    let spool = Spool::new(Arc::clone(&store), FREE_BYTES_MIN);
     (
         chunks,
         run(source, reader, spool, move || store.is_compacting()),
@@ -94,9 +93,10 @@ async fn run<M: Message + Default>(
     is_compacting: impl Fn() -> bool,
 ) -> Result<(), RelayError> {
     let mut checks = tokio::time::interval(CHECK_INTERVAL);
+    checks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut last_read = Instant::now();
     let mut compaction_since = None;
-    let mut spools = false;
+    let (mut is_urgent, mut spools) = (false, false);
     loop {
         tokio::select! {
             biased;
@@ -107,8 +107,11 @@ async fn run<M: Message + Default>(
                 let blocks_compaction = !source.is_closed() && is_compacting();
                 compaction_since = blocks_compaction.then(|| compaction_since.unwrap_or_else(Instant::now));
                 let waited = compaction_since.map_or(Duration::ZERO, |since| since.elapsed());
-                spools = waited >= COMPACTION_WAIT && spool.has_room()?;
-                if !spools && waited >= COMPACTION_WAIT_MAX {
+
+                // A write that has given up will return, so the urgency outlasts it.
+                is_urgent = blocks_compaction && (is_urgent || spool.store.is_hurried());
+                spools = (is_urgent || waited >= COMPACTION_WAIT) && spool.has_room()?;
+                if !spools && waited >= HOLD_MAX {
                     return Err(RelayError::TooSlow);
                 }
             }
@@ -136,20 +139,27 @@ async fn run<M: Message + Default>(
 
 /// A queue of chunks in a file.
 struct Spool {
+    store: Arc<Store>,
     dir: PathBuf,
     free_bytes_min: u64,
     file: Option<Arc<File>>,
+    /// Declared after the file, so that the space is free when the loan ends.
+    loan: Option<DiskLoan>,
     /// Offset and length of each chunk.
     chunks: VecDeque<(u64, usize)>,
     end: u64,
 }
 
 impl Spool {
-    fn new(dir: PathBuf, free_bytes_min: u64) -> Self {
+    fn new(store: Arc<Store>, free_bytes_min: u64) -> Self {
+        let mut dir = store.database_path();
+        dir.pop();
         Self {
+            store,
             dir,
             free_bytes_min,
             file: None,
+            loan: None,
             chunks: VecDeque::new(),
             end: 0,
         }
@@ -172,6 +182,7 @@ impl Spool {
             );
             let dir = self.dir.clone();
             let file = blocking(|| tempfile::tempfile_in(dir)).await??;
+            self.loan = Some(self.store.lend_disk());
             Arc::clone(self.file.insert(Arc::new(file)))
         };
         let (offset, bytes) = (self.end, chunk.encode_to_vec());
@@ -202,14 +213,23 @@ mod tests {
     use std::assert_matches;
 
     use super::*;
+    use crate::state::defrag::tests::open;
 
     const CHUNKS: u64 = 100;
+
+    /// What waits for the snapshot to end.
+    #[derive(Clone, Copy, PartialEq, Eq)]
+    enum Waiting {
+        Nothing,
+        Compaction,
+        CompactionAndWrite,
+    }
 
     /// Reads one chunk per `pause`. Returns the chunks, how long the store was held, and the
     /// outcome.
     async fn read(
         pause: Duration,
-        compacting: bool,
+        waiting: Waiting,
         free_bytes_min: u64,
     ) -> (Vec<u64>, Duration, Result<(), RelayError>) {
         let dir = tempfile::tempdir().unwrap();
@@ -230,30 +250,55 @@ mod tests {
             }
             got
         };
-        let spool = Spool::new(dir.path().to_owned(), free_bytes_min);
-        tokio::join!(got, held, run(source, reader, spool, || compacting))
+        let spool = Spool::new(open(&dir), free_bytes_min);
+        let _hurry = (waiting == Waiting::CompactionAndWrite).then(|| spool.store.hurry());
+        let relayed = run(source, reader, spool, || waiting != Waiting::Nothing);
+        tokio::join!(got, held, relayed)
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_reader_gets_every_chunk_and_unblocks_the_compaction() {
-        let (got, held, outcome) = read(Duration::from_secs(50), true, 0).await;
+        let (got, held, outcome) = read(Duration::from_secs(50), Waiting::Compaction, 0).await;
         assert_eq!(got, (0..CHUNKS).collect::<Vec<_>>());
         assert_eq!(held, COMPACTION_WAIT);
         outcome.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_snapshot_goes_to_its_file_at_once_if_a_write_waits() {
+        let (got, held, outcome) =
+            read(Duration::from_secs(50), Waiting::CompactionAndWrite, 0).await;
+        assert_eq!(got, (0..CHUNKS).collect::<Vec<_>>());
+        assert!(held <= CHECK_INTERVAL, "{held:?}");
+        outcome.unwrap();
+    }
+
+    #[tokio::test]
+    async fn the_store_knows_of_the_file_for_as_long_as_it_takes_space() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(&dir);
+        let mut spool = Spool::new(Arc::clone(&store), 0);
+        assert!(!store.has_lent_disk());
+        spool.push(&1_u64).await.unwrap();
+        assert!(store.has_lent_disk());
+        drop(spool);
+        assert!(!store.has_lent_disk());
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn on_a_full_disk_a_slow_reader_is_aborted_only_if_a_compaction_waits() {
-        let (_, held, outcome) = read(Duration::from_secs(50), true, u64::MAX).await;
-        assert_eq!(held, COMPACTION_WAIT_MAX);
-        assert_matches!(outcome, Err(RelayError::TooSlow));
-        let (got, ..) = read(Duration::from_secs(50), false, u64::MAX).await;
+        for waiting in [Waiting::Compaction, Waiting::CompactionAndWrite] {
+            let (_, held, outcome) = read(Duration::from_secs(50), waiting, u64::MAX).await;
+            assert_eq!(held, HOLD_MAX);
+            assert_matches!(outcome, Err(RelayError::TooSlow));
+        }
+        let (got, ..) = read(Duration::from_secs(50), Waiting::Nothing, u64::MAX).await;
         assert_eq!(got, (0..CHUNKS).collect::<Vec<_>>());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_stalled_reader_is_aborted() {
-        let (_, held, outcome) = read(2 * STALL_MAX, false, 0).await;
+        let (_, held, outcome) = read(2 * STALL_MAX, Waiting::Nothing, 0).await;
         assert_eq!(held, STALL_MAX);
         assert_matches!(outcome, Err(RelayError::Stalled));
     }

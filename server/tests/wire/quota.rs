@@ -3,6 +3,7 @@
 use ballast_api::etcdserverpb as pb;
 use ballast_api::supervision::status;
 use ballast_testkit::client::refused;
+use ballast_testkit::wait::eventually;
 use pb::request_op::Request;
 use tonic::Code;
 
@@ -154,6 +155,51 @@ async fn a_full_store_reads_deletes_and_compacts_until_disarmed() {
         (status, body.as_str()),
         (200, r#"{"health":"true","reason":""}"#)
     );
+}
+
+/// Writes 32 values that do not compress, 6.4 MB in all. Only a timeout is retried.
+async fn rewrite_all(server: &Server) {
+    let kv = server.kv().await;
+    for number in 0..32 {
+        let mut value = vec![0_u8; 200_000];
+        rand::fill(&mut value[..]);
+        let request = put(format!("key/{number}"), value);
+        eventually("a put", || async {
+            let Err(status) = kv.clone().put(request.clone()).await else {
+                return Some(());
+            };
+            assert!(status.message().contains("timed out"), "{status:?}");
+            None
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_slow_backup_that_holds_garbage_raises_no_alarm_and_is_complete() {
+    let server = Server::start_with(&["--quota-backend-bytes=24000000"]);
+    rewrite_all(&server).await;
+    let mut maintenance = server.maintenance().await;
+    let backup = maintenance.snapshot(pb::SnapshotRequest {}).await;
+    let mut backup = backup.unwrap().into_inner();
+    let mut last = backup.message().await.unwrap().unwrap();
+
+    // The data of two rounds fits the quota, and the data that the backup holds does not.
+    let mut kv = server.kv().await;
+    for _ in 0..4 {
+        rewrite_all(&server).await;
+        let revision = server.client().await.current_revision().await.unwrap();
+        let physical = false;
+        let compaction = pb::CompactionRequest { revision, physical };
+        kv.compact(compaction).await.unwrap();
+    }
+    let status = server.client().await.status().await.unwrap();
+    assert_eq!(status.errors, Vec::<String>::new());
+
+    while let Some(chunk) = backup.message().await.unwrap() {
+        last = chunk;
+    }
+    assert_eq!(last.remaining_bytes, 0);
 }
 
 const QUOTA_OF_1_MIB: &str = "--quota-backend-bytes=1048576";

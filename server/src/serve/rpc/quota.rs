@@ -3,9 +3,10 @@
 //! The quota bounds the database file, and the data before compression
 //! (`request/admission/data_limit.rs`).
 //!
-//! The alarm applies to the whole cluster, so the member first tries to reclaim space. The request
-//! waits for that, up to the request timeout, and is then checked again. It has not been proposed
-//! yet, so the client may safely retry after a timeout.
+//! The alarm applies to the whole cluster and lasts, so the member first tries to reclaim space,
+//! also if a backup or a hash has to end before that. The request waits, up to the request timeout,
+//! and is then checked again. It has not been proposed yet, so the client may safely retry after a
+//! timeout.
 //!
 //! etcd: server/etcdserver/api/v3rpc/quota.go.
 

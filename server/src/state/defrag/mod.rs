@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::AutoDefrag;
 use crate::runtime::clock;
+use crate::runtime::tasks::blocking;
 use crate::telemetry::metrics;
 use rule::Backoff;
 
@@ -40,9 +41,13 @@ const OVERHEAD_SAMPLE_BYTES_MIN: u64 = 1 << 20;
 const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// How often a write that waits for space checks on a running compaction.
 const COMPACTION_POLL: Duration = Duration::from_millis(20);
-/// Writes stop waiting for a compaction that has run this long, and get NOSPACE instead of
-/// timeouts.
-const COMPACTION_WAIT_MAX: Duration = Duration::from_mins(1);
+/// For this long, writes wait for any compaction that is at work, whatever it will free.
+const ANY_COMPACTION_WAIT_MAX: Duration = Duration::from_mins(1);
+/// A snapshot that cannot go to a file is aborted when it has held a compaction for this long.
+pub(crate) const HOLD_MAX: Duration = Duration::from_mins(10);
+/// Writes stop waiting for a compaction that began this long ago, even if it would make room, and
+/// get NOSPACE instead of timeouts.
+const COMPACTION_WAIT_MAX: Duration = HOLD_MAX.saturating_add(ANY_COMPACTION_WAIT_MAX);
 
 /// The reason for a defragmentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,6 +105,15 @@ pub struct Defragmenter {
     last: Mutex<LastRun>,
     /// Wakes the background loop when the file nears the quota.
     near_quota: Notify,
+    /// The last measurement, which all waiting writes share.
+    garbage: Arc<tokio::sync::Mutex<Option<Garbage>>>,
+}
+
+/// What the compactions up to a revision were about to free, before compression.
+#[derive(Clone, Copy, Debug)]
+struct Garbage {
+    compact_revision: i64,
+    bytes: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -130,6 +144,7 @@ impl Defragmenter {
             running: Mutex::default(),
             last: Mutex::default(),
             near_quota: Notify::new(),
+            garbage: Arc::default(),
         }
     }
 
@@ -237,47 +252,99 @@ impl Defragmenter {
         }
     }
 
-    /// Defragments if that can make `cost` more bytes fit the quota. The caller checks the size
-    /// again.
+    /// Defragments if that can make `cost` more bytes fit the quota, and waits while a compaction
+    /// or a backup has yet to let go of the space. The caller checks the size again.
     pub async fn make_room(self: &Arc<Self>, quota: u64, cost: u64) {
-        while self.store.sizes().allocated + cost >= quota {
+        let is_full = || self.store.sizes().allocated + cost >= quota;
+        let fits_without = |garbage_bytes| self.fits(quota, cost, garbage_bytes);
+
+        while is_full() {
             let _hurry = self.store.hurry();
 
             // Read before the sizes, so that a compaction which ends in between is not missed.
-            let is_freeing = self.is_freeing();
-            if self.fits(quota, cost) {
-                // If the disk is too full for the copy, the failure is logged and the caller raises
-                // the alarm.
-                let outcome = self.run(Cause::Quota).await;
-                let may_return_more = outcome.is_ok_and(|report| report.overlapped_compaction);
-                if !may_return_more || self.store.is_held() {
+            let was_freeing = self.is_freeing(fits_without).await;
+            if !fits_without(0) {
+                if !was_freeing {
                     return;
                 }
-            } else if is_freeing {
                 tokio::time::sleep(COMPACTION_POLL).await;
-            } else {
+                continue;
+            }
+
+            let has_failed = match self.run(Cause::Quota).await {
+                Ok(report) if report.overlapped_compaction => continue,
+                outcome => outcome.is_err(),
+            };
+
+            // Another run would end like this one, until the garbage has gone, or until a
+            // snapshot's file has left the disk to the copy. If neither is to come, the caller
+            // raises the alarm.
+            let lacks_lent_disk = || has_failed && self.store.has_lent_disk();
+            if !was_freeing && !lacks_lent_disk() && !self.is_freeing(fits_without).await {
                 return;
+            }
+            while is_full() && (lacks_lent_disk() || self.is_freeing(fits_without).await) {
+                tokio::time::sleep(COMPACTION_POLL).await;
             }
         }
     }
 
-    /// Waits while a running compaction may still bring the uncompressed data below `bytes`.
+    /// Waits while a compaction may still bring the uncompressed data below `bytes`.
     pub async fn wait_for_less_data(&self, bytes: u64) {
-        while self.is_freeing() && self.store.data_bytes() >= bytes {
+        let fits_without =
+            |garbage_bytes| self.store.data_bytes().saturating_sub(garbage_bytes) < bytes;
+        while !fits_without(0) {
             let _hurry = self.store.hurry();
+            if !self.is_freeing(fits_without).await {
+                return;
+            }
             tokio::time::sleep(COMPACTION_POLL).await;
         }
     }
 
-    /// True when a running compaction is worth waiting for: its records count as live until they
-    /// are deleted. A compaction that a snapshot holds back may take too long.
-    fn is_freeing(&self) -> bool {
-        let time = self.store.compacting_for();
-        time.is_some_and(|time| time < COMPACTION_WAIT_MAX) && !self.store.is_held()
+    /// True when a compaction is worth waiting for: its records count as live until they are
+    /// deleted. One that is slow, or that a snapshot or a hash holds back, is worth it only if the
+    /// write would fit without the garbage. Otherwise the store is really full.
+    async fn is_freeing(&self, fits_without: impl Fn(u64) -> bool) -> bool {
+        let Some(time) = self.store.compacting_for() else {
+            return false;
+        };
+        if time < ANY_COMPACTION_WAIT_MAX && !self.store.is_held() {
+            return true;
+        }
+        time < COMPACTION_WAIT_MAX && fits_without(self.garbage_bytes().await)
     }
 
-    fn fits(&self, quota: u64, cost: u64) -> bool {
-        let expected = self.expected_bytes(self.store.sizes());
+    /// At least what the scheduled compactions will free. It is measured once for each compaction.
+    async fn garbage_bytes(&self) -> u64 {
+        let mut last = Arc::clone(&self.garbage).lock_owned().await;
+        let compact_revision = self.store.view().compact_revision();
+        if let Some(garbage) = *last
+            && garbage.compact_revision == compact_revision
+        {
+            return garbage.bytes;
+        }
+
+        // The task keeps the lock, so a client that gives up does not start a second walk.
+        let store = Arc::clone(&self.store);
+        let measured = blocking(move || {
+            let bytes = store.garbage_bytes();
+            *last = Some(Garbage {
+                compact_revision,
+                bytes,
+            });
+            bytes
+        });
+        // A measurement that the member's stop has cancelled must not cause an alarm.
+        measured.await.unwrap_or(u64::MAX)
+    }
+
+    /// Whether `cost` would fit after a run, if `garbage_bytes` went first. The garbage counts in
+    /// full, because it may be the part of the data that does not compress.
+    fn fits(&self, quota: u64, cost: u64, garbage_bytes: u64) -> bool {
+        let mut sizes = self.store.sizes();
+        sizes.in_use = sizes.in_use.saturating_sub(garbage_bytes);
+        let expected = self.expected_bytes(sizes);
         let headroom = quota.saturating_mul(QUOTA_HEADROOM_PERCENT) / 100;
         expected.saturating_add(cost).saturating_add(headroom) < quota
     }
@@ -328,27 +395,4 @@ pub(crate) async fn run_automatically(
 }
 
 #[cfg(test)]
-mod tests {
-    use ballast_storage::backend::EngineKind;
-
-    use super::*;
-
-    #[test]
-    fn space_freed_by_a_concurrent_compaction_is_not_overhead() {
-        let mut last = LastRun::default();
-        for (in_use, overlapped_compaction) in [(10 << 20, false), (1 << 20, true)] {
-            last.measure_overhead(&DefragReport {
-                before: Sizes::default(),
-                after: Sizes {
-                    allocated: 11 << 20,
-                    in_use,
-                },
-                from: EngineKind::Redb,
-                to: EngineKind::Redb,
-                took: Duration::ZERO,
-                overlapped_compaction,
-            });
-            assert_eq!(last.permille, Some(1_100));
-        }
-    }
-}
+pub(crate) mod tests;

@@ -7,6 +7,7 @@
 //! would delay the compaction and every HashKV queued behind it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
@@ -15,11 +16,13 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 pub(super) struct Holds {
     state: Mutex<State>,
     changed: Condvar,
+    /// Changes only under the lock. It is read without the lock, which a step keeps during a sync.
+    holders: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    holders: usize,
+    steps: u64,
     stopped: bool,
 }
 
@@ -37,22 +40,29 @@ pub(super) struct Step<'a> {
 impl Holds {
     /// Takes a hold. Waits only for a running step, which is short.
     pub(super) fn hold(self: &Arc<Self>) -> Hold {
-        self.state.lock().holders += 1;
+        let _state = self.state.lock();
+        self.holders.fetch_add(1, Ordering::Relaxed);
         Hold {
             holds: Arc::clone(self),
         }
     }
 
     pub(super) fn is_held(&self) -> bool {
-        self.state.lock().holders > 0
+        self.holders.load(Ordering::Relaxed) > 0
+    }
+
+    /// How many steps have ended. Waits for a running one.
+    pub(super) fn steps(&self) -> u64 {
+        self.state.lock().steps
     }
 
     /// Waits until there are no holders. Returns None if the store is stopping.
     pub(super) fn step(&self) -> Option<Step<'_>> {
         let mut state = self.state.lock();
-        while state.holders > 0 && !state.stopped {
+        while self.is_held() && !state.stopped {
             self.changed.wait(&mut state);
         }
+        state.steps += 1;
         (!state.stopped).then_some(Step { _state: state })
     }
 
@@ -65,9 +75,8 @@ impl Holds {
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        let mut state = self.holds.state.lock();
-        state.holders -= 1;
-        if state.holders == 0 {
+        let _state = self.holds.state.lock();
+        if self.holds.holders.fetch_sub(1, Ordering::Relaxed) == 1 {
             self.holds.changed.notify_all();
         }
     }

@@ -29,6 +29,8 @@ pub(super) struct Demand {
     last_request: AtomicU64,
     /// Each [`Hurry`] holds a reference.
     hurries: Arc<()>,
+    /// Each [`DiskLoan`] holds a reference.
+    disk_loans: Arc<()>,
     adapts_compactions: AtomicBool,
 }
 
@@ -39,6 +41,13 @@ pub struct Hurry {
     _counted: Arc<()>,
 }
 
+/// A temporary file takes space on the database's disk for as long as this exists.
+#[derive(Debug)]
+#[must_use]
+pub struct DiskLoan {
+    _counted: Arc<()>,
+}
+
 impl Demand {
     /// A new store is not idle yet, because its clients are about to return.
     pub(super) fn new() -> Self {
@@ -46,6 +55,7 @@ impl Demand {
             opened: clock::now(),
             last_request: AtomicU64::new(0),
             hurries: Arc::default(),
+            disk_loans: Arc::default(),
             adapts_compactions: AtomicBool::new(false),
         }
     }
@@ -64,8 +74,11 @@ impl Demand {
         let silence = self
             .millis_at(now)
             .saturating_sub(self.last_request.load(Relaxed));
-        let is_hurried = Arc::strong_count(&self.hurries) > 1;
-        Duration::from_millis(silence) < IDLE_AFTER && !is_hurried
+        Duration::from_millis(silence) < IDLE_AFTER && !self.is_hurried()
+    }
+
+    fn is_hurried(&self) -> bool {
+        Arc::strong_count(&self.hurries) > 1
     }
 
     fn millis_at(&self, time: Instant) -> u64 {
@@ -90,6 +103,23 @@ impl Store {
         Hurry {
             _counted: Arc::clone(&self.shared.demand.hurries),
         }
+    }
+
+    /// Whether a [`Hurry`] exists.
+    pub fn is_hurried(&self) -> bool {
+        self.shared.demand.is_hurried()
+    }
+
+    /// Says that a temporary file takes disk space which a defragmentation may need.
+    pub fn lend_disk(&self) -> DiskLoan {
+        DiskLoan {
+            _counted: Arc::clone(&self.shared.demand.disk_loans),
+        }
+    }
+
+    /// Whether a [`DiskLoan`] exists.
+    pub fn has_lent_disk(&self) -> bool {
+        Arc::strong_count(&self.shared.demand.disk_loans) > 1
     }
 }
 
