@@ -11,34 +11,19 @@ use std::path::Path;
 
 use crate::backend::mix64;
 use crate::error::StorageError;
-use crate::mvcc::key_index::KeyIndex;
-use crate::mvcc::sorted::{Revisions, Sorter};
+use crate::mvcc::sorted::Revisions;
 use crate::mvcc::store::Keyspace;
-use crate::mvcc::tree::Tree;
 use crate::revision::Revision;
 
 /// The count and order-independent checksum of a set of revisions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct RecordSum {
-    pub(super) count: u64,
+struct RecordSum {
+    count: u64,
     sum: u64,
 }
 
 impl RecordSum {
-    /// Sums the indexed records whose main revision is greater than `main`.
-    fn newer_than(tree: &Tree<KeyIndex>, main: i64) -> Self {
-        let mut sum = Self::default();
-        for (_, index) in tree.from(b"") {
-            index.for_each_record(|record| {
-                if record.main > main {
-                    sum.add(record.revision());
-                }
-            });
-        }
-        sum
-    }
-
-    pub(super) fn add(&mut self, revision: Revision) {
+    fn add(&mut self, revision: Revision) {
         // Mix the bits, so that a missing record and a duplicate do not cancel out.
         let bits = revision.main.cast_unsigned() ^ revision.sub.cast_unsigned().rotate_left(40);
         self.count += 1;
@@ -46,50 +31,56 @@ impl RecordSum {
     }
 }
 
-/// Compares an ascending scan of all records with the index.
+/// Compares an ascending scan of all records with what the index held when the scan began.
 #[derive(Debug)]
 pub(super) struct CompletenessCheck {
     /// The revision of the compaction in progress, or `i64::MIN`.
     compacting: i64,
     /// Indexed revisions up to `compacting` that the scan has not returned yet, ascending.
     older: Peekable<Revisions>,
-    newer: RecordSum,
+    /// The later revisions: those in the index, and those that the scan has returned.
+    indexed: RecordSum,
+    read: RecordSum,
 }
 
 impl CompletenessCheck {
-    /// `settled` means that no compaction is in progress.
-    pub(super) fn new(keyspace: &Keyspace, settled: bool, sorter: &Sorter) -> Self {
-        let gather = |older: &mut Vec<Revision>| {
-            for (_, index) in keyspace.tree.from(b"") {
-                index.for_each_record(|record| {
-                    if record.main <= keyspace.compact_revision {
-                        older.push(record.revision());
-                    }
-                });
-            }
-        };
-        let (compacting, older) = if settled {
-            (i64::MIN, Revisions::default())
+    /// `settled` means that no compaction is in progress. The caller has the sorter's turn.
+    pub(super) fn new(keyspace: &Keyspace, settled: bool) -> Self {
+        let compacting = if settled {
+            i64::MIN
         } else {
-            (keyspace.compact_revision, sorter.revisions(gather))
+            keyspace.compact_revision
         };
+
+        let (mut older, mut indexed) = (Vec::new(), RecordSum::default());
+        for (_, index) in keyspace.tree.from(b"") {
+            index.for_each_record(|record| {
+                if record.main > compacting {
+                    indexed.add(record.revision());
+                } else {
+                    older.push(record.revision());
+                }
+            });
+        }
+
         Self {
             compacting,
-            older: older.peekable(),
-            newer: RecordSum::default(),
+            older: Revisions::sorted(older).peekable(),
+            indexed,
+            read: RecordSum::default(),
         }
     }
 
     pub(super) fn observe(&mut self, revision: Revision) {
         if revision.main > self.compacting {
-            self.newer.add(revision);
+            self.read.add(revision);
         } else {
             self.older.next_if_eq(&revision);
         }
     }
 
     /// Call at the end of the scan. The error describes the missing records.
-    pub(super) fn check(&mut self, keyspace: &Keyspace, dir: &Path) -> Result<(), StorageError> {
+    pub(super) fn check(&mut self, dir: &Path) -> Result<(), StorageError> {
         let damaged = |record, what| StorageError::DamagedRecord {
             path: dir.to_owned(),
             record,
@@ -100,13 +91,12 @@ impl CompletenessCheck {
             let what = "it is in the index but cannot be read";
             return Err(damaged(record, what.to_owned()));
         }
-        let known = RecordSum::newer_than(&keyspace.tree, self.compacting);
-        if self.newer == known {
+        if self.read == self.indexed {
             return Ok(());
         }
         let what = format!(
             "records do not match the index: {} indexed, {} read",
-            known.count, self.newer.count
+            self.indexed.count, self.read.count
         );
         Err(damaged("unknown".to_owned(), what))
     }

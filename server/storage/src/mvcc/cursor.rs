@@ -4,7 +4,8 @@
 //! may be gone. It reads past the compact revision, and delays the deletion of its records by at
 //! most [`WAIT_MAX`] for each compaction. It never delays a write.
 //!
-//! A large range opens one without reading it, for that delay alone.
+//! A large range opens one without reading it, for that delay alone, in which the index keeps those
+//! records too.
 //!
 //! Not here: a watch, which must fail as soon as a compaction is applied (read.rs).
 

@@ -36,7 +36,7 @@ use crate::committer::{BATCH_BYTES_MAX, ChangeTracker, ChangedKey};
 use crate::error::StorageError;
 use crate::mvcc::fetch::record_key;
 use crate::mvcc::pacing::WORK_PER_PAUSE;
-use crate::mvcc::store::{Shared, Sizes, Store};
+use crate::mvcc::store::{Shared, Sizes, Store, StoreOptions};
 use crate::revision::Revision;
 use crate::schema::{Table, auth, declared_format, meta};
 use crate::space;
@@ -58,6 +58,8 @@ const PACED_SLED_STEPS: CopySteps = CopySteps {
     batch_bytes: 128 << 10,
     batches_per_sync: 4,
 };
+/// From this size of the engine's cache on, [`fitted`] shrinks nothing.
+const FULL_SIZE_CACHE_BYTES: u64 = 8 << 20;
 /// While no client could be delayed.
 const FAST_STEPS: CopySteps = CopySteps {
     batch_bytes: 2 << 20,
@@ -85,6 +87,14 @@ const SWAP_BYTES_MAX: usize = 1 << 20;
 /// pairs copied afterwards land between existing keys, in emptier pages.
 const BACKLOG_KEYS_MAX: usize = 1 << 18;
 const BATCHES_PER_BACKLOG_CHECK: usize = 16;
+
+/// Shrinks a size with the engine's cache, which is in proportion to a small member's memory, but
+/// to no less than a quarter.
+fn fitted(size: usize, options: &StoreOptions) -> usize {
+    let cache_bytes = options.engine_cache_bytes.min(FULL_SIZE_CACHE_BYTES);
+    let shrunk = size as u64 * cache_bytes / FULL_SIZE_CACHE_BYTES;
+    (shrunk as usize).max(size / 4)
+}
 
 /// How hard the copy tries to catch up with the writers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,7 +134,7 @@ pub struct DefragReport {
     pub from: EngineKind,
     pub to: EngineKind,
     pub took: Duration,
-    /// A compaction ran concurrently, so the new database may already have unused space.
+    /// A compaction deleted records meanwhile, so the new database may already have unused space.
     pub overlapped_compaction: bool,
 }
 
@@ -173,7 +183,7 @@ impl Store {
         let old = *shared.database.lock();
         let next = old.next(shared.options.engine);
         let before = shared.sizes();
-        let (compacted, was_compacting) = (self.view().compact_revision(), self.is_compacting());
+        let compaction_steps = shared.holds.steps();
 
         shared.committer.observer().defragmenting();
         let result = shared.rewrite(next, pace);
@@ -211,7 +221,7 @@ impl Store {
             from: old.kind,
             to: next.kind,
             took: started.elapsed(),
-            overlapped_compaction: was_compacting || self.view().compact_revision() != compacted,
+            overlapped_compaction: shared.holds.steps() != compaction_steps,
         })
     }
 }
@@ -355,7 +365,10 @@ impl Shared {
             self.check_can_continue()?;
             let has_clients = self.must_yield();
             let steps = match self.options.engine {
-                _ if !has_clients => FAST_STEPS,
+                _ if !has_clients => CopySteps {
+                    batch_bytes: fitted(FAST_STEPS.batch_bytes, &self.options),
+                    ..FAST_STEPS
+                },
                 EngineKind::Redb => PACED_STEPS,
                 EngineKind::Sled => PACED_SLED_STEPS,
             };
@@ -394,7 +407,8 @@ impl Shared {
                     tracker.as_ref().and_then(ChangeTracker::changed)
                 });
                 // None means an overflow, which the caller's next step reports.
-                if changed.is_none_or(|changed| changed > BACKLOG_KEYS_MAX) {
+                let backlog_max = fitted(BACKLOG_KEYS_MAX, &self.options);
+                if changed.is_none_or(|changed| changed > backlog_max) {
                     return Ok(false);
                 }
             }
@@ -446,7 +460,7 @@ impl Shared {
     ) -> Result<(), StorageError> {
         let bytes_max = match pace {
             Pace::Background => CATCH_UP_BYTES,
-            Pace::Urgent => CATCH_UP_BYTES_URGENT,
+            Pace::Urgent => fitted(CATCH_UP_BYTES_URGENT, &self.options),
         };
         for changed in batches_of(changed, bytes_max) {
             self.check_can_continue()?;
@@ -638,20 +652,23 @@ mod tests {
         let mut txn = store.begin(next(&store));
         let compaction = txn.compact(2).unwrap();
         txn.commit();
-        assert!(
-            store
-                .defragment(Pace::Urgent)
-                .unwrap()
-                .overlapped_compaction
-        );
+        let report = store.defragment(Pace::Urgent).unwrap();
+        assert!(!report.overlapped_compaction);
+
+        // The defragmentation waits for the writer lock before it copies.
         drop(hold);
         compaction.wait().unwrap();
-        assert!(
-            !store
-                .defragment(Pace::Urgent)
-                .unwrap()
-                .overlapped_compaction
-        );
+        let writer = store.shared.writer.lock();
+        let report = std::thread::scope(|scope| {
+            let running = scope.spawn(|| store.defragment(Pace::Urgent));
+            while !dir.path().join("000003.redb.new").exists() && !running.is_finished() {
+                std::thread::yield_now();
+            }
+            drop(store.shared.holds.step());
+            drop(writer);
+            running.join().unwrap().unwrap()
+        });
+        assert!(report.overlapped_compaction);
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Fetches and scans records by revision, from the cache, the committer's overlay and the engine.
 //!
 //! Promises: the overlay is read before the engine, so a record that moves from one to the other
-//! during a read is not missed.
+//! during a read is not missed. Between two chunks, a scan keeps neither pending records nor a
+//! database that a defragmentation has replaced, unless it reads packed records.
 //!
 //! Not here: which revisions a range or a watcher needs (read.rs).
 
@@ -11,7 +12,7 @@ use ballast_api::mvccpb::KeyValue;
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 
-use crate::backend::{Engine, Pairs};
+use crate::backend::{Engine, Pairs, pack_uncompressed};
 use crate::committer::{PendingRecord, put_record_key};
 use crate::disk_waits;
 use crate::error::StorageError;
@@ -19,8 +20,9 @@ use crate::mvcc::store::Shared;
 use crate::revision::Revision;
 use crate::schema::Table;
 
-/// Bytes per engine read in a scan: enough to amortize the call without pinning pages for long.
-const SCAN_CHUNK_BYTES: usize = 1 << 20;
+/// Bytes per engine read in a scan: enough to amortize the call. A snapshot keeps up to two chunks
+/// for as long as its client takes.
+const SCAN_CHUNK_BYTES: usize = 256 << 10;
 
 /// A record as the engine holds it.
 #[derive(Clone, Debug)]
@@ -124,27 +126,20 @@ impl Shared {
     }
 
     /// All records with `from <= revision` and `main <= to`, ascending, including pending ones.
-    /// Take a hold to keep a concurrent compaction from deleting some.
+    /// Take a hold to keep a concurrent compaction from deleting some, and stop at the first error.
     pub(super) fn records(
         &self,
         from: Revision,
         to: i64,
     ) -> impl Iterator<Item = Result<StoredRecord, StorageError>> + '_ {
-        let (pending, until) = self.pending_records(from, to);
-        let scan = RecordScan::new(self.committer.engine(), from, until);
-        let written = scan.map(|pair| self.stored(pair?));
-        written.chain(pending.into_iter().map(|record| {
-            Ok(StoredRecord {
-                revision: record.revision,
-                tombstone: record.tombstone,
-                value: record.kv.encode_to_vec().into(),
-            })
-        }))
+        let mut scan = RecordScan::new(from, to);
+        let pairs = std::iter::from_fn(move || scan.next(self).transpose());
+        pairs.map(|pair| self.stored(pair?))
     }
 
     /// Returns the pending records, and the main revision below which the engine is complete. Call
     /// this before reading the engine.
-    pub(super) fn pending_records(&self, from: Revision, to: i64) -> (Vec<PendingRecord>, i64) {
+    fn pending_records(&self, from: Revision, to: i64) -> (Vec<PendingRecord>, i64) {
         let pending = self.committer.records_between(from, to);
         let first = pending.first().map(|first| first.revision.main);
         (pending, first.unwrap_or_else(|| to.saturating_add(1)))
@@ -217,19 +212,32 @@ pub(super) fn record_key(revision: Revision) -> Bytes {
     key.freeze()
 }
 
-/// The engine's records with `from <= revision` and `main < until`, ascending, read in chunks.
+/// The records with `from <= revision` and `main <= to`, ascending, as engine keys and values.
+///
+/// It reads the engine up to the first pending record, and then asks the committer again. Most of
+/// what was pending is in the engine by then.
 #[derive(Debug)]
 pub(super) struct RecordScan {
-    engine: Arc<dyn Engine>,
-    next: Vec<u8>,
-    end: Bytes,
+    /// What is left of the stretch that the engine is known to have in full.
+    written: Option<Stretch>,
+    /// The first revision after that stretch.
+    rest: Revision,
+    to: i64,
     chunk: std::vec::IntoIter<(Bytes, Bytes)>,
     reading: Reading,
-    done: bool,
 }
 
-/// Which of the engine's scans reads a chunk.
-#[derive(Clone, Copy, Debug)]
+/// A range of engine keys.
+#[derive(Debug)]
+struct Stretch {
+    start: Vec<u8>,
+    end: Bytes,
+    /// The database whose dictionaries the reader has, if the records are read as they are stored.
+    packed_in: Option<Arc<dyn Engine>>,
+}
+
+/// The form in which a scan returns its records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reading {
     Separate,
     Contiguous,
@@ -237,70 +245,122 @@ enum Reading {
 }
 
 impl RecordScan {
-    pub(super) fn new(engine: Arc<dyn Engine>, from: Revision, until: i64) -> Self {
+    pub(super) fn new(from: Revision, to: i64) -> Self {
         Self {
-            engine,
-            next: Table::Key.key(&from.to_bytes()),
-            end: record_key(Revision::new(until, 0)),
+            written: None,
+            rest: from,
+            to,
             chunk: Vec::new().into_iter(),
             reading: Reading::Separate,
-            done: from.main >= until,
         }
     }
 
-    /// Uses one allocation per chunk, for callers that do not keep the records.
-    pub(super) fn contiguous(self) -> Self {
+    /// Scans from the first record with one allocation per chunk, for callers that do not keep the
+    /// records.
+    pub(super) fn contiguous(to: i64) -> Self {
         Self {
             reading: Reading::Contiguous,
-            ..self
+            ..Self::new(Revision::default(), to)
         }
     }
 
-    /// Leaves the records packed, for another database.
-    pub(super) fn packed(self) -> Self {
-        Self {
+    /// Scans from the first record and leaves the records packed, for another database. Returns
+    /// their dictionaries too.
+    pub(super) fn packed(shared: &Shared, to: i64) -> Result<(Self, Vec<Bytes>), StorageError> {
+        let mut scan = Self {
             reading: Reading::Packed,
-            ..self
+            ..Self::new(Revision::default(), to)
+        };
+        let (_, until) = shared.pending_records(scan.rest, to);
+
+        // The dictionaries are read last, so that they cover every record that is not pending. The
+        // scan stays with their engine, because a defragmentation brings others.
+        let engine = shared.committer.engine();
+        let dictionaries = engine.dictionaries()?;
+        scan.begin_stretch(until, Some(engine));
+        Ok((scan, dictionaries))
+    }
+
+    /// Returns None after the last record. The scan is not to be used after an error.
+    pub(super) fn next(&mut self, shared: &Shared) -> Result<Option<(Bytes, Bytes)>, StorageError> {
+        if self.chunk.as_slice().is_empty() {
+            self.chunk = self.read_chunk(shared)?.into_iter();
+        }
+        Ok(self.chunk.next())
+    }
+
+    /// An empty chunk is the end.
+    fn read_chunk(&mut self, shared: &Shared) -> Result<Pairs, StorageError> {
+        loop {
+            if let Some(stretch) = &mut self.written {
+                let pairs = disk_waits::run(|| stretch.read(shared, self.reading))?;
+                if !pairs.is_empty() {
+                    return Ok(pairs);
+                }
+                self.written = None;
+            }
+
+            let (pending, until) = shared.pending_records(self.rest, self.to);
+            if until <= self.rest.main {
+                return Ok(self.take_pending(&pending));
+            }
+            self.begin_stretch(until, None);
         }
     }
 
-    fn read(&self) -> Result<Pairs, StorageError> {
-        let (start, end) = (&self.next, &self.end);
-        match self.reading {
-            Reading::Separate => self.engine.scan(start, end, SCAN_CHUNK_BYTES),
-            Reading::Contiguous => self.engine.scan_contiguous(start, end, SCAN_CHUNK_BYTES),
-            Reading::Packed => self.engine.scan_packed(start, end, SCAN_CHUNK_BYTES),
+    fn begin_stretch(&mut self, until: i64, packed_in: Option<Arc<dyn Engine>>) {
+        let end = Revision::new(until, 0);
+        self.written = Some(Stretch {
+            start: record_key(self.rest).into(),
+            end: record_key(end),
+            packed_in,
+        });
+        self.rest = end;
+    }
+
+    /// Encodes the first of the `pending` records, up to the size of a chunk.
+    fn take_pending(&mut self, pending: &[PendingRecord]) -> Pairs {
+        let (mut pairs, mut bytes) = (Pairs::new(), 0);
+        for record in pending {
+            let mut key = BytesMut::new();
+            put_record_key(&mut key, record.revision, record.tombstone);
+            let value = record.kv.encode_to_vec();
+            bytes += key.len() + value.len();
+            pairs.push((key.freeze(), value.into()));
+            self.rest = record.revision.next();
+            if bytes >= SCAN_CHUNK_BYTES {
+                break;
+            }
         }
+        self.reading.convert(pairs)
     }
 }
 
-impl Iterator for RecordScan {
-    type Item = Result<(Bytes, Bytes), StorageError>;
+impl Stretch {
+    /// Reads the next chunk, and moves the start behind it.
+    fn read(&mut self, shared: &Shared, reading: Reading) -> Result<Pairs, StorageError> {
+        let (start, end, live) = (&self.start, &self.end, shared.committer.engine());
+        let pairs = match &self.packed_in {
+            Some(engine) => engine.scan_packed(start, end, SCAN_CHUNK_BYTES)?,
+            None if reading == Reading::Separate => live.scan(start, end, SCAN_CHUNK_BYTES)?,
+            None => reading.convert(live.scan_contiguous(start, end, SCAN_CHUNK_BYTES)?),
+        };
 
-    fn next(&mut self) -> Option<Self::Item> {
-        if let Some(pair) = self.chunk.next() {
-            return Some(Ok(pair));
+        if let Some((key, _)) = pairs.last() {
+            self.start = [key, &b"\0"[..]].concat();
         }
-        if self.done {
-            return None;
-        }
-        match disk_waits::run(|| self.read()) {
-            Ok(pairs) => {
-                match pairs.last() {
-                    Some((key, _)) => {
-                        self.next.clear();
-                        self.next.extend_from_slice(key);
-                        self.next.push(0);
-                    }
-                    None => self.done = true,
-                }
-                self.chunk = pairs.into_iter();
-                self.chunk.next().map(Ok)
-            }
-            Err(error) => {
-                self.done = true;
-                Some(Err(error))
+        Ok(pairs)
+    }
+}
+
+impl Reading {
+    /// Brings plain records into this form. Packing them needs no dictionary.
+    fn convert(self, mut plain: Pairs) -> Pairs {
+        if self == Self::Packed {
+            for (key, value) in &mut plain {
+                *value = pack_uncompressed(key, value);
             }
         }
+        plain
     }
 }

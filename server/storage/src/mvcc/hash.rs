@@ -164,9 +164,9 @@ impl Store {
     pub fn hash(&self) -> Result<(u32, i64), StorageError> {
         let shared = &self.shared;
         let _hold = shared.holds.hold();
-        let (keyspace, mut small) = {
+        let (revision, mut small) = {
             let _writer = shared.writer.lock();
-            (shared.newest.load_full(), shared.small.lock().clone())
+            (shared.newest.load().revision, shared.small.lock().clone())
         };
         // The hash must not depend on the database format.
         let format = FIRST_FORMAT.to_le_bytes().to_vec();
@@ -180,13 +180,15 @@ impl Store {
             crc = crc32c::crc32c_append(crc, key);
             crc = crc32c::crc32c_append(crc, value);
         }
+        drop(small);
+
         crc = crc32c::crc32c_append(crc, TABLE_NAME);
-        for record in shared.records(Revision::default(), keyspace.revision) {
+        for record in shared.records(Revision::default(), revision) {
             let record = record?;
             crc = crc32c::crc32c_append(crc, &record.key());
             crc = crc32c::crc32c_append(crc, &record.value);
         }
-        Ok((crc, keyspace.revision))
+        Ok((crc, revision))
     }
 
     /// The hashes of the latest compactions since startup, newest first.
@@ -228,8 +230,7 @@ impl Store {
         }
         // Keep compactions from deleting records during the scan.
         let _hold = shared.holds.hold();
-        let keyspace = shared.newest.load_full();
-        let mut scan = HashScan::new(shared, &keyspace, revision)?;
+        let mut scan = HashScan::new(shared, revision)?;
         while scan.step()? {}
         Ok(scan.finish())
     }
@@ -243,8 +244,7 @@ impl Store {
         is_wanted: &(dyn Fn() -> bool + Sync),
     ) -> Result<Option<HashKv>, ReadError> {
         let shared = &self.shared;
-        let keyspace = shared.newest.load_full();
-        let compact_revision = keyspace.compact_revision;
+        let compact_revision = shared.newest.load().compact_revision;
         // Only a later compaction deletes records that the hash covers, so no hold is needed.
         let may_go_on = || {
             shared.newest.load().compact_revision == compact_revision
@@ -257,13 +257,14 @@ impl Store {
         }
 
         let mut started = crate::clock::now();
-        let mut scan = HashScan::new(shared, &keyspace, revision)?;
-        // An old index keeps every node alive that is replaced meanwhile.
-        drop(keyspace);
+        let mut scan = HashScan::new(shared, revision)?;
 
         background::run("hash", Priority::Lowest, || {
             loop {
-                let has_more = scan.step()?;
+                let has_more = match scan.step() {
+                    Err(StorageError::Stopped { .. }) => return Ok(None),
+                    stepped => stepped?,
+                };
                 if !may_go_on() {
                     return Ok(None);
                 }
@@ -293,7 +294,7 @@ impl Shared {
 
     fn hash_listed_records(&self, database: &Path) -> Option<HashKv> {
         let mut listing = open_listing(&*self.committer.engine(), database)?;
-        let mut scan = HashScan::new(self, &self.newest.load_full(), 0).ok()?;
+        let mut scan = HashScan::new(self, 0).ok()?;
 
         while let Some(entries) = listing.next_entries().ok()? {
             for entry in entries {
@@ -308,7 +309,7 @@ impl Shared {
     }
 }
 
-/// Computes HashKV from the records, step by step.
+/// Computes HashKV from the records, step by step. It needs the index only to begin.
 struct HashScan<'a> {
     records: Box<dyn Iterator<Item = Result<StoredRecord, StorageError>> + Send + 'a>,
     /// The records at or before the compact revision that the hash covers.
@@ -319,7 +320,9 @@ struct HashScan<'a> {
 
 impl<'a> HashScan<'a> {
     /// A revision of 0 or less means the current one.
-    fn new(shared: &'a Shared, keyspace: &Keyspace, revision: i64) -> Result<Self, MvccError> {
+    fn new(shared: &'a Shared, revision: i64) -> Result<Self, MvccError> {
+        let _turn = shared.sorter.turn();
+        let keyspace = shared.newest.load_full();
         let (compact_revision, current) = (keyspace.compact_revision, keyspace.revision);
         if revision > 0 && revision < compact_revision {
             return Err(MvccError::Compacted { compact_revision });
@@ -329,12 +332,12 @@ impl<'a> HashScan<'a> {
         }
 
         let at = if revision <= 0 { current } else { revision };
-        let kept = shared
-            .sorter
-            .revisions(|kept| gather_kept(keyspace, at, kept));
+        let kept = gather_kept(&keyspace, at);
+        drop(keyspace);
+
         Ok(Self {
             records: Box::new(shared.records(Revision::default(), at)),
-            kept: kept.peekable(),
+            kept: Revisions::sorted(kept).peekable(),
             hasher: Hasher::new(compact_revision, at),
             current_revision: current,
         })
@@ -377,8 +380,8 @@ impl<'a> HashScan<'a> {
 }
 
 /// The records at or before the compact revision that a hash at revision `at` covers.
-fn gather_kept(keyspace: &Keyspace, at: i64, kept: &mut Vec<Revision>) {
-    let mut keeps_any = false;
+fn gather_kept(keyspace: &Keyspace, at: i64) -> Vec<Revision> {
+    let (mut kept, mut keeps_any) = (Vec::new(), false);
     let mut keep = |revision: Revision| {
         if revision.main <= keyspace.compact_revision {
             kept.push(revision);
@@ -397,4 +400,5 @@ fn gather_kept(keyspace: &Keyspace, at: i64, kept: &mut Vec<Revision>) {
             }
         }
     }
+    kept
 }

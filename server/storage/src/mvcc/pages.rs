@@ -17,7 +17,7 @@ use bytes::{Bytes, BytesMut};
 use crate::LogPosition;
 use crate::bolt::Writer;
 use crate::error::StorageError;
-use crate::mvcc::snapshot::{Entries, Form, Pinned, Step, split_chunk};
+use crate::mvcc::snapshot::{Entries, Form, Step, split_chunk};
 use crate::mvcc::store::Store;
 
 /// A stream of snapshot pages. Blocking; may be dropped at any time.
@@ -51,12 +51,11 @@ pub enum Pages {
 }
 
 impl Store {
-    /// Starts a page stream of the newest state. Blocks briefly.
+    /// Starts a page stream of the newest state. Blocks while it walks the index, and while another
+    /// snapshot is planned.
     pub fn pages(&self, form: Form) -> Result<PageStream, StorageError> {
-        let pinned = Pinned::new(&self.shared)?;
-        let entries = Entries::new(&self.shared, pinned, form);
         Ok(PageStream {
-            entries,
+            entries: Entries::of_newest(&self.shared, form)?,
             stage: Stage::Writing(Box::new(Writer::without_plan())),
             has_records: false,
             next_has_records: None,

@@ -181,6 +181,9 @@ impl View {
 
     /// Calls `visit` for each key of the span that exists at `at`, ascending, until it returns
     /// false. Reads the index alone, so `visit` gets the lease only of a key's newest record.
+    ///
+    /// Below the compact revision it leaves out the keys whose records the compaction has dropped.
+    /// A cursor that has yet to read `at + 1` delays that.
     pub fn visit(
         &self,
         span: Span<'_>,
@@ -191,7 +194,7 @@ impl View {
     }
 
     /// Reads records that [`Self::visit`] found at `at`. Fails with `Compacted` if a compaction has
-    /// deleted some since. With `keep`, current values are cached.
+    /// deleted some since. With `keep`, the values are cached.
     pub fn values(
         &self,
         records: &[Revision],
@@ -199,9 +202,7 @@ impl View {
         keep: bool,
     ) -> Result<Vec<KeyValue>, ReadError> {
         self.shared.demand.note_request();
-        let found = self
-            .shared
-            .fetch(&[], records, keep && at == self.revision())?;
+        let found = self.shared.fetch(&[], records, keep)?;
         let values = records.iter().zip(found).map(|(record, kv)| {
             let compact_revision = || self.shared.newest.load().compact_revision;
             match kv {
@@ -228,6 +229,15 @@ impl View {
         one.map(|index| (span.start, index))
             .into_iter()
             .chain(many.take_while(move |(key, _)| span.is_before_end(key)))
+    }
+
+    /// The size of the largest record, history included. It walks the whole index.
+    pub fn largest_record_bytes(&self) -> u64 {
+        let mut largest = 0;
+        for (_, index) in self.tree().from(b"") {
+            index.for_each_record(|record| largest = record.bytes.max(largest));
+        }
+        largest.into()
     }
 
     /// The put written at exactly this revision, None if compacted away.

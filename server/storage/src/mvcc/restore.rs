@@ -30,7 +30,7 @@ use crate::bolt::{BoltFile, Bucket, StreamedLeaves, Value, check};
 use crate::error::StorageError;
 use crate::index_file;
 use crate::mvcc::bulk_load::BulkLoader;
-use crate::mvcc::snapshot::{Entries, Form, Item, Pinned};
+use crate::mvcc::snapshot::{Entries, Form, Item};
 use crate::mvcc::store::Store;
 use crate::revision::Revision;
 use crate::schema::{Table, declared_format, meta};
@@ -106,7 +106,7 @@ impl Store {
         advance: &mut dyn FnMut(u64),
     ) -> Result<RestoreReport, StorageError> {
         let source = self.database_path();
-        let mut entries = Entries::new(&self.shared, Pinned::new(&self.shared)?, Form::Packed);
+        let mut entries = Entries::of_newest(&self.shared, Form::Packed)?;
 
         build(&source, dir, options, Form::Packed, |restore| {
             let mut bucket = "";

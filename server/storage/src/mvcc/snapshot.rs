@@ -1,14 +1,15 @@
 //! Streams the store as an etcd snapshot file, generating it as the client reads.
 //!
-//!     pin    capture view, applied position and small tables; block compaction
+//!     pin    capture revision, applied position and small tables; sum the index; block compaction
 //!     plan   lay out the pages from the record lengths in the index
 //!            (during a compaction the engine has more records, so it is scanned instead)
 //!     pull   produce pages on demand, then their SHA-256
 //!
 //! Promises: the file is the store at one log position, and the stream fails before its end if an
 //! indexed record is missing. Writes continue, but compacted records stay in the engine until the
-//! stream is dropped. Memory use is a few chunks, plus 24 bytes per record during planning; only
-//! one snapshot plans at a time.
+//! stream is dropped. The stream keeps no index, so its memory does not grow with the writes beside
+//! it: a few chunks, and the small tables. Planning takes 24 bytes per record, for one snapshot at
+//! a time.
 //!
 //! Not here: the single-pass stream for other members (`pages.rs`), the file layout (`bolt/`),
 //! restoring (`restore.rs`), sending (`server/src/serve/rpc/maintenance/`).
@@ -18,13 +19,10 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use prost::Message;
 
 use crate::LogPosition;
-use crate::backend::pack_uncompressed;
 use crate::background::{self, Priority};
 use crate::bolt::{Plan, Planner, Sha256, WriteError, Writer, etcd};
-use crate::committer::PendingRecord;
 use crate::error::{Cause, StorageError};
 use crate::mvcc::completeness::CompletenessCheck;
 use crate::mvcc::fetch::RecordScan;
@@ -32,7 +30,7 @@ use crate::mvcc::hold::Hold;
 use crate::mvcc::key_index::KeyIndex;
 use crate::mvcc::store::{Keyspace, Shared, Store};
 use crate::mvcc::tree::Tree;
-use crate::revision::{REVISION_BYTES, Revision};
+use crate::revision::REVISION_BYTES;
 use crate::schema::{Table, meta};
 
 /// A snapshot file as a stream of chunks. Blocking; may be dropped at any time.
@@ -61,9 +59,20 @@ impl Store {
         wanted: &(dyn Fn() -> bool + Sync),
     ) -> Result<Option<SnapshotStream>, StorageError> {
         let shared = &self.shared;
-        let pinned = Pinned::new(shared)?;
+        let turn = shared.sorter.turn();
+        if !wanted() {
+            return Ok(None);
+        }
+
+        // The index is read at normal priority, so that it is let go of soon on a busy core too.
+        let (pinned, keyspace) = Pinned::new(shared)?;
+        let listed = pinned.is_settled.then(|| Planned::gather(&keyspace.tree));
+        drop(keyspace);
+
+        // Without a list the plan scans the engine, which takes long and needs no turn.
+        let _turn = listed.is_some().then_some(turn);
         let planned = background::run("snapshot", Priority::Lowest, || {
-            plan(shared, &pinned, wanted)
+            plan(shared, &pinned, listed, wanted)
         })?;
         let Some(plan) = planned else {
             return Ok(None);
@@ -77,14 +86,13 @@ impl Store {
     }
 }
 
+/// `listed` has all records, unless the engine must be scanned for them.
 fn plan(
-    shared: &Arc<Shared>,
+    shared: &Shared,
     pinned: &Pinned,
+    mut listed: Option<Vec<Planned>>,
     wanted: &(dyn Fn() -> bool + Sync),
 ) -> Result<Option<Plan>, StorageError> {
-    if !wanted() {
-        return Ok(None);
-    }
     let failed = |error| failed(shared, &error);
     let mut planner = Planner::new();
     for (name, entries) in &pinned.buckets {
@@ -99,23 +107,13 @@ fn plan(
             let key_len = REVISION_BYTES + usize::from(tombstone);
             planner.entry(key_len, value_len).map_err(failed)
         };
-        if pinned.is_settled() {
-            shared.sorter.sort(
-                |all| Planned::gather(&pinned.keyspace.tree, all),
-                |all| {
-                    all.iter()
-                        .try_for_each(|it| entry(it.tombstone, it.value_len as usize))
-                },
-            )?;
-        } else {
-            let revision = pinned.keyspace.revision;
-            let read_all =
-                shared.visit_lengths(revision, wanted, &mut |tombstone, value_len| {
-                    entry(tombstone, value_len)
-                })?;
-            if !read_all {
-                return Ok(None);
+        if let Some(mut records) = listed.take() {
+            records.sort_unstable();
+            for record in records {
+                entry(record.tombstone, record.value_len as usize)?;
             }
+        } else if !shared.visit_lengths(pinned.revision, wanted, &mut entry)? {
+            return Ok(None);
         }
     }
     planner.finish().map_err(failed).map(Some)
@@ -132,8 +130,8 @@ struct Planned {
 
 impl Planned {
     /// Collects every record in the index.
-    fn gather(tree: &Tree<KeyIndex>, all: &mut Vec<Self>) {
-        all.reserve(tree.len());
+    fn gather(tree: &Tree<KeyIndex>) -> Vec<Self> {
+        let mut all = Vec::with_capacity(tree.totals().0.records as usize);
         for (_, index) in tree.from(b"") {
             index.for_each_record(|record| {
                 all.push(Self {
@@ -144,23 +142,28 @@ impl Planned {
                 });
             });
         }
+        all
     }
 }
 
 /// The store as it was at one log position.
 #[derive(Debug)]
-pub(super) struct Pinned {
-    keyspace: Arc<Keyspace>,
+struct Pinned {
+    revision: i64,
+    compact_revision: i64,
+    completeness: CompletenessCheck,
     applied: LogPosition,
     membership: Bytes,
     buckets: Vec<etcd::SmallBucket>,
-    /// The revision of the last finished compaction.
-    finished: i64,
+    /// False during a compaction, when the engine has records that the index has dropped.
+    is_settled: bool,
     _hold: Hold,
 }
 
 impl Pinned {
-    pub(super) fn new(shared: &Arc<Shared>) -> Result<Self, StorageError> {
+    /// Also returns the index of that position, which the caller must drop soon. The caller has the
+    /// sorter's turn.
+    fn new(shared: &Shared) -> Result<(Self, Arc<Keyspace>), StorageError> {
         // Lock order: the hold comes before the writer lock.
         let hold = shared.holds.hold();
         let (keyspace, applied, small) = {
@@ -185,19 +188,19 @@ impl Pinned {
             .map(|(key, value)| (Bytes::copy_from_slice(key), value.clone()));
         let buckets = etcd::small_buckets(&tables.collect(), applied, finished).map_err(damaged)?;
         let membership = small.get(&Table::Meta.key(meta::RAFT_MEMBERSHIP)[..]);
-        Ok(Self {
-            keyspace,
+
+        let is_settled = finished == keyspace.compact_revision;
+        let pinned = Self {
+            revision: keyspace.revision,
+            compact_revision: keyspace.compact_revision,
+            completeness: CompletenessCheck::new(&keyspace, is_settled),
             applied,
             membership: membership.cloned().unwrap_or_default(),
             buckets,
-            finished,
+            is_settled,
             _hold: hold,
-        })
-    }
-
-    /// False during a compaction, when the engine has records that the index has dropped.
-    fn is_settled(&self) -> bool {
-        self.finished == self.keyspace.compact_revision
+        };
+        Ok((pinned, keyspace))
     }
 }
 
@@ -222,7 +225,6 @@ pub(super) struct Entries {
     buckets: std::vec::IntoIter<etcd::SmallBucket>,
     feed: Feed,
     form: Form,
-    completeness: CompletenessCheck,
 }
 
 /// The entries of the bucket being written.
@@ -256,16 +258,18 @@ pub(super) enum Step {
 }
 
 impl Entries {
-    pub(super) fn new(shared: &Arc<Shared>, mut pinned: Pinned, form: Form) -> Self {
+    /// Pins the newest state, for a reader that needs no plan.
+    pub(super) fn of_newest(shared: &Arc<Shared>, form: Form) -> Result<Self, StorageError> {
+        let _turn = shared.sorter.turn();
+        let (pinned, _) = Pinned::new(shared)?;
+        Ok(Self::new(shared, pinned, form))
+    }
+
+    fn new(shared: &Arc<Shared>, mut pinned: Pinned, form: Form) -> Self {
         Self {
             form,
             shared: Arc::clone(shared),
             buckets: std::mem::take(&mut pinned.buckets).into_iter(),
-            completeness: CompletenessCheck::new(
-                &pinned.keyspace,
-                pinned.is_settled(),
-                &shared.sorter,
-            ),
             pinned,
             feed: Feed::Entries(Vec::new().into_iter()),
         }
@@ -275,7 +279,7 @@ impl Entries {
     pub(super) fn next_item(&mut self) -> Result<Option<Item>, StorageError> {
         let entry = match &mut self.feed {
             Feed::Entries(entries) => entries.next(),
-            Feed::Records(records) => records.next(&self.shared, &mut self.completeness)?,
+            Feed::Records(records) => records.next(&self.shared, &mut self.pinned.completeness)?,
         };
         if let Some((key, value)) = entry {
             return Ok(Some(Item::Entry { key, value }));
@@ -286,7 +290,7 @@ impl Entries {
             return Ok(None);
         };
         self.feed = if name == etcd::KEY {
-            let revision = self.pinned.keyspace.revision;
+            let revision = self.pinned.revision;
             Feed::Records(Box::new(Records::new(&self.shared, revision, self.form)?))
         } else {
             Feed::Entries(entries.into_iter())
@@ -320,7 +324,7 @@ impl Entries {
     /// Stops the store if a record was missing: the snapshot would otherwise look complete.
     fn check_complete(&mut self) -> Result<(), StorageError> {
         let dir = &self.shared.options.dir;
-        let checked = self.completeness.check(&self.pinned.keyspace, dir);
+        let checked = self.pinned.completeness.check(dir);
         checked.map_err(|error| self.shared.committer.stop(error))
     }
 
@@ -333,11 +337,11 @@ impl Entries {
     }
 
     pub(super) fn revision(&self) -> i64 {
-        self.pinned.keyspace.revision
+        self.pinned.revision
     }
 
     fn compact_revision(&self) -> i64 {
-        self.pinned.keyspace.compact_revision
+        self.pinned.compact_revision
     }
 
     pub(super) fn applied(&self) -> LogPosition {
@@ -434,30 +438,19 @@ pub(super) fn split_chunk(ready: &mut BytesMut, bytes_max: usize) -> Bytes {
 /// All records up to a revision, ascending.
 #[derive(Debug)]
 struct Records {
-    form: Form,
     dictionaries: std::vec::IntoIter<Bytes>,
-    written: RecordScan,
-    pending: std::vec::IntoIter<PendingRecord>,
+    scan: RecordScan,
 }
 
 impl Records {
     fn new(shared: &Shared, revision: i64, form: Form) -> Result<Self, StorageError> {
-        let from = Revision::default();
-        let (pending, until) = shared.pending_records(from, revision);
-
-        // The dictionaries are read last, so that they cover every record that is not pending. They
-        // come from the engine of the scan, because a defragmentation brings others.
-        let engine = shared.committer.engine();
-        let scan = RecordScan::new(Arc::clone(&engine), from, until);
-        let (written, dictionaries) = match form {
-            Form::Plain => (scan.contiguous(), Vec::new()),
-            Form::Packed => (scan.packed(), engine.dictionaries()?),
+        let (scan, dictionaries) = match form {
+            Form::Plain => (RecordScan::contiguous(revision), Vec::new()),
+            Form::Packed => RecordScan::packed(shared, revision)?,
         };
         Ok(Self {
-            form,
             dictionaries: dictionaries.into_iter(),
-            written,
-            pending: pending.into_iter(),
+            scan,
         })
     }
 
@@ -466,23 +459,54 @@ impl Records {
         shared: &Shared,
         completeness: &mut CompletenessCheck,
     ) -> Result<Option<(Bytes, Bytes)>, StorageError> {
-        if let Some(pair) = self.written.next() {
-            let (key, value) = pair?;
-            completeness.observe(shared.revision_of(&key)?.0);
-            return Ok(Some((key.slice(1..), value)));
+        let Some((key, value)) = self.scan.next(shared)? else {
+            return Ok(None);
+        };
+        completeness.observe(shared.revision_of(&key)?.0);
+        Ok(Some((key.slice(1..), value)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::Pace;
+    use crate::mvcc::testing::{open, put};
+
+    #[test]
+    fn an_unread_snapshot_keeps_no_old_index_no_pending_record_and_no_replaced_database() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        let shared = &store.shared;
+        for _ in 0..4 {
+            put(&store, "written", vec![7; 200_000]);
         }
-        Ok(self.pending.next().map(|record| {
-            completeness.observe(record.revision);
-            let mut key = record.revision.to_bytes().to_vec();
-            if record.tombstone {
-                key.push(b't');
-            }
-            let encoded = record.kv.encode_to_vec();
-            let value = match self.form {
-                Form::Plain => encoded.into(),
-                Form::Packed => pack_uncompressed(&Table::Key.key(&key), &encoded),
-            };
-            (key.into(), value)
-        }))
+        store.flush().unwrap();
+        store.set_log_truncated(store.applied().index);
+        put(&store, "pending", "value");
+
+        let index = Arc::downgrade(&shared.newest.load_full());
+        let database = Arc::downgrade(&shared.committer.engine());
+        let last = crate::revision::Revision::new(store.view().revision(), 0);
+        let pending = shared.committer.records(&[last]).remove(0).unwrap().kv;
+        let (mut file, mut pages) = (
+            store.snapshot(&|| true).unwrap().unwrap(),
+            store.pages(Form::Plain).unwrap(),
+        );
+        let owners = Arc::strong_count(&pending);
+        for _ in 0..10 {
+            file.next_chunk(10_000).unwrap().unwrap();
+            pages.next_pages(10_000).unwrap().unwrap();
+        }
+        assert_eq!(Arc::strong_count(&pending), owners);
+
+        store.set_log_synced(u64::MAX);
+        put(&store, "written", "again");
+        store.defragment(Pace::Urgent).unwrap();
+        assert_eq!((index.strong_count(), database.strong_count()), (0, 0));
+
+        // Each stream ends without an error only if it has found all records of its revision.
+        while file.next_chunk(1 << 20).unwrap().is_some() {}
+        while pages.next_pages(1 << 20).unwrap().is_some() {}
     }
 }

@@ -4,43 +4,20 @@
 //! retained list takes about two bytes per record.
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use prost::encoding::{decode_varint, encode_varint};
 
 use crate::revision::Revision;
 
-/// Serializes sorts.
+/// Lets one snapshot or hash at a time list and sort the index's records.
 #[derive(Debug, Default)]
 pub(super) struct Sorter(Mutex<()>);
 
 impl Sorter {
-    /// Sorts the items that `gather` collects and passes them to `read`.
-    pub(super) fn sort<T: Ord, R>(
-        &self,
-        gather: impl FnOnce(&mut Vec<T>),
-        read: impl FnOnce(&[T]) -> R,
-    ) -> R {
-        let _turn = self.0.lock();
-        let mut list = Vec::new();
-        gather(&mut list);
-        list.sort_unstable();
-        read(&list)
-    }
-
-    /// Sorts the revisions that `gather` collects and returns them in packed form.
-    pub(super) fn revisions(&self, gather: impl FnOnce(&mut Vec<Revision>)) -> Revisions {
-        self.sort(gather, |sorted| {
-            let (mut packed, mut main) = (Vec::new(), 0);
-            for revision in sorted {
-                encode_varint((revision.main - main).cast_unsigned(), &mut packed);
-                encode_varint(revision.sub.cast_unsigned(), &mut packed);
-                main = revision.main;
-            }
-            Revisions {
-                packed: packed.into(),
-                main: 0,
-            }
-        })
+    /// Waits for the turn. Load the index only afterwards: an old index keeps every node alive that
+    /// is replaced during the wait.
+    pub(super) fn turn(&self) -> MutexGuard<'_, ()> {
+        self.0.lock()
     }
 }
 
@@ -49,6 +26,23 @@ impl Sorter {
 pub(super) struct Revisions {
     packed: Bytes,
     main: i64,
+}
+
+impl Revisions {
+    pub(super) fn sorted(mut list: Vec<Revision>) -> Self {
+        list.sort_unstable();
+
+        let (mut packed, mut main) = (Vec::new(), 0);
+        for revision in list {
+            encode_varint((revision.main - main).cast_unsigned(), &mut packed);
+            encode_varint(revision.sub.cast_unsigned(), &mut packed);
+            main = revision.main;
+        }
+        Self {
+            packed: packed.into(),
+            main: 0,
+        }
+    }
 }
 
 impl Iterator for Revisions {
@@ -68,7 +62,7 @@ mod tests {
     #[test]
     fn revisions_come_back_in_order_from_two_bytes_each() {
         let all = (0..1_000).map(|n| Revision::new((1 << 40) + n / 3 * 7, n % 3));
-        let revisions = Sorter::default().revisions(|list| list.extend(all.clone().rev()));
+        let revisions = Revisions::sorted(all.clone().rev().collect());
         assert!(revisions.packed.len() < 2_010);
         assert!(revisions.eq(all));
     }

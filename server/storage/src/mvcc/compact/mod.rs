@@ -1,9 +1,10 @@
 //! Compaction: removes old revisions from the index and then from the engine.
 //!
 //!     WriteTxn::compact   sets the view's compact revision and writes `scheduledCompactRev`
-//!     the thread          1 prunes the index, a few keys at a time, between transactions
-//!                         2 deletes the garbage records in small batches, in revision order
-//!                         3 writes `finishedCompactRev` with the last batch
+//!     the thread          1 waits for the cursors (cursor.rs)
+//!                         2 prunes the index, a few keys at a time, between transactions
+//!                         3 deletes the garbage records in small batches, in revision order
+//!                         4 writes `finishedCompactRev` with the last batch
 //!
 //! Promises: deletes reach the engine after the entry that scheduled the compaction. They go in
 //! revision order, so a crash never leaves a value whose tombstone is gone. An unfinished
@@ -309,6 +310,9 @@ impl Shared {
         // offer revisions after a crash that it no longer has.
         self.committer.wait_written(newest.after)?;
 
+        // A large range looks its keys up in the newest index, piece by piece.
+        self.wait_for_cursors(newest.revision)?;
+
         // The index is pruned first, so that no new view names a record that is being deleted.
         let index_started = crate::clock::now();
         let mut progress = Progress::new(self.live_bytes());
@@ -322,7 +326,6 @@ impl Shared {
             .observer()
             .index_compacted(index_started.elapsed());
 
-        self.wait_for_cursors(newest.revision)?;
         let records = garbage.len();
         sums.0.extend(self.committer.take_sums().0);
         let revisions = jobs.iter().map(|job| (job.previous, job.revision));
