@@ -7,7 +7,10 @@
 //! Below a memory limit of 256 MiB, all fixed sizes but the program's own shrink, that of the
 //! connections last.
 //!
-//! Not here: applying the shares (`request/admission/memory.rs`).
+//! The budget is four fifths of the memory limit. A defragmentation and the hashes have fixed parts
+//! of the rest, and the snapshots get what all other parts leave when each of those is full.
+//!
+//! Not here: applying the shares (`request/admission/memory.rs` and `scans.rs` beside it).
 
 use ballast_api::supervision::MEMORY_MIB_MIN;
 use ballast_storage::mvcc::RECENT_BYTES_MAX;
@@ -22,10 +25,16 @@ const FULL_SIZE_BUDGET: u64 = budget_within(256 * MIB);
 /// They never shrink to less than this fraction.
 const SHRINK_DIVISOR_MAX: u64 = 4;
 const PROGRAM_BYTES: u64 = 32 * MIB;
+/// The part of the program that the kernel cannot take back: its data, stacks and allocator.
+const PROGRAM_RESIDENT_BYTES: u64 = 11 * MIB;
+/// The largest value with the default of `--max-request-bytes`.
+pub const USUAL_VALUE_BYTES_MAX: u64 = 3 * MIB / 2;
 /// The caches that every member has: of the engine, the log and recent events.
 const CACHES_BYTES: u64 = 40 * MIB;
 /// New keys are refused before the index leaves a smaller pool.
 const POOL_MIN: u64 = 32 * MIB;
+/// Enough for eight snapshots of a store with small values.
+const SNAPSHOTS_CAP_MIN: u64 = 20 * MIB;
 /// More than this gains little for any part of the pool.
 const SHARE_MAX: u64 = 4096 * MIB;
 /// The allocator keeps memory for each thread, so a core is used only with this much of the budget.
@@ -56,7 +65,30 @@ pub struct Shares {
     pub watch_queues: u64,
 }
 
-/// The rest of the memory limit is for the allocator, the stacks and the kernel.
+/// What the memory of a snapshot or a hash depends on.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Scanned {
+    pub largest_record_bytes: u64,
+    pub records: u64,
+    /// The leases' part of the index.
+    pub lease_bytes: u64,
+}
+
+impl Scanned {
+    /// A hash has one chunk of records. The chunk ends with a whole record, of which the engine
+    /// has a copy too. The list of the records that a compaction keeps takes two bytes for each.
+    pub fn hash_bytes(self) -> u64 {
+        MIB / 4 + 2 * self.largest_record_bytes + 2 * self.records
+    }
+
+    /// A snapshot has two chunks of records, the pages made of them, and the messages on their way
+    /// to the client. Each of those may keep a whole record alive. It also copies the leases' rows.
+    pub fn snapshot_bytes(self) -> u64 {
+        7 * MIB / 4 + 4 * self.largest_record_bytes + 2 * self.records + self.lease_bytes / 3
+    }
+}
+
+/// The rest of the memory limit is for maintenance, the allocator, the stacks and the kernel.
 pub(crate) const fn budget_within(limit: u64) -> u64 {
     limit / 5 * 4
 }
@@ -182,11 +214,40 @@ impl MemoryPlan {
         (self.total / 32).clamp(self.shrunk(4 * MIB), 64 * MIB)
     }
 
-    fn beside_buffers(&self) -> u64 {
+    /// The caches that every member has, and the writes on their way to the database.
+    pub fn buffers(&self) -> u64 {
         // A proposed write is in memory as a request and as an entry.
         let writes = self.pending_writes() + 2 * self.proposed_writes();
-        let buffers = PROGRAM_BYTES + self.shrunk(CACHES_BYTES) + writes;
-        self.total.saturating_sub(buffers)
+        self.shrunk(CACHES_BYTES) + writes
+    }
+
+    fn beside_buffers(&self) -> u64 {
+        self.total.saturating_sub(PROGRAM_BYTES + self.buffers())
+    }
+
+    /// The cache of the new database, and two steps of the copy. A step is a quarter of that cache,
+    /// and ends with a whole record.
+    pub fn defragmentation(&self) -> u64 {
+        self.engine_cache() + 2 * (self.engine_cache() / 4 + USUAL_VALUE_BYTES_MAX)
+    }
+
+    /// What all hashes may take together.
+    pub fn hashes(&self) -> u64 {
+        self.total / 24
+    }
+
+    /// What all snapshots for clients may take together, beside an index of this size.
+    pub fn snapshots(&self, index_bytes: u64) -> u64 {
+        // A flag that lifts the limit of another part must not leave the snapshots without room.
+        let shares = Self::new(self.total).shares(index_bytes, 0);
+        let work = shares.responses + shares.connections + shares.watch_queues;
+        let maintenance = self.defragmentation() + self.hashes();
+        let others = PROGRAM_RESIDENT_BYTES + self.buffers() + index_bytes + work + maintenance;
+
+        // Half of a large member's margin stays for its allocator, which keeps freed memory.
+        let margin = self.total / 4;
+        let left = self.total.saturating_add(margin).saturating_sub(others);
+        left.min((margin / 2).max(SNAPSHOTS_CAP_MIN))
     }
 
     /// The size of the index from which new keys are refused. A very small member seldom fills all
@@ -222,19 +283,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn from_128_mib_on_all_parts_fit_the_limit_beside_any_index() {
-        for limit in (128..20_000).step_by(7).map(|mib| mib * MIB) {
-            let plan = MemoryPlan::within(limit);
-            for index in [0, plan.index_max() / 2, plan.index_max_for_updates()] {
-                let shares = plan.shares(index, 0);
-                let work = shares.responses + shares.connections + shares.watch_queues;
-                let buffers = plan.total - plan.beside_buffers();
-                assert!(
-                    buffers + index + work <= limit,
-                    "{limit} {index} {shares:?}"
-                );
-            }
-        }
+    fn eight_snapshots_and_eight_hashes_of_small_values_fit_the_smallest_member() {
+        let plan = MemoryPlan::within(u64::from(MEMORY_MIB_MIN) * MIB);
+        let store = Scanned {
+            largest_record_bytes: 10_000,
+            records: 50_000,
+            lease_bytes: 100_000,
+        };
+        assert!(8 * store.snapshot_bytes() <= plan.snapshots(10 * MIB));
+        assert!(8 * store.hash_bytes() <= plan.hashes());
     }
 
     #[test]

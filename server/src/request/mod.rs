@@ -37,6 +37,7 @@ use crate::request::admission::budget::Budget;
 use crate::request::admission::fair_share::FairShares;
 use crate::request::admission::memory::MemoryUse;
 use crate::request::admission::prefix_quota::InFlight;
+use crate::request::admission::scans::ScanLimit;
 use crate::request::compactions::Compactions;
 use crate::request::header::Headers;
 use crate::request::losses::KnownLosses;
@@ -54,7 +55,7 @@ use crate::state::watch::Hub;
 use crate::transport::net::account::MemoryAccounts;
 use crate::transport::tls::Tls;
 pub use admission::data_limit::DataLimit;
-pub use admission::limits::{FollowerLimit, FullScanLimit, Limits, MemberRules, WorkLimit};
+pub use admission::limits::{FollowerLimit, Limits, MemberRules, WorkLimit};
 pub use authorize::AuthSettings;
 pub use request_ids::RequestIds;
 
@@ -86,7 +87,8 @@ pub struct Context {
     small_reads: WorkLimit,
     pub reports: WorkLimit,
     pub defragmenter: Arc<Defragmenter>,
-    pub full_scans: FullScanLimit,
+    snapshots: ScanLimit,
+    hashes: ScanLimit,
     pub followers: FollowerLimit,
     /// Held while a hash is computed in the background, so that their share of the CPU is bounded.
     pub(crate) background_hash: Arc<tokio::sync::Mutex<()>>,
@@ -139,7 +141,8 @@ impl Context {
             index_scans: WorkLimit::for_index_scans(limits.memory.cores()),
             small_reads: WorkLimit::for_small_reads(),
             reports: WorkLimit::for_reports(),
-            full_scans: FullScanLimit::default(),
+            snapshots: ScanLimit::default(),
+            hashes: ScanLimit::default(),
             followers: FollowerLimit::default(),
             background_hash: Arc::default(),
             mismatches: KnownMismatches::default(),

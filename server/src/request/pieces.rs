@@ -2,14 +2,15 @@
 //!
 //!     index --> outline: encoded fields and selections --> task --> one piece --> connection
 //!
-//! Promises: the pieces are the bytes of the whole response, all from one view, and each ends
-//! between two fields. A compaction waits for them as it does for an archiver. If it overtakes
-//! them, or if the client stalls, they end early, with an error.
+//! Promises: the pieces are the bytes of the whole response, all from one revision, and each ends
+//! between two fields. No index is kept between two pieces. A compaction waits for them as it does
+//! for an archiver. If it overtakes them, or if the client stalls, they end early, with an error.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use ballast_api::etcdserverpb as pb;
+use ballast_storage::mvcc::View;
 use ballast_storage::{MvccError, ReadError};
 use bytes::Bytes;
 use futures::future::join;
@@ -153,7 +154,7 @@ impl Outline {
     }
 
     /// Blocking.
-    fn read_piece(&mut self) -> Result<Bytes, ReadError> {
+    fn read_piece(&mut self, view: &View) -> Result<Bytes, ReadError> {
         let mut piece = Vec::new();
         while piece.len() < PIECE_BYTES
             && let Some(segment) = self.segments.pop_front()
@@ -161,7 +162,7 @@ impl Outline {
             match segment {
                 Segment::Encoded(encoded) => piece.extend_from_slice(&encoded),
                 Segment::Keys(field, mut selection) => {
-                    let kvs = selection.read(PIECE_BYTES - piece.len())?;
+                    let kvs = selection.read(view, PIECE_BYTES - piece.len())?;
                     piece.reserve_exact(message::encoded_len_repeated(field, &kvs));
                     message::encode_repeated(field, &kvs, &mut piece);
                     if !kvs.is_empty() {
@@ -214,9 +215,10 @@ impl Context {
                 "grpc: message too large ({left} bytes); read the keys in pages, with a limit"
             ))
         })?;
-        // There is none if a compaction has just passed. A missing record then ends the pieces.
+        // There is none if a compaction has just passed. A missing key then ends the pieces.
         let cursor = (outline.oldest_revision()).and_then(|at| self.store.cursor(at + 1).ok());
         let (large_ranges, account) = (self.large_ranges.clone(), account.clone());
+        let store = Arc::clone(&self.store);
         let (pieces, read) = mpsc::channel(UNWRITTEN_PIECES_MAX as usize);
         let last_read = LastRead::default();
         let progress = last_read.clone();
@@ -228,7 +230,7 @@ impl Context {
                 let Some((Ok(slot), permit)) = share.wait_for_client(&progress, room).await else {
                     return;
                 };
-                match large_ranges.run(|| outline.read_piece()).await {
+                match large_ranges.run(|| outline.read_piece(&store.view())).await {
                     Ok(piece) => {
                         let charge = account.charge_response(piece.len());
                         slot.send((holding(piece, permit), charge));
@@ -271,7 +273,7 @@ mod tests {
 
     use ballast_storage::LogPosition;
     use ballast_storage::backend::EngineKind;
-    use ballast_storage::mvcc::{Store, StoreOptions};
+    use ballast_storage::mvcc::{Compaction, Pace, Store, StoreOptions, WriteTxn};
     use rand::rngs::StdRng;
     use rand::{RngExt, SeedableRng};
 
@@ -311,9 +313,7 @@ mod tests {
         }
     }
 
-    #[test]
-    fn the_pieces_of_any_range_add_up_to_the_whole_response() {
-        let dir = tempfile::tempdir().unwrap();
+    fn open(dir: &tempfile::TempDir) -> Arc<Store> {
         let store = Store::open(StoreOptions {
             dir: dir.path().join("db"),
             engine: EngineKind::Redb,
@@ -324,36 +324,109 @@ mod tests {
             batch_interval: Duration::ZERO,
             batch_limit: 1000,
         });
-        let (store, mut random) = (store.unwrap(), StdRng::seed_from_u64(1));
-        for index in 1..=REVISIONS as u64 {
-            let mut txn = store.begin(LogPosition { term: 1, index });
+        let store = store.unwrap();
+        store.set_log_synced(u64::MAX);
+        store
+    }
+
+    fn begin(store: &Store) -> WriteTxn<'_> {
+        let index = store.applied().index + 1;
+        store.begin(LogPosition { term: 1, index })
+    }
+
+    fn write(store: &Store, revisions: i64, random: &mut StdRng) {
+        for _ in 0..revisions {
+            let mut txn = begin(store);
             if random.random_ratio(1, 5) {
-                txn.delete_range(&key(&mut random), b"").unwrap();
+                txn.delete_range(&key(random), b"").unwrap();
             }
             let value = vec![random.random_range(0..3); random.random_range(0..300)];
             let lease = random.random_range(0..2);
-            txn.put(key(&mut random), value.into(), lease).unwrap();
+            txn.put(key(random), value.into(), lease).unwrap();
             drop(txn.commit());
         }
+    }
+
+    fn compact(store: &Store) -> Compaction {
+        let mut txn = begin(store);
+        let compaction = txn.compact(store.view().revision()).unwrap();
+        drop(txn.commit());
+        compaction
+    }
+
+    /// Selects on `view`, and reads small pieces from the newest state of `store`.
+    fn read_later(
+        store: &Store,
+        view: &View,
+        request: &pb::RangeRequest,
+        random: &mut StdRng,
+    ) -> Result<pb::RangeResponse, ReadError> {
+        let (mut response, mut selection) = select(view, request, 0)?;
+        let bytes = response.encoded_len() as u64 + selection.bytes;
+        while let piece @ [_, ..] = &selection.read(&store.view(), random.random_range(1..900))?[..]
+        {
+            response.kvs.extend_from_slice(piece);
+        }
+
+        let measured = (response.encoded_len() as u64, response.kvs.len());
+        assert_eq!((bytes, selection.count), measured, "{request:?}");
+        Ok(response)
+    }
+
+    #[test]
+    fn the_pieces_of_any_range_add_up_to_the_whole_response() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, mut random) = (open(&dir), StdRng::seed_from_u64(1));
+        write(&store, REVISIONS, &mut random);
         let view = store.view();
         for _ in 0..5000 {
             let request = request(&mut random);
-            let (mut response, mut selection) = select(&view, &request, 0).unwrap();
-            let bytes = response.encoded_len() as u64 + selection.bytes;
-            while let piece @ [_, ..] = &selection.read(random.random_range(1..900)).unwrap()[..] {
-                response.kvs.extend_from_slice(piece);
-            }
+            let response = read_later(&store, &view, &request, &mut random).unwrap();
             assert_eq!(
                 response,
                 range::range(&*view, &request).unwrap(),
                 "{request:?}"
             );
-            let measured = (response.encoded_len() as u64, response.kvs.len());
-            assert_eq!((bytes, selection.count), measured, "{request:?}");
 
             let (without_keys, selection) = select(&view, &request, 0).unwrap();
-            let encoded = Outline::of_range(&without_keys, selection).read_piece();
+            let encoded = Outline::of_range(&without_keys, selection).read_piece(&view);
             assert_eq!(encoded.unwrap(), response.encode_to_vec(), "{request:?}");
         }
+    }
+
+    #[test]
+    fn pieces_keep_their_revision_beside_writes_and_maintenance_or_end_with_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, mut random) = (open(&dir), StdRng::seed_from_u64(2));
+        write(&store, REVISIONS, &mut random);
+        let view = store.view();
+        let with_answer = |request| (range::range(&*view, &request).unwrap(), request);
+        let requests = std::iter::repeat_with(|| request(&mut random));
+        let expected: Vec<_> = requests.take(1000).map(with_answer).collect();
+
+        // These are few writes, so that the compaction leaves some of the ranges whole.
+        write(&store, REVISIONS / 4, &mut random);
+        store.defragment(Pace::Urgent).unwrap();
+        for (whole, request) in &expected {
+            let read = read_later(&store, &view, request, &mut random);
+            assert_eq!(read.unwrap(), *whole, "{request:?}");
+        }
+
+        compact(&store).wait().unwrap();
+        let (mut complete, mut overtaken) = (0, 0);
+        for (whole, request) in &expected {
+            // A sort by value is read at once, and then moves on to the newest revision.
+            if request.sort_target == pb::range_request::SortTarget::Value as i32 {
+                continue;
+            }
+            match read_later(&store, &view, request, &mut random) {
+                Err(ReadError::Mvcc(MvccError::Compacted { .. })) => overtaken += 1,
+                read => {
+                    assert_eq!(read.unwrap(), *whole, "{request:?}");
+                    complete += usize::from(!whole.kvs.is_empty());
+                }
+            }
+        }
+        assert!(complete > 10 && overtaken > 10, "{complete}, {overtaken}");
     }
 }

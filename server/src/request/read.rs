@@ -239,6 +239,9 @@ impl Context {
         let held = self.large_ranges.run(|| held(&self.store.view())).await?;
         let share = self.budget.take(pieces::HELD_BYTES + held, account).await?;
         self.divide_memory();
+
+        // The pieces have a cursor of their own. Until then, this one delays a compaction.
+        let _cursor = self.store.cursor(self.store.view().revision() + 1);
         let outline = self
             .large_ranges
             .run(|| outline(&self.store.view()))

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use ballast_api::error::Error;
-use ballast_storage::{MvccError, ReadError};
+use ballast_storage::{MvccError, ReadError, StorageError};
 use tonic::Status;
 
 use crate::consensus::raft::{ProposeError, RaftNode};
@@ -68,9 +68,16 @@ pub(crate) fn from_mvcc(error: MvccError) -> Status {
 pub(crate) fn from_read(error: ReadError) -> Status {
     match error {
         ReadError::Mvcc(error) => from_mvcc(error),
-        ReadError::Storage(error) => crate::runtime::fatal::stop_on_damage(&error),
+        ReadError::Storage(error) => from_storage(&error),
         ReadError::TooLarge { .. } => Error::RequestTooManyRequests.into(),
     }
+}
+
+/// Stops the member if its data is damaged. A long read may outlive the store at shutdown, which is
+/// no damage.
+pub(crate) fn from_storage(error: &StorageError) -> Status {
+    crate::runtime::fatal::stop_on_storage_error(error);
+    Error::Stopped.into()
 }
 
 pub(crate) fn from_failure(error: Failure) -> Status {

@@ -33,7 +33,7 @@ async fn filled(server: &Server) -> Vec<KeyValue> {
 }
 
 /// Begins a list whose client reads nothing until it is asked to.
-async fn frozen_list(server: &Server) -> Streaming<pb::RangeResponse> {
+pub(crate) async fn frozen_list(server: &Server) -> Streaming<pb::RangeResponse> {
     frozen(server, "/etcdserverpb.KV/Range").await
 }
 

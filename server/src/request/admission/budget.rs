@@ -19,7 +19,7 @@ use tonic::Status;
 
 use crate::state::apply::waiters::Room;
 use crate::transport::net::account::Account;
-use crate::transport::net::lane::{Kind, Lane, Permit};
+use crate::transport::net::lane::{Kind, Lane, Permit, WAIT_MAX};
 use crate::transport::net::last_read::LastRead;
 
 /// A response up to this size is built before it has a share.
@@ -47,6 +47,8 @@ pub(in crate::request) const STALL_CHECK_INTERVAL: Duration = Duration::from_sec
 pub struct Budget {
     /// Each lane is for larger responses than the one before.
     lanes: [Arc<Lane>; 3],
+    /// How long a response waits before it is refused.
+    wait_max: Duration,
 }
 
 impl Budget {
@@ -54,9 +56,18 @@ impl Budget {
         let kinds = [Kind::ShortLists, Kind::Lists, Kind::LargeResponses];
         let budget = Self {
             lanes: kinds.map(|kind| Lane::new(kind, 0)),
+            wait_max: WAIT_MAX,
         };
         budget.resize(bytes);
         budget
+    }
+
+    /// The same budget, for responses that are refused only after `wait_max`.
+    pub(crate) fn waiting_up_to(&self, wait_max: Duration) -> Self {
+        Self {
+            wait_max,
+            ..self.clone()
+        }
     }
 
     /// Shrinks only by what is not in use, so it must be called again later.
@@ -87,9 +98,9 @@ impl Budget {
 
     /// Waits for room for a large response, or for a part of one.
     pub async fn take(&self, response_bytes: u64, account: &Account) -> Result<Share, Status> {
-        let taking = self
-            .large()
-            .take(memory_of(response_bytes), account.halves());
+        let taking =
+            self.large()
+                .take_within(memory_of(response_bytes), account.halves(), self.wait_max);
         taking.await.map(Share::new)
     }
 
@@ -100,7 +111,8 @@ impl Budget {
         }
 
         let lane = &self.lanes_for(list_bytes)[0];
-        let mut taking = pin!(lane.take(memory_of(list_bytes), account.halves()));
+        let taking = lane.take_within(memory_of(list_bytes), account.halves(), self.wait_max);
+        let mut taking = pin!(taking);
         if let Ok(taken) = timeout(SHORT_LIST_WAIT, &mut taking).await {
             return taken.map(Share::new);
         }

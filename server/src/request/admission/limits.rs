@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::error::Error;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tonic::Status;
 
@@ -12,8 +11,6 @@ use crate::config::memory_plan::MemoryPlan;
 use crate::config::prefix_quota::PrefixQuota;
 use crate::runtime::threads::may_block;
 
-/// Concurrent scans of the whole database. Each occupies a thread of the shared blocking pool.
-const FULL_SCANS_MAX: usize = 8;
 /// Concurrent large ranges per core. More would only compete for the core.
 const LARGE_RANGES_PER_CORE: usize = 4;
 /// Concurrent small reads. Only those that wait for the disk ever take their permit for long.
@@ -52,23 +49,6 @@ pub struct MemberRules {
     pub strict: bool,
     /// `--max-learners`.
     pub learners_max: usize,
-}
-
-/// Limits concurrent scans of the whole database. A cancelled request leaves the queue.
-#[derive(Clone, Debug)]
-pub struct FullScanLimit(Arc<Semaphore>);
-
-impl Default for FullScanLimit {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(FULL_SCANS_MAX)))
-    }
-}
-
-impl FullScanLimit {
-    pub async fn acquire(&self) -> Result<OwnedSemaphorePermit, Error> {
-        let permit = Arc::clone(&self.0).acquire_owned().await;
-        permit.map_err(|_| Error::Stopped)
-    }
 }
 
 /// Limits the open streams of `Archive/Follow`. They last, so one more is refused, not queued.

@@ -3,6 +3,7 @@
 //! - `admit.rs` checks a write before it is proposed.
 //! - `data_limit.rs`, `prefix_quota.rs` and `memory.rs` bound what the store may hold.
 //! - `budget.rs` bounds the memory of responses, and `limits.rs` the work in progress.
+//! - `scans.rs` bounds the memory of snapshots and hashes.
 //! - `fair_share` keeps one client from taking all of the member's time.
 //!
 //! The limits on a connection's own memory are in `transport/net/account`.
@@ -14,3 +15,4 @@ pub(crate) mod fair_share;
 pub(super) mod limits;
 pub(super) mod memory;
 pub(crate) mod prefix_quota;
+pub(super) mod scans;

@@ -29,13 +29,13 @@ use ballast_api::error::Error;
 use ballast_storage::StorageError;
 use tonic::Status;
 
-/// Runs storage work on a blocking thread. A storage error stops the member.
+/// Runs storage work on a blocking thread. Damaged data stops the member.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
 ) -> Result<T, Status> {
     match tokio::task::spawn_blocking(work).await {
         Ok(Ok(value)) => Ok(value),
-        Ok(Err(error)) => crate::runtime::fatal::stop_on_damage(&error),
+        Ok(Err(error)) => Err(crate::request::status::from_storage(&error)),
         Err(_) => Err(Error::Stopped.into()),
     }
 }

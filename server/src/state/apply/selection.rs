@@ -2,7 +2,8 @@
 //!
 //! Promises: the pieces add up to what `range.rs` answers on the same view, and their encoded size
 //! is known before any is read. Only a sort by value reads all values first, and a list of keys
-//! those of replaced versions, for their leases.
+//! those of replaced versions, for their leases. A selection keeps no view: each piece is looked up
+//! in a newer one, at the selection's revision. A key that a compaction has dropped is an error.
 //!
 //! etcd builds every response whole.
 
@@ -11,9 +12,9 @@ use std::vec::IntoIter;
 
 use ballast_api::etcdserverpb as pb;
 use ballast_api::mvccpb::KeyValue;
-use ballast_storage::ReadError;
 use ballast_storage::mvcc::key_index::Record;
 use ballast_storage::mvcc::{Span, View, is_worth_caching};
+use ballast_storage::{MvccError, ReadError};
 use bytes::Bytes;
 use pb::range_request::{SortOrder, SortTarget};
 use prost::Message;
@@ -24,7 +25,6 @@ use super::range;
 /// The keys of one range response that have yet to be read.
 #[derive(Debug)]
 pub(crate) struct Selection {
-    view: View,
     /// The revision at which the keys are read.
     pub(crate) at: i64,
     pub(crate) count: usize,
@@ -32,7 +32,7 @@ pub(crate) struct Selection {
     pub(crate) bytes: u64,
     /// The size of the largest of them.
     pub(crate) largest_bytes: usize,
-    /// Its `key` moves on as an ascending range is read.
+    /// Of an ascending range, it spans only the keys that are left.
     request: pb::RangeRequest,
     keys: Keys,
     /// Whether the values are worth keeping in the cache.
@@ -87,7 +87,6 @@ pub(crate) fn select(
     values_max: u64,
 ) -> Result<(pb::RangeResponse, Selection), ReadError> {
     let mut selection = Selection {
-        view: view.clone(),
         at: view.read_revision(request.revision)?,
         count: 0,
         bytes: 0,
@@ -115,9 +114,12 @@ pub(crate) fn select(
         Ok(limit) => limit,
     };
     if is_ascending(request) {
-        scan(view, request, selection.at, |_, record, _| {
+        scan(view, request, selection.at, |key, record, _| {
             response.more = selection.count == limit;
-            if !response.more {
+            if response.more {
+                // No key beyond the limit may take the place of one that a compaction drops.
+                selection.request.range_end = Bytes::copy_from_slice(key);
+            } else {
                 selection.add(record.bytes as usize);
             }
             !response.more
@@ -134,7 +136,8 @@ pub(crate) fn select(
         selection.keys = Keys::Sorted(records.into_iter());
     }
 
-    selection.is_cached = is_worth_caching(selection.bytes, selection.count, response.count);
+    selection.is_cached = selection.at == view.revision()
+        && is_worth_caching(selection.bytes, selection.count, response.count);
     Ok((response, selection))
 }
 
@@ -209,8 +212,12 @@ impl Selection {
     }
 
     /// Reads the next keys, until they have reached `bytes_max`. None are left if it returns none.
-    /// Blocking.
-    pub(crate) fn read(&mut self, bytes_max: usize) -> Result<Vec<KeyValue>, ReadError> {
+    /// `view` is no older than the one on which the keys were selected. Blocking.
+    pub(crate) fn read(
+        &mut self,
+        view: &View,
+        bytes_max: usize,
+    ) -> Result<Vec<KeyValue>, ReadError> {
         let mut bytes = 0;
         let mut has_room_after = |more: usize| {
             bytes += more;
@@ -220,8 +227,8 @@ impl Selection {
         match &mut self.keys {
             Keys::Ascending(0) => {}
             Keys::Ascending(left) => {
-                let mut next = Vec::new();
-                scan(&self.view, &self.request, self.at, |key, record, lease| {
+                let mut next = None;
+                scan(view, &self.request, self.at, |key, record, lease| {
                     if self.request.keys_only {
                         kvs.push(record.without_value(Bytes::copy_from_slice(key), lease));
                     } else {
@@ -230,10 +237,14 @@ impl Selection {
                     *left -= 1;
                     let goes_on = *left > 0 && has_room_after(record.bytes as usize);
                     if !goes_on {
-                        next = [key, b"\0"].concat();
+                        next = Some([key, b"\0"].concat());
                     }
                     goes_on
                 })?;
+
+                // The range ends before its last key only if a compaction has dropped some.
+                let compact_revision = view.compact_revision();
+                let next = next.ok_or(MvccError::Compacted { compact_revision })?;
                 self.request.key = next.into();
             }
             Keys::Sorted(sorted) => {
@@ -241,9 +252,7 @@ impl Selection {
                     records.push(record.revision());
                     // Keys alone are read from whole records, which may be far larger.
                     if self.request.keys_only {
-                        let read =
-                            self.view
-                                .values(&std::mem::take(&mut records), self.at, false)?;
+                        let read = view.values(&std::mem::take(&mut records), self.at, false)?;
                         for kv in read {
                             let key = Bytes::copy_from_slice(&kv.key);
                             kvs.push(record.without_value(key, kv.lease));
@@ -267,6 +276,6 @@ impl Selection {
         if records.is_empty() {
             return Ok(kvs);
         }
-        self.view.values(&records, self.at, self.is_cached)
+        view.values(&records, self.at, self.is_cached)
     }
 }

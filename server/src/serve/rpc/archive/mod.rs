@@ -96,7 +96,7 @@ impl Archive for ArchiveService {
     ) -> Result<Response<Self::BaseStream>, Status> {
         let context = &self.context;
         context.administer(&Caller::of(&request)?, "").await?;
-        let permit = context.full_scans.acquire().await?;
+        let permit = context.admit_snapshot().await;
         confirm_current(context).await?;
         let (cluster_id, member_id) = (context.cluster.cluster_id.0, context.cluster.member_id.0);
         let (started, start) = oneshot::channel();
@@ -212,18 +212,7 @@ fn open(context: &Context, revision: i64) -> Result<(FollowStart, Option<Feed>),
             Ok((start, Some(feed)))
         }
         Err(ReadError::Mvcc(_)) => Ok((start, None)),
-        Err(error) => Err(read_failure(error)),
-    }
-}
-
-/// A stream may outlive the store at shutdown, which is no damage.
-fn read_failure(error: ReadError) -> Status {
-    match error {
-        ReadError::Storage(error) => {
-            crate::runtime::fatal::stop_on_storage_error(&error);
-            Error::Stopped.into()
-        }
-        error => status::from_read(error),
+        Err(error) => Err(status::from_read(error)),
     }
 }
 
@@ -263,7 +252,7 @@ impl Session {
         context.require_admin(&self.caller).await?;
         Ok(FollowResponse {
             start: None,
-            chunk: Some(chunk.map_err(read_failure)?),
+            chunk: Some(chunk.map_err(status::from_read)?),
         })
     }
 }

@@ -41,12 +41,21 @@ pub(super) async fn report(
     let (tally, window_seconds) =
         measure(context, meters, grouping.clone(), request.window_ms).await?;
 
-    let view = context.store.view();
-    let count = || match rows(&view, &grouping, tally) {
-        rows if request.by_resource => resources::fold(&view, rows),
-        rows => rows,
+    // The view is taken only after the wait, because it keeps replaced parts of the index alive.
+    let read = || {
+        let view = context.store.view();
+        let rows = match rows(&view, &grouping, tally) {
+            rows if request.by_resource => resources::fold(&view, rows),
+            rows => rows,
+        };
+        let keys = request
+            .keys
+            .then(|| largest_keys(&view, &request.prefix, order, limit));
+        let quotas = quotas(context, &view, request, limit);
+        (view.revision(), rows, quotas, keys.unwrap_or_default())
     };
-    let mut rows = context.large_ranges.run(count).await;
+    let (revision, mut rows, quotas, largest_keys) = context.large_ranges.run(read).await;
+
     let sum = |field: fn(&PrefixUsage) -> u64| rows.iter().map(field).sum();
     let total = PrefixUsage {
         prefix: grouping.prefix,
@@ -68,20 +77,10 @@ pub(super) async fn report(
         };
         Reverse((size, row.bytes))
     });
-    let details = context.large_ranges.run(|| {
-        let keys = request
-            .keys
-            .then(|| largest_keys(&view, &request.prefix, order, limit));
-        (
-            quotas(context, &view, request, limit),
-            keys.unwrap_or_default(),
-        )
-    });
-    let (quotas, largest_keys) = details.await;
     let omitted = rows.len().saturating_sub(limit) as u32;
     rows.truncate(limit);
     Ok(UsageResponse {
-        header: Some(context.headers.at(view.revision())),
+        header: Some(context.headers.at(revision)),
         total: Some(total),
         prefixes: rows,
         omitted,

@@ -133,7 +133,7 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<pb::HashResponse>, Status> {
         self.context.administer(&Caller::of(&request)?, "").await?;
         let store = Arc::clone(&self.context.store);
-        let permit = self.context.full_scans.acquire().await?;
+        let permit = self.context.admit_hash().await;
         let started = clock::now();
         let (hash, revision) = super::blocking(move || {
             let _permit = permit;
@@ -168,7 +168,7 @@ impl Maintenance for MaintenanceService {
         self.context.administer(&Caller::of(&request)?, "").await?;
         let store = Arc::clone(&self.context.store);
         let version = self.context.cluster.storage_version();
-        let permit = self.context.full_scans.acquire().await?;
+        let permit = self.context.admit_snapshot().await;
         let chunks = snapshot::stream(store, version, permit, |_| ());
         Ok(Response::new(Box::pin(chunks)))
     }
@@ -274,7 +274,7 @@ pub(super) async fn hash_kv(
     revision: i64,
 ) -> Result<pb::HashKvResponse, Status> {
     let store = Arc::clone(&context.store);
-    let permit = context.full_scans.acquire().await?;
+    let permit = context.admit_hash().await;
     let started = clock::now();
     let hashed = tokio::task::spawn_blocking(move || {
         let _permit = permit;
