@@ -164,7 +164,7 @@ impl CutoverArgs {
     fn options(&self, for_operator: bool, successor: Successor) -> Options {
         let quota_bytes = match &successor {
             Successor::Known(new) => new.settings.quota_bytes(),
-            Successor::Unknown | Successor::OfCaller => self.quota_backend_bytes,
+            Successor::Unknown { .. } | Successor::OfCaller => self.quota_backend_bytes,
         };
         let stopped = self.stopped.iter().map(|name| name.trim().to_owned());
         Options {

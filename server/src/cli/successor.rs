@@ -50,7 +50,9 @@ impl SuccessorArgs {
                 !describes_server || self.skip_rehearsal,
                 "the flags of the rehearsal need --server-command or --server-file"
             );
-            return Ok(Successor::Unknown);
+            return Ok(Successor::Unknown {
+                skips_rehearsal: self.skip_rehearsal,
+            });
         };
 
         let mut clients = source.clone();

@@ -170,8 +170,14 @@ async fn dial(
     tls: Option<Arc<Tls>>,
     options: &Options,
 ) -> Result<transport::Channel, transport::Error> {
-    let (url, dial) = (url.clone(), Dial::new(tls, options.ping_timeout));
-    let address = options.address;
+    let dial = Dial {
+        patience: match options.dial_timeout {
+            Duration::ZERO => Duration::MAX,
+            limit => limit,
+        },
+        ..Dial::new(tls, options.ping_timeout)
+    };
+    let (url, address) = (url.clone(), options.address);
     let connector = service_fn(move |_| {
         let (url, dial) = (url.clone(), dial.clone());
         async move {
@@ -184,9 +190,6 @@ async fn dial(
     });
     // The URI is a placeholder: the connector has the address.
     let mut endpoint = Endpoint::from_static("http://member");
-    if !options.dial_timeout.is_zero() {
-        endpoint = endpoint.connect_timeout(options.dial_timeout);
-    }
     if !options.ping_interval.is_zero() && !options.ping_timeout.is_zero() {
         endpoint = endpoint
             .http2_keep_alive_interval(options.ping_interval.max(PING_INTERVAL_MIN))

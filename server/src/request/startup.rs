@@ -95,10 +95,11 @@ impl Wait {
                 advice.push(format!("as to {name}, {remedy}"));
             }
         }
-        for id in peers.unable_to_call() {
-            let name = context.name_of(id);
+        for complaint in peers.complaints() {
+            let name = context.name_of(complaint.id);
             advice.push(format!(
-                "{name} cannot connect to this member, and its log has the cause"
+                "{name} cannot connect to this member ({}); as to {name}, {}",
+                complaint.error, complaint.remedy
             ));
         }
 
@@ -240,8 +241,8 @@ impl Startup {
             None if lacks_majority => Wait::new(
                 "majority",
                 "a majority",
-                "start the members that are down, and open their peer ports; if all addresses have changed, or a majority is lost for \
-                 good, use `ballast restore --from` with a data directory",
+                "start the members that are down, and check the network, the names and the firewalls between this member and those \
+                 addresses; the manual's page on disaster recovery is for a majority that is lost for good",
             ),
             None => Wait::new(
                 "leader",
@@ -263,7 +264,8 @@ impl Startup {
         let advertised = &self.advertised_peer_urls;
         match context.cluster.member(context.cluster.member_id) {
             Some(own) if !own.peer_ur_ls.iter().any(|url| advertised.contains(url)) => format!(
-                "the cluster knows this member as {}, and it now advertises {}, which only `etcdctl member update` or a restore can change; {advice}",
+                "the cluster knows this member as {}, and it now advertises {}, which `etcdctl member update` can change; if all addresses have \
+                 changed, use `ballast restore --from` with a data directory; {advice}",
                 own.peer_ur_ls.join(","),
                 advertised.join(",")
             ),

@@ -68,6 +68,8 @@ impl Context {
             applied_index: probed.recent_index(),
             clock_ahead_ms: probed.clock_ahead_ms,
             look_up_us: look_up.map(|it| micros(it.took)),
+            still_calls: peers.still_calls(id),
+            inbound_failure: peers.inbound_failure(id),
         });
     }
 

@@ -94,9 +94,10 @@ impl Network for Simulated {
         })
     }
 
-    fn connect(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Socket>> {
+    fn connect(&self, addresses: Vec<SocketAddr>) -> BoxFuture<'_, io::Result<Socket>> {
         Box::pin(async move {
-            let stream = TcpStream::connect(address).await?;
+            // A simulated name has one address.
+            let stream = TcpStream::connect(addresses[0]).await?;
             Ok(Socket::Other(match self.site.links.clone() {
                 Some(links) => Box::new(links::carry(stream, links, self.host.clone())),
                 None => Box::new(stream),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_api::MemberId;
+use ballast_api::ballast::v1::PeerTimings;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb::Member;
 use ballast_api::supervision::status;
@@ -11,7 +12,7 @@ use super::survey::{ANSWER_TIMEOUT, Answer, Failure, Survey};
 use super::verdict::{Finding, Kind, Severity, Verdict};
 use crate::cli::output::human_bytes;
 use crate::consensus::client::ClientError;
-use crate::consensus::peer::explain;
+use crate::consensus::peer::explain::Link;
 use crate::consensus::peer::identity::{CLUSTER_ID_MISMATCH, MEMBER_ID_MISMATCH};
 use crate::request::reminders::{OTHER_PEER_URL, PREVIOUS_PEER_URL, SKIPS_SYNCS};
 
@@ -43,6 +44,7 @@ pub(super) fn judge(survey: &Survey<'_>, verdict: &mut Verdict) {
     }
 
     let down = judge_links(survey, verdict);
+    judge_inbound_links(survey, verdict);
     judge_failures(survey, &down, verdict);
     judge_settings(survey, verdict);
     note_unasked(survey, &down, verdict);
@@ -111,9 +113,12 @@ fn judge_quorum(survey: &Survey<'_>, verdict: &mut Verdict) {
         };
         let is_refused = answer
             .silent_peers()
-            .any(|peer| refusal(&peer.failure).is_some());
+            .any(|peer| refusal(Link::OUTBOUND, &peer.failure).is_some());
+        let is_one_way = |peer: &PeerTimings| peer.still_calls || peer.inbound_failure.is_some();
         let advice = if is_refused {
             "correct what makes the members refuse each other"
+        } else if answer.peers().iter().any(is_one_way) {
+            "repair the links that work in one direction only, which loses nothing"
         } else {
             REGAIN_QUORUM
         };
@@ -175,7 +180,7 @@ fn judge_links<'a>(survey: &'a Survey<'_>, verdict: &mut Verdict) -> Vec<&'a Mem
         let heard = answer
             .peers()
             .iter()
-            .filter(|peer| peer.round_trip_us.is_some());
+            .filter(|peer| peer.round_trip_us.is_some() || peer.still_calls);
         running.extend(heard.map(|peer| &peer.peer).chain([&answer.name]));
     }
 
@@ -184,6 +189,10 @@ fn judge_links<'a>(survey: &'a Survey<'_>, verdict: &mut Verdict) -> Vec<&'a Mem
     for answer in &survey.answers {
         for peer in answer.silent_peers() {
             let name = &peer.peer;
+            let link = Link {
+                from: &answer.name,
+                to: name,
+            };
             let mut silence = format!("{} gets no answer from {name}", answer.name);
             if !peer.failure.is_empty() {
                 silence += &format!(": {}", peer.failure);
@@ -192,7 +201,8 @@ fn judge_links<'a>(survey: &'a Survey<'_>, verdict: &mut Verdict) -> Vec<&'a Mem
             // A split explains the refusals among the members asked, but not a further store.
             let is_further_store =
                 peer.failure.contains(CLUSTER_ID_MISMATCH) && !running.contains(name);
-            let remedy = refusal(&peer.failure).filter(|_| !is_split(verdict) || is_further_store);
+            let remedy =
+                refusal(link, &peer.failure).filter(|_| !is_split(verdict) || is_further_store);
 
             if tells_of_expiry(&peer.failure) {
                 let message = format!(
@@ -201,8 +211,10 @@ fn judge_links<'a>(survey: &'a Survey<'_>, verdict: &mut Verdict) -> Vec<&'a Mem
                 );
                 verdict.add(Finding::problem(Kind::CertificateExpired, message));
             } else if let Some(remedy) = remedy {
-                let message = format!("{silence}; as {} sees it, {remedy}", answer.name);
+                let message = format!("{silence}; {remedy}");
                 verdict.add(Finding::problem(Kind::PeerRefused, message));
+            } else if peer.still_calls {
+                verdict.add(one_way(survey, link, &peer.failure));
             } else if running.contains(name) {
                 // Members of different stores refuse each other, and their network is sound.
                 if is_split(verdict) {
@@ -228,21 +240,52 @@ fn judge_links<'a>(survey: &'a Survey<'_>, verdict: &mut Verdict) -> Vec<&'a Mem
     down
 }
 
-/// The remedy for a peer whose failure shows that starting it would not help.
-fn refusal(failure: &str) -> Option<&'static str> {
-    if failure.contains(CLUSTER_ID_MISMATCH) {
-        Some(
-            "a member of another cluster runs at that peer URL, so check the URL first. That peer \
-             may have the data that clients use: ask doctor about its endpoint too, before you \
-             change anything. Only if it holds nothing that you need, and was founded with \
-             another --initial-cluster-token or --initial-cluster, stop it, move its data and WAL \
-             directories aside, and start it with the flags of the others",
-        )
-    } else if failure.contains(MEMBER_ID_MISMATCH) {
-        Some("another member runs at that peer URL; correct the URL with `etcdctl member update`")
-    } else {
-        explain::remedy_for_tls(failure)
+/// Reports the links that fail for a member that was not asked. Such a member is often not ready,
+/// so that only its peers can speak for it.
+fn judge_inbound_links(survey: &Survey<'_>, verdict: &mut Verdict) {
+    let is_asked = |name: &str| survey.answers.iter().any(|answer| answer.name == name);
+    for answer in &survey.answers {
+        for peer in answer.peers().iter().filter(|peer| !is_asked(&peer.peer)) {
+            if let Some(failure) = &peer.inbound_failure {
+                let link = Link {
+                    from: &peer.peer,
+                    to: &answer.name,
+                };
+                verdict.add(one_way(survey, link, failure));
+            }
+        }
     }
+}
+
+/// The finding for a direction that fails while the opposite one works.
+fn one_way(survey: &Survey<'_>, link: Link<'_>, failure: &str) -> Finding {
+    let Link { from, to } = link;
+    let mut members = survey.members().iter();
+    let member = members.find(|member| survey.name_of(member.id) == to);
+    let urls = member.map(|member| member.peer_ur_ls.join(","));
+
+    // Most failures begin with the URL.
+    let place = urls.filter(|urls| !failure.contains(urls));
+    let place = place.map_or_default(|urls| format!(" at {urls}"));
+    let remedy = link.remedy_for_one_way(failure);
+    let message = format!("{from} runs, but cannot connect to {to}{place}: {failure}; {remedy}");
+    Finding::problem(Kind::LinkBroken, message)
+}
+
+/// The remedy for a peer whose failure shows that starting it would not help.
+fn refusal(link: Link<'_>, failure: &str) -> Option<String> {
+    let remedy = if failure.contains(CLUSTER_ID_MISMATCH) {
+        "a member of another cluster runs at that peer URL, so check the URL first. That peer may \
+         have the data that clients use: ask doctor about its endpoint too, before you change \
+         anything. Only if it holds nothing that you need, and was founded with another \
+         --initial-cluster-token or --initial-cluster, stop it, move its data and WAL directories \
+         aside, and start it with the flags of the others"
+    } else if failure.contains(MEMBER_ID_MISMATCH) {
+        "another member runs at that peer URL; correct the URL with `etcdctl member update`"
+    } else {
+        return link.remedy_for_tls(failure);
+    };
+    Some(remedy.to_owned())
 }
 
 fn member_down(

@@ -218,6 +218,9 @@ fn describe_peer(peer: &PeerTimings) -> String {
         Some(took) => format!("round trip {}", milliseconds(took)),
         None => "no answer".to_owned(),
     }];
+    if peer.still_calls || peer.inbound_failure.is_some() {
+        parts.push("one direction only".to_owned());
+    }
     parts.extend((peer.clock_ahead_ms).map(|ahead| format!("clock difference {ahead:+} ms")));
     parts.extend((peer.look_up_us).map(|took| format!("name look-up {}", milliseconds(took))));
     format!("  to {}: {}", peer.peer, parts.join(", "))

@@ -16,13 +16,13 @@ use ballast_api::etcdserverpb::{
 };
 use ballast_api::supervision::{self, status};
 use futures::future::join_all;
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tonic::Response;
 use tonic::metadata::MetadataMap;
 
 use crate::cli::connect::ClientArgs;
 use crate::consensus::client::{ClientError, Connection, Credentials, Endpoints};
+use crate::consensus::peer::{Dial, channel};
 use crate::request::mismatches::blames;
 use crate::transport::net::url::Url;
 
@@ -31,8 +31,6 @@ pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 /// The time that a sound store gets for an election, its first probes, or the entries in flight.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// How tokio words the end of `--dial-timeout`.
-const DIAL_TIMED_OUT: &str = "deadline has elapsed";
 
 /// What one member says of itself.
 #[derive(Default)]
@@ -125,12 +123,13 @@ impl Answer {
         Ok(())
     }
 
-    /// Whether the member has a leader, hears all its peers, and sees nobody below `index`.
+    /// Whether the member has a leader and sound links, and sees nobody below `index`.
     fn is_settled(&self, index: u64) -> bool {
         let mut indexes = self.peers().iter().filter_map(|peer| peer.applied_index);
         self.status.leader != 0
             && self.status.raft_applied_index >= index
             && self.silent_peers().next().is_none()
+            && (self.peers().iter()).all(|peer| peer.inbound_failure.is_none())
             && indexes.all(|applied| applied >= index)
     }
 }
@@ -147,18 +146,14 @@ pub(super) struct Failure {
 impl Failure {
     async fn new(url: &Url, error: Option<ClientError>) -> Self {
         // A host that drops packets times out too, and only a bare connection tells the two apart.
-        let has_timed_out = (error.as_ref()).is_none_or(|error| {
-            matches!(error, ClientError::Timeout(_)) || error.to_string().ends_with(DIAL_TIMED_OUT)
-        });
-        let is_mute = match url.host().zip(url.port()) {
-            Some(address) if has_timed_out => {
-                matches!(
-                    timeout(SETTLE_TIME, TcpStream::connect(address)).await,
-                    Ok(Ok(_))
-                )
-            }
-            _ => has_timed_out,
+        let has_timed_out = match &error {
+            None | Some(ClientError::Timeout(_)) => true,
+            Some(ClientError::Unreachable(why)) => why.contains(channel::TIMED_OUT),
+            Some(_) => false,
         };
+        let (bare_url, dial) = (url.without_tls(), Dial::new(None, SETTLE_TIME));
+        let is_mute = has_timed_out
+            && (url.host().is_none() || channel::connect(&bare_url, &dial).await.is_ok());
 
         Self {
             url: url.to_string(),

@@ -289,7 +289,8 @@ async fn join(config: &Config, listed: &Members, dial: &Dial) -> Result<Identity
 
         causes = failures.join("; ");
         if warnings.pass("", &causes, clock::now()).is_some() {
-            tracing::warn!(urls = %asked, error = causes, "failed to reach any member of the cluster to join");
+            let advice = explain::Link::OUTBOUND.remedy(&causes);
+            tracing::warn!(urls = %asked, error = causes, advice, "failed to reach any member of the cluster to join");
         }
     }
     if answered {
@@ -356,7 +357,7 @@ async fn fetch_views(urls: Vec<Url>, dial: &Dial) -> Answers {
     let asked = urls.into_iter().map(|url| async move {
         match tokio::time::timeout(dial.patience, fetch_view(&url, dial)).await {
             Ok(answer) => answer.map_err(|status| explain::cause(&status)),
-            Err(_) => Err(format!("{url}: timed out")),
+            Err(_) => Err(channel::describe_timeout(&url, dial)),
         }
     });
 

@@ -73,6 +73,12 @@ impl AddressBook {
         }
     }
 
+    /// The last answer that had an address, without a look-up.
+    pub(super) fn last_found(&self, address: &str) -> Vec<SocketAddr> {
+        let name = self.0.lock().get(address).cloned();
+        name.map_or_default(|name| name.borrow().addresses.clone())
+    }
+
     /// None if the name was never asked for.
     pub(super) fn state(&self, address: &str) -> Option<LookUpState> {
         let name = self.0.lock().get(address)?.clone();

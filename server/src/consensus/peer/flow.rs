@@ -87,9 +87,10 @@ impl Peers {
     /// The fields of a reply to that member's ping which describe the traffic with it.
     pub fn flow_report(&self, id: MemberId) -> PingReply {
         let known = self.known.read();
-        let Some(flow) = known.get(&id).map(|peer| &peer.flow) else {
+        let Some(peer) = known.get(&id) else {
             return PingReply::default();
         };
+        let flow = &peer.flow;
         let received = |purpose: Purpose| flow.received[purpose as usize].load(Ordering::Relaxed);
         PingReply {
             received: Some(ReceivedBytes {
@@ -97,6 +98,7 @@ impl Peers {
                 snapshot: received(Purpose::Snapshot),
                 forward: received(Purpose::Forward),
             }),
+            link_failure: Some(peer.link_failure().unwrap_or_default().to_owned()),
             forwarding_stalled: flow.sent[Purpose::Forward as usize].is_stalled(self.stall_time()),
             ..PingReply::default()
         }

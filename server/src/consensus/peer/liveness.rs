@@ -7,6 +7,7 @@
 //! A firewall that forgets one connection forgets them all. So once the probes have needed a new
 //! connection, one that has been silent since then does not get its full time.
 
+use std::io::ErrorKind::{ConnectionReset, UnexpectedEof};
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -50,6 +51,10 @@ impl Liveness {
         self.0.lock().url.clone()
     }
 
+    pub(super) fn is_connected(&self) -> bool {
+        self.0.lock().alive_at.is_some()
+    }
+
     /// Takes the peer's count of the bytes that have arrived. `probes_lost_at` is when the probes'
     /// connection was last closed for its silence.
     pub(super) fn report_delivered(&self, bytes: Option<u64>, probes_lost_at: Option<Instant>) {
@@ -89,6 +94,8 @@ pub(super) struct Watched<S> {
     silence_max: Duration,
     /// Never later than the end of `silence_max`. It is moved only when it fires.
     timer: Pin<Box<Sleep>>,
+    /// The error if the peer closes the connection before it has sent a byte.
+    early_end: Option<String>,
 }
 
 impl<S> Watched<S> {
@@ -99,7 +106,13 @@ impl<S> Watched<S> {
             liveness,
             silence_max,
             timer: Box::pin(sleep(silence_max)),
+            early_end: None,
         }
+    }
+
+    pub(super) fn with_early_end(mut self, error: Option<String>) -> Self {
+        self.early_end = error;
+        self
     }
 
     /// Fails an operation that is still pending when the connection's time is up.
@@ -148,10 +161,21 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let filled_before = buffer.filled().len();
         let Poll::Ready(read) = Pin::new(&mut self.stream).poll_read(cx, buffer) else {
             return self.poll_silence(cx).map(Err);
         };
         self.liveness.record_read();
+
+        if let Some(why) = self.early_end.take() {
+            let has_ended = match read.as_ref().map_err(io::Error::kind) {
+                Ok(()) => buffer.filled().len() == filled_before,
+                Err(kind) => matches!(kind, UnexpectedEof | ConnectionReset),
+            };
+            if has_ended {
+                return Poll::Ready(Err(io::Error::new(ConnectionReset, why)));
+            }
+        }
 
         // Under TLS 1.3, a rejection follows the handshake. HTTP/2 keeps only an error's text.
         Poll::Ready(read.map_err(|error| io::Error::new(error.kind(), tls::describe_error(&error))))

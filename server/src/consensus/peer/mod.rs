@@ -38,9 +38,9 @@ use ballast_api::ballastpeerpb::PingReply;
 use ballast_api::ballastpeerpb::peer_client::PeerClient;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
-use tonic::Status;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
+use tonic::{Code, Status};
 
 use crate::runtime::clock;
 use crate::runtime::logging::Repeats;
@@ -173,6 +173,8 @@ struct PeerState {
     called_at: Mutex<Option<Instant>>,
     /// In how many replies to probes in a row the peer has said that it cannot reach this member.
     complaints: u32,
+    /// The cause that the peer gave in the last of those replies. Earlier releases give none.
+    complaint: Option<String>,
     /// A request has reached another member since the last probe.
     misdirected: bool,
     /// It has another origin or history, so it is of no use for a quorum even if it answers.
@@ -180,6 +182,13 @@ struct PeerState {
     /// From the last reply to a ping.
     supports_auth: Option<bool>,
     metrics: PeerMetrics,
+}
+
+impl PeerState {
+    /// Why the last request did not get through to the peer.
+    fn link_failure(&self) -> Option<&str> {
+        self.failure.as_deref().filter(|_| !self.has_refused)
+    }
 }
 
 impl Peers {
@@ -247,6 +256,7 @@ impl Peers {
                 is_lapse_unlogged: false,
                 called_at: Mutex::default(),
                 complaints: 0,
+                complaint: None,
                 misdirected: false,
                 is_apart: false,
                 supports_auth: None,
@@ -413,7 +423,16 @@ impl Peers {
     /// Records that a request to a member failed.
     pub fn record_failure(&self, id: MemberId, why: &Status) {
         if let Some(peer) = self.known.write().get_mut(&id) {
-            let cause = explain::cause(why);
+            // A call may give up before its attempt to connect does, whose error would say more.
+            let is_connected = peer.flow.liveness(Purpose::Control).is_connected();
+            let cause = if why.code() == Code::DeadlineExceeded && !is_connected {
+                let urls = peer.urls.iter().filter_map(|url| Url::parse(url).ok());
+                let texts = urls.map(|url| channel::describe_timeout(&url, &self.dial));
+                texts.collect::<Vec<_>>().join("; ")
+            } else {
+                explain::cause(why)
+            };
+
             let earlier = peer.failure.take();
             let earlier = earlier.filter(|earlier| explain::is_effect_of(earlier, &cause));
             let failure = peer.failure.insert(earlier.unwrap_or(cause));
@@ -434,7 +453,10 @@ impl Peers {
     fn record_ping(&self, id: MemberId, took: Duration, reply: &PingReply) {
         if let Some(peer) = self.known.write().get_mut(&id) {
             peer.supports_auth = Some(reply.auth);
-            let complains = reply.unreachable.contains(&self.identity.member_id.0);
+            // A request that this member has refused came over a sound link.
+            let complains = reply.unreachable.contains(&self.identity.member_id.0)
+                && reply.link_failure.as_deref() != Some("");
+            peer.complaint.clone_from(&reply.link_failure);
             peer.complaints = if complains { peer.complaints + 1 } else { 0 };
             peer.flow.record(reply);
             peer.probed.record(took, reply);

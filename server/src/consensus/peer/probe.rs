@@ -62,11 +62,13 @@ fn warn_of_broken_links(peers: &Peers, warnings: &Repeats<1>) {
         }
     }
 
-    for id in peers.unable_to_call() {
-        if is_due(id, "cannot call") {
+    for complaint in peers.complaints() {
+        if is_due(complaint.id, &complaint.remedy) {
             tracing::warn!(
-                peer_id = %id,
-                "peer answers, but cannot connect to this member; that peer's log has the cause"
+                peer_id = %complaint.id,
+                error = complaint.error,
+                advice = complaint.remedy,
+                "peer answers, but cannot connect to this member"
             );
         }
     }

@@ -8,6 +8,7 @@ mod etcd_wal;
 pub(crate) mod export;
 pub(crate) mod import;
 pub(crate) mod kubeadm;
+mod links;
 pub(crate) mod mirror;
 pub(crate) mod prefix;
 pub(crate) mod rehearsal;

@@ -5,7 +5,7 @@
 //! etcd: client/pkg/transport/listener_tls.go.
 
 use std::io::{self, IoSlice};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 
 use crate::runtime::clock;
 use crate::runtime::logging::Repeats;
-use crate::transport::tls::names::Names;
+use crate::transport::tls::names::{Names, remedy_for_address};
 use crate::transport::tls::options::Side;
 use crate::transport::tls::{self, Tls};
 
@@ -33,6 +33,8 @@ const HANDSHAKE_RECORD: u8 = 0x16;
 /// `TCP_NOTSENT_LOWAT`. By default the kernel takes megabytes that it cannot send yet. A ping would
 /// wait seconds behind those on a slow link, and a client that reads slowly would seem stalled.
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
+/// The kind of error for a certificate that does not name the address from which it comes.
+const WRONG_ADDRESS: io::ErrorKind = io::ErrorKind::AddrNotAvailable;
 
 /// A peer or a client with the wrong certificate retries many times a second.
 static REJECTIONS: Repeats<3> = Repeats::new();
@@ -123,6 +125,12 @@ impl Stream {
         matches!(self, Stream::Tls(_))
     }
 
+    /// The address of this end, which only TCP has.
+    pub(crate) fn local_ip(&self) -> Option<IpAddr> {
+        let local = SockRef::from(&self.descriptor()?).local_addr().ok()?;
+        Some(local.as_socket()?.ip())
+    }
+
     /// A simulated connection has none.
     pub(super) fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         let socket = match self {
@@ -208,7 +216,7 @@ async fn handshake(
         && let Some(names) = presented.first().and_then(Names::of)
     {
         let checked = tls.confirmed.check(names, remote.ip());
-        in_time(checked.map_err(io::Error::other)).await?;
+        in_time(checked.map_err(|why| io::Error::new(WRONG_ADDRESS, why))).await?;
     }
     Ok(stream.into())
 }
@@ -238,6 +246,7 @@ fn log_rejection(side: Side, remote: Option<SocketAddr>, server_name: &str, erro
         ),
         Side::Peer => tracing::warn!(
             "remote-addr" = %remote, "server-name" = server_name, error = %error_text, suppressed,
+            advice = (error.kind() == WRONG_ADDRESS).then(|| remedy_for_address("that peer")),
             "rejected connection on peer endpoint"
         ),
     }

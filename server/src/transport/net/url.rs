@@ -109,6 +109,18 @@ impl Url {
         matches!(self.scheme, Scheme::Https | Scheme::Unixs)
     }
 
+    /// The same place without TLS, for a test of whether its port is open. It prints as this URL.
+    pub(crate) fn without_tls(&self) -> Self {
+        let scheme = match self.scheme {
+            Scheme::Http | Scheme::Https => Scheme::Http,
+            Scheme::Unix | Scheme::Unixs => Scheme::Unix,
+        };
+        Self {
+            scheme,
+            ..self.clone()
+        }
+    }
+
     /// None for a Unix socket.
     pub fn port(&self) -> Option<u16> {
         self.host()?;

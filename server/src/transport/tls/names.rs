@@ -132,6 +132,15 @@ impl Names {
     }
 }
 
+/// What to do for a member whose connections come from an address that its certificate lacks.
+pub(crate) fn remedy_for_address(member: &str) -> String {
+    format!(
+        "add SetMemberLocalAddr=true to {member}'s --feature-gates, so that it connects from the \
+         IP address in its --initial-advertise-peer-urls, or add the other address to its peer \
+         certificate"
+    )
+}
+
 /// Decodes the string types that Go accepts in a name. Like Go, it reads T61String as Latin-1.
 fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     let bytes = attribute.as_slice();

@@ -11,6 +11,7 @@
 
 mod another_user;
 mod cutover;
+mod links;
 mod mirror;
 mod proxy;
 mod steps;

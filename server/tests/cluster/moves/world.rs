@@ -59,7 +59,11 @@ pub(super) struct Move {
 impl Move {
     /// Starts a source of `members` members, and returns when it has data. There is no copy yet.
     pub(super) async fn start(direction: Direction, members: usize) -> Self {
-        let source = Cluster::start(members, &[]).await;
+        Self::of_source(direction, Cluster::start(members, &[]).await).await
+    }
+
+    /// Like [`Self::start`], with a source that serves already.
+    pub(super) async fn of_source(direction: Direction, source: Cluster) -> Self {
         let writer = Writer::start(&source.members[0]);
         writer.complete_a_round().await;
         Self {

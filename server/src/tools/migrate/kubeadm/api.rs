@@ -22,6 +22,8 @@ use crate::transport::tls::options::TlsOptions;
 const KUBECONFIG: &str = "/etc/kubernetes/admin.conf";
 const CONFIGURATION: &str = "configmaps/kubeadm-config";
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// Shorter than `TIMEOUT`, so that the error is the one that names the addresses.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(8);
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// The fields of `etcd.local` from which kubeadm makes etcd's image.
 const IMAGE_FIELDS: [&str; 2] = ["imageRepository", "imageTag"];
@@ -162,7 +164,7 @@ impl Api {
     async fn send(&self, request: Request<Full<Bytes>>) -> Result<Value> {
         let needs_object = request.method() == Method::PUT;
 
-        let dial = Dial::new(Some(Arc::clone(&self.tls)), TIMEOUT);
+        let dial = Dial::new(Some(Arc::clone(&self.tls)), DIAL_TIMEOUT);
         let stream = TokioIo::new(channel::connect(&self.url, &dial).await?);
         let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
         tokio::spawn(connection);

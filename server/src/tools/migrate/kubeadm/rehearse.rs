@@ -25,6 +25,7 @@ use super::{POLL_INTERVAL, Store};
 use crate::config::Config;
 use crate::config::data_dir::DIR_MODE;
 use crate::consensus::client::Endpoints;
+use crate::tools::migrate::links::{self, NewMember};
 use crate::tools::migrate::mirror::Monitor;
 use crate::tools::migrate::mirror::survey::{self, Survey};
 use crate::tools::migrate::rehearsal::{self, Clients, SCRATCH_PREFIX, Server, Stage, child};
@@ -41,6 +42,9 @@ pub(super) async fn run(machine: &Machine, is_skipped: bool, monitor: &Monitor) 
     remove_leftovers(machine)?;
     if is_skipped {
         monitor.say("rehearsal: skipped; the new member first starts when the old one is gone");
+        if machine.record.to == Store::Ballast {
+            monitor.say("links: not checked, because of --skip-rehearsal");
+        }
         return check_without_rehearsal(machine);
     }
 
@@ -51,17 +55,39 @@ pub(super) async fn run(machine: &Machine, is_skipped: bool, monitor: &Monitor) 
             Store::Etcd => in_pod(machine, &readers, monitor).await?,
         };
         let reads: Vec<_> = readers.iter().map(Reader::describe).collect();
-        anyhow::Ok(format!("{outcome}, and served {}", reads.join(" and ")))
+        let reads = reads.join(" and ");
+        monitor.say(&format!("rehearsal: {outcome}, and served {reads}"));
+
+        if machine.record.to == Store::Ballast {
+            monitor.say(&format!("links: {}", check_links(machine).await?));
+        }
+        anyhow::Ok(())
     };
-    let outcome = Box::pin(rehearse).await.map_err(|why| {
+    Box::pin(rehearse).await.map_err(|why| {
         anyhow!(
             "the rehearsal has failed, and nothing was stopped: {why:#}. Mend that, in {MANIFEST} \
              if it is a setting, and run {} again. In an emergency, add --skip-rehearsal",
             machine.record.to.command()
         )
-    })?;
-    monitor.say(&format!("rehearsal: {outcome}"));
-    Ok(())
+    })
+}
+
+/// Each machine tries its own direction, so together they try every link in both.
+async fn check_links(machine: &Machine) -> Result<String> {
+    let volumes = Volumes::open(&machine.record.new)?;
+    let own = machine.own();
+    let new = NewMember {
+        name: &own.name,
+        peer_urls: std::slice::from_ref(&own.raft_url),
+        server: Some(&volumes.server()),
+    };
+    let source = machine.own_endpoint()?.connect_from(0).await?;
+    let result = links::check(new, &source, &machine.all_endpoints()?).await?;
+
+    Ok(match machine.record.members.len() {
+        1 => result,
+        _ => format!("{result}, which `ballast move prepare` tries on their machines"),
+    })
 }
 
 /// Ballast's own parser finds at least the settings that it would refuse.
@@ -175,11 +201,7 @@ fn server_of(manifest: &Manifest) -> Server {
 async fn as_child(machine: &Machine, readers: &[Reader]) -> Result<String> {
     let manifest = &machine.record.new;
     let volumes = Volumes::open(manifest)?;
-    let mut server = server_of(manifest);
-    server.program = OWN_PROGRAM.into();
-    for text in server.args.iter_mut().chain(server.variables.values_mut()) {
-        *text = volumes.with_reachable_paths(text);
-    }
+    let server = volumes.server();
 
     let data_dir = volumes.with_reachable_paths(&manifest.required("data-dir")?);
     for Reader { name, clients } in readers {
@@ -233,6 +255,16 @@ impl<'a> Volumes<'a> {
             manifest,
             shortcuts,
         })
+    }
+
+    /// The new member as this program, with paths that hold outside the pod.
+    fn server(&self) -> Server {
+        let mut server = server_of(self.manifest);
+        server.program = OWN_PROGRAM.into();
+        for text in server.args.iter_mut().chain(server.variables.values_mut()) {
+            *text = self.with_reachable_paths(text);
+        }
+        server
     }
 
     /// Replaces each path of the pod in a flag or a value, as in `--auth-token=jwt,pub-key=/a`.

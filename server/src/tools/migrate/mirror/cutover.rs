@@ -303,6 +303,9 @@ impl<'a> Cutover<'a> {
             self.monitor.say(&format!("rehearsal: {result}"));
             self.monitor.update(|state| state.rehearsal = Some(result));
         }
+        if let Some(result) = successor.check_links(self.handover(copy), source).await? {
+            self.monitor.say(&format!("links: {result}"));
+        }
         Ok(())
     }
 

@@ -72,16 +72,9 @@ impl Plan {
             report: &report,
             endpoints,
         };
-        match options.successor.rehearse(handover, &source).await {
-            Ok(result) => plan.rows.extend(result.map(|text| Row {
-                label: "rehearsal",
-                text,
-            })),
-            Err(why) => {
-                plan.add_row("rehearsal", "failed".to_owned());
-                plan.refusals.push(format!("{why:#}"));
-            }
-        }
+        let successor = &options.successor;
+        plan.add_trial("rehearsal", successor.rehearse(handover, &source).await);
+        plan.add_trial("links", successor.check_links(handover, &source).await);
         Ok(plan)
     }
 
@@ -184,6 +177,17 @@ impl Plan {
     /// Adds a line to the description. It has no effect on the verdict.
     pub(crate) fn add_row(&mut self, label: &'static str, text: String) {
         self.rows.push(Row { label, text });
+    }
+
+    /// Describes something that was tried, if it has a result, and refuses its failure.
+    fn add_trial(&mut self, label: &'static str, tried: Result<Option<String>>) {
+        match tried {
+            Ok(result) => self.rows.extend(result.map(|text| Row { label, text })),
+            Err(why) => {
+                self.add_row(label, "failed".to_owned());
+                self.refusals.push(format!("{why:#}"));
+            }
+        }
     }
 
     fn refuse_on_error(&mut self, checked: Result<()>) {

@@ -9,7 +9,8 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use ballast_api::etcdserverpb::Member;
 use ballast_storage::{dirs, space};
 use rustix::process::geteuid;
 
@@ -20,6 +21,7 @@ use super::{Report, survey};
 use crate::config::data_dir::{self, DIR_MODE};
 use crate::config::flags;
 use crate::consensus::client::{Connection, Endpoints};
+use crate::tools::migrate::links::{self, NewMember};
 use crate::tools::migrate::rehearsal::{self, Clients, Server, Settings, User};
 use crate::tools::offline::target::Target;
 use crate::transport::net::url::Url;
@@ -31,7 +33,9 @@ const PARENT_MODE: u32 = 0o755;
 #[derive(Clone, Debug)]
 pub(crate) enum Successor {
     /// The user has not said how it is started.
-    Unknown,
+    Unknown {
+        skips_rehearsal: bool,
+    },
     Known(Box<NewServer>),
     /// The caller rehearses it and readies its folders, as `ballast move` does.
     OfCaller,
@@ -66,7 +70,7 @@ impl Successor {
     ) -> Result<Option<String>> {
         let new = match self {
             Self::OfCaller => return Ok(None),
-            Self::Unknown => return Ok(Some(not_rehearsed(handover))),
+            Self::Unknown { .. } => return Ok(Some(not_rehearsed(handover))),
             Self::Known(new) => new,
         };
 
@@ -77,6 +81,36 @@ impl Successor {
         }
         let outcome = new.rehearse(handover, source).await;
         outcome.map(Some).context("the rehearsal has failed")
+    }
+
+    /// Fails if the new member could not connect to its future peers. Returns what a plan says
+    /// about that. etcd needs no such check.
+    pub(super) async fn check_links(
+        &self,
+        handover: Handover<'_>,
+        source: &Connection,
+    ) -> Result<Option<String>> {
+        let (server, is_skipped) = match self {
+            Self::OfCaller => return Ok(None),
+            Self::Unknown { skips_rehearsal } => (None, *skips_rehearsal),
+            Self::Known(new) => (Some(&new.server), new.skips_rehearsal),
+        };
+        let Some(member) = own_member(handover.target).filter(|_| !handover.report.way_back) else {
+            return Ok(None);
+        };
+        if is_skipped {
+            return Ok(Some("not checked, because of --skip-rehearsal".to_owned()));
+        }
+
+        let new = NewMember {
+            name: &member.name,
+            peer_urls: &member.peer_ur_ls,
+            server,
+        };
+        let checked = Box::pin(links::check(new, source, handover.endpoints)).await;
+        checked.map(Some).map_err(|why| {
+            anyhow!("{why:#}. If that link will not be needed, add --skip-rehearsal")
+        })
     }
 
     /// Fails if the operator could not ask the new store for its status, and so would never send
@@ -101,7 +135,7 @@ impl Successor {
         let data_dir = &handover.target.data_dir;
         let new = match self {
             Self::OfCaller => return Ok(()),
-            Self::Unknown => None,
+            Self::Unknown { .. } => None,
             Self::Known(new) => Some(new),
         };
 
@@ -124,7 +158,7 @@ impl Successor {
     pub(super) fn require_copy(&self, handover: Handover<'_>) -> Result<()> {
         match self {
             Self::Known(new) => new.require_copy(handover),
-            Self::Unknown | Self::OfCaller => Ok(()),
+            Self::Unknown { .. } | Self::OfCaller => Ok(()),
         }
     }
 
@@ -147,9 +181,15 @@ impl Successor {
     pub(super) fn wal_dir(&self) -> Option<PathBuf> {
         match self {
             Self::Known(new) => new.wal_dir(),
-            Self::Unknown | Self::OfCaller => None,
+            Self::Unknown { .. } | Self::OfCaller => None,
         }
     }
+}
+
+/// The member that the copy is for.
+fn own_member(target: &Target) -> Option<&Member> {
+    let mut members = target.members.iter();
+    members.find(|member| member.id == target.member_id.0)
 }
 
 fn not_rehearsed(handover: Handover<'_>) -> String {
@@ -200,8 +240,7 @@ impl NewServer {
     /// A member's peer URLs are in its data. With others in its settings it would start, but no
     /// second member could ever reach it.
     fn require_member(&self, target: &Target) -> Result<()> {
-        let mut members = target.members.iter();
-        let Some(member) = members.find(|member| member.id == target.member_id.0) else {
+        let Some(member) = own_member(target) else {
             return Ok(());
         };
 

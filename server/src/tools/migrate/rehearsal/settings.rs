@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 
@@ -71,6 +71,11 @@ impl Settings {
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         let value = self.values.get(name).map(String::as_str);
         value.filter(|value| !value.is_empty())
+    }
+
+    /// The configuration file, by a path that holds in any working directory.
+    pub(crate) fn config_path(&self) -> Option<&Path> {
+        self.config_file.as_ref().map(|file| file.path.as_path())
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -177,8 +182,6 @@ fn flags_in(args: &[String]) -> BTreeMap<String, String> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
 
     fn settings(line: &str) -> Settings {
