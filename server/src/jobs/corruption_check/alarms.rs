@@ -340,7 +340,10 @@ async fn hash(store: &Arc<Store>, revision: i64) -> Result<HashKv, ReadError> {
     let store = Arc::clone(store);
     let hashed = tokio::task::spawn_blocking(move || store.hash_kv(revision)).await;
     match hashed {
-        Ok(Err(ReadError::Storage(error))) => crate::runtime::fatal::stop_on_damage(&error),
+        Ok(Err(ReadError::Storage(error))) => {
+            crate::runtime::fatal::stop_on_storage_error(&error);
+            Err(error.into())
+        }
         Ok(hashed) => hashed,
         // The task fails only by panicking.
         Err(error) => std::panic::resume_unwind(error.into_panic()),
