@@ -2,8 +2,11 @@
 //!
 //! Promises: each part waits for its own share of the budget, and gives it back when it is written.
 //! The next part is read when the connection has taken the last chunk of this one.
+//!
+//! etcd's client never retries this call, so a part waits much longer for memory than a Range.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ballast_api::codec::encode_framed;
 use ballast_api::etcdserverpb as pb;
@@ -33,6 +36,9 @@ use crate::transport::net::last_read::LastRead;
 const STREAM_FIRST_KEYS: i64 = 10;
 /// A part is read with fewer keys if it would exceed this multiple of `--max-request-bytes`.
 const PART_FACTOR_MAX: u64 = 4;
+/// How long a part waits for memory. That outlasts kube-apiserver's timeout for a list, a minute,
+/// but not the five minutes for which it keeps a revision.
+const MEMORY_WAIT_MAX: Duration = Duration::from_mins(2);
 
 /// One call, between two parts.
 struct Sender {
@@ -138,10 +144,11 @@ impl Sender {
 
             // A part that waits holds nothing that others need.
             drop((admission, share.take()));
+            let budget = context.budget.waiting_up_to(MEMORY_WAIT_MAX);
             share = Some(if self.is_small && bytes_max <= SMALL_RESPONSE_BYTES {
-                context.budget.take_small(bytes_max, account).await?
+                budget.take_small(bytes_max, account).await?
             } else {
-                context.budget.take(bytes_max, account).await?
+                budget.take(bytes_max, account).await?
             });
             context.divide_memory();
         }
