@@ -6,12 +6,14 @@ use std::time::Duration;
 use ballast_api::codec::encode_framed;
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::client::{Client, refused};
+use ballast_testkit::dynamic::Session;
 use ballast_testkit::frozen::{Frozen, Protocol};
 use ballast_testkit::wait::{TIMEOUT, eventually, now};
 use futures::future::join_all;
-use futures::stream;
+use futures::{StreamExt, stream};
 use http_body_util::{BodyExt, Full};
 use pb::kv_client::KvClient;
+use pb::watch_request::RequestUnion;
 use rustix::process::Signal;
 use tokio::net::TcpStream;
 use tokio::time::sleep;
@@ -154,6 +156,42 @@ async fn a_member_that_is_cut_off_just_after_a_hand_over_refuses_without_waiting
     let opened = open_watch(&mut client).await;
     refused(opened, Code::Unavailable, "etcdserver: no leader");
     assert!(now() - asked < Duration::from_secs(7));
+}
+
+/// A member asks a quorum before it refuses credentials, which may be newer than its own state.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_whose_permission_cannot_be_checked_ends_its_stream_and_is_not_refused() {
+    let cluster = Cluster::start(3, &["--bcrypt-cost=4"]).await;
+    let (leader, followers) = cluster.members.split_first().unwrap();
+    let anonymous = Session::at(&leader.client_url()).unwrap();
+    anonymous.enable_auth().await.unwrap();
+
+    // On a busy machine the member may notice the loss of its quorum before the request arrives.
+    // It then refuses from its own state, and the attempt is repeated.
+    let end = eventually("a check that times out", || async {
+        followers.iter().for_each(Member::resume);
+        (leader.page("/health").await.0 == 200).then_some(())?;
+        followers.iter().for_each(Member::pause);
+
+        let create = RequestUnion::CreateRequest(pb::WatchCreateRequest::default());
+        let request_union = Some(create);
+        let creates = stream::iter([pb::WatchRequest { request_union }]).chain(stream::pending());
+        let mut client = Client::with_timeout(&leader.client_url(), TIMEOUT).unwrap();
+        let mut responses = client.watch.watch(creates).await.unwrap().into_inner();
+        match responses.message().await {
+            Ok(refusal) => {
+                let reason = refusal.unwrap().cancel_reason;
+                assert!(reason.contains("user name is empty"), "{reason}");
+                None
+            }
+            Err(status) => Some(status),
+        }
+    })
+    .await;
+    assert_eq!(
+        (end.code(), end.message()),
+        (Code::Unavailable, "etcdserver: request timed out")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
