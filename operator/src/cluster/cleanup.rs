@@ -1,7 +1,7 @@
 //! Finalizes a deleted StoreCluster, even if its spec is invalid or its store is down.
 //!
-//! Promises: the volumes and the certificates follow `whenDeleted` as it stands at the deletion. They
-//! have no owner for that reason: Kubernetes would act on a policy that was changed a moment before.
+//! Promises: the volumes and the certificates follow `whenDeleted` as it stands at the deletion.
+//! That is why they have no owner: Kubernetes would still act on a policy that has just changed.
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret, Service};
 use kube::ResourceExt;
@@ -58,7 +58,7 @@ pub(crate) async fn cleanup(
     Ok(pods.is_empty())
 }
 
-/// Deletes the members' claims, but none that `whenScaled` has retained or an earlier store has left.
+/// Deletes the members' claims, except those that `whenScaled` or an earlier store has left.
 async fn delete_volumes(
     objects: &Objects<'_>,
     cluster: &DynamicObject,

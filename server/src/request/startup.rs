@@ -134,8 +134,8 @@ impl Startup {
         *self.stage.lock() = stage;
     }
 
-    /// Fails if the member's own work has stood still for minutes. A restart would only begin a slow
-    /// start again, and would bring back no peer.
+    /// Fails if the member's own work has stood still for minutes. A restart would only begin a
+    /// slow start again, and would bring back no peer.
     pub(crate) fn check_alive(&self) -> Result<(), String> {
         let reads = self.stage.lock().reads();
         let Some((source, effort)) = reads.zip(Effort::so_far()) else {

@@ -1,7 +1,7 @@
 //! Tells a process that works slowly from one that hangs.
 //!
-//! The kernel counts what the process reads, writes and computes. So the work itself need not report
-//! its steps, and that of a library counts too.
+//! The kernel counts what the process reads, writes and computes. So the work itself need not
+//! report its steps, and that of a library counts too.
 
 use std::time::{Duration, Instant};
 

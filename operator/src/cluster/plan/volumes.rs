@@ -20,7 +20,7 @@ pub(super) fn protection(view: &View) -> Vec<Step> {
     claims.map(Step::ProtectVolume).collect()
 }
 
-/// Frees the data that an earlier release has given an owner, with which Kubernetes would delete it.
+/// Frees the data from the owner that release 0.6.0 gave it, with which Kubernetes would delete it.
 /// This cannot be left to the finalizer, for which a deletion in the foreground does not wait.
 pub(super) fn retention(view: &View) -> Option<Step> {
     let owns_data =
