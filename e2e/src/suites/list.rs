@@ -279,6 +279,7 @@ const LISTED: &[Suite] = {
     suite(Ci, "snapshot_hundred", Wire, 240, Tests("wire/snapshot_hundred")),
     suite(Ci, "seeded_moves", Wire, 900, Tests("fault/seeded_moves")),
     suite(Ci, "install_newcomer", Wire, 240, Tests("install/newcomer")),
+    suite(Ci, "membership_answers", Wire, 300, Tests("wire/membership_answers")),
     suite(Ci, "wire_gateway", Wire, 120, Tests("wire/gateway")),
     suite(Ci, "wire_metrics", Wire, 120, Tests("wire/metrics")),
     suite(Ci, "storage_stall", Sources, 600, Make("test-one T=stall::a_compaction")),
@@ -296,6 +297,10 @@ const LISTED: &[Suite] = {
     suite(Long, "stalls", Wire, 3_600, Make("stalls")),
     suite(Long, "cluster_one_cpu", Wire, 3_600, Make("test-one-cpu")),
     suite(Long, "cluster_growth", Wire, 300, Tests("wire/cluster_growth")),
+    Suite {
+        environment: &[("BALLAST_STORE", "etcd")],
+        ..suite(Long, "membership_answers_etcd", Wire, 600, Tests("wire/membership_answers"))
+    },
     suite(Long, "mixed_releases", Wire, 4_500, Tests("wire/mixed_releases")),
     suite(Long, "nemesis_lease_reads", Wire, 900,
         Subcommand("nemesis --minutes 5 --flag=--leader-lease-reads")),

@@ -9,6 +9,7 @@ mod diff_kv;
 mod discovery;
 mod etcdctl;
 mod gateway;
+mod membership_answers;
 mod metrics;
 mod mixed_releases;
 mod names;
