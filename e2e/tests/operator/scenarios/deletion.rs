@@ -50,6 +50,31 @@ pub(crate) fn by_mistake(store: &Store<'_>) -> Result<()> {
     Ok(())
 }
 
+/// The policy is `Delete`, but a change of mind or an orphaning deletion keeps the data.
+pub(crate) fn last_word(store: &Store<'_>) -> Result<()> {
+    let client = store.credentials("client")?;
+    let ask_for_deletion = || {
+        store.patch("storage: {whenDeleted: Delete}")?;
+        store.wait_status("the policy counts", |status| !is(status, "Retained"))
+    };
+
+    for (policy, cascade) in [("Retain", "foreground"), ("Delete", "orphan")] {
+        ask_for_deletion()?;
+        store.patch(&format!("storage: {{whenDeleted: {policy}}}"))?;
+        store.kubectl(&format!(
+            "delete stc store --cascade={cascade} --timeout=4m"
+        ))?;
+        create(store)?;
+
+        expect_value(store, VALUE)?;
+        ensure!(
+            store.credentials("client")? == client,
+            "the clients need new certificates after {policy} and --cascade={cascade}"
+        );
+    }
+    Ok(())
+}
+
 /// The volumes go too, so the new store is empty, and its advice brings the data back.
 pub(crate) fn with_volumes(store: &Store<'_>) -> Result<()> {
     archived(store, VALUE)?;

@@ -218,6 +218,7 @@ const SCENARIOS: &[Scenario] = &[
         create: deletion::create,
         steps: &[
             ("by-mistake", deletion::by_mistake),
+            ("last-word", deletion::last_word),
             ("with-volumes", deletion::with_volumes),
             ("on-purpose", deletion::on_purpose),
         ],
