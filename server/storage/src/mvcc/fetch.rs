@@ -155,7 +155,12 @@ impl Shared {
     ) -> Result<bool, StorageError> {
         let from = Revision::default();
         let (pending, until) = self.pending_records(from, to);
-        let engine = self.committer.engine();
+
+        // The scan may take long, and must not keep the pending values alive.
+        let length_of = |record: &PendingRecord| (record.tombstone, record.kv.encoded_len());
+        let pending_lengths: Vec<_> = pending.iter().map(length_of).collect();
+        drop(pending);
+
         let end = record_key(Revision::new(until, 0));
         let mut next = Table::Key.key(&from.to_bytes());
         let mut found = true;
@@ -164,7 +169,7 @@ impl Shared {
                 return Ok(false);
             }
             let mut result = Ok(());
-            let start = next.clone();
+            let (engine, start) = (self.committer.engine(), next.clone());
             engine.visit(&start, &end, SCAN_CHUNK_BYTES, &mut |key, value| {
                 found = true;
                 next.clear();
@@ -177,8 +182,8 @@ impl Shared {
             })?;
             result?;
         }
-        for record in pending {
-            each(record.tombstone, record.kv.encoded_len())?;
+        for (tombstone, value_len) in pending_lengths {
+            each(tombstone, value_len)?;
         }
         Ok(true)
     }

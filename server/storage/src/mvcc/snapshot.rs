@@ -472,6 +472,7 @@ mod tests {
     use super::*;
     use crate::mvcc::Pace;
     use crate::mvcc::testing::{open, put};
+    use crate::revision::Revision;
 
     #[test]
     fn an_unread_snapshot_keeps_no_old_index_no_pending_record_and_no_replaced_database() {
@@ -487,7 +488,7 @@ mod tests {
 
         let index = Arc::downgrade(&shared.newest.load_full());
         let database = Arc::downgrade(&shared.committer.engine());
-        let last = crate::revision::Revision::new(store.view().revision(), 0);
+        let last = Revision::new(store.view().revision(), 0);
         let pending = shared.committer.records(&[last]).remove(0).unwrap().kv;
         let (mut file, mut pages) = (
             store.snapshot(&|| true).unwrap().unwrap(),

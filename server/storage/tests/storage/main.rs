@@ -16,6 +16,7 @@ mod entries;
 mod format;
 mod model;
 mod packed;
+mod paused;
 mod race;
 mod snapshot;
 mod stall;

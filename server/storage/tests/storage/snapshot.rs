@@ -46,7 +46,7 @@ impl Log {
         }
     }
 
-    fn entry<T>(&mut self, work: impl FnOnce(&mut WriteTxn<'_>) -> T) -> T {
+    pub(crate) fn entry<T>(&mut self, work: impl FnOnce(&mut WriteTxn<'_>) -> T) -> T {
         self.index += 1;
         let position = LogPosition {
             term: 2,
@@ -149,7 +149,7 @@ pub(crate) fn options(engine: EngineKind, bump: u64) -> RestoreOptions {
     }
 }
 
-fn hash_at(store: &Store, revision: i64) -> HashKv {
+pub(crate) fn hash_at(store: &Store, revision: i64) -> HashKv {
     store.hash_kv(revision).unwrap()
 }
 
@@ -257,84 +257,6 @@ fn a_snapshot_is_isolated_from_later_writes_and_compactions(kind: EngineKind) {
         (restored.hash, restored.current_revision),
         (before.hash, before.current_revision)
     );
-}
-
-/// Writes two megabytes, of which the last transaction with half of them stays pending.
-fn fill_with_pending(store: &Arc<Store>) -> Log {
-    let mut log = fill(store);
-    let put_many = |txn: &mut WriteTxn<'_>| {
-        for number in 0..500 {
-            let value = format!("{number} is a number. ").repeat(120);
-            txn.put(format!("many-{number}").into(), value.into(), 0)
-                .unwrap();
-        }
-    };
-    log.entry(put_many);
-    store.flush().unwrap();
-
-    log.index += 1;
-    let mut txn = store.begin(LogPosition {
-        term: 2,
-        index: log.index,
-    });
-    put_many(&mut txn);
-    txn.commit();
-    log
-}
-
-fn a_paused_snapshot_stays_exact_beside_a_compaction_a_defragmentation_and_an_install(
-    kind: EngineKind,
-) {
-    const CHUNK_BYTES: usize = 64 << 10;
-    let dir = tempfile::tempdir().unwrap();
-    let store = open(kind, &dir.path().join("a"));
-    let mut log = fill_with_pending(&store);
-    let (before, applied) = (hash_at(&store, 0), store.applied());
-
-    // The files pause before the pending transaction, within it and near its end. The packed pages
-    // pause before it.
-    let mut paused = [1, 25, 33].map(|chunks| {
-        let mut stream = store.snapshot(&|| true).unwrap().unwrap();
-        let read = (0..chunks).flat_map(|_| stream.next_chunk(CHUNK_BYTES).unwrap().unwrap());
-        (read.collect::<Vec<u8>>(), stream)
-    });
-    let receiver = open(kind, &dir.path().join("b"));
-    let receiving = receiver.receive_pages(&dir.path().join("pages"), Form::Packed);
-    let (mut receiving, mut packed) = (receiving.unwrap(), store.pages(Form::Packed).unwrap());
-    let mut pass_pages_on = || {
-        let pages = packed.next_pages(CHUNK_BYTES).unwrap()?;
-        receiving.take_pages(&pages).unwrap();
-        Some(pages)
-    };
-    while !matches!(pass_pages_on().unwrap(), Pages::Records(_)) {}
-
-    store.set_log_synced(applied.index);
-    store.flush().unwrap();
-    let whole = dir.path().join("whole.db");
-    save(&store, &whole, CHUNK_BYTES);
-
-    log.entry(|txn| txn.delete_range(b"a", b"z").unwrap());
-    let revision = store.view().revision();
-    log.entry(|txn| txn.compact(revision)).unwrap();
-    store.defragment(Pace::Urgent).unwrap();
-    let leader = open(kind, &dir.path().join("c"));
-    fill(&leader);
-    let (mut received, options) =
-        receive_snapshot(&leader, &store, dir.path(), CHUNK_BYTES, Transfer::InPages);
-    received.allow_lower_revision();
-    store.install(received, &options).unwrap();
-
-    for (bytes, stream) in &mut paused {
-        while let Some(chunk) = stream.next_chunk(CHUNK_BYTES).unwrap() {
-            bytes.extend_from_slice(&chunk);
-        }
-        assert!(*bytes == fs::read(&whole).unwrap());
-    }
-    while pass_pages_on().is_some() {}
-    let options = InstallOptions { applied, ..options };
-    receiver.install(receiving, &options).unwrap();
-    drop(receiver);
-    assert_eq!(hash_at(&open(kind, &dir.path().join("b")), 0), before);
 }
 
 fn a_cancelled_snapshot_does_not_block_compaction(kind: EngineKind) {
@@ -555,13 +477,13 @@ fn a_bolt_file_without_etcds_buckets_is_not_restored(kind: EngineKind) {
 
 /// How a snapshot is transferred.
 #[derive(Clone, Copy, Debug)]
-enum Transfer {
+pub(crate) enum Transfer {
     InPages,
     AsFile,
 }
 
 /// Transfers a snapshot from `from` to `to` without installing it.
-fn receive_snapshot(
+pub(crate) fn receive_snapshot(
     from: &Store,
     to: &Store,
     dir: &Path,
@@ -777,7 +699,6 @@ on_each_engine!(
     a_damaged_or_mislabelled_snapshot_changes_nothing,
     a_snapshot_passes_the_checks_and_restores_to_the_same_hash,
     a_snapshot_is_isolated_from_later_writes_and_compactions,
-    a_paused_snapshot_stays_exact_beside_a_compaction_a_defragmentation_and_an_install,
     a_cancelled_snapshot_does_not_block_compaction,
     a_snapshot_begun_while_a_compaction_waits_is_whole,
     a_store_closes_while_a_snapshot_holds_up_a_compaction,
