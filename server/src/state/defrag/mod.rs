@@ -15,13 +15,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use ballast_storage::mvcc::{DefragReport, Pace, Sizes, Store};
+use ballast_storage::mvcc::{DefragReport, Garbage, Pace, Sizes, Store};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::AutoDefrag;
 use crate::runtime::clock;
+use crate::runtime::fatal::stop_on_storage_error;
 use crate::runtime::tasks::blocking;
 use crate::telemetry::metrics;
 use rule::Backoff;
@@ -106,14 +107,14 @@ pub struct Defragmenter {
     /// Wakes the background loop when the file nears the quota.
     near_quota: Notify,
     /// The last measurement, which all waiting writes share.
-    garbage: Arc<tokio::sync::Mutex<Option<Garbage>>>,
+    garbage: Arc<tokio::sync::Mutex<Option<Measured>>>,
 }
 
-/// What the compactions up to a revision were about to free, before compression.
+/// What the compactions up to a revision were about to free.
 #[derive(Clone, Copy, Debug)]
-struct Garbage {
+struct Measured {
     compact_revision: i64,
-    bytes: u64,
+    garbage: Garbage,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -256,14 +257,14 @@ impl Defragmenter {
     /// or a backup has yet to let go of the space. The caller checks the size again.
     pub async fn make_room(self: &Arc<Self>, quota: u64, cost: u64) {
         let is_full = || self.store.sizes().allocated + cost >= quota;
-        let fits_without = |garbage_bytes| self.fits(quota, cost, garbage_bytes);
+        let fits_without = |garbage: Garbage| self.fits(quota, cost, garbage.stored_bytes);
 
         while is_full() {
             let _hurry = self.store.hurry();
 
             // Read before the sizes, so that a compaction which ends in between is not missed.
             let was_freeing = self.is_freeing(fits_without).await;
-            if !fits_without(0) {
+            if !fits_without(Garbage::default()) {
                 if !was_freeing {
                     return;
                 }
@@ -292,8 +293,8 @@ impl Defragmenter {
     /// Waits while a compaction may still bring the uncompressed data below `bytes`.
     pub async fn wait_for_less_data(&self, bytes: u64) {
         let fits_without =
-            |garbage_bytes| self.store.data_bytes().saturating_sub(garbage_bytes) < bytes;
-        while !fits_without(0) {
+            |garbage: Garbage| self.store.data_bytes().saturating_sub(garbage.data_bytes) < bytes;
+        while !fits_without(Garbage::default()) {
             let _hurry = self.store.hurry();
             if !self.is_freeing(fits_without).await {
                 return;
@@ -305,42 +306,41 @@ impl Defragmenter {
     /// True when a compaction is worth waiting for: its records count as live until they are
     /// deleted. One that is slow, or that a snapshot or a hash holds back, is worth it only if the
     /// write would fit without the garbage. Otherwise the store is really full.
-    async fn is_freeing(&self, fits_without: impl Fn(u64) -> bool) -> bool {
+    async fn is_freeing(&self, fits_without: impl Fn(Garbage) -> bool) -> bool {
         let Some(time) = self.store.compacting_for() else {
             return false;
         };
         if time < ANY_COMPACTION_WAIT_MAX && !self.store.is_held() {
             return true;
         }
-        time < COMPACTION_WAIT_MAX && fits_without(self.garbage_bytes().await)
+        // A measurement that the member's stop has ended must not cause an alarm.
+        time < COMPACTION_WAIT_MAX && self.garbage().await.is_none_or(fits_without)
     }
 
-    /// At least what the scheduled compactions will free. It is measured once for each compaction.
-    async fn garbage_bytes(&self) -> u64 {
+    /// What the scheduled compactions will free. It is measured once for each compaction.
+    async fn garbage(&self) -> Option<Garbage> {
         let mut last = Arc::clone(&self.garbage).lock_owned().await;
         let compact_revision = self.store.view().compact_revision();
-        if let Some(garbage) = *last
-            && garbage.compact_revision == compact_revision
+        if let Some(measured) = *last
+            && measured.compact_revision == compact_revision
         {
-            return garbage.bytes;
+            return Some(measured.garbage);
         }
 
         // The task keeps the lock, so a client that gives up does not start a second walk.
         let store = Arc::clone(&self.store);
-        let measured = blocking(move || {
-            let bytes = store.garbage_bytes();
-            *last = Some(Garbage {
+        let measuring = blocking(move || {
+            let garbage = store.garbage().inspect_err(stop_on_storage_error).ok()?;
+            *last = Some(Measured {
                 compact_revision,
-                bytes,
+                garbage,
             });
-            bytes
+            Some(garbage)
         });
-        // A measurement that the member's stop has cancelled must not cause an alarm.
-        measured.await.unwrap_or(u64::MAX)
+        measuring.await.ok()?
     }
 
-    /// Whether `cost` would fit after a run, if `garbage_bytes` went first. The garbage counts in
-    /// full, because it may be the part of the data that does not compress.
+    /// Whether `cost` would fit after a run, if `garbage_bytes` went first.
     fn fits(&self, quota: u64, cost: u64, garbage_bytes: u64) -> bool {
         let mut sizes = self.store.sizes();
         sizes.in_use = sizes.in_use.saturating_sub(garbage_bytes);

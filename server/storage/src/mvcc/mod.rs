@@ -39,6 +39,7 @@ mod write;
 pub use crate::schema::FORMAT_VERSION;
 pub use changes::Changes;
 pub use cursor::{Cursor, DATA_TABLES, Pin, Row};
+pub use garbage::Garbage;
 pub use pacing::{DiskLoan, Hurry};
 pub use pages::{PageStream, Pages};
 pub use read::is_worth_caching;

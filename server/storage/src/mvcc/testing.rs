@@ -33,8 +33,8 @@ pub(super) fn next(store: &Store) -> LogPosition {
     LogPosition { term: 1, index }
 }
 
-pub(super) fn put(store: &Store, key: &'static str, value: impl Into<bytes::Bytes>) {
+pub(super) fn put(store: &Store, key: &str, value: impl Into<bytes::Bytes>) {
     let mut txn = store.begin(next(store));
-    txn.put(key.into(), value.into(), 0).unwrap();
+    txn.put(key.to_owned().into(), value.into(), 0).unwrap();
     txn.commit();
 }
