@@ -175,6 +175,21 @@ async fn rewrite_all(server: &Server) {
     }
 }
 
+/// The data of two rounds fits a quota of 24 MB, and that of all rounds does not.
+async fn rewrite_and_compact(server: &Server) {
+    let mut kv = server.kv().await;
+    for _ in 0..4 {
+        rewrite_all(server).await;
+        let revision = server.client().await.current_revision().await.unwrap();
+        let physical = false;
+        let compaction = pb::CompactionRequest { revision, physical };
+        kv.compact(compaction).await.unwrap();
+    }
+
+    let status = server.client().await.status().await.unwrap();
+    assert_eq!(status.errors, Vec::<String>::new());
+}
+
 #[tokio::test]
 async fn a_slow_backup_that_holds_garbage_raises_no_alarm_and_is_complete() {
     let server = Server::start_with(&["--quota-backend-bytes=24000000"]);
@@ -184,22 +199,30 @@ async fn a_slow_backup_that_holds_garbage_raises_no_alarm_and_is_complete() {
     let mut backup = backup.unwrap().into_inner();
     let mut last = backup.message().await.unwrap().unwrap();
 
-    // The data of two rounds fits the quota, and the data that the backup holds does not.
-    let mut kv = server.kv().await;
-    for _ in 0..4 {
-        rewrite_all(&server).await;
-        let revision = server.client().await.current_revision().await.unwrap();
-        let physical = false;
-        let compaction = pb::CompactionRequest { revision, physical };
-        kv.compact(compaction).await.unwrap();
-    }
-    let status = server.client().await.status().await.unwrap();
-    assert_eq!(status.errors, Vec::<String>::new());
+    rewrite_and_compact(&server).await;
 
     while let Some(chunk) = backup.message().await.unwrap() {
         last = chunk;
     }
     assert_eq!(last.remaining_bytes, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hashes_that_overlap_without_a_pause_let_writes_go_on_and_raise_no_alarm() {
+    let server = Server::start_with(&["--quota-backend-bytes=24000000"]);
+    rewrite_all(&server).await;
+
+    let keep_hashing = async || {
+        let mut maintenance = server.maintenance().await;
+        loop {
+            maintenance.hash(pb::HashRequest {}).await.unwrap();
+        }
+    };
+    let hashing = futures::future::join_all(std::iter::repeat_with(&keep_hashing).take(6));
+    tokio::select! {
+        _ = hashing => {}
+        () = rewrite_and_compact(&server) => {}
+    }
 }
 
 const QUOTA_OF_1_MIB: &str = "--quota-backend-bytes=1048576";

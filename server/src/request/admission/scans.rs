@@ -2,13 +2,15 @@
 //!
 //! Promises: at most eight of each kind run, and fewer if their buffers would not fit. One of each
 //! kind always may. They start in the order in which they came, and a cancelled one leaves the
-//! queue. A hash never waits for a snapshot, whose client may be slow.
+//! queue. Hashes do not queue behind snapshots, whose clients may be slow. No hash begins while
+//! writes need the space that a compaction is to free.
 //!
 //! Not here: the sizes (`config/memory_plan.rs`).
 //!
 //! etcd has no such bound.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
@@ -20,6 +22,8 @@ use crate::runtime::threads::may_block;
 const SCANS_MAX: u32 = 8;
 /// The memory for one kind is counted in this many parts, whatever its size is now.
 const PARTS: u32 = 1024;
+/// How often a hash looks whether an urgent compaction has ended.
+const COMPACTION_POLL: Duration = Duration::from_millis(20);
 
 /// The queue of one kind of scan.
 #[derive(Debug)]
@@ -75,7 +79,13 @@ impl Context {
             bytes: self.scanned().hash_bytes(),
             room_bytes: self.limits.memory.hashes(),
         };
-        self.hashes.admit(measure).await
+        let permit = self.hashes.admit(measure).await;
+
+        // A compaction goes on only while no hash runs, so hashes that overlap would starve it.
+        while self.store.is_hurried() && self.store.is_compacting() {
+            tokio::time::sleep(COMPACTION_POLL).await;
+        }
+        permit
     }
 
     /// Walks the index. Blocking.
