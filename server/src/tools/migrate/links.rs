@@ -144,12 +144,12 @@ impl Findings {
 }
 
 /// The old members on whose machines the new member's peers will run. There are none if the store
-/// moves to other machines.
+/// has a single member, whose peer URL may well be out of date, or if it moves to other machines.
 fn future_peers(new: NewMember<'_>, mut old: Vec<Member>) -> Vec<Member> {
     let own_urls = parse(new.peer_urls);
     let is_on_this_host = |url: &Url| own_urls.iter().any(|own| own.host() == url.host());
     let mut old_urls = old.iter().flat_map(|member| parse(&member.peer_ur_ls));
-    if !old_urls.any(|url| is_on_this_host(&url)) {
+    if old.len() == 1 || !old_urls.any(|url| is_on_this_host(&url)) {
         return Vec::new();
     }
 
