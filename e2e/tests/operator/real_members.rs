@@ -166,7 +166,7 @@ impl Real {
             matches!(answer, Ok(Ok((200, _))))
         };
         let (started, ready, progress, report, group) = tokio::join!(
-            probe("livez"),
+            probe("readyz/serializable_read"),
             probe("readyz"),
             self.client.progress(metrics),
             self.client.status(&target),

@@ -217,8 +217,10 @@ async fn metrics_and_health_are_served_without_a_leader() {
     let mut cluster = Cluster::prepare(3, &[&flag]);
     cluster.run(0, "new");
     // The port answers with 503 until the member has opened its data.
-    eventually("the member is live", || async {
-        let (status, _) = get(&format!("{metrics}/livez")).await.ok()?;
+    eventually("the member's data is open", || async {
+        let (status, _) = get(&format!("{metrics}/readyz/serializable_read"))
+            .await
+            .ok()?;
         (status == 200).then_some(())
     })
     .await;
