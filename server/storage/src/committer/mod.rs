@@ -389,14 +389,16 @@ impl Committer {
         }
         tracing::error!(error = %failure, "storage failed, stopping; check the disk before restarting");
         state.failure = Some(Arc::clone(&failure));
-        let call = state.on_failure.take();
+
+        // Under the lock, so that the cause is known before any caller sees a mere stop.
+        if let Some(call) = state.on_failure.take() {
+            call(failure);
+        }
         drop(state);
+
         self.work.notify_all();
         self.progress.notify_all();
         self.fail_flushes();
-        if let Some(call) = call {
-            call(failure);
-        }
     }
 
     /// Like [`Self::fail`], and returns the error to pass to the caller.

@@ -204,13 +204,15 @@ fn a_failed_write_is_final_and_fails_all_callers() {
     with_committer(LAZY, |committer, engine| {
         let (sender, receiver) = std::sync::mpsc::channel();
         committer.on_failure(Box::new(move |error| {
+            // A flush that failed meanwhile would hide the cause from the member's exit status.
+            std::thread::sleep(Duration::from_millis(50));
             sender.send(error.to_string()).unwrap();
         }));
         engine.broken.store(true, Ordering::Relaxed);
         committer.set_log_synced(u64::MAX);
         committer.push(entry(1));
         assert_matches!(committer.flush(), Err(StorageError::Stopped { .. }));
-        assert!(receiver.recv().unwrap().contains("no space left"));
+        assert!(receiver.try_recv().unwrap().contains("no space left"));
         engine.broken.store(false, Ordering::Relaxed);
         committer.push(entry(2));
         assert!(committer.flush().is_err(), "nothing is tried again");

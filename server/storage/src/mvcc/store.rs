@@ -388,7 +388,7 @@ impl Store {
     }
 
     /// Calls back once when the storage fails, on the thread that detects it, or at once if it has
-    /// already failed.
+    /// already failed. The callback precedes every `Stopped`, and must not use the store.
     pub fn on_failure(&self, call: Box<dyn FnOnce(Arc<StorageError>) + Send>) {
         self.shared.committer.on_failure(call);
     }
