@@ -148,6 +148,8 @@ async fn a_sync_fails(
 async fn a_sync_that_fails_stops_the_member_and_nothing_acknowledged_is_lost() -> Result<()> {
     let wal: &[&str] = &["sync", ".wal", "Input/output error"];
     let redb: &[&str] = &["commit", ".redb", "Input/output error"];
+    // sled also syncs by itself, so either a write or a flush may be the first to fail.
+    let sled: &[&str] = &[".sled", "Input/output error"];
     for (times, then) in [
         (1, Afterwards::PowerCut),
         (u64::MAX, Afterwards::PowerCut),
@@ -156,7 +158,7 @@ async fn a_sync_that_fails_stops_the_member_and_nothing_acknowledged_is_lost() -
         a_sync_fails(REDB, ".wal", times, wal, then).await?;
         a_sync_fails(REDB, ".redb", times, redb, then).await?;
         // sled names its file `db`.
-        a_sync_fails(SLED, "db", times, &["flush", ".sled"], then).await?;
+        a_sync_fails(SLED, "db", times, sled, then).await?;
     }
     Ok(())
 }
