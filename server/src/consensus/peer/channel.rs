@@ -28,7 +28,6 @@ use tower::{ServiceExt as _, service_fn};
 use super::Dial;
 use super::addresses::LookUp;
 use super::liveness::{Liveness, Watched};
-use crate::transport::net::http2_frames::PREFACE;
 use crate::transport::net::stream::{Socket, Stream};
 use crate::transport::net::url::{Scheme, Url};
 use crate::transport::tls;
@@ -204,13 +203,15 @@ pub async fn connect_instead(url: &Url, address: SocketAddr, dial: &Dial) -> io:
 }
 
 /// Connects to the peer port of etcd or Ballast as a member would, and waits for a first byte. Only
-/// that shows the connection to be accepted. No request is made.
+/// that shows the connection to be accepted.
 pub(crate) async fn try_peer_port(url: &Url, dial: &Dial) -> io::Result<()> {
     let stream = connect(url, dial).await?;
     let mut stream = watch(url, stream, Arc::default(), dial.ping_timeout);
 
-    // If the peer has closed the connection already, the read tells why.
-    let _ = stream.write_all(PREFACE).await;
+    // Not HTTP/2, at whose first bytes etcd 3.5 closes a peer's TLS connection. If the peer has
+    // closed the connection already, the read tells why.
+    let request = format!("GET /version HTTP/1.1\r\nHost: {}\r\n\r\n", url.address);
+    let _ = stream.write_all(request.as_bytes()).await;
     let _ = stream.flush().await;
     stream.read_u8().await.map(drop)
 }

@@ -6,7 +6,7 @@
 //! The old members stand in for the new ones that will run on their machines. Only the direction
 //! from this machine can be tried, and the result says so.
 //!
-//! Promises: a peer port gets no request.
+//! Promises: a peer port is asked for nothing but its version.
 
 use std::time::Duration;
 
