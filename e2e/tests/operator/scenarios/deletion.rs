@@ -78,7 +78,9 @@ pub(crate) fn last_word(store: &Store<'_>) -> Result<()> {
 /// The volumes go too, so the new store is empty, and its advice brings the data back.
 pub(crate) fn with_volumes(store: &Store<'_>) -> Result<()> {
     archived(store, VALUE)?;
-    store.delete_with_volumes()?;
+    store.patch("storage: {whenDeleted: Delete}")?;
+    store.kubectl("delete stc store --timeout=4m")?;
+    store.kubectl("wait --for=delete pvc/data-store-0 secret/store-ca --timeout=2m")?;
     create(store)?;
 
     let status = store.wait_status("an earlier archive is named", |status| {
