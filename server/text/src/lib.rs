@@ -10,6 +10,7 @@ pub mod loss;
 pub mod mirror;
 pub mod mismatch;
 pub mod path;
+pub mod release;
 pub mod size;
 pub mod slow;
 pub mod top;

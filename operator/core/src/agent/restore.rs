@@ -10,6 +10,7 @@ use std::process::Command;
 
 use ballast_archive::floor::AHEAD_BUMP_MIN;
 use ballast_archive::report::Restored;
+use ballast_text::release::minor;
 use clap::Args;
 
 use super::backup::status;
@@ -17,7 +18,7 @@ use super::floor::{bump, revision_floor};
 use super::snapshot::SnapshotArgs;
 use super::{AgentError, ask, call, io_error, part_path, sync_dir, tail};
 use crate::clock;
-use crate::store::release::{minor, printed_release};
+use crate::store::release::printed_release;
 
 const BUMP_FLAG: &str = "--bump-revision=";
 /// The file in the data directory that holds the mark.

@@ -2,7 +2,7 @@
 //!
 //! Releases 7e08721 and cc67d14 both report 0.2.0, so that number says nothing about features.
 
-use crate::store::release::minor;
+use ballast_text::release::minor;
 
 /// The release of a member that does not report one.
 pub const FIRST_RELEASE: &str = "0.1.0";

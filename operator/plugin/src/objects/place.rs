@@ -10,7 +10,7 @@ use ballast_operator_core::cluster::build::pod::{DATA_MOUNT, STORE_CONTAINER, TL
 use ballast_operator_core::crd::conditions::{self, READY};
 use ballast_operator_core::crd::{AuthMode, MemberStatus};
 use ballast_operator_core::pod_state;
-use ballast_operator_core::store::release::minor;
+use ballast_text::release::minor;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
