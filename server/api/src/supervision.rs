@@ -3,19 +3,24 @@
 /// The smallest memory limit, in MiB, under which no ordinary client gets a member killed.
 pub const MEMORY_MIB_MIN: u32 = 128;
 
-/// Exit statuses under `--detailed-exit-status`. Without that flag a member exits as etcd does.
+/// Why a member has ended: its exit status under `--detailed-exit-status`. Without that flag a
+/// member exits as etcd does.
 pub mod exit {
     /// A flag, a variable or a file that a flag names is invalid.
     pub const BAD_CONFIG: u8 = 10;
     /// The log or the database is damaged. A restart cannot help.
     pub const DAMAGED: u8 = 11;
-    /// The member ran before, and its data directory is now empty, or lacks entries that the member
-    /// has acknowledged.
+    /// The member ran before, and its data directory is now empty.
     pub const DATA_LOST: u8 = 12;
     /// The disk is full.
     pub const DISK_FULL: u8 = 13;
     /// The member was removed from its cluster.
     pub const REMOVED: u8 = 14;
+    /// The disk was set back: the log lacks entries that the member has acknowledged. The rest of
+    /// the data is intact, and the leader holds all of it.
+    pub const SET_BACK: u8 = 15;
+    /// The same, but the member may hold writes that the leader lacks.
+    pub const SET_BACK_WITH_OWN_WRITES: u8 = 16;
 }
 
 /// Metadata of the response to Maintenance.Status.

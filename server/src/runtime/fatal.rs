@@ -12,7 +12,7 @@ use crate::runtime::version::TooOld;
 /// `--detailed-exit-status`. It is process-wide because any thread may end the process.
 static DETAILED: AtomicBool = AtomicBool::new(false);
 
-/// Why the server exits.
+/// Why the server exits. [`exit`] describes the reasons.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
     /// The command line cannot be parsed.
@@ -22,6 +22,8 @@ pub enum Exit {
     DataLost,
     DiskFull,
     Removed,
+    SetBack,
+    SetBackWithOwnWrites,
     Failure,
 }
 
@@ -39,6 +41,8 @@ impl Exit {
             Self::DataLost => (exit::DATA_LOST, 1),
             Self::DiskFull => (exit::DISK_FULL, 1),
             Self::Removed => (exit::REMOVED, 0),
+            Self::SetBack => (exit::SET_BACK, 1),
+            Self::SetBackWithOwnWrites => (exit::SET_BACK_WITH_OWN_WRITES, 1),
             Self::Failure => (1, 1),
         };
         if DETAILED.load(Ordering::Relaxed) {
