@@ -5,6 +5,7 @@ use std::sync::Arc;
 use ballast_api::{MemberId, etcdserverpb as pb, leasepb};
 use ballast_storage::StorageError;
 use ballast_storage::mvcc::Store;
+use ballast_storage::runner::{Runner, Threads};
 use ballast_storage::schema::{Table, meta};
 use prost::Message;
 
@@ -54,6 +55,16 @@ pub struct Replica {
 
 impl Replica {
     pub fn load(identity: &Identity, store: Arc<Store>, lessor: Lessor) -> Result<Self, LoadError> {
+        Self::load_on(identity, store, lessor, &Threads)
+    }
+
+    /// Like [`Self::load`], with `runner` driving the watch hub.
+    pub fn load_on(
+        identity: &Identity,
+        store: Arc<Store>,
+        lessor: Lessor,
+        runner: &dyn Runner,
+    ) -> Result<Self, LoadError> {
         lessor.load(
             decode::<leasepb::Lease>(&store, Table::Lease)?,
             store.leased_keys(),
@@ -93,7 +104,7 @@ impl Replica {
         let watch_metrics = WatchMetrics::default();
         metrics::register(|registry| watch_metrics.register(registry));
         Ok(Self {
-            hub: Hub::new(Arc::clone(&store), watch_metrics),
+            hub: Hub::new(Arc::clone(&store), watch_metrics, runner),
             insight: Arc::default(),
             waiters: Arc::default(),
             lessor: Arc::new(lessor),

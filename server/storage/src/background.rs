@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use crate::runner;
+
 /// The share of a contended core that background work gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Priority {
@@ -119,8 +121,12 @@ impl Times {
 }
 
 /// Runs `work` on a low-priority thread and waits for it. Falls back to the calling thread if no
-/// thread can be spawned.
+/// thread can be spawned, or if that one takes turns with a simulation.
 pub(crate) fn run<T: Send>(name: &str, priority: Priority, work: impl FnOnce() -> T + Send) -> T {
+    if runner::takes_turns() {
+        return work();
+    }
+
     let work = Mutex::new(Some(work));
     let take = || work.lock().take().expect("the work runs exactly once");
     thread::scope(|scope| {

@@ -1,11 +1,13 @@
-//! Drives the log writer and the committer, on threads or step by step in a simulation.
+//! Drives a member's long-running loops, on threads or step by step in a simulation.
 //!
 //! A server gives each worker a thread. A simulation steps the workers itself at times derived from
-//! its seed, because real threads would make a run impossible to repeat.
+//! its seed, because real threads would make a run impossible to repeat. A compaction is one long
+//! step, so a simulation [takes turns](take_turns) with it at each of its pauses.
 //!
-//! Not here: what a step does (`wal/writer.rs`, `committer/`). The compaction and bulk load
-//! threads are always real: a simulation never compacts, and cannot observe a bulk load.
+//! Not here: what a step does (`wal/writer.rs`, `committer/`, `mvcc/compact/`, and the server's
+//! watch hub). The bulk load's threads are always real: a simulation cannot observe them.
 
+use std::cell::OnceCell;
 use std::fmt::Debug;
 use std::io;
 use std::thread::JoinHandle;
@@ -50,4 +52,25 @@ impl Runner for Threads {
         let thread = std::thread::Builder::new().name(name.to_owned());
         thread.spawn(move || worker.run()).map(Some)
     }
+}
+
+thread_local! {
+    /// Set only on a thread that takes turns with a simulation.
+    static END_TURN: OnceCell<Box<dyn Fn()>> = const { OnceCell::new() };
+}
+
+/// Makes a compaction on the calling thread call `end_turn` wherever it would pause or wait. It
+/// holds no lock there, and goes on when the call returns.
+pub fn take_turns(end_turn: impl Fn() + 'static) {
+    END_TURN.with(|own| _ = own.get_or_init(|| Box::new(end_turn)));
+}
+
+/// Whether the calling thread takes turns with a simulation.
+pub(crate) fn takes_turns() -> bool {
+    END_TURN.with(|own| own.get().is_some())
+}
+
+/// Lets the simulation run, and returns when the calling thread has its next turn.
+pub(crate) fn end_turn() {
+    END_TURN.with(|own| own.get().map(|end_turn| end_turn()));
 }

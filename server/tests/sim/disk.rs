@@ -1,4 +1,4 @@
-//! A simulated disk: steps the log writer and the committer at times drawn from the seed.
+//! A simulated disk: steps a member's workers, such as the log writer, at times drawn from the seed.
 //!
 //! Writes that are queued between two steps exist only in memory and are lost in a crash, so they
 //! must not have been acknowledged.
@@ -15,9 +15,14 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
+use crate::turns::InTurns;
+
 /// Milliseconds between two group commits of the log, and between two batches of the committer.
 const LOG: RangeInclusive<u64> = 2..=10;
 const COMMITTER: RangeInclusive<u64> = 5..=80;
+/// Milliseconds between two steps of a compaction, and of the watch hub's workers.
+const COMPACTION: RangeInclusive<u64> = 5..=120;
+const WATCH: RangeInclusive<u64> = 4..=40;
 /// The probability that a step takes `SLOWDOWN` times longer. On a slow disk every step does.
 const HICCUP: f64 = 0.01;
 const SLOWDOWN: u64 = 30;
@@ -56,9 +61,11 @@ impl std::fmt::Debug for Disk {
 
 impl Runner for Disk {
     fn start(&self, name: &str, worker: Box<dyn Worker>) -> io::Result<Option<JoinHandle<()>>> {
-        let interval_millis = match name {
-            "wal" => LOG,
-            _ => COMMITTER,
+        let (interval_millis, worker): (_, Box<dyn Worker>) = match name {
+            "wal" => (LOG, worker),
+            "compaction" => (COMPACTION, Box::new(InTurns::new(worker))),
+            "watch-dispatch" | "watch-catch-up" => (WATCH, worker),
+            _ => (COMMITTER, worker),
         };
         self.workers.lock().push(ScheduledWorker {
             worker,

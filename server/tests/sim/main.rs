@@ -46,6 +46,7 @@ mod net;
 mod run;
 mod service;
 mod slow;
+mod turns;
 
 use std::num::NonZero;
 use std::ops::Range;

@@ -33,7 +33,7 @@ use tonic::Status;
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
 ) -> Result<T, Status> {
-    match tokio::task::spawn_blocking(work).await {
+    match crate::runtime::tasks::blocking(work).await {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(error)) => Err(crate::request::status::from_storage(&error)),
         Err(_) => Err(Error::Stopped.into()),

@@ -160,7 +160,7 @@ impl Defragmenter {
         }
         self.started.fetch_add(1, Ordering::AcqRel);
         let this = Arc::clone(self);
-        let running = tokio::task::spawn_blocking(move || {
+        let running = blocking(move || {
             let outcome = this.run_now(cause);
             drop(run_lock);
             outcome

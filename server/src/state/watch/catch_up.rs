@@ -5,8 +5,11 @@
 //!
 //! etcd: syncWatchers and moveVictims in server/storage/mvcc/watchable_store.go.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
+use ballast_storage::runner::{Wait, Worker};
 use ballast_storage::{MvccError, ReadError};
 
 use super::hand_over::{CatchingUp, History};
@@ -18,25 +21,55 @@ use crate::runtime::clock;
 /// Commits taken from the ring in one round.
 const RING_COMMITS_MAX: usize = 4096;
 
-impl Hub {
-    pub(super) fn catch_up_until_closed(&self) {
-        while !self.stopping.load(Ordering::SeqCst) {
-            match self.catch_up_once() {
-                // Compacted in the meantime: the next round cancels the affected watchers.
-                Ok(()) | Err(ReadError::Mvcc(MvccError::Compacted { .. })) => {}
-                Err(error) => {
-                    tracing::error!(%error, "failed to read events for unsynced watchers");
-                    if let ReadError::Storage(error) = &error {
-                        crate::runtime::fatal::stop_on_storage_error(error);
-                    }
-                    self.catch_up.wait(None);
-                }
-            }
-        }
-    }
+/// The worker that runs the rounds.
+pub(super) struct CatchUp {
+    hub: Arc<Hub>,
+    next: NextRound,
+}
 
-    /// Runs one round, and sleeps if that has nothing to read.
-    fn catch_up_once(&self) -> Result<(), ReadError> {
+#[derive(Clone, Copy)]
+enum NextRound {
+    AtOnce,
+    /// When the signal is raised, or else at this time.
+    OnSignal(Option<Instant>),
+}
+
+impl CatchUp {
+    pub(super) const fn new(hub: Arc<Hub>) -> Self {
+        let next = NextRound::AtOnce;
+        Self { hub, next }
+    }
+}
+
+impl Worker for CatchUp {
+    fn step(&mut self, wait: Wait) -> bool {
+        if let NextRound::OnSignal(until) = self.next
+            && !self.hub.catch_up.wait(until, wait)
+        {
+            return true;
+        }
+        if self.hub.stopping.load(Ordering::SeqCst) {
+            return false;
+        }
+
+        self.next = match self.hub.catch_up_once() {
+            Ok(next) => next,
+            // Compacted in the meantime: the next round cancels the affected watchers.
+            Err(ReadError::Mvcc(MvccError::Compacted { .. })) => NextRound::AtOnce,
+            Err(error) => {
+                tracing::error!(%error, "failed to read events for unsynced watchers");
+                if let ReadError::Storage(error) = &error {
+                    crate::runtime::fatal::stop_on_storage_error(error);
+                }
+                NextRound::OnSignal(None)
+            }
+        };
+        true
+    }
+}
+
+impl Hub {
+    fn catch_up_once(&self) -> Result<NextRound, ReadError> {
         let first_newcomer = self.begin_round(self.store.view().compact_revision());
         self.look_up_ranges()?;
 
@@ -45,13 +78,12 @@ impl Hub {
         let plan = passes::plan(waiting, in_memory_from, self.revision(), clock::now());
         self.update_lags(plan.slow, |lag| lag.resumed_at = None);
 
-        if let Some(from) = plan.read_from {
-            let history = self.read_history(from)?;
-            self.deliver(self.group(from, history.read_to), &history);
-        } else {
-            self.catch_up.wait(plan.expires);
-        }
-        Ok(())
+        let Some(from) = plan.read_from else {
+            return Ok(NextRound::OnSignal(plan.expires));
+        };
+        let history = self.read_history(from)?;
+        self.deliver(self.group(from, history.read_to), &history);
+        Ok(NextRound::AtOnce)
     }
 
     /// Cancels the watchers whose next revision is compacted. Returns the id that the next new

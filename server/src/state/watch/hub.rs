@@ -29,10 +29,12 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering}
 use std::time::{Duration, Instant};
 
 use ballast_storage::mvcc::{Committed, EventKind, Store};
+use ballast_storage::runner::{Runner, Wait, Worker};
 use ballast_storage::{MvccError, ReadError, assert_in_tests};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::backlog::Backlog;
+use super::catch_up::CatchUp;
 use super::commit::Commit;
 use super::mailbox::{Events, Mailbox};
 use super::metrics::WatchMetrics;
@@ -99,15 +101,15 @@ impl Signal {
         self.changed.notify_one();
     }
 
-    /// May also return early, without the flag.
-    pub(super) fn wait(&self, until: Option<Instant>) {
+    /// Takes the flag. Returns whether it was raised, or `until` has passed.
+    pub(super) fn wait(&self, until: Option<Instant>, wait: Wait) -> bool {
         let mut raised = self.raised.lock();
         match until {
-            _ if *raised => {}
+            _ if *raised || wait == Wait::No => {}
             Some(until) => _ = self.changed.wait_until(&mut raised, until),
             None => self.changed.wait(&mut raised),
         }
-        *raised = false;
+        std::mem::take(&mut *raised) || until.is_some_and(|until| until <= clock::now())
     }
 }
 
@@ -190,8 +192,8 @@ struct Matched {
 }
 
 impl Hub {
-    /// Starts the dispatcher and catch-up threads, which run until [`close`](Self::close).
-    pub fn new(store: Arc<Store>, metrics: WatchMetrics) -> Arc<Self> {
+    /// Starts the dispatcher and catch-up on `runner`. They run until [`close`](Self::close).
+    pub fn new(store: Arc<Store>, metrics: WatchMetrics, runner: &dyn Runner) -> Arc<Self> {
         let revision = store.view().revision();
         // The ring shares its events with the store's recent history.
         let ring_bytes = store.recent_bytes_max();
@@ -223,8 +225,17 @@ impl Hub {
             stopping: AtomicBool::new(false),
             metrics,
         });
-        spawn("watch-dispatch", &hub, Self::dispatch_until_closed);
-        spawn("watch-catch-up", &hub, Self::catch_up_until_closed);
+
+        let start = |name, worker: Box<dyn Worker>| {
+            let started = runner.start(name, worker);
+            started.expect("the process may start a thread while it starts up");
+        };
+        let dispatcher = Dispatcher {
+            hub: Arc::clone(&hub),
+            sleeps: false,
+        };
+        start("watch-dispatch", Box::new(dispatcher));
+        start("watch-catch-up", Box::new(CatchUp::new(Arc::clone(&hub))));
         hub
     }
 
@@ -368,30 +379,24 @@ impl Hub {
         }
     }
 
-    fn dispatch_until_closed(&self) {
-        while self.wait_for_commits() {
-            self.dispatch_once();
-        }
+    /// Returns whether there are commits to dispatch. If not, the dispatcher goes to sleep.
+    fn has_commits_or_sleeps(&self) -> bool {
+        let matched = self.core.lock().matched;
+        let mut state = self.ring.lock();
+        let has_commits = state.ring.head() > matched && self.synced.load(Ordering::SeqCst) > 0;
+        state.dispatcher_sleeps = !has_commits;
+        has_commits
     }
 
-    /// Blocks until there are commits to dispatch. Returns false when the hub closes.
-    fn wait_for_commits(&self) -> bool {
-        loop {
-            if self.stopping.load(Ordering::SeqCst) {
-                return false;
-            }
-            let matched = self.core.lock().matched;
-            let mut state = self.ring.lock();
-            if state.ring.head() > matched && self.synced.load(Ordering::SeqCst) > 0 {
-                return true;
-            }
-            state.dispatcher_sleeps = true;
-            // `close` takes this lock before it notifies, so this check cannot miss the wake-up.
-            if !self.stopping.load(Ordering::SeqCst) {
-                self.ring_changed.wait(&mut state);
-            }
-            state.dispatcher_sleeps = false;
+    /// Returns whether the dispatcher has been woken.
+    fn wait_for_wake_up(&self, wait: Wait) -> bool {
+        let mut state = self.ring.lock();
+        // `close` takes this lock before it notifies, so this check cannot miss the wake-up.
+        if state.dispatcher_sleeps && wait == Wait::ForWork && !self.stopping.load(Ordering::SeqCst)
+        {
+            self.ring_changed.wait(&mut state);
         }
+        !state.dispatcher_sleeps
     }
 
     /// Dispatches all queued commits, if that needs no wait, no disk and little work.
@@ -589,10 +594,20 @@ pub(super) fn wants(target: &Target, kind: EventKind, revision: i64) -> bool {
     !filtered && revision >= target.min_revision
 }
 
-fn spawn(name: &str, hub: &Arc<Hub>, run: fn(&Hub)) {
-    let hub = hub.clone();
-    std::thread::Builder::new()
-        .name(name.to_owned())
-        .spawn(move || run(&hub))
-        .expect("the process may start a thread while it starts up");
+/// The worker that dispatches what apply does not dispatch itself.
+struct Dispatcher {
+    hub: Arc<Hub>,
+    sleeps: bool,
+}
+
+impl Worker for Dispatcher {
+    fn step(&mut self, wait: Wait) -> bool {
+        let hub = &self.hub;
+        let is_awake = !self.sleeps || hub.wait_for_wake_up(wait);
+        self.sleeps = !(is_awake && hub.has_commits_or_sleeps());
+        if !self.sleeps {
+            hub.dispatch_once();
+        }
+        !hub.stopping.load(Ordering::SeqCst)
+    }
 }

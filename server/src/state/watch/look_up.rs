@@ -88,7 +88,8 @@ impl Hub {
         }
 
         // Few events can still take seconds, if they lie far apart on a slow disk.
-        match changes.map(|changes| changes.read(clock::now() + ROUND_TIME)) {
+        let until = clock::now() + ROUND_TIME;
+        match changes.map(|changes| changes.read(|| clock::now() >= until)) {
             Some(Ok((events, read_to))) => {
                 let history = History::loaded(events, read_to, &view);
                 group.retain(|watcher| watcher.target.min_revision <= read_to + 1);

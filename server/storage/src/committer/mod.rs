@@ -349,6 +349,11 @@ impl Committer {
         }
     }
 
+    /// Whether entry number `upto` is in the engine.
+    pub(crate) fn has_written(&self, upto: u64) -> bool {
+        self.state.lock().written >= upto
+    }
+
     /// Waits until entry number `upto` is in the engine.
     pub fn wait_written(&self, upto: u64) -> Result<(), StorageError> {
         let mut state = self.state.lock();

@@ -5,12 +5,9 @@
 //!
 //! etcd: none; it reads all records since the watcher's revision.
 
-use std::time::Instant;
-
 use ballast_api::mvccpb::KeyValue;
 use bytes::Bytes;
 
-use crate::clock;
 use crate::error::ReadError;
 use crate::mvcc::key_index::Record;
 use crate::mvcc::read::{Span, View};
@@ -89,15 +86,15 @@ impl View {
 
 impl Changes<'_> {
     /// Reads the events in the order of their revisions, and returns them with the last revision
-    /// that they cover. Soon after `until`, it stops between two revisions. Fails with `Compacted`
-    /// if a compaction has deleted one of their records since.
-    pub fn read(mut self, until: Instant) -> Result<(Vec<Event>, i64), ReadError> {
+    /// that they cover. Once `is_late` says so, it stops between two revisions. Fails with
+    /// `Compacted` if a compaction has deleted one of their records since.
+    pub fn read(mut self, is_late: impl Fn() -> bool) -> Result<(Vec<Event>, i64), ReadError> {
         self.found
             .sort_unstable_by_key(|change| change.record.revision());
 
         let mut events = Vec::new();
         while let rest @ [next, ..] = &self.found[events.len()..] {
-            if !events.is_empty() && clock::now() >= until {
+            if !events.is_empty() && is_late() {
                 return Ok((events, next.record.main - 1));
             }
             let last = rest[rest.len().min(RECORDS_PER_READ) - 1].record.main;
@@ -154,7 +151,7 @@ mod tests {
         let (mut start, mut counts) = (2, Vec::new());
         while start <= view.revision() {
             let changes = view.changes(Span::new(b"a", b"b"), start, usize::MAX);
-            let (events, read_to) = changes.unwrap().read(clock::now()).unwrap();
+            let (events, read_to) = changes.unwrap().read(|| true).unwrap();
             counts.push(events.len());
             start = read_to + 1;
         }

@@ -11,6 +11,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use crate::runner;
+
 /// The count of holders.
 #[derive(Debug, Default)]
 pub(super) struct Holds {
@@ -60,7 +62,11 @@ impl Holds {
     pub(super) fn step(&self) -> Option<Step<'_>> {
         let mut state = self.state.lock();
         while self.is_held() && !state.stopped {
-            self.changed.wait(&mut state);
+            if runner::takes_turns() {
+                MutexGuard::unlocked(&mut state, runner::end_turn);
+            } else {
+                self.changed.wait(&mut state);
+            }
         }
         state.steps += 1;
         (!state.stopped).then_some(Step { _state: state })

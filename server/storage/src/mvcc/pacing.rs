@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use crate::clock;
 use crate::mvcc::store::{Shared, Store};
+use crate::{clock, runner};
 
 /// A store is idle after this long without a request. At 20 requests a second, fewer than one in a
 /// hundred comes after so long a gap, and so meets maintenance at full speed.
@@ -131,7 +131,8 @@ impl Shared {
 
     /// Whether maintenance should now take small steps, and pause between them.
     pub(super) fn must_yield(&self) -> bool {
-        self.serves_clients() && self.demand.must_yield_at(clock::now())
+        // In a simulation, the real clock must not decide on the size of a step.
+        self.serves_clients() && (runner::takes_turns() || self.demand.must_yield_at(clock::now()))
     }
 
     /// Ends a step of maintenance, with `pause` if that is due. Returns false, and returns early,

@@ -12,7 +12,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
-use std::thread::JoinHandle;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -50,7 +49,7 @@ impl Store {
         Self::open_on(options, &Threads)
     }
 
-    /// Like [`Self::open`], with `runner` driving the committer.
+    /// Like [`Self::open`], with `runner` driving the committer and the compactions.
     // Long because it wires all parts of the store.
     pub fn open_on(options: StoreOptions, runner: &dyn Runner) -> Result<Arc<Self>, StorageError> {
         let started = crate::clock::now();
@@ -145,14 +144,18 @@ impl Store {
         sums: Sums,
         scrub: Option<Scrub>,
     ) -> Result<Arc<Self>, StorageError> {
-        let committer = runner
-            .start("committer", Box::new(CommitterWorker(Arc::clone(&shared))))
-            .map_err(|e| StorageError::io("start a thread for", &shared.options.dir, e))?;
-        let mut threads = vec![spawn("compaction", &shared, |shared| {
-            shared.fail_on_panic("compaction", || shared.run_compactions(sums, scrub));
-        })?];
-        threads.extend(committer);
-        let threads = Mutex::new(threads);
+        let start = |name, worker: Box<dyn Worker>| {
+            let started = runner.start(name, worker);
+            started.map_err(|e| StorageError::io("start a thread for", &shared.options.dir, e))
+        };
+        let compactor = CompactionWorker {
+            shared: Arc::clone(&shared),
+            sums,
+            scrub,
+        };
+        let committer = start("committer", Box::new(CommitterWorker(Arc::clone(&shared))))?;
+        let compaction = start("compaction", Box::new(compactor))?;
+        let threads = Mutex::new(compaction.into_iter().chain(committer).collect());
         Ok(Arc::new(Self { shared, threads }))
     }
 }
@@ -194,16 +197,27 @@ impl Worker for CommitterWorker {
     }
 }
 
-fn spawn(
-    name: &str,
-    shared: &Arc<Shared>,
-    run: impl FnOnce(&Shared) + Send + 'static,
-) -> Result<JoinHandle<()>, StorageError> {
-    let for_thread = Arc::clone(shared);
-    std::thread::Builder::new()
-        .name(name.to_owned())
-        .spawn(move || run(&for_thread))
-        .map_err(|e| StorageError::io("start a thread for", &shared.options.dir, e))
+/// The worker that compacts, and that scrubs between compactions.
+struct CompactionWorker {
+    shared: Arc<Shared>,
+    sums: Sums,
+    scrub: Option<Scrub>,
+}
+
+impl Worker for CompactionWorker {
+    fn step(&mut self, wait: Wait) -> bool {
+        self.shared
+            .run_compactions(&mut self.sums, &mut self.scrub, wait)
+    }
+
+    fn begin(&mut self) -> bool {
+        self.shared.can_compact()
+    }
+
+    fn run(&mut self) {
+        let shared = Arc::clone(&self.shared);
+        shared.fail_on_panic("compaction", || while self.step(Wait::ForWork) {});
+    }
 }
 
 fn open_engine(options: &StoreOptions) -> Result<(Name, Arc<dyn Engine>), StorageError> {

@@ -276,7 +276,7 @@ pub(super) async fn hash_kv(
     let store = Arc::clone(&context.store);
     let permit = context.admit_hash().await;
     let started = clock::now();
-    let hashed = tokio::task::spawn_blocking(move || {
+    let hashed = crate::runtime::tasks::blocking(move || {
         let _permit = permit;
         store.hash_kv(revision)
     });

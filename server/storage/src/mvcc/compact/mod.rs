@@ -37,6 +37,7 @@ use crate::mvcc::scrub::Scrub;
 use crate::mvcc::store::{Keyspace, Shared};
 use crate::mvcc::sweep::{Garbage, Sweep};
 use crate::revision::Revision;
+use crate::runner::{self, Wait};
 use crate::schema::{Table, meta};
 use crate::sums::Sums;
 use crate::{assert_always, assert_in_tests};
@@ -241,13 +242,16 @@ impl CompactQueue {
         !self.state.lock().jobs.is_empty()
     }
 
-    /// Waits for a job and returns all queued ones; None when the thread must exit.
-    fn next(&self) -> Option<Vec<CompactJob>> {
+    /// Returns all queued jobs; None when the thread must exit.
+    fn next(&self, wait: Wait) -> Option<Vec<CompactJob>> {
         let mut state = self.state.lock();
         while !state.stopped {
             if !state.jobs.is_empty() {
                 state.running = Some(crate::clock::now());
                 return Some(state.jobs.drain(..).collect());
+            }
+            if wait == Wait::No {
+                return Some(Vec::new());
             }
             self.changed.wait(&mut state);
         }
@@ -256,6 +260,11 @@ impl CompactQueue {
 
     /// Sleeps for `pause`. Returns false, early, if the store is closing.
     pub(super) fn pause(&self, pause: Duration) -> bool {
+        if runner::takes_turns() {
+            runner::end_turn();
+            return !self.state.lock().stopped;
+        }
+
         let mut state = self.state.lock();
         let until = crate::clock::now() + pause;
         while !state.stopped {
@@ -268,33 +277,53 @@ impl CompactQueue {
 }
 
 impl Shared {
-    /// The compaction thread's loop. `sums` covers the records found at open, of which `scrub`
-    /// names the unread ones.
-    pub(super) fn run_compactions(&self, mut sums: Sums, mut scrub: Option<Scrub>) {
-        loop {
-            scrub = scrub.and_then(|scrub| self.scrub(scrub, &sums));
-            let Some(jobs) = self.compact_queue.next() else {
-                return;
-            };
-            let result = self.compact(&jobs, &mut sums).map_err(|error| match error {
-                // The committer has the failure already, or the store is closing.
-                StorageError::Stopped { first } => first,
-                error => {
-                    let first = error.to_string();
-                    self.committer.fail(error);
-                    first
-                }
-            });
-            if result.is_err() {
-                self.compact_queue.stop();
-                // The sums leave out records that were not deleted after all.
-                scrub = None;
-            }
-            self.compact_queue.state.lock().running = None;
-            for job in jobs {
-                job.finish(&result);
-            }
+    /// Whether a compaction is queued, and would not have to wait for the committer.
+    pub(super) fn can_compact(&self) -> bool {
+        let newest = self
+            .compact_queue
+            .state
+            .lock()
+            .jobs
+            .back()
+            .map(|job| job.after);
+        newest.is_some_and(|after| self.committer.has_written(after))
+    }
+
+    /// One turn of the compaction thread's loop. `sums` covers the records found at open, of which
+    /// `scrub` names the unread ones. Returns false when the thread must exit.
+    pub(super) fn run_compactions(
+        &self,
+        sums: &mut Sums,
+        scrub: &mut Option<Scrub>,
+        wait: Wait,
+    ) -> bool {
+        *scrub = scrub.take().and_then(|scrub| self.scrub(scrub, sums));
+        let Some(jobs) = self.compact_queue.next(wait) else {
+            return false;
+        };
+        if jobs.is_empty() {
+            return true;
         }
+
+        let result = self.compact(&jobs, sums).map_err(|error| match error {
+            // The committer has the failure already, or the store is closing.
+            StorageError::Stopped { first } => first,
+            error => {
+                let first = error.to_string();
+                self.committer.fail(error);
+                first
+            }
+        });
+        if result.is_err() {
+            self.compact_queue.stop();
+        }
+        self.compact_queue.state.lock().running = None;
+        for job in jobs {
+            job.finish(&result);
+        }
+
+        // After a failure the sums leave out records that were not deleted, so no scrub may follow.
+        result.is_ok()
     }
 
     /// Runs compactions, oldest first, as one.

@@ -11,6 +11,7 @@ use ballast_api::{ClusterId, MemberId};
 use ballast_storage::LogPosition;
 use ballast_storage::backend::EngineKind;
 use ballast_storage::mvcc::{Committed, Store, StoreOptions};
+use ballast_storage::runner::Threads;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::StreamExt;
 use http::Request;
@@ -92,7 +93,7 @@ impl Server {
         }
 
         let metrics = WatchMetrics::default();
-        let hub = Hub::new(store.clone(), metrics.clone());
+        let hub = Hub::new(store.clone(), metrics.clone(), &Threads);
         let (leadership, receiver) = watch::channel(RaftStatus {
             leader: Some(MemberId(7)),
             term: 2,
