@@ -15,7 +15,7 @@ pub mod cli;
 pub mod config;
 pub mod consensus;
 pub mod jobs;
-mod node;
+pub mod node;
 pub mod request;
 mod runtime;
 pub mod serve;

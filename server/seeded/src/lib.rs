@@ -1,4 +1,5 @@
-//! Replaces `getrandom` with a seeded generator, for simulations. No server links this crate.
+//! Replaces `getrandom` and the wall clock with repeatable ones, for simulations. No server links
+//! this crate.
 //!
 //! All randomness in the program comes from the C library: hash map order, the branch that
 //! `select!` polls first, election timeouts, ids. Most of it is drawn inside dependencies that take
@@ -8,18 +9,59 @@
 //!
 //! Many generators are seeded once per thread, on first use, so a repeatable run must start on a
 //! new thread.
+//!
+//! The wall clock is replaced in the same way, on a thread that has called [`set_wall_clock`]. IDs
+//! and the reports to peers depend on it.
 
 use std::cell::Cell;
+use std::sync::LazyLock;
+use std::time::Duration;
 
-use libc::{c_uint, c_void, size_t, ssize_t};
+use libc::{c_int, c_uint, c_void, clockid_t, size_t, ssize_t, timespec};
 
 thread_local! {
     static STATE: Cell<Option<u64>> = const { Cell::new(None) };
+    static WALL_CLOCK: Cell<Option<Duration>> = const { Cell::new(None) };
 }
+
+type ReadClock = unsafe extern "C" fn(clockid_t, *mut timespec) -> c_int;
+
+/// The C library's `clock_gettime`, which needs no system call.
+static REAL_CLOCKS: LazyLock<ReadClock> = LazyLock::new(|| {
+    // SAFETY: the name is a C string, and the symbol is a function of this type, or null.
+    let found: Option<ReadClock> =
+        unsafe { std::mem::transmute(libc::dlsym(libc::RTLD_NEXT, c"clock_gettime".as_ptr())) };
+    found.expect("the C library has clock_gettime")
+});
 
 /// Derives all further randomness on this thread from `seed`.
 pub fn seed_thread(seed: u64) {
     STATE.set(Some(seed));
+}
+
+/// Has the wall clock of this thread stand at this time since 1970.
+pub fn set_wall_clock(time: Duration) {
+    WALL_CLOCK.set(Some(time));
+}
+
+/// Reads a clock, like clock_gettime(2).
+///
+/// # Safety
+///
+/// `time` must be valid for writes.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_int {
+    let Some(wall) = WALL_CLOCK.get().filter(|_| clock == libc::CLOCK_REALTIME) else {
+        // SAFETY: the caller's guarantee is the one that the C library needs.
+        return unsafe { REAL_CLOCKS(clock, time) };
+    };
+    let wall = timespec {
+        tv_sec: wall.as_secs().cast_signed(),
+        tv_nsec: wall.subsec_nanos().into(),
+    };
+    // SAFETY: the caller guarantees that `time` is writable.
+    unsafe { time.write(wall) };
+    0
 }
 
 /// SplitMix64.
@@ -58,6 +100,7 @@ pub unsafe extern "C" fn getrandom(buffer: *mut c_void, bytes: size_t, flags: c_
 #[cfg(test)]
 mod tests {
     use std::collections::HashSet;
+    use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
     /// Returns a hash set's iteration order and a random number, both from a new thread.
     fn drawn(seed: Option<u64>) -> (Vec<u32>, u64) {
@@ -69,6 +112,15 @@ mod tests {
             (keys.into_iter().collect(), rand::random())
         });
         drawing.join().unwrap()
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the clock is the subject")]
+    fn only_the_thread_that_sets_the_wall_clock_sees_it() {
+        let read = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+        super::set_wall_clock(Duration::from_millis(1500));
+        assert_eq!(read(), Duration::from_millis(1500));
+        assert!(std::thread::spawn(read).join().unwrap() > Duration::from_hours(24));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Runs the server process: sets it up, starts the member, and handles signals and the exit.
 //!
-//! Not here: assembling the member (`node/`).
+//! Not here: assembling and running the member (`node/`).
 //!
 //! etcd: server/etcdmain/etcd.go, pkg/osutil.
 
@@ -22,8 +22,7 @@ use crate::config::Config;
 use crate::config::options::MemoryLock;
 use crate::config::{data_dir, nesting};
 use crate::consensus::bootstrap::forcing;
-use crate::consensus::raft::End;
-use crate::node::{Node, Resources, StartError, Unready};
+use crate::node::{Ending, Node, Resources, StartError, Unready};
 use crate::request::startup::Stage;
 use crate::runtime::fatal::{Exit, exit_now};
 use crate::runtime::threads::Threads;
@@ -33,7 +32,6 @@ use crate::tools::migrate::import::adopt;
 
 /// Set when the process has re-executed itself: one-time start options must not apply again.
 const REEXECED: &str = "BALLAST_REEXECED";
-const OPEN_SNAPSHOT: &str = "open the installed snapshot";
 /// How long the exit waits for blocking tasks that are still running.
 const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -149,15 +147,6 @@ fn has_lock_limit() -> bool {
     !is_exempt && getrlimit(Resource::Memlock).current.is_some()
 }
 
-/// A member cannot tell `member remove` from a peer's `--force-new-cluster`, which may lack writes.
-fn log_removal() {
-    tracing::error!(
-        advice = "if another member was started with --force-new-cluster, keep this data directory, which may hold writes that it \
-            lacks; after `member remove`, the data may be deleted",
-        "the member has been permanently removed from the cluster"
-    );
-}
-
 /// Runs the member. Returns the signal that stopped it, or None if it was removed from the cluster.
 async fn serve(config: Config) -> anyhow::Result<Option<SignalKind>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -175,65 +164,28 @@ async fn serve(config: Config) -> anyhow::Result<Option<SignalKind>> {
     };
 
     let mut ports = inherited_ports();
-    let (mut node, unready) = tokio::select! {
+    let (node, unready) = tokio::select! {
         started = start(config, &mut ports) => started?,
         received = next_signal() => return Ok(Some(received)),
     };
 
-    // From here on a signal stops the member in order, so that it keeps what it has learnt.
-    let ready = tokio::select! {
-        ready = Box::pin(node.become_ready(unready)) => ready,
-        received = next_signal() => return stop_at_signal(node, ports, received).await,
+    let mut received = None;
+    let stop = async {
+        let kind = next_signal().await;
+        tracing::info!(
+            signal = kind.as_raw_value(),
+            "received signal; shutting down"
+        );
+        received = Some(kind);
     };
-    match ready {
-        Err(StartError::Ended(End::Removed)) => {
-            log_removal();
-            return Ok(None);
-        }
-        Err(StartError::Ended(End::RestartRequired)) => {
-            node.end_calls_for_restart().await;
-            re_exec(OPEN_SNAPSHOT, &ports)
-        }
-        Err(StartError::StartOver) => {
-            node.start_over().await?;
-            re_exec("join a founder that was restored", &ports)
-        }
-        ready => ready?,
+    match node
+        .run(unready, ports, systemd::notify_ready, stop)
+        .await?
+    {
+        Ending::Stopped => Ok(received),
+        Ending::Removed => Ok(None),
+        Ending::Restart { purpose, ports } => re_exec(purpose, &ports),
     }
-
-    systemd::notify_ready();
-    tokio::select! {
-        received = next_signal() => stop_at_signal(node, ports, received).await,
-        // After a failure the node is not stopped, because that would write to failed storage.
-        end = node.failed() => match end {
-            End::Failed { .. } => Err(end).context("this member cannot continue"),
-            End::Removed => {
-                log_removal();
-                drop(ports);
-                node.stop().await?;
-                Ok(None)
-            }
-            End::RestartRequired => {
-                node.end_calls_for_restart().await;
-                re_exec(OPEN_SNAPSHOT, &ports)
-            }
-        },
-    }
-}
-
-async fn stop_at_signal(
-    node: Node,
-    ports: Ports,
-    received: SignalKind,
-) -> anyhow::Result<Option<SignalKind>> {
-    tracing::info!(
-        signal = received.as_raw_value(),
-        "received signal; shutting down"
-    );
-    // New clients are then refused as soon as the listeners stop, and turn to another member.
-    drop(ports);
-    node.stop().await?;
-    Ok(Some(received))
 }
 
 /// Starts the member, after adopting etcd's data if it is to. The adoption comes as late as it can,

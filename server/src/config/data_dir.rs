@@ -106,7 +106,7 @@ fn write_note(path: &Path) -> Result<(), DataDirError> {
 
 /// Why a directory cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DataDirError {
+pub enum DataDirError {
     #[error("{op} {path}: {source}{}", remedy(op, source))]
     Io {
         op: &'static str,

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use tokio_util::sync::DropGuard;
 
-use super::{Node, StartError};
+use super::{Host, Node, StartError};
 use crate::config::Config;
-use crate::consensus::peer::{Purpose, channel};
+use crate::consensus::peer::{Dial, Purpose, channel};
 use crate::request::startup::Startup;
 use crate::runtime::tasks::Group;
 use crate::serve::connections::{ConnectionSettings, Listener, Ports, Routes, Served};
@@ -23,6 +23,7 @@ use crate::transport::tls::{Tls, TlsError};
 impl Node {
     pub(super) fn serve_peers(
         &self,
+        host: &dyn Host,
         security: &TlsSides,
         config: &Config,
         startup: &Arc<Startup>,
@@ -44,7 +45,7 @@ impl Node {
             keepalive_min_time: None,
         };
         let traffic = Traffic::Http(Endpoints::Peer);
-        let bind = |url: &Url| Listener::bind(url, config);
+        let bind = |url: &Url| host.listen(url, config);
 
         // One URL, such as that of localhost, may have several sockets.
         let mut logged = BTreeSet::new();
@@ -176,6 +177,14 @@ impl TlsSides {
         Ok(Self { client, peer })
     }
 
+    /// How this member connects to its peers.
+    pub(super) fn dial(&self, config: &Config, host: &dyn Host) -> Dial {
+        Dial {
+            network: host.network(config),
+            ..Dial::new(Some(Arc::clone(&self.peer)), config.election)
+        }
+    }
+
     /// Chooses plain, TLS or both for a listener, by the schemes of its URLs.
     fn of(&self, urls: &[Url], traffic: Traffic) -> Security {
         let tls = match traffic {
@@ -208,7 +217,11 @@ impl Bound {
 pub(super) struct Listeners(Vec<Bound>);
 
 impl Listeners {
-    pub(super) fn bind(config: &Config, ports: &mut Ports) -> Result<Self, StartError> {
+    pub(super) fn bind(
+        config: &Config,
+        host: &dyn Host,
+        ports: &mut Ports,
+    ) -> Result<Self, StartError> {
         let lists = [
             (&config.listen_client_urls, Traffic::Grpc),
             (
@@ -223,12 +236,12 @@ impl Listeners {
         let urls: Vec<&Url> = lists.iter().flat_map(|(urls, _)| *urls).collect();
         ports.keep_only(&urls);
 
-        Self::check_peer_ports(config)?;
+        Self::check_peer_ports(config, host)?;
 
         let mut bound: Vec<Bound> = Vec::new();
         for (urls, traffic) in lists {
             bound.extend(Self::bind_all(urls, traffic, |url| {
-                ports.listen(url, config)
+                ports.listen(url, || host.listen(url, config))
             })?);
         }
         Ok(Self(bound))
@@ -236,9 +249,9 @@ impl Listeners {
 
     /// Only checks that the peer addresses are free. Until this member can answer, peers should be
     /// refused rather than left waiting.
-    pub(super) fn check_peer_ports(config: &Config) -> Result<(), StartError> {
+    pub(super) fn check_peer_ports(config: &Config, host: &dyn Host) -> Result<(), StartError> {
         let traffic = Traffic::Http(Endpoints::Peer);
-        let bind = |url: &Url| Listener::bind(url, config);
+        let bind = |url: &Url| host.listen(url, config);
         Self::bind_all(&config.listen_peer_urls, traffic, bind).map(drop)
     }
 

@@ -2,11 +2,13 @@
 //!
 //! etcd: server/embed/etcd.go, server/etcdserver/{bootstrap,server}.go.
 
+mod host;
 mod listeners;
 mod open_store;
 mod publish;
 mod rehearse;
 mod resources;
+mod run;
 mod start_over;
 mod start_raft;
 mod stop;
@@ -44,13 +46,15 @@ use crate::transport::tls::TlsError;
 use listeners::{Listeners, TlsSides};
 use start_raft::start_raft;
 
+pub use host::Host;
 pub(crate) use open_store::open_store;
 pub(crate) use rehearse::{rehearse_data, rehearse_log};
-pub(crate) use resources::Resources;
+pub use resources::Resources;
+pub use run::Ending;
 
 /// Why a member does not start.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum StartError {
+pub enum StartError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error(transparent)]
@@ -91,7 +95,7 @@ pub(crate) enum StartError {
 
 /// A running member.
 #[derive(Debug)]
-pub(crate) struct Node {
+pub struct Node {
     context: Arc<Context>,
     serving: Group,
     /// Serves peers. It stops after `serving`, because client requests may still depend on peers.
@@ -102,7 +106,7 @@ pub(crate) struct Node {
 }
 
 /// What a member that runs Raft still needs to become ready.
-pub(crate) struct Unready {
+pub struct Unready {
     config: Config,
     startup: Arc<Startup>,
     check: Arc<MutualCheck>,
@@ -114,11 +118,12 @@ pub(crate) struct Unready {
 
 impl Node {
     /// Opens the data, starts Raft, and serves peers and probes.
-    pub(crate) async fn start(
+    pub async fn start(
         mut config: Config,
         resources: Resources,
     ) -> Result<(Self, Unready), StartError> {
         let Resources {
+            host,
             connection_limit,
             listeners,
             spans,
@@ -137,23 +142,26 @@ impl Node {
         startup.note_forcing(Forcing::decide(&mut config, &data_dir)?);
 
         startup.enter(Stage::ReadingDatabase);
-        let store = open_store(&config, &data_dir.db).await?;
+        let store = open_store(&config, &data_dir.db, host.runner()).await?;
         startup.enter(Stage::FindingCluster);
-        let identity = bootstrap::identity(&config, &security.peer, &store, &data_dir.db).await?;
+        let dial = security.dial(&config, &*host);
+        let identity = bootstrap::identity(&config, &dial, &store, &data_dir.db).await?;
         startup.enter(Stage::ReadingDatabase);
         if config.snap_db_placeholder {
             data_dir.create_snap_db_placeholder()?;
         }
         let lessor = Lessor::new(config.lease_checkpoint_interval());
-        let replica = Replica::load(&identity, Arc::clone(&store), lessor)?;
+        let replica = Replica::load_on(&identity, Arc::clone(&store), lessor, &*host.runner())?;
         metrics::start(
             identity.member_id,
             config.extensive_metrics,
             &gate_states(&config),
         );
 
-        let tls = &security.peer;
-        let raft = start_raft(&replica, &config, &identity, tls, &data_dir, &startup).await?;
+        let raft = start_raft(
+            &replica, &config, &identity, &*host, dial, &data_dir, &startup,
+        );
+        let raft = raft.await?;
         let rules = MemberRules {
             strict: config.strict_reconfig_check,
             learners_max: config.learners_max,
@@ -180,7 +188,7 @@ impl Node {
         startup.enter(Stage::Following(Arc::downgrade(&node.context)));
 
         // Peers must reach this member before there can be a leader.
-        let http = node.serve_peers(&security, &config, &startup)?;
+        let http = node.serve_peers(&*host, &security, &config, &startup)?;
         // Probes and scrapes must work while there is no leader.
         drop(early_answers);
         let (metrics, clients) = listeners.split();
@@ -198,8 +206,12 @@ impl Node {
         Ok((node, unready))
     }
 
+    pub fn context(&self) -> &Arc<Context> {
+        &self.context
+    }
+
     /// Returns once the member serves clients, unless it must stop or restart first.
-    pub(crate) async fn become_ready(&self, unready: Unready) -> Result<(), StartError> {
+    async fn become_ready(&self, unready: Unready) -> Result<(), StartError> {
         let Unready {
             config,
             startup,
@@ -254,7 +266,7 @@ impl Node {
     }
 
     /// Resolves when the member cannot go on, and says why.
-    pub(crate) async fn failed(&self) -> End {
+    async fn failed(&self) -> End {
         self.context.raft.failed().await
     }
 

@@ -5,12 +5,18 @@ use std::sync::Arc;
 
 use ballast_storage::StorageError;
 use ballast_storage::mvcc::{Pace, Store, StoreOptions};
+use ballast_storage::runner::Runner;
 
 use super::StartError;
 use crate::config::Config;
+use crate::runtime::tasks::blocking;
 use crate::telemetry::metrics;
 
-pub(crate) async fn open_store(config: &Config, db: &Path) -> Result<Arc<Store>, StartError> {
+pub(crate) async fn open_store(
+    config: &Config,
+    db: &Path,
+    runner: Arc<dyn Runner>,
+) -> Result<Arc<Store>, StartError> {
     let options = StoreOptions {
         dir: db.to_owned(),
         engine: config.storage_engine,
@@ -22,8 +28,8 @@ pub(crate) async fn open_store(config: &Config, db: &Path) -> Result<Arc<Store>,
         batch_limit: config.batch_limit,
     };
     let freed_min = config.bootstrap_defrag_bytes;
-    let store = tokio::task::spawn_blocking(move || {
-        let store = Store::open(options)?;
+    let store = blocking(move || {
+        let store = Store::open_on(options, &*runner)?;
         if let Some(freed_min) = freed_min {
             defragment_first(&store, freed_min)?;
         }

@@ -34,8 +34,10 @@ pub(crate) async fn rehearse_data(
     resources: &Resources,
     db: &Path,
 ) -> Result<(), StartError> {
-    let store = open_store(config, db).await?;
-    let identity = bootstrap::identity(config, &resources.security.peer, &store, db).await?;
+    let host = &*resources.host;
+    let store = open_store(config, db, host.runner()).await?;
+    let dial = resources.security.dial(config, host);
+    let identity = bootstrap::identity(config, &dial, &store, db).await?;
     let lessor = Lessor::new(config.lease_checkpoint_interval());
     Replica::load(&identity, Arc::clone(&store), lessor)?;
 
@@ -51,7 +53,7 @@ pub(crate) async fn rehearse_data(
 
     // Nothing holds the peer ports yet. Another program may have taken one meanwhile, or this
     // member's own listener for clients.
-    Listeners::check_peer_ports(config)
+    Listeners::check_peer_ports(config, host)
 }
 
 /// A running member defragments before it refuses a write, so this check does that too.

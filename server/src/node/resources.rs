@@ -9,6 +9,7 @@ use ballast_storage::dirs;
 use tokio_util::sync::DropGuard;
 
 use super::StartError;
+use super::host::{Host, RealHost};
 use super::listeners::{Listeners, TlsSides};
 use crate::config::data_dir::DIR_MODE;
 use crate::config::memory_plan::{self, MemoryPlan};
@@ -20,7 +21,8 @@ use crate::telemetry::spans::Exporter;
 use crate::transport::net::connection_limit::{ConnectionLimit, ConnectionMemory};
 
 /// What a member starts with.
-pub(crate) struct Resources {
+pub struct Resources {
+    pub(super) host: Arc<dyn Host>,
     pub(super) connection_limit: ConnectionLimit,
     pub(super) listeners: Listeners,
     pub(super) spans: Option<Exporter>,
@@ -33,10 +35,18 @@ pub(crate) struct Resources {
 
 impl Resources {
     pub(crate) fn acquire(config: &Config, ports: &mut Ports) -> Result<Self, StartError> {
+        Self::acquire_on(Arc::new(RealHost), config, ports)
+    }
+
+    pub fn acquire_on(
+        host: Arc<dyn Host>,
+        config: &Config,
+        ports: &mut Ports,
+    ) -> Result<Self, StartError> {
         let connections_max = config.client_limits.connections_max;
         let connection_limit =
             ConnectionLimit::for_clients(connections_max, connection_memory(config))?;
-        let listeners = Listeners::bind(config, ports)?;
+        let listeners = Listeners::bind(config, &*host, ports)?;
         let spans = config.tracing.as_ref().map(Exporter::start).transpose();
         let spans = spans.map_err(StartError::Tracing)?;
 
@@ -52,6 +62,7 @@ impl Resources {
         tokio::spawn(Arc::clone(&startup).warn_regularly());
 
         Ok(Self {
+            host,
             connection_limit,
             listeners,
             spans,

@@ -31,7 +31,7 @@ impl Node {
     }
 
     /// Stops the member and discards its identity. The process must restart afterwards.
-    pub(crate) async fn start_over(self) -> Result<(), StorageError> {
+    pub(super) async fn start_over(self) -> Result<(), StorageError> {
         let raft = self.context.raft.clone();
         let data_dir = self.stop_keeping_lock().await?;
 

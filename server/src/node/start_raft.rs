@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ballast_api::MemberId;
 use ballast_api::etcdserverpb as pb;
 
-use super::StartError;
+use super::{Host, StartError};
 use crate::config::data_dir::DataDir;
 use crate::config::{Config, gates};
 use crate::consensus::bootstrap::{Identity, forcing};
@@ -19,23 +19,21 @@ use crate::consensus::replica::Replica;
 use crate::jobs::corruption_check::alarms;
 use crate::request::startup::{Stage, Startup};
 use crate::telemetry::metrics;
-use crate::transport::tls::Tls;
 
 pub(super) async fn start_raft(
     replica: &Replica,
     config: &Config,
     identity: &Identity,
-    tls: &Arc<Tls>,
+    host: &dyn Host,
+    dial: Dial,
     data_dir: &DataDir,
     startup: &Startup,
 ) -> Result<Arc<RaftNode>, StartError> {
-    let applier = Arc::new(replica.applier());
+    let applier = host.apply_through(replica.applier());
     let local = MemberIdentity {
         cluster_id: replica.cluster.cluster_id,
         member_id: replica.cluster.member_id,
     };
-    let dial =
-        Dial::new(Some(Arc::clone(tls)), config.election).bound_to(config.peer_local_address);
     let peers = Arc::new(Peers::new(local, dial));
     for member in identity.known.iter().chain(&replica.cluster.members()) {
         peers.set(MemberId(member.id), &member.peer_ur_ls);
@@ -52,6 +50,8 @@ pub(super) async fn start_raft(
         snapshot_path: data_dir.received_snapshot(),
         rolled_back_path: data_dir.rolled_back(),
         landmarks_path: data_dir.landmarks(),
+        runner: host.runner(),
+        wal_segment_bytes: host.wal_segment_bytes(),
         max_wals: config.wals_max.map(|count| count as usize),
         unsafe_no_fsync: config.unsafe_no_fsync,
         heartbeat: config.heartbeat,

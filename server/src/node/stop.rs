@@ -8,6 +8,7 @@ use ballast_storage::StorageError;
 use super::Node;
 use crate::config::data_dir::DataDir;
 use crate::runtime::logging;
+use crate::runtime::tasks::blocking;
 
 /// How long open calls may continue once the member takes no new ones. etcd's client repeats no
 /// write, RangeStream or snapshot that is cut off. A pod has 30 seconds to stop, which must also
@@ -19,7 +20,7 @@ const PEERS_DRAIN: Duration = Duration::from_millis(200);
 impl Node {
     /// Leaves new connections to the next process. The responses that are being sent may finish,
     /// but calls that wait for Raft fail, because this process applies no further entry.
-    pub(crate) async fn end_calls_for_restart(&mut self) {
+    pub(super) async fn end_calls_for_restart(&mut self) {
         // The connections are told first, so that a client does not retry on one of them.
         self.serving.stop.cancel();
         self.context.raft.fail_requests();
@@ -40,7 +41,7 @@ impl Node {
     }
 
     /// Hands over leadership, drains requests, and flushes everything to disk.
-    pub(crate) async fn stop(self) -> Result<(), StorageError> {
+    pub(super) async fn stop(self) -> Result<(), StorageError> {
         self.stop_keeping_lock().await.map(drop)
     }
 
@@ -55,7 +56,7 @@ impl Node {
         self.peering.end(PEERS_DRAIN).await;
         let store = Arc::clone(&self.context.store);
         let spans = self.spans.take();
-        let closed = tokio::task::spawn_blocking(move || {
+        let closed = blocking(move || {
             if let Some(spans) = spans {
                 spans.stop();
             }

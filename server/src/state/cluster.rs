@@ -204,7 +204,7 @@ pub(crate) fn founders(initial_cluster: &BTreeMap<String, Vec<Url>>, token: &str
 }
 
 /// Derives a founding member's id from its sorted peer URLs and the cluster token.
-pub(crate) fn member_id(peer_urls: &[String], token: &str) -> MemberId {
+pub fn member_id(peer_urls: &[String], token: &str) -> MemberId {
     let mut urls: Vec<&str> = peer_urls.iter().map(String::as_str).collect();
     urls.sort_unstable();
     MemberId(sha1_prefix(format!("{}{token}", urls.concat()).as_bytes()))

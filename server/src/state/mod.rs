@@ -10,7 +10,7 @@
 
 pub mod apply;
 pub(crate) mod auth;
-pub(crate) mod cluster;
+pub mod cluster;
 pub(crate) mod defrag;
 pub(crate) mod insight;
 pub mod lease;

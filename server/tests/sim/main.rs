@@ -3,7 +3,9 @@
 //! | file | job |
 //! |---|---|
 //! | `run.rs` | one run, from its start to the final checks |
-//! | `member.rs` | a member on a simulated host |
+//! | `member.rs` | a member's machine |
+//! | `process.rs` | a member's process, which is the server's own `node` |
+//! | `clock.rs` | the wall clock |
 //! | `disk.rs` | when the log and the database are written |
 //! | `net.rs` | connections over turmoil's TCP |
 //! | `links.rs` | thin links, and those with a wrong MTU |
@@ -35,6 +37,7 @@
 )]
 
 mod clients;
+mod clock;
 mod disk;
 mod faults;
 mod findings;
@@ -43,6 +46,7 @@ mod lease;
 mod links;
 mod member;
 mod net;
+mod process;
 mod run;
 mod service;
 mod slow;

@@ -1,50 +1,36 @@
-//! Runs a member on a simulated host, with the real log, store, openraft and services.
+//! A member's machine in a run of faults: its flags, its data, and what its processes report.
 //!
-//! The parts are assembled as in the server's `node`.
+//! Not here: the process itself (`process.rs`).
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use ballast_api::etcdserverpb::{InternalRaftRequest, Member};
-use ballast_api::{ClusterId, MemberId};
-use ballast_server::config::auth::AuthOptions;
-use ballast_server::config::memory_plan::MemoryPlan;
-use ballast_server::config::options::WatchConfig;
-use ballast_server::consensus::bootstrap::{self, Identity};
-use ballast_server::consensus::peer::identity::MemberIdentity;
-use ballast_server::consensus::peer::{Peers, probe};
+use ballast_api::MemberId;
+use ballast_api::etcdserverpb::Member;
 use ballast_server::consensus::raft::members::Change;
-use ballast_server::consensus::raft::{End, PeerNode, RaftNode, RaftOptions};
-use ballast_server::consensus::replica::Replica;
-use ballast_server::jobs::lease_expiry::{follow_leadership, revoke_expired};
-use ballast_server::jobs::membership::follow_members;
-use ballast_server::request::{AuthSettings, Context, Limits, MemberRules};
-use ballast_server::state::apply::{Applied, Applier, Apply, GroupMember};
-use ballast_server::state::lease::Lessor;
-use ballast_server::state::watch::Hub;
-use ballast_storage::LogPosition;
-use ballast_storage::backend::EngineKind;
-use ballast_storage::mvcc::{Store, StoreOptions};
-use bytes::Bytes;
+use ballast_server::node::Ending;
+use ballast_server::request::Context;
+use ballast_server::state::cluster;
 use parking_lot::Mutex;
-use prost::Message;
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 
 use crate::disk::{Disk, Speed};
 use crate::findings::Findings;
 use crate::links::Links;
-use crate::net::{self, Names};
+use crate::net::{self, CLIENT_PORT, Names, PEER_PORT};
+use crate::process::Process;
 
-pub(crate) const CLUSTER_ID: ClusterId = ClusterId(0xc1);
 pub(crate) const ELECTION: Duration = Duration::from_secs(1);
 const HEARTBEAT: Duration = Duration::from_millis(100);
-/// Small, so that the log is purged and a member that was away needs a snapshot.
-const SNAPSHOT_COUNT: u64 = 60;
-const CATCHUP_ENTRIES: u64 = 20;
-const WAL_SEGMENT_BYTES: u64 = 64 << 10;
+const TOKEN: &str = "simulation";
+/// The log is purged early, so that a member that was away needs a snapshot.
+const SHORT_LOG: [&str; 3] = [
+    "--snapshot-count=60",
+    "--snapshot-catchup-entries=20",
+    "--max-wals=2",
+];
 
 /// An administrative request to a running member.
 #[derive(Debug)]
@@ -60,6 +46,8 @@ pub(crate) struct Site {
     /// The multiple of the default heartbeat interval and election timeout.
     pub(crate) timeout_factor: u32,
     pub(crate) lease_reads: bool,
+    /// Further flags of every member. They override the others.
+    pub(crate) flags: Vec<String>,
     pub(crate) names: Names,
     /// None where no link will be narrowed, which makes a run faster.
     pub(crate) links: Option<Links>,
@@ -71,6 +59,7 @@ impl Site {
             seed,
             timeout_factor: 1,
             lease_reads: false,
+            flags: Vec::new(),
             names: Names::default(),
             links: None,
         }
@@ -95,20 +84,24 @@ pub(crate) struct Machine {
     pub(crate) number: usize,
     pub(crate) name: String,
     pub(crate) id: MemberId,
+    /// The data directory.
     pub(crate) dir: PathBuf,
-    identity: Identity,
+    /// The members in `--initial-cluster`, apart from this one.
+    others: Vec<Member>,
+    founds: bool,
     site: Arc<Site>,
     boots: AtomicU64,
     pub(crate) disk_speed: Arc<Mutex<Speed>>,
     /// The current process, if one is running.
     pub(crate) running: Mutex<Option<Arc<Context>>>,
-    pub(crate) ended: Mutex<Option<End>>,
+    pub(crate) ended: Mutex<Option<anyhow::Result<Ending>>>,
     requests: Mutex<Option<mpsc::UnboundedSender<AdminRequest>>>,
     findings: Arc<Findings>,
 }
 
+/// The ID that a founder derives from its flags. A later member is added under the same one.
 pub(crate) fn id_of(number: usize) -> MemberId {
-    MemberId(0x10 + number as u64)
+    cluster::member_id(&[net::peer_url(&name_of(number))], TOKEN)
 }
 
 pub(crate) fn name_of(number: usize) -> String {
@@ -120,7 +113,7 @@ pub(crate) fn member_entry(number: usize) -> Member {
     let name = name_of(number);
     Member {
         id: id_of(number).0,
-        peer_ur_ls: vec![net::url(&name)],
+        peer_ur_ls: vec![net::peer_url(&name)],
         name,
         ..Member::default()
     }
@@ -129,29 +122,21 @@ pub(crate) fn member_entry(number: usize) -> Member {
 impl Machine {
     pub(crate) fn new(
         number: usize,
-        known: Vec<Member>,
+        mut known: Vec<Member>,
         founds: bool,
         dir: PathBuf,
         site: &Arc<Site>,
         findings: &Arc<Findings>,
     ) -> Arc<Self> {
         let id = id_of(number);
-        let identity = Identity {
-            cluster_id: CLUSTER_ID,
-            member_id: id,
-            founds,
-            known,
-        };
-        // This store uses real threads, because the simulated disk does not run yet.
-        let store = Store::open(options(&dir)).unwrap();
-        bootstrap::save_identity(&store, &identity).unwrap();
-        store.close().unwrap();
+        known.retain(|member| member.id != id.0);
         Arc::new(Self {
             number,
             name: name_of(number),
             id,
             dir,
-            identity,
+            others: known,
+            founds,
             site: Arc::clone(site),
             boots: AtomicU64::default(),
             disk_speed: Arc::default(),
@@ -184,91 +169,70 @@ impl Machine {
             self.site.seed ^ (self.id.0 << 32) ^ boot,
             Arc::clone(&self.disk_speed),
         );
-        tokio::spawn(Arc::clone(&disk).run());
-        let store = Store::open_on(options(&self.dir), &*disk)?;
-        let lessor = Lessor::new(None);
-        let replica = Replica::load(&self.identity, Arc::clone(&store), lessor)?;
-        let _process = Process {
-            store,
-            hub: Arc::clone(&replica.hub),
+        let process = Process::new(
+            &self.name,
+            &self.site,
+            disk,
+            Some(Arc::clone(&self.findings)),
+        );
+        let on_start = |context: &Arc<Context>| {
+            *self.running.lock() = Some(Arc::clone(context));
+            tokio::spawn(Arc::clone(&self).attend(Arc::clone(context)));
         };
-        let raft = self.start_raft(&replica, disk).await?;
-        let context = context(&raft, replica, self.site.election());
-        let probed = Arc::clone(&raft);
-        tokio::spawn(async move {
-            probe::run(Arc::clone(probed.peers())).await;
-            probed.removed();
-        });
-        tokio::spawn(follow_members(
-            Arc::clone(&context.cluster),
-            Arc::clone(&raft),
-            CancellationToken::new(),
-        ));
-        run_leases(&context, self.site.election());
+
+        let ended = process.run(self.flags(), on_start, std::future::pending());
+        let ended = ended.await;
+        *self.ended.lock() = Some(ended);
+        // `World` sees `ended` and crashes the host.
+        std::future::pending().await
+    }
+
+    fn flags(&self) -> Vec<String> {
+        let (name, site) = (&self.name, &self.site);
+        let listed = self
+            .others
+            .iter()
+            .cloned()
+            .chain([member_entry(self.number)]);
+        let listed = listed.map(|member| format!("{}={}", member.name, member.peer_ur_ls[0]));
+        let state = if self.founds { "new" } else { "existing" };
+        let heartbeat = HEARTBEAT * site.timeout_factor;
+
+        let mut flags = vec![
+            format!("--name={name}"),
+            format!("--data-dir={}", self.dir.display()),
+            format!("--listen-client-urls=http://0.0.0.0:{CLIENT_PORT}"),
+            format!("--listen-peer-urls=http://0.0.0.0:{PEER_PORT}"),
+            format!("--advertise-client-urls={}", net::url(name)),
+            format!("--initial-advertise-peer-urls={}", net::peer_url(name)),
+            format!("--initial-cluster={}", listed.collect::<Vec<_>>().join(",")),
+            format!("--initial-cluster-state={state}"),
+            format!("--initial-cluster-token={TOKEN}"),
+            format!("--heartbeat-interval={}", heartbeat.as_millis()),
+            format!("--election-timeout={}", site.election().as_millis()),
+            format!("--leader-lease-reads={}", site.lease_reads),
+        ];
+        flags.extend(SHORT_LOG.map(str::to_owned));
+        flags.extend(site.flags.iter().cloned());
+        flags
+    }
+
+    /// Takes the administrator's requests, and reports each refusal of a peer.
+    async fn attend(self: Arc<Self>, context: Arc<Context>) {
         let (requests, mut received) = mpsc::unbounded_channel();
         *self.requests.lock() = Some(requests);
-        *self.running.lock() = Some(Arc::clone(&context));
-        let serving = net::serve(Arc::clone(&context), self.site.election());
-        tokio::pin!(serving);
         loop {
             tokio::select! {
                 biased;
-                end = raft.failed() => {
-                    *self.ended.lock() = Some(end);
-                    // `World` sees `ended` and crashes the host.
-                    std::future::pending::<()>().await;
-                }
-                refusals = raft.refusals().added() => {
+                refusals = context.raft.refusals().added() => {
                     self.findings.violated(format!("{} refused a peer: {refusals:?}", self.name));
                 }
                 Some(request) = received.recv() => {
                     let (machine, context) = (Arc::clone(&self), Arc::clone(&context));
                     tokio::spawn(async move { machine.execute(&context, request).await });
                 }
-                served = serving.as_mut() => served?,
             }
         }
-    }
-
-    async fn start_raft(
-        &self,
-        replica: &Replica,
-        disk: Arc<Disk>,
-    ) -> turmoil::Result<Arc<RaftNode>> {
-        let whose = MemberIdentity {
-            cluster_id: CLUSTER_ID,
-            member_id: self.id,
-        };
-        let dial = net::dial(Arc::clone(&self.site), &self.name);
-        let peers = Arc::new(Peers::new(whose, dial));
-        let members = replica.cluster.members();
-        for member in self.identity.known.iter().chain(&members) {
-            peers.set(MemberId(member.id), &member.peer_ur_ls);
-        }
-        let founder =
-            |member: &Member| (MemberId(member.id), PeerNode::at(member.peer_ur_ls.clone()));
-        let options = RaftOptions {
-            founders: self
-                .identity
-                .founds
-                .then(|| members.iter().map(founder).collect()),
-            peers,
-            wal_segment_bytes: WAL_SEGMENT_BYTES,
-            max_wals: Some(2),
-            runner: disk,
-            heartbeat: HEARTBEAT * self.site.timeout_factor,
-            election: self.site.election(),
-            lease_reads: self.site.lease_reads,
-            snapshot_count: SNAPSHOT_COUNT,
-            catchup_entries: CATCHUP_ENTRIES,
-            ..RaftOptions::new(self.id, CLUSTER_ID, self.dir.join("wal"))
-        };
-        let applier = RecordingApplier {
-            inner: replica.applier(),
-            member: self.name.clone(),
-            findings: Arc::clone(&self.findings),
-        };
-        Ok(RaftNode::start(options, Arc::clone(&replica.store), Arc::new(applier)).await?)
     }
 
     async fn execute(&self, context: &Context, request: AdminRequest) {
@@ -297,17 +261,6 @@ impl Machine {
     }
 }
 
-fn run_leases(context: &Arc<Context>, election: Duration) {
-    let (lessor, raft) = (Arc::clone(&context.lessor), Arc::clone(&context.raft));
-    let (ids, stop) = (Arc::clone(&context.ids), CancellationToken::new());
-    tokio::spawn(follow_leadership(
-        Arc::clone(context),
-        election,
-        stop.clone(),
-    ));
-    tokio::spawn(revoke_expired(lessor, raft, ids, stop));
-}
-
 fn is_still_needed(context: &Context, change: &Change) -> bool {
     let member = |id: &MemberId| context.cluster.member(*id);
     match change {
@@ -316,91 +269,5 @@ fn is_still_needed(context: &Context, change: &Change) -> bool {
         }
         Change::Promote { id } => member(id).is_some_and(|member| member.is_learner),
         Change::Remove { id } | Change::Update { id, .. } => member(id).is_some(),
-    }
-}
-
-/// On drop, acts like a killed process: writes nothing more and closes its files.
-struct Process {
-    store: Arc<Store>,
-    hub: Arc<Hub>,
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        self.hub.close();
-        self.store.abandon();
-    }
-}
-
-fn options(dir: &std::path::Path) -> StoreOptions {
-    StoreOptions {
-        dir: dir.join("db"),
-        engine: EngineKind::Redb,
-        value_cache_bytes: 1 << 20,
-        engine_cache_bytes: 1 << 20,
-        compaction_batch_limit: 1000,
-        compaction_sleep: Duration::from_millis(1),
-        // The simulated disk decides when a batch is written.
-        batch_interval: Duration::ZERO,
-        batch_limit: 1000,
-    }
-}
-
-fn context(raft: &Arc<RaftNode>, replica: Replica, election: Duration) -> Arc<Context> {
-    let second = Duration::from_secs(1);
-    let limits = Limits {
-        memory: MemoryPlan::new(1 << 30),
-        receive_timeout: 30 * second,
-        txn_ops_max: 128,
-        request_bytes_max: 1 << 20,
-        quota_bytes: None,
-        quota_reported: 0,
-        prefix_quotas: Vec::new(),
-        request_timeout: 5 * second + 2 * election,
-        lease_ttl_secs_min: 2,
-        slow_request: second,
-        slow_apply: second,
-        client_share: None,
-    };
-    let rules = MemberRules {
-        strict: false,
-        learners_max: 1,
-    };
-    let watch = WatchConfig {
-        progress_interval: 600 * second,
-        fragment_bytes: 1 << 20,
-        election_timeout: election,
-    };
-    let auth = AuthSettings::load(&AuthOptions::default()).unwrap();
-    Context::new(replica, Arc::clone(raft), limits, rules, watch, None, auth)
-}
-
-/// Wraps the applier and reports every entry to [`Findings`].
-#[derive(Debug)]
-struct RecordingApplier {
-    inner: Applier,
-    member: String,
-    findings: Arc<Findings>,
-}
-
-impl Apply for RecordingApplier {
-    fn apply(&self, at: LogPosition, request: &InternalRaftRequest) -> Applied {
-        self.findings
-            .applied(&self.member, at, &request.encode_to_vec());
-        self.inner.apply(at, request)
-    }
-
-    fn apply_empty(&self, at: LogPosition) {
-        self.findings.applied(&self.member, at, b"");
-        self.inner.apply_empty(at);
-    }
-
-    fn apply_membership(&self, at: LogPosition, members: &[GroupMember], stored: Bytes) {
-        self.findings.applied(&self.member, at, &stored);
-        self.inner.apply_membership(at, members, stored);
-    }
-
-    fn finish_batch(&self) {
-        self.inner.finish_batch();
     }
 }

@@ -1,7 +1,4 @@
-//! Runs the server's HTTP/2 connections and gRPC services over turmoil's TCP.
-//!
-//! Not here: the layers between a client's socket and HTTP/2 (`serve/connections`), which need real
-//! sockets.
+//! Gives members and clients turmoil's TCP, and a name server, in place of the operating system's.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,35 +6,30 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::ballastpeerpb::peer_server::PeerServer;
+use ballast_server::consensus::peer::Dial;
 use ballast_server::consensus::peer::addresses::LookUp;
-use ballast_server::consensus::peer::channel::{ACCEPTED_PING_INTERVAL, Network};
-use ballast_server::consensus::peer::{Dial, Purpose};
-use ballast_server::request::Context;
-use ballast_server::serve::rpc::kv::KvService;
-use ballast_server::serve::rpc::lease::LeaseService;
-use ballast_server::serve::rpc::peer::PeerService;
-use ballast_server::serve::rpc::peer_access::Standing;
-use ballast_server::transport::caller::Caller;
+use ballast_server::consensus::peer::channel::Network;
+use ballast_server::serve::connections::{Accept, Listener};
 use ballast_server::transport::net::stream::Socket;
+use ballast_server::transport::net::url::Url;
+use futures::FutureExt;
 use futures::future::BoxFuture;
-use http::Request;
-use hyper::body::Incoming;
-use hyper::server::conn::http2;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
-use tonic::body::Body;
-use tower::Service;
 use turmoil::net::{TcpListener, TcpStream};
 
 use crate::links;
 use crate::member::Site;
 
-pub(crate) const PORT: u16 = 2380;
+pub(crate) const CLIENT_PORT: u16 = 2379;
+pub(crate) const PEER_PORT: u16 = 2380;
 
+/// The URL at which a member serves clients.
 pub(crate) fn url(host: &str) -> String {
-    format!("http://{host}:{PORT}")
+    format!("http://{host}:{CLIENT_PORT}")
+}
+
+pub(crate) fn peer_url(host: &str) -> String {
+    format!("http://{host}:{PEER_PORT}")
 }
 
 /// The name server that members ask.
@@ -71,7 +63,8 @@ struct Simulated {
 
 impl Network for Simulated {
     fn look_up(&self, address: &str) -> LookUp {
-        let (host, _) = address.split_once(':').unwrap();
+        let (host, port) = address.split_once(':').unwrap();
+        let port = port.parse().unwrap();
         let host = turmoil::lookup(
             self.site
                 .names
@@ -90,7 +83,7 @@ impl Network for Simulated {
                     return Err(io::Error::other("temporary failure in name resolution"));
                 }
             }
-            Ok(vec![SocketAddr::new(host, PORT)])
+            Ok(vec![SocketAddr::new(host, port)])
         })
     }
 
@@ -114,46 +107,27 @@ pub(crate) fn dial(site: Arc<Site>, host: &str) -> Dial {
     }
 }
 
-/// Serves the peer, KV and Lease services on one port.
-pub(crate) async fn serve(context: Arc<Context>, election: Duration) -> io::Result<()> {
-    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
-    let peer = PeerServer::new(PeerService {
-        context: Arc::clone(&context),
-        standing: Standing::Anonymous,
-    })
-    .max_decoding_message_size(usize::MAX)
-    .max_encoding_message_size(usize::MAX);
-    let ping_timeout = election * Purpose::Snapshot.ping_timeout_factor();
-    let kv = KvService { context };
-    loop {
-        let (stream, _) = listener.accept().await?;
-        let (peer, kv) = (peer.clone(), kv.clone());
-        let service = service_fn(move |request: Request<Incoming>| {
-            let (mut peer, kv) = (peer.clone(), kv.clone());
-            async move {
-                if request.uri().path().starts_with("/etcdserverpb.KV/") {
-                    kv.serve(request.map(Body::new), Caller::default()).await
-                } else if request.uri().path().starts_with("/etcdserverpb.Lease/") {
-                    let lease = LeaseService {
-                        context: kv.context,
-                    };
-                    lease.serve(request.map(Body::new), Caller::default()).await
-                } else {
-                    peer.call(kv.context.raft.peers().count_received(request))
-                        .await
-                }
-            }
-        });
-        let connection = http2::Builder::new(TokioExecutor::new())
-            .timer(TokioTimer::new())
-            .keep_alive_interval(Some(ACCEPTED_PING_INTERVAL))
-            .keep_alive_timeout(ping_timeout)
-            // The date would come from the real clock.
-            .auto_date_header(false)
-            .serve_connection(TokioIo::new(stream), service);
-        tokio::spawn(async move {
-            // Broken connections are expected under faults.
-            let _ = connection.await;
-        });
+/// Listens on the present host, at the port of `url`.
+pub(crate) fn listen(url: &Url) -> io::Result<Listener> {
+    let (_, port) = url.address.split_once(':').unwrap();
+    let binding = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port.parse::<u16>().unwrap()));
+    let listener = binding.now_or_never().expect("binding never waits")?;
+    Ok(Listener::Other(Box::new(Port(listener))))
+}
+
+struct Port(TcpListener);
+
+impl std::fmt::Debug for Port {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Port").finish_non_exhaustive()
+    }
+}
+
+impl Accept for Port {
+    fn accept(&self) -> BoxFuture<'_, io::Result<Socket>> {
+        Box::pin(async {
+            let (stream, _) = self.0.accept().await?;
+            Ok(Socket::Other(Box::new(stream)))
+        })
     }
 }

@@ -11,7 +11,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use ballast_api::MemberId;
 use ballast_api::etcdserverpb::Member;
-use ballast_server::consensus::raft::{End, RaftStatus};
+use ballast_server::consensus::raft::RaftStatus;
+use ballast_server::node::Ending;
 use ballast_storage::check::{self, Problems};
 use ballast_storage::wal;
 use rand::rngs::StdRng;
@@ -21,6 +22,7 @@ use sha2::{Digest, Sha256};
 use turmoil::{Builder, Sim};
 
 use crate::clients::{self, Shared};
+use crate::clock;
 use crate::faults::Faults;
 use crate::findings::Findings;
 use crate::links::Link;
@@ -301,7 +303,7 @@ impl World {
 
     /// Advances one tick. Returns true once all clients have finished.
     pub(crate) fn step(&mut self) -> Result<bool, String> {
-        let ended = self.sim.step().map_err(|error| error.to_string())?;
+        let ended = clock::step(&mut self.sim).map_err(|error| error.to_string())?;
         self.observe();
         if self.findings.is_violated() {
             return Err("the run stopped at the first violation".to_owned());
@@ -338,22 +340,22 @@ impl World {
                     self.findings.leads(&machine.name, term);
                 }
             }
-            let ended = machine.ended.lock().clone();
+            let ended = machine.ended.lock().take();
             match ended {
                 None => {}
-                Some(End::RestartRequired) => {
+                Some(Ok(Ending::Restart { .. })) => {
                     self.note(format!("{} restarts to open a snapshot", machine.name));
                     self.counts.snapshots += 1;
                     self.end_process(number, false);
                     self.sim.bounce(machine.name.as_str());
                 }
-                Some(End::Removed) => {
+                Some(Ok(Ending::Removed)) => {
                     self.removed(number);
                     self.end_process(number, false);
                 }
-                Some(End::Failed { why, .. }) => {
+                Some(ended) => {
                     self.findings
-                        .violated(format!("{} failed: {why}", machine.name));
+                        .violated(format!("{} failed: {ended:?}", machine.name));
                 }
             }
         }
@@ -581,8 +583,8 @@ impl World {
         let mut logs = Vec::new();
         for machine in self.current_machines() {
             let mut problems = Problems::default();
-            let database = check::database(&machine.dir.join("db"), &mut problems);
-            let log = wal::inspect(&machine.dir.join("wal"));
+            let database = check::database(&machine.dir.join("member/db"), &mut problems);
+            let log = wal::inspect(&machine.dir.join("member/wal"));
             match (database, log) {
                 (Ok(database), Ok(Some(log))) => {
                     check::log_matches_database(&database, &log, &mut problems);

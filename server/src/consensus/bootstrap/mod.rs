@@ -15,8 +15,8 @@ pub(crate) mod forcing;
 mod registry;
 
 use std::collections::HashSet;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::ballastpeerpb::MembersRequest;
@@ -28,7 +28,7 @@ use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, StorageError};
 use bytes::Bytes;
 use prost::Message;
-use tokio::task::{JoinError, spawn_blocking};
+use tokio::sync::oneshot;
 
 use crate::config::Config;
 use crate::config::discovery::Discovery;
@@ -37,9 +37,9 @@ use crate::consensus::peer::founders::awaits;
 use crate::consensus::peer::{Dial, channel, explain};
 use crate::runtime::clock;
 use crate::runtime::logging::Repeats;
+use crate::runtime::tasks::blocking;
 use crate::state::cluster::{self, has_run};
 use crate::transport::net::url::Url;
-use crate::transport::tls::Tls;
 
 /// A joining member retries, because names may resolve late and members may start together.
 const JOIN_ATTEMPTS_MAX: u32 = 60;
@@ -57,7 +57,7 @@ pub enum BootstrapError {
     #[error("discovery failed: {0}")]
     Discovery(String),
     #[error("resolving the names of --initial-cluster: {0}")]
-    Resolving(#[from] JoinError),
+    Resolving(#[source] io::Error),
     #[error("{path} holds entries but no cluster and member id")]
     NoIdentity { path: PathBuf },
     #[error(
@@ -92,13 +92,16 @@ pub struct Identity {
 }
 
 /// Loads the identity from the store. For a new member, determines it and saves it.
-pub async fn identity(
+pub(crate) async fn identity(
     config: &Config,
-    tls: &Arc<Tls>,
+    dial: &Dial,
     store: &Store,
     path: &Path,
 ) -> Result<Identity, BootstrapError> {
-    if let Some(identity) = load_identity(config, store)? {
+    if let Some(identity) = load_identity(store)? {
+        if config.force_new_cluster {
+            remove_other_members(store, identity.member_id).await?;
+        }
         return Ok(identity);
     }
     if store.applied() != LogPosition::default() {
@@ -108,13 +111,17 @@ pub async fn identity(
     }
     let listed = initial_members(config).await?;
     let timeout = REQUEST_TIMEOUT_FACTOR * config.election.max(Duration::from_secs(1));
-    let dial = Dial::new(Some(Arc::clone(tls)), timeout).bound_to(config.peer_local_address);
+    let dial = Dial {
+        network: dial.network.clone(),
+        ..Dial::new(dial.tls.clone(), timeout)
+    };
     let identity = if config.initial_cluster.is_new {
         new_cluster(config, &listed, &dial).await?
     } else {
         join(config, &listed, &dial).await?
     };
-    save_identity(store, &identity)?;
+    save_identity(store, &identity);
+    flushed(store).await?;
     tracing::info!(
         cluster_id = %identity.cluster_id,
         local_member_id = %identity.member_id,
@@ -132,15 +139,16 @@ async fn initial_members(config: &Config) -> Result<Members, BootstrapError> {
             registry::members(&given, service).await
         }
         _ => {
-            let listed = spawn_blocking(move || given.members()).await?;
+            let listed = blocking(move || given.members()).await;
+            let listed = listed.map_err(BootstrapError::Resolving)?;
             return listed.map_err(BootstrapError::InitialCluster);
         }
     };
     discovered.map_err(BootstrapError::Discovery)
 }
 
-/// Saves a new member's ids and, for a founder, the initial member list. Blocking.
-pub fn save_identity(store: &Store, identity: &Identity) -> Result<(), StorageError> {
+/// Saves a new member's ids and, for a founder, the initial member list. The caller flushes.
+pub(crate) fn save_identity(store: &Store, identity: &Identity) {
     let mut txn = store.begin(LogPosition::default());
     let bytes = |id: u64| Bytes::copy_from_slice(&id.to_be_bytes());
     txn.table_put(Table::Meta, meta::CLUSTER_ID, bytes(identity.cluster_id.0));
@@ -155,10 +163,19 @@ pub fn save_identity(store: &Store, identity: &Identity) -> Result<(), StorageEr
         }
     }
     txn.commit();
-    store.flush().map(drop)
 }
 
-fn load_identity(config: &Config, store: &Store) -> Result<Option<Identity>, BootstrapError> {
+/// Waits until the database has all that was committed to the store.
+async fn flushed(store: &Store) -> Result<(), StorageError> {
+    let (sender, flushed) = oneshot::channel();
+    store.on_flushed(Box::new(|result| drop(sender.send(result))));
+    let result = flushed
+        .await
+        .expect("the committer calls back even if it stops");
+    result.map(drop)
+}
+
+fn load_identity(store: &Store) -> Result<Option<Identity>, BootstrapError> {
     let stored = store.table(Table::Meta)?;
     let id = |name: &[u8]| {
         let (_, value) = stored.iter().find(|(key, _)| key == name)?;
@@ -168,9 +185,6 @@ fn load_identity(config: &Config, store: &Store) -> Result<Option<Identity>, Boo
     let Some((cluster_id, member_id)) = cluster_id.zip(id(meta::MEMBER_ID).map(MemberId)) else {
         return Ok(None);
     };
-    if config.force_new_cluster {
-        remove_other_members(store, member_id)?;
-    }
     let own = member_id.0.to_be_bytes();
     let is_listed = store
         .table(Table::Member)?
@@ -259,7 +273,8 @@ async fn join(config: &Config, listed: &Members, dial: &Dial) -> Result<Identity
         let Answers { views, failures } = fetch_views(others.clone(), dial).await;
         // A member that is itself still joining returns an empty list.
         answered = views.iter().any(|known| !known.members.is_empty());
-        let own = own_urls_in(&views, own.clone()).await?;
+        let own = own_urls_in(&views, own.clone()).await;
+        let own = own.map_err(BootstrapError::Resolving)?;
         let is_me = |member: &&Member| member.peer_ur_ls.iter().any(|url| own.contains(url));
         // Some members may lag, so one report that this member has run is enough.
         let mut listed = views.iter().flat_map(|known| &known.members);
@@ -305,12 +320,12 @@ async fn join(config: &Config, listed: &Members, dial: &Dial) -> Result<Identity
 }
 
 /// This member's peer URLs as the cluster spells them.
-async fn own_urls_in(views: &[ClusterView], own: Vec<Url>) -> Result<Vec<String>, JoinError> {
+async fn own_urls_in(views: &[ClusterView], own: Vec<Url>) -> io::Result<Vec<String>> {
     let members = views.iter().flat_map(|known| &known.members);
     let urls = members
         .flat_map(|member| member.peer_ur_ls.clone())
         .collect();
-    spawn_blocking(move || initial_cluster::spelling_in(urls, &own)).await
+    blocking(move || initial_cluster::spelling_in(urls, &own)).await
 }
 
 /// One member's view of its cluster.
@@ -388,7 +403,7 @@ async fn fetch_view(url: &Url, dial: &Dial) -> Result<ClusterView, tonic::Status
 }
 
 /// Removes all other members from the member list. Their ids are never reused.
-fn remove_other_members(store: &Store, member_id: MemberId) -> Result<(), StorageError> {
+async fn remove_other_members(store: &Store, member_id: MemberId) -> Result<(), StorageError> {
     let at = store.applied();
     let members = store.table(Table::Member)?;
     let mut txn = store.begin(at);
@@ -401,7 +416,7 @@ fn remove_other_members(store: &Store, member_id: MemberId) -> Result<(), Storag
     txn.commit();
     // Every entry in the database was synced in the log first.
     store.set_log_synced(at.index);
-    store.flush().map(drop)
+    flushed(store).await
 }
 
 fn texts(urls: &[Url]) -> Vec<String> {

@@ -28,6 +28,7 @@ use crate::consensus::peer::Peers;
 use crate::consensus::raft::class::Classifier;
 use crate::request::Context;
 use crate::request::startup::{Stage, Startup};
+use crate::runtime::tasks::blocking;
 
 /// The member of an alarm when no majority says which one is corrupt.
 const UNDECIDED: MemberId = MemberId(0);
@@ -338,7 +339,7 @@ fn ids_text(ids: &[MemberId]) -> String {
 
 async fn hash(store: &Arc<Store>, revision: i64) -> Result<HashKv, ReadError> {
     let store = Arc::clone(store);
-    let hashed = tokio::task::spawn_blocking(move || store.hash_kv(revision)).await;
+    let hashed = blocking(move || store.hash_kv(revision)).await;
     match hashed {
         Ok(Err(ReadError::Storage(error))) => {
             crate::runtime::fatal::stop_on_storage_error(&error);
@@ -346,7 +347,7 @@ async fn hash(store: &Arc<Store>, revision: i64) -> Result<HashKv, ReadError> {
         }
         Ok(hashed) => hashed,
         // The task fails only by panicking.
-        Err(error) => std::panic::resume_unwind(error.into_panic()),
+        Err(error) => panic!("failed to compute a hash: {error}"),
     }
 }
 

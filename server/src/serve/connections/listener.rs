@@ -5,6 +5,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
+use futures::future::BoxFuture;
 use tokio::net::{TcpListener, UnixListener};
 
 use super::tcp;
@@ -12,11 +13,17 @@ use crate::config::Config;
 use crate::transport::net::stream::Socket;
 use crate::transport::net::url::{Endpoint, Url};
 
-/// An open listener.
+/// An open listener. `Other` is for simulated networks.
 #[derive(Debug)]
-pub(crate) enum Listener {
+pub enum Listener {
     Tcp(TcpListener),
     Unix(UnixListener),
+    Other(Box<dyn Accept>),
+}
+
+/// Any source of connections.
+pub trait Accept: std::fmt::Debug + Send + Sync {
+    fn accept(&self) -> BoxFuture<'_, io::Result<Socket>>;
 }
 
 impl Listener {
@@ -39,15 +46,16 @@ impl Listener {
         match self {
             Self::Tcp(listener) => Socket::tcp(listener.accept().await?.0),
             Self::Unix(listener) => Ok(Socket::Unix(listener.accept().await?.0)),
+            Self::Other(listener) => listener.accept().await,
         }
     }
-}
 
-impl AsFd for Listener {
-    fn as_fd(&self) -> BorrowedFd<'_> {
+    /// A simulated listener has none.
+    pub(super) fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         match self {
-            Self::Tcp(listener) => listener.as_fd(),
-            Self::Unix(listener) => listener.as_fd(),
+            Self::Tcp(listener) => Some(listener.as_fd()),
+            Self::Unix(listener) => Some(listener.as_fd()),
+            Self::Other(_) => None,
         }
     }
 }

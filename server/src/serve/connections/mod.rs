@@ -42,8 +42,8 @@ use authority::AnyAuthority;
 use charged::ChargedBody;
 use closing::{Closing, only_confirmation_is_missing};
 use head_timer::HeadTimer;
-pub(crate) use listener::Listener;
-pub(crate) use ports::Ports;
+pub use listener::{Accept, Listener};
+pub use ports::Ports;
 use route::{Client, framing};
 pub(crate) use route::{Routes, Served};
 

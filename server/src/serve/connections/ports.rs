@@ -19,7 +19,6 @@ use rustix::net::{
 };
 
 use super::listener::Listener;
-use crate::config::Config;
 use crate::transport::net::url::Url;
 
 /// The descriptors that Linux passes in one message.
@@ -29,7 +28,7 @@ const URLS_BYTES_MAX: usize = 64 << 10;
 
 /// The listening sockets of this process. They stay open until this is dropped.
 #[derive(Debug, Default)]
-pub(crate) struct Ports {
+pub struct Ports {
     /// From the program before this one, and not listened on yet.
     inherited: Vec<Port>,
     open: Vec<Port>,
@@ -77,16 +76,22 @@ impl Ports {
         self.inherited.retain(is_wanted);
     }
 
-    /// Listens on the inherited socket of `url`, or else on a new one.
-    pub(crate) fn listen(&mut self, url: &Url, config: &Config) -> io::Result<Listener> {
+    /// Listens on the inherited socket of `url`, or else on the new one that `bind` opens.
+    pub(crate) fn listen(
+        &mut self,
+        url: &Url,
+        bind: impl FnOnce() -> io::Result<Listener>,
+    ) -> io::Result<Listener> {
         let text = url.to_string();
         let listener = match self.inherited.iter().position(|port| port.url == text) {
             Some(at) => Listener::from_socket(url, self.inherited.remove(at).socket)?,
-            None => Listener::bind(url, config)?,
+            None => bind()?,
         };
 
-        let socket = listener.as_fd().try_clone_to_owned()?;
-        self.open.push(Port { url: text, socket });
+        if let Some(socket) = listener.descriptor() {
+            let socket = socket.try_clone_to_owned()?;
+            self.open.push(Port { url: text, socket });
+        }
         Ok(listener)
     }
 

@@ -85,7 +85,7 @@ pub(crate) fn assign(store: &Store, hash: HashKv, target: &Target) -> Result<Str
         founds: true,
         known: target.members.clone(),
     };
-    save_identity(store, &identity)?;
+    save_identity(store, &identity);
     store.close()?;
     Ok(format!(
         "revision {}, hash {}, {}, cluster ID {cluster_id}",

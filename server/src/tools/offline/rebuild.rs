@@ -29,6 +29,7 @@ use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use ballast_api::etcdserverpb::{Member, StatusRequest};
 use ballast_api::{ClusterId, MemberId};
 use ballast_storage::mvcc::{IncomingSnapshot, InstallOptions, Store};
+use ballast_storage::runner::Threads;
 use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, StorageError};
 use ballast_text::mismatch::{advice, describe, is_outvoted, sides};
@@ -124,7 +125,7 @@ async fn open_and_replace(
     }
     let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
     let tls = Tls::load(config.peer_tls.clone(), &config.data_dir, &[])?;
-    let store = node::open_store(config, &data_dir.db).await?;
+    let store = node::open_store(config, &data_dir.db, Arc::new(Threads)).await?;
     let replaced = replace(config, &data_dir, &store, &tls, as_client).await;
     let closing = Arc::clone(&store);
     // A failure to close the old database does not affect the result.

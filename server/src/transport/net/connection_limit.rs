@@ -59,7 +59,7 @@ impl Drop for Handshake {
 #[error(
     "the limit of open files is {limit} and must be above {FILES_RESERVED}: set it higher (ulimit -n)"
 )]
-pub(crate) struct TooFewFiles {
+pub struct TooFewFiles {
     limit: u64,
 }
 

@@ -44,6 +44,7 @@ use crate::mvcc::tree::Tree;
 use crate::mvcc::values::Values;
 use crate::observer::StoreObserver;
 use crate::revision::Revision;
+use crate::runner::Wait;
 use crate::schema::{Table, auth};
 
 pub use crate::mvcc::compact::Compaction;
@@ -423,6 +424,8 @@ impl Store {
                 tracing::error!("storage thread panicked; please report this bug");
             }
         }
+        // A simulated committer has no thread, and does its last steps here.
+        while self.shared.committer.step(Wait::No) {}
         // Wait for a running defragmentation to stop, so that it cannot touch the directory later.
         drop(self.shared.defragmenting.lock());
         // Views may outlive the store, and must not keep the database open.
