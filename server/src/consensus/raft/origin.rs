@@ -24,6 +24,9 @@ use sha2::{Digest, Sha256};
 use crate::consensus::raft::guards::initial_state::holds_data;
 use crate::consensus::raft::landmarks::{decode_checked, encode_checked};
 
+/// In the database's folder. Releases before 0.5.0 wrote no such file.
+pub(crate) const FILE: &str = "origin";
+
 /// The origin of a store that began without data.
 pub(crate) const EMPTY: Origin = Origin {
     digest: 0,
@@ -127,7 +130,7 @@ fn installed_index(store: &Store) -> Result<u64, StorageError> {
 }
 
 fn path(store: &Store) -> PathBuf {
-    store.database_path().with_file_name("origin")
+    store.database_path().with_file_name(FILE)
 }
 
 fn load(path: &Path) -> Result<Vec<Stored>, StorageError> {
