@@ -9,20 +9,12 @@ use anyhow::{Context as _, Result};
 use super::store_server::Program;
 use crate::host::{command, paths};
 
-/// Release 0.1.0, which has no authentication.
-pub const FIRST: &str = "118d90e";
-/// The early 0.2.0.
-pub const SECOND: &str = "7e08721";
-/// The late 0.2.0.
-pub const THIRD: &str = "cc67d14";
-/// Release 0.3.0.
-pub const FOURTH: &str = "6dd4223a";
-/// Release 0.4.0, the last whose members name no origin.
-pub const FIFTH: &str = "fb144e13";
-/// Release 0.5.0.
-pub const SIXTH: &str = "bb5417d3";
-/// Release 0.6.0, the previous one.
-pub const SEVENTH: &str = "b62fdfd5";
+/// Release 0.1.0, the oldest.
+pub const OLDEST: &str = "118d90e";
+/// Release 0.4.0, the last that records neither an origin nor a forced cluster.
+pub const WITHOUT_ORIGINS: &str = "fb144e13";
+/// Release 0.6.0.
+pub const PREVIOUS: &str = "b62fdfd5";
 
 const TOOLCHAIN: &str = "rust-toolchain.toml";
 
@@ -73,7 +65,7 @@ fn build(commit: &str, target: &Path, is_optimised: bool) -> Result<()> {
     command::stdout(git.current_dir(paths::repository()))
         .context("this clone may lack the commit; if it is shallow, run `git fetch --unshallow`")?;
     let mut archive = tar::Archive::new(fs::File::open(archive)?);
-    // With the commit's old file times, cargo would take the build of one 0.2.0 for the other's.
+    // With the commit's old file times, cargo could take the build of one release for another's.
     archive.set_preserve_mtime(false);
     archive.unpack(&sources)?;
 

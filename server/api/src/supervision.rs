@@ -25,24 +25,24 @@ pub mod exit {
 
 /// Metadata of the response to Maintenance.Status.
 pub mod status {
-    /// The Ballast release, such as `0.5.0`. Releases 7e08721 and cc67d14 both report `0.2.0`.
+    /// The Ballast release, such as `0.7.0`.
     pub const RELEASE: &str = "ballast-release";
     /// `true` while a defragmentation runs, otherwise `false`.
     pub const DEFRAGMENTING: &str = "ballast-defragmenting";
     /// `true` while the write-ahead log has no room on its disk, otherwise `false`.
     pub const DISK_FULL: &str = "ballast-disk-full";
-    /// Bytes available on the file system of the database, in decimal. Absent in 7e08721 and
-    /// before, and if the file system does not answer.
+    /// Bytes available on the file system of the database, in decimal. Absent if the
+    /// file system does not answer.
     pub const DISK_FREE: &str = "ballast-disk-free";
     /// Bytes by which the write-ahead log may still grow while the store keeps its size, in
-    /// decimal. Absent in 7e08721 and before.
+    /// decimal.
     pub const LOG_GROWTH_BYTES: &str = "ballast-log-growth-bytes";
-    /// Bytes of all records before compression, in decimal. Absent in 7e08721 and before.
+    /// Bytes of all records before compression, in decimal.
     pub const DATA_BYTES: &str = "ballast-data-bytes";
     /// The value of [`DATA_BYTES`] at which the member raises NOSPACE. Absent without a quota.
     pub const DATA_LIMIT_BYTES: &str = "ballast-data-limit-bytes";
-    /// The revision of the last compaction, or 0. This and the five below are in decimal, and
-    /// absent in 7e08721 and before. Their times count from the member's start at the most.
+    /// The revision of the last compaction, or 0. This and the five below are in decimal.
+    /// Their times count from the member's start at the most.
     pub const COMPACT_REVISION: &str = "ballast-compact-revision";
     /// The age of the oldest revision above the compact revision. Absent if there is none.
     pub const HISTORY_SECONDS: &str = "ballast-history-seconds";
@@ -54,24 +54,23 @@ pub mod status {
     pub const CLIENT_COMPACT_SECONDS: &str = "ballast-client-compact-seconds";
     /// The revision of that compaction.
     pub const CLIENT_COMPACT_REVISION: &str = "ballast-client-compact-revision";
-    /// `true` under `--auto-compaction-retention`, otherwise `false`. Absent before 0.5.0.
+    /// `true` under `--auto-compaction-retention`, otherwise `false`.
     pub const AUTO_COMPACTION: &str = "ballast-auto-compaction";
-    /// The estimated memory of all keys, their history and the leases, in decimal. This and the
-    /// next are absent in cc67d14 and before.
+    /// The estimated memory of all keys, their history and the leases, in decimal.
     pub const INDEX_BYTES: &str = "ballast-index-bytes";
     /// The value of [`INDEX_BYTES`] from which new keys are refused.
     pub const INDEX_LIMIT_BYTES: &str = "ballast-index-limit-bytes";
-    /// The leases' part of [`INDEX_BYTES`]. This and the next are absent before 0.6.0.
+    /// The leases' part of [`INDEX_BYTES`].
     pub const LEASE_BYTES: &str = "ballast-lease-bytes";
     /// A random number for each start, which tells two servers with the same IDs apart.
     pub const PROCESS: &str = "ballast-process";
-    /// A `ballast.v1.Timings`. Absent in cc67d14 and before.
+    /// A `ballast.v1.Timings`.
     pub const TIMINGS: &str = "ballast-timings-bin";
-    /// A `ballast.v1.Mismatches`. Absent if there are none, and before 0.4.0.
+    /// A `ballast.v1.Mismatches`. Absent if there are none.
     pub const MISMATCHES: &str = "ballast-mismatches-bin";
     /// A `ballast.v1.Losses` with those that nobody has accepted. Absent if there are none.
     pub const LOSSES: &str = "ballast-losses-bin";
-    /// Which clients the member serves: a value of [`super::admission`]. Absent before 0.5.0.
+    /// Which clients the member serves: a value of [`super::admission`].
     pub const ADMISSION: &str = "ballast-admission";
     /// Hexadecimal SHA-256 of the `--cert-file` that the next handshake will use.
     pub const CERT_SHA256: &str = "ballast-cert-sha256";
@@ -89,7 +88,7 @@ pub mod admission {
     pub const CLOSED: &str = "closed";
 }
 
-/// The timings in the metadata of a Status response. None from etcd and from earlier releases.
+/// The timings in the metadata of a Status response. None from etcd.
 #[cfg(feature = "grpc")]
 pub fn timings(metadata: &tonic::metadata::MetadataMap) -> Option<crate::ballast::v1::Timings> {
     prost::Message::decode(metadata.get_bin(status::TIMINGS)?.to_bytes().ok()?).ok()

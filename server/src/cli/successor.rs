@@ -10,7 +10,7 @@ use crate::tools::migrate::mirror::{NewServer, Successor};
 use crate::tools::migrate::rehearsal::{Server, User};
 
 // Not a doc comment, which clap would print as the description of each command that includes it.
-// The operator sets the variables, because the server of an earlier release ignores them.
+// The variables are for the operator's pods.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "The rehearsal")]
 pub(super) struct SuccessorArgs {

@@ -83,7 +83,7 @@ pub(crate) enum ClientError {
 fn reason(status: &Status) -> String {
     match (status.message(), status.code()) {
         ("", Code::Unimplemented) => "this port does not serve the request; it may be a member's \
-            peer port instead of its client port, or belong to an older release"
+            peer port instead of its client port, or belong to a release that is too old"
             .to_owned(),
         ("", code) => code.description().to_owned(),
         (message @ "transport error", _) => format!("{message}: {}", root_cause(status)),

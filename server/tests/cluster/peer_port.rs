@@ -156,8 +156,6 @@ async fn a_sole_member_with_users_gives_a_stranger_no_data_and_takes_none() {
     assert_denied(peer.change_members(sole.request(change)).await);
     let renewal = peerpb::RenewLeasesRequest { ids: vec![1] };
     assert_denied(peer.renew_leases(sole.request(renewal)).await);
-    let renewal = pb::LeaseKeepAliveRequest { id: 1 };
-    assert_denied(peer.lease_keep_alive(sole.request(renewal)).await);
     let losses = ShareLossesRequest::default();
     assert_denied(peer.share_losses(sole.request(losses)).await);
 

@@ -14,7 +14,7 @@ pub const OTHER_CLUSTER_ID: &str = "they were founded with different cluster IDs
 /// Names both members, with their revisions and numbers of keys, and says which is wrong.
 pub fn describe(mismatch: &Mismatch) -> String {
     let (wrong, other) = sides(mismatch);
-    // Release 0.4.0 drops the evidence from a mismatch that it passes on.
+    // Only another origin or history has evidence in words.
     let figures = if mismatch.evidence.is_empty() {
         format!(
             "at log index {} they had revisions {} and {}, and when that was found, {} and {} keys",
@@ -172,7 +172,7 @@ pub struct Figures {
     pub keys: u64,
 }
 
-/// The latest figures of a side. Release 0.4.0 reports only those of the finding.
+/// The latest figures of a side. Until its member has reported any, those of the finding count.
 pub fn latest(side: &Side) -> Figures {
     let (revision, keys) = match side.latest_revision {
         0 => (side.revision, side.keys),
@@ -188,8 +188,8 @@ pub fn holdings(side: &Side) -> String {
     format!("revision {revision}, {keys} {noun}")
 }
 
-/// Whether a majority has decided against the wrong side. Release 0.4.0 counted votes only where
-/// the content alone differs.
+/// Whether a majority has decided against the wrong side. A verdict that release 0.4.0 has stored
+/// rests on votes only where the content alone differs.
 pub fn is_outvoted(mismatch: &Mismatch) -> bool {
     !mismatch.undecided && (mismatch.by_majority || mismatch.kind() == Kind::Content)
 }

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::images;
 use ballast_e2e::kubernetes::{operator, s3};
-use ballast_e2e::servers::released::{self, SEVENTH};
+use ballast_e2e::servers::released::{self, PREVIOUS};
 use ballast_e2e::wait::now;
 use serde_json::json;
 
@@ -94,7 +94,7 @@ impl Plan {
         }
 
         let events = EVENTS.iter().filter(|event| names.contains(&event.name));
-        let previous = || images::store_with(&released::optimised_server(SEVENTH)?.path, SEVENTH);
+        let previous = || images::store_with(&released::optimised_server(PREVIOUS)?.path, PREVIOUS);
         Ok(Self {
             days,
             events: events.collect(),
@@ -169,7 +169,7 @@ fn create(store: &Store<'_>, first_image: Option<&Path>) -> Result<()> {
             cluster.node(&name)?.import(archive)?;
         }
         spec["version"] = "0.6.0".into();
-        spec["image"] = format!("ballast:{SEVENTH}").into();
+        spec["image"] = format!("ballast:{PREVIOUS}").into();
     }
 
     let spec = spec.to_string();

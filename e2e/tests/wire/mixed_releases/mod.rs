@@ -1,34 +1,26 @@
-//! Runs clusters whose members are the real servers of all releases and of the working tree.
+//! Runs clusters whose members are the real servers of the previous release and of the working
+//! tree. `older.rs` has the releases below the floor.
 
+mod older;
 mod restores;
 
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use ballast_api::ballastpeerpb::FetchSnapshotRequest;
-use ballast_api::ballastpeerpb::peer_client::PeerClient;
 use ballast_api::error::Error;
-use ballast_api::etcdserverpb::ResponseHeader;
-use ballast_e2e::host::command;
 use ballast_e2e::load::leases;
 use ballast_e2e::servers::archiver::{Archive, output};
-use ballast_e2e::servers::released::{self, FIFTH, FIRST, FOURTH, SECOND, SEVENTH, SIXTH, THIRD};
+use ballast_e2e::servers::released::{self, PREVIOUS};
 use ballast_e2e::servers::store_server::{MemberConfig, Program, StoreServer};
 use ballast_e2e::wait::{TIMEOUT, wait_for};
-use ballast_testkit::client::peer_request;
-use ballast_testkit::dynamic::{Session, password};
+use ballast_testkit::dynamic::Session;
 use ballast_testkit::process::READY;
 use serde_json::{Value, json};
-use tonic::metadata::AsciiMetadataValue;
 
 /// A member that misses a round of [`Mixed::write`] needs a snapshot.
 const SHORT_LOG: [&str; 2] = ["--snapshot-count=5", "--snapshot-catchup-entries=1"];
-/// For a test that follows one leader's log, so that a busy machine must not cause an election.
-const STEADY_LEADER: [&str; 3] = [SHORT_LOG[0], SHORT_LOG[1], "--election-timeout=3000"];
 const SENT_SNAPSHOT: &str = "sent merged snapshot";
 const HANDED_OVER: &str = "leadership transfer finished";
-const OLD_MEMBER: &str = "a member's release has no authentication";
 
 /// A cluster on loopback, and root's token once it has authentication.
 struct Mixed {
@@ -113,13 +105,6 @@ impl Mixed {
         let tenant = [["READWRITE", "t/", "t0"]];
         session.add_user("tenant", &tenant).await?;
         self.token = session.enable_auth().await?.token;
-        Ok(())
-    }
-
-    async fn log_in(&mut self, index: usize) -> Result<()> {
-        let session = self.anonymous(index)?;
-        let login = || async { Ok(session.login("root").await?.token) };
-        self.token = Some(wait_for("a login", TIMEOUT, login).await?);
         Ok(())
     }
 
@@ -265,52 +250,10 @@ impl Mixed {
     }
 }
 
-#[tokio::test]
-async fn every_release_leads_follows_and_catches_up_from_every_other() -> Result<()> {
-    let (first, second) = (released::server(FIRST)?, released::server(SECOND)?);
-    let (third, fourth) = (released::server(THIRD)?, released::server(FOURTH)?);
-    let (fifth, sixth) = (released::server(FIFTH)?, released::server(SIXTH)?);
-    let (seventh, tree) = (released::server(SEVENTH)?, Program::under_test()?);
-    let programs = [
-        &first, &second, &third, &fourth, &fifth, &sixth, &seventh, &tree,
-    ];
-    let mut cluster = Mixed::start(&programs, &STEADY_LEADER).await?;
-    let size = cluster.members.len();
-    let pairs = |distance| (0..size).map(move |leader| (leader, (leader + distance) % size));
-    for (leader, late) in (1..size).flat_map(pairs) {
-        cluster.catch_up_by_snapshot(leader, late).await?;
-    }
-
-    for index in 1..size {
-        let session = cluster.anonymous(index)?;
-        let refusal = session.add_user("root", &[]).await.err();
-        let refusal = refusal.context("a user was added beside release 0.1.0")?;
-        assert!(refusal.message().contains("upgrade it first"), "{refusal}");
-    }
-    cluster.restart_as(0, &tree)?;
-    cluster.wait_until_equal().await?;
-    cluster.enable_auth().await?;
-    for index in 0..size {
-        cluster.write(index).await?;
-        cluster.assert_enforces_auth(index).await?;
-    }
-    cluster.wait_until_equal().await
-}
-
+/// Each member is killed, and leads as soon as it runs the other program.
 #[tokio::test]
 async fn the_previous_release_is_upgraded_and_rolled_back_with_its_users() -> Result<()> {
-    upgrade_and_roll_back(SEVENTH).await
-}
-
-/// Release 0.4.0 knows neither origins nor losses.
-#[tokio::test]
-async fn the_fifth_release_is_upgraded_and_rolled_back_with_its_users() -> Result<()> {
-    upgrade_and_roll_back(FIFTH).await
-}
-
-/// Each member is killed, and leads as soon as it runs the other program.
-async fn upgrade_and_roll_back(commit: &str) -> Result<()> {
-    let (earlier, tree) = (released::server(commit)?, Program::under_test()?);
+    let (earlier, tree) = (released::server(PREVIOUS)?, Program::under_test()?);
     let mut cluster = Mixed::start(&[&earlier, &earlier, &earlier], &SHORT_LOG).await?;
     cluster.write(0).await?;
     cluster.enable_auth().await?;
@@ -326,19 +269,10 @@ async fn upgrade_and_roll_back(commit: &str) -> Result<()> {
     Ok(())
 }
 
+/// A rolling upgrade and its rollback, in which each member leads when it is stopped.
 #[tokio::test]
 async fn leaders_that_stop_hand_over_to_and_from_the_previous_release() -> Result<()> {
-    hand_over_both_ways(SEVENTH).await
-}
-
-#[tokio::test]
-async fn leaders_that_stop_hand_over_to_and_from_the_fifth_release() -> Result<()> {
-    hand_over_both_ways(FIFTH).await
-}
-
-/// A rolling upgrade and its rollback, in which each member leads when it is stopped.
-async fn hand_over_both_ways(commit: &str) -> Result<()> {
-    let (earlier, tree) = (released::server(commit)?, Program::under_test()?);
+    let (earlier, tree) = (released::server(PREVIOUS)?, Program::under_test()?);
     let mut cluster = Mixed::start(&[&earlier, &earlier, &earlier], &[]).await?;
     for program in [&tree, &earlier] {
         for index in 0..3 {
@@ -360,20 +294,10 @@ async fn hand_over_both_ways(commit: &str) -> Result<()> {
     Ok(())
 }
 
+/// With three members, the release that is alone needs a vote of the other to lead.
 #[tokio::test]
 async fn snapshots_and_leadership_pass_to_and_from_the_previous_release() -> Result<()> {
-    pass_snapshots_both_ways(SEVENTH).await
-}
-
-/// Release 0.4.0 has an older format of snapshots, which carries no origin.
-#[tokio::test]
-async fn snapshots_and_leadership_pass_to_and_from_the_fifth_release() -> Result<()> {
-    pass_snapshots_both_ways(FIFTH).await
-}
-
-/// With three members, the release that is alone needs a vote of the other to lead.
-async fn pass_snapshots_both_ways(commit: &str) -> Result<()> {
-    let (earlier, tree) = (released::server(commit)?, Program::under_test()?);
+    let (earlier, tree) = (released::server(PREVIOUS)?, Program::under_test()?);
     for (alone, majority) in [(&tree, &earlier), (&earlier, &tree)] {
         let mut cluster = Mixed::start(&[alone, majority, majority], &SHORT_LOG).await?;
         for (from, to) in [(0, 1), (1, 0)] {
@@ -390,15 +314,11 @@ async fn pass_snapshots_both_ways(commit: &str) -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_archivers_of_six_releases_continue_each_others_timeline() -> Result<()> {
-    let (third, fourth) = (released::server(THIRD)?, released::server(FOURTH)?);
-    let (fifth, sixth) = (released::server(FIFTH)?, released::server(SIXTH)?);
-    let (seventh, tree) = (released::server(SEVENTH)?, Program::under_test()?);
-    let (mut cluster, folder) = (Mixed::start(&[&third], &[]).await?, tempfile::tempdir()?);
+async fn the_archivers_of_both_releases_continue_each_others_timeline() -> Result<()> {
+    let (earlier, tree) = (released::server(PREVIOUS)?, Program::under_test()?);
+    let (mut cluster, folder) = (Mixed::start(&[&earlier], &[]).await?, tempfile::tempdir()?);
     let mut archive = Archive::in_directory(folder.path())?;
-    for program in [
-        &third, &fourth, &fifth, &tree, &fifth, &sixth, &seventh, &tree, &seventh,
-    ] {
+    for program in [&earlier, &tree, &earlier] {
         cluster.restart_as(0, program)?;
         cluster
             .call(0, "KV/Put", json!({"key": "unwatched"}))
@@ -422,142 +342,39 @@ async fn the_archivers_of_six_releases_continue_each_others_timeline() -> Result
     Ok(())
 }
 
+/// The previous release sends users, and snapshots with users, only to a member that says it can
+/// enforce them.
 #[tokio::test]
-async fn with_authentication_a_member_joins_by_snapshot_only_if_it_can_enforce_it() -> Result<()> {
-    let (first, second) = (released::server(FIRST)?, released::server(SECOND)?);
-    let tree = Program::under_test()?;
-    for (leader, joiner) in [(0, &second), (1, &tree)] {
-        let mut cluster = Mixed::start(&[&tree, &second], &STEADY_LEADER).await?;
-        cluster.enable_auth().await?;
-        cluster.make_leader(leader).await?;
-        cluster.write(leader).await?;
-
-        // With so short a log, the other voter may have needed a snapshot too.
-        let (index, id) = cluster.add_learner(&first).await?;
-        let has_sent_snapshot = |sender: &StoreServer| {
-            let (log, learner) = (sender.log(), format!("{id:x}"));
-            log.lines()
-                .any(|line| line.contains(SENT_SNAPSHOT) && line.contains(&learner))
-        };
-        let refused = "cannot enforce authentication";
-        cluster.wait_for_log(leader, refused, 2).await?;
-        cluster.assert_never_served(index);
-        assert!(!cluster.members.iter().any(has_sent_snapshot));
-
-        cluster.restart_as(index, joiner)?;
-        let sent = || async { Ok(has_sent_snapshot(&cluster.members[leader]).then_some(())) };
-        wait_for("a snapshot for the learner", TIMEOUT, sent).await?;
-        cluster.wait_for_log(index, READY, 1).await?;
-        let promote = json!({"ID": id});
-        cluster.call(0, "Cluster/MemberPromote", promote).await?;
-        cluster.write(index).await?;
-        cluster.wait_until_equal().await?;
-        cluster.assert_enforces_auth(index).await?;
-    }
-    Ok(())
-}
-
-#[tokio::test]
-async fn the_first_release_gets_past_authentication_neither_by_log_nor_by_rebuild() -> Result<()> {
-    let mut cluster = Mixed::start(&[&Program::under_test()?], &[]).await?;
-    cluster.write(0).await?;
+async fn users_reach_a_member_that_joins_under_a_leader_of_the_previous_release() -> Result<()> {
+    let (earlier, tree) = (released::server(PREVIOUS)?, Program::under_test()?);
+    let mut cluster = Mixed::start(&[&earlier, &tree], &SHORT_LOG).await?;
+    cluster.make_leader(0).await?;
     cluster.enable_auth().await?;
-    let (index, id) = cluster.add_learner(&released::server(FIRST)?).await?;
-    cluster
-        .wait_for_log(index, "this version cannot read", 2)
-        .await?;
-    cluster.wait_for_log(0, OLD_MEMBER, 1).await?;
-    cluster.assert_never_served(index);
+    cluster.write(0).await?;
 
-    // The request of `ballast rebuild`, which is the same in all releases.
-    let status = cluster.call(0, "Maintenance/Status", json!({})).await?;
-    let leader = ResponseHeader {
-        cluster_id: number(&status["header"]["clusterId"])?,
-        member_id: number(&status["header"]["memberId"])?,
-        ..ResponseHeader::default()
-    };
-    let peer = PeerClient::new(Session::at(&cluster.members[0].peer_url())?.channel);
-    let token = cluster.token.clone().context("root has no token")?;
-    let token: AsciiMetadataValue = token.parse()?;
-    let fetch = || async {
-        let mut request = peer_request(FetchSnapshotRequest { format: 1 }, id, &leader);
-        request.metadata_mut().insert("token", token.clone());
-        peer.clone().fetch_snapshot(request).await.map(drop)
-    };
-    let refusal = fetch()
-        .await
-        .err()
-        .context("the old member got a snapshot")?;
-    assert!(
-        refusal.message().contains("without authentication"),
-        "{refusal}"
-    );
-    cluster.restart_as(index, &released::server(SECOND)?)?;
+    let (index, id) = cluster.add_learner(&tree).await?;
     cluster.wait_for_log(index, READY, 1).await?;
-    wait_for("a snapshot", TIMEOUT, || async { Ok(Some(fetch().await?)) }).await
-}
-
-/// Release 0.1.0 restores users without enforcing them, and its members must stay in the quorum.
-/// They go straight to 0.3.0, as the operator allows, and from there one release at a time.
-#[tokio::test]
-async fn a_cluster_that_the_first_release_restored_with_users_can_be_upgraded() -> Result<()> {
-    let (first, tree) = (released::server(FIRST)?, Program::under_test()?);
-    let (fourth, fifth) = (released::server(FOURTH)?, released::server(FIFTH)?);
-    let mut source = Mixed::start(&[&tree], &[]).await?;
-    source.write(0).await?;
-    source.enable_auth().await?;
-    let file = source.members[0].folder().join("snapshot.db");
-    let mut save = Command::new(&tree.path);
-    save.args([
-        "snapshot",
-        "save",
-        "--endpoints",
-        &source.members[0].endpoint(),
-    ]);
-    save.arg(format!("--user=root:{}", password("root")));
-    command::stdout(save.env_clear().arg(&file))?;
-
-    let mut cluster = Mixed::prepare(&[&first, &first, &first], &[])?;
-    for index in 0..3 {
-        cluster.restore(index, &first, &file)?;
-    }
+    let promote = json!({"ID": id});
+    cluster.call(0, "Cluster/MemberPromote", promote).await?;
     cluster.wait_until_equal().await?;
-    for index in 0..3 {
-        cluster.restart_as(index, &fourth)?;
-        cluster.log_in(index).await?;
-        cluster.make_leader(index).await?;
-        cluster.write(index).await?;
-        cluster.assert_enforces_auth(index).await?;
-        cluster.wait_until_equal().await?;
-        cluster.wait_for_log(index, OLD_MEMBER, 2 - index).await?;
-    }
-
-    let (sixth, seventh) = (released::server(SIXTH)?, released::server(SEVENTH)?);
-    for program in [&fifth, &sixth, &seventh, &tree] {
-        for index in 0..3 {
-            cluster.restart_as(index, program)?;
-            cluster.log_in(index).await?;
-            cluster.make_leader(index).await?;
-            cluster.write(index).await?;
-            cluster.assert_enforces_auth(index).await?;
-            cluster.wait_until_equal().await?;
-        }
-    }
-    Ok(())
+    cluster.assert_enforces_auth(index).await
 }
 
-/// A leader of release 0.3.0 needs one call for each lease, and later ones renew many in one.
 #[tokio::test(flavor = "multi_thread")]
-async fn thousands_of_leases_are_kept_through_a_leader_of_an_earlier_release() -> Result<()> {
-    let tree = Program::under_test()?;
-    for commit in [FOURTH, FIFTH, SEVENTH] {
-        let cluster = Mixed::start(&[&released::server(commit)?, &tree, &tree], &[]).await?;
+async fn thousands_of_leases_are_kept_through_a_leader_of_either_release() -> Result<()> {
+    let (earlier, tree) = (released::server(PREVIOUS)?, Program::under_test()?);
+    for (leader, follower) in [(&earlier, &tree), (&tree, &earlier)] {
+        let cluster = Mixed::start(&[leader, follower, follower], &[]).await?;
         cluster.make_leader(0).await?;
 
         let follower = cluster.members[1].client()?;
         leases::grant(&follower).await?;
         let kept = leases::hold(follower, Duration::from_secs(15)).await?;
-        ensure!(kept == leases::LEASES, "{commit} has kept {kept} leases");
+        ensure!(
+            kept == leases::LEASES,
+            "{} has kept {kept} leases",
+            leader.name
+        );
     }
     Ok(())
 }

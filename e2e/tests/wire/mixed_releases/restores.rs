@@ -1,11 +1,11 @@
-//! Restored members beside those of earlier releases, which name no origin before 0.5.0.
+//! Restored members beside those of the previous release.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Result, ensure};
 use ballast_e2e::host::command;
-use ballast_e2e::servers::released::{self, FIFTH, FOURTH, SEVENTH};
+use ballast_e2e::servers::released::{self, PREVIOUS};
 use ballast_e2e::servers::store_server::Program;
 use serde_json::json;
 
@@ -38,7 +38,7 @@ async fn backups(folder: &Path) -> Result<[PathBuf; 2]> {
 
 impl Mixed {
     /// Restores a member by this program's command, and starts it.
-    pub(super) fn restore(&mut self, index: usize, program: &Program, file: &Path) -> Result<()> {
+    fn restore(&mut self, index: usize, program: &Program, file: &Path) -> Result<()> {
         let initial = self.initial_cluster();
         let member = &mut self.members[index];
 
@@ -61,18 +61,11 @@ impl Mixed {
 
 #[tokio::test]
 async fn a_late_founder_of_another_release_joins_only_with_the_same_backup() -> Result<()> {
-    let (fourth, fifth) = (released::server(FOURTH)?, released::server(FIFTH)?);
-    let seventh = released::server(SEVENTH)?;
+    let earlier = released::server(PREVIOUS)?;
     let (tree, folder) = (Program::under_test()?, tempfile::tempdir()?);
     let [right, wrong] = backups(folder.path()).await?;
 
-    for (majority, late) in [
-        (&fifth, &tree),
-        (&fourth, &tree),
-        (&tree, &fifth),
-        (&seventh, &tree),
-        (&tree, &seventh),
-    ] {
+    for (majority, late) in [(&earlier, &tree), (&tree, &earlier)] {
         let mut cluster = Mixed::prepare(&[majority, majority, late], &[])?;
         cluster.restore(0, majority, &right)?;
         cluster.restore(1, majority, &right)?;

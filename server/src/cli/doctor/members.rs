@@ -6,7 +6,6 @@ use ballast_api::MemberId;
 use ballast_api::ballast::v1::PeerTimings;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb::Member;
-use ballast_api::supervision::status;
 
 use super::survey::{ANSWER_TIMEOUT, Answer, Failure, Survey};
 use super::verdict::{Finding, Kind, Severity, Verdict};
@@ -384,7 +383,7 @@ fn judge_settings(survey: &Survey<'_>, verdict: &mut Verdict) {
     {
         let Some(timings) = timings else {
             let message = format!(
-                "{url} reports no timings: it is etcd, or a release of Ballast before 0.3.0"
+                "{url} reports no timings: it is etcd, or a release of Ballast that is too old"
             );
             verdict.add(Finding::problem(Kind::NoTimings, message));
             continue;
@@ -447,16 +446,6 @@ fn note_unasked(survey: &Survey<'_>, down: &[&Member], verdict: &mut Verdict) {
                 "add {name} to --endpoints ({url}) to see its disk and certificates"
             ));
         }
-    }
-
-    let is_older = |answer: &Answer| {
-        answer.timings.is_some() && !answer.metadata.contains_key(status::PROCESS)
-    };
-    if survey.answers.iter().any(is_older) {
-        verdict.note_unexamined(
-            "members before release 0.6.0 report neither wrong peer URLs nor skipped syncs"
-                .to_owned(),
-        );
     }
 
     let mut answers = survey.answers.iter();

@@ -67,7 +67,7 @@ impl Answer {
         }
     }
 
-    /// A value of the metadata of Status. etcd has none, and older releases lack some.
+    /// A value of the metadata of Status. etcd has none.
     pub(super) fn reported<T: FromStr>(&self, key: &str) -> Option<T> {
         self.metadata.get(key)?.to_str().ok()?.parse().ok()
     }

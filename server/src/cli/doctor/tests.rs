@@ -21,7 +21,7 @@ fn judge(change: impl FnOnce(&mut [Answer])) -> Verdict {
         answer.header.member_id = id;
         (answer.status.leader, answer.status.raft_applied_index) = (1, INDEX);
         answer.status.db_size_quota = 1000;
-        report(&mut answer, status::RELEASE, "0.5.0");
+        report(&mut answer, status::RELEASE, "0.7.0");
         answer
     });
     change(&mut answers);
@@ -66,7 +66,7 @@ fn a_member_that_is_behind_or_older_is_only_a_warning() {
     assert_eq!(findings(|_| ()), "");
     let behind = findings(|all| all[1].status.raft_applied_index -= 1);
     assert_eq!(behind, "warning MemberBehind");
-    let older = findings(|all| report(&mut all[1], status::RELEASE, "0.4.0"));
+    let older = findings(|all| report(&mut all[1], status::RELEASE, "0.6.0"));
     assert_eq!(older, "warning Settings");
 }
 

@@ -147,6 +147,7 @@ impl Peers {
         if peer.failure.is_some() || peer.complaints < COMPLAINTS_MIN {
             return None;
         }
+        // Needed only beside release 0.6.0, whose members give no cause.
         let unknown = || "that peer's log has the cause".to_owned();
         Some(peer.complaint.clone().unwrap_or_else(unknown))
     }

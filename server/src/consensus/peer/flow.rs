@@ -46,6 +46,11 @@ impl Flow {
         }
     }
 
+    /// Ends all connections, with the calls that are open on them.
+    pub(super) fn close(&self) {
+        self.sent.iter().for_each(|liveness| liveness.close());
+    }
+
     pub(super) fn liveness(&self, purpose: Purpose) -> Arc<Liveness> {
         Arc::clone(&self.sent[purpose as usize])
     }

@@ -27,11 +27,6 @@ fn lists(reply: &MembersReply, id: MemberId) -> bool {
     reply.members.iter().any(|member| member.id == id.0)
 }
 
-fn is_reply_of(reply: &MembersReply, id: MemberId) -> bool {
-    // A release before 0.5.0 does not name itself.
-    reply.member_id == id.0 || (reply.member_id == 0 && lists(reply, id))
-}
-
 impl Peers {
     /// Asks these peers, and returns those that have data for this member.
     pub(crate) async fn founders_with_data(&self, ids: &[MemberId]) -> Vec<FounderWithData> {
@@ -59,7 +54,7 @@ impl Peers {
     pub(crate) async fn is_address_of_used_store(&self, id: MemberId) -> bool {
         self.ask_at_address(id).await.is_some_and(|reply| {
             let is_other_cluster = ClusterId(reply.cluster_id) != self.identity.cluster_id;
-            let is_side = is_reply_of(&reply, id) && lists(&reply, self.identity.member_id);
+            let is_side = reply.member_id == id.0 && lists(&reply, self.identity.member_id);
             let is_used = reply.data.is_some_and(|report| report.log_index > 1);
             is_other_cluster && !is_side && is_used
         })
@@ -69,7 +64,7 @@ impl Peers {
     /// has an ID that no restore derives, so a backup at its address does not pass for it.
     async fn ask_for_members(&self, id: MemberId) -> Option<MembersReply> {
         let reply = self.ask_at_address(id).await?;
-        is_reply_of(&reply, id).then_some(reply)
+        (reply.member_id == id.0).then_some(reply)
     }
 
     async fn ask_at_address(&self, id: MemberId) -> Option<MembersReply> {

@@ -33,10 +33,12 @@ struct State {
     read_at: Option<Instant>,
     /// The connection is to end at its next read, for which `reader` is woken.
     is_given_up: bool,
+    /// The connection is to end even if bytes still arrive.
+    is_closed: bool,
     reader: Option<Waker>,
     /// When a connection was last closed for its silence.
     timed_out_at: Option<Instant>,
-    /// How many bytes the peer has last reported. Earlier releases report none.
+    /// How many bytes the peer has last reported. None if it does not know this member.
     delivered: Option<u64>,
     /// The URL that last accepted the connection.
     url: Option<Url>,
@@ -65,6 +67,12 @@ impl Liveness {
             state.is_given_up = true;
             state.reader.take().into_iter().for_each(Waker::wake);
         }
+    }
+
+    pub(super) fn close(&self) {
+        let mut state = self.0.lock();
+        state.is_closed = true;
+        state.reader.take().into_iter().for_each(Waker::wake);
     }
 
     pub(super) fn timed_out_at(&self) -> Option<Instant> {
@@ -129,6 +137,9 @@ impl<S> Watched<S> {
 
     fn poll_silence(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         let mut state = self.liveness.0.lock();
+        if state.is_closed {
+            return Poll::Ready(io::ErrorKind::ConnectionAborted.into());
+        }
         if state.is_given_up {
             let why = "it went silent together with the connection of the probes";
             return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, why));

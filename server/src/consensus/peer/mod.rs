@@ -2,6 +2,7 @@
 //!
 //! - `channel.rs` connects to a member by its URLs, whose names `addresses.rs` looks up.
 //! - `identity.rs` identifies the sender of a request, and checks that it belongs to this cluster.
+//! - `floor.rs` refuses a peer whose release is too old.
 //! - `founders.rs` finds a founder that was restored, for one that starts empty.
 //! - `liveness.rs` closes a silent connection, and `flow.rs` tells both ends whether bytes move.
 //! - `probe.rs` measures reachability and round-trip time, and `timings.rs` keeps the results.
@@ -18,6 +19,7 @@
 pub mod addresses;
 pub mod channel;
 pub(crate) mod explain;
+pub(crate) mod floor;
 mod flow;
 pub(crate) mod founders;
 pub mod identity;
@@ -173,14 +175,14 @@ struct PeerState {
     called_at: Mutex<Option<Instant>>,
     /// In how many replies to probes in a row the peer has said that it cannot reach this member.
     complaints: u32,
-    /// The cause that the peer gave in the last of those replies. Earlier releases give none.
+    /// The cause that the peer gave in the last of those replies.
     complaint: Option<String>,
     /// A request has reached another member since the last probe.
     misdirected: bool,
     /// It has another origin or history, so it is of no use for a quorum even if it answers.
     is_apart: bool,
-    /// From the last reply to a ping.
-    supports_auth: Option<bool>,
+    /// The refusal of a peer that has reported a release below the floor.
+    too_old: Option<String>,
     metrics: PeerMetrics,
 }
 
@@ -259,7 +261,7 @@ impl Peers {
                 complaint: None,
                 misdirected: false,
                 is_apart: false,
-                supports_auth: None,
+                too_old: None,
                 metrics: PeerMetrics::new(self.identity.member_id, id),
             }
         };
@@ -349,10 +351,17 @@ impl Peers {
         }
     }
 
-    /// None if the member's URLs are unknown.
+    /// None if the member's URLs are unknown, or if its release is too old.
     pub fn client(&self, id: MemberId, purpose: Purpose) -> Option<Client> {
         let known = self.known.read();
-        Some(known.get(&id)?.clients[purpose as usize].clone())
+        let peer = known.get(&id).filter(|peer| peer.too_old.is_none())?;
+        Some(peer.clients[purpose as usize].clone())
+    }
+
+    /// A peer whose release is too old is probed too, so that its upgrade is noticed.
+    fn client_for_probes(&self, id: MemberId) -> Option<Client> {
+        let known = self.known.read();
+        Some(known.get(&id)?.clients[Purpose::Control as usize].clone())
     }
 
     /// Names this member as the sender of requests to `id`.
@@ -403,8 +412,10 @@ impl Peers {
     }
 
     fn mark_active(&self, id: MemberId, answered: bool) {
-        let becomes_active =
-            |peer: &PeerState| peer.active_since.is_none() && (answered || peer.failure.is_none());
+        let becomes_active = |peer: &PeerState| {
+            let is_inactive = peer.active_since.is_none() && peer.too_old.is_none();
+            is_inactive && (answered || peer.failure.is_none())
+        };
         if !self.known.read().get(&id).is_some_and(becomes_active) {
             return;
         }
@@ -452,7 +463,6 @@ impl Peers {
 
     fn record_ping(&self, id: MemberId, took: Duration, reply: &PingReply) {
         if let Some(peer) = self.known.write().get_mut(&id) {
-            peer.supports_auth = Some(reply.auth);
             // A request that this member has refused came over a sound link.
             let complains = reply.unreachable.contains(&self.identity.member_id.0)
                 && reply.link_failure.as_deref() != Some("");
@@ -488,15 +498,6 @@ impl Peers {
         let known = self.known.read();
         let silent = known.iter().filter(|(_, peer)| peer.failure.is_some());
         silent.map(|(id, _)| *id).collect()
-    }
-
-    /// The members whose release had no authentication when they last answered.
-    pub fn without_auth(&self) -> Vec<MemberId> {
-        let known = self.known.read();
-        let old = known
-            .iter()
-            .filter(|(_, peer)| peer.supports_auth == Some(false));
-        old.map(|(id, _)| *id).collect()
     }
 }
 

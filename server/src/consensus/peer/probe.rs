@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use ballast_api::MemberId;
 use ballast_api::ballastpeerpb::{PingReply, PingRequest};
+use futures::future::join_all;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tonic::{Response, Status};
 
@@ -29,6 +30,13 @@ pub(crate) fn gap_max(peers: &Peers) -> Duration {
 
 /// Probes until a peer reports that this member was removed.
 pub async fn run(peers: Arc<Peers>) {
+    // A member could become ready beside older peers before its first probe. Peers may still be
+    // starting, so a failure counts for nothing yet.
+    let releases = peers.ids().into_iter().map(|id| peers.ask_for_release(id));
+    tokio::join!(join_all(releases), probe_until_removed(&peers));
+}
+
+async fn probe_until_removed(peers: &Peers) {
     // A silent peer must not delay the probes of the others, which bring their counts of bytes.
     let mut ticks = interval_at(Instant::from_std(clock::now()) + INTERVAL, INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -36,12 +44,12 @@ pub async fn run(peers: Arc<Peers>) {
     loop {
         for _ in 0..ROUNDS_PER_LOOK_UP {
             ticks.tick().await;
-            if is_removed(&peers).await {
+            if is_removed(peers).await {
                 return;
             }
         }
         peers.refresh_names();
-        warn_of_broken_links(&peers, &warnings);
+        warn_of_broken_links(peers, &warnings);
     }
 }
 
@@ -77,7 +85,7 @@ fn warn_of_broken_links(peers: &Peers, warnings: &Repeats<1>) {
 /// Probes all peers, and returns whether one reports that this member was removed.
 pub(crate) async fn is_removed(peers: &Peers) -> bool {
     let probes = peers.ids().into_iter().map(|id| probe(peers, id));
-    futures::future::join_all(probes).await.contains(&true)
+    join_all(probes).await.contains(&true)
 }
 
 /// Pings a member, and fails if it does not reply within `timeout`.
@@ -114,38 +122,33 @@ pub(crate) async fn send(
     answer.map(Response::into_inner)
 }
 
-/// Whether a member's release has auth commands. `None` if it has never answered this process.
-/// Unless the member is known to have them, it is asked now if `ask` is set or it seems to be up.
-pub async fn supports_auth(peers: &Peers, id: MemberId, ask: bool) -> Option<bool> {
-    let last = || {
-        let known = peers.known.read();
-        known
-            .get(&id)
-            .map(|peer| (peer.supports_auth, peer.failure.is_some()))
-    };
-    let (supports, is_down) = last()?;
-    if supports != Some(true) && (ask || !is_down) {
-        refresh(peers, id).await;
-    }
-    last()?.0
-}
-
 /// Returns true if the peer reports that this member was removed.
 async fn probe(peers: &Peers, id: MemberId) -> bool {
-    peers.reconnect_if_misdirected(id);
-    let Some(mut client) = peers.client(id, Purpose::Control) else {
+    let Err(status) = try_probe(peers, id).await else {
         return false;
     };
+    peers.record_failure(id, &status);
+    is_removed_member(&status)
+}
+
+async fn try_probe(peers: &Peers, id: MemberId) -> Result<(), Status> {
+    peers.reconnect_if_misdirected(id);
+    let Some(mut client) = peers.client_for_probes(id) else {
+        return Ok(());
+    };
     let began = clock::now();
-    match ping(&mut client, peers.patience()).await {
-        Ok(reply) => {
-            peers.record_reply(id);
-            peers.record_ping(id, clock::now() - began, &reply);
-            false
-        }
-        Err(status) => {
-            peers.record_failure(id, &status);
-            is_removed_member(&status)
-        }
+    let reply = ping(&mut client, peers.patience()).await?;
+    let took = clock::now() - began;
+
+    // Only releases from 0.7.0 on name themselves in the reply.
+    if reply.release.is_empty() {
+        peers.ask_for_release(id).await?;
+    } else {
+        peers.record_release(id, &reply.release);
     }
+    peers.check_release(id)?;
+
+    peers.record_reply(id);
+    peers.record_ping(id, took, &reply);
+    Ok(())
 }

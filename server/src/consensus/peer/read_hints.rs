@@ -23,7 +23,7 @@ use super::{Peers, Purpose};
 const KEYS_MAX: usize = 128;
 /// The pause after a message, in which further reads gather.
 const INTERVAL: Duration = Duration::from_millis(2);
-/// The pause after a failure. A member of an older release refuses each message.
+/// The pause after a failure.
 const INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(1);
 
 /// The next message for one peer. It exists for as long as a task is sending to that peer.

@@ -18,9 +18,9 @@ const RECENT_FOR: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Probed {
     pub(crate) round_trips: Recent,
-    /// How far the peer's wall clock is ahead. Earlier releases do not tell their time.
+    /// How far the peer's wall clock is ahead.
     pub(crate) clock_ahead_ms: Option<i64>,
-    /// None before release 0.4.0.
+    /// None if the peer has always been alone, so that it has another log.
     pub(crate) data: Option<DataReport>,
     pub(crate) files_gone: bool,
     /// Counts the replies, so that a reader knows a new one.

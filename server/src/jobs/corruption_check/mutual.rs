@@ -4,8 +4,7 @@
 //!     after a start           the hash of all records, read in the background
 //!     after any difference    the same, to confirm it, and later to see it end
 //!
-//! Promises: a start waits only for the revisions, and no alarm is raised. Members of releases
-//! before 0.4.0 report nothing, and count for neither side.
+//! Promises: a start waits only for the revisions, and no alarm is raised.
 //!
 //! Not here: the decisions (`ledger`), their effects (`verdicts.rs`), and the refusal of calls
 //! (`rpc/mux.rs`).
@@ -243,15 +242,8 @@ impl MutualCheck {
                 .filter(|refusal| clock::now() - refusal.at < age_max)
         };
 
-        // A release before 0.5.0 does not name its leader.
-        let is_named = report.process != 0;
-        let leader = if is_named {
-            MemberId(report.leader)
-        } else {
-            id
-        };
-        let of_leader = recent(leader).filter(|refusal| match refusal.role {
-            Role::Leader { term } => !is_named || term.is_none_or(|term| term == report.term),
+        let of_leader = recent(MemberId(report.leader)).filter(|refusal| match refusal.role {
+            Role::Leader { term } => term.is_none_or(|term| term == report.term),
             Role::Other => false,
         });
 
@@ -486,7 +478,8 @@ impl MutualCheck {
         })
     }
 
-    /// A member may lead when its verdict comes. One that release 0.4.0 has stopped still stands.
+    /// A member may lead when its verdict comes. Under a verdict that no majority has given, it
+    /// even stands for election.
     async fn hand_over_while_stopped(&self) {
         let Context {
             raft, mismatches, ..

@@ -71,7 +71,7 @@ impl Verdicts {
                 side.name = self.name_of(MemberId(side.member_id));
             }
         }
-        self.restrict(ledger, &mismatches);
+        self.restrict(&mismatches);
 
         let stops =
             |mismatch: &Mismatch| self.binds(mismatch) && ledger.withholds_keys_for(mismatch);
@@ -114,10 +114,8 @@ impl Verdicts {
         mismatch.kind() == Kind::History && self.is_outvoted_by(mismatch)
     }
 
-    fn restrict(&self, ledger: &Ledger, mismatches: &[Mismatch]) {
+    fn restrict(&self, mismatches: &[Mismatch]) {
         let Context { raft, cluster, .. } = &*self.context;
-        let mut shunned = ledger.dissenters();
-        shunned.retain(|_| self.stops_on_mismatch);
         let mut outvoted_histories = cluster.other_ids();
         outvoted_histories.retain(|id| {
             mismatches
@@ -130,7 +128,6 @@ impl Verdicts {
                 .iter()
                 .any(|mismatch| self.is_outvoted_by(mismatch)),
             stays_out: mismatches.iter().any(|mismatch| self.keeps_out(mismatch)),
-            shunned,
             outvoted_histories,
         });
 

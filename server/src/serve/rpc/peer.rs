@@ -1,7 +1,7 @@
 //! Implements the Peer service: Raft messages and forwarded requests from other members.
 //!
-//! Promises: every method except `Members` rejects callers from another cluster and removed
-//! members. A download of the store is written to the audit log.
+//! Promises: every method except `Members` rejects callers from another cluster, removed members
+//! and releases below the floor. A download of the store is written to the audit log.
 //!
 //! Not here: what a caller may do without a member's certificate (`peer_access.rs`).
 //!
@@ -30,7 +30,7 @@ use super::peer_access::{PeerAccess, Standing};
 use super::wire::ResponseFuture;
 use super::{lease, maintenance};
 use crate::consensus::peer::identity::{self, MemberIdentity};
-use crate::consensus::peer::probe;
+use crate::consensus::peer::{floor, probe};
 use crate::consensus::raft::class::Class;
 use crate::consensus::raft::refusals::Role;
 use crate::consensus::raft::{DiskFault, snapshot};
@@ -71,10 +71,16 @@ impl PeerService {
     }
 
     /// Call it after the guards, which must also see the calls of a cluster that this member does
-    /// not know. A stream calls it for each message, because it may outlast the other members, or
-    /// the time without users.
+    /// not know.
     fn check_standing(&self) -> Result<(), Status> {
         self.standing.admit_to_data(&self.context)
+    }
+
+    /// Checks the next message of a stream, which may outlast the other members, the time without
+    /// users, or the time before the sender had reported its release.
+    fn check_message(&self, from: MemberId) -> Result<(), Status> {
+        self.context.raft.peers().check_release(from)?;
+        self.check_standing()
     }
 
     /// Checks the sender of a call that only a leader makes.
@@ -101,7 +107,7 @@ impl PeerService {
         role: Role,
     ) -> Result<Class, Status> {
         let raft = &self.context.raft;
-        raft.refusals().admit(from)?;
+        raft.refusals().admit()?;
         raft.check_origin(from, identity::origin_of(metadata), role)
             .await
     }
@@ -136,7 +142,10 @@ impl PeerService {
         };
         let is_removed = |id| cluster.is_removed(id) && self.may_tell_removal(metadata);
         let from = identity::check(metadata, own, is_removed)?;
-        self.context.raft.peers().record_request(from);
+
+        let peers = self.context.raft.peers();
+        peers.check_release(from)?;
+        peers.record_request(from);
         Ok(from)
     }
 
@@ -165,12 +174,6 @@ impl PeerService {
         }
         let user = self.standing.admit_to_copy(context, caller).await?;
 
-        if context.auth.epoch().is_enabled() && context.raft.peers().without_auth().contains(&from)
-        {
-            return Err(deny(Status::failed_precondition(format!(
-                "member {from} last ran a release without authentication; start it with a newer one first"
-            ))));
-        }
         let subject = format!("member:{from}");
         Ok(Event::new(caller, &user, FETCH_SNAPSHOT, &subject))
     }
@@ -206,7 +209,7 @@ impl Peer for PeerService {
 
         let (service, requests) = (self.clone(), request.into_inner());
         let requests = requests.inspect(move |request| log_if_too_large(from, request));
-        let requests = requests.map(move |request| service.check_standing().and(request));
+        let requests = requests.map(move |request| service.check_message(from).and(request));
         let replies = Arc::clone(&self.context.raft).append_stream(requests);
         Ok(Response::new(Box::pin(replies)))
     }
@@ -217,10 +220,13 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<peerpb::AppendRequest>>,
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
-        self.admit_leader(request.metadata()).await?;
+        let from = self.admit_leader(request.metadata()).await?;
         let (service, requests) = (self.clone(), request.into_inner());
         let replies = requests.then(move |request| {
-            let (raft, admitted) = (Arc::clone(&service.context.raft), service.check_standing());
+            let (raft, admitted) = (
+                Arc::clone(&service.context.raft),
+                service.check_message(from),
+            );
             async move {
                 if let Err(refusal) = admitted {
                     raft.show_heartbeat_to_guards(request?)?;
@@ -302,8 +308,8 @@ impl Peer for PeerService {
         let (service, batches) = (self.clone(), request.into_inner());
         let batches = batches.inspect(move |batch| log_if_too_large(from, batch));
         let batches = batches.map(move |batch| {
-            service.context.raft.refusals().admit(from)?;
-            service.check_standing().and(batch)
+            service.context.raft.refusals().admit()?;
+            service.check_message(from).and(batch)
         });
         let refusals = Arc::clone(&self.context.raft).propose_stream(batches);
         Ok(Response::new(Box::pin(refusals)))
@@ -330,19 +336,6 @@ impl Peer for PeerService {
     ) -> Result<Response<peerpb::RenewLeasesReply>, Status> {
         let ttls = renew_as_leader(&self.context, &self.admit(request)?.ids).await?;
         Ok(Response::new(peerpb::RenewLeasesReply { ttls }))
-    }
-
-    async fn lease_keep_alive(
-        &self,
-        request: Request<pb::LeaseKeepAliveRequest>,
-    ) -> Result<Response<pb::LeaseKeepAliveResponse>, Status> {
-        let id = self.admit(request)?.id;
-        let ttls = renew_as_leader(&self.context, &[id]).await?;
-        Ok(Response::new(pb::LeaseKeepAliveResponse {
-            header: None,
-            id,
-            ttl: ttls[0],
-        }))
     }
 
     async fn lease_time_to_live(
@@ -385,10 +378,11 @@ impl Peer for PeerService {
             logs_conflict: applied.is_some_and(|entry| history.conflict_with(&entry).is_some()),
             applied: applied.and_then(|_| history.applied_entry()),
             snapshot_format: snapshot::FORMAT,
-            // A leader that resigns, of any release, passes over a member that says this.
+            // A leader that resigns passes over a member that says this.
             disk_fault: disk_fault.is_some() || !self.context.raft.refusals().may_lead(),
             files_gone: disk_fault == Some(DiskFault::FilesGone),
             auth: true,
+            release: floor::RELEASE.to_owned(),
             unreachable: numbers(&peers.unreachable()),
             time_ms: Some(clock::wall_ms()),
             data: (!is_apart).then(|| answers::report(&self.context)),
@@ -433,7 +427,7 @@ impl Peer for PeerService {
         self.check_sender(&request)?;
         Ok(Response::new(peerpb::VersionsReply {
             server: Version::own().to_string(),
-            release: env!("CARGO_PKG_VERSION").to_owned(),
+            release: floor::RELEASE.to_owned(),
         }))
     }
 

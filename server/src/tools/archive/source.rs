@@ -131,15 +131,7 @@ impl<C: AsyncFn(usize) -> Result<Connection, ClientError>> Source for Members<C>
     async fn report_loss(&self, request: ReportLossRequest) -> Result<ReportLossResponse> {
         let member = self.connect().await?;
         let call = async |channel| client(channel).report_loss(request.clone()).await;
-        match in_time(member.call(call)).await? {
-            // Releases before 0.5.0 lack the method, and deny it to a backup certificate.
-            Err(ClientError::Call { status, .. })
-                if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) =>
-            {
-                Ok(ReportLossResponse::default())
-            }
-            answer => Ok(answer?),
-        }
+        Ok(in_time(member.call(call)).await??)
     }
 
     fn move_on(&self) {

@@ -43,8 +43,6 @@ pub(crate) struct Restrictions {
     pub(crate) must_not_lead: bool,
     /// Its history is outvoted, so it neither votes nor appends.
     pub(crate) stays_out: bool,
-    /// Outvoted peers of release 0.4.0 that go on serving. They get no vote and no answer.
-    pub(crate) shunned: Vec<MemberId>,
     /// The peers whose history this member's majority has outvoted.
     pub(crate) outvoted_histories: Vec<MemberId>,
 }
@@ -120,21 +118,17 @@ impl Refusals {
         self.restrictions.lock().outvoted_histories.contains(&peer)
     }
 
-    /// Refuses a peer with which this member must exchange no vote, entry or request.
-    pub(crate) fn admit(&self, peer: MemberId) -> Result<(), Status> {
-        let restrictions = self.restrictions.lock();
-        if restrictions.stays_out {
-            Err(status("its history is outvoted"))
-        } else if restrictions.shunned.contains(&peer) {
-            Err(status("the caller's data is outvoted"))
-        } else {
-            Ok(())
+    /// Fails while this member must exchange no vote, entry or request with any peer.
+    pub(crate) fn admit(&self) -> Result<(), Status> {
+        if self.restrictions.lock().stays_out {
+            return Err(status("its history is outvoted"));
         }
+        Ok(())
     }
 
     /// Like [`Self::admit`], for a message of the leader of `term`.
     pub(super) fn admit_leader(&self, leader: MemberId, term: u64) -> Result<(), Status> {
-        self.admit(leader)?;
+        self.admit()?;
 
         match self.latest.lock().get_mut(&leader) {
             Some(refusal) if refusal.role == (Role::Leader { term: Some(term) }) => {

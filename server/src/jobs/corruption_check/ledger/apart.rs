@@ -38,9 +38,7 @@ impl Ledger {
         let evidence = if self.own.unused || peer.report.unused {
             None
         } else {
-            let seen = self
-                .other_origin(peer, refused)
-                .or_else(|| refused.cloned());
+            let seen = self.other_origin(peer).or_else(|| refused.cloned());
             seen.or_else(|| self.evidence_of_peer(id, peer))
         };
         let Some(evidence) = evidence else {
@@ -66,14 +64,11 @@ impl Ledger {
         (peer.apart, peer.revisions) = (Some(found), revisions::Compared::default());
     }
 
-    fn other_origin(&self, peer: &Peer, refused: Option<&Evidence>) -> Option<Evidence> {
-        // A release before 0.5.0 does not name its leader, so only a refused call shows one.
-        let is_older_leader =
-            peer.is_older_release() && refused.is_some_and(|refused| refused.is_of_leader);
+    fn other_origin(&self, peer: &Peer) -> Option<Evidence> {
         Some(Evidence {
             kind: Kind::Origin,
             text: other_origin(&self.own, &peer.report)?,
-            is_of_leader: peer.report.leader != 0 || is_older_leader,
+            is_of_leader: peer.report.leader != 0,
         })
     }
 
@@ -138,11 +133,8 @@ impl Ledger {
         // A store that began empty has yet to say whether it makes way for this member.
         let may_make_way =
             found.kind() == Kind::Origin && began_empty(&peer.report) && theirs.is_none();
-        // A leader of an older release does not say whether it has a quorum.
-        let may_be_alone = peer.is_older_release()
-            && self.has_majority(|voter_id, voter| voter_id != id && voter.agrees());
         let is_outvoted = evidence.is_of_leader && !self.goes_on(found.kind());
-        (is_outvoted && !may_make_way && !may_be_alone).then_some((self.own_id, Ground::Outvoted))
+        (is_outvoted && !may_make_way).then_some((self.own_id, Ground::Outvoted))
     }
 
     /// Outvotes the peer if this member is of a majority. That also overturns a verdict, as when

@@ -95,7 +95,7 @@ impl Ledger {
             return;
         };
 
-        // Release 0.4.0 also counts learners, so its word alone stops nobody else.
+        // A verdict that release 0.4.0 has stored may count learners, so it stops nobody else.
         let is_current = theirs.kind() == Kind::Content && theirs.log_index > peer.agreed_at;
         if is_current && (theirs.by_majority || !blames(&theirs, own_id)) {
             peer.record(theirs);
@@ -107,10 +107,7 @@ impl Ledger {
     /// The peers whose records should be read now. If one is in doubt, all are asked, because a
     /// majority decides.
     pub(crate) fn peers_to_read(&self) -> Vec<MemberId> {
-        // A peer that was taken back to a release before 0.4.0 would read at full speed.
-        let is_comparable = |peer: &Peer| {
-            peer.revisions.are_equal() && peer.listed.answers && peer.report.log_index > 0
-        };
+        let is_comparable = |peer: &Peer| peer.revisions.are_equal() && peer.listed.answers;
         let comparable = || self.peers.iter().filter(|(_, peer)| is_comparable(peer));
 
         let is_in_doubt =

@@ -24,7 +24,7 @@ use ballast_api::ballast::v1::Mismatch;
 use ballast_api::ballast::v1::mismatch::{Kind, Side};
 use ballast_api::ballastpeerpb::DataReport;
 use ballast_storage::mvcc::HashKv;
-use ballast_text::mismatch::{is_outvoted, sides};
+use ballast_text::mismatch::sides;
 
 use crate::consensus::raft::revisions::Revisions;
 use crate::request::mismatches::blames;
@@ -48,7 +48,7 @@ pub(super) struct Ledger {
 #[derive(Debug, Default)]
 struct Peer {
     listed: Listed,
-    /// Its latest report. It is empty until there is one, and before release 0.4.0.
+    /// Its latest report. It is empty until there is one.
     report: DataReport,
     revisions: revisions::Compared,
     content: content::Compared,
@@ -201,17 +201,6 @@ impl Ledger {
         mismatch.kind() != Kind::Content && peer_in(mismatch, self.own_id).is_some_and(casts_doubt)
     }
 
-    /// The outvoted peers of release 0.4.0 that take their higher revision for the right one.
-    pub(super) fn dissenters(&self) -> Vec<MemberId> {
-        let dissents = |(id, peer): (&MemberId, &Peer)| {
-            let verdict = peer.mismatch.as_ref()?;
-            let is_wrong = blames(verdict, *id) && is_outvoted(verdict) && peer.revisions.differ();
-            let disputes = peer.is_older_release() && peer.own_blame(*id).next().is_none();
-            (is_wrong && disputes).then_some(*id)
-        };
-        self.peers.iter().filter_map(dissents).collect()
-    }
-
     fn with_latest_figures(&self, mut mismatch: Mismatch, peer: &Peer) -> Mismatch {
         for side in mismatch.wrong.iter_mut().chain(&mut mismatch.other) {
             let is_own = side.member_id == self.own_id.0;
@@ -298,10 +287,6 @@ impl Peer {
         self.reported().filter(move |theirs| blames(theirs, id))
     }
 
-    fn is_older_release(&self) -> bool {
-        self.report.process == 0
-    }
-
     fn agrees(&self) -> bool {
         self.revisions.are_equal() && self.findings().next().is_none()
     }
@@ -312,7 +297,7 @@ impl Peer {
 enum Ground {
     Outvoted,
     FoundedEmpty,
-    /// A member of release 0.4.0 has decided.
+    /// The verdict is one that release 0.4.0 has stored, and that has outlasted the upgrade.
     LowerRevision,
 }
 

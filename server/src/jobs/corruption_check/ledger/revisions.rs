@@ -143,8 +143,8 @@ impl Ledger {
             return None;
         }
 
-        // Release 0.4.0 blames the lower revision. That counts if it is a majority's word, or a
-        // member's own against itself.
+        // The verdicts that release 0.4.0 has stored blame the lower revision, and outlast the
+        // upgrade. One counts if it is a majority's word, or a member's own against itself.
         let older_verdict = |peer: &Peer, wrong: MemberId| {
             let theirs = peer.reported_with(self.own_id)?;
             let is_older = theirs.kind() == Kind::Revision && !theirs.by_majority;

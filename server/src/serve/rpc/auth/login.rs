@@ -1,18 +1,16 @@
-//! Serves Authenticate, and keeps auth commands from members that could not apply them.
+//! Serves Authenticate.
 //!
 //! etcd: Authenticate in server/etcdserver/v3_server.go.
 
-use ballast_api::MemberId;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 use prost::Message;
 use tonic::Status;
 
 use crate::config::auth::Tokens;
-use crate::consensus::peer::probe;
 use crate::request::{Context, status};
 use crate::runtime::clock;
-use crate::state::auth::{FIRST_REVISION, Principal, TokenUser, tokens};
+use crate::state::auth::{Principal, TokenUser, tokens};
 use crate::transport::caller::Caller;
 
 const NO_PASSWORD: &str = "auth: authentication failed, password was given for no password user";
@@ -82,12 +80,6 @@ async fn issue(context: &Context, user: TokenUser) -> Result<String, Status> {
         Tokens::Simple(_) => {
             let token = tokens::generate();
             let digest = tokens::digest(token.as_bytes());
-            // An old member must not lock out the administrator who could remove it. The token then
-            // stays out of the log, and other members ask this one for it.
-            if require_support(context, false).await.is_err() {
-                let is_current = context.auth.adopt_token(&digest, &user);
-                return Ok(is_current.then_some(token).ok_or(Error::AuthOldRevision)?);
-            }
             let request = pb::InternalAuthenticateRequest {
                 name: user.name.clone(),
                 password: String::new(),
@@ -100,30 +92,4 @@ async fn issue(context: &Context, user: TokenUser) -> Result<String, Status> {
             Ok(token)
         }
     }
-}
-
-/// Fails while a member runs a release without auth commands. A member whose release is unknown
-/// holds up only the cluster's first auth command and one that `enables` authentication, so that an
-/// outage does not stop others. An old member could not apply them, and would keep serving.
-pub(super) async fn require_support(context: &Context, enables: bool) -> Result<(), Status> {
-    let epoch = context.auth.epoch();
-    let strict = epoch.revision() == FIRST_REVISION || (enables && !epoch.is_enabled());
-    let check = |member: pb::Member| async move {
-        let id = MemberId(member.id);
-        let problem = match probe::supports_auth(context.raft.peers(), id, strict).await {
-            Some(false) => "runs a release without authentication; upgrade it first",
-            // A member has a name once it has started.
-            None if strict && !member.name.is_empty() => {
-                "is unreachable, and may run a release without authentication; start or remove it first"
-            }
-            _ => return Ok(()),
-        };
-        Err(Status::failed_precondition(format!(
-            "ballast: member {id} {problem}"
-        )))
-    };
-    let mut others = context.cluster.members();
-    others.retain(|member| member.id != context.cluster.member_id.0);
-    futures::future::try_join_all(others.into_iter().map(check)).await?;
-    Ok(())
 }

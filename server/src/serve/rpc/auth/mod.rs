@@ -50,15 +50,14 @@ impl AuthService {
         request: Request<P>,
     ) -> Result<(Caller, Principal, P), Status> {
         let (caller, request) = Caller::split(request)?;
-        let (description, enables) = match Command::of(&request.clone().into_command()) {
+        let description = match Command::of(&request.clone().into_command()) {
             Command::Auth(command) => {
                 check_new_name(command)?;
-                (command.to_string(), matches!(command, AuthCommand::Enable))
+                command.to_string()
             }
-            _ => (String::new(), false),
+            _ => String::new(),
         };
         let user = self.context.administer(&caller, &description).await?;
-        login::require_support(&self.context, enables).await?;
         Ok((caller, user, request))
     }
 

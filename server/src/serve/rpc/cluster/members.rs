@@ -108,7 +108,7 @@ pub(in crate::serve::rpc) async fn change_as_leader(
     context: &Context,
     requested: ChangeRequest,
 ) -> Result<peerpb::ChangeMembersReply, Status> {
-    // The member that forwarded the change may have other flags, or an earlier release.
+    // The member that forwarded the change may have other flags.
     check_schemes(context, &requested)?;
     let lock = context.raft.lock_changes().await;
     // A quorum timeout also becomes `NotLeader`: nothing has been proposed yet.

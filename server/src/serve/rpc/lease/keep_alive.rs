@@ -18,11 +18,9 @@ use ballast_api::LeaseId;
 use ballast_api::ballastpeerpb::RenewLeasesRequest;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
-use futures::future::try_join_all;
 use http::Request;
-use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::leader::call_leader;
 use crate::consensus::peer::Client;
@@ -37,9 +35,6 @@ use crate::transport::caller::Caller;
 
 /// Well below the shortest TTL, which is a second.
 const PUT_OFF_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The calls that this member has open at a leader that renews only one lease in each.
-static SINGLE_RENEWALS: Semaphore = Semaphore::const_new(4096);
 
 pub(super) fn serve(
     context: Arc<Context>,
@@ -120,22 +115,7 @@ async fn renew(context: &Context, ids: &[i64]) -> Result<Vec<i64>, Status> {
 
 async fn renew_at(mut leader: Client, ids: &[i64]) -> Result<Vec<i64>, Status> {
     let request = RenewLeasesRequest { ids: ids.to_vec() };
-    match leader.renew_leases(request).await {
-        Ok(reply) => return Ok(reply.into_inner().ttls),
-        Err(status) if status.code() == Code::Unimplemented => {}
-        Err(status) => return Err(status),
-    }
-
-    // The leader runs a release before 0.4.0. Calls that are open together share its barriers too.
-    let renew_one = |&id: &i64| {
-        let mut leader = leader.clone();
-        async move {
-            let _permit = SINGLE_RENEWALS.acquire().await;
-            let reply = leader.lease_keep_alive(pb::LeaseKeepAliveRequest { id });
-            Ok(reply.await?.into_inner().ttl)
-        }
-    };
-    try_join_all(ids.iter().map(renew_one)).await
+    Ok(leader.renew_leases(request).await?.into_inner().ttls)
 }
 
 /// Like [`renew`], on the leader.
