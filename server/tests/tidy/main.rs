@@ -6,6 +6,7 @@
 
 mod banned;
 mod case_numbers;
+mod floor;
 mod layers;
 mod links;
 mod log_messages;
