@@ -17,10 +17,10 @@ export CARGO_BUILD_JOBS ?= $(JOBS_FOR_MEMORY)
 endif
 
 # The build that `make run` and `make up` start: dev, release, dist (see Cargo.toml), guided or
-# fastest (see packaging/guided). `quick` is another name of dev.
+# fastest (see packaging/guided).
 PROFILE = dev
 DEV = $(CARGO_TARGET_DIR)/debug
-IS_DEV = $(filter dev quick,$(PROFILE))
+IS_DEV = $(filter dev,$(PROFILE))
 PROFILE_DIR = $(if $(IS_DEV),$(DEV),$(CARGO_TARGET_DIR)/$(PROFILE))
 SERVER = $(or $(BALLAST_BIN),$(PROFILE_DIR)/ballast)
 E2E = $(DEV)/ballast-e2e
@@ -127,7 +127,7 @@ include packaging/packaging.mk
 # ---- check: the inner loop. Never writes into the tree -------------------------------------------
 
 CHECK_PROFILE = dev
-CHECKED = $(if $(filter-out dev quick,$(CHECK_PROFILE)),--profile $(CHECK_PROFILE))
+CHECKED = $(if $(filter-out dev,$(CHECK_PROFILE)),--profile $(CHECK_PROFILE))
 
 ##@ Check and generate
 .PHONY: check lint test-cargo test-one fix crds kube-fields kube-values commands

@@ -1,9 +1,7 @@
 //! Parses the command line of `ballast-e2e`, which most Makefile targets call.
 
-use std::ffi::OsString;
 use std::io::Write as _;
 use std::net::SocketAddr;
-use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -70,13 +68,6 @@ enum Command {
     Planted(planted::Args),
     /// Inject faults into a cluster under load, and check the clients' histories.
     Nemesis(nemesis::Args),
-    /// Run the command of this name of `ballast-bench`.
-    #[command(visible_aliases = ["bench-archive", "bench-nodes", "bench-slow", "latency", "shares"])]
-    #[command(disable_help_flag = true)]
-    Bench {
-        #[arg(allow_hyphen_values = true)]
-        arguments: Vec<OsString>,
-    },
     /// Build or install the named Go tools, or all of them.
     Tools { names: Vec<String> },
     /// Build the server of an earlier release, and print its path.
@@ -148,7 +139,6 @@ fn run(command: Command) -> Result<()> {
         Command::Diff(arguments) => tokio::runtime::Runtime::new()?.block_on(diff::run(&arguments)),
         Command::Planted(arguments) => planted::run(&arguments),
         Command::Nemesis(arguments) => nemesis::run(&arguments),
-        Command::Bench { .. } => run_benchmark(),
         Command::Tools { names } => {
             let progress = Progress::new();
             let all = tools::names();
@@ -184,16 +174,4 @@ fn run(command: Command) -> Result<()> {
             to,
         } => forward::run(&namespace, listen, to),
     }
-}
-
-/// Replaces this process by the `ballast-bench` beside it, with the same arguments.
-fn run_benchmark() -> Result<()> {
-    let program = std::env::current_exe()?.with_file_name("ballast-bench");
-    let error = std::process::Command::new(&program)
-        .args(std::env::args_os().skip(1))
-        .exec();
-    anyhow::bail!(
-        "cannot run {}: {error}; `make build` builds it, and `make build-bench` its release build",
-        program.display()
-    )
 }

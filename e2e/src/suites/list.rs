@@ -13,7 +13,6 @@ use crate::up;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Tier {
     /// `make test-all`, on the build of `make up` with an optimised server.
-    #[value(aliases = ["first", "second"])]
     Ci,
     /// Only `make test-full`.
     #[value(skip)]
@@ -29,7 +28,6 @@ pub(super) enum Group {
     /// A server on loopback and etcd's own tools.
     Wire,
     /// Other projects' suites against our server.
-    #[value(alias = "peers")]
     Upstream,
     /// The Kubernetes of `make up`.
     Kube,
