@@ -5,8 +5,6 @@ use std::collections::BTreeSet;
 use crate::source::{Source, assert_none, files};
 
 const INDEX: &str = "docs/README.md";
-/// How a page begins that remains only because a released message or file names it.
-const POINTER: &str = "# Moved\n";
 
 /// A page without its code blocks.
 fn prose(page: &Source) -> String {
@@ -119,7 +117,6 @@ fn pages_missing_from_the_index(files: &[Source]) -> Vec<String> {
     files
         .iter()
         .filter(|file| file.path.starts_with("docs/") && file.has_extension("md"))
-        .filter(|page| !page.text.starts_with(POINTER))
         .filter(|page| page.path != INDEX && !linked.contains(&page.path.as_str()))
         .map(|page| page.path.clone())
         .collect()
@@ -185,7 +182,6 @@ fn a_page_that_the_index_lacks_is_found() {
         Source::new(INDEX, "[A](sub/a.md#top)"),
         Source::new("docs/sub/a.md", "[B](b.md)"),
         Source::new("docs/sub/b.md", ""),
-        Source::new("docs/c.md", "# Moved\n\nSee [A](sub/a.md).\n"),
     ];
     assert_eq!(pages_missing_from_the_index(&files), ["docs/sub/b.md"]);
 }
