@@ -2,6 +2,7 @@
 
 use ballast_text::duration;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use unit_prefix::NumberPrefix;
 
 /// A malformed or negative quantity.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -72,19 +73,12 @@ pub fn exact(bytes: i64) -> Quantity {
     Quantity(format!("{}{unit}", bytes >> shift))
 }
 
-/// Bytes with a binary unit and one decimal: `41.3 MiB`.
+/// Bytes with a binary unit and one decimal, rounded down: `41.3 MiB`.
 pub fn human(bytes: i64) -> String {
-    const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
-    if bytes < 1024 {
+    let NumberPrefix::Prefixed(prefix, value) = NumberPrefix::binary(bytes as f64) else {
         return format!("{bytes} B");
-    }
-    let mut tenths = i128::from(bytes) * 10 / 1024;
-    let mut unit = 0;
-    while tenths >= 10_240 && unit + 1 < UNITS.len() {
-        tenths /= 1024;
-        unit += 1;
-    }
-    format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit])
+    };
+    format!("{:.1} {prefix}B", (value * 10.0).floor() / 10.0)
 }
 
 #[cfg(test)]
@@ -139,6 +133,7 @@ mod tests {
         assert_eq!(human(512), "512 B");
         assert_eq!(human(1536), "1.5 KiB");
         assert_eq!(human(200 << 20), "200.0 MiB");
+        assert_eq!(human((1 << 30) - 1), "1023.9 MiB");
         assert_eq!(human(8 << 30), "8.0 GiB");
     }
 }

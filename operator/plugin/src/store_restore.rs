@@ -195,7 +195,7 @@ impl Restores {
         let text = session.scoped(&self.describe(session, plan, &restore).await);
         if args.dry_run {
             let comments = text.lines().map(|line| format!("# {line}\n"));
-            let manifest = yaml_serde::to_string(&json!(restore))?;
+            let manifest = ballast_text::yaml::write(&json!(restore))?;
             let text = comments.collect::<String>() + &manifest;
             return Ok(Output::new(text, json!(restore)));
         }

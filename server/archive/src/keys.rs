@@ -11,6 +11,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use age::{pq, x25519};
+use ballast_text::unquoted;
 
 const SECRET_PREFIX: &str = "AGE-SECRET-KEY-";
 /// A post-quantum public key has almost 2,000 characters. An X25519 one has this many.
@@ -38,7 +39,7 @@ impl Keys {
         let mut keys = Self::default();
         let text = crate::text_file::decode(identity_file).replace("\r\n", "\n");
         for (number, line) in (1..).zip(text.split(['\n', '\r'])) {
-            let line = unquote(line);
+            let line = unquoted(line);
             // `age-keygen` prints the public key to stderr, which a redirection may have caught.
             if line.is_empty() || line.starts_with('#') || line.starts_with("Public key:") {
                 continue;
@@ -65,7 +66,7 @@ impl Keys {
     }
 
     fn add_recipient(&mut self, text: &str) -> Result<(), KeyError> {
-        let (name, recipient) = (fingerprint(unquote(text)), recipient(text)?);
+        let (name, recipient) = (fingerprint(unquoted(text)), recipient(text)?);
         if self.recipients.iter().all(|(known, _)| *known != name) {
             self.recipients.push((name, recipient));
         }
@@ -118,7 +119,7 @@ pub fn check_recipient(text: &str) -> Result<(), KeyError> {
 }
 
 fn recipient(text: &str) -> Result<Recipient, KeyError> {
-    let text = unquote(text);
+    let text = unquoted(text);
     if let Ok(recipient) = text.parse::<x25519::Recipient>() {
         return Ok(Arc::new(recipient));
     }
@@ -158,10 +159,6 @@ fn identity(line: &str) -> Result<(String, Identity), String> {
 
 fn fingerprint(public_key: &str) -> String {
     public_key.chars().take(FINGERPRINT_CHARS).collect()
-}
-
-fn unquote(text: &str) -> &str {
-    text.trim().trim_matches(['"', '\'']).trim()
 }
 
 #[cfg(test)]

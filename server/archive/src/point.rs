@@ -3,14 +3,16 @@
 use std::fmt;
 use std::str::FromStr;
 
-use ballast_text::duration;
+use ballast_text::{duration, unquoted};
 use jiff::Timestamp;
 use jiff::fmt::strtime;
 
 use crate::clock;
 
-/// What `date -R` and HTTP write, and what `date` writes in the C and the English locales.
-const DATE_FORMATS: [&str; 6] = [
+/// What Go, `date -R` and HTTP write, and what `date` writes in the C and the English locales.
+/// jiff's parser of RFC 2822 is of no use here: it takes a zone that it does not know for UTC.
+const DATE_FORMATS: [&str; 7] = [
+    "%F %T%.f +0000 %z",
     "%a, %d %b %Y %H:%M:%S %z",
     "%a %b %d %H:%M:%S %z %Y",
     "%a %b %d %I:%M:%S %p %z %Y",
@@ -30,7 +32,7 @@ pub enum Point {
 impl Point {
     /// An age counts back from `now`.
     pub fn parse(typed: &str, now: Timestamp) -> Result<Self, String> {
-        let text = typed.trim().trim_matches(['"', '\'']).trim().to_lowercase();
+        let text = unquoted(typed).to_lowercase();
         if text == "latest" {
             return Ok(Self::Latest);
         }
@@ -58,24 +60,11 @@ impl Point {
             return time
                 .ok_or_else(|| "write the seconds since 1970, as in @1799157720".to_owned());
         }
-        if let Some(time) = printed_by_date(&text) {
-            return Ok(Self::Time(time));
-        }
-
-        let time = text
-            .trim_end_matches("utc")
-            .trim_end_matches("gmt")
-            .trim_end();
-        let zone = if time == text { "" } else { "z" };
-        // `date` and Go put a blank before the offset.
-        let time = format!("{time}{zone}")
-            .replace(" +", "+")
-            .replace(" -", "-");
-        let time = time.replace("+0000z", "z").to_uppercase();
-        if let Ok(time) = time.parse::<Timestamp>() {
+        if let Some(time) = with_zone(&text) {
             return Ok(Self::Time(clock::at(time.as_millisecond())));
         }
-        Err(if let Ok(time) = format!("{time}Z").parse::<Timestamp>() {
+
+        Err(if let Ok(time) = format!("{text}z").parse::<Timestamp>() {
             format!("the time has no zone: write {time} for UTC, or add an offset such as +01:00")
         } else if text.parse::<u64>().is_ok() {
             format!("write a revision as revision:{text}, and a time as 2027-01-05T14:02:00Z")
@@ -98,15 +87,17 @@ fn since_epoch(seconds: &str) -> Option<Timestamp> {
 }
 
 /// Of the names of zones, only UTC and GMT are taken. Others, such as CST, have several meanings.
-fn printed_by_date(lowercase: &str) -> Option<Timestamp> {
-    let words = lowercase.split_whitespace().map(|word| match word {
-        "utc" | "gmt" => "+0000",
-        word => word,
+fn with_zone(lowercase: &str) -> Option<Timestamp> {
+    let words = lowercase.split_whitespace().map(|word| {
+        let before_zone = word.strip_suffix("utc").or(word.strip_suffix("gmt"));
+        before_zone.map_or(word.to_owned(), |before| format!("{before}+0000"))
     });
     let text = words.collect::<Vec<_>>().join(" ");
-    DATE_FORMATS
-        .iter()
-        .find_map(|format| Timestamp::strptime(format, &text).ok())
+
+    // `date` and Git put a blank before the offset, and RFC 3339 does not.
+    let as_rfc_3339 = text.replace(" +", "+").replace(" -", "-").parse().ok();
+    let as_format = |format| Timestamp::strptime(format, &text).ok();
+    as_rfc_3339.or_else(|| DATE_FORMATS.into_iter().find_map(as_format))
 }
 
 impl FromStr for Point {
@@ -144,6 +135,9 @@ mod tests {
             "2027-01-05 14:02Z",
             "2027-01-05 14:02:00 UTC",
             "2027-01-05 14:02:00 +0000 UTC",
+            "2027-01-05 14:02:00.000000001 +0000 UTC",
+            "2027-01-05T14:02:00GMT",
+            "2027-01-05T14:02:00Z[UTC]",
             "2027-01-05T15:02:00+01:00",
             "2027-01-05 09:02:00 -0500",
             "10m-ago",
@@ -183,6 +177,8 @@ mod tests {
             ("now+1h", "write latest"),
             ("@1799157720000", "seconds since 1970"),
             ("Tue Jan  5 14:02:00 CST 2027", "write latest"),
+            ("Tue, 05 Jan 2027 15:02:00 CET", "write latest"),
+            ("2027-01-05 15:02:00 +0100 UTC", "write latest"),
             ("Wed Jan  5 14:02:00 UTC 2027", "write latest"),
             ("2027-01-05 14:02:00 GMT+1", "write latest"),
         ] {

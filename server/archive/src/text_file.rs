@@ -3,14 +3,14 @@
 /// Removes all byte order marks, since concatenated files have them in the middle too. Invalid
 /// bytes become U+FFFD.
 pub fn decode(bytes: &[u8]) -> String {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16_lossy(&units)
-    };
-    let text = match bytes {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    };
+    let (text, _encoding, _has_invalid_bytes) = encoding_rs::UTF_8.decode(bytes);
     text.replace('\u{feff}', "")
+}
+
+/// Decodes a PEM file so that each marker begins a line, since rustls silently skips any other
+/// block. Such a block was pasted from YAML, or joined to a file without a final newline.
+pub fn decode_pem(bytes: &[u8]) -> String {
+    let text = decode(bytes).replace("----------BEGIN", "-----\n-----BEGIN");
+    let lines = text.split(['\r', '\n']).map(str::trim);
+    lines.flat_map(|line| [line, "\n"]).collect()
 }

@@ -2,6 +2,8 @@
 
 use std::io::{self, Write};
 
+use unit_prefix::NumberPrefix;
+
 pub(super) const EXIT_FAILURE: u8 = 1;
 /// The exit status for an invalid command line, as in Go's `flag` package.
 pub(super) const EXIT_USAGE: u8 = 2;
@@ -47,22 +49,12 @@ pub(super) fn print_error(text: &str) {
 
 /// Formats a size as etcdutl does: decimal units, with one decimal place below 10.
 pub(super) fn human_bytes(bytes: u64) -> String {
-    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    if bytes < 10 {
+    let NumberPrefix::Prefixed(prefix, value) = NumberPrefix::decimal(bytes as f64) else {
         return format!("{bytes} B");
-    }
-    let mut unit = 0;
-    let mut scale = 1_u64;
-    while unit + 1 < UNITS.len() && bytes / scale >= 1000 {
-        scale *= 1000;
-        unit += 1;
-    }
-    let value = (bytes as f64 / scale as f64 * 10.0 + 0.5).floor() / 10.0;
-    if value < 10.0 {
-        format!("{value:.1} {}", UNITS[unit])
-    } else {
-        format!("{value:.0} {}", UNITS[unit])
-    }
+    };
+    let value = (value * 10.0).round() / 10.0;
+    let decimals = usize::from(value < 10.0);
+    format!("{value:.decimals$} {prefix}B")
 }
 
 #[cfg(test)]

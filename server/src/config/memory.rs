@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
+use ballast_storage::proc_file;
 use rustix::process::{Resource, getrlimit};
 
 const MIB: u64 = 1024 * 1024;
@@ -65,8 +66,7 @@ pub(crate) fn anonymous_bytes(pid: u32) -> Option<u64> {
 
 fn bytes_in(file: &Path, field: &str) -> Option<u64> {
     let text = std::fs::read_to_string(file).ok()?;
-    let line = text.lines().find_map(|line| line.strip_prefix(field))?;
-    let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
+    let kib = proc_file::number(&text, field)?;
     Some(kib * 1024)
 }
 

@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant};
 
+use ballast_storage::proc_file;
 use rustix::time::{ClockId, clock_gettime};
 
 /// Less than this is no progress. Answering probes and logging take far less in several minutes.
@@ -23,15 +24,10 @@ impl Effort {
     /// None on a kernel that does not count reads and writes.
     pub(crate) fn so_far() -> Option<Self> {
         let counters = std::fs::read_to_string("/proc/self/io").ok()?;
-        let counter = |name| {
-            let mut lines = counters.lines();
-            lines.find_map(|line| line.strip_prefix(name)?.parse().ok())
-        };
-
         Some(Self {
-            read_bytes: counter("rchar: ")?,
+            read_bytes: proc_file::number(&counters, "rchar:")?,
             // Unlike `wchar`, this leaves out what goes to sockets.
-            written_bytes: counter("write_bytes: ")?,
+            written_bytes: proc_file::number(&counters, "write_bytes:")?,
             cpu_time: clock_gettime(ClockId::ProcessCPUTime).try_into().ok()?,
         })
     }

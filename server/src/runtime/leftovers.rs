@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{fs, thread};
 
+use ballast_storage::proc_file;
 use parking_lot::Mutex;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::low_level::{emulate_default_handler, pipe};
@@ -76,8 +77,8 @@ pub(crate) fn watch_signals() -> io::Result<()> {
 /// One bit for each signal that the parent has set to be ignored, as `nohup` does.
 fn ignored_signals() -> io::Result<u64> {
     let status = fs::read_to_string("/proc/self/status")?;
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    u64::from_str_radix(mask.unwrap_or_default().trim(), 16).map_err(io::Error::other)
+    let mask = proc_file::word(&status, "SigIgn:").unwrap_or_default();
+    u64::from_str_radix(mask, 16).map_err(io::Error::other)
 }
 
 fn remove_and_end(signal: i32) {

@@ -6,6 +6,8 @@
 use std::fs::read_to_string;
 use std::sync::atomic::{AtomicI32, Ordering::Relaxed};
 
+use crate::proc_file;
+
 /// No thread has this ID.
 const NOBODY: i32 = 0;
 
@@ -46,11 +48,9 @@ impl WorkingThread {
         let is_running = stat.rsplit_once(") ")?.1.starts_with('R');
 
         let counters = read_to_string(format!("/proc/self/task/{id}/io")).unwrap_or_default();
-        let mut lines = counters.lines();
-        let read_bytes = lines.find_map(|line| line.strip_prefix("rchar: ")?.parse().ok());
         Some(Activity {
             is_running,
-            read_bytes: read_bytes.unwrap_or(0),
+            read_bytes: proc_file::number(&counters, "rchar:").unwrap_or(0),
         })
     }
 }

@@ -30,6 +30,7 @@ pub mod invariant;
 pub mod lock;
 pub mod mvcc;
 pub mod observer;
+pub mod proc_file;
 mod record;
 mod revision;
 pub mod runner;

@@ -61,7 +61,7 @@ const STORAGE: Layers = Layers {
         unsynced backend
         schema revision
         background runner observer disk_waits activity
-        space dirs lock files error clock invariant",
+        space dirs lock files proc_file error clock invariant",
 };
 
 const OPERATOR: Layers = Layers {

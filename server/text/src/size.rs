@@ -2,6 +2,8 @@
 //!
 //! Not here: the quantities in Kubernetes' objects, whose grammar is Kubernetes' own.
 
+use bytesize::ByteSize;
+
 use crate::unquoted;
 
 /// The bytes in `1048576`, `1e9`, `100MiB`, `1.5Gi` or `100 MB`, rounded down.
@@ -12,39 +14,21 @@ pub fn parse(text: &str) -> Result<u64, String> {
 
 fn bytes(text: &str) -> Option<u64> {
     let number = text.trim_end_matches(char::is_alphabetic);
-    let unit = unit(&text[number.len()..])?;
-
-    // The arithmetic is in integers, because a float would change the last digits of a large size.
-    let number = number.trim_end().replace('_', "");
-    let (decimal, exponent) = number.split_once(['e', 'E']).unwrap_or((&number, "0"));
-    let (whole, fraction) = decimal.split_once('.').unwrap_or((decimal, ""));
-    let digits: u128 = [whole, fraction].concat().parse().ok()?;
-    let factor = 10_u128.checked_pow(exponent.parse().ok()?)?;
-    let divisor = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
-    u64::try_from(digits.checked_mul(factor)?.checked_mul(unit)? / divisor).ok()
-}
-
-fn unit(name: &str) -> Option<u128> {
+    let unit = &text[number.len()..];
     // Docker and Java take these for powers of 1024, and Kubernetes takes `m` for a thousandth.
-    if matches!(name, "m" | "g" | "t" | "p") {
+    if matches!(unit, "m" | "g" | "t" | "p" | "e") {
         return None;
     }
 
-    let name = name.to_ascii_lowercase();
-    Some(match name.trim_suffix('b') {
-        "" => 1,
-        "ki" => 1 << 10,
-        "mi" => 1 << 20,
-        "gi" => 1 << 30,
-        "ti" => 1 << 40,
-        "pi" => 1 << 50,
-        "k" => 1_000,
-        "m" => 1_000_000,
-        "g" => 1_000_000_000,
-        "t" => 1_000_000_000_000,
-        "p" => 1_000_000_000_000_000,
-        _ => return None,
-    })
+    // The library takes only plain decimals, but YAML has `1_000`, and Helm writes `8.5e+09`.
+    let mut number = number.trim_end().trim_prefix('+').replace('_', "");
+    if number.contains(['e', 'E']) {
+        number = number.parse::<f64>().ok()?.to_string();
+    }
+
+    let ByteSize(bytes) = format!("{number}{unit}").parse().ok()?;
+    let has_overflowed = bytes == u64::MAX && text.parse() != Ok(bytes);
+    (!has_overflowed).then_some(bytes)
 }
 
 #[cfg(test)]
@@ -58,11 +42,13 @@ mod tests {
             ("8.589934592e+09", 8 << 30),
             ("'.5 gib'\r", 1 << 29),
             ("+1_000K", 1_000_000),
+            ("1.1GiB", 1_181_116_006),
+            ("1.5e3 kB", 1_500_000),
         ] {
             assert_eq!(parse(text), Ok(bytes), "{text}");
         }
         for text in [
-            "", "GiB", "-1Mi", "512m", "1,5G", "1.2.3G", "1e", "1e99", "1G1M", "5s",
+            "", "GiB", "-1Mi", "512m", "1,5G", "1.2.3G", "1e", "1e99", "1G1M", "5s", "99999Pi",
         ] {
             assert!(parse(text).unwrap_err().contains("512MiB"), "{text}");
         }

@@ -11,7 +11,7 @@ pub fn counted(count: impl Display, noun: &str) -> String {
 
 /// A value without the blanks and quotes that a shell would have removed.
 pub fn unquoted(text: &str) -> &str {
-    text.trim().trim_matches(['"', '\''])
+    text.trim().trim_matches(['"', '\'']).trim()
 }
 
 /// The name that `typed` most likely stands for, if any is close enough.

@@ -1,37 +1,49 @@
 //! Writes YAML for Kubernetes' programs.
 
 use serde_json::Value;
-use sha2::{Digest as _, Sha256};
-use yaml_serde::Result;
-
-use crate::escape_lines;
+use serde_saphyr::{SerializeError, ser_options};
 
 /// YAML that kubectl reads back as `data`. It follows YAML 1.1, where a bare `yes` or `1_0` is no
-/// string. yaml_serde cannot be told to quote a string, but does for a control character, so
-/// such a string gets a mark that is then taken out.
-pub fn write(data: &Value) -> Result<String> {
-    let unique = hex::encode(&Sha256::digest(data.to_string())[..8]);
-    let text = yaml_serde::to_string(&marked(data, &format!("\u{1}{unique}"))?)?;
-    Ok(text.replace(&format!("\\x01{unique}"), ""))
+/// string. A long line is not folded, so that `grep` and `diff` find it whole.
+pub fn write(data: &Value) -> Result<String, SerializeError> {
+    serde_saphyr::to_string_with_options(data, ser_options! { folded_wrap_chars: usize::MAX })
 }
 
-fn marked(data: &Value, mark: &str) -> Result<yaml_serde::Value> {
-    let string = |text: &str| {
-        let is_word = ["y", "n", "yes", "no", "on", "off"].contains(&&*text.to_lowercase());
-        let is_number = text.contains('_') && text.replace('_', "").parse::<f64>().is_ok();
-        let needs_quotes = is_word || is_number || escape_lines(text) != text;
-        format!("{}{text}", if needs_quotes { mark } else { "" }).into()
-    };
-    Ok(match data {
-        Value::String(text) => string(text),
-        Value::Array(items) => {
-            let items = items.iter().map(|item| marked(item, mark));
-            items.collect::<Result<Vec<_>>>()?.into()
+#[cfg(test)]
+mod tests {
+    use rand::prelude::*;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_string_that_looks_like_another_type_in_yaml_1_1_is_quoted() {
+        for text in ["yes", "N", "Off", "1_000", "010", "1:30", "1e3", "~", "<<"] {
+            let written = write(&json!({ text: [text] })).unwrap();
+            assert_eq!(written, format!("{text:?}:\n- {text:?}\n"));
         }
-        Value::Object(map) => {
-            let entries = map.iter().map(|(k, v)| Ok((string(k), marked(v, mark)?)));
-            yaml_serde::Value::Mapping(entries.collect::<Result<_>>()?)
+    }
+
+    /// The reader is libyaml, of which Kubernetes' parser is a port.
+    #[test]
+    fn any_string_is_read_back_and_cannot_control_a_terminal() {
+        let letters = "a1 \t\n\n\r:#-?|>'\"\\[{,&*!%.\0\u{1b}\u{7f}\u{85}\u{a0}\u{2028}\u{feff}";
+        let letters: Vec<char> = letters.chars().collect();
+        let mut random = StdRng::seed_from_u64(1);
+        for _ in 0..5000 {
+            let length = random.random_range(0..6);
+            let text: String = letters
+                .choose_iter(&mut random)
+                .unwrap()
+                .take(length)
+                .collect();
+            let data = json!({ &text: text, "list": [text, [text], { "in": text }], "z": {} });
+
+            let written = write(&data).unwrap();
+            let read = yaml_serde::from_str::<Value>(&written);
+            assert_eq!(read.ok(), Some(data), "{written}");
+            let is_raw = |letter: char| letter.is_control() && !matches!(letter, '\n' | '\t');
+            assert!(!written.contains(is_raw), "{written:?}");
         }
-        scalar => yaml_serde::to_value(scalar)?,
-    })
+    }
 }

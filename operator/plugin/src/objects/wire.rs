@@ -1,6 +1,7 @@
 //! Reads the fields of a protobuf message whose schema is not compiled in.
 
 use anyhow::{Context as _, Result, bail};
+use prost::encoding::decode_varint;
 
 /// A field as it is on the wire.
 #[derive(Clone, Copy, Debug)]
@@ -24,12 +25,12 @@ pub fn fields(mut rest: &[u8]) -> Result<Vec<Field<'_>>> {
     let mut fields = Vec::new();
     while !rest.is_empty() {
         let start = rest;
-        let tag = varint(&mut rest)?;
+        let tag = decode_varint(&mut rest)?;
         let value = match tag & 7 {
-            0 => Wire::Number(varint(&mut rest)?),
+            0 => Wire::Number(decode_varint(&mut rest)?),
             1 => take(&mut rest, 8)?,
             2 => {
-                let length = varint(&mut rest)?;
+                let length = decode_varint(&mut rest)?;
                 take(&mut rest, length)?
             }
             5 => take(&mut rest, 4)?,
@@ -67,16 +68,4 @@ fn last<'a>(fields: &[Field<'a>], number: u64) -> Option<Wire<'a>> {
 fn take<'a>(rest: &mut &'a [u8], length: u64) -> Result<Wire<'a>> {
     let taken = rest.split_off(..length as usize);
     Ok(Wire::Bytes(taken.context("a field is cut off")?))
-}
-
-fn varint(rest: &mut &[u8]) -> Result<u64> {
-    let mut value = 0;
-    for shift in (0..64).step_by(7) {
-        let byte = rest.split_off_first().context("a number is cut off")?;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Ok(value);
-        }
-    }
-    bail!("a number is too long")
 }

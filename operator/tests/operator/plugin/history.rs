@@ -179,7 +179,7 @@ async fn diff_shows_the_last_change_even_if_it_is_a_deletion() {
         &diff,
         "--- shop/configmap/web (revision 2, 2027-01-05T14:02:02Z)\n",
     );
-    assert_has(&diff, " data:\n-  size: '1'\n+  size: '2'\n");
+    assert_has(&diff, " data:\n-  size: \"1\"\n+  size: \"2\"\n");
     assert!(!diff.contains("helm"), "{diff}");
     let managed = store.run("diff sample shop/cm/web --show-managed-fields");
     assert_has(&managed.await.unwrap(), "-    manager: helm");
@@ -399,7 +399,7 @@ async fn compressed_objects_are_shown_like_any_other() {
     let table = store.run("history sample packed/cm/web").await.unwrap();
     assert_has(&table, r#"data.size: "1" -> "2""#);
     let diff = store.run("diff sample packed/cm/web").await.unwrap();
-    assert_has(&diff, "-  size: '1'\n+  size: '2'\n");
+    assert_has(&diff, "-  size: \"1\"\n+  size: \"2\"\n");
     let secret = store.run("history sample packed/secret/token --at latest");
     assert_has(&secret.await.unwrap(), "token: (hidden)");
 
@@ -494,7 +494,7 @@ async fn a_rollback_is_a_row_and_the_new_side_of_a_diff_also_from_an_earlier_rel
     store.end_with("true");
     assert_has(
         &store.run("diff sample shop/cm/web").await.unwrap(),
-        "+  size: '5'",
+        "+  size: \"5\"",
     );
     assert!(!store.arguments().contains("--last"));
 }

@@ -120,7 +120,7 @@ fn is_set(options: &ClientOptions, switch: ClientConfigKey) -> bool {
 
 /// Empty if the PEM is damaged.
 fn certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
-    let pem = crate::text_file::decode(pem);
+    let pem = crate::text_file::decode_pem(pem);
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let mut all = all.unwrap_or_default();
     all.retain(|der| trust::parse(der).is_ok());

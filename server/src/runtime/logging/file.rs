@@ -255,12 +255,8 @@ fn backups(path: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Whether `text` has the form of [`BACKUP_TIME`]. This keeps unrelated files from being removed.
 fn is_backup_time(text: &str) -> bool {
-    const FORM: &[u8] = b"0000-00-00T00-00-00.000";
-    text.len() == FORM.len()
-        && text.bytes().zip(FORM).all(|(byte, form)| match form {
-            b'0' => byte.is_ascii_digit(),
-            other => byte == *other,
-        })
+    let time = jiff::civil::DateTime::strptime(BACKUP_TIME, text);
+    time.is_ok_and(|time| time.strftime(BACKUP_TIME).to_string() == text)
 }
 
 #[cfg(test)]

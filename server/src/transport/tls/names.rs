@@ -146,14 +146,7 @@ fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     let bytes = attribute.as_slice();
     match attribute.attr_value().tag() {
         Tag::TeletexString => Some(bytes.iter().copied().map(char::from).collect()),
-        Tag::BmpString => {
-            let (units, []) = bytes.as_chunks() else {
-                return None;
-            };
-            let units = units.trim_suffix(&[[0, 0]]);
-            let units = units.iter().copied().map(u16::from_be_bytes);
-            char::decode_utf16(units).map(Result::ok).collect()
-        }
+        Tag::BmpString => String::from_utf16be(bytes.trim_suffix(&[0, 0])).ok(),
         _ => attribute.as_str().ok().map(str::to_owned),
     }
 }

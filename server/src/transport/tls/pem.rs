@@ -1,9 +1,8 @@
 //! Reads certificates, keys and revocation lists from PEM files, even pasted or concatenated ones.
 //!
-//! Text around the blocks and blocks of other types are skipped. An error says what the file
-//! contains instead.
+//! Text around the blocks and blocks of other types are skipped.
 
-use ballast_archive::text_file;
+use ballast_archive::text_file::decode_pem;
 use openssl::pkey::{PKey, Private, Public};
 use openssl::x509::X509;
 use rustls::pki_types::pem::{Error, PemObject as _};
@@ -13,7 +12,7 @@ use super::chain::Certificate;
 
 /// All certificates of a file, at least one.
 pub(super) fn certificates(bytes: &[u8]) -> Result<Vec<Certificate>, String> {
-    let text = normalize(bytes);
+    let text = decode_pem(bytes);
     let mut found = Vec::new();
     for (der, number) in CertificateDer::pem_slice_iter(text.as_bytes()).zip(1..) {
         let parsed = der
@@ -22,14 +21,14 @@ pub(super) fn certificates(bytes: &[u8]) -> Result<Vec<Certificate>, String> {
         found.push(parsed.map_err(|why| format!("is damaged at certificate {number}: {why}"))?);
     }
     if found.is_empty() {
-        return Err(missing("certificate", bytes, &text));
+        return Err(missing("certificate", &text));
     }
     Ok(found)
 }
 
 /// The file's first private key, in PKCS #1, PKCS #8 or SEC 1, even if it is mislabelled.
 pub(crate) fn private_key(bytes: &[u8]) -> Result<PKey<Private>, String> {
-    let text = normalize(bytes);
+    let text = decode_pem(bytes);
     let is_encrypted = text.contains("BEGIN ENCRYPTED") || text.contains("4,ENCRYPTED");
     match PrivateKeyDer::from_pem_slice(text.as_bytes()) {
         Ok(der) => PKey::private_key_from_der(der.secret_der())
@@ -37,23 +36,23 @@ pub(crate) fn private_key(bytes: &[u8]) -> Result<PKey<Private>, String> {
         Err(_) if is_encrypted => {
             Err("contains an encrypted key; remove the passphrase with `openssl pkey`".to_owned())
         }
-        Err(Error::NoItemsFound) => Err(missing("private key", bytes, &text)),
+        Err(Error::NoItemsFound) => Err(missing("private key", &text)),
         Err(error) => Err(format!("is damaged: {}", describe_error(error))),
     }
 }
 
 /// The file's public key, or that of its first certificate.
 pub(crate) fn public_key(bytes: &[u8]) -> Result<PKey<Public>, String> {
-    let text = normalize(bytes);
+    let text = decode_pem(bytes);
     // An empty passphrase keeps OpenSSL from asking for one on the terminal.
     PKey::public_key_from_pem_passphrase(text.as_bytes(), b"")
         .or_else(|_| X509::from_pem(text.as_bytes())?.public_key())
-        .map_err(|_| missing("public key", bytes, &text))
+        .map_err(|_| missing("public key", &text))
 }
 
 /// All revocation lists of a file, at least one, as concatenated DER.
 pub(super) fn revocation_lists(bytes: &[u8]) -> Result<Vec<u8>, String> {
-    let text = normalize(bytes);
+    let text = decode_pem(bytes);
     let mut found = Vec::new();
     for der in CertificateRevocationListDer::pem_slice_iter(text.as_bytes()) {
         found.extend_from_slice(
@@ -61,16 +60,9 @@ pub(super) fn revocation_lists(bytes: &[u8]) -> Result<Vec<u8>, String> {
         );
     }
     if found.is_empty() {
-        return Err(missing("revocation list in DER or", &[], &text));
+        return Err(missing("revocation list in DER or", &text));
     }
     Ok(found)
-}
-
-fn normalize(bytes: &[u8]) -> String {
-    // `cat` leaves two markers on one line when the first file has no final newline.
-    let text = text_file::decode(bytes).replace("----------BEGIN", "-----\n-----BEGIN");
-    let lines = text.split(['\r', '\n']).map(str::trim);
-    lines.flat_map(|line| [line, "\n"]).collect()
 }
 
 /// Describes the error without rustls's text, which quotes the line and so could leak a key.
@@ -85,18 +77,13 @@ fn describe_error(error: Error) -> String {
     why.to_owned()
 }
 
-fn missing(what: &str, bytes: &[u8], text: &str) -> String {
+fn missing(what: &str, text: &str) -> String {
     let other = text
         .lines()
         .find_map(|line| line.strip_prefix("-----BEGIN ")?.split('-').next());
-    let hint = if let Some(label) = other {
-        format!(": it begins with a block of type {label}")
-    } else if text.starts_with("LS0tLS1CRUdJTi") {
-        ": it is base64-encoded, as in a Secret; decode it with `base64 -d`".to_owned()
-    } else if X509::from_der(bytes).is_ok() || PKey::private_key_from_der(bytes).is_ok() {
-        ": it is in DER; convert it with `openssl x509` or `openssl pkey`".to_owned()
-    } else {
-        String::new()
+    let why = match other {
+        Some(label) => &format!("it begins with a block of type {label}"),
+        None => "it has no BEGIN line, so convert it if it is in another format or in base64",
     };
-    format!("contains no {what} in PEM{hint}")
+    format!("contains no {what} in PEM: {why}")
 }

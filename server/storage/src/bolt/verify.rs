@@ -7,7 +7,6 @@
 //! etcd: etcdutl snapshot status, which checks the pages' order only.
 
 use std::collections::HashSet;
-use std::fmt::Write as _;
 use std::path::Path;
 
 use ballast_api::etcdserverpb::AlarmMember;
@@ -58,8 +57,8 @@ pub fn verify_with_progress(
         Trailer::Missing => {}
         Trailer::Bad { expected, got } => problems.add(format!(
             "{place}: expected sha256 {}, got {}",
-            hex(expected),
-            hex(got)
+            hex::encode(expected),
+            hex::encode(got)
         )),
     }
     let file = BoltFile::open(path)?;
@@ -127,14 +126,6 @@ fn record(bucket: &str, key: &[u8]) -> String {
         }
         None => format!("{bucket} {}", key.escape_ascii()),
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        // Writing to a string cannot fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }
 
 fn each(

@@ -88,6 +88,10 @@ fn acceptor(chain: &[&Issued], version: &'static SupportedProtocolVersion) -> Tl
 
 /// Lists a bucket behind `acceptor`, with `named` in the file of `variable`.
 async fn list(acceptor: TlsAcceptor, variable: &str, named: &Issued) -> Result<(), String> {
+    list_with_file(acceptor, variable, &named.certificate.to_pem().unwrap()).await
+}
+
+async fn list_with_file(acceptor: TlsAcceptor, variable: &str, pem: &[u8]) -> Result<(), String> {
     let service = FakeS3::start();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let relay = async {
@@ -101,7 +105,7 @@ async fn list(acceptor: TlsAcceptor, variable: &str, named: &Issued) -> Result<(
     };
 
     let bucket = Bucket::at(&format!("https://{}", listener.local_addr().unwrap()));
-    fs::write(bucket.path("ca.crt"), named.certificate.to_pem().unwrap()).unwrap();
+    fs::write(bucket.path("ca.crt"), pem).unwrap();
     let mut command =
         tokio::process::Command::from(bucket.command(&format!("archive list {S3_URL}")));
     let output = tokio::select! {
@@ -144,6 +148,16 @@ async fn a_named_certificate_is_trusted_wherever_it_stands_in_the_chain() {
             assert_eq!(listed, Ok(()), "{what} in {variable}");
         }
     }
+}
+
+#[tokio::test]
+async fn a_certificate_that_was_joined_without_a_newline_is_trusted() {
+    let (other, own) = (issue("other", &[CA], None), issue("own", &[CA, HOST], None));
+    let [first, second] = [&other, &own].map(|issued| issued.certificate.to_pem().unwrap());
+    let joined = [first.trim_ascii_end(), &second].concat();
+
+    let listed = list_with_file(acceptor(&[&own], &TLS13), "AWS_CA_BUNDLE", &joined).await;
+    assert_eq!(listed, Ok(()));
 }
 
 #[tokio::test]

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use ballast_archive::text_file;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::{CustomResource, ResourceExt};
@@ -141,7 +142,7 @@ pub fn required_hosts(desired: &Desired, holder: &Holder) -> Vec<String> {
     }
 }
 
-/// The credentials in a Secret, without an editor's byte order mark. A missing file is empty.
+/// The credentials in a Secret, however an editor has encoded them. A missing file is empty.
 pub fn credentials(secret: &Secret) -> Credentials {
     let [trust, certificate, key] = KEYS.map(|key| file(secret, key));
     Credentials {
@@ -158,9 +159,7 @@ pub fn roots(secret: &Secret) -> String {
 
 fn file(secret: &Secret, key: &str) -> String {
     let bytes = secret.data.as_ref().and_then(|data| data.get(key));
-    bytes.map_or_else(String::new, |bytes| {
-        String::from_utf8_lossy(&bytes.0).replace('\u{feff}', "")
-    })
+    bytes.map_or_default(|bytes| text_file::decode(&bytes.0))
 }
 
 /// The contents of the authority's Secret.

@@ -11,6 +11,7 @@ use http::{Method, Request};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{APIGroupList, APIResourceList};
 use kube::Client;
 use kube::core::Status;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::body::Body;
@@ -191,9 +192,6 @@ fn path(live: &Live, id: &Id, version: Option<&String>) -> Option<String> {
 
 /// The name of a role may hold almost any character.
 fn escaped(name: &str) -> String {
-    let escape = |byte: u8| match byte {
-        b'-' | b'.' | b'0'..=b'9' | b'a'..=b'z' => char::from(byte).to_string(),
-        _ => format!("%{byte:02X}"),
-    };
-    name.bytes().map(escape).collect()
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
+    utf8_percent_encode(name, RESERVED).to_string()
 }

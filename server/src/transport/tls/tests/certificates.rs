@@ -409,7 +409,7 @@ fn keys_are_read_in_pkcs_1_pkcs_8_and_sec_1_whatever_their_label() {
                 .private_key_to_pem_passphrase(cipher, b"word"),
             "passphrase",
         ),
-        (rsa.private_key_to_der(), "it is in DER"),
+        (rsa.private_key_to_der(), "it has no BEGIN line"),
         (rsa.public_key_to_pem(), "of type PUBLIC KEY"),
     ] {
         let why = pem::private_key(&written.unwrap()).unwrap_err();
