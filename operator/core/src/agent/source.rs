@@ -57,7 +57,7 @@ impl SourceArgs {
     }
 
     /// Another member's hash at `revision`, as `MEMBER:HASH:COMPACT_REVISION`. A backup is good
-    /// without one: 7e08721 has no such service, and a compaction may have passed the revision.
+    /// without one, and a compaction may have passed the revision.
     pub(super) fn witness(&self, endpoint: &str, revision: i64) -> Option<String> {
         self.cluster_id.filter(|_| !self.without_quorum)?;
         // The member demands at least its own compact revision, which covers the snapshot's.
