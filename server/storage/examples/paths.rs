@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use ballast_storage::backend::EngineKind;
 use ballast_storage::mvcc::tree::{Live, Tree};
-use ballast_storage::mvcc::{Form, InstallOptions, Pace, RangeOptions, Store, StoreOptions, View};
+use ballast_storage::mvcc::{InstallOptions, Pace, RangeOptions, Store, StoreOptions, View};
 use ballast_storage::{LogPosition, clock};
 
 /// The allocator that the server uses.
@@ -218,15 +218,13 @@ fn snapshot(keys: usize, engine: EngineKind) {
     }
     leader.flush().unwrap();
     timed("snapshot: read", keys, || {
-        let mut pages = leader.pages(Form::Packed).unwrap();
+        let mut pages = leader.pages().unwrap();
         while pages.next_pages(PIECE_BYTES).unwrap().is_some() {}
     });
     let behind = options(&dir.path().join("behind"), engine);
     let learner = Store::open(behind.clone()).unwrap();
-    let mut pages = leader.pages(Form::Packed).unwrap();
-    let mut receiving = learner
-        .receive_pages(&dir.path().join("received"), Form::Packed)
-        .unwrap();
+    let mut pages = leader.pages().unwrap();
+    let mut receiving = learner.receive_pages(&dir.path().join("received")).unwrap();
     timed("snapshot: read and received", keys, || {
         while let Some(pages) = pages.next_pages(PIECE_BYTES).unwrap() {
             receiving.take_pages(&pages).unwrap();

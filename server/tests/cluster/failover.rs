@@ -224,8 +224,8 @@ async fn a_leader_serves_reads_without_a_quorum_only_during_its_lease() {
 /// on it not voting.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_member_delays_its_first_vote() {
-    // 0.4 of the election timeout.
-    const VOTE_DELAY: Duration = Duration::from_secs(2);
+    // The longest promise that a member gives with any election timeout.
+    const VOTE_DELAY: Duration = Duration::from_millis(400);
     let mut cluster = Cluster::start(3, &["--election-timeout=5000"]).await;
     cluster.members[0].put("k", "v").await.unwrap();
     cluster.wait_for_equal_hashes().await;

@@ -7,7 +7,7 @@
 //! (`guards/diverged.rs`) and takes them over.
 //!
 //! Promises: every landmark is true. Some may be missing, which only weakens the checks, so the
-//! file is never synced, and a damaged one counts as empty. Earlier releases ignore it.
+//! file is never synced, and a damaged one counts as empty.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -75,13 +75,11 @@ impl Landmarks {
         });
     }
 
-    /// Takes those of an installed snapshot's sender. One of an earlier release has none.
+    /// Takes those of an installed snapshot's sender.
     pub(crate) async fn replace(&self, landmarks: Vec<pb::Landmark>) {
-        if !landmarks.is_empty() {
-            self.known.send_replace(landmarks);
-            // The process restarts in a moment.
-            self.store().await;
-        }
+        self.known.send_replace(landmarks);
+        // The process restarts in a moment.
+        self.store().await;
     }
 
     /// Stores the landmarks now, and after each change.

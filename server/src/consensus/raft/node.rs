@@ -51,7 +51,7 @@ use crate::consensus::raft::read::lease::{LeaseReads, VoteDelay};
 use crate::consensus::raft::revisions::Revisions;
 use crate::consensus::raft::snapshot::OutgoingSnapshots;
 use crate::consensus::raft::state_machine::StateMachine;
-use crate::consensus::raft::timeouts::{Timeouts, lease_duration};
+use crate::consensus::raft::timeouts::{PROMISE_MAX, Timeouts, lease_duration};
 use crate::consensus::raft::{End, ProposeError, RaftOptions, RaftStatus, StartError, role};
 use crate::runtime::clock;
 use crate::runtime::tasks::blocking;
@@ -156,7 +156,7 @@ impl RaftNode {
             log: parts.log.clone(),
             revisions: parts.machine.revisions(),
             landmarks: Arc::clone(&parts.landmarks),
-            origin: Arc::new(OriginGuard::new(&parts, &store, &options.peers)),
+            origin: Arc::new(OriginGuard::new(&parts, &options.peers)),
             snapshots: snapshots.clone(),
             log_cutoff: log_cutoff.clone(),
             heartbeat_acks: heartbeat_acks.clone(),
@@ -194,7 +194,7 @@ impl RaftNode {
             barrier: Barrier::default(),
             heartbeat_acks,
             lease_reads: LeaseReads::new(lease),
-            vote_delay: VoteDelay::new(parts.has_run, timeouts.vote_delay),
+            vote_delay: VoteDelay::new(parts.has_run, PROMISE_MAX),
             leadership: Leadership::default(),
             elections: Elections::default(),
             transport,

@@ -487,6 +487,7 @@ async fn a_snapshot_from_a_later_term_than_its_senders_is_rejected() {
             term: 9,
             index: 1000,
         }),
+        format: super::snapshot::FORMAT,
         ..pb::SnapshotHead::default()
     };
     let part = pb::SnapshotPart {

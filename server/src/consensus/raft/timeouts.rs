@@ -13,8 +13,9 @@
 
 use std::time::Duration;
 
-/// The promise at the default election timeout. It is also the shortest wait after a restart.
-const PROMISE_MAX: Duration = Duration::from_millis(400);
+/// The promise at the default election timeout. A restarted member waits this long before it votes,
+/// because it may have made its last promise with any setting.
+pub(super) const PROMISE_MAX: Duration = Duration::from_millis(400);
 
 /// How long a running node waits.
 #[derive(Clone, Copy, Debug)]
@@ -29,8 +30,6 @@ pub(super) struct Timeouts {
     pub(super) promise: Duration,
     /// The time after a leader's message for which a follower really neither votes nor stands.
     pub(super) loyalty: Duration,
-    /// From a restart until the member may vote.
-    pub(super) vote_delay: Duration,
     /// The most that is added to the wait for a campaign, so that members rarely stand together.
     pub(super) jitter_max: Duration,
     /// For the winner of an election to sync its vote, behind another sync, and to call.
@@ -53,9 +52,6 @@ impl Timeouts {
             shortest_election,
             promise: shortest_election.min(PROMISE_MAX),
             loyalty: shortest_election * 3 / 2,
-            // The member may have made its promise with another setting. And a leader of a release
-            // before 0.4.0 counts on the whole of `shortest_election`.
-            vote_delay: shortest_election.max(PROMISE_MAX),
             jitter_max: election / 5,
             new_leader: 2 * election,
             // The candidate and the voter may each have to finish one sync before they sync the
@@ -115,11 +111,10 @@ mod tests {
     #[test]
     fn a_member_that_restarts_with_another_setting_keeps_its_promise() {
         let longest_promise = valid_settings().map(|times| times.promise).max();
-        let shortest_delay = valid_settings().map(|times| times.vote_delay).min();
-        assert!(longest_promise <= shortest_delay);
+        assert_eq!(longest_promise, Some(PROMISE_MAX));
     }
 
-    /// Members of release 0.4.0 in the same cluster have these times.
+    /// Members of the preceding release in the same cluster have these times.
     #[test]
     fn the_default_times_are_the_released_ones() {
         let millis = in_order(timeouts(100, 1000)).map(|time| time.as_millis());

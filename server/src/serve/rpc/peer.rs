@@ -448,9 +448,9 @@ impl Peer for PeerService {
         if let Some(refusal) = self.context.mismatches.refusal() {
             return Err(refusal);
         }
+        snapshot::check_receiver_format(request.get_ref().format)?;
         let store = Arc::clone(&self.context.store);
-        let format_max = request.get_ref().format;
-        let parts = self.context.raft.snapshot_for_rebuild(store, format_max);
+        let parts = self.context.raft.snapshot_for_rebuild(store);
         let audit = self.context.auth_settings.audit.clone();
         let mut action = audit.map(|log| StreamedAction::begin(Action { log, event }));
         let end = stream::poll_fn(move |_| {

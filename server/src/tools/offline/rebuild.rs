@@ -189,7 +189,7 @@ async fn replace(
             continue;
         }
         let file = config.data_dir.join("member/snapshot.received");
-        let received = snapshot::receive(store, &file, head.clone(), parts).await;
+        let received = snapshot::receive(store, &file, parts).await;
         let mut received =
             received.map_err(|status| RebuildError::Snapshot(status.message().to_owned()))?;
         let options = InstallOptions {
@@ -401,7 +401,7 @@ async fn read_head(parts: &mut Parts) -> Result<peerpb::SnapshotHead, RebuildErr
     let head = first.and_then(|part| part.head);
     let head =
         head.ok_or_else(|| RebuildError::Snapshot("the stream has no snapshot header".to_owned()))?;
-    snapshot::check_format(&head).map_err(failure)?;
+    snapshot::check_format(head.format).map_err(failure)?;
     Ok(head)
 }
 

@@ -61,15 +61,11 @@ impl PageReceiver {
         Ok(Self {
             file,
             path: path.to_owned(),
-            at: 0,
+            // The meta pages arrive last, and go into this gap.
+            at: META_PAGES * PAGE_SIZE as u64,
             partial: BytesMut::new(),
             streamed: StreamedLeaves::default(),
         })
-    }
-
-    /// Leaves a gap for the meta pages, which arrive last.
-    pub fn skip_metas(&mut self) {
-        self.at = META_PAGES * PAGE_SIZE as u64;
     }
 
     /// Writes the meta pages into their gap.

@@ -106,7 +106,6 @@ impl CompletenessCheck {
 mod tests {
     use super::*;
     use crate::backend::Batch;
-    use crate::mvcc::Form;
     use crate::mvcc::fetch::record_key;
     use crate::mvcc::testing::{next, open, put};
 
@@ -129,7 +128,7 @@ mod tests {
                 batch.delete(record_key(Revision::new(main, 0)));
                 store.shared.committer.write_now(&batch, false).unwrap();
             }
-            let mut pages = store.pages(Form::Packed).unwrap();
+            let mut pages = store.pages().unwrap();
             let end = loop {
                 match pages.next_pages(1 << 20) {
                     Ok(Some(_)) => {}

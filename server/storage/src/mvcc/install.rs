@@ -1,7 +1,6 @@
 //! Receives another member's snapshot and installs it as the live database.
 //!
-//!     1 receive   records go into an unpublished database, other pages into a file;
-//!                 a snapshot sent as a plain file goes into the file in full
+//!     1 receive   records go into an unpublished database, other pages into a file
 //!     2 check     the file's branches show that all records arrived, in order
 //!     3 complete  copy the other buckets into the database
 //!     4 publish   CURRENT names the database: the commit point (backend/current.rs)
@@ -88,20 +87,7 @@ const RECEIVED: &str = "received";
 impl Store {
     /// Starts to receive a snapshot page by page; pages without records go into `file`. Fails while
     /// another snapshot is in progress. Blocking.
-    pub fn receive_pages(&self, file: &Path, form: Form) -> Result<IncomingSnapshot, StorageError> {
-        let mut receiving = self.begin_receiving(file, form)?;
-        if let Some((receiver, _)) = &mut receiving.parts {
-            receiver.skip_metas();
-        }
-        Ok(receiving)
-    }
-
-    /// Like [`Self::receive_pages`], for a snapshot sent as a plain file.
-    pub fn receive(&self, file: &Path) -> Result<IncomingSnapshot, StorageError> {
-        self.begin_receiving(file, Form::Plain)
-    }
-
-    fn begin_receiving(&self, file: &Path, form: Form) -> Result<IncomingSnapshot, StorageError> {
+    pub fn receive_pages(&self, file: &Path) -> Result<IncomingSnapshot, StorageError> {
         let options = &self.shared.options;
         let permit = ReceivePermit::take(&self.shared.is_receiving).ok_or_else(|| {
             StorageError::Refused {
@@ -120,7 +106,7 @@ impl Store {
         Ok(IncomingSnapshot {
             parts: Some((
                 PageReceiver::new(file)?,
-                BulkLoader::open(kind, &database, BATCH_BYTES, form)?,
+                BulkLoader::open(kind, &database, BATCH_BYTES, Form::Packed)?,
             )),
             kind,
             file: file.to_owned(),
@@ -238,7 +224,7 @@ impl IncomingSnapshot {
         self.may_lower_revision = true;
     }
 
-    /// Adds the next pages, after [`Store::receive_pages`]. Blocking.
+    /// Adds the next pages. Blocking.
     pub fn take_pages(&mut self, pages: &Pages) -> Result<(), StorageError> {
         self.check_space()?;
         let Some((receiver, loader)) = &mut self.parts else {
@@ -252,15 +238,6 @@ impl IncomingSnapshot {
             }
             Pages::Metas(bytes) => receiver.write_metas(bytes),
             Pages::Dictionary(bytes) => loader.inherit(&self.file, bytes),
-        }
-    }
-
-    /// Adds the next bytes of the file, after [`Store::receive`]. Blocking.
-    pub fn take(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
-        self.check_space()?;
-        match &mut self.parts {
-            Some((receiver, _)) => receiver.take(bytes),
-            None => Ok(()),
         }
     }
 

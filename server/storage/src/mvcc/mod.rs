@@ -44,7 +44,7 @@ pub use pacing::{DiskLoan, Hurry};
 pub use pages::{PageStream, Pages};
 pub use read::is_worth_caching;
 pub use restore::{RestoreOptions, RestoreReport, restore, restore_with_progress};
-pub use snapshot::{Form, SnapshotStream};
+pub use snapshot::SnapshotStream;
 pub use store::{
     Committed, Compaction, DefragPhase, DefragProgress, DefragReport, Event, EventKind, HashKv,
     IncomingSnapshot, InstallOptions, Pace, RangeOptions, RangeResult, Sizes, Span, Store,

@@ -3,7 +3,7 @@
 //!     pin -> pages as they fill, tagged as records or other -> the meta pages
 //!
 //! The pages form the same file as in `snapshot.rs`, but its size is unknown until the end and it
-//! has no SHA-256. The transport checksums each chunk. The records in the pages may be packed.
+//! has no SHA-256. The transport checksums each chunk. The records in the pages are packed.
 //!
 //! Promises: those of `snapshot.rs`. The meta pages are sent only if every indexed record was read,
 //! and the file is invalid without them.
@@ -53,9 +53,9 @@ pub enum Pages {
 impl Store {
     /// Starts a page stream of the newest state. Blocks while it walks the index, and while another
     /// snapshot is planned.
-    pub fn pages(&self, form: Form) -> Result<PageStream, StorageError> {
+    pub fn pages(&self) -> Result<PageStream, StorageError> {
         Ok(PageStream {
-            entries: Entries::of_newest(&self.shared, form)?,
+            entries: Entries::of_newest(&self.shared, Form::Packed)?,
             stage: Stage::Writing(Box::new(Writer::without_plan())),
             has_records: false,
             next_has_records: None,

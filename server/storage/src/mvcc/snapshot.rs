@@ -210,7 +210,7 @@ fn failed(shared: &Shared, error: &WriteError) -> StorageError {
 
 /// The form in which records travel from one database to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub(super) enum Form {
     /// As in etcd's file.
     Plain,
     /// As they are stored, after their dictionaries. Neither side has to compress them.
@@ -492,7 +492,7 @@ mod tests {
         let pending = shared.committer.records(&[last]).remove(0).unwrap().kv;
         let (mut file, mut pages) = (
             store.snapshot(&|| true).unwrap().unwrap(),
-            store.pages(Form::Plain).unwrap(),
+            store.pages().unwrap(),
         );
         let owners = Arc::strong_count(&pending);
         for _ in 0..10 {

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use ballast_storage::backend::{Batch, EngineKind, Tally, current};
 use ballast_storage::bolt::Writer;
-use ballast_storage::mvcc::{FORMAT_VERSION, InstallOptions, Pace, Store};
+use ballast_storage::mvcc::{FORMAT_VERSION, InstallOptions, Pace, Pages, Store};
 use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, Revision, check};
 use bytes::Bytes;
@@ -139,8 +139,10 @@ fn a_newer_snapshot_is_refused_and_the_database_stays(kind: EngineKind) {
             }
         }
         let (pages, metas) = writer.finish_with_metas().unwrap();
-        let mut receiving = store.receive(&dir.path().join("received")).unwrap();
-        receiving.take(&[&metas[..], &pages].concat()).unwrap();
+        let mut receiving = store.receive_pages(&dir.path().join("received")).unwrap();
+        for pages in [Pages::Other(pages.freeze()), Pages::Metas(metas)] {
+            receiving.take_pages(&pages).unwrap();
+        }
         let options = InstallOptions {
             applied: LogPosition::default(),
             membership: Bytes::new(),

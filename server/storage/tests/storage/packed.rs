@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ballast_storage::StorageError;
 use ballast_storage::backend::EngineKind;
 use ballast_storage::bolt::BoltFile;
-use ballast_storage::mvcc::{Form, InstallOptions, Pace, Pages, Store, restore};
+use ballast_storage::mvcc::{InstallOptions, Pace, Pages, Store, restore};
 use ballast_storage::schema::Table;
 use bytes::Bytes;
 use rand::prelude::*;
@@ -42,7 +42,7 @@ fn seeded() -> StdRng {
 
 /// The store's pages. `meanwhile` runs after the chunk with the given number.
 fn pages_of(store: &Store, mut meanwhile: impl FnMut(usize)) -> (Vec<Pages>, InstallOptions) {
-    let mut stream = store.pages(Form::Packed).unwrap();
+    let mut stream = store.pages().unwrap();
     let mut all = Vec::new();
     meanwhile(0);
     while let Some(pages) = stream.next_pages(16 << 10).unwrap() {
@@ -63,7 +63,7 @@ fn install(
     position: &InstallOptions,
 ) -> Result<Arc<Store>, StorageError> {
     let store = open(kind, dir);
-    let mut incoming = store.receive_pages(&dir.with_extension("received"), Form::Packed)?;
+    let mut incoming = store.receive_pages(&dir.with_extension("received"))?;
     for chunk in pages {
         incoming.take_pages(chunk)?;
     }

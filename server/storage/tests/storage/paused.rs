@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use ballast_storage::LogPosition;
 use ballast_storage::backend::EngineKind;
-use ballast_storage::mvcc::{Form, InstallOptions, Pace, Pages, Store, WriteTxn};
+use ballast_storage::mvcc::{InstallOptions, Pace, Pages, Store, WriteTxn};
 
-use crate::snapshot::{Log, Transfer, fill, hash_at, open, receive_snapshot, save};
+use crate::snapshot::{Log, fill, hash_at, open, receive_snapshot, save};
 
 /// Writes two megabytes, of which the last transaction with half of them stays pending.
 fn fill_with_pending(store: &Arc<Store>) -> Log {
@@ -47,8 +47,8 @@ fn a_paused_snapshot_stays_exact_beside_a_compaction_a_defragmentation_and_an_in
         (read.collect::<Vec<u8>>(), stream)
     });
     let receiver = open(kind, &dir.path().join("b"));
-    let receiving = receiver.receive_pages(&dir.path().join("pages"), Form::Packed);
-    let (mut receiving, mut packed) = (receiving.unwrap(), store.pages(Form::Packed).unwrap());
+    let receiving = receiver.receive_pages(&dir.path().join("pages"));
+    let (mut receiving, mut packed) = (receiving.unwrap(), store.pages().unwrap());
     let mut pass_pages_on = || {
         let pages = packed.next_pages(CHUNK_BYTES).unwrap()?;
         receiving.take_pages(&pages).unwrap();
@@ -67,8 +67,7 @@ fn a_paused_snapshot_stays_exact_beside_a_compaction_a_defragmentation_and_an_in
     store.defragment(Pace::Urgent).unwrap();
     let leader = open(kind, &dir.path().join("c"));
     fill(&leader);
-    let (mut received, options) =
-        receive_snapshot(&leader, &store, dir.path(), CHUNK_BYTES, Transfer::InPages);
+    let (mut received, options) = receive_snapshot(&leader, &store, dir.path(), CHUNK_BYTES);
     received.allow_lower_revision();
     store.install(received, &options).unwrap();
 

@@ -10,8 +10,8 @@ use ballast_api::etcdserverpb::Member;
 use ballast_storage::backend::EngineKind;
 use ballast_storage::bolt::{BoltFile, Planner, Trailer, Writer, check, status, verify_trailer};
 use ballast_storage::mvcc::{
-    Form, HashKv, IncomingSnapshot, InstallOptions, Pace, Pages, RangeOptions, RestoreOptions,
-    Store, StoreOptions, WriteTxn, restore,
+    HashKv, IncomingSnapshot, InstallOptions, Pace, Pages, RangeOptions, RestoreOptions, Store,
+    StoreOptions, WriteTxn, restore,
 };
 use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, ReadError, StorageError};
@@ -280,7 +280,9 @@ fn a_snapshot_begun_while_a_compaction_waits_is_whole(kind: EngineKind) {
     let path = dir.path().join("snapshot.db");
     let size = save(&store, &path, 64 << 10);
     assert_eq!(verify_trailer(&path).unwrap(), Trailer::Good);
-    assert_same_file(&all_pages(&store, 64 << 10), &path, size);
+    let follower = open(kind, &dir.path().join("follower"));
+    let (received, position) = receive_snapshot(&store, &follower, dir.path(), 64 << 10);
+    follower.install(received, &position).unwrap();
     drop(held);
     compaction.wait().unwrap();
     let settled = dir.path().join("settled.db");
@@ -475,42 +477,17 @@ fn a_bolt_file_without_etcds_buckets_is_not_restored(kind: EngineKind) {
     assert!(!to.exists());
 }
 
-/// How a snapshot is transferred.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Transfer {
-    InPages,
-    AsFile,
-}
-
 /// Transfers a snapshot from `from` to `to` without installing it.
 pub(crate) fn receive_snapshot(
     from: &Store,
     to: &Store,
     dir: &Path,
     chunk_bytes: usize,
-    transfer: Transfer,
 ) -> (IncomingSnapshot, InstallOptions) {
-    let path = dir.join("snapshot.received");
-    let receiving = match transfer {
-        Transfer::InPages => {
-            let mut receiving = to.receive_pages(&path, Form::Plain).unwrap();
-            for pages in all_pages(from, chunk_bytes) {
-                receiving.take_pages(&pages).unwrap();
-            }
-            receiving
-        }
-        Transfer::AsFile => {
-            let mut stream = from.snapshot(&|| true).unwrap().unwrap();
-            let mut receiving = to.receive(&path).unwrap();
-            let mut left = stream.size();
-            while let Some(chunk) = stream.next_chunk(chunk_bytes).unwrap() {
-                let of_the_file = chunk.len().min(usize::try_from(left).unwrap());
-                receiving.take(&chunk[..of_the_file]).unwrap();
-                left -= of_the_file as u64;
-            }
-            receiving
-        }
-    };
+    let mut receiving = to.receive_pages(&dir.join("snapshot.received")).unwrap();
+    for pages in all_pages(from, chunk_bytes) {
+        receiving.take_pages(&pages).unwrap();
+    }
     let options = InstallOptions {
         applied: from.applied(),
         membership: Bytes::from_static(b"the group"),
@@ -519,7 +496,7 @@ pub(crate) fn receive_snapshot(
 }
 
 fn all_pages(from: &Store, chunk_bytes: usize) -> Vec<Pages> {
-    let mut stream = from.pages(Form::Plain).unwrap();
+    let mut stream = from.pages().unwrap();
     assert_eq!(stream.applied(), from.applied());
     let mut all = Vec::new();
     while let Some(pages) = stream.next_pages(chunk_bytes).unwrap() {
@@ -537,37 +514,12 @@ fn bytes_of(pages: &Pages) -> &Bytes {
     }
 }
 
-fn assert_same_file(all: &[Pages], path: &Path, size: u64) {
-    let file = fs::read(path).unwrap();
-    let (metas, rest) = all.split_last().unwrap();
-    assert_matches!(metas, Pages::Metas(_));
-    let rest = rest.iter().flat_map(|pages| bytes_of(pages).iter());
-    let put_together: Vec<u8> = bytes_of(metas).iter().chain(rest).copied().collect();
-    assert!(put_together == file[..usize::try_from(size).unwrap()]);
-}
-
-fn the_page_stream_equals_the_file_with_the_meta_pages_last(kind: EngineKind) {
-    let dir = tempfile::tempdir().unwrap();
-    let store = open(kind, &dir.path().join("a"));
-    fill(&store);
-    let path = dir.path().join("snapshot.db");
-    let size = save(&store, &path, 64 << 10);
-    for chunk_bytes in [1_000, 64 << 10] {
-        let all = all_pages(&store, chunk_bytes);
-        assert_same_file(&all, &path, size);
-        let records = |pages: &&Pages| matches!(pages, Pages::Records(_));
-        assert!(all.iter().filter(records).count() > 3);
-    }
-}
-
-/// Covers both kinds of transfer.
 fn a_snapshot_from_another_member_replaces_the_database(kind: EngineKind) {
-    assert_installs(kind, 64 << 10, Transfer::InPages);
-    assert_installs(kind, 1_000, Transfer::InPages);
-    assert_installs(kind, 64 << 10, Transfer::AsFile);
+    assert_installs(kind, 64 << 10);
+    assert_installs(kind, 1_000);
 }
 
-fn assert_installs(kind: EngineKind, chunk_bytes: usize, transfer: Transfer) {
+fn assert_installs(kind: EngineKind, chunk_bytes: usize) {
     let dir = tempfile::tempdir().unwrap();
     let leader = open(kind, &dir.path().join("a"));
     fill(&leader);
@@ -581,7 +533,7 @@ fn assert_installs(kind: EngineKind, chunk_bytes: usize, transfer: Transfer) {
         }
     });
     store.flush().unwrap();
-    let (received, options) = receive_snapshot(&leader, &store, dir.path(), chunk_bytes, transfer);
+    let (received, options) = receive_snapshot(&leader, &store, dir.path(), chunk_bytes);
     store.install(received, &options).unwrap();
     assert!(!dir.path().join("snapshot.received").exists());
     assert!(behind.join("000002.index").exists());
@@ -627,8 +579,7 @@ fn a_damaged_or_mislabelled_snapshot_changes_nothing(kind: EngineKind) {
     let store = open(kind, &behind);
     Log::new(&store).put("old", b"x", 0);
     store.flush().unwrap();
-    let (received, options) =
-        receive_snapshot(&leader, &store, dir.path(), 4096, Transfer::InPages);
+    let (received, options) = receive_snapshot(&leader, &store, dir.path(), 4096);
     let mut elsewhere = options.clone();
     elsewhere.applied.index += 1;
     let refused = store.install(received, &elsewhere).unwrap_err();
@@ -686,7 +637,7 @@ fn install_of(
     pages: &[Pages],
     options: &InstallOptions,
 ) -> Result<(), StorageError> {
-    let mut receiving = store.receive_pages(&dir.join("snapshot.received"), Form::Plain)?;
+    let mut receiving = store.receive_pages(&dir.join("snapshot.received"))?;
     for pages in pages {
         receiving.take_pages(pages)?;
     }
@@ -694,7 +645,6 @@ fn install_of(
 }
 
 on_each_engine!(
-    the_page_stream_equals_the_file_with_the_meta_pages_last,
     a_snapshot_from_another_member_replaces_the_database,
     a_damaged_or_mislabelled_snapshot_changes_nothing,
     a_snapshot_passes_the_checks_and_restores_to_the_same_hash,

@@ -132,7 +132,7 @@ fn a_peer_port_that_accepts_every_client_certificate_is_warned_of() {
 async fn a_download_through_the_peer_port_is_audited() {
     let store = Secured::with_peer_tls(&[AUDIT]).await;
     let (header, before) = (header(&store.server).await, audit_lines(&store).len());
-    let request = peerpb::FetchSnapshotRequest { format: 1 };
+    let request = peerpb::FetchSnapshotRequest { format: 3 };
     let mut peer = store.peer("user");
     peer.fetch_snapshot(request).await.unwrap_err();
     let parts = peer.fetch_snapshot(peer_request(request, 0xabc, &header));
@@ -162,7 +162,7 @@ async fn gives_copy(store: &Secured, mut peer: PeerClient<Channel>, token: Optio
         member_id: listed.get_ref().member_id,
         ..Default::default()
     };
-    let mut request = peer_request(peerpb::FetchSnapshotRequest { format: 1 }, 0xabc, &receiver);
+    let mut request = peer_request(peerpb::FetchSnapshotRequest { format: 3 }, 0xabc, &receiver);
     if let Some(token) = token {
         let token = token.parse().unwrap();
         request.metadata_mut().insert("token", token);

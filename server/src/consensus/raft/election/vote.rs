@@ -35,8 +35,7 @@ impl RaftNode {
         }
 
         // openraft skips its own, longer lease for a transfer by the leader that it follows. Only
-        // the receiving side may claim one: a member of an earlier release would skip its only
-        // lease.
+        // the receiving side may claim one, because only it knows whether its promise has ended.
         request.leadership_transfer_from = Some(self.settled_vote().await?);
         let term = request.vote.leader_id.term;
         let answer = self.raft().vote(request).await?;

@@ -99,8 +99,7 @@ struct Healthy {
     id: MemberId,
     /// The end of its log.
     matched: u64,
-    /// None for a release before 0.4.0.
-    applied: Option<u64>,
+    applied: u64,
 }
 
 impl RaftNode {
@@ -229,15 +228,14 @@ impl RaftNode {
         let halfway = applied.midpoint(self.log.committed_index().max(applied));
 
         let is_better = |voter: &&Healthy| {
-            let has_applied_further = voter.applied.map(|index| index > applied);
             match fault {
                 DiskFault::LogFull | DiskFault::FilesGone => have_quorum,
                 // The successor's disk may be stalled too without having noticed.
                 DiskFault::LogHangs => have_quorum && voter.matched > self.wal.synced_index(),
                 // This member still writes its log, so the successor's quorum may include it.
-                DiskFault::DatabaseHangs => has_applied_further.unwrap_or(have_quorum),
+                DiskFault::DatabaseHangs => voter.applied > applied,
                 // Among equally slow disks, some member is always an entry ahead.
-                DiskFault::ApplyHangs => voter.applied.is_some_and(|index| index > halfway),
+                DiskFault::ApplyHangs => voter.applied > halfway,
             }
         };
         let better = healthy.iter().filter(is_better);
@@ -258,7 +256,7 @@ impl RaftNode {
         Some(Healthy {
             id,
             matched: self.progress_of(id)?.0,
-            applied: answer.data.map(|report| report.log_index),
+            applied: answer.data?.log_index,
         })
     }
 }

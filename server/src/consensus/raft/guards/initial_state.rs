@@ -69,7 +69,8 @@ pub(in crate::consensus::raft) async fn found(
     })
     .await?;
 
-    // A founder of a release before 0.4.0 stands in the first term at once, even if it is empty.
+    // The first election is that of term 2, as in etcd. Founders of any release must agree on that,
+    // or those that begin in an earlier term delay it.
     if founders.len() > 1 && wal.vote().is_none() {
         let vote = self_vote(1, options);
         synced(options, "save a vote in", |done| wal.save_vote(vote, done)).await?;

@@ -18,7 +18,6 @@ use ballast_api::ballast::v1::mismatch::Kind;
 use ballast_api::ballastpeerpb::{DataReport, HashRequest, Origin};
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb::HashKvResponse;
-use ballast_storage::mvcc::Store;
 use ballast_storage::wal::Wal;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
@@ -58,7 +57,6 @@ type Hashing = Shared<BoxFuture<'static, (Comparison, Instant)>>;
 #[derive(Debug)]
 pub(crate) struct OriginGuard {
     pub(crate) classifier: Classifier,
-    store: Arc<Store>,
     wal: Arc<Wal>,
     peers: Arc<Peers>,
     refusals: Arc<Refusals>,
@@ -118,13 +116,12 @@ impl RaftNode {
 }
 
 impl OriginGuard {
-    pub(crate) fn new(parts: &Parts, store: &Arc<Store>, peers: &Arc<Peers>) -> Self {
+    pub(crate) fn new(parts: &Parts, peers: &Arc<Peers>) -> Self {
         if let Some(origin) = parts.origin {
             peers.announce_origin(origin.digest);
         }
         Self {
             classifier: Classifier::new(parts, peers),
-            store: Arc::clone(store),
             wal: Arc::clone(&parts.wal),
             peers: Arc::clone(peers),
             refusals: Arc::clone(&parts.refusals),
@@ -206,7 +203,7 @@ impl OriginGuard {
     async fn compare(self: &Arc<Self>, peer: MemberId, own: Origin) -> Comparison {
         let report = match self.ask_for_report(peer).await {
             Ok(Some(report)) => report,
-            // A release before 0.4.0 does not say whether it has run.
+            // A founder that has always been alone sends no report.
             Ok(None) if self.is_newly_restored() => return self.compare_hashes(peer, own).await,
             Ok(None) => return Comparison::Passed,
             Err(status) => return Comparison::Failed(status),
@@ -289,20 +286,13 @@ impl OriginGuard {
             answer => answer?,
         };
 
-        // A bump of the revision compacts. Until its next start, a peer before release 0.4.0 then
-        // answers with the hash of that compaction.
-        let compactions = self.store.compaction_hashes().into_iter();
-        let compactions = compactions.filter(|hash| hash.hash_revision == own.revision);
-        let mut known = compactions
-            .map(|hash| (hash.compact_revision, hash.hash))
-            .chain([(own.compact_revision, own.hash)]);
-        Ok(
-            match known.find(|(compacted, _)| *compacted == theirs.compact_revision) {
-                Some((_, hash)) if hash == theirs.hash => Comparison::Passed,
-                Some(_) => different,
-                None => Comparison::Impossible,
-            },
-        )
+        Ok(if theirs.compact_revision != own.compact_revision {
+            Comparison::Impossible
+        } else if theirs.hash == own.hash {
+            Comparison::Passed
+        } else {
+            different
+        })
     }
 
     async fn ask_for_hash(&self, peer: MemberId, revision: i64) -> Result<HashKvResponse, Status> {

@@ -41,7 +41,7 @@ use crate::runtime::tasks::blocking;
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Missing {
     index: u64,
-    /// Release 0.4.0 recorded no terms.
+    /// None for data of release 0.4.0, which recorded no terms.
     term: Option<u64>,
     leader_term: u64,
     /// The member has applied nothing that the leader lacks.
@@ -214,8 +214,7 @@ impl RollbackGuard {
             return self.is_asking.store(false, Ordering::Release);
         }
 
-        // A leader before release 0.5.0 does not answer, and has only passed `diverged.rs`.
-        missing.is_prefix = matches!(inclusion, Some(Inclusion::Included | Inclusion::Unanswered));
+        missing.is_prefix = inclusion == Some(Inclusion::Included);
         let (why, path) = (with_advice(&finding, &self.path), self.path.clone());
         if let Ok(Err(error)) = blocking(move || record(&path, &finding, missing)).await {
             tracing::warn!(%error, "failed to record that this member was rolled back; do not start it again");

@@ -7,7 +7,6 @@ use std::time::Duration;
 use ballast_api::etcdserverpb::{InternalRaftRequest, PutRequest};
 use ballast_api::{MemberId, ballastpeerpb as pb};
 use ballast_storage::LogPosition;
-use ballast_storage::mvcc::Form;
 use futures::{FutureExt, StreamExt, stream};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use openraft::network::RPCOption;
@@ -87,7 +86,7 @@ impl Follower {
             vote: leader_vote(1, ONE),
             ..snapshot::Sender::default()
         };
-        let parts = snapshot::parts(Arc::clone(&leader), from, snapshot::FORMAT);
+        let parts = snapshot::parts(Arc::clone(&leader), from);
         let parts = ReceiverStream::new(parts).map(|mut part| {
             if let Some(head) = &mut part.head {
                 head.membership = membership.clone();
@@ -181,7 +180,7 @@ async fn a_snapshot_is_acknowledged_only_once_it_is_installed() {
         let received = follower
             .member
             .store
-            .receive_pages(&dir.path().join("next"), Form::Packed);
+            .receive_pages(&dir.path().join("next"));
         reply.map(|_| received.unwrap_err().to_string())
     });
     let replies = futures::future::join_all(copies).await;

@@ -110,7 +110,6 @@ pub(crate) struct Peer {
     heartbeats: Option<HeartbeatStream>,
     /// The delay after the next failed snapshot.
     snapshot_backoff: Duration,
-    has_warned_of_rollback: bool,
 }
 
 /// Keeps at most one append stream open to each member.
@@ -180,7 +179,6 @@ impl Transport {
             purpose,
             heartbeats: None,
             snapshot_backoff: SNAPSHOT_BACKOFF,
-            has_warned_of_rollback: false,
         }
     }
 }
@@ -220,13 +218,9 @@ impl Peer {
         })
     }
 
-    /// Refuses to send a snapshot that would open the store to everybody, or destroy writes.
+    /// Refuses to send a snapshot that the receiver cannot read, or that would destroy writes.
     async fn check_snapshot_receiver(&self, receiver: &pb::PingReply) -> Result<(), Status> {
-        if !receiver.auth && self.store.has_auth_enabled() {
-            return Err(Status::failed_precondition(
-                "the member's release cannot enforce authentication; upgrade it",
-            ));
-        }
+        snapshot::check_receiver_format(receiver.snapshot_format)?;
 
         // The receiver cannot see this itself, because it has not got as far as this member.
         if let Some(data) = &receiver.data
@@ -380,7 +374,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             landmarks: self.landmarks.get(),
             origin: self.origin.get(),
         };
-        let parts = snapshot::parts(store, sender, answer.snapshot_format);
+        let parts = snapshot::parts(store, sender);
         let (parts, relayed) = spool::relay(Arc::clone(&self.store), parts);
         tokio::pin!(cancel);
         let reply = tokio::select! {
@@ -461,7 +455,6 @@ impl Peer {
         let promise = Duration::from_millis(reply.promise_ms.into());
         let answer = self.append_reply(reply)?;
         if matches!(answer, Err(AppendError::Conflict { .. })) {
-            self.warn_of_rollback();
             return Err(rolled_back());
         }
 
@@ -477,16 +470,6 @@ impl Peer {
             self.heartbeat_acks.record(self.target, ack);
         }
         Ok(answer)
-    }
-
-    /// Only a member of a release before 0.4.0 goes on running without those entries.
-    fn warn_of_rollback(&mut self) {
-        if !std::mem::replace(&mut self.has_warned_of_rollback, true) {
-            tracing::warn!(
-                remote_peer_id = %self.target,
-                "member has lost log entries that it acknowledged; replace it"
-            );
-        }
     }
 
     /// Pipelines append requests, as far as flow control allows. Replies arrive in request order,

@@ -59,13 +59,6 @@ pub(crate) fn vote_from_pb(vote: Option<pb::Vote>) -> Result<Vote, WireError> {
     })
 }
 
-/// Drops a commit position that the leader of `vote` cannot have reached. The openraft of earlier
-/// releases can pair an old vote with the commit position of the same member's later leadership. A
-/// follower that is still in the old term would then apply entries that have been overwritten.
-fn committed_under(vote: &Vote, committed: Option<LogId>) -> Option<LogId> {
-    committed.filter(|at| position(at).term <= vote.leader_id.term)
-}
-
 pub(crate) fn append_to_pb(request: &AppendEntriesRequest<TypeConfig>) -> pb::AppendRequest {
     let entry = |entry| {
         let WalEntry {
@@ -105,11 +98,10 @@ pub(crate) fn append_from_pb(
             payload: entry.payload,
         })
     };
-    let vote = vote_from_pb(request.vote)?;
     Ok(AppendEntriesRequest {
-        vote,
+        vote: vote_from_pb(request.vote)?,
         prev_log_id: position_from_pb(request.previous),
-        leader_commit: committed_under(&vote, position_from_pb(request.committed)),
+        leader_commit: position_from_pb(request.committed),
         entries: request
             .entries
             .into_iter()
@@ -202,27 +194,4 @@ pub(crate) fn transfer_from_pb(
         request.to,
         position_from_pb(request.last),
     ))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_commit_position_of_a_later_leader_is_not_accepted() {
-        for (term, is_kept) in [(2, true), (3, true), (4, false)] {
-            let committed = Some(pb::LogPosition { term, index: 7 });
-            let request = append_from_pb(pb::AppendRequest {
-                vote: Some(pb::Vote {
-                    term: 3,
-                    voted_for: 1,
-                    committed: true,
-                }),
-                committed,
-                ..Default::default()
-            })
-            .unwrap();
-            assert_eq!(request.leader_commit.is_some(), is_kept, "{term}");
-        }
-    }
 }

@@ -23,8 +23,8 @@ pub(crate) struct Ack {
     pub(crate) term: u64,
     pub(crate) sent: Instant,
     pub(crate) answered: Instant,
-    /// For how long after the heartbeat the member votes for no other leader. Zero if its release
-    /// does not say.
+    /// For how long after the heartbeat the member votes for no other leader. Zero if the
+    /// member has left the reply to openraft.
     pub(crate) promise: Duration,
 }
 

@@ -7,7 +7,7 @@
 //!
 //! While a quorum's promises hold, no other leader can have been elected, so the commit index
 //! covers every acknowledged write. Each follower names its promise in its reply, because the
-//! members' election timeouts may differ. A follower of a release before 0.4.0 promises nothing.
+//! members' election timeouts may differ.
 //!
 //! - A follower neither votes nor stands for 0.6 election timeouts after a heartbeat (`election/`).
 //! - A restarted follower has forgotten its last heartbeat, and may have another election timeout

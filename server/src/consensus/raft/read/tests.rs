@@ -246,7 +246,7 @@ async fn the_lease_is_no_longer_than_the_followers_promise() {
     let node = &member.node;
     node.read_barrier().await.unwrap();
 
-    // An earlier release promises nothing, and 20 ms are over when the reply arrives.
+    // A reply may promise nothing, and 20 ms are over when the reply arrives.
     for promise_ms in [0, 20] {
         follower.promise_ms.store(promise_ms, Ordering::SeqCst);
         for _ in 0..5 {

@@ -3,8 +3,6 @@
 //!     leader:    pin the store -> send the head (position, membership) -> send pages in chunks
 //!     follower:  verify chunks, write a new database -> openraft accepts it -> publish -> restart
 //!
-//! A member that knows only format 0 gets the file sequentially, as a client does.
-//!
 //! Promises: neither side holds the file in memory, and each yields the CPU while it has clients.
 //! An incomplete snapshot is discarded. The leader keeps its log during the transfer and for a
 //! while after, so that the follower can continue from the snapshot.
@@ -17,6 +15,7 @@
 
 mod chunk;
 
+use std::cmp;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -27,13 +26,12 @@ use ballast_api::MemberId;
 use ballast_api::ballastpeerpb as pb;
 use ballast_api::ballastpeerpb::snapshot_part::Holds;
 use ballast_storage::background::Throttle;
-use ballast_storage::mvcc::{Form, IncomingSnapshot, PageStream, Pages, Store};
+use ballast_storage::mvcc::{IncomingSnapshot, PageStream, Pages, Store};
 use ballast_storage::{LogPosition, StorageError};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::alias::SnapshotMetaOf;
 use openraft::storage::Snapshot;
-use sha2::{Digest, Sha256};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -47,19 +45,11 @@ use crate::consensus::raft::state_machine::SnapshotData;
 use crate::consensus::spool::{self, RelayError};
 use crate::runtime::tasks::{BackgroundThread, blocking};
 
-/// Format 0: the file from start to end, followed by its SHA-256.
-const FORMAT_SEQUENTIAL: u32 = 0;
-/// Format 1 sends pages in checksummed chunks, with the two meta pages last. Format 2 compresses
-/// each chunk.
-const FORMAT_COMPRESSED: u32 = 2;
-/// Format 3 leaves the records in the pages packed, and the follower inherits their dictionaries.
-const FORMAT_PACKED: u32 = 3;
-/// The newest format that this release sends and accepts; it supports all earlier ones.
-pub(crate) const FORMAT: u32 = FORMAT_PACKED;
+/// The one transfer format that this release sends and accepts (`SnapshotPart` in peer.proto).
+pub(crate) const FORMAT: u32 = 3;
 const CHUNK_BYTES: usize = 256 << 10;
 /// Chunks read ahead: from the disk on the sender, from the connection on the receiver.
 const CHUNKS_AHEAD_MAX: usize = 8;
-const SHA_BYTES: u64 = 32;
 /// How long the log is kept after a snapshot was delivered (etcd: releaseDelayAfterSnapshot).
 const LOG_RELEASE_DELAY: Duration = Duration::from_secs(30);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -160,20 +150,11 @@ pub(crate) struct Sender {
     pub(crate) origin: Option<pb::Origin>,
 }
 
-/// Streams a snapshot of the current store, for a member that supports formats up to `format_max`.
-pub(crate) fn parts(
-    store: Arc<Store>,
-    from: Sender,
-    format_max: u32,
-) -> mpsc::Receiver<pb::SnapshotPart> {
+/// Streams a snapshot of the current store.
+pub(crate) fn parts(store: Arc<Store>, from: Sender) -> mpsc::Receiver<pb::SnapshotPart> {
     let (sender, parts) = mpsc::channel(CHUNKS_AHEAD_MAX);
     tokio::spawn(async move {
-        let read = if format_max == FORMAT_SEQUENTIAL {
-            read_file(store, from, &sender).await
-        } else {
-            read_pages(store, from, format_max.min(FORMAT), &sender).await
-        };
-        if let Err(error) = read {
+        if let Err(error) = read_pages(store, from, &sender).await {
             tracing::error!(%error, "failed to read the database for a peer snapshot; check the disk");
             // The receiver sees a truncated stream.
             crate::runtime::fatal::stop_on_storage_error(&error);
@@ -196,15 +177,7 @@ pub(crate) async fn wait_for_failure(
     }
 }
 
-type Parts = mpsc::Sender<pb::SnapshotPart>;
-
-fn head(
-    from: Sender,
-    applied: LogPosition,
-    membership: Bytes,
-    size: u64,
-    format: u32,
-) -> pb::SnapshotPart {
+fn head(from: Sender, applied: LogPosition, membership: Bytes) -> pb::SnapshotPart {
     let head = pb::SnapshotHead {
         vote: Some(from.vote),
         landmarks: from.landmarks,
@@ -214,8 +187,8 @@ fn head(
             index: applied.index,
         }),
         membership,
-        size,
-        format,
+        format: FORMAT,
+        ..pb::SnapshotHead::default()
     };
     pb::SnapshotPart {
         head: Some(head),
@@ -223,23 +196,14 @@ fn head(
     }
 }
 
-fn form_of_records(format: u32) -> Form {
-    if format >= FORMAT_PACKED {
-        Form::Packed
-    } else {
-        Form::Plain
-    }
-}
-
-/// Sends the store in format 1 or a later one. Stops early if the receiver is dropped.
+/// Stops early if the receiver is dropped.
 async fn read_pages(
     store: Arc<Store>,
     from: Sender,
-    format: u32,
-    sender: &Parts,
+    sender: &mpsc::Sender<pb::SnapshotPart>,
 ) -> Result<(), StorageError> {
     // Runs at normal priority, because it briefly blocks writers.
-    let Ok(pages) = blocking(move || store.pages(form_of_records(format))).await else {
+    let Ok(pages) = blocking(move || store.pages()).await else {
         return Ok(()); // the runtime is shutting down
     };
     let mut pages = pages?;
@@ -250,14 +214,14 @@ async fn read_pages(
             return Ok(());
         }
     };
-    let first = head(from, pages.applied(), pages.membership(), 0, format);
+    let first = head(from, pages.applied(), pages.membership());
     if sender.send(first).await.is_err() {
         return Ok(());
     }
     // Each round trip to the thread waits for a core twice, so it reads until the channel is full.
     while let Ok(permit) = sender.clone().reserve_owned().await {
         let read = background.run(move |throttle| {
-            let read = fill(permit, &mut pages, format, throttle);
+            let read = fill(permit, &mut pages, throttle);
             (pages, read)
         });
         let Ok((back, read)) = read.await else { break };
@@ -273,7 +237,6 @@ async fn read_pages(
 fn fill(
     mut permit: mpsc::OwnedPermit<pb::SnapshotPart>,
     pages: &mut PageStream,
-    format: u32,
     throttle: &mut Throttle,
 ) -> Result<bool, StorageError> {
     loop {
@@ -285,10 +248,7 @@ fn fill(
             Some(Pages::Dictionary(chunk)) => (chunk, Holds::Dictionary),
             None => return Ok(false),
         };
-        let chunk = match format {
-            FORMAT_COMPRESSED.. => chunk::compress(&chunk),
-            _ => chunk,
-        };
+        let chunk = chunk::compress(&chunk);
         let sender = permit.send(pb::SnapshotPart {
             head: None,
             crc: crc32c::crc32c(&chunk),
@@ -302,34 +262,6 @@ fn fill(
     }
 }
 
-/// Sends the store in format 0. Stops early if the receiver is dropped.
-async fn read_file(store: Arc<Store>, from: Sender, sender: &Parts) -> Result<(), StorageError> {
-    let wanted = sender.clone();
-    // An error means that the runtime is shutting down, and None that the receiver was dropped.
-    let Ok(made) = blocking(move || store.snapshot(&|| !wanted.is_closed())).await else {
-        return Ok(());
-    };
-    let Some(mut stream) = made? else {
-        return Ok(());
-    };
-    let (applied, membership) = (stream.applied(), stream.membership());
-    let mut part = head(from, applied, membership, stream.size(), FORMAT_SEQUENTIAL);
-    while sender.send(part).await.is_ok() {
-        let read = blocking(move || {
-            let chunk = stream.next_chunk(CHUNK_BYTES);
-            (stream, chunk)
-        });
-        let Ok((back, chunk)) = read.await else { break };
-        stream = back;
-        let Some(chunk) = chunk? else { break };
-        part = pb::SnapshotPart {
-            chunk,
-            ..pb::SnapshotPart::default()
-        };
-    }
-    Ok(())
-}
-
 fn receive_error(why: impl std::fmt::Display) -> Status {
     Status::aborted(format!("failed to receive the snapshot: {why}"))
 }
@@ -340,7 +272,6 @@ impl RaftNode {
     pub fn snapshot_for_rebuild(
         &self,
         store: Arc<Store>,
-        format_max: u32,
     ) -> impl Stream<Item = Result<pb::SnapshotPart, Status>> + Send + use<> {
         let log_hold = self.snapshots.hold_log();
         let from = Sender {
@@ -348,7 +279,7 @@ impl RaftNode {
             landmarks: self.transport.landmarks.get(),
             origin: self.origin(),
         };
-        let parts = parts(Arc::clone(&store), from, format_max);
+        let parts = parts(Arc::clone(&store), from);
         let (parts, relayed) = spool::relay(store, parts);
         tokio::spawn(async move {
             match relayed.await {
@@ -377,7 +308,7 @@ impl RaftNode {
             .await
             .ok_or_else(|| receive_error("it is empty"))??;
         let head = first.head.ok_or_else(|| receive_error("it has no head"))?;
-        check_format(&head)?;
+        check_format(head.format)?;
         let vote = wire::vote_from_pb(head.vote).map_err(receive_error)?;
         let applied = head.applied.unwrap_or_default();
         let applied = LogPosition {
@@ -389,10 +320,9 @@ impl RaftNode {
         tracing::info!(
             remote_peer_id = %from,
             incoming_snapshot_index = applied.index,
-            format = head.format,
             "receiving database snapshot"
         );
-        let receiving = receive(store, &self.snapshot_path, head.clone(), parts).await?;
+        let receiving = receive(store, &self.snapshot_path, parts).await?;
         let last_membership = decode_stored(&head.membership).map_err(receive_error)?;
         let snapshot = Snapshot {
             meta: SnapshotMetaOf::<TypeConfig> {
@@ -433,15 +363,26 @@ impl RaftNode {
     }
 }
 
-/// Rejects a snapshot format that this release does not know.
-pub(crate) fn check_format(head: &pb::SnapshotHead) -> Result<(), Status> {
-    if head.format <= FORMAT {
+/// Rejects a snapshot in another format than this release's.
+pub(crate) fn check_format(format: u32) -> Result<(), Status> {
+    let advice = match format.cmp(&FORMAT) {
+        cmp::Ordering::Equal => return Ok(()),
+        cmp::Ordering::Less => "its sender is too old; upgrade it",
+        cmp::Ordering::Greater => "a newer release made it",
+    };
+    Err(Status::failed_precondition(format!(
+        "the snapshot has format {format} and this release knows {FORMAT}: {advice}"
+    )))
+}
+
+/// Rejects a receiver that knows formats only up to `format_max`, and so not this release's.
+pub(crate) fn check_receiver_format(format_max: u32) -> Result<(), Status> {
+    if format_max >= FORMAT {
         return Ok(());
     }
-    Err(Status::failed_precondition(format!(
-        "the snapshot has format {} and this release knows {FORMAT}: a newer release made it",
-        head.format
-    )))
+    Err(Status::failed_precondition(
+        "the receiver's release is too old for this member's snapshots; upgrade it",
+    ))
 }
 
 /// Rejects a snapshot from a later term than its sender's. A leader that was deposed as it began to
@@ -461,48 +402,11 @@ type ReceivedPart = Result<pb::SnapshotPart, Status>;
 /// A snapshot that is being received.
 struct Incoming {
     receiving: IncomingSnapshot,
-    verifier: Verifier,
-}
-
-/// The state that verifies that a snapshot is complete, by format.
-enum Verifier {
-    /// The file is followed by its SHA-256.
-    File {
-        sha: Sha256,
-        /// Bytes of the file still to come.
-        left: u64,
-        trailer: Vec<u8>,
-    },
-    /// The chunk with the meta pages is the last.
-    Pages { ended: bool, is_compressed: bool },
+    /// The chunk with the meta pages has arrived, which is the last.
+    has_ended: bool,
 }
 
 impl Incoming {
-    /// Blocking.
-    fn new(store: &Store, file: &Path, head: &pb::SnapshotHead) -> Result<Self, StorageError> {
-        let (receiving, verifier) = if head.format == FORMAT_SEQUENTIAL {
-            let verifier = Verifier::File {
-                sha: Sha256::new(),
-                left: head.size,
-                trailer: Vec::new(),
-            };
-            (store.receive(file)?, verifier)
-        } else {
-            let verifier = Verifier::Pages {
-                ended: false,
-                is_compressed: head.format >= FORMAT_COMPRESSED,
-            };
-            (
-                store.receive_pages(file, form_of_records(head.format))?,
-                verifier,
-            )
-        };
-        Ok(Self {
-            receiving,
-            verifier,
-        })
-    }
-
     /// Writes `first` and the parts already queued after it. Blocking.
     fn write_queued(
         &mut self,
@@ -522,60 +426,29 @@ impl Incoming {
 
     /// Blocking.
     fn write(&mut self, part: &pb::SnapshotPart) -> Result<(), Status> {
-        let mut chunk = part.chunk.clone();
-        match &mut self.verifier {
-            Verifier::File { sha, left, trailer } => {
-                let missing = usize::try_from(*left).unwrap_or(usize::MAX);
-                let body = chunk.split_to(chunk.len().min(missing));
-                *left -= body.len() as u64;
-                sha.update(&body);
-                trailer.extend_from_slice(&chunk);
-                if trailer.len() as u64 > SHA_BYTES {
-                    return Err(receive_error("it is longer than its declared size"));
-                }
-                self.receiving.take(&body).map_err(receive_error)
-            }
-            Verifier::Pages {
-                ended,
-                is_compressed,
-            } => {
-                if *ended {
-                    return Err(receive_error("data follows the last chunk"));
-                }
-                if crc32c::crc32c(&chunk) != part.crc {
-                    return Err(receive_error("chunk checksum mismatch"));
-                }
-                if *is_compressed {
-                    chunk = chunk::decompress(&chunk).map_err(receive_error)?;
-                }
-                let pages = match part.holds() {
-                    Holds::Other => Pages::Other(chunk),
-                    Holds::Records => Pages::Records(chunk),
-                    Holds::Dictionary => Pages::Dictionary(chunk),
-                    Holds::Metas => {
-                        *ended = true;
-                        Pages::Metas(chunk)
-                    }
-                };
-                self.receiving.take_pages(&pages).map_err(receive_error)
-            }
+        if self.has_ended {
+            return Err(receive_error("data follows the last chunk"));
         }
+        if crc32c::crc32c(&part.chunk) != part.crc {
+            return Err(receive_error("chunk checksum mismatch"));
+        }
+
+        let chunk = chunk::decompress(&part.chunk).map_err(receive_error)?;
+        let pages = match part.holds() {
+            Holds::Other => Pages::Other(chunk),
+            Holds::Records => Pages::Records(chunk),
+            Holds::Dictionary => Pages::Dictionary(chunk),
+            Holds::Metas => {
+                self.has_ended = true;
+                Pages::Metas(chunk)
+            }
+        };
+        self.receiving.take_pages(&pages).map_err(receive_error)
     }
 
     fn finish(self) -> Result<IncomingSnapshot, Status> {
-        match self.verifier {
-            Verifier::File { sha, left, trailer } => {
-                if left > 0 || trailer.len() as u64 != SHA_BYTES {
-                    return Err(receive_error(format!("{left} bytes are missing")));
-                }
-                if sha.finalize()[..] != trailer[..] {
-                    return Err(receive_error("SHA-256 mismatch"));
-                }
-            }
-            Verifier::Pages { ended: false, .. } => {
-                return Err(receive_error("the last chunk is missing"));
-            }
-            Verifier::Pages { ended: true, .. } => {}
+        if !self.has_ended {
+            return Err(receive_error("the last chunk is missing"));
         }
         Ok(self.receiving)
     }
@@ -585,7 +458,6 @@ impl Incoming {
 pub(crate) async fn receive<S>(
     store: &Arc<Store>,
     file: &Path,
-    head: pb::SnapshotHead,
     parts: S,
 ) -> Result<IncomingSnapshot, Status>
 where
@@ -594,12 +466,15 @@ where
     futures::pin_mut!(parts);
     let background = BackgroundThread::new("install").map_err(receive_error)?;
     let (receiver, file) = (Arc::clone(store), file.to_owned());
-    let begun = background
-        .run(move |_| Incoming::new(&receiver, &file, &head))
-        .await;
-    let mut incoming = begun
+    let begun = background.run(move |_| receiver.receive_pages(&file)).await;
+    let receiving = begun
         .map_err(receive_error)?
         .map_err(|error| Status::unavailable(error.to_string()))?;
+    let mut incoming = Incoming {
+        receiving,
+        has_ended: false,
+    };
+
     // Read from the connection while earlier parts are written, so that network and disk overlap.
     let (sender, ahead) = mpsc::channel(CHUNKS_AHEAD_MAX);
     let read = async move {

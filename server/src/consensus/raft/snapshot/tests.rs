@@ -19,49 +19,34 @@ fn filled(dir: &Path) -> Arc<Store> {
     store
 }
 
-/// The head and the other parts, for a member that supports formats up to `format_max`.
-async fn sent(store: &Arc<Store>, format_max: u32) -> (pb::SnapshotHead, Vec<pb::SnapshotPart>) {
-    let mut receiver = parts(Arc::clone(store), Sender::default(), format_max);
+/// The parts after the head.
+async fn sent(store: &Arc<Store>) -> Vec<pb::SnapshotPart> {
+    let mut receiver = parts(Arc::clone(store), Sender::default());
     let head = receiver.recv().await.unwrap().head.unwrap();
+    check_format(head.format).unwrap();
     let mut all = Vec::new();
     while let Some(part) = receiver.recv().await {
         all.push(part);
     }
-    (head, all)
+    all
 }
 
 async fn take(
     to: &Arc<Store>,
     dir: &Path,
-    (head, parts): (pb::SnapshotHead, Vec<pb::SnapshotPart>),
+    parts: Vec<pb::SnapshotPart>,
 ) -> Result<IncomingSnapshot, Status> {
     let parts = futures::stream::iter(parts.into_iter().map(Ok));
-    receive(to, &dir.join("snapshot.received"), head, parts).await
+    receive(to, &dir.join("snapshot.received"), parts).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_gets_the_same_data_in_the_newest_format_it_supports() {
-    let dir = tempfile::tempdir().unwrap();
-    let leader = filled(&dir.path().join("leader"));
-    for (format_max, format) in [(0, 0), (1, 1), (2, 2), (3, 3), (9, 3)] {
-        let follower_dir = dir.path().join(format!("behind-{format_max}"));
-        let to = store(&follower_dir);
-        let sent = sent(&leader, format_max).await;
-        assert_eq!(sent.0.format, format);
-        assert_eq!(sent.0.size > 0, format == FORMAT_SEQUENTIAL);
-        let bytes: usize = sent.1.iter().map(|part| part.chunk.len()).sum();
-        assert_eq!(bytes < 100_000, format >= FORMAT_COMPRESSED, "{bytes}");
-        let options = InstallOptions {
-            applied: leader.applied(),
-            membership: Bytes::new(),
-        };
-        let received = take(&to, &follower_dir, sent).await.unwrap();
-        to.install(received, &options).unwrap();
-        to.close().unwrap();
-        drop(to);
-        let hash = |store: &Store| store.hash_kv(0).unwrap().hash;
-        assert_eq!(hash(&store(&follower_dir)), hash(&leader));
-    }
+#[test]
+fn only_a_newer_receiver_may_know_another_format() {
+    let refusal = |checked: Result<(), Status>| checked.unwrap_err().message().to_owned();
+    assert!(refusal(check_format(FORMAT - 1)).contains("too old"));
+    assert!(refusal(check_format(FORMAT + 1)).contains("a newer release"));
+    assert!(refusal(check_receiver_format(FORMAT - 1)).contains("too old"));
+    check_receiver_format(FORMAT + 1).unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -113,7 +98,7 @@ async fn a_resent_snapshot_does_not_disturb_the_one_being_installed() {
     let leader = filled(&dir.path().join("leader"));
     let follower_dir = dir.path().join("behind");
     let to = store(&follower_dir);
-    let whole = sent(&leader, 1).await;
+    let whole = sent(&leader).await;
     let options = InstallOptions {
         applied: leader.applied(),
         membership: Bytes::new(),
@@ -140,26 +125,23 @@ async fn a_corrupt_truncated_or_overlong_snapshot_is_rejected() {
     let leader = filled(&dir.path().join("leader"));
     let follower_dir = dir.path().join("behind");
     let to = store(&follower_dir);
-    for format_max in 0..=FORMAT {
-        let whole = sent(&leader, format_max).await;
-        let mut flipped = whole.clone();
-        let mut chunk = flipped.1[1].chunk.to_vec();
-        let middle = chunk.len().min(10_000) / 2;
-        chunk[middle] ^= 4;
-        flipped.1[1].chunk = chunk.into();
-        let mut cut = whole.clone();
-        cut.1.pop();
-        let mut longer = whole.clone();
-        longer.1.push(whole.1[0].clone());
-        for (what, sent) in [("flipped", flipped), ("cut", cut), ("longer", longer)] {
-            let refused = take(&to, &follower_dir, sent).await;
-            let status = refused.expect_err(what);
-            let message = status.message();
-            assert!(
-                message.contains("failed to receive the snapshot"),
-                "{format_max}, {what}: {message}"
-            );
-        }
+    let whole = sent(&leader).await;
+
+    let mut flipped = whole.clone();
+    let mut chunk = flipped[1].chunk.to_vec();
+    let middle = chunk.len() / 2;
+    chunk[middle] ^= 4;
+    flipped[1].chunk = chunk.into();
+    let cut = whole[..whole.len() - 1].to_vec();
+    let longer = [&whole[..], &whole[..1]].concat();
+
+    for (sent, why) in [
+        (flipped, "chunk checksum mismatch"),
+        (cut, "the last chunk is missing"),
+        (longer, "data follows the last chunk"),
+    ] {
+        let status = take(&to, &follower_dir, sent).await.expect_err(why);
+        assert!(status.message().contains(why), "{status}");
     }
     assert_eq!(to.view().revision(), 1);
 }

@@ -11,7 +11,7 @@ use rand::prelude::*;
 
 use super::*;
 use crate::mvcc::testing::{next, open};
-use crate::mvcc::{Form, InstallOptions, Pace, Store};
+use crate::mvcc::{InstallOptions, Pace, Store};
 
 /// Each key's records with their revisions, oldest first. A tombstone has version 0.
 #[derive(Default)]
@@ -100,10 +100,8 @@ impl Model {
 
 fn install(from: &Store, dir: &Path) -> Arc<Store> {
     let to = open(dir);
-    let mut incoming = to
-        .receive_pages(&dir.with_extension("snapshot"), Form::Packed)
-        .unwrap();
-    let mut stream = from.pages(Form::Packed).unwrap();
+    let mut incoming = to.receive_pages(&dir.with_extension("snapshot")).unwrap();
+    let mut stream = from.pages().unwrap();
     while let Some(pages) = stream.next_pages(1 << 20).unwrap() {
         incoming.take_pages(&pages).unwrap();
     }
