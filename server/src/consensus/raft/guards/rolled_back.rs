@@ -77,9 +77,9 @@ impl Missing {
 
     fn exit(self) -> Exit {
         if self.is_prefix {
-            Exit::DataLost
+            Exit::SetBack
         } else {
-            Exit::Failure
+            Exit::SetBackWithOwnWrites
         }
     }
 }
@@ -103,7 +103,7 @@ pub(in crate::consensus::raft) fn check_at_start(
     } else if !options.force_alone {
         return Err(StartError::RolledBack {
             why: with_advice(file.lines().next().unwrap_or_default(), path),
-            exit: missing.map_or(Exit::Failure, Missing::exit),
+            exit: missing.map_or(Exit::SetBackWithOwnWrites, Missing::exit),
         });
     }
 
