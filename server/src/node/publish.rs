@@ -27,7 +27,7 @@ impl Node {
     /// Publishes this member's name and client URLs if they changed. A single member also sets the
     /// first cluster version.
     pub(super) async fn publish(&self, config: &Config) -> Result<(), StartError> {
-        self.context.raft.empty_log.wait_for_first_entry().await;
+        self.context.raft.empty_log().wait_for_first_entry().await;
         let cluster = &self.context.cluster;
         let client_urls: Vec<String> = texts(&config.advertise_client_urls);
         let known = cluster.member(cluster.member_id);

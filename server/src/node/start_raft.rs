@@ -11,7 +11,6 @@ use crate::config::{Config, gates};
 use crate::consensus::bootstrap::{Identity, forcing};
 use crate::consensus::peer::identity::MemberIdentity;
 use crate::consensus::peer::{Dial, Peers};
-use crate::consensus::raft::class::Classifier;
 use crate::consensus::raft::observe::ApplyMetrics;
 use crate::consensus::raft::open::open_parts;
 use crate::consensus::raft::{PeerNode, RaftNode, RaftOptions};
@@ -77,7 +76,7 @@ pub(super) async fn start_raft(
         let others = alarms::Others {
             ids: replica.cluster.other_ids(),
             peers: &options.peers,
-            classifier: &Classifier::new(&parts, &options.peers),
+            classifier: parts.classifier(),
             timeout: config.corruption.timeout,
         };
         let checked = alarms::check_at_start(local.member_id, &replica.store, &others, startup);

@@ -12,7 +12,7 @@
 //! Promises: log replication, heartbeats and votes, snapshots, and forwarded requests each have
 //! their own connection, so that none blocks another.
 //!
-//! Not here: Raft messages (`raft/peer/`), the peer service (`rpc/peer.rs`).
+//! Not here: Raft messages (`raft/network/`), the peer service (`rpc/peer.rs`).
 //!
 //! etcd: server/etcdserver/api/rafthttp.
 

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use ballast_storage::StorageError;
 use tokio::sync::watch;
 
-use crate::consensus::raft::state_machine::StateError;
+use crate::consensus::raft::entry::DecodeError;
 use crate::runtime::fatal::Exit;
 
 /// This member cannot serve the request now. Never the result of applying a command.
@@ -52,6 +52,15 @@ pub enum StartError {
     RolledBack { why: String, exit: Exit },
     #[error("raft: {0}")]
     Raft(String),
+}
+
+/// The Raft membership cannot be loaded from the database.
+#[derive(Debug, thiserror::Error)]
+pub enum StateError {
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error("cannot decode the membership in the database: {0}")]
+    Membership(#[from] DecodeError),
 }
 
 pub(super) fn raft_error(error: impl Display) -> StartError {

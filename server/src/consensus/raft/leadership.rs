@@ -12,8 +12,9 @@
 //!
 //! etcd: the SoftState of the raft library, with CheckQuorum.
 
+use std::mem::DropGuard;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use ballast_api::MemberId;
@@ -23,11 +24,15 @@ use openraft::{Instant as _, ServerState};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout_at;
+use tokio_util::sync::CancellationToken;
 
+use crate::consensus::raft::acks::HeartbeatAcks;
 use crate::consensus::raft::attendance::Attendance;
 use crate::consensus::raft::entry::{Stored, TypeConfig, position};
-use crate::consensus::raft::members::pending_voters;
-use crate::consensus::raft::node::RaftNode;
+use crate::consensus::raft::log::view::LogView;
+use crate::consensus::raft::roster::{Roster, is_only_voter, pending_voters};
+use crate::consensus::raft::state_machine::Raft;
+use crate::consensus::raft::timeouts::Timeouts;
 use crate::consensus::raft::{ProposeError, RaftStatus};
 use crate::runtime::clock;
 
@@ -35,11 +40,19 @@ use crate::runtime::clock;
 pub(crate) const NO_LEADER_ELECTIONS: u32 = 3;
 
 /// What this member knows of the leader, and of its own part as one.
-#[derive(Debug, Default)]
-pub(super) struct Leadership {
+pub(crate) struct Leadership {
+    raft: Raft,
+    log: LogView,
+    roster: Roster,
+    acks: HeartbeatAcks,
+    timeouts: Timeouts,
+    stopping: CancellationToken,
+
     pub(super) published: watch::Sender<RaftStatus>,
     leads: AtomicBool,
     leads_alone: AtomicBool,
+    /// The changes of the membership that this member is about to propose, or has proposed.
+    changes_in_flight: AtomicUsize,
     contact: LeaderContact,
     attendance: Mutex<Attendance>,
     /// When this member learned of the current leader.
@@ -56,50 +69,6 @@ struct Succession {
     term: u64,
     /// When calls stop waiting for that leader.
     due: Instant,
-}
-
-impl Leadership {
-    /// The indexes in the status may be stale.
-    pub(super) fn status(&self) -> RaftStatus {
-        *self.published.borrow()
-    }
-
-    pub(super) fn subscribe(&self) -> watch::Receiver<RaftStatus> {
-        self.published.subscribe()
-    }
-
-    pub(super) fn leads(&self) -> bool {
-        self.leads.load(Ordering::Acquire)
-    }
-
-    /// Whether this member is the leader and the only voter, and has applied all entries of earlier
-    /// terms. No other member can then commit anything.
-    pub(super) fn leads_alone(&self) -> bool {
-        self.leads_alone.load(Ordering::Acquire)
-    }
-
-    pub(super) fn stop_leading_alone(&self) {
-        self.leads_alone.store(false, Ordering::Release);
-    }
-
-    /// Stops acting as the leader, for a shutdown.
-    pub(super) fn end(&self) {
-        self.leads.store(false, Ordering::Release);
-        self.stop_leading_alone();
-    }
-
-    pub(super) fn resign(&self, term: u64) {
-        self.resigned_term.store(term, Ordering::Release);
-    }
-
-    pub(super) fn has_resigned_in(&self, term: u64) -> bool {
-        term != 0 && term == self.resigned_term.load(Ordering::Acquire)
-    }
-
-    /// Has the status derived again, without waiting for openraft or the timer.
-    pub(super) fn refresh(&self) {
-        self.wake.notify_one();
-    }
 }
 
 /// When the last message from the leader arrived.
@@ -156,11 +125,6 @@ struct LeadershipView {
     elected: bool,
 }
 
-fn is_only_voter(me: u64, group: &Stored) -> bool {
-    let mut voters = group.membership().voter_ids();
-    voters.next() == Some(me) && voters.next().is_none()
-}
-
 /// Whether no other member can have acknowledged a write that the only voter has not applied. A
 /// pending voter already serves clients, and a removed member served them until its removal.
 fn serves_alone(committed: &Stored, effective: &Stored, applied: u64) -> bool {
@@ -171,46 +135,153 @@ fn serves_alone(committed: &Stored, effective: &Stored, applied: u64) -> bool {
     pending_voters(effective.membership()).is_empty() && since <= applied
 }
 
-impl RaftNode {
+impl Leadership {
+    pub(super) fn new(
+        raft: Raft,
+        log: LogView,
+        roster: Roster,
+        acks: HeartbeatAcks,
+        timeouts: Timeouts,
+        stopping: CancellationToken,
+    ) -> Self {
+        Self {
+            raft,
+            log,
+            roster,
+            acks,
+            timeouts,
+            stopping,
+            published: watch::Sender::default(),
+            leads: AtomicBool::default(),
+            leads_alone: AtomicBool::default(),
+            changes_in_flight: AtomicUsize::default(),
+            contact: LeaderContact::default(),
+            attendance: Mutex::default(),
+            elected_at: Mutex::default(),
+            resigned_term: AtomicU64::default(),
+            succession: Mutex::default(),
+            wake: Notify::new(),
+        }
+    }
+
+    pub(super) fn status(&self) -> RaftStatus {
+        RaftStatus {
+            last_index: self.log.last().index,
+            committed_index: self.log.committed_index(),
+            applied_index: self.log.applied_index(),
+            ..self.last_published()
+        }
+    }
+
+    fn last_published(&self) -> RaftStatus {
+        *self.published.borrow()
+    }
+
+    /// Notifies when the leader, the term or [`Self::is_leader`] changes. The indexes in the value
+    /// may be stale; [`Self::status`] has the current ones.
+    pub(super) fn changes(&self) -> watch::Receiver<RaftStatus> {
+        self.published.subscribe()
+    }
+
+    /// True while this member leads and may act as a leader (expire leases).
+    pub(super) fn is_leader(&self) -> bool {
+        self.leads.load(Ordering::Acquire)
+    }
+
+    /// Whether this member is the leader and the only voter, and has applied all entries of earlier
+    /// terms. No other member can then commit anything.
+    pub(super) fn leads_alone(&self) -> bool {
+        self.leads_alone.load(Ordering::Acquire)
+    }
+
+    /// Waits until a leader is known, and returns its id.
+    pub(super) async fn wait_for_leader(&self) -> Result<MemberId, ProposeError> {
+        let mut changes = self.changes();
+        let known = changes.wait_for(|status| status.leader.is_some());
+        let known = self.stopping.run_until_cancelled(known).await;
+        known
+            .and_then(|status| status.ok()?.leader)
+            .ok_or(ProposeError::Stopping)
+    }
+
+    /// Ends [`Self::leads_alone`] until the result is dropped, so that a single voter leaves the
+    /// fast read path before the cluster grows.
+    pub(super) fn begin_change_of_members(&self) -> impl Sized {
+        self.changes_in_flight.fetch_add(1, Ordering::AcqRel);
+        self.leads_alone.store(false, Ordering::Release);
+        DropGuard::new(self, |leadership| {
+            leadership.changes_in_flight.fetch_sub(1, Ordering::AcqRel);
+            leadership.wake.notify_one();
+        })
+    }
+
+    /// Stops acting as the leader, for a shutdown.
+    pub(super) fn end(&self) {
+        self.leads.store(false, Ordering::Release);
+        self.leads_alone.store(false, Ordering::Release);
+    }
+
+    /// The term in which this member leads and has not resigned. Uses openraft's state instead of
+    /// `is_leader`, because an elected leader that cannot apply also blocks the cluster.
+    pub(super) fn term_to_resign(&self) -> Option<u64> {
+        let metrics = self.raft.server_metrics();
+        let server = metrics.borrow_watched();
+        let term = server.vote.leader_id.term;
+        (server.state == ServerState::Leader && !self.has_resigned_in(term)).then_some(term)
+    }
+
+    pub(super) fn resign(&self, term: u64) {
+        self.resigned_term.store(term, Ordering::Release);
+    }
+
+    /// Whether proposals should wait for the next leader. openraft cannot report this, because it
+    /// blocks while it saves the successor's term to a stalled disk.
+    pub(super) fn has_resigned(&self) -> bool {
+        self.has_resigned_in(self.last_published().term)
+    }
+
+    fn has_resigned_in(&self, term: u64) -> bool {
+        term != 0 && term == self.resigned_term.load(Ordering::Acquire)
+    }
+
     /// Records that a message from the leader was accepted.
     pub(super) fn record_leader_contact(&self) {
-        if self.leadership.contact.record(self.timeouts.election) {
-            self.leadership.refresh();
+        if self.contact.record(self.timeouts.election) {
+            self.wake.notify_one();
         }
     }
 
     /// How much longer the last message from the leader lies within `window`.
     pub(super) fn leader_contact_lasts(&self, window: Duration) -> Option<Duration> {
-        self.leadership.contact.lasts(window)
+        self.contact.lasts(window)
     }
 
     /// Records that a hand-over or an election for `term` has begun.
     pub(super) fn expect_leader(&self, term: u64) {
         let due = clock::now() + self.timeouts.election * NO_LEADER_ELECTIONS;
-        *self.leadership.succession.lock() = Some(Succession { term, due });
+        *self.succession.lock() = Some(Succession { term, due });
     }
 
     /// Whether there is a leader, after waiting out a hand-over or an election that is under way.
     /// A member that is cut off sees neither, and answers at once.
     pub(crate) async fn has_leader_after_succession(&self) -> bool {
-        let succession = *self.leadership.succession.lock();
+        let succession = *self.succession.lock();
         if let Some(Succession { due, .. }) = succession {
             // Boxed, because requests rarely get here and would all carry this future.
             let _ = Box::pin(timeout_at(due.into(), self.wait_for_leader())).await;
         }
-        self.leadership.status().leader.is_some()
+        self.last_published().leader.is_some()
     }
 
     /// When this member last came back from a long time without a leader, since 1970; 0 for never.
     pub(crate) fn returned_ms(&self) -> i64 {
-        self.leadership.attendance.lock().returned_ms()
+        self.attendance.lock().returned_ms()
     }
 
     /// Keeps the published status, `leads` and `leads_alone` in step with openraft.
-    pub(super) async fn follow_leadership(self: Arc<Self>) {
-        let (metrics, mut role_changes) = (self.raft().server_metrics(), self.role_changes());
-        let mut applied = self.applied();
-        let mut stopping = self.stopping();
+    pub(super) async fn follow_openraft(self: Arc<Self>, mut role_changes: watch::Receiver<()>) {
+        let metrics = self.raft.server_metrics();
+        let mut applied = self.log.applied();
         loop {
             let server: RaftServerMetrics<TypeConfig> = metrics.borrow_watched().clone();
             let view = self.leadership_view(&server);
@@ -222,15 +293,14 @@ impl RaftNode {
             tokio::select! {
                 changed = role_changes.changed() => if changed.is_err() { return; },
                 changed = applied.changed(), if waits_for_apply => if changed.is_err() { return; },
-                () = self.leadership.wake.notified() => {}
+                () = self.wake.notified() => {}
                 () = tokio::time::sleep(pause), if !quiet => {}
-                _ = stopping.wait_for(|stopping| *stopping) => return,
             }
         }
     }
 
     fn leadership_view(&self, server: &RaftServerMetrics<TypeConfig>) -> LeadershipView {
-        let me = self.member_id.0;
+        let me = self.roster.own_id().0;
         let term = server.vote.leader_id.term;
         let elected = server.state == ServerState::Leader && server.vote.committed;
         let (committed, effective) = (
@@ -239,15 +309,15 @@ impl RaftNode {
         );
         // A membership takes effect as soon as it is appended.
         let only_voter = is_only_voter(me, committed) && is_only_voter(me, effective);
-        let applied = *self.applied().borrow();
+        let applied = self.log.applied_index();
         let alone = only_voter && serves_alone(committed, effective, applied);
         // A leader's first entry commits all earlier ones. Until it is applied, reads could miss
         // some.
         let leads = elected
-            && self.wal.term_of(applied) == Some(term)
+            && self.log.term_of(applied) == Some(term)
             && (only_voter || self.quorum_contact_lasts(server).is_some());
         let leader = if leads {
-            Some(self.member_id)
+            Some(self.roster.own_id())
         } else {
             let other = server.current_leader.filter(|leader| *leader != me);
             other
@@ -271,7 +341,7 @@ impl RaftNode {
     /// Picks the error for a request that started at `began` and timed out (etcd:
     /// parseProposeCtxErr).
     pub(super) fn timeout_error(&self, began: Instant) -> ProposeError {
-        let elected = *self.leadership.elected_at.lock();
+        let elected = *self.elected_at.lock();
         let failed = elected.is_some_and(|elected| {
             began < elected && elected.saturating_duration_since(began) < 2 * self.timeouts.election
         });
@@ -279,12 +349,12 @@ impl RaftNode {
             return ProposeError::LeaderFailed;
         }
         let reached = |id: MemberId| {
-            let since = self.peers().active_since(id);
+            let since = self.roster.peers().active_since(id);
             since.is_some_and(|since| since < began)
         };
-        let leader = self.leadership.status().leader;
-        let lost = if leader == Some(self.member_id) {
-            let others = self.other_voters();
+        let leader = self.last_published().leader;
+        let lost = if leader == Some(self.roster.own_id()) {
+            let others = self.roster.other_voters();
             let reached = others.iter().filter(|id| reached(**id)).count();
             // Half of the other voters and this member make a quorum.
             reached < others.len().div_ceil(2)
@@ -302,13 +372,11 @@ impl RaftNode {
     fn quorum_contact_lasts(&self, server: &RaftServerMetrics<TypeConfig>) -> Option<Duration> {
         let sets = server.membership_config.membership().get_joint_config();
         let term = server.vote.leader_id.term;
-        let heartbeat = (self.heartbeat_acks).quorum_answered_at(sets, self.member_id, term);
+        let heartbeat = self
+            .acks
+            .quorum_answered_at(sets, self.roster.own_id(), term);
         // openraft also counts replies to entries, but from when those were sent.
-        let entry = self
-            .raft()
-            .data_metrics()
-            .borrow_watched()
-            .last_quorum_acked;
+        let entry = self.raft.data_metrics().borrow_watched().last_quorum_acked;
         let ages = [
             heartbeat.map(|at| clock::now() - at),
             entry.map(|at| at.elapsed()),
@@ -321,7 +389,7 @@ impl RaftNode {
     /// How long time alone cannot change the view.
     fn view_lasts(&self, view: LeadershipView, server: &RaftServerMetrics<TypeConfig>) -> Duration {
         // The only voter waits for a change of the members to be applied.
-        let is_settling = is_only_voter(self.member_id.0, &server.membership_config);
+        let is_settling = is_only_voter(self.roster.own_id().0, &server.membership_config);
         let lasts = match view.leader {
             Some(_) if view.leads => self.quorum_contact_lasts(server).filter(|_| !is_settling),
             Some(_) => self.leader_contact_lasts(self.timeouts.election),
@@ -331,20 +399,18 @@ impl RaftNode {
     }
 
     fn publish(&self, view: LeadershipView) {
-        if *self.stopping().borrow() {
+        if self.stopping.is_cancelled() {
             return;
         }
-        let leadership = &self.leadership;
         if view.leader.is_some() {
-            let mut attendance = leadership.attendance.lock();
+            let mut attendance = self.attendance.lock();
             attendance.record(view.alone && view.leads, self.timeouts.election);
         }
 
         // Subscribers are notified when `leads` changes, as well as when the leader does.
-        let led = leadership.leads.swap(view.leads, Ordering::AcqRel);
-        let unchanging = !self.member_changes.is_in_flight();
-        leadership
-            .leads_alone
+        let led = self.leads.swap(view.leads, Ordering::AcqRel);
+        let unchanging = self.changes_in_flight.load(Ordering::Acquire) == 0;
+        self.leads_alone
             .store(view.leads && view.alone && unchanging, Ordering::Release);
         let status = RaftStatus {
             leader: view.leader,
@@ -352,16 +418,16 @@ impl RaftNode {
             is_learner: view.is_learner,
             ..self.status()
         };
-        if view.leader.is_some() && view.leader != leadership.status().leader {
-            *leadership.elected_at.lock() = Some(clock::now());
+        if view.leader.is_some() && view.leader != self.last_published().leader {
+            *self.elected_at.lock() = Some(clock::now());
         }
 
         // A call that finds no leader must find the succession, so that begins before the status
         // is published, and ends after it.
-        if view.term > leadership.status().term {
+        if view.term > self.last_published().term {
             self.expect_leader(view.term);
         }
-        leadership.published.send_if_modified(|current| {
+        self.published.send_if_modified(|current| {
             let changed = led != view.leads
                 || (current.leader, current.term, current.is_learner)
                     != (status.leader, status.term, status.is_learner);
@@ -369,7 +435,7 @@ impl RaftNode {
             changed
         });
         if view.leader.is_some() {
-            let mut succession = leadership.succession.lock();
+            let mut succession = self.succession.lock();
             succession.take_if(|succession| succession.term <= view.term);
         }
     }

@@ -18,7 +18,6 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use ballast_api::MemberId;
@@ -30,7 +29,11 @@ use tokio::time::timeout;
 
 use crate::consensus::raft::ProposeError;
 use crate::consensus::raft::entry::{Nodes, PeerNode, Stored, TypeConfig, position};
-use crate::consensus::raft::node::RaftNode;
+use crate::consensus::raft::leadership::Leadership;
+use crate::consensus::raft::log::view::LogView;
+use crate::consensus::raft::roster::Roster;
+use crate::consensus::raft::state_machine::Raft;
+use crate::consensus::raft::timeouts::Timeouts;
 use crate::runtime::clock;
 
 /// How often the leader checks whether a pending voter has caught up.
@@ -68,18 +71,14 @@ impl fmt::Debug for Change {
     }
 }
 
-/// The membership changes that this member is making.
-#[derive(Debug, Default)]
-pub(super) struct Changes {
-    /// Counted from before they are proposed.
-    in_flight: AtomicUsize,
-    lock: tokio::sync::Mutex<()>,
-}
-
-impl Changes {
-    pub(super) fn is_in_flight(&self) -> bool {
-        self.in_flight.load(Ordering::Acquire) > 0
-    }
+/// Changes the membership while this member is the leader.
+pub(super) struct MemberChanges {
+    pub(super) raft: Raft,
+    pub(super) log: LogView,
+    pub(super) roster: Roster,
+    pub(super) leadership: Arc<Leadership>,
+    pub(super) timeouts: Timeouts,
+    pub(super) lock: tokio::sync::Mutex<()>,
 }
 
 /// Held while a change is derived and proposed.
@@ -93,40 +92,21 @@ pub struct Group<'a> {
     _lock: &'a ChangeLock<'a>,
 }
 
-/// Marks a change as in flight, so that a single voter leaves the fast read path before the cluster
-/// grows.
-struct ChangeInFlight<'a>(&'a RaftNode);
-
-impl<'a> ChangeInFlight<'a> {
-    fn new(node: &'a RaftNode) -> Self {
-        node.member_changes.in_flight.fetch_add(1, Ordering::AcqRel);
-        node.leadership.stop_leading_alone();
-        Self(node)
-    }
-}
-
-impl Drop for ChangeInFlight<'_> {
-    fn drop(&mut self) {
-        self.0
-            .member_changes
-            .in_flight
-            .fetch_sub(1, Ordering::AcqRel);
-        self.0.leadership.refresh();
-    }
-}
-
 type WriteResult =
     Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
 
-impl RaftNode {
-    pub async fn lock_changes(&self) -> ChangeLock<'_> {
-        ChangeLock(self.member_changes.lock.lock().await)
+impl MemberChanges {
+    pub(super) async fn lock(&self) -> ChangeLock<'_> {
+        ChangeLock(self.lock.lock().await)
     }
 
     /// Returns the membership, once the latest change is committed and applied here.
-    pub async fn group<'a>(&self, lock: &'a ChangeLock<'_>) -> Result<Group<'a>, ProposeError> {
-        let mut metrics = self.raft().server_metrics();
-        let mut applied = self.applied();
+    pub(super) async fn group<'a>(
+        &self,
+        lock: &'a ChangeLock<'_>,
+    ) -> Result<Group<'a>, ProposeError> {
+        let mut metrics = self.raft.server_metrics();
+        let mut applied = self.log.applied();
         let settled = async {
             loop {
                 let server = metrics.borrow_watched().clone();
@@ -152,16 +132,16 @@ impl RaftNode {
     /// must derive the change again.
     ///
     /// The caller must check that the member exists or, for an addition, that it does not.
-    pub async fn change(
+    pub(super) async fn change(
         &self,
         group: &mut Group<'_>,
         change: &Change,
     ) -> Result<u64, ProposeError> {
         // openraft would still append for a while after the quorum is lost.
-        if !self.is_leader() {
+        if !self.leadership.is_leader() {
             return Err(ProposeError::NoLeader);
         }
-        let _changing = ChangeInFlight::new(self);
+        let _changing = self.leadership.begin_change_of_members();
         let proposed = timeout(
             self.timeouts.request,
             self.propose_change(&group.base, change),
@@ -213,7 +193,7 @@ impl RaftNode {
                     votes,
                 };
                 let set = ChangeMembers::SetNodes([(id.0, node)].into());
-                return self.raft().change_membership_if(set, true, [last]).await;
+                return self.raft.change_membership_if(set, true, [last]).await;
             }
             Change::AddVoter { id, urls } => {
                 let node = PeerNode {
@@ -238,14 +218,14 @@ impl RaftNode {
             let empty = openraft::errors::EmptyMembership {};
             RaftError::APIError(ClientWriteError::ChangeMembershipError(empty.into()))
         })?;
-        self.raft()
+        self.raft
             .append_membership(proposed, EntryPayload::Blank, [last])
             .await
     }
 
     /// Adds peer URLs to members for which an older release stored only the id, so that new members
     /// can reach them.
-    pub async fn complete_urls(
+    pub(super) async fn complete_urls(
         &self,
         group: &mut Group<'_>,
         known: &[(MemberId, Vec<String>)],
@@ -265,77 +245,20 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Returns the member's matched index and the leader's last index. None for a member that this
-    /// one does not replicate to.
-    pub fn progress_of(&self, id: MemberId) -> Option<(u64, u64)> {
-        let last = self.wal.last().index;
-        if id == self.member_id {
-            return Some((last, last));
-        }
-        let data = self.raft().data_metrics();
-        let data = data.borrow_watched();
-        let matched = data.replication.as_ref()?.get(&id.0)?;
-        Some((matched.as_ref().map_or(0, |at| position(at).index), last))
-    }
-
-    /// The other voters in the effective membership, which may be uncommitted.
-    pub fn other_voters(&self) -> Vec<MemberId> {
-        let group = self.group_in_effect();
-        let voters = group.voter_ids();
-        voters
-            .map(MemberId)
-            .filter(|id| *id != self.member_id)
-            .collect()
-    }
-
-    /// The voters of the effective membership, which may include this member.
-    pub(crate) fn voters(&self) -> Vec<MemberId> {
-        self.group_in_effect().voter_ids().map(MemberId).collect()
-    }
-
-    /// Whether the effective membership has this member, and no other voter or learner.
-    pub(crate) fn is_only_node(&self) -> bool {
-        let group = self.group_in_effect();
-        group.nodes().map(|(id, _)| *id).eq([self.member_id.0])
-    }
-
-    /// Whether `counts` holds for a quorum of the effective membership.
-    pub(crate) fn is_quorum(&self, counts: impl Fn(MemberId) -> bool) -> bool {
-        is_quorum(
-            self.group_in_effect().membership().get_joint_config(),
-            counts,
-        )
-    }
-
-    /// The effective membership, which may be uncommitted.
-    pub(super) fn group_in_effect(&self) -> Arc<Stored> {
-        Arc::clone(
-            &self
-                .raft()
-                .server_metrics()
-                .borrow_watched()
-                .membership_config,
-        )
-    }
-
     /// Promotes pending voters that have caught up, while this member is the leader.
     pub(super) async fn promote_pending_voters(self: Arc<Self>) {
-        let mut stopping = self.stopping();
-        let mut round = CatchUpRound::new(clock::now(), &self);
+        let mut round = CatchUpRound::new(clock::now(), &self.log);
         let mut checks = 0;
         loop {
-            tokio::select! {
-                () = tokio::time::sleep(CATCH_UP_CHECK_INTERVAL) => {}
-                _ = stopping.wait_for(|stopping| *stopping) => return,
-            }
-            let pending = self.pending_voters();
-            if pending.is_empty() || !self.is_leader() {
+            tokio::time::sleep(CATCH_UP_CHECK_INTERVAL).await;
+            let pending = self.roster.pending_voters();
+            if pending.is_empty() || !self.leadership.is_leader() {
                 checks = 0;
                 continue;
             }
             let now = clock::now();
             if now.saturating_duration_since(round.began) >= self.timeouts.election {
-                round = CatchUpRound::new(now, &self);
+                round = CatchUpRound::new(now, &self.log);
             }
             let ready = pending
                 .iter()
@@ -359,29 +282,18 @@ impl RaftNode {
     }
 
     async fn promote(&self, id: MemberId) -> Result<(), ProposeError> {
-        let lock = self.lock_changes().await;
+        let lock = self.lock().await;
         let mut group = self.group(&lock).await?;
         // The member may have been removed in the meantime.
-        if !self.pending_voters().contains(&id) {
+        if !self.roster.pending_voters().contains(&id) {
             return Ok(());
         }
         let promoted = self.change(&mut group, &Change::Promote { id }).await;
         promoted.map(drop)
     }
 
-    /// Whether this member was added as a voter and is none yet, or a change is under way.
-    pub(crate) fn awaits_promotion(&self) -> bool {
-        let group = self.group_in_effect();
-        let is_joint = group.membership().get_joint_config().len() > 1;
-        is_joint || pending_voters(group.membership()).contains(&self.member_id)
-    }
-
-    fn pending_voters(&self) -> Vec<MemberId> {
-        pending_voters(self.group_in_effect().membership())
-    }
-
     fn has_matched(&self, id: MemberId, index: u64) -> bool {
-        let progress = self.progress_of(id);
+        let progress = self.roster.progress_of(id);
         progress.is_some_and(|(matched, _)| matched > 0 && matched >= index)
     }
 }
@@ -395,29 +307,8 @@ struct CatchUpRound {
 }
 
 impl CatchUpRound {
-    fn new(began: Instant, node: &RaftNode) -> Self {
-        let last = node.wal.last().index;
+    fn new(began: Instant, log: &LogView) -> Self {
+        let last = log.last().index;
         Self { began, last }
     }
-}
-
-/// The members that were added as voters and are not promoted yet.
-pub(super) fn pending_voters(membership: &Membership<u64, PeerNode>) -> Vec<MemberId> {
-    let voters: BTreeSet<u64> = membership.voter_ids().collect();
-    let pending = membership
-        .nodes()
-        .filter(|(id, node)| node.votes && !voters.contains(id));
-    pending.map(|(id, _)| MemberId(*id)).collect()
-}
-
-/// Whether `counts` holds for a majority of each voter set.
-pub(super) fn is_quorum(sets: &[BTreeSet<u64>], counts: impl Fn(MemberId) -> bool) -> bool {
-    let counted =
-        |voters: &BTreeSet<u64>| voters.iter().filter(|id| counts(MemberId(**id))).count();
-    sets.iter().all(|voters| 2 * counted(voters) > voters.len())
-}
-
-/// Whether `count` of the other voters are a majority of all voters, this member included.
-pub(super) fn is_quorum_without_this_member(count: usize, other_voters: &[MemberId]) -> bool {
-    2 * count > other_voters.len() + 1
 }

@@ -3,38 +3,51 @@
 //! The layers above see commands and log positions. Below are the WAL and the peer connections.
 //! openraft's node id is the number in a `MemberId`.
 //!
-//! - `node.rs` starts Raft and proposes, `read/` makes reads linearizable, `members.rs` changes the
-//!   membership, `leadership.rs` and `transfer.rs` follow and move the leader, `election/` decides
-//!   on votes, and `pace.rs` keeps the times of `timeouts.rs`. `role.rs` wakes them when this
-//!   member's role changes.
-//! - `log/` and `state_machine.rs` are openraft's storage, `peer/` and `snapshot/` its network.
-//! - `guards/` handles faults that openraft does not, and `origin.rs`, `revisions.rs`,
-//!   `landmarks.rs` and `attendance.rs` remember what members compare.
+//! `node.rs` is the front, and passes each call on to a room: `election/`, `read/`, `replication/`,
+//! `members.rs` or `guards/`. A room owns its state, and never sees the node. `start.rs` gives each
+//! room those of four shared handles that it needs:
+//!
+//! | handle | answers |
+//! |---|---|
+//! | `log/view.rs` | how far the log is written, committed and applied |
+//! | `roster.rs` | who the members are, and what a quorum is |
+//! | `leadership.rs` | who leads, and whether this member may act as the leader |
+//! | `transfer.rs` | how this member gives up the leadership |
+//!
+//! `log/`, `state_machine.rs` and `network/` implement what openraft runs on. ARCHITECTURE.md draws
+//! the order of all modules.
 //!
 //! etcd: server/etcdserver/raft.go and the raft library.
 
+mod acks;
 mod attendance;
 mod election;
 pub mod entry;
 mod failure;
+mod forward;
 mod guards;
 pub(crate) mod landmarks;
 mod leadership;
+mod lifetime;
 pub mod log;
 pub mod members;
-pub(crate) mod node;
+mod network;
+mod node;
 pub(crate) mod observe;
 pub mod open;
 mod options;
 pub(crate) mod origin;
-mod pace;
-mod peer;
 mod read;
+mod replication;
 pub mod revisions;
 mod role;
+mod roster;
 pub(crate) mod snapshot;
+mod start;
 pub mod state_machine;
 mod status;
+#[cfg(test)]
+mod testing;
 #[cfg(test)]
 mod tests;
 mod timeouts;

@@ -4,49 +4,46 @@
 
 use std::sync::Arc;
 
-use ballast_api::ballastpeerpb::Origin;
 use ballast_api::etcdserverpb::Member;
 use ballast_storage::mvcc::Store;
 use ballast_storage::schema::Table;
-use ballast_storage::wal::{COPY_ADVICE, Done, Wal, WalEntry, WalVote};
+use ballast_storage::wal::{COPY_ADVICE, Wal, WalEntry};
 use ballast_storage::{LogPosition, StorageError};
 use prost::Message;
-use tokio::sync::oneshot;
 
 use crate::consensus::raft::entry::{KIND_MEMBERSHIP, PeerNode, single_voter_payload};
 use crate::consensus::raft::failure::{StopSignal, raft_error};
-use crate::consensus::raft::guards::refusals::Refusals;
-use crate::consensus::raft::guards::{initial_state, rolled_back};
+use crate::consensus::raft::forward::ForwardedProposals;
+use crate::consensus::raft::guards::class::Classifier;
+use crate::consensus::raft::guards::diverged::HistoryGuard;
+use crate::consensus::raft::guards::{DataGuards, initial_state, rolled_back};
 use crate::consensus::raft::landmarks::Landmarks;
 use crate::consensus::raft::log::LogStore;
-use crate::consensus::raft::peer::forward::ForwardedProposals;
+use crate::consensus::raft::log::direct::{self_vote, synced};
+use crate::consensus::raft::log::view::LogView;
 use crate::consensus::raft::state_machine::StateMachine;
 use crate::consensus::raft::{RaftOptions, StartError, origin};
 use crate::runtime::tasks::blocking;
 use crate::state::apply::Apply;
 
-/// The member votes for itself so that it cannot vote for another candidate in a term whose
-/// election is over. It still follows the leader of that term.
-pub(super) const fn self_vote(term: u64, options: &RaftOptions) -> WalVote {
-    WalVote {
-        term,
-        voted_for: Some(options.member_id.0),
-        committed: false,
-    }
+/// What a member has opened before it starts Raft.
+pub(crate) struct Parts {
+    pub(super) wal: Arc<Wal>,
+    pub(super) log: LogStore,
+    pub(super) view: LogView,
+    pub(super) machine: StateMachine,
+    pub(super) forwarded: Arc<ForwardedProposals>,
+    pub(super) landmarks: Arc<Landmarks>,
+    pub(super) guards: Arc<DataGuards>,
+    pub(super) stop: StopSignal,
+    /// The log had entries before this start.
+    pub(super) has_run: bool,
 }
 
-pub(crate) struct Parts {
-    pub(crate) wal: Arc<Wal>,
-    pub(crate) log: LogStore,
-    pub(crate) machine: StateMachine,
-    pub(crate) forwarded: Arc<ForwardedProposals>,
-    pub(crate) landmarks: Arc<Landmarks>,
-    pub(crate) origin: Option<Origin>,
-    pub(crate) refusals: Arc<Refusals>,
-    pub(crate) stop: StopSignal,
-    /// The log had entries before this start.
-    pub(crate) has_run: bool,
-    pub(crate) started_with_data: bool,
+impl Parts {
+    pub(crate) fn classifier(&self) -> &Classifier {
+        &self.guards.origin.classifier
+    }
 }
 
 pub(crate) async fn open_parts(
@@ -72,7 +69,7 @@ pub(crate) async fn open_parts(
         force_alone(&wal, store, options).await?;
     }
     initial_state::found(&wal, options).await?;
-    let started_with_data = initial_state::holds_data(store)?;
+    let started_with_data = origin::holds_data(store)?;
     if started_with_data {
         initial_state::purge_first_entry(&wal, store, &*apply, options).await?;
     }
@@ -96,17 +93,20 @@ pub(crate) async fn open_parts(
         Arc::clone(&landmarks),
         stop.clone(),
     )?;
+
+    let view = LogView::new(log.clone(), machine.applied());
+    let history = HistoryGuard::new(view.clone(), machine.revisions(), Arc::clone(&landmarks));
+    let guards = DataGuards::new(history, &view, origin, started_with_data, options, &stop);
     Ok(Parts {
         wal,
         log,
+        view,
         machine,
         forwarded,
         landmarks,
-        origin,
-        refusals: Arc::default(),
+        guards: Arc::new(guards),
         stop,
         has_run,
-        started_with_data,
     })
 }
 
@@ -128,28 +128,6 @@ fn open_wal(options: &RaftOptions, has_entries: bool) -> Result<Arc<Wal>, Storag
     // A crash may have left a partly received snapshot. Usually the file does not exist.
     let _ = std::fs::remove_file(&options.snapshot_path);
     Wal::open_on(options.wal(), &*options.runner)
-}
-
-/// Starts a WAL operation and waits until it is synced.
-pub(super) async fn synced(
-    options: &RaftOptions,
-    op: &'static str,
-    act: impl FnOnce(Done),
-) -> Result<(), StorageError> {
-    let (sender, synced) = oneshot::channel();
-    act(Box::new(move |result| {
-        // Fails only if the caller was cancelled.
-        let _ = sender.send(result);
-    }));
-    let failed = |error: String| {
-        let source = std::io::Error::other(error);
-        StorageError::io(op, &options.wal_dir, source)
-    };
-    match synced.await {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(error)) => Err(failed(error.to_string())),
-        Err(error) => Err(failed(error.to_string())),
-    }
 }
 
 /// Appends a membership entry that makes this member the only voter, as if the last leader had sent

@@ -114,15 +114,15 @@ impl RaftOptions {
         Timeouts::new(self.heartbeat, self.election)
     }
 
-    /// openraft's timeouts only bound how late an answer may be; `election/` and `pace.rs` decide
-    /// when to vote, to campaign and to send heartbeats.
+    /// openraft's timeouts only bound how late an answer may be; `election/` decides when to vote,
+    /// to campaign and to send heartbeats.
     pub(super) fn config(&self) -> Config {
         let heartbeat = self.heartbeat.as_millis() as u64;
         let election = self.election.as_millis() as u64;
         let late_vote = self.timeouts().late_vote.as_millis() as u64;
         Config {
             cluster_name: self.cluster_id.to_string(),
-            // The time for a heartbeat's reply. `peer/transport.rs` gives up a little earlier.
+            // The time for a heartbeat's reply. `network/transport.rs` gives up a little earlier.
             heartbeat_interval: election + heartbeat,
             // The time for a vote's reply, and openraft's lease, which only its writes still heed.
             election_timeout_min: late_vote,

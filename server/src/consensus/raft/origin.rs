@@ -21,7 +21,6 @@ use ballast_storage::{ReadError, StorageError, dirs};
 use prost::Message;
 use sha2::{Digest, Sha256};
 
-use crate::consensus::raft::guards::initial_state::holds_data;
 use crate::consensus::raft::landmarks::{decode_checked, encode_checked};
 
 /// In the database's folder. Releases before 0.5.0 wrote no such file.
@@ -85,6 +84,19 @@ pub(crate) fn expect_snapshot(
         origin,
     });
     save(&path, origins)
+}
+
+/// Whether the database holds more than the member's identity.
+pub(super) fn holds_data(store: &Store) -> Result<bool, StorageError> {
+    if store.view().revision() > 1 {
+        return Ok(true);
+    }
+    for table in Table::SMALL {
+        if !matches!(table, Table::Meta | Table::Member) && !store.table(table)?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn compute(store: &Store) -> Result<Origin, StorageError> {
@@ -159,7 +171,7 @@ mod tests {
     use ballast_storage::schema::meta;
 
     use super::*;
-    use crate::consensus::raft::tests::store;
+    use crate::consensus::raft::testing::store;
 
     fn put(store: &Store, index: u64, table: Table, key: &[u8], value: Vec<u8>) {
         store.set_log_synced(index);

@@ -5,13 +5,13 @@
 //!
 //! The signal carries no copy of the metrics, which could be stale: read them after it.
 
+use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
-use openraft::{Raft, ServerState};
 use tokio::sync::watch;
 
 use crate::consensus::raft::entry::{LogId, TypeConfig, Vote};
-use crate::consensus::raft::state_machine::StateMachine;
+use crate::consensus::raft::state_machine::Raft;
 
 /// The part of the server metrics that tasks wait for. The leader follows from it.
 #[derive(PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl Role {
 }
 
 /// Starts the task that signals the changes. The channel closes when Raft stops.
-pub(super) fn signal_changes(raft: &Raft<TypeConfig, StateMachine>) -> watch::Receiver<()> {
+pub(super) fn signal_changes(raft: &Raft) -> watch::Receiver<()> {
     let (signal, changes) = watch::channel(());
     let mut metrics = raft.server_metrics();
     let mut known = Role::of(&metrics.borrow_and_update());

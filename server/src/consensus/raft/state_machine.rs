@@ -28,17 +28,15 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, StoredMembership
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
-use crate::consensus::raft::End;
 use crate::consensus::raft::entry::{
-    DecodeError, LogId, PeerNode, Reply, Stored, TypeConfig, decode_stored, encode_stored, log_id,
-    position,
+    LogId, PeerNode, Reply, Stored, TypeConfig, decode_stored, encode_stored, log_id, position,
 };
-use crate::consensus::raft::failure::StopSignal;
+use crate::consensus::raft::failure::{End, StateError, StopSignal};
+use crate::consensus::raft::forward::{ForwardedProposals, request_id};
 use crate::consensus::raft::landmarks::Landmarks;
 use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::log::placeholders::Resolver;
 use crate::consensus::raft::observe::ApplyObserver;
-use crate::consensus::raft::peer::forward::{ForwardedProposals, request_id};
 use crate::consensus::raft::revisions::{Point, Revisions};
 use crate::runtime::clock;
 use crate::runtime::tasks::blocking;
@@ -46,7 +44,7 @@ use crate::state::apply::{Apply, GroupMember};
 
 /// Watchers are notified, and the thread's other tasks run, after this many entries or this time,
 /// even if more entries are ready.
-const SETTLE_ENTRIES: u32 = 64;
+pub(super) const SETTLE_ENTRIES: u32 = 64;
 const SETTLE_TIME: Duration = Duration::from_millis(5);
 
 /// The data behind a snapshot marker.
@@ -68,6 +66,9 @@ type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 
 /// Time for the snapshot reply to reach the leader before this process restarts.
 const RESTART_DELAY: Duration = Duration::from_millis(200);
+
+/// The handle to openraft. Clones share it.
+pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
 /// The replica, as openraft sees it.
 #[derive(Debug)]
@@ -291,15 +292,6 @@ pub(crate) fn group_members(membership: &Membership) -> Vec<GroupMember> {
 
 type Membership = openraft::Membership<u64, PeerNode>;
 
-/// The Raft membership cannot be loaded from the database.
-#[derive(Debug, thiserror::Error)]
-pub enum StateError {
-    #[error(transparent)]
-    Storage(#[from] ballast_storage::StorageError),
-    #[error("cannot decode the membership in the database: {0}")]
-    Membership(#[from] DecodeError),
-}
-
 impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = SnapshotBuilder;
@@ -416,32 +408,5 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
             meta: self.meta.clone(),
             snapshot: SnapshotData::Engine,
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use openraft::entry::RaftEntry;
-
-    use super::*;
-    use crate::consensus::raft::entry::Entry;
-    use crate::consensus::raft::open::open_storage;
-    use crate::consensus::raft::tests::{PutApplier, options, store_options};
-
-    #[tokio::test]
-    async fn a_backlog_of_entries_does_not_keep_the_thread() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(store_options(dir.path())).unwrap();
-        let apply = Arc::new(PutApplier(Arc::clone(&store)));
-        let opened = open_storage(&options(dir.path()), &store, apply).await;
-        let (_log, mut machine) = opened.unwrap();
-        let blank = |index| Entry::new_blank(log_id(LogPosition { term: 1, index }).unwrap());
-        let entries = futures::stream::iter((1..=1000).map(|index| Ok((blank(index), None))));
-        let mut applying = pin!(machine.apply(entries));
-        assert!(futures::poll!(&mut applying).is_pending());
-        assert!(store.applied().index <= u64::from(SETTLE_ENTRIES));
-        applying.await.unwrap();
-        assert_eq!(store.applied().index, 1000);
-        store.abandon();
     }
 }

@@ -19,7 +19,7 @@ pub(super) const PROMISE_MAX: Duration = Duration::from_millis(400);
 
 /// How long a running node waits.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Timeouts {
+pub(crate) struct Timeouts {
     pub(super) heartbeat: Duration,
     pub(super) election: Duration,
     /// For a proposal, a read barrier or a membership change.

@@ -391,10 +391,10 @@ impl MutualCheck {
             // that has outvoted this member would pass, and overwrite the end of its log.
             let status = raft.status();
             let covers_conflict = status.applied_index == status.last_index
-                || (status.applied_index >= outvoted_at && raft.history.ends_in_applied_term());
+                || (status.applied_index >= outvoted_at && raft.history().ends_in_applied_term());
             if covers_conflict
                 && let Some(leader) = raft.peers().ids().into_iter().find(is_new_leader)
-                && raft.history.ask_for_inclusion(raft.peers(), leader).await
+                && raft.history().ask_for_inclusion(raft.peers(), leader).await
                     == Some(Inclusion::Included)
             {
                 self.update(Ledger::end_verdicts_on_history);

@@ -95,7 +95,7 @@ impl PeerService {
         let from = sender?;
         self.check_data(from, metadata, Role::Leader { term: None })
             .await?;
-        raft.empty_log.check_never_ran(from).await?;
+        raft.empty_log().check_never_ran(from).await?;
         Ok(from)
     }
 
@@ -124,7 +124,7 @@ impl PeerService {
 
         // A candidate with only the bootstrap entry knows of no member that has started before.
         if request.last.is_some_and(|last| last.term > 0) {
-            self.context.raft.empty_log.check_never_ran(from).await?;
+            self.context.raft.empty_log().check_never_ran(from).await?;
         }
         self.check_standing()?;
         Ok(request)
@@ -371,7 +371,7 @@ impl Peer for PeerService {
         // The sender then has another log, whose indexes say nothing about this member's data.
         let is_apart = self.context.raft.has_always_been_alone().await;
         let disk_fault = self.context.raft.disk_fault();
-        let (history, applied) = (&self.context.raft.history, request.get_ref().applied);
+        let (history, applied) = (self.context.raft.history(), request.get_ref().applied);
         let inclusion = applied.map(|entry| history.includes(&entry));
         Ok(Response::new(peerpb::PingReply {
             inclusion: inclusion.unwrap_or_default().into(),
@@ -484,7 +484,7 @@ impl Peer for PeerService {
         // Read the log before the member list, so that an entry applied in between appears in at
         // least one of them.
         let publishing = if cluster.members().iter().any(|row| !has_run(row)) {
-            self.context.raft.empty_log.members_publishing()?
+            self.context.raft.empty_log().members_publishing()?
         } else {
             Vec::new()
         };

@@ -1,7 +1,4 @@
 //! Asks the other voters whether they would elect this member, and starts the election if so.
-//!
-//! Two members that stand at once split the vote, which on slow disks costs seconds. So when their
-//! requests for a pre-vote cross, one of them gives way.
 
 use std::collections::BTreeSet;
 use std::mem::DropGuard;
@@ -13,26 +10,20 @@ use futures::stream::FuturesUnordered;
 use openraft::errors::Fatal;
 use openraft::raft::VoteRequest;
 
-use crate::consensus::raft::election::Occasion;
+use super::Elections;
+use super::round::Round;
+use super::vote::Occasion;
 use crate::consensus::raft::entry::{TypeConfig, Vote, log_id};
-use crate::consensus::raft::members::is_quorum;
-use crate::consensus::raft::node::RaftNode;
-use crate::consensus::raft::peer::wire;
+use crate::consensus::raft::network::wire;
+use crate::consensus::raft::roster::{is_only_voter, is_quorum};
 
-/// This member's latest round of pre-votes.
-#[derive(Debug, Default)]
-pub(super) struct Round {
-    unanswered: BTreeSet<MemberId>,
-    has_given_way: bool,
-}
-
-impl RaftNode {
+impl Elections {
     /// Returns the term in which a quorum would vote for this member. It may be cancelled.
-    pub(in crate::consensus::raft) async fn ask_for_pre_votes(&self) -> Option<u64> {
-        let group = self.group_in_effect();
-        let (me, term) = (self.member_id, self.stored_term() + 1);
-        let last = log_id(self.wal.last());
-        let others: BTreeSet<MemberId> = self.other_voters().into_iter().collect();
+    pub(super) async fn ask_for_pre_votes(&self) -> Option<u64> {
+        let group = self.roster.in_effect();
+        let (me, term) = (self.roster.own_id(), self.log.stored_term() + 1);
+        let last = log_id(self.log.last());
+        let others: BTreeSet<MemberId> = self.roster.other_voters().into_iter().collect();
         let ask = |id: MemberId| {
             let node = group.get_node(&id.0).cloned().unwrap_or_default();
             let request = VoteRequest::new(Vote::new(term, me.0), last);
@@ -48,7 +39,7 @@ impl RaftNode {
         let mut answers: FuturesUnordered<_> = others.iter().copied().map(ask).collect();
 
         // The round also ends if this call is cancelled.
-        let round = DropGuard::new(&self.elections.round, |round| {
+        let round = DropGuard::new(&self.round, |round| {
             round.lock().unanswered.clear();
         });
         *round.lock() = Round {
@@ -80,30 +71,24 @@ impl RaftNode {
 
     /// Starts the election of `term`, unless a leader or a candidate has called since the
     /// pre-votes. It must not be cancelled.
-    pub(in crate::consensus::raft) async fn stand(
-        &self,
-        term: u64,
-    ) -> Result<(), Fatal<TypeConfig>> {
-        let mut stood_in = self.elections.stood_in.lock().await;
-        if self.wants_election() && self.stored_term() < term {
-            self.raft().trigger().elect(false).await?;
+    pub(super) async fn stand(&self, term: u64) -> Result<(), Fatal<TypeConfig>> {
+        let mut stood_in = self.loyalty.stood_in.lock().await;
+        if self.loyalty.wants_election() && self.log.stored_term() < term {
+            self.raft.trigger().elect(false).await?;
             let current = self
-                .raft()
+                .raft
                 .with_raft_state(|state| state.vote_ref().leader_id.term);
             *stood_in = current.await?;
         }
         Ok(())
     }
 
-    /// Whether a candidate, whose log is at least as long as this member's, may have its pre-vote.
-    /// If their requests cross, the longer log wins, and then the lower id.
-    pub(super) fn gives_way_to(&self, candidate: MemberId, has_longer_log: bool) -> bool {
-        let mut round = self.elections.round.lock();
-        if !round.unanswered.contains(&candidate) {
-            return true;
+    /// A single voter need not wait for an election timeout.
+    pub(crate) async fn stand_if_only_voter(&self) -> Result<(), Fatal<TypeConfig>> {
+        let group = self.roster.newest().await.ok_or(Fatal::Stopped)?;
+        if is_only_voter(self.roster.own_id().0, &group) {
+            self.raft.trigger().elect(false).await?;
         }
-        let wins = has_longer_log || candidate < self.member_id;
-        round.has_given_way |= wins;
-        wins
+        Ok(())
     }
 }

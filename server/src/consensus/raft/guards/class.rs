@@ -25,11 +25,9 @@ use parking_lot::Mutex;
 use tonic::Status;
 
 use super::diverged::HistoryGuard;
-use super::refusals::{self, Refusals};
+use super::refusals;
 use crate::consensus::peer::{Peers, Purpose, probe};
-use crate::consensus::raft::open::Parts;
 use crate::consensus::raft::origin::{EMPTY, describe};
-use crate::consensus::raft::revisions::Revisions;
 
 /// How a peer's data relates to this member's.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,20 +61,20 @@ impl Class {
 #[derive(Debug)]
 pub(crate) struct Classifier {
     origin: Mutex<Option<Origin>>,
-    history: HistoryGuard,
-    revisions: Arc<Revisions>,
-    refusals: Arc<Refusals>,
+    history: Arc<HistoryGuard>,
     peers: Arc<Peers>,
 }
 
 impl Classifier {
-    pub(crate) fn new(parts: &Parts, peers: &Arc<Peers>) -> Self {
+    pub(super) fn new(
+        origin: Option<Origin>,
+        history: Arc<HistoryGuard>,
+        peers: Arc<Peers>,
+    ) -> Self {
         Self {
-            origin: Mutex::new(parts.origin),
-            history: HistoryGuard::new(parts),
-            revisions: parts.machine.revisions(),
-            refusals: Arc::clone(&parts.refusals),
-            peers: Arc::clone(peers),
+            origin: Mutex::new(origin),
+            history,
+            peers,
         }
     }
 
@@ -91,7 +89,8 @@ impl Classifier {
 
     /// The part of this member's report that shows how it began, if its origin is `origin`.
     pub(crate) fn beginning(&self, origin: Option<Origin>) -> DataReport {
-        let (first, last) = (self.revisions.at(1), self.revisions.last());
+        let revisions = &self.history.revisions;
+        let (first, last) = (revisions.at(1), revisions.last());
         let earliest_revision = first.as_ref().map_or(0, |range| *range.end());
         let is_exact = first.is_some_and(|range| range.start() == range.end());
 
@@ -167,7 +166,7 @@ impl Classifier {
         let used = report.filter(|report| !report.unused);
         match used.and_then(|theirs| other_origin(&self.beginning(self.origin()), theirs)) {
             Some(evidence) => Class::OtherOrigin(evidence),
-            None if self.refusals.is_history_outvoted(peer) => Class::OtherHistory,
+            None if self.history.refusals.is_history_outvoted(peer) => Class::OtherHistory,
             None => Class::SameLog,
         }
     }

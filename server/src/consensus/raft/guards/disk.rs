@@ -17,12 +17,14 @@ use ballast_api::MemberId;
 use ballast_storage::activity::WorkingThread;
 use ballast_storage::mvcc::Store;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 
 use super::apply::{ApplyStall, ApplyState};
-use crate::consensus::peer::{Purpose, probe};
-use crate::consensus::raft::members::is_quorum_without_this_member;
-use crate::consensus::raft::node::RaftNode;
+use super::files::FileGuard;
+use crate::consensus::raft::log::LogStore;
+use crate::consensus::raft::log::view::LogView;
+use crate::consensus::raft::roster::{Roster, is_quorum_without_this_member};
+use crate::consensus::raft::timeouts::Timeouts;
+use crate::consensus::raft::transfer::{Healthy, Transfers};
 
 /// Why a member cannot accept writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,19 +43,34 @@ pub enum DiskFault {
     FilesGone,
 }
 
-/// The results of the disk checks.
-#[derive(Debug, Default)]
-pub(in crate::consensus::raft) struct DiskWatch {
+/// Knows whether this member's disks take writes.
+pub(crate) struct DiskGuard {
+    log: LogView,
+    pub(crate) files: Arc<FileGuard>,
     hang: Mutex<Option<DiskFault>>,
     /// This member is the leader, has a disk fault, and found no successor.
     no_successor: AtomicBool,
-    wake: Notify,
 }
 
-impl DiskWatch {
-    /// Has an idle member look at its disks.
-    pub(super) fn look_again(&self) {
-        self.wake.notify_one();
+impl DiskGuard {
+    pub(crate) fn new(log: LogView, files: Arc<FileGuard>) -> Self {
+        Self {
+            log,
+            files,
+            hang: Mutex::default(),
+            no_successor: AtomicBool::default(),
+        }
+    }
+
+    pub(crate) fn fault(&self) -> Option<DiskFault> {
+        let gone = self.files.are_gone().then_some(DiskFault::FilesGone);
+        let full = (!self.log.has_room()).then_some(DiskFault::LogFull);
+        gone.or(full).or(*self.hang.lock())
+    }
+
+    /// Whether the log's disk is full, and proposals should wait for the next leader.
+    pub(crate) fn seeks_successor(&self) -> bool {
+        !self.log.has_room() && !self.no_successor.load(Ordering::Acquire)
     }
 }
 
@@ -93,63 +110,41 @@ struct Stalls {
     apply: ApplyStall,
 }
 
-/// A voter that answers, and has no disk fault.
-#[derive(Clone, Copy, Debug)]
-struct Healthy {
-    id: MemberId,
-    /// The end of its log.
-    matched: u64,
-    applied: u64,
+/// The task that finds hangs for a [`DiskGuard`], and has a leader with a fault resign.
+pub(crate) struct DiskWatch {
+    pub(crate) disk: Arc<DiskGuard>,
+    pub(crate) writes: LogStore,
+    pub(crate) store: Arc<Store>,
+    pub(crate) applying: Arc<WorkingThread>,
+    pub(crate) roster: Roster,
+    pub(crate) transfers: Transfers,
+    pub(crate) timeouts: Timeouts,
 }
 
-impl RaftNode {
-    pub fn disk_fault(&self) -> Option<DiskFault> {
-        let gone = self.files.are_gone().then_some(DiskFault::FilesGone);
-        let full = (!self.wal.has_room()).then_some(DiskFault::LogFull);
-        gone.or(full).or(*self.disk.hang.lock())
-    }
-
-    /// Whether proposals should wait for the next leader. openraft cannot report this, because it
-    /// blocks while it saves the successor's term to a stalled disk.
-    pub(in crate::consensus::raft) fn is_resigning(&self) -> bool {
-        let term = self.leadership.status().term;
-        self.leadership.has_resigned_in(term)
-            || (!self.wal.has_room() && !self.disk.no_successor.load(Ordering::Acquire))
-    }
-
-    pub(in crate::consensus::raft) async fn watch_disks(
-        self: Arc<Self>,
-        store: Arc<Store>,
-        applying: Arc<WorkingThread>,
-    ) {
-        let mut stopping = self.stopping();
+impl DiskWatch {
+    pub(crate) async fn run(self) {
+        let log = &self.disk.log;
         let mut stalls = Stalls::default();
         let mut logged = None;
         loop {
             // Only a write, or the loss of its files, can give an idle member a fault.
             let is_idle = logged.is_none()
-                && self.wal.has_room()
-                && self.log.pending_progress().is_none()
-                && *self.applied.borrow() >= self.wal.last().index
-                && store.has_room();
-            let next = async {
-                if is_idle {
-                    tokio::select! {
-                        () = self.log.write_begun() => {}
-                        () = self.disk.wake.notified() => {}
-                    }
+                && log.has_room()
+                && self.writes.pending_progress().is_none()
+                && log.applied_index() >= log.last().index
+                && self.store.has_room();
+            if is_idle {
+                tokio::select! {
+                    () = self.writes.write_begun() => {}
+                    () = self.disk.files.found_gone.notified() => {}
                 }
-                tokio::time::sleep(self.timeouts.heartbeat).await;
-            };
-            tokio::select! {
-                () = next => {}
-                _ = stopping.wait_for(|stopping| *stopping) => return,
             }
+            tokio::time::sleep(self.timeouts.heartbeat).await;
 
-            let hang = self.find_hang(&mut stalls, &store, &applying);
+            let hang = self.find_hang(&mut stalls);
             *self.disk.hang.lock() = hang;
-            self.log.set_disk_hangs(hang.is_some());
-            let fault = self.disk_fault();
+            self.writes.set_disk_hangs(hang.is_some());
+            let fault = self.disk.fault();
             if fault != std::mem::replace(&mut logged, fault) {
                 match fault {
                     // `files.rs` has better advice.
@@ -161,7 +156,7 @@ impl RaftNode {
                 }
             }
 
-            let stuck = match fault.zip(self.term_to_resign()) {
+            let stuck = match fault.zip(self.transfers.term_to_resign()) {
                 Some((fault, term)) => !self.resign(term, fault).await,
                 None => false,
             };
@@ -170,14 +165,10 @@ impl RaftNode {
     }
 
     /// Called once for each heartbeat interval.
-    fn find_hang(
-        &self,
-        stalls: &mut Stalls,
-        store: &Store,
-        applying: &WorkingThread,
-    ) -> Option<DiskFault> {
+    fn find_hang(&self, stalls: &mut Stalls) -> Option<DiskFault> {
+        let store = &self.store;
         let (interval, election) = (self.timeouts.heartbeat, self.timeouts.election);
-        let log = stalls.log.check(self.log.pending_progress(), interval);
+        let log = stalls.log.check(self.writes.pending_progress(), interval);
 
         // One large entry is one commit, which may compute for seconds.
         let pending_progress = (!store.has_room()).then(|| store.durable().index);
@@ -188,9 +179,9 @@ impl RaftNode {
         };
 
         let apply = ApplyState {
-            applied: *self.applied.borrow(),
-            committed: self.log.committed_index(),
-            activity: applying.activity(),
+            applied: self.disk.log.applied_index(),
+            committed: self.disk.log.committed_index(),
+            activity: self.applying.activity(),
         };
         let apply_hangs = stalls.apply.check(apply, interval, 2 * election);
 
@@ -213,25 +204,25 @@ impl RaftNode {
             transferee_member_id = %successor,
             "transferring leadership because of a disk fault; check this member's disk"
         );
-        self.resign_to(term, successor).await
+        self.transfers.resign_to(term, successor).await
     }
 
     /// The healthy voter that is furthest ahead, if the cluster would be better off with it.
     async fn successor(&self, fault: DiskFault) -> Option<MemberId> {
-        let others = self.other_voters();
-        let pings = others.iter().map(|&id| self.ask_if_healthy(id));
+        let others = self.roster.other_voters();
+        let pings = others.iter().map(|&id| self.transfers.ask_if_healthy(id));
         let healthy = futures::future::join_all(pings).await;
         let healthy: Vec<Healthy> = healthy.into_iter().flatten().collect();
 
         let have_quorum = is_quorum_without_this_member(healthy.len(), &others);
-        let applied = *self.applied.borrow();
-        let halfway = applied.midpoint(self.log.committed_index().max(applied));
+        let applied = self.disk.log.applied_index();
+        let halfway = applied.midpoint(self.disk.log.committed_index().max(applied));
 
         let is_better = |voter: &&Healthy| {
             match fault {
                 DiskFault::LogFull | DiskFault::FilesGone => have_quorum,
                 // The successor's disk may be stalled too without having noticed.
-                DiskFault::LogHangs => have_quorum && voter.matched > self.wal.synced_index(),
+                DiskFault::LogHangs => have_quorum && voter.matched > self.disk.log.synced_index(),
                 // This member still writes its log, so the successor's quorum may include it.
                 DiskFault::DatabaseHangs => voter.applied > applied,
                 // Among equally slow disks, some member is always an entry ahead.
@@ -240,24 +231,6 @@ impl RaftNode {
         };
         let better = healthy.iter().filter(is_better);
         Some(better.max_by_key(|voter| (voter.matched, voter.id))?.id)
-    }
-
-    /// Whether a voter answers soon, and has no disk fault.
-    pub(in crate::consensus::raft) async fn is_fit_to_lead(&self, id: MemberId) -> bool {
-        self.ask_if_healthy(id).await.is_some()
-    }
-
-    async fn ask_if_healthy(&self, id: MemberId) -> Option<Healthy> {
-        self.peers().active_since(id)?;
-        let mut client = self.peers().client(id, Purpose::Control)?;
-        let answer = probe::ping(&mut client, self.timeouts.election / 2).await;
-        let answer = answer.ok().filter(|answer| !answer.disk_fault)?;
-
-        Some(Healthy {
-            id,
-            matched: self.progress_of(id)?.0,
-            applied: answer.data?.log_index,
-        })
     }
 }
 

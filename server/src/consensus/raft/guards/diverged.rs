@@ -21,15 +21,12 @@ use ballast_api::MemberId;
 use ballast_api::ballast::v1::mismatch::Kind;
 use ballast_api::ballastpeerpb::{self as pb, Inclusion};
 use ballast_storage::LogPosition;
-use ballast_storage::wal::Wal;
-use tokio::sync::watch;
 use tonic::Status;
 
 use super::refusals::{Refusals, Role};
 use crate::consensus::peer::{Peers, Purpose};
 use crate::consensus::raft::landmarks::Landmarks;
-use crate::consensus::raft::log::LogStore;
-use crate::consensus::raft::open::Parts;
+use crate::consensus::raft::log::view::LogView;
 use crate::consensus::raft::revisions::Revisions;
 
 /// A peer has this many times a probe's time to say whether it has this member's history.
@@ -77,23 +74,19 @@ fn two_entries(one: LogPosition, other: LogPosition) -> String {
 /// Compares what the leader sends with the entries that this member has committed.
 #[derive(Debug)]
 pub(crate) struct HistoryGuard {
-    wal: Arc<Wal>,
-    log: LogStore,
-    applied: watch::Receiver<u64>,
-    revisions: Arc<Revisions>,
+    log: LogView,
+    pub(crate) revisions: Arc<Revisions>,
     landmarks: Arc<Landmarks>,
-    refusals: Arc<Refusals>,
+    pub(super) refusals: Arc<Refusals>,
 }
 
 impl HistoryGuard {
-    pub(crate) fn new(parts: &Parts) -> Self {
+    pub(crate) fn new(log: LogView, revisions: Arc<Revisions>, landmarks: Arc<Landmarks>) -> Self {
         Self {
-            wal: Arc::clone(&parts.wal),
-            log: parts.log.clone(),
-            applied: parts.machine.applied(),
-            revisions: parts.machine.revisions(),
-            landmarks: Arc::clone(&parts.landmarks),
-            refusals: Arc::clone(&parts.refusals),
+            log,
+            revisions,
+            landmarks,
+            refusals: Arc::default(),
         }
     }
 
@@ -145,9 +138,9 @@ impl HistoryGuard {
     /// This member's last applied entry, for a peer to compare. None if there is none.
     pub(crate) fn applied_entry(&self) -> Option<pb::AppliedEntry> {
         let point = self.revisions.last()?;
-        let purged = Some(self.wal.purged()).filter(|purged| purged.index == point.index);
+        let purged = Some(self.log.purged()).filter(|purged| purged.index == point.index);
         let at = LogPosition {
-            term: (self.wal.term_of(point.index)).or(purged.map(|purged| purged.term))?,
+            term: (self.log.term_of(point.index)).or(purged.map(|purged| purged.term))?,
             index: point.index,
         };
 
@@ -167,8 +160,8 @@ impl HistoryGuard {
             self.refuse(voter, Role::Other, &conflict);
             return false;
         }
-        self.wal.term_of(applied.index) == Some(applied.term)
-            || applied.index <= self.wal.purged().index
+        self.log.term_of(applied.index) == Some(applied.term)
+            || applied.index <= self.log.purged().index
     }
 
     /// Whether a peer's applied entry, and so all before it, is part of this member's history.
@@ -181,12 +174,12 @@ impl HistoryGuard {
 
         // A purged entry had this term if entries of the term are known on both sides of it.
         let landmarks = self.landmarks.get();
-        let known = landmarks.iter().map(position_of).chain([self.wal.purged()]);
+        let known = landmarks.iter().map(position_of).chain([self.log.purged()]);
         let of_term = || known.clone().filter(|at| at.term == entry.term);
         let is_enclosed = of_term().any(|at| at.index <= entry.index)
             && of_term().any(|at| at.index >= entry.index);
 
-        if is_enclosed || self.wal.term_of(entry.index) == Some(entry.term) {
+        if is_enclosed || self.log.term_of(entry.index) == Some(entry.term) {
             Inclusion::Included
         } else {
             Inclusion::Unproven
@@ -197,7 +190,7 @@ impl HistoryGuard {
     /// Histories part only at elections, so such an end belongs to the history of that command.
     pub(crate) fn ends_in_applied_term(&self) -> bool {
         let command = self.landmarks.last_command();
-        command.is_some_and(|command| command.term == self.wal.last().term)
+        command.is_some_and(|command| command.term == self.log.last().term)
     }
 
     /// Asks a peer whether it has all that this member has applied. None if it cannot be reached.
@@ -269,7 +262,7 @@ impl HistoryGuard {
     }
 
     fn committed_index(&self) -> u64 {
-        self.log.committed_index().max(*self.applied.borrow())
+        self.log.committed_index().max(self.log.applied_index())
     }
 
     fn check_history(
@@ -294,7 +287,7 @@ impl HistoryGuard {
         };
         // A deposed leader may lack entries committed after its term. The vote is read after the
         // commit index, so it is at least as recent.
-        if self.wal.vote().is_some_and(|own| own.term > leader.term) {
+        if self.log.vote().is_some_and(|own| own.term > leader.term) {
             return Ok(());
         }
         Err(self.refuse_leader(id, term, &two_entries(ours, theirs)))
@@ -303,7 +296,7 @@ impl HistoryGuard {
     /// Voters that have forgotten their votes can elect a second leader in one term. openraft would
     /// turn down its messages for as long as it leads, and nobody would say why.
     fn other_leader_of_term(&self, leader: pb::Vote) -> Option<MemberId> {
-        let own = self.wal.vote()?;
+        let own = self.log.vote()?;
         let are_elected = own.committed && leader.committed && own.term == leader.term;
         let other = own
             .voted_for
@@ -325,9 +318,9 @@ impl HistoryGuard {
         }
 
         let index = remote.at.index.min(committed);
-        let ours = match self.wal.term_of(index) {
+        let ours = match self.log.term_of(index) {
             Some(term) => LogPosition { term, index },
-            None => self.wal.purged(),
+            None => self.log.purged(),
         };
         (!fit_one_log(ours, remote.at)).then_some(ours)
     }

@@ -18,16 +18,12 @@ use std::time::Duration;
 
 use ballast_api::MemberId;
 use ballast_api::ballastpeerpb::MembersRequest;
-use ballast_storage::wal::Wal;
 use openraft::EntryPayload;
-use tokio::sync::watch;
 use tonic::Status;
 
 use crate::consensus::peer::{Peers, Purpose};
-use crate::consensus::raft::RaftOptions;
 use crate::consensus::raft::failure::StopSignal;
-use crate::consensus::raft::log::LogStore;
-use crate::consensus::raft::open::Parts;
+use crate::consensus::raft::log::view::LogView;
 use crate::runtime::fatal::Exit;
 use crate::state::cluster;
 
@@ -42,29 +38,25 @@ pub(crate) struct EmptyLogGuard {
     member_id: MemberId,
     /// At startup, no leader had written to the log.
     started_empty: bool,
-    wal: Arc<Wal>,
-    log: LogStore,
-    applied: watch::Receiver<u64>,
+    log: LogView,
     peers: Arc<Peers>,
     stop: StopSignal,
 }
 
 impl EmptyLogGuard {
-    pub(crate) fn new(parts: &Parts, options: &RaftOptions) -> Self {
+    pub(super) fn new(log: LogView, peers: Arc<Peers>, stop: StopSignal) -> Self {
         Self {
-            member_id: options.member_id,
-            started_empty: parts.wal.last().term == 0,
-            wal: Arc::clone(&parts.wal),
-            log: parts.log.clone(),
-            applied: parts.machine.applied(),
-            peers: Arc::clone(&options.peers),
-            stop: parts.stop.clone(),
+            member_id: peers.identity.member_id,
+            started_empty: log.last().term == 0,
+            log,
+            peers,
+            stop,
         }
     }
 
     /// Whether no leader has written to the log. The initial membership entry has term 0.
     fn log_is_empty(&self) -> bool {
-        self.started_empty && self.wal.last().term == 0
+        self.started_empty && self.log.last().term == 0
     }
 
     /// Stops this member if `peer` knows that it has run before and its log is empty. Call it
@@ -117,9 +109,7 @@ impl EmptyLogGuard {
     /// The members whose client URLs are in the log but not applied here. After a crash a member
     /// may not know that its last entries were committed.
     pub(crate) fn members_publishing(&self) -> std::io::Result<Vec<MemberId>> {
-        let first = *self.applied.borrow() + 1;
-        let last = self.wal.last().index;
-        let entries = self.log.read(first, last, UNAPPLIED_BYTES_MAX)?;
+        let entries = self.log.unapplied(UNAPPLIED_BYTES_MAX)?;
         let ids = entries.iter().filter_map(|entry| match &entry.payload {
             EntryPayload::Normal(command) => Some(MemberId(
                 command.0.cluster_member_attr_set.as_ref()?.member_id,
@@ -134,11 +124,11 @@ impl EmptyLogGuard {
         if !self.started_empty {
             return;
         }
-        let mut applied = self.applied.clone();
+        let mut applied = self.log.applied();
         // Index 1 is the initial membership. An error means that the member is stopping, which its
         // next proposal reports.
         if applied.wait_for(|index| *index > 1).await.is_ok() {
-            while self.wal.synced_index() <= 1 {
+            while self.log.synced_index() <= 1 {
                 tokio::time::sleep(SYNC_POLL_INTERVAL).await;
             }
         }

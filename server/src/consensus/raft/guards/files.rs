@@ -21,8 +21,9 @@ use ballast_api::etcdserverpb::InternalRaftRequest;
 use ballast_storage::mvcc::Store;
 use ballast_storage::wal::Wal;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
-use crate::consensus::raft::node::RaftNode;
+use crate::consensus::raft::roster::Roster;
 use crate::runtime::clock;
 use crate::runtime::tasks::blocking;
 
@@ -30,36 +31,40 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const REPEAT_AFTER: Duration = Duration::from_mins(1);
 
 /// Compares the names of the open files with what the directories hold.
-#[derive(Debug)]
-pub(in crate::consensus::raft) struct FileWatch {
+pub(crate) struct FileGuard {
     wal: Arc<Wal>,
     store: Arc<Store>,
+    roster: Roster,
     /// The inode that each name had when it was first seen. It is locked for a whole check.
     inodes: Arc<tokio::sync::Mutex<HashMap<PathBuf, u64>>>,
     gone: Mutex<Option<PathBuf>>,
+    /// Signalled by each check that finds a file missing.
+    pub(super) found_gone: Notify,
     /// Some voters have lost their files, and the others are no quorum.
     lacks_quorum: AtomicBool,
 }
 
-impl FileWatch {
-    pub(in crate::consensus::raft) fn new(wal: Arc<Wal>, store: Arc<Store>) -> Self {
+impl FileGuard {
+    pub(crate) fn new(wal: Arc<Wal>, store: Arc<Store>, roster: Roster) -> Self {
         Self {
             wal,
             store,
+            roster,
             inodes: Arc::default(),
             gone: Mutex::default(),
+            found_gone: Notify::new(),
             lacks_quorum: AtomicBool::default(),
         }
     }
 
     /// Whether the last check found a file missing.
-    pub(in crate::consensus::raft) fn are_gone(&self) -> bool {
+    pub(crate) fn are_gone(&self) -> bool {
         self.gone.lock().is_some()
     }
 
     /// Whether the leader refuses this command. An administrator must still be able to log in, and
     /// to replace members.
-    pub(in crate::consensus::raft) fn refuses(&self, request: &InternalRaftRequest) -> bool {
+    pub(crate) fn refuses(&self, request: &InternalRaftRequest) -> bool {
         self.lacks_quorum.load(Ordering::Acquire)
             && request.authenticate.is_none()
             && request.cluster_member_attr_set.is_none()
@@ -85,59 +90,54 @@ impl FileWatch {
         let mut files = files.into_iter();
         files.find(|path| is_gone(path) && self.open_files().contains(path))
     }
-}
 
-impl RaftNode {
     /// Looks for the files now. However many callers give up on a disk that hangs, only one thread
     /// waits for it.
-    pub async fn check_files(self: &Arc<Self>) {
-        let mut inodes = Arc::clone(&self.files.inodes).lock_owned().await;
-        let node = Arc::clone(self);
+    pub(crate) async fn check(self: &Arc<Self>) {
+        let mut inodes = Arc::clone(&self.inodes).lock_owned().await;
+        let guard = Arc::clone(self);
         // It fails only when the runtime shuts down.
         let _ = blocking(move || {
-            let gone = node.files.find_gone(&mut inodes);
+            let gone = guard.find_gone(&mut inodes);
             if gone.is_some() {
-                node.disk.look_again();
+                guard.found_gone.notify_one();
             }
-            *node.files.gone.lock() = gone;
+            *guard.gone.lock() = gone;
         })
         .await;
 
         let lacks_quorum = self.lacks_quorum_of_files();
-        (self.files.lacks_quorum).store(lacks_quorum, Ordering::Release);
+        self.lacks_quorum.store(lacks_quorum, Ordering::Release);
     }
 
     fn lacks_quorum_of_files(&self) -> bool {
         // None for a member that does not answer.
         let are_gone = |id: MemberId| {
-            if id == self.member_id {
-                return Some(self.files.are_gone());
+            if id == self.roster.own_id() {
+                return Some(self.are_gone());
             }
-            Some(self.peers().probed(id)?.files_gone)
+            Some(self.roster.peers().probed(id)?.files_gone)
         };
-        let mut voters = self.other_voters().into_iter().chain([self.member_id]);
+        let mut voters = self
+            .roster
+            .other_voters()
+            .into_iter()
+            .chain([self.roster.own_id()]);
         voters.any(|id| are_gone(id) == Some(true))
-            && !self.is_quorum(|id| are_gone(id) == Some(false))
+            && !self.roster.is_quorum(|id| are_gone(id) == Some(false))
     }
 
-    pub(in crate::consensus::raft) async fn watch_files(self: Arc<Self>) {
-        let mut stopping = self.stopping();
-        let watching = async {
-            let mut logged_at = None;
-            loop {
-                self.check_files().await;
-                self.log_gone_files(&mut logged_at);
-                tokio::time::sleep(CHECK_INTERVAL).await;
-            }
-        };
-        tokio::select! {
-            () = watching => {}
-            _ = stopping.wait_for(|stopping| *stopping) => {}
+    pub(crate) async fn watch(self: Arc<Self>) {
+        let mut logged_at = None;
+        loop {
+            self.check().await;
+            self.log_gone_files(&mut logged_at);
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 
     fn log_gone_files(&self, logged_at: &mut Option<Instant>) {
-        let (gone, now) = (self.files.gone.lock().clone(), clock::now());
+        let (gone, now) = (self.gone.lock().clone(), clock::now());
         let Some(path) = gone else {
             if logged_at.take().is_some() {
                 tracing::info!("this member's files are back in place");

@@ -13,20 +13,23 @@
 //!
 //! etcd: a restore writes a Raft snapshot (etcdutl/snapshot/v3_snapshot.go).
 
+use std::sync::Arc;
+
 use ballast_api::ballastpeerpb as pb;
 use ballast_storage::mvcc::Store;
-use ballast_storage::schema::Table;
 use ballast_storage::wal::Wal;
 use ballast_storage::{LogPosition, StorageError};
 use openraft::{EntryPayload, Membership, StoredMembership};
 use tokio::sync::oneshot;
 
+use super::rolled_back::RollbackGuard;
 use crate::consensus::raft::entry::{
     Entry, Nodes, decode_entry, encode_entry, encode_stored, log_id,
 };
 use crate::consensus::raft::failure::raft_error;
-use crate::consensus::raft::node::RaftNode;
-use crate::consensus::raft::open::{self_vote, synced};
+use crate::consensus::raft::log::direct::{self_vote, synced};
+use crate::consensus::raft::log::view::LogView;
+use crate::consensus::raft::roster::Roster;
 use crate::consensus::raft::state_machine::group_members;
 use crate::consensus::raft::{RaftOptions, StartError};
 use crate::state::apply::Apply;
@@ -34,26 +37,10 @@ use crate::state::apply::Apply;
 /// The position of the founders' membership. No leader has term 0.
 const FIRST_ENTRY: LogPosition = LogPosition { term: 0, index: 1 };
 
-/// Whether the database holds more than the member's identity.
-pub(in crate::consensus::raft) fn holds_data(store: &Store) -> Result<bool, StorageError> {
-    if store.view().revision() > 1 {
-        return Ok(true);
-    }
-    for table in Table::SMALL {
-        if !matches!(table, Table::Meta | Table::Member) && !store.table(table)?.is_empty() {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
 /// Writes the first entry of a founder whose log is empty.
 ///
 /// openraft's `initialize` writes the same entry, but then stands for election without a pre-vote.
-pub(in crate::consensus::raft) async fn found(
-    wal: &Wal,
-    options: &RaftOptions,
-) -> Result<(), StorageError> {
+pub(crate) async fn found(wal: &Wal, options: &RaftOptions) -> Result<(), StorageError> {
     let founders = options.founders.as_ref();
     let Some(founders) = founders.filter(|_| wal.last().index == 0) else {
         return Ok(());
@@ -79,7 +66,7 @@ pub(in crate::consensus::raft) async fn found(
 }
 
 /// Purges the first entry of a member that starts with data.
-pub(in crate::consensus::raft) async fn purge_first_entry(
+pub(crate) async fn purge_first_entry(
     wal: &Wal,
     store: &Store,
     apply: &dyn Apply,
@@ -116,24 +103,28 @@ async fn apply_first_entry(wal: &Wal, store: &Store, apply: &dyn Apply) -> Resul
     Ok(())
 }
 
-impl RaftNode {
-    /// Whether the database held data when this member started.
-    pub fn started_with_data(&self) -> bool {
-        self.transport.started_with_data
-    }
+/// Knows whether this member began with data, and whether it has got any since.
+#[derive(Debug)]
+pub(crate) struct InitialState {
+    /// The database held data when this member started.
+    pub(crate) started_with_data: bool,
+    pub(super) log: LogView,
+    pub(super) rollback: Arc<RollbackGuard>,
+}
 
+impl InitialState {
     /// Whether this member started without data, and has got none from a leader.
-    pub fn is_unused(&self) -> bool {
-        !self.started_with_data() && self.wal.last().term == 0 && !self.rollback.has_snapshot()
+    pub(crate) fn is_unused(&self) -> bool {
+        !self.started_with_data && self.log.last().term == 0 && !self.rollback.has_snapshot()
     }
 
     fn is_empty_founder(&self) -> bool {
-        self.is_unused() && self.wal.last() == FIRST_ENTRY
+        self.is_unused() && self.log.last() == FIRST_ENTRY
     }
 
     /// The reply with which an empty founder asks a leader with data for a snapshot. None if the
     /// request, the first of its stream, is to be handled as usual.
-    pub(in crate::consensus::raft) fn ask_for_initial_data(
+    pub(crate) fn ask_for_initial_data(
         &self,
         request: &pb::AppendRequest,
     ) -> Option<pb::AppendReply> {
@@ -146,12 +137,12 @@ impl RaftNode {
     }
 
     /// Whether this member is an empty founder, and reaches a member with data, which must lead.
-    pub(in crate::consensus::raft) async fn must_leave_the_lead(&self) -> bool {
+    pub(crate) async fn must_leave_the_lead(&self, roster: &Roster) -> bool {
         if !self.is_empty_founder() {
             return false;
         }
 
-        let voters = self.other_voters();
-        !self.peers().founders_with_data(&voters).await.is_empty()
+        let voters = roster.other_voters();
+        !roster.peers().founders_with_data(&voters).await.is_empty()
     }
 }

@@ -18,19 +18,85 @@
 //!
 //! `class.rs` decides which peers share this member's log. `refusals.rs` passes the evidence of a
 //! refusal on, so that a majority can decide.
+//!
+//! No guard holds openraft. A guard refuses a message, stops the member, or has it resign.
 
 mod apply;
 pub(crate) mod class;
-mod copy;
+pub(super) mod copy;
 pub(super) mod disk;
 pub(super) mod diverged;
 pub(super) mod empty_log;
 pub(super) mod files;
 pub(super) mod forgotten_term;
-mod founded_again;
-mod inbound;
+pub(super) mod founded_again;
+pub(super) mod inbound;
 pub(super) mod initial_state;
 pub(super) mod other_origin;
 pub mod refusals;
 pub(super) mod rolled_back;
-mod stalled;
+pub(super) mod stalled;
+
+use std::sync::Arc;
+
+use ballast_api::ballastpeerpb::Origin;
+
+use self::class::Classifier;
+use self::diverged::HistoryGuard;
+use self::empty_log::EmptyLogGuard;
+use self::initial_state::InitialState;
+use self::other_origin::OriginGuard;
+use self::refusals::Refusals;
+use self::rolled_back::RollbackGuard;
+use crate::consensus::raft::failure::StopSignal;
+use crate::consensus::raft::log::view::LogView;
+use crate::consensus::raft::options::RaftOptions;
+
+/// The guards that compare this member's data with its peers'. They exist before Raft starts.
+#[derive(Debug)]
+pub(crate) struct DataGuards {
+    pub(super) refusals: Arc<Refusals>,
+    pub(super) history: Arc<HistoryGuard>,
+    pub(super) rollback: Arc<RollbackGuard>,
+    pub(super) initial: Arc<InitialState>,
+    pub(super) origin: Arc<OriginGuard>,
+    pub(super) empty_log: EmptyLogGuard,
+}
+
+impl DataGuards {
+    pub(super) fn new(
+        history: HistoryGuard,
+        log: &LogView,
+        origin: Option<Origin>,
+        started_with_data: bool,
+        options: &RaftOptions,
+        stop: &StopSignal,
+    ) -> Self {
+        let (refusals, history) = (Arc::clone(&history.refusals), Arc::new(history));
+        let peers = || Arc::clone(&options.peers);
+
+        let rollback = RollbackGuard::new(log.clone(), Arc::clone(&history), options, stop.clone());
+        let rollback = Arc::new(rollback);
+        let initial = Arc::new(InitialState {
+            started_with_data,
+            log: log.clone(),
+            rollback: Arc::clone(&rollback),
+        });
+        let classifier = Classifier::new(origin, Arc::clone(&history), peers());
+        let origin = OriginGuard::new(
+            classifier,
+            Arc::clone(&initial),
+            peers(),
+            Arc::clone(&refusals),
+        );
+
+        Self {
+            refusals,
+            history,
+            rollback,
+            initial,
+            origin: Arc::new(origin),
+            empty_log: EmptyLogGuard::new(log.clone(), peers(), stop.clone()),
+        }
+    }
+}

@@ -18,17 +18,15 @@ use ballast_api::ballast::v1::mismatch::Kind;
 use ballast_api::ballastpeerpb::{DataReport, HashRequest, Origin};
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb::HashKvResponse;
-use ballast_storage::wal::Wal;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 use tonic::Status;
 
 use super::class::{Class, Classifier, may_have_begun_at};
+use super::initial_state::InitialState;
 use super::refusals::{self, Refusals, Role};
 use crate::consensus::peer::{Peers, Purpose, probe};
-use crate::consensus::raft::node::RaftNode;
-use crate::consensus::raft::open::Parts;
 use crate::consensus::raft::origin::{EMPTY, describe};
 use crate::runtime::clock;
 
@@ -57,7 +55,7 @@ type Hashing = Shared<BoxFuture<'static, (Comparison, Instant)>>;
 #[derive(Debug)]
 pub(crate) struct OriginGuard {
     pub(crate) classifier: Classifier,
-    wal: Arc<Wal>,
+    initial: Arc<InitialState>,
     peers: Arc<Peers>,
     refusals: Arc<Refusals>,
     hashings: Mutex<HashMap<MemberId, Hashing>>,
@@ -65,69 +63,63 @@ pub(crate) struct OriginGuard {
     incomparable: Mutex<Option<MemberId>>,
 }
 
-impl RaftNode {
+impl OriginGuard {
+    pub(super) fn new(
+        classifier: Classifier,
+        initial: Arc<InitialState>,
+        peers: Arc<Peers>,
+        refusals: Arc<Refusals>,
+    ) -> Self {
+        Self {
+            classifier,
+            initial,
+            peers,
+            refusals,
+            hashings: Mutex::default(),
+            incomparable: Mutex::default(),
+        }
+    }
+
     /// The data with which this member's store began. None if that is unknown, or not settled yet.
-    pub fn origin(&self) -> Option<Origin> {
+    pub(crate) fn settled(&self) -> Option<Origin> {
         // The origin of an arriving snapshot is set before the member counts as used.
-        if self.is_unused() {
+        if self.initial.is_unused() {
             return None;
         }
-        self.transport.origin.get()
+        self.get()
     }
 
     /// A peer that keeps this restored member out, because their data cannot be compared.
     pub(crate) fn incomparable_peer(&self) -> Option<MemberId> {
-        let guard = &self.transport.origin;
-        (*guard.incomparable.lock()).filter(|_| guard.is_newly_restored())
-    }
-
-    pub(crate) fn classifier(&self) -> &Classifier {
-        &self.transport.origin.classifier
+        (*self.incomparable.lock()).filter(|_| self.is_newly_restored())
     }
 
     /// Refuses a caller of another origin, and returns the class of any other. `digest` is what its
     /// request names.
-    pub(crate) async fn check_origin(
-        &self,
+    pub(crate) async fn check_caller(
+        self: &Arc<Self>,
         peer: MemberId,
         digest: Option<u64>,
         role: Role,
     ) -> Result<Class, Status> {
-        if self.is_unused() {
+        if self.initial.is_unused() {
             return Ok(Class::SameLog);
         }
 
-        let guard = &self.transport.origin;
-        if let (Some(own), None) = (guard.get(), digest)
-            && guard.is_newly_restored()
+        if let (Some(own), None) = (self.get(), digest)
+            && self.is_newly_restored()
         {
-            return match guard.compare(guard.known_peer(peer), own).await {
+            return match self.compare(self.known_peer(peer), own).await {
                 Comparison::Unused => Err(refusals::status("the caller has no data")),
-                comparison => guard
+                comparison => self
                     .conclude(peer, role, comparison)
                     .map(|()| Class::SameLog),
             };
         }
 
-        let class = guard.classifier.of_caller(peer, digest).await;
+        let class = self.classifier.of_caller(peer, digest).await;
         class.require_same_origin()?;
         Ok(class)
-    }
-}
-
-impl OriginGuard {
-    pub(crate) fn new(parts: &Parts, peers: &Arc<Peers>) -> Self {
-        if let Some(origin) = parts.origin {
-            peers.announce_origin(origin.digest);
-        }
-        Self {
-            classifier: Classifier::new(parts, peers),
-            wal: Arc::clone(&parts.wal),
-            peers: Arc::clone(peers),
-            refusals: Arc::clone(&parts.refusals),
-            hashings: Mutex::default(),
-            incomparable: Mutex::default(),
-        }
     }
 
     pub(crate) fn get(&self) -> Option<Origin> {
@@ -135,7 +127,7 @@ impl OriginGuard {
     }
 
     fn is_newly_restored(&self) -> bool {
-        self.get().is_some_and(|origin| origin != EMPTY) && self.wal.last().term == 0
+        self.get().is_some_and(|origin| origin != EMPTY) && self.initial.log.last().term == 0
     }
 
     /// A caller that joined later has no known URL. A founder that answers stands in for it.
@@ -172,7 +164,7 @@ impl OriginGuard {
         }
 
         // A restored peer needs the second entry, and without it gets a snapshot.
-        if self.wal.purged().index > 1 {
+        if self.initial.log.purged().index > 1 {
             return Ok(());
         }
         self.check_receiver(peer).await

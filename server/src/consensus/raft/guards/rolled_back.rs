@@ -32,7 +32,7 @@ use super::diverged::HistoryGuard;
 use crate::consensus::peer::Peers;
 use crate::consensus::raft::entry::{LogId, TypeConfig, position};
 use crate::consensus::raft::failure::StopSignal;
-use crate::consensus::raft::open::Parts;
+use crate::consensus::raft::log::view::LogView;
 use crate::consensus::raft::{RaftOptions, StartError};
 use crate::runtime::fatal::Exit;
 use crate::runtime::tasks::blocking;
@@ -86,10 +86,7 @@ impl Missing {
 
 /// Refuses to start a member that was found to be rolled back, unless it has its entries again or
 /// is to found a new cluster. Call it before anything is added to the log.
-pub(in crate::consensus::raft) fn check_at_start(
-    wal: &Wal,
-    options: &RaftOptions,
-) -> Result<(), StartError> {
+pub(crate) fn check_at_start(wal: &Wal, options: &RaftOptions) -> Result<(), StartError> {
     let path = &options.rolled_back_path;
     let file = match std::fs::read_to_string(path) {
         Ok(file) => file,
@@ -125,27 +122,32 @@ fn with_advice(finding: &str, file: &Path) -> String {
 /// The follower's side.
 #[derive(Debug)]
 pub(crate) struct RollbackGuard {
-    wal: Arc<Wal>,
+    log: LogView,
     /// The index of a snapshot that is being installed. The log follows it only later.
     snapshot_index: AtomicU64,
     /// The leader is being asked about this member's history.
     is_asking: AtomicBool,
-    history: HistoryGuard,
+    history: Arc<HistoryGuard>,
     peers: Arc<Peers>,
     path: PathBuf,
     stop: StopSignal,
 }
 
 impl RollbackGuard {
-    pub(crate) fn new(parts: &Parts, options: &RaftOptions) -> Self {
+    pub(super) fn new(
+        log: LogView,
+        history: Arc<HistoryGuard>,
+        options: &RaftOptions,
+        stop: StopSignal,
+    ) -> Self {
         Self {
-            wal: Arc::clone(&parts.wal),
+            log,
             snapshot_index: AtomicU64::default(),
             is_asking: AtomicBool::default(),
-            history: HistoryGuard::new(parts),
+            history,
             peers: Arc::clone(&options.peers),
             path: options.rolled_back_path.clone(),
-            stop: parts.stop.clone(),
+            stop,
         }
     }
 
@@ -173,13 +175,13 @@ impl RollbackGuard {
             return Ok(());
         };
         // The entry is looked for first, because a purge may take it in between.
-        let is_kept = self.wal.term_of(acknowledged.index) == Some(acknowledged.term)
-            || acknowledged.index <= self.wal.purged().index
+        let is_kept = self.log.term_of(acknowledged.index) == Some(acknowledged.term)
+            || acknowledged.index <= self.log.purged().index
             || acknowledged.index <= self.snapshot_index.load(Ordering::Acquire);
         // A later leader may have replaced the entry. Its term is stored before that, and read here
         // after the log.
         let leader = heartbeat.vote.leader_id;
-        if is_kept || self.wal.vote().is_some_and(|own| own.term > leader.term) {
+        if is_kept || self.log.vote().is_some_and(|own| own.term > leader.term) {
             return Ok(());
         }
 
@@ -202,7 +204,7 @@ impl RollbackGuard {
         let finding = format!(
             "leader {leader} got its acknowledgement of entry {}, and its log ends at entry {}",
             missing.index,
-            self.wal.last().index
+            self.log.last().index
         );
 
         // A member with writes of its own is not just behind, and may even be of the majority.
@@ -232,8 +234,8 @@ fn record(path: &Path, finding: &str, missing: Missing) -> Result<(), StorageErr
 ///
 /// openraft must not see a conflict at or below that index. It would send the same entries again
 /// without a pause, for as long as the follower runs.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Acknowledged(Arc<Mutex<HashMap<MemberId, u64>>>);
+#[derive(Debug, Default)]
+pub(crate) struct Acknowledged(Mutex<HashMap<MemberId, u64>>);
 
 impl Acknowledged {
     pub(crate) fn record(&self, member: MemberId, last: Option<&LogId>) {

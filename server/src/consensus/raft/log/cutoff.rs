@@ -2,7 +2,8 @@
 //!
 //! Promises: a follower that is connected but not catching up cannot block the purge for ever.
 //!
-//! Not here: the append stream (`raft/peer/transport.rs`), when the log is purged (`purge.rs`).
+//! Not here: the append stream (`network/transport.rs`), when the log is purged
+//! (`replication/purge.rs`).
 //!
 //! etcd: the leader compacts its log regardless of the followers, and sends a snapshot later.
 

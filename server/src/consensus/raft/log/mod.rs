@@ -6,11 +6,13 @@
 //!
 //! Recent entries are cached decoded, so that applying them needs no disk read and no parsing.
 //!
-//! Not here: when the log is purged (`purge.rs`), how long a follower delays that (`cutoff.rs`).
+//! Not here: when the log is purged (`replication/purge.rs`), how long a follower delays that
+//! (`cutoff.rs`).
 
 pub(super) mod cutoff;
+pub(super) mod direct;
 pub(super) mod placeholders;
-pub(super) mod purge;
+pub(super) mod view;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
@@ -190,11 +192,6 @@ impl LogStore {
         self.committed.load(Ordering::Acquire)
     }
 
-    /// The term of the stored vote, or 0.
-    pub(crate) fn stored_term(&self) -> u64 {
-        self.wal.vote().map_or(0, |vote| vote.term)
-    }
-
     pub(super) fn set_disk_hangs(&self, hangs: bool) {
         self.disk_hangs.store(hangs, Ordering::Release);
     }
@@ -203,7 +200,7 @@ impl LogStore {
     ///
     /// While the disk hangs, only cached entries have a checksum. Votes and appends ask for it, and
     /// the quorum may need a member that can still write its log.
-    pub(super) fn checksum(&self, at: LogPosition) -> Option<u32> {
+    fn checksum(&self, at: LogPosition) -> Option<u32> {
         let entries = if self.disk_hangs.load(Ordering::Acquire) {
             self.recent.lock().from(at.index, at.index, 0)?
         } else {
@@ -216,7 +213,7 @@ impl LogStore {
             .then(|| crc32c::crc32c(&encode_entry(entry).payload))
     }
 
-    pub(super) fn read(&self, first: u64, last: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
+    fn read(&self, first: u64, last: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         if first > last {
             return Ok(Vec::new());
         }
@@ -454,7 +451,7 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
-    use crate::consensus::raft::tests::ManualDisk;
+    use crate::consensus::raft::testing::ManualDisk;
 
     fn blank(term: u64, index: u64) -> Entry {
         Entry {

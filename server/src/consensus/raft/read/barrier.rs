@@ -21,11 +21,11 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
+use super::Reads;
 use crate::consensus::peer::Purpose;
 use crate::consensus::peer::identity::is_unknown_member;
 use crate::consensus::raft::ProposeError;
 use crate::consensus::raft::entry::position;
-use crate::consensus::raft::node::RaftNode;
 
 /// How often cancelled reads are dropped while there is no leader.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
@@ -44,7 +44,7 @@ pub(crate) struct Barrier {
 
 impl Barrier {
     /// Joins the next round.
-    pub(crate) async fn wait(&self) -> Result<(), ProposeError> {
+    pub(super) async fn wait(&self) -> Result<(), ProposeError> {
         let (waiter, result) = oneshot::channel();
         self.waiting.lock().push(waiter);
         self.wake.notify_one();
@@ -81,18 +81,19 @@ fn answer(round: Vec<Waiter>, result: Result<(), ProposeError>) {
     }
 }
 
-impl RaftNode {
-    /// Runs ReadIndex rounds while reads are queued.
-    pub(crate) async fn run_barriers(self: Arc<Self>) {
-        let mut stopping = self.stopping();
+impl Reads {
+    /// Runs ReadIndex rounds while reads are queued, until the member stops.
+    pub(crate) async fn run(self: Arc<Self>) {
+        self.stopping.run_until_cancelled(self.run_rounds()).await;
+        self.barrier.close();
+    }
+
+    async fn run_rounds(self: &Arc<Self>) {
         loop {
-            tokio::select! {
-                () = self.barrier.wake.notified() => {}
-                _ = stopping.wait_for(|stopping| *stopping) => return self.barrier.close(),
-            }
+            self.barrier.wake.notified().await;
             while !self.barrier.waiting.lock().is_empty() {
                 let leader = tokio::select! {
-                    leader = self.wait_for_leader() => leader,
+                    leader = self.leadership.wait_for_leader() => leader,
                     // Drop cancelled reads, so that the queue does not grow without a leader.
                     () = tokio::time::sleep(SWEEP_INTERVAL) => {
                         let waiting = self.barrier.take();
@@ -100,15 +101,13 @@ impl RaftNode {
                         continue;
                     }
                 };
-                let Ok(leader) = leader else {
-                    return self.barrier.close();
-                };
+                let Ok(leader) = leader else { return };
                 let round = self.barrier.take();
                 if let Some(index) = self.run_round(leader).await {
-                    if *self.applied.borrow() >= index {
+                    if self.log.applied_index() >= index {
                         answer(round, Ok(()));
                     } else {
-                        tokio::spawn(Arc::clone(&self).answer_when_applied(round, index));
+                        tokio::spawn(Arc::clone(self).answer_when_applied(round, index));
                     }
                 } else {
                     self.barrier.requeue(round);
@@ -120,28 +119,27 @@ impl RaftNode {
 
     /// None if the request fails, or if the leader or its term changes first.
     async fn run_round(&self, leader: MemberId) -> Option<u64> {
-        let (mut changes, mut stopping) = (self.changes(), self.stopping());
+        let mut changes = self.leadership.changes();
         let term = changes.borrow().term;
         let asked = (Some(leader), term);
         let index = tokio::select! {
             biased;
-            reply = timeout(self.timeouts.request, self.request_read_index(leader)) => reply.ok()?,
+            reply = timeout(self.request_timeout, self.request_read_index(leader)) => reply.ok()?,
             _ = changes.wait_for(|now| (now.leader, now.term) != asked) => None,
-            _ = stopping.wait_for(|stopping| *stopping) => None,
         }?;
 
         // The index is that of an entry of the leader's term. A member that has passed it without
         // such an entry has another log, which the guards may not have seen yet.
-        let has_passed = *self.applied.borrow() >= index;
-        (!has_passed || self.wal.last().term >= term).then_some(index)
+        let has_passed = self.log.applied_index() >= index;
+        (!has_passed || self.log.last().term >= term).then_some(index)
     }
 
     async fn answer_when_applied(self: Arc<Self>, round: Vec<Waiter>, index: u64) {
-        let (mut applied, mut stopping) = (self.applied(), self.stopping());
+        let mut applied = self.log.applied();
         let is_applied = tokio::select! {
             biased;
             reached = applied.wait_for(|applied| *applied >= index) => reached.is_ok(),
-            _ = stopping.wait_for(|stopping| *stopping) => false,
+            () = self.stopping.cancelled() => false,
         };
         answer(
             round,
@@ -151,17 +149,17 @@ impl RaftNode {
 
     /// Asks the leader for the index that must be applied before a read. None on failure.
     async fn request_read_index(&self, leader: MemberId) -> Option<u64> {
-        if leader == self.member_id() {
+        if leader == self.roster.own_id() {
             return self.read_index().await;
         }
-        let mut client = self.peers().client(leader, Purpose::Forward)?;
-        let term = self.stored_term();
+        let mut client = self.roster.peers().client(leader, Purpose::Forward)?;
+        let term = self.log.stored_term();
         match client.read_index(pb::ReadIndexRequest { term }).await {
             Ok(reply) => Some(reply.into_inner().index),
             Err(status) => {
                 tracing::debug!(error = %status, "failed to get the read index from the leader");
                 if is_unknown_member(&status) {
-                    self.peers().record_failure(leader, &status);
+                    self.roster.peers().record_failure(leader, &status);
                 }
                 None
             }
@@ -181,20 +179,20 @@ impl RaftNode {
     ///
     /// That says what its reply to a heartbeat would. So if it and the leader are a quorum, as two
     /// of three are, nobody else is asked.
-    pub async fn read_index_for(&self, member: MemberId, term: u64) -> Option<u64> {
-        let linearizer = self.raft().get_read_linearizer(ReadPolicy::LeaseRead).await;
+    pub(crate) async fn read_index_for(&self, member: MemberId, term: u64) -> Option<u64> {
+        let linearizer = self.raft.get_read_linearizer(ReadPolicy::LeaseRead).await;
         // Only the index is taken from openraft here; its lease proves nothing.
         let at = linearizer.map(|it| position(it.read_log_id().log_id()));
-        let is_either = |id| id == member || id == self.member_id();
+        let is_either = |id| id == member || id == self.roster.own_id();
         match at {
-            Ok(at) if at.term == term && self.is_quorum(is_either) => Some(at.index),
+            Ok(at) if at.term == term && self.roster.is_quorum(is_either) => Some(at.index),
             _ => self.read_index().await,
         }
     }
 
     /// Like [`Self::read_index`], but always asks a quorum.
-    pub async fn confirmed_index(&self) -> Option<u64> {
-        let linearizer = self.raft().get_read_linearizer(ReadPolicy::ReadIndex).await;
+    pub(crate) async fn confirmed_index(&self) -> Option<u64> {
+        let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
         Some(position(linearizer.ok()?.read_log_id().log_id()).index)
     }
 }

@@ -12,7 +12,7 @@
 //! - A follower neither votes nor stands for 0.6 election timeouts after a heartbeat (`election/`).
 //! - A restarted follower has forgotten its last heartbeat, and may have another election timeout
 //!   now. So it votes and campaigns only after the longest promise that any member gives
-//!   ([`VoteDelay`]). Every member does so, with or without lease reads.
+//!   (`election/vote.rs`). Every member does so, with or without lease reads.
 //! - openraft serves no reads once the leader has begun a leadership transfer.
 //! - Suspending a machine stops the monotonic clock, which measures all these times. A follower
 //!   then waits longer than promised, which is safe. A leader ignores heartbeats that it sent
@@ -32,9 +32,9 @@ use std::time::{Duration, Instant};
 use openraft::raft::linearizable_read::LinearizerOption;
 use parking_lot::Mutex;
 
+use super::Reads;
+use crate::consensus::raft::acks::Ack;
 use crate::consensus::raft::entry::position;
-use crate::consensus::raft::node::RaftNode;
-use crate::consensus::raft::read::acks::Ack;
 use crate::consensus::raft::timeouts::lease_duration;
 use crate::runtime::clock;
 
@@ -82,14 +82,14 @@ impl SuspendTracker {
     }
 }
 
-impl RaftNode {
+impl Reads {
     /// Returns an index that covers every write acknowledged before the call. None unless lease
     /// reads are on and this member holds a valid leader lease.
-    pub(in crate::consensus::raft) async fn index_by_lease(&self) -> Option<u64> {
-        let reads = &self.lease_reads;
+    pub(crate) async fn index_by_lease(&self) -> Option<u64> {
+        let reads = &self.lease;
         let lease = reads.lease?;
         let option = LinearizerOption::new(Some(lease), false).with_wait_timeout(Duration::ZERO);
-        let linearizer = self.raft().get_read_linearizer(option).await.ok()?;
+        let linearizer = self.raft.get_read_linearizer(option).await.ok()?;
         let at = position(linearizer.read_log_id().log_id());
 
         // If the lease is valid now, no other leader existed when the index was read.
@@ -97,26 +97,12 @@ impl RaftNode {
         let holds = |ack: &Ack| {
             ack.sent >= awake_since && now < ack.sent + lease.min(lease_duration(ack.promise))
         };
-        self.has_quorum_of_acks(at.term, holds).then_some(at.index)
-    }
-}
-
-/// Delays votes after a restart: the member may have renewed a leader's lease just before it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct VoteDelay(Option<tokio::time::Instant>);
-
-impl VoteDelay {
-    /// A member acknowledges a leader before it has stored that leader's term, so every member that
-    /// `has_run` waits.
-    pub(crate) fn new(has_run: bool, delay: Duration) -> Self {
-        Self(has_run.then(|| tokio::time::Instant::now() + delay))
-    }
-
-    /// Returns when this member may vote.
-    pub(crate) async fn wait(self) {
-        if let Some(until) = self.0 {
-            tokio::time::sleep_until(until).await;
-        }
+        let group = self.roster.in_effect();
+        let sets = group.membership().get_joint_config();
+        let is_valid = self
+            .acks
+            .has_quorum(sets, self.roster.own_id(), at.term, holds);
+        is_valid.then_some(at.index)
     }
 }
 
@@ -152,16 +138,5 @@ mod tests {
             most.saturating_sub(*least) <= 2 * clock::SLEPT_PRECISION,
             "{samples:?}"
         );
-    }
-
-    #[tokio::test]
-    async fn a_restarted_member_delays_its_vote() {
-        let begun = tokio::time::Instant::now();
-        let wait = Duration::from_millis(400);
-        let vote_delay = VoteDelay::new(true, wait);
-        // A new member has renewed no lease, so it does not wait.
-        VoteDelay::new(false, Duration::MAX / 4).wait().await;
-        vote_delay.wait().await;
-        assert!(begun.elapsed() >= wait);
     }
 }

@@ -2,26 +2,42 @@
 //!
 //! Promises: a read after `read_barrier` sees every write that was acknowledged before the call.
 
-pub(super) mod acks;
 pub(super) mod barrier;
 pub(super) mod lease;
-#[cfg(test)]
-mod tests;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
-use crate::consensus::raft::{ProposeError, RaftNode};
+use crate::consensus::raft::acks::HeartbeatAcks;
+use crate::consensus::raft::failure::ProposeError;
+use crate::consensus::raft::leadership::Leadership;
+use crate::consensus::raft::log::view::LogView;
+use crate::consensus::raft::roster::Roster;
+use crate::consensus::raft::state_machine::Raft;
 
 /// A read that waits longer for its barrier is counted as slow (etcd: readIndexRetryTime).
 const SLOW_BARRIER: Duration = Duration::from_millis(500);
 
-impl RaftNode {
+pub(super) struct Reads {
+    pub(super) raft: Raft,
+    pub(super) log: LogView,
+    pub(super) roster: Roster,
+    pub(super) leadership: Arc<Leadership>,
+    pub(super) acks: HeartbeatAcks,
+    pub(super) request_timeout: Duration,
+    pub(super) stopping: CancellationToken,
+    pub(super) barrier: barrier::Barrier,
+    pub(super) lease: lease::LeaseReads,
+}
+
+impl Reads {
     /// Returns once every write acknowledged before the call is visible in `store.view()`.
     ///
     /// A single voter returns at once, because it acknowledges a write only after applying it.
-    pub async fn read_barrier(&self) -> Result<(), ProposeError> {
+    pub(super) async fn read_barrier(&self) -> Result<(), ProposeError> {
         if self.leadership.leads_alone() {
             return Ok(());
         }
@@ -31,7 +47,7 @@ impl RaftNode {
 
     async fn wait_for_barrier(&self) -> Result<(), ProposeError> {
         let barrier = async {
-            timeout(self.timeouts.request, self.barrier.wait())
+            timeout(self.request_timeout, self.barrier.wait())
                 .await
                 .map_err(|_| ProposeError::Timeout)?
         };

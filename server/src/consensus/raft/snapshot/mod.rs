@@ -10,6 +10,9 @@
 //! The restart rebuilds the index, leases and watchers from the new database. Clients reconnect,
 //! to ports that stay open (`serve/connections/ports.rs`).
 //!
+//! Not here: when a snapshot is sent (`network/transport.rs`) or installed
+//! (`replication/install.rs`).
+//!
 //! etcd: server/etcdserver/api/rafthttp/snapshot_sender.go, snapshotHandler in http.go, and the
 //! inflightSnapshots of the server.
 
@@ -30,19 +33,10 @@ use ballast_storage::mvcc::{IncomingSnapshot, PageStream, Pages, Store};
 use ballast_storage::{LogPosition, StorageError};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use openraft::alias::SnapshotMetaOf;
-use openraft::storage::Snapshot;
 use tokio::sync::{mpsc, watch};
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::consensus::raft::entry::{TypeConfig, Vote, decode_stored, log_id};
-use crate::consensus::raft::node::RaftNode;
-use crate::consensus::raft::origin;
-use crate::consensus::raft::peer::wire;
-use crate::consensus::raft::refusals::{self, Role};
-use crate::consensus::raft::state_machine::SnapshotData;
-use crate::consensus::spool::{self, RelayError};
+use crate::consensus::spool::RelayError;
 use crate::runtime::tasks::{BackgroundThread, blocking};
 
 /// The one transfer format that this release sends and accepts (`SnapshotPart` in peer.proto).
@@ -262,105 +256,8 @@ fn fill(
     }
 }
 
-fn receive_error(why: impl std::fmt::Display) -> Status {
+pub(super) fn receive_error(why: impl std::fmt::Display) -> Status {
     Status::aborted(format!("failed to receive the snapshot: {why}"))
-}
-
-impl RaftNode {
-    /// Streams a snapshot for `ballast rebuild`, and keeps the log so that the rebuilt member can
-    /// continue from it.
-    pub fn snapshot_for_rebuild(
-        &self,
-        store: Arc<Store>,
-    ) -> impl Stream<Item = Result<pb::SnapshotPart, Status>> + Send + use<> {
-        let log_hold = self.snapshots.hold_log();
-        let from = Sender {
-            vote: pb::Vote::default(),
-            landmarks: self.transport.landmarks.get(),
-            origin: self.origin(),
-        };
-        let parts = parts(Arc::clone(&store), from);
-        let (parts, relayed) = spool::relay(store, parts);
-        tokio::spawn(async move {
-            match relayed.await {
-                Ok(()) => log_hold.release_after_delay(),
-                // The receiver sees a truncated stream.
-                Err(error) => tracing::warn!(%error, "failed to send a snapshot for a rebuild"),
-            }
-        });
-        ReceiverStream::new(parts).map(Ok)
-    }
-
-    /// Receives and installs a snapshot from the leader. The store rejects a second snapshot while
-    /// it installs the first, even if the first sender has disconnected.
-    pub async fn receive_snapshot<S>(
-        self: &Arc<Self>,
-        store: &Arc<Store>,
-        from: MemberId,
-        parts: S,
-    ) -> Result<pb::SnapshotReply, Status>
-    where
-        S: Stream<Item = Result<pb::SnapshotPart, Status>> + Send,
-    {
-        futures::pin_mut!(parts);
-        let first = parts
-            .next()
-            .await
-            .ok_or_else(|| receive_error("it is empty"))??;
-        let head = first.head.ok_or_else(|| receive_error("it has no head"))?;
-        check_format(head.format)?;
-        let vote = wire::vote_from_pb(head.vote).map_err(receive_error)?;
-        let applied = head.applied.unwrap_or_default();
-        let applied = LogPosition {
-            term: applied.term,
-            index: applied.index,
-        };
-        check_sender_term(applied, &vote)?;
-        self.history.check_snapshot(&head)?;
-        tracing::info!(
-            remote_peer_id = %from,
-            incoming_snapshot_index = applied.index,
-            "receiving database snapshot"
-        );
-        let receiving = receive(store, &self.snapshot_path, parts).await?;
-        let last_membership = decode_stored(&head.membership).map_err(receive_error)?;
-        let snapshot = Snapshot {
-            meta: SnapshotMetaOf::<TypeConfig> {
-                last_log_id: log_id(applied),
-                last_membership,
-            },
-            snapshot: SnapshotData::received(receiving),
-        };
-
-        // The transfer takes long enough for a verdict, or for entries of another leader.
-        let digest = head.origin.map(|origin| origin.digest);
-        if digest.is_some() {
-            self.check_origin(from, digest, Role::Other).await?;
-        }
-        if !self.refusals().may_lead() {
-            return Err(refusals::status("its data is outvoted"));
-        }
-
-        let (store, origin) = (Arc::clone(store), head.origin);
-        let stored = blocking(move || origin::expect_snapshot(&store, applied.index, origin));
-        stored.await?.map_err(receive_error)?;
-        let earlier_origin = self.classifier().replace_origin(origin);
-        let earlier_snapshot = self.rollback.expect_snapshot(applied.index);
-        let answer = self
-            .raft()
-            .install_full_snapshot(vote, snapshot)
-            .await
-            .map_err(|error| Status::unavailable(error.to_string()))?;
-        if answer.vote == vote {
-            self.transport.landmarks.replace(head.landmarks).await;
-        } else {
-            self.rollback.forget_snapshot(earlier_snapshot);
-            self.classifier().replace_origin(earlier_origin);
-        }
-        Ok(pb::SnapshotReply {
-            vote: Some(wire::vote_to_pb(&answer.vote)),
-        })
-    }
 }
 
 /// Rejects a snapshot in another format than this release's.
@@ -383,18 +280,6 @@ pub(crate) fn check_receiver_format(format_max: u32) -> Result<(), Status> {
     Err(Status::failed_precondition(
         "the receiver's release is too old for this member's snapshots; upgrade it",
     ))
-}
-
-/// Rejects a snapshot from a later term than its sender's. A leader that was deposed as it began to
-/// send may have applied its successor's entries, and openraft panics on such a snapshot.
-fn check_sender_term(applied: LogPosition, vote: &Vote) -> Result<(), Status> {
-    if applied.term <= vote.leader_id.term {
-        return Ok(());
-    }
-    Err(Status::aborted(format!(
-        "the snapshot reaches term {}, but its sender is the leader of term {}",
-        applied.term, vote.leader_id.term
-    )))
 }
 
 type ReceivedPart = Result<pb::SnapshotPart, Status>;

@@ -3,7 +3,7 @@
 use super::*;
 use ballast_storage::mvcc::InstallOptions;
 
-use crate::consensus::raft::tests::store;
+use crate::consensus::raft::testing::store;
 
 const VALUES: u64 = 500;
 

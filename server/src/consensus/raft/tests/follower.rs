@@ -19,11 +19,12 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use super::{Member, start_with};
 use crate::consensus::raft::entry::{
     KIND_BLANK, KIND_REQUEST, Nodes, Stored, Vote, encode_stored, log_id,
 };
-use crate::consensus::raft::tests::{ManualDisk, Member, options, start_with, store};
-use crate::consensus::raft::{PeerNode, RaftOptions, snapshot};
+use crate::consensus::raft::testing::{ManualDisk, options, store};
+use crate::consensus::raft::{PeerNode, RaftOptions, role, snapshot};
 
 /// The member under test, and the other two voters.
 const ME: u64 = 7;
@@ -167,7 +168,7 @@ async fn a_snapshot_of_committed_entries_is_acknowledged_only_once_they_are_sync
 
     drop(stalled);
     installing.await.unwrap();
-    assert_eq!(follower.member.node.wal.synced_index(), 3);
+    assert_eq!(follower.member.node.log.synced_index(), 3);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -225,7 +226,11 @@ async fn only_a_transfer_by_its_own_leader_makes_a_follower_stand() {
             last: Some(at(0, 1)),
         };
         let refusal = node.transfer(request).await.unwrap().refusal;
-        let vote = node.raft().with_raft_state(|state| *state.vote_ref()).await;
+        let vote = node
+            .lifetime
+            .raft
+            .with_raft_state(|state| *state.vote_ref())
+            .await;
         assert_eq!(vote.unwrap().leader_id.term, term, "{from:?}");
         assert_eq!(refusal.is_empty(), term == 4, "{from:?}: {refusal}");
     }
@@ -235,7 +240,7 @@ async fn only_a_transfer_by_its_own_leader_makes_a_follower_stand() {
 async fn a_new_leader_changes_a_followers_role_and_its_entries_do_not() {
     let dir = tempfile::tempdir().unwrap();
     let follower = Follower::start(dir.path()).await;
-    let mut changes = follower.member.node.role_changes();
+    let mut changes = role::signal_changes(&follower.member.node.lifetime.raft);
     let vote = leader_vote(1, ONE);
 
     follower.append(first_append(1, ONE)).await;
@@ -267,7 +272,7 @@ async fn another_command_at_an_uncommitted_position_is_refused() {
     (request.entries[0].kind, request.entries[0].payload) = (KIND_REQUEST.into(), payload.into());
     follower.append(request).await;
 
-    let history = &follower.member.node.history;
+    let history = follower.member.node.history();
     let probe = |checksum| pb::AppendRequest {
         previous_checksum: Some(checksum),
         committed: None,
@@ -300,7 +305,10 @@ async fn silent_member() -> PeerNode {
 async fn no_call_to_a_member_that_never_answers_stays_open() {
     let dir = tempfile::tempdir().unwrap();
     let member = start_with(dir.path(), options(dir.path())).await;
-    let (mut transport, node) = (member.node.transport.clone(), silent_member().await);
+    let (mut transport, node) = (
+        Arc::clone(&member.node.replication.transport),
+        silent_member().await,
+    );
     let mut client = transport.new_client(ONE, &node).await;
     let option = || RPCOption::new(Duration::from_millis(50));
     let vote = Vote::new(1, ME);

@@ -16,8 +16,9 @@ use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 use tower::service_fn;
 
-use crate::consensus::raft::peer::wire;
-use crate::consensus::raft::tests::{Member, options, start_with};
+use super::{Member, start_with};
+use crate::consensus::raft::network::wire;
+use crate::consensus::raft::testing::options;
 use crate::consensus::raft::{PeerNode, RaftOptions};
 
 type Replies = UnboundedSender<Result<pb::AppendReply, Status>>;
@@ -148,7 +149,14 @@ async fn start(
         ..options
     };
     let member = start_with(dir, options).await;
-    member.node.raft().trigger().elect(false).await.unwrap();
+    member
+        .node
+        .lifetime
+        .raft
+        .trigger()
+        .elect(false)
+        .await
+        .unwrap();
     (Arc::new(member), follower, in_network)
 }
 
@@ -188,7 +196,13 @@ async fn replies_that_were_sent_before_a_read_do_not_confirm_it() {
     // The follower may have elected another leader by now.
     let mut confirming = Box::pin(member.node.confirmed_index());
     assert!(futures::poll!(&mut confirming).is_pending());
-    member.node.raft().with_raft_state(|_| ()).await.unwrap();
+    member
+        .node
+        .lifetime
+        .raft
+        .with_raft_state(|_| ())
+        .await
+        .unwrap();
     // The first reply commits an entry, which a request without entries tells the follower.
     old.remove(0).deliver();
     Held::next(&mut in_network, false).await;
@@ -211,7 +225,7 @@ async fn replication_goes_on_during_a_leadership_transfer() {
     let reply = Held::next(&mut in_network, true).await;
 
     // openraft has begun the transfer once it has answered two later requests.
-    let raft = member.node.raft();
+    let raft = &member.node.lifetime.raft;
     raft.trigger().transfer_leader(8).await.unwrap();
     for _ in 0..2 {
         raft.with_raft_state(|_| ()).await.unwrap();
@@ -251,15 +265,15 @@ async fn the_lease_is_no_longer_than_the_followers_promise() {
         follower.promise_ms.store(promise_ms, Ordering::SeqCst);
         for _ in 0..5 {
             node.confirmed_index().await.unwrap();
-            assert_eq!(node.index_by_lease().await, None, "{promise_ms} ms");
+            assert_eq!(node.reads.index_by_lease().await, None, "{promise_ms} ms");
         }
     }
 
     follower.promise_ms.store(u32::MAX, Ordering::SeqCst);
-    eventually("a lease", || node.index_by_lease()).await;
+    eventually("a lease", || node.reads.index_by_lease()).await;
 
     // A follower may restart with a short timeout, so the leader's long one does not count either.
     follower.is_cut_off.store(true, Ordering::SeqCst);
     tokio::time::sleep(Duration::from_millis(400)).await;
-    assert_eq!(node.index_by_lease().await, None);
+    assert_eq!(node.reads.index_by_lease().await, None);
 }

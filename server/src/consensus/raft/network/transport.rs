@@ -36,18 +36,18 @@ use tonic::{Status, Streaming};
 
 use crate::consensus::peer::identity::{self, is_removed_member, is_unknown_member};
 use crate::consensus::peer::{Client, Peers, Purpose, probe};
+use crate::consensus::raft::acks::{Ack, HeartbeatAcks};
 use crate::consensus::raft::entry::{PeerNode, TypeConfig, position};
 use crate::consensus::raft::failure::StopSignal;
 use crate::consensus::raft::guards::other_origin::OriginGuard;
 use crate::consensus::raft::guards::rolled_back::Acknowledged;
 use crate::consensus::raft::guards::{forgotten_term, refusals};
 use crate::consensus::raft::landmarks::Landmarks;
-use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::log::cutoff::{FollowerLag, LogCutoff};
-use crate::consensus::raft::peer::coalesce_commits::coalesce_commits;
-use crate::consensus::raft::peer::heartbeat::HeartbeatStream;
-use crate::consensus::raft::peer::wire::{self, WireError};
-use crate::consensus::raft::read::acks::{Ack, HeartbeatAcks};
+use crate::consensus::raft::log::view::LogView;
+use crate::consensus::raft::network::coalesce_commits::coalesce_commits;
+use crate::consensus::raft::network::heartbeat::HeartbeatStream;
+use crate::consensus::raft::network::wire::{self, WireError};
 use crate::consensus::raft::revisions::Revisions;
 use crate::consensus::raft::snapshot::{self, OutgoingSnapshots};
 use crate::consensus::raft::state_machine::SnapshotData;
@@ -67,18 +67,18 @@ const SNAPSHOT_BACKOFF_MAX: Duration = Duration::from_secs(30);
 const APPEND_INTERVAL_DURING_SNAPSHOT: Duration = Duration::from_secs(1);
 
 /// Creates openraft's network clients.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Transport {
     pub(crate) peers: Arc<Peers>,
     pub(crate) store: Arc<Store>,
-    pub(crate) log: LogStore,
+    pub(crate) log: LogView,
     pub(crate) revisions: Arc<Revisions>,
     pub(crate) landmarks: Arc<Landmarks>,
     pub(crate) origin: Arc<OriginGuard>,
     pub(crate) snapshots: OutgoingSnapshots,
     pub(crate) log_cutoff: LogCutoff,
     pub(crate) heartbeat_acks: HeartbeatAcks,
-    pub(crate) heartbeats_allowed: Arc<AtomicBool>,
+    pub(crate) heartbeats_allowed: AtomicBool,
     pub(crate) append_streams: AppendStreams,
     pub(crate) acknowledged: Acknowledged,
     pub(crate) started_with_data: bool,
@@ -90,21 +90,7 @@ pub(crate) struct Transport {
 /// openraft's client for one member and one purpose.
 #[derive(Debug)]
 pub(crate) struct Peer {
-    peers: Arc<Peers>,
-    store: Arc<Store>,
-    log: LogStore,
-    revisions: Arc<Revisions>,
-    landmarks: Arc<Landmarks>,
-    origin: Arc<OriginGuard>,
-    snapshots: OutgoingSnapshots,
-    log_cutoff: LogCutoff,
-    heartbeat_acks: HeartbeatAcks,
-    heartbeats_allowed: Arc<AtomicBool>,
-    append_streams: AppendStreams,
-    acknowledged: Acknowledged,
-    started_with_data: bool,
-    election: Duration,
-    stop: StopSignal,
+    shared: Arc<Transport>,
     target: MemberId,
     purpose: Purpose,
     heartbeats: Option<HeartbeatStream>,
@@ -116,8 +102,8 @@ pub(crate) struct Peer {
 ///
 /// openraft waits for the last replies on a stream that it has closed, which a member with a
 /// stalled disk never sends. Each new term would leave one more stream open.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct AppendStreams(Arc<Mutex<HashMap<MemberId, CancellationToken>>>);
+#[derive(Debug, Default)]
+pub(crate) struct AppendStreams(Mutex<HashMap<MemberId, CancellationToken>>);
 
 impl AppendStreams {
     /// Ends the previous stream to the member, and returns the token that ends the new one.
@@ -132,13 +118,13 @@ impl AppendStreams {
 
 impl Transport {
     /// Also governs the heartbeats that reads ask for.
-    pub(in crate::consensus::raft) fn allow_heartbeats(&self, allowed: bool) {
+    pub(crate) fn allow_heartbeats(&self, allowed: bool) {
         self.heartbeats_allowed.store(allowed, Ordering::Relaxed);
     }
 
     /// None if the member does not answer.
-    pub(in crate::consensus::raft) async fn ask_for_pre_vote(
-        &self,
+    pub(crate) async fn ask_for_pre_vote(
+        self: &Arc<Self>,
         target: MemberId,
         node: &PeerNode,
         request: &VoteRequest<TypeConfig>,
@@ -152,7 +138,31 @@ impl Transport {
         peer.vote_reply(asking.await).ok()
     }
 
-    fn client(&self, target: u64, node: &PeerNode, purpose: Purpose) -> Peer {
+    /// Streams a snapshot for `ballast rebuild`, and keeps the log so that the rebuilt member can
+    /// continue from it.
+    pub(crate) fn snapshot_for_rebuild(
+        &self,
+        store: Arc<Store>,
+    ) -> impl Stream<Item = Result<pb::SnapshotPart, Status>> + Send + use<> {
+        let log_hold = self.snapshots.hold_log();
+        let from = snapshot::Sender {
+            vote: pb::Vote::default(),
+            landmarks: self.landmarks.get(),
+            origin: self.origin.settled(),
+        };
+        let parts = snapshot::parts(Arc::clone(&store), from);
+        let (parts, relayed) = spool::relay(store, parts);
+        tokio::spawn(async move {
+            match relayed.await {
+                Ok(()) => log_hold.release_after_delay(),
+                // The receiver sees a truncated stream.
+                Err(error) => tracing::warn!(%error, "failed to send a snapshot for a rebuild"),
+            }
+        });
+        ReceiverStream::new(parts).map(Ok)
+    }
+
+    fn client(self: &Arc<Self>, target: u64, node: &PeerNode, purpose: Purpose) -> Peer {
         let target = MemberId(target);
         // The member list may not have the target yet: openraft uses a membership as soon as it is
         // appended, before it is applied.
@@ -160,21 +170,7 @@ impl Transport {
             self.peers.set(target, &node.urls);
         }
         Peer {
-            peers: Arc::clone(&self.peers),
-            store: Arc::clone(&self.store),
-            log: self.log.clone(),
-            revisions: Arc::clone(&self.revisions),
-            landmarks: Arc::clone(&self.landmarks),
-            origin: Arc::clone(&self.origin),
-            snapshots: self.snapshots.clone(),
-            log_cutoff: self.log_cutoff.clone(),
-            heartbeat_acks: self.heartbeat_acks.clone(),
-            heartbeats_allowed: Arc::clone(&self.heartbeats_allowed),
-            append_streams: self.append_streams.clone(),
-            acknowledged: self.acknowledged.clone(),
-            started_with_data: self.started_with_data,
-            election: self.election,
-            stop: self.stop.clone(),
+            shared: Arc::clone(self),
             target,
             purpose,
             heartbeats: None,
@@ -183,7 +179,7 @@ impl Transport {
     }
 }
 
-impl RaftNetworkFactory<TypeConfig> for Transport {
+impl RaftNetworkFactory<TypeConfig> for Arc<Transport> {
     type Network = Peer;
 
     async fn new_client(&mut self, target: u64, node: &PeerNode) -> Peer {
@@ -201,20 +197,21 @@ impl RaftNetworkFactory<TypeConfig> for Transport {
 
 impl Peer {
     fn client(&self, purpose: Purpose) -> Result<Client, Unreachable<TypeConfig>> {
-        self.peers
+        self.shared
+            .peers
             .client(self.target, purpose)
             .ok_or_else(|| Unreachable::from_string("no peer URL is known for the member"))
     }
 
     fn record_reply(&self) {
-        self.peers.record_reply(self.target);
+        self.shared.peers.record_reply(self.target);
     }
 
     /// Every vote in a reply passes through here before openraft sees it.
     fn safe_vote(&self, vote: Option<pb::Vote>) -> Option<pb::Vote> {
-        let own_id = self.peers.identity.member_id;
+        let own_id = self.shared.peers.identity.member_id;
         vote.map(|vote| {
-            forgotten_term::safe_to_adopt(vote, self.target, own_id, self.log.stored_term())
+            forgotten_term::safe_to_adopt(vote, self.target, own_id, self.shared.log.stored_term())
         })
     }
 
@@ -225,7 +222,7 @@ impl Peer {
         // The receiver cannot see this itself, because it has not got as far as this member.
         if let Some(data) = &receiver.data
             && (data.log_index > 1 || data.started_with_data)
-            && let Some(own) = self.revisions.at(data.log_index)
+            && let Some(own) = self.shared.revisions.at(data.log_index)
             && !own.contains(&data.revision)
         {
             return Err(refusals::status(&format!(
@@ -233,7 +230,7 @@ impl Peer {
                 data.log_index, data.revision
             )));
         }
-        self.origin.check_receiver(self.target).await
+        self.shared.origin.check_receiver(self.target).await
     }
 
     /// Logs the failure, and delays openraft's next attempt.
@@ -256,10 +253,10 @@ impl Peer {
     fn unreachable(&self, status: &Status) -> Unreachable<TypeConfig> {
         // A peer with other data does answer, and `jobs/corruption_check` explains it.
         if !refusals::is_refusal(status) {
-            self.peers.record_failure(self.target, status);
+            self.shared.peers.record_failure(self.target, status);
         }
         if is_removed_member(status) {
-            self.stop.set_removed();
+            self.shared.stop.set_removed();
         } else if is_unknown_member(status) && identity::may_log(self.target, "rejection") {
             tracing::error!(
                 remote_peer_id = %self.target,
@@ -320,7 +317,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 return Ok(Box::pin(answers) as AppendResults<'s>);
             }
 
-            let replaced = self.append_streams.begin(self.target);
+            let replaced = self.shared.append_streams.begin(self.target);
             let opened = replaced.run_until_cancelled(self.stream(input)).await;
             let answers =
                 opened.ok_or_else(|| Unreachable::from_string("the stream was replaced"))??;
@@ -334,7 +331,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let mut client = self.client(Purpose::Control)?;
-        let (origin, target) = (&self.origin, self.target);
+        let (origin, target) = (&self.shared.origin, self.target);
         let asking = async {
             origin.check_voter(target).await?;
             client.vote(wire::vote_request_to_pb(&rpc)).await
@@ -355,7 +352,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let mut client = self.client(Purpose::Snapshot)?;
         // Ping first: openraft keeps retrying while a member is down, and each snapshot reads the
         // whole store.
-        let answer = probe::ping(&mut client, SNAPSHOT_PING_FACTOR * self.peers.patience()).await;
+        let answer = probe::ping(
+            &mut client,
+            SNAPSHOT_PING_FACTOR * self.shared.peers.patience(),
+        )
+        .await;
         let answer = answer.map_err(|status| {
             tracing::debug!(to = %self.target, error = %status, "no snapshot for a member that is unreachable");
             StreamingError::Unreachable(self.unreachable(&status))
@@ -363,19 +364,19 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         if let Err(status) = self.check_snapshot_receiver(&answer).await {
             return Err(self.snapshot_failed(&status, cancel).await);
         }
-        let log_hold = self.snapshots.hold_log();
-        let receiver_guard = self.snapshots.mark_receiver(self.target);
+        let log_hold = self.shared.snapshots.hold_log();
+        let receiver_guard = self.shared.snapshots.mark_receiver(self.target);
         tracing::info!(to = %self.target, "sending merged snapshot");
         let started = clock::now();
         let timed = SnapshotTimer::sending(self.target);
-        let store = Arc::clone(&self.store);
+        let store = Arc::clone(&self.shared.store);
         let sender = snapshot::Sender {
             vote: wire::vote_to_pb(&vote),
-            landmarks: self.landmarks.get(),
-            origin: self.origin.get(),
+            landmarks: self.shared.landmarks.get(),
+            origin: self.shared.origin.get(),
         };
         let parts = snapshot::parts(store, sender);
-        let (parts, relayed) = spool::relay(Arc::clone(&self.store), parts);
+        let (parts, relayed) = spool::relay(Arc::clone(&self.shared.store), parts);
         tokio::pin!(cancel);
         let reply = tokio::select! {
             reply = client.snapshot(ReceiverStream::new(parts)) => reply,
@@ -426,15 +427,17 @@ impl Peer {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
-        (self.acknowledged).record(self.target, request.prev_log_id.as_ref());
+        self.shared
+            .acknowledged
+            .record(self.target, request.prev_log_id.as_ref());
         let mut client = self.client(Purpose::Control)?;
         // A member that hears heartbeats does not vote, so one whose replies are lost gets none.
-        if self.peers.active_since(self.target).is_none() {
-            let answer = probe::ping(&mut client, self.election).await;
+        if self.shared.peers.active_since(self.target).is_none() {
+            let answer = probe::ping(&mut client, self.shared.election).await;
             answer.map_err(|status| self.unreachable(&status))?;
             self.record_reply();
         }
-        if !self.heartbeats_allowed.load(Ordering::Relaxed) {
+        if !self.shared.heartbeats_allowed.load(Ordering::Relaxed) {
             return Err(
                 Unreachable::from_string("the leader has resigned or has no quorum").into(),
             );
@@ -442,10 +445,10 @@ impl Peer {
         let (term, sent) = (request.vote.leader_id.term, clock::now());
         let mut request = wire::append_to_pb(&request);
         if self.heartbeats.is_none() {
-            request.command = self.landmarks.last_command();
+            request.command = self.shared.landmarks.last_command();
         }
         let exchange = HeartbeatStream::exchange(self.heartbeats.take(), client, request);
-        let exchanged = tokio::time::timeout(self.election, exchange).await;
+        let exchanged = tokio::time::timeout(self.shared.election, exchange).await;
         let exchanged =
             exchanged.unwrap_or_else(|_| Err(Status::deadline_exceeded("heartbeat timed out")));
         let (heartbeats, reply) = exchanged.map_err(|status| self.unreachable(&status))?;
@@ -460,14 +463,14 @@ impl Peer {
 
         // After a pause of this process, an old reply would look new.
         let answered = clock::now();
-        if answer.is_ok() && answered - sent <= self.election {
+        if answer.is_ok() && answered - sent <= self.shared.election {
             let ack = Ack {
                 term,
                 sent,
                 answered,
                 promise,
             };
-            self.heartbeat_acks.record(self.target, ack);
+            self.shared.heartbeat_acks.record(self.target, ack);
         }
         Ok(answer)
     }
@@ -480,20 +483,22 @@ impl Peer {
     {
         // During a snapshot the stream would carry only commit indexes, one RPC each, and cost more
         // than the snapshot. The heartbeats carry the commit index too.
-        self.snapshots
+        self.shared
+            .snapshots
             .wait_until_received(self.target, APPEND_INTERVAL_DURING_SNAPSHOT)
             .await;
-        let log_cutoff = self.log_cutoff.watch();
+        let log_cutoff = self.shared.log_cutoff.watch();
 
         // A founder that has always been alone must get the call, even under another member ID.
-        if let Err(status) = self.origin.check_follower(self.target).await
+        if let Err(status) = self.shared.origin.check_follower(self.target).await
             && !identity::is_other_member(&status)
         {
             return Err(self.unreachable(&status).into());
         }
 
         let mut client = self.client(Purpose::Log)?;
-        let (mut log, started_with_data) = (Some(self.log.clone()), self.started_with_data);
+        let (mut log, started_with_data) =
+            (Some(self.shared.log.clone()), self.shared.started_with_data);
         let requests = coalesce_commits(input).map(move |request| {
             let first = log.take().zip(request.prev_log_id);
             pb::AppendRequest {
@@ -579,7 +584,11 @@ impl AppendReplies<'_> {
             match &answer {
                 Ok(matching) => self.matched = matching.as_ref().map_or(0, |at| position(at).index),
                 Err(AppendError::Conflict { log_id, .. })
-                    if self.peer.acknowledged.includes(self.peer.target, log_id) =>
+                    if self
+                        .peer
+                        .shared
+                        .acknowledged
+                        .includes(self.peer.target, log_id) =>
                 {
                     return Some(Err(rolled_back()));
                 }

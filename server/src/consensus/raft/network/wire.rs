@@ -10,6 +10,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
     VoteResponse,
 };
+use tonic::Status;
 
 use crate::consensus::raft::entry::{
     DecodeError, LogId, TypeConfig, Vote, decode_entry, encode_entry, log_id, position,
@@ -22,6 +23,17 @@ pub(crate) enum WireError {
     NoVote,
     #[error(transparent)]
     Entry(#[from] DecodeError),
+}
+
+/// Logs a message that cannot be decoded, and returns the error for its sender.
+pub(crate) fn unreadable(error: &WireError) -> Status {
+    tracing::error!(%error, "failed to decode a Raft message from a peer; if the peer runs a newer release, upgrade this member");
+    Status::invalid_argument(error.to_string())
+}
+
+/// The error for a sender whose message openraft can no longer take.
+pub(crate) fn stopped(error: impl std::fmt::Display) -> Status {
+    Status::unavailable(error.to_string())
 }
 
 pub(crate) fn position_to_pb(at: Option<&LogId>) -> Option<pb::LogPosition> {

@@ -9,10 +9,12 @@ use std::time::{Duration, Instant};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
+use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
+use super::Elections;
 use crate::consensus::raft::entry::{Stored, TypeConfig};
-use crate::consensus::raft::node::RaftNode;
 use crate::runtime::clock;
 
 /// What the time is needed for.
@@ -33,10 +35,14 @@ struct Turn {
     jitter: Duration,
 }
 
-impl RaftNode {
-    pub(super) async fn keep_pace(self: Arc<Self>) {
-        let (metrics, mut role_changes) = (self.raft().server_metrics(), self.role_changes());
-        let mut stopping = self.stopping();
+impl Elections {
+    /// Ends by itself when the member stops, because a candidacy must not be cancelled.
+    pub(crate) async fn keep_pace(
+        self: Arc<Self>,
+        mut role_changes: watch::Receiver<()>,
+        stopping: CancellationToken,
+    ) {
+        let metrics = self.raft.server_metrics();
         let mut heartbeats = interval(self.timeouts.heartbeat);
         heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut turn = self.turn_after(self.timeouts.shortest_election);
@@ -58,7 +64,7 @@ impl RaftNode {
             let would_win = tokio::select! {
                 term = next => term,
                 changed = role_changes.changed() => if changed.is_ok() { None } else { return },
-                _ = stopping.wait_for(|stopping| *stopping) => return,
+                () = stopping.cancelled() => return,
             };
             if let Some(term) = would_win
                 && self.stand(term).await.is_err()
@@ -76,7 +82,7 @@ impl RaftNode {
     /// Returns the term in which this member may stand, and would win. It may be cancelled.
     async fn campaign(&self) -> Option<u64> {
         self.vote_delay.wait().await;
-        if !self.refusals().may_lead() || self.must_leave_the_lead().await {
+        if !self.refusals.may_lead() || self.initial.must_leave_the_lead(&self.roster).await {
             return None;
         }
 
@@ -85,11 +91,12 @@ impl RaftNode {
     }
 
     async fn send_heartbeats(&self) {
-        let is_active = |id| id == self.member_id || self.peers().active_since(id).is_some();
-        let may_lead = self.term_to_resign().is_some() && self.is_quorum(is_active);
+        let is_active = |id| id == self.roster.own_id() || self.roster.is_active(id);
+        let may_lead =
+            self.leadership.term_to_resign().is_some() && self.roster.is_quorum(is_active);
         self.transport.allow_heartbeats(may_lead);
         // It fails only if Raft has stopped, which ends the role's changes too.
-        let _ = self.raft().trigger().heartbeat().await;
+        let _ = self.raft.trigger().heartbeat().await;
     }
 
     fn turn_after(&self, wait: Duration) -> Turn {
@@ -100,7 +107,7 @@ impl RaftNode {
     }
 
     fn pace(&self, server: &RaftServerMetrics<TypeConfig>, turn: Turn) -> Pace {
-        let me = self.member_id.0;
+        let me = self.roster.own_id().0;
         let groups: [&Stored; 2] = [
             &server.membership_config,
             &server.committed_membership_config,
@@ -118,11 +125,15 @@ impl RaftNode {
         {
             return Pace::Rests;
         }
-        let held_until = turn
-            .not_before
-            .max(self.leader_awaited_until().unwrap_or(turn.not_before));
+        let held_until = turn.not_before.max(
+            self.loyalty
+                .leader_awaited_until()
+                .unwrap_or(turn.not_before),
+        );
         let held = (held_until + turn.jitter).saturating_duration_since(clock::now());
-        let heard = self.leader_contact_lasts(self.timeouts.election + turn.jitter);
+        let heard = self
+            .leadership
+            .leader_contact_lasts(self.timeouts.election + turn.jitter);
         match held.max(heard.unwrap_or_default()) {
             Duration::ZERO => Pace::Campaigns,
             // A leader that calls and then dies ends the wait for it early.

@@ -89,7 +89,7 @@ impl ForwardedProposals {
         }
     }
 
-    pub(in crate::consensus::raft) fn refuse(&self, id: u64, reason: Reason) {
+    pub(crate) fn refuse(&self, id: u64, reason: Reason) {
         if let Some(waiter) = self.take(id) {
             let _ = waiter.send(Outcome::Refused(reason));
         }
@@ -120,7 +120,7 @@ pub(crate) fn request_id(request: &InternalRaftRequest) -> u64 {
 #[derive(Debug)]
 pub(crate) struct Forwarder {
     peers: Arc<Peers>,
-    forwarded: Arc<ForwardedProposals>,
+    pub(super) forwarded: Arc<ForwardedProposals>,
     stream: tokio::sync::Mutex<Option<ProposalStream>>,
 }
 

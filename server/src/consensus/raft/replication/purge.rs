@@ -9,13 +9,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_storage::mvcc::Store;
-use ballast_storage::wal::SEGMENT_BYTES;
+use ballast_storage::wal::{SEGMENT_BYTES, Wal};
 use openraft::RaftMetrics;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::consensus::raft::entry::{TypeConfig, position};
-use crate::consensus::raft::node::RaftNode;
+use crate::consensus::raft::log::cutoff::LogCutoff;
 use crate::consensus::raft::options::{RaftOptions, WALS_DEFAULT};
+use crate::consensus::raft::snapshot::OutgoingSnapshots;
+use crate::consensus::raft::state_machine::Raft;
 
 /// Once the log exceeds its limit by this many times `snapshot_count` entries, a follower that
 /// still needs them must catch up or take a snapshot.
@@ -30,7 +33,7 @@ const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How much of the log is kept.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::consensus::raft) struct Retention {
+pub(crate) struct Retention {
     snapshot_count: u64,
     catchup_entries: u64,
     segment_bytes: u64,
@@ -39,7 +42,7 @@ pub(in crate::consensus::raft) struct Retention {
 }
 
 impl Retention {
-    pub(in crate::consensus::raft) fn of(options: &RaftOptions) -> Self {
+    pub(crate) fn of(options: &RaftOptions) -> Self {
         Self {
             snapshot_count: options.snapshot_count,
             catchup_entries: options.catchup_entries,
@@ -60,9 +63,18 @@ impl Retention {
     }
 }
 
-impl RaftNode {
+pub(crate) struct Purger {
+    pub(crate) raft: Raft,
+    pub(crate) wal: Arc<Wal>,
+    pub(crate) snapshots: OutgoingSnapshots,
+    pub(crate) log_cutoff: LogCutoff,
+    pub(crate) retention: Retention,
+    pub(crate) election_timeout: Duration,
+}
+
+impl Purger {
     /// How much more room the segments that are always kept will take, with a preallocated one.
-    pub fn log_growth_bytes(&self, store: &Store) -> std::io::Result<u64> {
+    pub(crate) fn log_growth_bytes(&self, store: &Store) -> std::io::Result<u64> {
         let segments = self.retention.max_wals(store) as u64 + 1;
         let usual = segments.saturating_mul(self.retention.segment_bytes);
         Ok(usual.saturating_sub(self.wal.disk_bytes()?))
@@ -70,33 +82,31 @@ impl RaftNode {
 
     /// Every `snapshot_count` entries, flushes the database and purges the log up to that index,
     /// except for the last `catchup_entries`. Does the same for segments beyond the store's size.
-    pub(in crate::consensus::raft) async fn purge_regularly(self: Arc<Self>, store: Arc<Store>) {
+    pub(crate) async fn purge_regularly(
+        self: Arc<Self>,
+        store: Arc<Store>,
+        mut applied: watch::Receiver<u64>,
+    ) {
         let retention = self.retention;
         let Retention {
             snapshot_count,
             catchup_entries,
             ..
         } = retention;
-        let mut applied = self.applied.clone();
-        let mut stopping = self.stopping();
         let mut last = *applied.borrow();
         // The end of the surplus segments that were last purged.
-        let mut cut = self.purged_index();
+        let mut cut = self.wal.purged().index;
         loop {
             let index = *applied.borrow_and_update();
             let end = self.wal.index_before_segments(retention.segments(&store));
             let surplus = if end <= index { end } else { 0 };
             if surplus <= cut && index < last + snapshot_count {
-                let has_changed = async {
-                    // A compaction shrinks the store some time after its entry was applied.
-                    let changed = timeout(SIZE_CHECK_INTERVAL, applied.changed()).await;
-                    sleep(BUSY_CHECK_INTERVAL).await;
-                    changed.unwrap_or(Ok(()))
-                };
-                tokio::select! {
-                    changed = has_changed => if changed.is_ok() { continue } else { return },
-                    _ = stopping.wait_for(|stopping| *stopping) => return,
+                // A compaction shrinks the store some time after its entry was applied.
+                if let Ok(Err(_)) = timeout(SIZE_CHECK_INTERVAL, applied.changed()).await {
+                    return;
                 }
+                sleep(BUSY_CHECK_INTERVAL).await;
+                continue;
             }
             last = index;
             // A follower that receives a snapshot needs the entries after it.
@@ -104,22 +114,20 @@ impl RaftNode {
                 tokio::select! {
                     () = self.snapshots.log_released() => {}
                     () = self.log_is_too_long(snapshot_count + catchup_entries) => {}
-                    _ = stopping.wait_for(|stopping| *stopping) => return,
                 }
             }
             // openraft does not purge entries that are being replicated. The log may also be long
             // because of the wait above, so only stalled followers are cut off.
             let needed = last.saturating_sub(snapshot_count + catchup_entries);
-            if self.purged_index() + CUTOFF_AFTER_PURGES * snapshot_count < needed {
+            if self.wal.purged().index + CUTOFF_AFTER_PURGES * snapshot_count < needed {
                 self.log_cutoff.set(needed);
-            } else if surplus > cut && self.purged_index() < cut {
+            } else if surplus > cut && self.wal.purged().index < cut {
                 self.log_cutoff.set(cut);
             }
             self.wal.set_max_wals(retention.max_wals(&store));
             cut = cut.max(surplus);
-            tokio::select! {
-                purged = self.purge(last, cut) => if purged.is_none() { return },
-                _ = stopping.wait_for(|stopping| *stopping) => return,
+            if self.purge(last, cut).await.is_none() {
+                return;
             }
         }
     }
@@ -132,24 +140,24 @@ impl RaftNode {
         };
         // openraft ignores a trigger while it is still building another snapshot.
         loop {
-            self.raft().trigger().snapshot().await.ok()?;
-            let wait = self.raft().wait(Some(self.timeouts.election));
+            self.raft.trigger().snapshot().await.ok()?;
+            let wait = self.raft.wait(Some(self.election_timeout));
             if wait.metrics(is_built, "snapshot built").await.is_ok() {
                 break;
             }
         }
-        if cut > self.purged_index() {
+        if cut > self.wal.purged().index {
             // openraft counts entries from 0.
-            self.raft().trigger().purge_log(cut - 1).await.ok()?;
+            self.raft.trigger().purge_log(cut - 1).await.ok()?;
         }
         Some(())
     }
 
     /// Returns when the log has grown too large to be kept for a snapshot in flight.
     async fn log_is_too_long(&self, usual: u64) {
-        let last_max = self.purged_index() + usual + KEPT_FOR_SNAPSHOT_MAX;
+        let last_max = self.wal.purged().index + usual + KEPT_FOR_SNAPSHOT_MAX;
         while self.wal.has_room() && self.wal.last().index < last_max {
-            sleep(self.timeouts.election).await;
+            sleep(self.election_timeout).await;
         }
     }
 }

@@ -11,8 +11,7 @@ use std::time::{Duration, Instant};
 use ballast_api::MemberId;
 use parking_lot::Mutex;
 
-use crate::consensus::raft::members::is_quorum;
-use crate::consensus::raft::node::RaftNode;
+use crate::consensus::raft::roster::is_quorum;
 
 /// For each member, the last heartbeat that it acknowledged.
 #[derive(Clone, Debug, Default)]
@@ -38,7 +37,7 @@ impl HeartbeatAcks {
 
     /// The latest time since which a quorum has replied in this term. It shows that the quorum is
     /// there, and proves nothing about a read.
-    pub(in crate::consensus::raft) fn quorum_answered_at(
+    pub(crate) fn quorum_answered_at(
         &self,
         sets: &[BTreeSet<u64>],
         leader: MemberId,
@@ -57,7 +56,7 @@ impl HeartbeatAcks {
 
     /// Whether a majority of each voter set has an acknowledgement of this term that `counts`. The
     /// leader counts itself.
-    fn has_quorum(
+    pub(crate) fn has_quorum(
         &self,
         sets: &[BTreeSet<u64>],
         leader: MemberId,
@@ -69,16 +68,6 @@ impl HeartbeatAcks {
             let ack = all.get(&id);
             id == leader || ack.is_some_and(|ack| ack.term == term && counts(ack))
         })
-    }
-}
-
-impl RaftNode {
-    /// Whether a quorum has given this member, as the leader of `term`, an acknowledgement that
-    /// `counts`.
-    pub(super) fn has_quorum_of_acks(&self, term: u64, counts: impl Fn(&Ack) -> bool) -> bool {
-        let group = self.group_in_effect();
-        let sets = group.membership().get_joint_config();
-        (self.heartbeat_acks).has_quorum(sets, self.member_id(), term, counts)
     }
 }
 

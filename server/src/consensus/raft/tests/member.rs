@@ -1,113 +1,23 @@
 //! Tests a single Raft member with a real WAL and store, and a minimal applier.
 
-use std::path::Path;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::Duration;
 
-use ballast_api::ballastpeerpb as pb;
-use ballast_api::etcdserverpb::{InternalRaftRequest, PutRequest, PutResponse};
-use ballast_api::{ClusterId, MemberId};
+use ballast_api::{MemberId, ballastpeerpb as pb};
 use ballast_storage::LogPosition;
-use ballast_storage::backend::EngineKind;
 use ballast_storage::committer::encode_position;
-use ballast_storage::mvcc::{RangeOptions, Store, StoreOptions};
-use ballast_storage::runner::{Runner, Wait, Worker};
+use ballast_storage::mvcc::Store;
 use ballast_storage::schema::{Table, meta};
 use ballast_storage::wal::{Wal, WalEntry, WalOptions};
 use bytes::Bytes;
 use futures::FutureExt;
-use openraft::async_runtime::watch::WatchReceiver;
-use parking_lot::Mutex;
 
-use super::entry::{KIND_BLANK, Nodes, Stored, encode_stored, log_id};
-use super::members::Change;
-use super::open::self_vote;
-use super::{PeerNode, ProposeError, RaftNode};
-use crate::consensus::raft::RaftOptions;
-use crate::state::apply::{Answer, Applied, Apply, GroupMember};
-
-/// An applier that handles only puts.
-#[derive(Debug)]
-pub(super) struct PutApplier(pub(super) Arc<Store>);
-
-impl Apply for PutApplier {
-    fn apply(&self, at: LogPosition, request: &InternalRaftRequest) -> Applied {
-        let mut txn = self.0.begin(at);
-        if let Some(put) = &request.put {
-            txn.put(put.key.clone(), put.value.clone(), 0).unwrap();
-        }
-        Applied {
-            revision: txn.commit().revision,
-            result: Ok(Answer::Put(PutResponse::default())),
-        }
-    }
-
-    fn apply_empty(&self, at: LogPosition) {
-        self.0.begin(at).commit();
-    }
-
-    fn apply_membership(&self, at: LogPosition, _members: &[GroupMember], stored: Bytes) {
-        let mut txn = self.0.begin(at);
-        txn.table_put(Table::Meta, meta::RAFT_MEMBERSHIP, stored);
-        txn.commit();
-    }
-}
-
-/// A disk that makes progress only when the test calls `work`.
-#[derive(Default)]
-pub(super) struct ManualDisk(Mutex<Vec<Box<dyn Worker>>>);
-
-impl std::fmt::Debug for ManualDisk {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("ManualDisk")
-    }
-}
-
-impl Runner for ManualDisk {
-    fn start(&self, _: &str, worker: Box<dyn Worker>) -> std::io::Result<Option<JoinHandle<()>>> {
-        self.0.lock().push(worker);
-        Ok(None)
-    }
-}
-
-impl ManualDisk {
-    pub(super) fn work(&self) {
-        for worker in &mut *self.0.lock() {
-            worker.step(Wait::No);
-        }
-    }
-}
-
-pub(super) struct Member {
-    pub(super) node: Arc<RaftNode>,
-    pub(super) store: Arc<Store>,
-}
-
-pub(super) fn store(dir: &Path) -> Arc<Store> {
-    Store::open(store_options(dir)).unwrap()
-}
-
-pub(super) fn store_options(dir: &Path) -> StoreOptions {
-    StoreOptions {
-        dir: dir.join("db"),
-        engine: EngineKind::Redb,
-        value_cache_bytes: 1 << 20,
-        engine_cache_bytes: 1 << 20,
-        compaction_batch_limit: 1000,
-        compaction_sleep: Duration::from_millis(1),
-        batch_interval: Duration::from_millis(10),
-        batch_limit: 1000,
-    }
-}
-
-pub(super) fn options(dir: &Path) -> RaftOptions {
-    RaftOptions {
-        snapshot_count: 50,
-        catchup_entries: 10,
-        ..RaftOptions::new(MemberId(7), ClusterId(0xc1), dir.join("wal"))
-    }
-}
+use super::{Member, start, start_with};
+use crate::consensus::raft::entry::{KIND_BLANK, Nodes, Stored, encode_stored, log_id};
+use crate::consensus::raft::log::direct::self_vote;
+use crate::consensus::raft::members::Change;
+use crate::consensus::raft::testing::{ManualDisk, PutApplier, options, store, store_options};
+use crate::consensus::raft::{PeerNode, ProposeError, RaftNode, RaftOptions, snapshot};
 
 /// Creates an empty log whose first entry will follow `start`.
 fn create_log_after(options: &RaftOptions, start: LogPosition) {
@@ -125,48 +35,6 @@ fn create_log_after(options: &RaftOptions, start: LogPosition) {
 fn single_voter_membership(at: LogPosition) -> Bytes {
     let members = Nodes::from([(7, PeerNode::default())]);
     encode_stored(&Stored::new(log_id(at), members.into()))
-}
-
-async fn start(dir: &Path) -> Member {
-    start_with(dir, options(dir)).await
-}
-
-pub(super) async fn start_with(dir: &Path, options: RaftOptions) -> Member {
-    let store = store(dir);
-    let apply = Arc::new(PutApplier(Arc::clone(&store)));
-    let node = RaftNode::start(options, Arc::clone(&store), apply)
-        .await
-        .unwrap();
-    Member { node, store }
-}
-
-impl Member {
-    pub(super) async fn put(&self, key: &str, value: &str) -> Result<i64, ProposeError> {
-        let put = PutRequest {
-            key: Bytes::copy_from_slice(key.as_bytes()),
-            value: Bytes::copy_from_slice(value.as_bytes()),
-            ..PutRequest::default()
-        };
-        let request = InternalRaftRequest {
-            put: Some(put),
-            ..InternalRaftRequest::default()
-        };
-        Ok(self.node.propose(request).await?.revision)
-    }
-
-    pub(super) async fn get(&self, key: &str) -> Option<Bytes> {
-        self.node.read_barrier().await.unwrap();
-        let view = self.store.view();
-        let found = view
-            .range(key.as_bytes(), b"", &RangeOptions::default())
-            .unwrap();
-        found.kvs.first().map(|kv| kv.value.clone())
-    }
-
-    async fn stop(self) {
-        self.node.shutdown().await;
-        self.store.close().unwrap();
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -383,10 +251,7 @@ async fn a_cancelled_membership_change_is_visible_to_the_next_one() {
     let member = start(dir.path()).await;
     let node = &member.node;
     let urls = vec!["http://127.0.0.1:1".to_owned()];
-    let listed = || {
-        let server = node.raft().server_metrics().borrow_watched().clone();
-        server.membership_config.membership().get_node(&8).is_some()
-    };
+    let listed = || node.roster.in_effect().get_node(&8).is_some();
     member.put("a leader", "").await.unwrap();
     for _ in 0..20 {
         let add = Change::AddLearner {
@@ -487,7 +352,7 @@ async fn a_snapshot_from_a_later_term_than_its_senders_is_rejected() {
             term: 9,
             index: 1000,
         }),
-        format: super::snapshot::FORMAT,
+        format: snapshot::FORMAT,
         ..pb::SnapshotHead::default()
     };
     let part = pb::SnapshotPart {
@@ -558,7 +423,7 @@ async fn a_leader_with_another_command_at_a_committed_position_is_refused_for_it
     let at = member.store.applied();
     let checksum = member.node.log.checksum(at).unwrap();
     let check = |term, checksum| {
-        member.node.history.check_append(&pb::AppendRequest {
+        member.node.history().check_append(&pb::AppendRequest {
             vote: Some(pb::Vote {
                 term,
                 voted_for: 8,
@@ -595,7 +460,7 @@ async fn a_second_leader_of_one_term_is_refused() {
         }),
         ..Default::default()
     };
-    let why = member.node.history.check_append(&heartbeat).unwrap_err();
+    let why = member.node.history().check_append(&heartbeat).unwrap_err();
     assert!(why.message().contains("has had two leaders"), "{why}");
     member.stop().await;
 }
@@ -672,6 +537,9 @@ async fn a_proposal_that_the_leader_cannot_decode_fails_without_a_retry() {
     // A request without a header has id 0.
     member
         .node
+        .replication
+        .proposer
+        .forwarder
         .forwarded
         .refuse(0, pb::refusal::Reason::Unreadable);
     assert_eq!(put.now_or_never(), Some(Err(ProposeError::Unreadable)));
