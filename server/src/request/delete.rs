@@ -12,6 +12,7 @@ use tonic::Status;
 use super::Context;
 use super::admission::budget::SMALL_RESPONSE_BYTES;
 use super::pieces::{HELD_BYTES, Outline};
+use super::propose::Checked;
 use super::read::{Answer, Answered};
 use crate::state::apply::demand::Part;
 use crate::state::apply::selection::select;
@@ -35,7 +36,7 @@ impl Context {
                 return Box::pin(self.delete_in_pieces(caller, user, request)).await;
             }
         }
-        let (response, share) = self.propose_within_budget(caller, user, request).await?;
+        let (response, share) = self.write(caller, request, Checked::user(user)).await?;
         Ok(Answer::Whole(response, share))
     }
 
@@ -49,8 +50,11 @@ impl Context {
         request.prev_kv = false;
         let kept = Arc::default();
         let wanted = Some(Wanted::StoreBefore(Arc::clone(&kept)));
-        let deleting = self.propose_wanting(caller, user, request.clone(), wanted);
-        let (response, _) = deleting.await?;
+        let checked = Checked {
+            wanted,
+            ..Checked::user(user)
+        };
+        let (response, _) = self.write(caller, request.clone(), checked).await?;
         RANGES.inc();
         if response.deleted == 0 {
             return Ok(Answer::Whole(response, None));

@@ -8,22 +8,18 @@ use std::sync::Arc;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 use ballast_storage::mvcc::Compaction;
-use futures::TryFutureExt;
 use prost::Message;
-use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
 use crate::consensus::raft::ProposeError;
-use crate::request::admission::admit;
+use crate::request::admission::admit::{self, Permits};
 use crate::request::admission::budget::Share;
-use crate::request::admission::fair_share::{Admission, Work};
 use crate::request::call::{self, Stats};
 use crate::request::{Context, status};
 use crate::runtime::clock;
-use crate::state::apply::demand::{Part, Reach};
 use crate::state::apply::waiters::Wanted;
 use crate::state::apply::{Answer, Applied, ApplyError};
-use crate::state::auth::{Need, Principal};
+use crate::state::auth::Principal;
 use crate::telemetry::command::{Command, describe};
 use crate::telemetry::metrics::{self, PROPOSALS_PENDING};
 use crate::telemetry::spans;
@@ -115,6 +111,33 @@ impl Proposal for pb::CompactionRequest {
     }
 }
 
+/// What a service has found out about a write before it hands the write over.
+#[derive(Debug, Default)]
+pub(crate) struct Checked {
+    /// The user, if the service has authorized the caller.
+    pub(crate) user: Option<Principal>,
+    /// What is wrong with the request. A full store is reported first, as in etcd.
+    pub(crate) invalid: Option<Error>,
+    /// Replaces what the request itself would have apply read.
+    pub(crate) wanted: Option<Wanted>,
+}
+
+impl Checked {
+    pub(crate) fn validity(valid: Result<(), Error>) -> Self {
+        Self {
+            invalid: valid.err(),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn user(user: Principal) -> Self {
+        Self {
+            user: Some(user),
+            ..Self::default()
+        }
+    }
+}
+
 impl Context {
     /// Replicates a request of the server's own, without a check of permissions. Returns its
     /// response, without ranges or `prev_kv`, once this member has applied it.
@@ -128,104 +151,55 @@ impl Context {
         user: Principal,
         request: P,
     ) -> Result<P::Response, Status> {
-        let command = self.command(user, request.into_command())?;
-        self.respond::<P>(self.replicate(&command, (None, None)).await?)
+        let mut command = Arc::new(request.into_command());
+        self.add_header(Arc::make_mut(&mut command), user)?;
+        self.respond::<P>(self.replicate(&command, Permits::default()).await?)
     }
 
-    /// Replicates the request of a caller that `authorize` has admitted as `user`. If a change of
-    /// users or roles overtakes it, apply refuses it; it is then authorized and proposed again,
-    /// until the request timeout.
-    pub fn propose_as<P: Proposal>(
+    /// Like [`Self::write`], for a request of leases or accounts, whose response is small.
+    pub async fn propose_as<P: Proposal>(
         &self,
         caller: &Caller,
         user: Principal,
         request: P,
-    ) -> impl Future<Output = Result<P::Response, Status>> {
-        self.propose_within_budget(caller, user, request)
-            .map_ok(|(response, _)| response)
+    ) -> Result<P::Response, Status> {
+        Ok(self.write(caller, request, Checked::user(user)).await?.0)
     }
 
-    /// Like [`Self::propose_as`], for a request whose response can be large.
-    pub fn propose_within_budget<P: Proposal>(
+    /// Admits and replicates a client's write. Returns the response, and the memory that a large
+    /// one takes. If a change of users or roles overtakes the write, apply refuses it; it is then
+    /// admitted and proposed again, until the request timeout.
+    pub(crate) async fn write<P: Proposal>(
         &self,
         caller: &Caller,
-        user: Principal,
         request: P,
-    ) -> impl Future<Output = Result<(P::Response, Option<Share>), Status>> {
-        self.propose_wanting(caller, user, request, None)
-    }
-
-    /// Like [`Self::propose_within_budget`]. `instead` replaces what the request itself would have
-    /// apply read.
-    pub(super) async fn propose_wanting<P: Proposal>(
-        &self,
-        caller: &Caller,
-        user: Principal,
-        request: P,
-        instead: Option<Wanted>,
+        mut checked: Checked,
     ) -> Result<(P::Response, Option<Share>), Status> {
-        let mut command = self.command(user, request.into_command())?;
+        // The command is large, and is put into an `Arc` to keep it out of futures.
+        let mut command = Arc::new(request.into_command());
         let mut first_refused = None;
         loop {
-            let name = command.header.as_ref().map_or("", |it| &it.username);
-            let mut admission = None;
-            if self.fair_shares.is_some()
-                && let Some(work) = Work::of(Command::of(&command))
-            {
-                admission = self.wait_for_share(caller, name, work).await?;
-            }
-            let (mut wanted, mut reservation) = (None, None);
-            if let Some(write) = Part::of(Command::of(&command)) {
-                self.check_leases(write)?;
-                match write.reach() {
-                    Reach::NoValue => {}
-                    Reach::OneValue => wanted = Some(Wanted::OneValue),
-                    Reach::Many => {
-                        // Boxed, so that the other writes do not carry this future.
-                        let room = Box::pin(self.admit_write(write)).await?;
-                        wanted = Some(Wanted::Within(room.clone()));
-                        reservation = Some(room);
-                    }
-                }
-            }
-            let bytes = command.encoded_len();
-            let window = self.wait_to_propose(bytes, &caller.account).await?;
-            let wanted = instead.clone().or(wanted);
+            let admitting = self.admit(caller, &mut command, checked.user.take(), checked.invalid);
+            let admitted = admitting.await?;
+            let reservation = admitted.reservation;
+
+            let wanted = checked.wanted.clone().or(admitted.wanted);
             let _waiter = wanted.map(|wanted| self.waiters.add(&command, wanted));
-            self.insight.proposed(caller, name, &command);
-            let applied = self.replicate(&command, (admission, window)).await?;
-            if reservation.as_ref().is_some_and(|it| it.is_exceeded()) {
+            (self.insight).proposed(caller, admit::username(&command), &command);
+            let applied = self.replicate(&command, admitted.permits).await?;
+
+            if reservation.as_ref().is_some_and(|room| room.is_exceeded()) {
                 return Err(admit::response_dropped(applied.revision));
             }
             if !matches!(applied.result, Err(ApplyError::Denied(_))) {
-                let share = reservation.and_then(|it| it.share());
+                let share = reservation.and_then(|room| room.share());
                 return Ok((self.respond::<P>(applied)?, share));
             }
             let now = clock::now();
             if now - *first_refused.get_or_insert(now) > self.limits.request_timeout {
                 return Ok((self.respond::<P>(applied)?, None));
             }
-            let user = self
-                .authorize(caller, Need::of(Command::of(&command)))
-                .await?;
-            command = self.command(user, (*command).clone())?;
         }
-    }
-
-    /// Adds the header. The command is large, and is put into an `Arc` to keep it out of futures.
-    fn command(
-        &self,
-        user: Principal,
-        mut command: pb::InternalRaftRequest,
-    ) -> Result<Arc<pb::InternalRaftRequest>, Error> {
-        let header = self.ids.header();
-        // The user does not count towards the limit.
-        command.header = Some(header.clone());
-        if command.encoded_len() > self.limits.request_bytes_max {
-            return Err(Error::RequestTooLarge);
-        }
-        command.header = Some(user.into_header(header.id));
-        Ok(Arc::new(command))
     }
 
     fn respond<P: Proposal>(&self, applied: Applied) -> Result<P::Response, Status> {
@@ -244,7 +218,7 @@ impl Context {
     async fn replicate(
         &self,
         request: &Arc<pb::InternalRaftRequest>,
-        held: (Option<Admission>, Option<OwnedSemaphorePermit>),
+        permits: Permits,
     ) -> Result<Applied, Status> {
         let started = clock::now();
         let _span = call::child(|| spans::proposal(request));
@@ -252,16 +226,16 @@ impl Context {
         // The proposal counts as pending until it ends, or until its client disconnects.
         PROPOSALS_PENDING.inc();
         let pending = DropGuard::new((), |()| PROPOSALS_PENDING.dec());
-        let outcome = if held.0.is_some() || held.1.is_some() {
+        let outcome = if permits.is_empty() {
+            self.raft.propose(Arc::clone(request)).await
+        } else {
             // Cancelling does not withdraw a proposal, so it must not free what it holds either.
             let (raft, request) = (Arc::clone(&self.raft), Arc::clone(request));
             let task = tokio::spawn(async move {
-                let _held = held;
+                let _held = permits;
                 raft.propose(request).await
             });
             task.await.unwrap_or(Err(ProposeError::Stopping))
-        } else {
-            self.raft.propose(Arc::clone(request)).await
         };
         drop(pending);
         let now = clock::now();

@@ -1,32 +1,153 @@
-//! Refuses a request that would exhaust the members' memory or keep them busy for long.
+//! Admits a client's write, or refuses one that is forbidden, has no room, or would exhaust a member.
 //!
 //! Promises: a refused write was not proposed. The estimates come from this member's newest view,
 //! which for the delete of a range has every acknowledged write. Writes that are in flight at the
 //! same time can add to them.
 //!
-//! Not here: the estimates (`apply/demand.rs`), the space quota (`rpc/quota.rs`).
+//! Not here: the estimates (`apply/demand.rs`), the space quota (`admission/quota.rs`).
 //!
-//! etcd has no such limits.
+//! etcd checks only the quota, the permissions and the size.
 
 use std::sync::Arc;
 
-use ballast_api::LeaseId;
+use ballast_api::error::Error;
+use ballast_api::{LeaseId, etcdserverpb as pb};
 use ballast_storage::mvcc::View;
+use prost::Message;
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
 use super::budget::{Reservation, SMALL_RESPONSE_BYTES};
+use super::fair_share::{Admission, Work};
+use super::prefix_quota::Growth;
+use super::quota;
 use crate::request::Context;
-use crate::state::apply::demand::{Part, deletion_bytes};
+use crate::state::apply::demand::{Part, Reach, deletion_bytes};
+use crate::state::apply::quota::{LEASE_COST_BYTES, put_cost, txn_cost};
+use crate::state::apply::waiters::Wanted;
+use crate::state::auth::{Need, Principal};
+use crate::telemetry::command::Command;
+use crate::transport::caller::Caller;
 
 /// The work that a transaction may take beyond reading the whole store once: a few seconds.
 const REPEATED_WORK_BYTES_MAX: u64 = 1 << 30;
 
+/// What a write holds of its member. A cancelled call keeps it, because the proposal stays.
+#[derive(Default)]
+pub(in crate::request) struct Permits {
+    share: Option<Admission>,
+    window: Option<OwnedSemaphorePermit>,
+}
+
+impl Permits {
+    pub(in crate::request) fn is_empty(&self) -> bool {
+        self.share.is_none() && self.window.is_none()
+    }
+}
+
+/// A write that may be proposed. Keep it until the write is applied.
+pub(in crate::request) struct Admitted<'a> {
+    pub(in crate::request) permits: Permits,
+    /// What apply reads for the response.
+    pub(in crate::request) wanted: Option<Wanted>,
+    /// The memory for a response that may be large.
+    pub(in crate::request) reservation: Option<Arc<Reservation>>,
+    _growth: Option<Growth<'a>>,
+}
+
 impl Context {
-    /// Admits a write that reaches many keys, and waits for room for its response.
-    pub(in crate::request) async fn admit_write(
+    /// Runs every check of a client's write, waits for its turn, and gives the command its header.
+    /// `user` is None unless the service has authorized the caller, and `invalid` is the error that
+    /// the service has found in the request.
+    pub(in crate::request) async fn admit(
         &self,
-        write: Part<'_>,
-    ) -> Result<Arc<Reservation>, Status> {
+        caller: &Caller,
+        command: &mut Arc<pb::InternalRaftRequest>,
+        user: Option<Principal>,
+        invalid: Option<Error>,
+    ) -> Result<Admitted<'_>, Status> {
+        let kind = Command::of(command);
+        let write = Part::of(kind);
+        let cost = match kind {
+            Command::Put(put) => Some(put_cost(put)),
+            Command::Txn(txn) => Some(txn_cost(txn)),
+            Command::LeaseGrant(_) => Some(LEASE_COST_BYTES),
+            // The other commands must pass in a full store.
+            _ => None,
+        };
+        let user = match user {
+            Some(user) => Ok(user),
+            None => self.authorize(caller, Need::of(kind)).await,
+        };
+
+        // etcd's order of errors is quota, validity, permissions. But a caller without permission
+        // must not be able to raise the alarm, and nor must a prefix that is over its own quota.
+        let mut growth = None;
+        if let (Ok(_), Some(cost)) = (&user, cost) {
+            if let (None, Some(write)) = (invalid, write) {
+                growth = self.check_prefixes(write).await?;
+            }
+            quota::check(self, cost).await?;
+        }
+        if let Some(error) = invalid {
+            return Err(error.into());
+        }
+        let user = user?;
+        if cost.is_some() {
+            self.check_index(write)?;
+        }
+        self.add_header(Arc::make_mut(command), user)?;
+
+        let kind = Command::of(command);
+        let mut permits = Permits::default();
+        if self.fair_shares.is_some()
+            && let Some(work) = Work::of(kind)
+        {
+            permits.share = self.wait_for_share(caller, username(command), work).await?;
+        }
+
+        let (mut wanted, mut reservation) = (None, None);
+        if let Some(write) = Part::of(kind) {
+            self.check_leases(write)?;
+            wanted = match write.reach() {
+                Reach::NoValue => None,
+                Reach::OneValue => Some(Wanted::OneValue),
+                Reach::Many => {
+                    // Boxed, so that the other writes do not carry this future.
+                    let room = Box::pin(self.reserve_for(write)).await?;
+                    reservation = Some(Arc::clone(&room));
+                    Some(Wanted::Within(room))
+                }
+            };
+        }
+
+        let bytes = command.encoded_len();
+        permits.window = self.wait_to_propose(bytes, &caller.account).await?;
+        Ok(Admitted {
+            permits,
+            wanted,
+            reservation,
+            _growth: growth,
+        })
+    }
+
+    /// Adds the header, unless the command is too large. The user does not count towards the limit.
+    pub(in crate::request) fn add_header(
+        &self,
+        command: &mut pb::InternalRaftRequest,
+        user: Principal,
+    ) -> Result<(), Error> {
+        let header = self.ids.header();
+        command.header = Some(header.clone());
+        if command.encoded_len() > self.limits.request_bytes_max {
+            return Err(Error::RequestTooLarge);
+        }
+        command.header = Some(user.into_header(header.id));
+        Ok(())
+    }
+
+    /// Checks a write that reaches many keys, and waits for room for its response.
+    async fn reserve_for(&self, write: Part<'_>) -> Result<Arc<Reservation>, Status> {
         // A member that lags would miss the keys that every member must then delete.
         if write.deletes_range() {
             self.catch_up().await?;
@@ -58,7 +179,7 @@ impl Context {
 
     /// Refuses to add a key to a lease that is too large to revoke. A revocation cannot be refused,
     /// because the lease expires.
-    pub(in crate::request) fn check_leases(&self, write: Part<'_>) -> Result<(), Status> {
+    fn check_leases(&self, write: Part<'_>) -> Result<(), Status> {
         let limit = self.limits.memory.one_write;
         let mut full = None;
         // Counts the request's earlier keys too, whichever lease they join.
@@ -82,6 +203,10 @@ impl Context {
             )))
         })
     }
+}
+
+pub(in crate::request) fn username(command: &pb::InternalRaftRequest) -> &str {
+    (command.header.as_ref()).map_or("", |header| &header.username)
 }
 
 pub(in crate::request) fn check_work(view: &View, request: Part<'_>) -> Result<(), Status> {

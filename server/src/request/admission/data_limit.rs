@@ -6,7 +6,7 @@
 //! under an earlier release still takes writes. It is kept in a file, or each restart would raise
 //! the limit. Earlier releases ignore that file.
 //!
-//! Not here: refusing writes (`rpc/quota.rs`).
+//! Not here: refusing writes (`admission/quota.rs`).
 //!
 //! etcd does not compress, so its quota bounds both.
 

@@ -114,7 +114,7 @@ impl Context {
     }
 
     /// Refuses a write that adds to an index which is full. None stands for the grant of a lease.
-    pub(crate) fn check_index(&self, write: Option<Part<'_>>) -> Result<(), Status> {
+    pub(super) fn check_index(&self, write: Option<Part<'_>>) -> Result<(), Status> {
         let (plan, index_bytes) = (&self.limits.memory, self.index_bytes());
         if index_bytes < plan.index_max() {
             return Ok(());
@@ -146,7 +146,7 @@ impl Context {
     }
 
     /// Waits until a large write may be proposed. None for a small one, which never waits.
-    pub(in crate::request) async fn wait_to_propose(
+    pub(super) async fn wait_to_propose(
         &self,
         bytes: usize,
         account: &Account,

@@ -39,7 +39,7 @@ pub(in crate::request) struct InFlight(Mutex<HashMap<Vec<u8>, u64>>);
 
 /// A write's part of [`InFlight`], until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Growth<'a> {
+pub(super) struct Growth<'a> {
     in_flight: &'a InFlight,
     by_prefix: Vec<(Vec<u8>, u64)>,
 }
@@ -66,7 +66,7 @@ struct Change {
 
 impl Context {
     /// Admits a write. Keep the result until it is applied.
-    pub(crate) async fn check_prefixes(
+    pub(super) async fn check_prefixes(
         &self,
         write: Part<'_>,
     ) -> Result<Option<Growth<'_>>, Status> {

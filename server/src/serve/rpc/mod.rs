@@ -1,7 +1,7 @@
 //! Implements etcd's gRPC services and the peer service.
 //!
 //! - Each service has a file or a folder. A handler validates its request, then proposes it or
-//!   reads from the store. `quota.rs` admits the writes of KV and Lease.
+//!   reads from the store.
 //! - Above the services, `mux.rs` routes each client call. Below them, `wire/` reads and writes it.
 //!
 //! Not here: what a command does (`apply/`); proposing, reading, response headers and the mapping
@@ -20,7 +20,6 @@ pub(crate) mod maintenance;
 pub(crate) mod mux;
 pub mod peer;
 pub mod peer_access;
-mod quota;
 mod reflection;
 pub(crate) mod watch;
 pub mod wire;

@@ -1,7 +1,7 @@
 //! Estimates a request's cost against the quota, and enforces the NOSPACE and CORRUPT alarms.
 //!
 //! Database sizes differ between members and must not affect the replicated state, so
-//! `rpc/quota.rs` checks the size before proposing. Apply looks only at the alarms.
+//! `admission/quota.rs` checks the size before proposing. Apply looks only at the alarms.
 //!
 //! etcd: server/storage/quota.go, server/etcdserver/apply/{capped,corrupt}.go.
 

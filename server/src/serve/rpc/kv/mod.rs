@@ -14,17 +14,15 @@ use tokio::sync::oneshot;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::quota;
 use super::wire::direct::{streaming, unary, unary_read};
 use super::wire::{RANGE_STREAM_PATH, Requests, ResponseFuture, send_elsewhere, unknown_method};
 use crate::consensus::raft::ProposeError;
 use crate::request::admission::fair_share::Work;
-use crate::request::admission::prefix_quota::Growth;
+use crate::request::propose::Checked;
 use crate::request::read::{Answer, Answered};
 use crate::request::{Context, call, status};
-use crate::state::apply::demand::Part;
-use crate::state::apply::{self, quota as cost};
-use crate::state::auth::{Access, Need, Principal};
+use crate::state::apply;
+use crate::state::auth::{Access, Need};
 use crate::telemetry::spans;
 use crate::transport::caller::Caller;
 
@@ -64,31 +62,6 @@ impl KvService {
             }),
             _ => unknown_method(call),
         }
-    }
-
-    /// Admits a write, with etcd's order of errors: quota, validity, permissions. The quota is not
-    /// checked for a caller without permission, which must not be able to raise the alarm. Nor can
-    /// a prefix that is over its own quota.
-    async fn admit(
-        &self,
-        caller: &Caller,
-        need: Need<'_>,
-        write: Part<'_>,
-        cost: u64,
-        valid: Result<(), Error>,
-    ) -> Result<(Principal, Option<Growth<'_>>), Status> {
-        let user = self.context.authorize(caller, need).await;
-        let mut growth = None;
-        if user.is_ok() {
-            if valid.is_ok() {
-                growth = self.context.check_prefixes(write).await?;
-            }
-            quota::check(&self.context, cost).await?;
-        }
-        valid?;
-        let user = user?;
-        self.context.check_index(Some(write))?;
-        Ok((user, growth))
     }
 
     pub(super) async fn range(
@@ -137,17 +110,9 @@ impl KvService {
         caller: &Caller,
         request: pb::PutRequest,
     ) -> Result<pb::PutResponse, Status> {
-        let (cost, valid) = (cost::put_cost(&request), check::put(&request));
-        let (user, _growth) = self
-            .admit(
-                caller,
-                Need::Put(&request),
-                Part::Put(&request),
-                cost,
-                valid,
-            )
-            .await?;
-        self.context.propose_as(caller, user, request).await
+        let checked = Checked::validity(check::put(&request));
+        let (response, _) = self.context.write(caller, request, checked).await?;
+        Ok(response)
     }
 
     pub(super) async fn delete_range(
@@ -169,19 +134,14 @@ impl KvService {
         request: pb::TxnRequest,
     ) -> Answered<pb::TxnResponse> {
         let valid = check::txn(&request, self.context.limits.txn_ops_max);
-        let need = Need::Txn(&request);
         if apply::txn::is_read_only(&request) {
             valid?;
             let read = || self.context.read_txn(&request, &caller.account);
-            let work = Work::Txn(&request);
+            let (need, work) = (Need::Txn(&request), Work::Txn(&request));
             return self.context.read_as(caller, need, work, read).await;
         }
-        let cost = cost::txn_cost(&request);
-        let (user, _growth) = self
-            .admit(caller, need, Part::Txn(&request), cost, valid)
-            .await?;
-        let proposed = self.context.propose_within_budget(caller, user, request);
-        let (response, share) = proposed.await?;
+        let checked = Checked::validity(valid);
+        let (response, share) = self.context.write(caller, request, checked).await?;
         Ok(Answer::Whole(response, share))
     }
 

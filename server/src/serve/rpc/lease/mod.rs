@@ -13,11 +13,9 @@ use ballast_api::etcdserverpb as pb;
 use http::Request;
 use tonic::Status;
 
-use super::quota;
 use super::wire::direct::unary;
 use super::wire::{Requests, ResponseFuture, unknown_method};
 use crate::request::Context;
-use crate::state::apply::quota as cost;
 use crate::state::auth::{Access, Need};
 use crate::transport::caller::Caller;
 use leader::call_leader;
@@ -55,8 +53,6 @@ impl LeaseService {
         mut request: pb::LeaseGrantRequest,
     ) -> Result<pb::LeaseGrantResponse, Status> {
         let user = self.context.authorize(caller, Need::Login).await?;
-        quota::check(&self.context, cost::LEASE_COST_BYTES).await?;
-        self.context.check_index(None)?;
         while request.id == 0 {
             request.id = (self.context.ids.next() & i64::MAX.cast_unsigned()).cast_signed();
         }
