@@ -3,6 +3,7 @@
 mod apply;
 mod follower;
 mod member;
+mod openraft;
 mod reads;
 
 use std::path::Path;
