@@ -51,6 +51,19 @@ const SERVER_FOLDERS: [Layers; 7] = [
     },
 ];
 
+const RAFT: Layers = Layers {
+    folder: "server/src/consensus/raft/",
+    modules: "
+        tests start node open
+        replication election read members
+        network guards
+        transfer leadership acks roster
+        lifetime role attendance
+        state_machine forward snapshot log
+        origin landmarks revisions
+        testing options observe timeouts failure status entry",
+};
+
 const STORAGE: Layers = Layers {
     folder: "server/storage/src/",
     modules: "
@@ -139,8 +152,9 @@ const HARNESS: Layers = Layers {
 };
 
 /// The layers that ARCHITECTURE.md draws.
-const DRAWN: [Layers; 7] = [
+const DRAWN: [Layers; 8] = [
     SERVER,
+    RAFT,
     STORAGE,
     OPERATOR,
     CLUSTER,
@@ -157,7 +171,7 @@ fn all_layers() -> impl Iterator<Item = Layers> {
 }
 
 /// The module path of a file or folder within its crate: `["rpc", "kv"]`.
-fn module_path(path: &str) -> Vec<&str> {
+pub(crate) fn module_path(path: &str) -> Vec<&str> {
     let (_, path) = path.split_once("/src/").unwrap_or_default();
     let parts = path.trim_end_matches(".rs").split('/');
     parts
@@ -208,7 +222,7 @@ fn read_tree<'t, 'a>(
 }
 
 /// The paths in `code` that begin with `crate` or `super`, from the crate's root.
-fn paths<'a>(code: &'a str, module: &[&'a str]) -> Vec<Vec<&'a str>> {
+pub(crate) fn paths<'a>(code: &'a str, module: &[&'a str]) -> Vec<Vec<&'a str>> {
     let tokens = tokens(code);
     let (mut module, mut rest, mut found) = (module.to_vec(), &tokens[..], Vec::new());
     // For each open brace, whether it begins a module.
@@ -238,7 +252,7 @@ fn paths<'a>(code: &'a str, module: &[&'a str]) -> Vec<Vec<&'a str>> {
 }
 
 /// The module from which the `mod.rs` with this code imports `name`.
-fn origin<'a>(code: &'a str, name: &str) -> Option<&'a str> {
+pub(crate) fn origin<'a>(code: &'a str, name: &str) -> Option<&'a str> {
     let (tokens, mut found) = (tokens(code), Vec::new());
     for tree in tokens.split(|token| *token == "use").skip(1) {
         read_tree(tree, Vec::new(), &mut found);

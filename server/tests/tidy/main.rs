@@ -6,6 +6,7 @@
 
 mod banned;
 mod case_numbers;
+mod circles;
 mod floor;
 mod layers;
 mod links;
