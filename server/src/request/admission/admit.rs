@@ -1,4 +1,4 @@
-//! Admits a client's write, or refuses one that is forbidden, has no room, or would exhaust a member.
+//! Admits a client's write, unless it is forbidden, has no room, or would exhaust a member.
 //!
 //! Promises: a refused write was not proposed. The estimates come from this member's newest view,
 //! which for the delete of a range has every acknowledged write. Writes that are in flight at the

@@ -45,7 +45,7 @@ use crate::mvcc::values::Values;
 use crate::observer::StoreObserver;
 use crate::revision::Revision;
 use crate::runner::Wait;
-use crate::schema::{Table, auth};
+use crate::schema::Table;
 
 pub use crate::mvcc::compact::Compaction;
 pub use crate::mvcc::defrag::{DefragPhase, DefragProgress, DefragReport, Pace};
@@ -269,13 +269,6 @@ impl Store {
     /// Blocking.
     pub fn wait_for_room(&self) {
         self.shared.committer.wait_for_room();
-    }
-
-    pub fn has_auth_enabled(&self) -> bool {
-        let small = self.shared.small.lock();
-        small
-            .get(&Table::Auth.key(auth::ENABLED))
-            .is_some_and(|value| value == auth::ON)
     }
 
     /// An estimate of the memory that the index takes, with what a compaction or a snapshot adds.

@@ -608,7 +608,7 @@ fn a_damaged_or_mislabelled_snapshot_changes_nothing(kind: EngineKind) {
         ("before page", left_out),
         ("do not match the file length", doubled),
         ("damaged at byte 0", without_metas),
-        ("its key is not a revision", cut),
+        ("its checksum does not match", cut),
         ("overflow pages", garbage),
     ] {
         let refused = install_of(&store, dir.path(), &pages, &options).unwrap_err();

@@ -36,6 +36,7 @@ const UNSYNCED_BYTES_MAX: usize = 8 << 20;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
+/// The receiving side of replication. Every member has one, because any may become a follower.
 pub(crate) struct Follower {
     pub(crate) raft: Raft,
     pub(crate) log: LogView,

@@ -18,7 +18,7 @@ use ballast_storage::bolt::BoltFile;
 use ballast_storage::mvcc::{
     DATA_TABLES, RangeOptions, RestoreOptions, Store, StoreOptions, WriteTxn, restore_with_progress,
 };
-use ballast_storage::schema::Table;
+use ballast_storage::schema::{Table, auth};
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use jiff::Timestamp;
@@ -206,7 +206,8 @@ impl World {
         let leases = store.table(Table::Lease).unwrap();
         let lease = leases.get(self.below(leases.len() as u64 + 1) as usize);
         let lease = lease.map_or(0, |(_, lease)| Lease::decode(&lease[..]).unwrap().id);
-        let (leased, is_auth_on) = (store.leased_keys(), store.has_auth_enabled());
+        let (leased, accounts) = (store.leased_keys(), store.table(Table::Auth).unwrap());
+        let is_auth_on = accounts.contains(&(auth::ENABLED.into(), auth::ON.into()));
         let name = || Bytes::from(format!("name-{}", self.below(20)));
         let mut txn = store.begin(LogPosition { term: 1, index });
         let put = |txn: &mut WriteTxn<'_>, key, value| drop(txn.put(key, value, lease).unwrap());
