@@ -3,24 +3,42 @@
 /// The smallest memory limit, in MiB, under which no ordinary client gets a member killed.
 pub const MEMORY_MIB_MIN: u32 = 128;
 
-/// Why a member has ended: its exit status under `--detailed-exit-status`. Without that flag a
-/// member exits as etcd does.
+/// Exit statuses under `--detailed-exit-status`. Without that flag a member exits as etcd does.
 pub mod exit {
     /// A flag, a variable or a file that a flag names is invalid.
     pub const BAD_CONFIG: u8 = 10;
     /// The log or the database is damaged. A restart cannot help.
     pub const DAMAGED: u8 = 11;
-    /// The member ran before, and its data directory is now empty.
+    /// The member ran before, and its data directory is now empty, or lacks entries that the member
+    /// has acknowledged.
     pub const DATA_LOST: u8 = 12;
     /// The disk is full.
     pub const DISK_FULL: u8 = 13;
     /// The member was removed from its cluster.
     pub const REMOVED: u8 = 14;
-    /// The disk was set back: the log lacks entries that the member has acknowledged. The rest of
-    /// the data is intact, and the leader holds all of it.
-    pub const SET_BACK: u8 = 15;
-    /// The same, but the member may hold writes that the leader lacks.
-    pub const SET_BACK_WITH_OWN_WRITES: u8 = 16;
+}
+
+/// Why a member has ended, where its exit status does not tell. It is the field `reason` of the
+/// member's last log line, which Kubernetes keeps as the termination message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExitReason {
+    /// The log lacks entries that the member has acknowledged, and the rest of its data is intact.
+    /// The exit status is [`exit::DATA_LOST`] only if the leader holds all of that data.
+    SetBack,
+}
+
+impl ExitReason {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::SetBack => "set-back",
+        }
+    }
+
+    pub fn parse(name: &str) -> Option<Self> {
+        [Self::SetBack]
+            .into_iter()
+            .find(|reason| reason.name() == name)
+    }
 }
 
 /// Metadata of the response to Maintenance.Status.

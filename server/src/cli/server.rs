@@ -11,6 +11,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use ballast_api::supervision::ExitReason;
 use rustix::mm::MlockAllFlags;
 use rustix::process::{Resource, getrlimit};
 use rustix::thread::CapabilitySet;
@@ -75,8 +76,10 @@ fn run_member(mut config: Config) -> ExitCode {
         }
         Ok(None) => Exit::Removed.into(),
         Err(error) => {
-            tracing::error!(error = %with_causes(&error), "failed to run");
-            exit_status::of(&error).into()
+            let exit = exit_status::of(&error);
+            let reason = exit.reason().map(ExitReason::name);
+            tracing::error!(error = %with_causes(&error), reason, "failed to run");
+            exit.into()
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ballast_api::supervision::exit;
+use ballast_api::supervision::{ExitReason, exit};
 use ballast_storage::error::Cause;
 use ballast_storage::{StorageError, invariant};
 
@@ -12,7 +12,7 @@ use crate::runtime::version::TooOld;
 /// `--detailed-exit-status`. It is process-wide because any thread may end the process.
 static DETAILED: AtomicBool = AtomicBool::new(false);
 
-/// Why the server exits. [`exit`] describes the reasons.
+/// Why the server exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
     /// The command line cannot be parsed.
@@ -22,7 +22,9 @@ pub enum Exit {
     DataLost,
     DiskFull,
     Removed,
+    /// The disk was set back, and the leader holds all that is on it.
     SetBack,
+    /// The disk was set back, and may hold writes that the leader lacks.
     SetBackWithOwnWrites,
     Failure,
 }
@@ -33,17 +35,20 @@ impl Exit {
         DETAILED.store(detailed, Ordering::Relaxed);
     }
 
+    /// What the last log line tells a supervisor beyond the exit status.
+    pub fn reason(self) -> Option<ExitReason> {
+        matches!(self, Self::SetBack | Self::SetBackWithOwnWrites).then_some(ExitReason::SetBack)
+    }
+
     fn status(self) -> u8 {
         let (detailed, etcd) = match self {
             Self::Usage => (exit::BAD_CONFIG, 2),
             Self::BadConfig => (exit::BAD_CONFIG, 1),
             Self::Damaged => (exit::DAMAGED, 1),
-            Self::DataLost => (exit::DATA_LOST, 1),
+            Self::DataLost | Self::SetBack => (exit::DATA_LOST, 1),
             Self::DiskFull => (exit::DISK_FULL, 1),
             Self::Removed => (exit::REMOVED, 0),
-            Self::SetBack => (exit::SET_BACK, 1),
-            Self::SetBackWithOwnWrites => (exit::SET_BACK_WITH_OWN_WRITES, 1),
-            Self::Failure => (1, 1),
+            Self::Failure | Self::SetBackWithOwnWrites => (1, 1),
         };
         if DETAILED.load(Ordering::Relaxed) {
             detailed

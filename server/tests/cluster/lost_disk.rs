@@ -28,7 +28,7 @@ const ORDERS: [[usize; 3]; 6] = [
     [COMPLETE, LAGS, WIPED],
 ];
 const BOOTSTRAPPED: (&str, u8) = ("has already been bootstrapped", exit::DATA_LOST);
-const ROLLED_BACK: (&str, u8) = ("has lost log entries that it acknowledged", exit::SET_BACK);
+const ROLLED_BACK: (&str, u8) = ("has lost log entries that it acknowledged", exit::DATA_LOST);
 const FOUNDED_AGAIN: (&str, u8) = ("a cluster with the same ID runs", 1);
 
 /// Leaves all members down, with `LAGS` missing writes that the other two acknowledged.

@@ -122,9 +122,12 @@ async fn assert_starts_only_as_a_new_cluster(fixture: &Fixture) {
     let finding = file.lines().next().unwrap();
 
     // No peer runs, so only the file can keep the member out. A file that the member could not
-    // understand would give the status 16.
+    // understand would give the status 1.
     Member::spawn(&dir, &["--detailed-exit-status"])
-        .assert_exits_with(supervision::exit::SET_BACK, &[finding])
+        .assert_exits_with(
+            supervision::exit::DATA_LOST,
+            &[finding, r#""reason":"set-back""#],
+        )
         .await;
     assert!(mark.exists());
 
