@@ -30,6 +30,9 @@ upgradeCRDs: null
 # Warn a user who sets an even number of replicas. Needs Kubernetes 1.30.
 warnEvenReplicas: null
 
+# Install or upgrade although stores run a release before 0.6.0, which the operator does not manage.
+allowOlderStores: false
+
 # After `helm uninstall`, run a Job that removes the operator's finalizers from all objects.
 releaseOnUninstall: true
 

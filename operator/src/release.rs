@@ -6,7 +6,7 @@
 use kube::api::{ApiResource, DynamicObject, ListParams};
 use kube::{Api, Client, ResourceExt};
 
-use crate::cluster::cleanup::disown_volumes;
+use crate::cluster::cleanup::disown_data;
 use crate::crd::labels::{BACKUP_FINALIZER, CLUSTER_FINALIZER};
 use crate::crd::{StoreBackup, StoreCluster};
 use crate::objects::{Kind, Objects};
@@ -17,7 +17,7 @@ pub async fn release(client: &Client, scopes: &[Option<&str>]) -> anyhow::Result
         for object in list::<StoreCluster>(client, *scope).await? {
             let namespace = &object.namespace().unwrap_or_default();
             let objects = Objects { client, namespace };
-            disown_volumes(&objects, &object).await?;
+            disown_data(&objects, &object.uid().unwrap_or_default(), &[]).await?;
             objects
                 .set_finalizer::<StoreCluster>(&object.metadata, CLUSTER_FINALIZER, false)
                 .await?;

@@ -471,9 +471,9 @@ spec:
                 type: object
               auth:
                 description: |-
-                  Authentication, which needs TLS and members of 0.5.0 or later. If omitted, a store that
-                  is founded empty with a client's `permissions` has it enabled for good. In other stores the
-                  operator then neither enables nor disables it, and changes no user.
+                  Authentication, which needs TLS. If omitted, a store that is founded empty with a client's
+                  `permissions` has it enabled for good. In other stores the operator then neither enables nor
+                  disables it, and changes no user.
                 properties:
                   mode:
                     description: |-
@@ -2458,8 +2458,7 @@ spec:
               prefixQuotas:
                 description: |-
                   Quotas for key prefixes. A prefix over its quota refuses writes that would enlarge it; other
-                  prefixes are unaffected. Quotas need members of 0.3.0 or later, and a change restarts the
-                  members.
+                  prefixes are unaffected. A change restarts the members.
                 items:
                   description: A quota for the keys with one prefix.
                   properties:
@@ -2886,7 +2885,7 @@ spec:
                   allowAnyVersion:
                     description: |-
                       Allows a release that is older, or more than one minor release newer, than the running one.
-                      Defaults to `false`.
+                      A release before 0.6.0 is refused all the same. Defaults to `false`.
                     type: boolean
                   backupMaxAgeSeconds:
                     description: |-
@@ -2916,11 +2915,11 @@ spec:
               version:
                 description: |-
                   Version of the store. Used as the image tag, without a leading `v`, unless `image` is set.
-                  One of the two is required.
+                  One of the two is required. The operator refuses a release before 0.6.0.
                 maxLength: 64
                 type: string
                 x-kubernetes-validations:
-                - message: must be a version such as 0.1.0; for any other tag set image
+                - message: must be a version such as 0.7.0; for any other tag set image
                   rule: self.matches('^v?[0-9]+[.][0-9]+[.][0-9]+(-[0-9A-Za-z.-]+)?$')
             required:
             - storage
@@ -3197,7 +3196,7 @@ spec:
                 format: int64
                 type: integer
               compaction:
-                description: Who compacts the store. Absent if the members are too old to report it.
+                description: Who compacts the store.
                 properties:
                   owner:
                     description: |-
@@ -3517,7 +3516,7 @@ spec:
                     - Failed
                     type: string
                   rehearsal:
-                    description: The result of the cut-over's rehearsal. Absent if the store's image is too old to rehearse.
+                    description: The result of the cut-over's rehearsal.
                     type: string
                   revision:
                     description: The last revision that was copied.

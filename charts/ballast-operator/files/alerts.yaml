@@ -36,6 +36,15 @@
     description: >-
       The operator cannot solve this problem alone. `kubectl ballast status {{ $labels.name }} -n
       {{ $labels.namespace }}` prints the reason and the next command.
+- alert: BallastStoreUnmanaged
+  expr: max by (namespace, name) (ballast_operator_cluster_unmanaged) == 1
+  for: 5m
+  labels: {severity: warning}
+  annotations:
+    summary: The operator does not manage store {{ $labels.namespace }}/{{ $labels.name }}.
+    description: >-
+      Its release is too old, so it is neither repaired nor backed up. Hibernate it, raise
+      spec.version, and wake it.
 - alert: BallastStoreNoSpace
   expr: max by (namespace, name) (ballast_operator_cluster_no_space) == 1
   for: 1m
@@ -186,10 +195,9 @@
       The store may have lost its data. The archiver keeps the last copy until you restore it, add
       the key, or give the copy up.
 - alert: BallastArchivePruneFailing
-  # The archiver of a store on 0.4.0 has only the counter.
   expr: |-
     increase(ballast_archive_failures_total{job=~"ballast-archiver/.*", part="prune"}[3h]) >= 2
-    unless ignoring (part) ballast_archive_prune_failing == 0
+    and ignoring (part) ballast_archive_prune_failing == 1
   for: 15m
   labels: {severity: warning}
   annotations:

@@ -50,7 +50,7 @@ subjects:
   name: {{ $name }}
   namespace: {{ $namespace }}
 {{- end }}
-{{- if (.root.Values.networkPolicy | default dict).enabled }}
+{{- if .root.Values.networkPolicy.enabled }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

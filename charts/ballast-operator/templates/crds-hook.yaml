@@ -1,6 +1,6 @@
 {{- /*
 Upgrades the CRDs, which Helm only installs. The Job also runs before an install, because the CRDs
-of an uninstalled release remain. The operator of release 0.1.0 lacks the command.
+of an uninstalled release remain.
 */ -}}
 {{- define "ballast-operator.crdRules" -}}
 - apiGroups: ["apiextensions.k8s.io"]
@@ -11,7 +11,7 @@ of an uninstalled release remain. The operator of release 0.1.0 lacks the comman
   - {{ base $path | trimSuffix ".yaml" }}.ballast.dev
   {{- end }}
 {{- end }}
-{{- if and (include "ballast-operator.enabled" (list . "upgradeCRDs")) (ne (toString .Values.image.tag) "0.1.0") }}
+{{- if include "ballast-operator.enabled" (list . "upgradeCRDs") }}
 {{ include "ballast-operator.hookJob" (dict
   "root" .
   "task" "crds"

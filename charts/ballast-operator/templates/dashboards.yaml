@@ -1,4 +1,4 @@
-{{- $values := .Values.metrics.dashboards | default dict }}
+{{- $values := .Values.metrics.dashboards }}
 {{- if $values.enabled }}
 {{- $labels := $values.labels | default (dict "grafana_dashboard" "1") }}
 apiVersion: v1

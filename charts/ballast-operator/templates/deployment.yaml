@@ -59,19 +59,12 @@ spec:
           value: {{ include "ballast-operator.name" . | quote }}
         - name: RESYNC_SECONDS
           value: {{ .Values.resyncSeconds | quote }}
-        {{- /* `helm upgrade --reuse-values` from an earlier chart lacks the next two values. */}}
-        {{- if hasKey .Values "maxConcurrentMaintenance" }}
         - name: MAX_CONCURRENT_MAINTENANCE
           value: {{ .Values.maxConcurrentMaintenance | int | quote }}
-        {{- end }}
-        {{- with .Values.compactionPatienceSeconds }}
         - name: COMPACTION_PATIENCE_SECONDS
-          value: {{ . | int | quote }}
-        {{- end }}
-        {{- with .Values.nodePatienceSeconds }}
+          value: {{ .Values.compactionPatienceSeconds | int | quote }}
         - name: NODE_PATIENCE_SECONDS
-          value: {{ . | int | quote }}
-        {{- end }}
+          value: {{ .Values.nodePatienceSeconds | int | quote }}
         - name: POD_NAME
           valueFrom:
             fieldRef:

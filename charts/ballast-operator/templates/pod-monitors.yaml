@@ -1,4 +1,4 @@
-{{- $monitor := .Values.metrics.podMonitor | default dict }}
+{{- $monitor := .Values.metrics.podMonitor }}
 {{- if $monitor.enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor

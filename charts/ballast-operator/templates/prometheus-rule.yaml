@@ -1,4 +1,4 @@
-{{- $values := .Values.metrics.rules | default dict }}
+{{- $values := .Values.metrics.rules }}
 {{- if $values.enabled }}
 {{- $rules := .Files.Get "files/alerts.yaml"
   | replace "BACKUP_MAX_AGE_HOURS" ($values.backupMaxAgeHours | default 26 | toString)

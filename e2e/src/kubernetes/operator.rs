@@ -21,8 +21,6 @@ use crate::wait::wait_for;
 
 /// Where the operator is installed.
 pub const NAMESPACE: &str = "ballast-system";
-/// The store's image has these tags too, so that manifests written for those releases still run.
-const EARLIER_TAGS: [&str; 6] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
 const CHART: &str = "charts/ballast-operator";
 
 /// Starts the S3 server, installs or upgrades the chart, and waits for the operator.
@@ -80,9 +78,7 @@ pub fn import_products(node: &Node) -> Result<()> {
     for archive in images::products()? {
         node.import(&archive)?;
     }
-    EARLIER_TAGS
-        .iter()
-        .try_for_each(|tag| tag_store_image(node, tag))
+    Ok(())
 }
 
 /// Gives the store's image another tag on this node.

@@ -202,8 +202,8 @@ impl Objects<'_> {
         Ok(list.into_iter().filter_map(|guard| guard.0.ok()).collect())
     }
 
-    /// Lists all objects of a kind, or none if that is refused. A role that was written for an
-    /// earlier release does not allow every list.
+    /// Lists all objects of a kind, or none if that is refused. A user of the plugin may be allowed
+    /// less than the operator.
     pub async fn list_if_allowed<K: Kind>(&self) -> Result<Vec<K>, RequestError> {
         match self.list("").await {
             Err(error) if error.is_refusal() => Ok(Vec::new()),

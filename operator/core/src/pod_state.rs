@@ -3,6 +3,7 @@
 //! Containers are looked up by name, because a service mesh may inject sidecars at any position,
 //! and those may never exit.
 
+use ballast_api::supervision::ExitReason;
 use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ContainerStatus, Pod};
 
 /// The words with which every message about a pod without a node begins.
@@ -303,6 +304,14 @@ pub fn crash_message(exit: &ContainerStateTerminated) -> String {
         }
         _ => log,
     }
+}
+
+/// The reason that a member has given in its last log line. In the format `console`, only the part
+/// after the last tab is JSON.
+pub fn exit_reason(exit: &ContainerStateTerminated) -> Option<ExitReason> {
+    let last_line = exit.message.as_deref()?.trim_end().lines().last()?;
+    let fields: serde_json::Value = last_line.rsplit('\t').next()?.parse().ok()?;
+    ExitReason::parse(fields["reason"].as_str()?)
 }
 
 fn last_exit(status: &ContainerStatus) -> Option<&ContainerStateTerminated> {

@@ -158,7 +158,6 @@ async fn ask(tunnel: &Tunnel, args: &TopArgs) -> Result<Answer> {
 fn explain(status: &Status) -> anyhow::Error {
     match (status.code(), std::error::Error::source(status)) {
         (_, Some(transport)) => anyhow!(root_cause(transport)),
-        (Code::Unimplemented, _) => anyhow!("it needs release 0.2.0 or later"),
         (Code::PermissionDenied, _) => anyhow!("permission denied: give root's --secret"),
         _ => anyhow!(status.message().to_owned()),
     }

@@ -30,7 +30,7 @@ pub(crate) async fn cleanup(
 ) -> Result<bool, RequestError> {
     let uid = cluster.uid().unwrap_or_default();
     let of_store = format!("{CLUSTER_UID_LABEL}={uid}");
-    disown_data(objects, cluster).await?;
+    disown_data(objects, &uid, &certificate_secrets(cluster)).await?;
 
     // `--cascade=orphan` sets this finalizer, and removes it after the owner references. From then
     // on only the Services tell of it, which any other deletion leaves owned or takes away.
@@ -154,43 +154,37 @@ pub(crate) fn deletes_data(cluster: &DynamicObject) -> bool {
         .deletes_data()
 }
 
-/// Takes the StoreCluster from the owners of its claims and certificates, where an earlier release
-/// has put it. The planner does this too, but needs a pass and a readable spec for that.
+/// The Secrets in `status.certificates` that hold a certificate.
+pub(crate) fn certificate_secrets(cluster: &DynamicObject) -> Vec<String> {
+    let listed = listed_certificates(cluster).into_iter();
+    let with_certificate = listed.filter(|listed| listed.not_after.is_some());
+    with_certificate.map(|listed| listed.name).collect()
+}
+
+/// Takes the StoreCluster with this UID from the owners of all claims, and of these Secrets.
+///
+/// This is for stored data: operators up to release 0.6.0 made it their owner, so Kubernetes would
+/// delete them with it. Such objects last as long as their store, whatever its members run.
 pub(crate) async fn disown_data(
     objects: &Objects<'_>,
-    cluster: &DynamicObject,
+    uid: &str,
+    secrets: &[String],
 ) -> Result<(), RequestError> {
-    disown_volumes(objects, cluster).await?;
+    // Not by label: a claim that has lost its labels would still be garbage-collected.
+    for claim in objects.list::<PersistentVolumeClaim>("").await? {
+        disown(objects, &claim, uid).await?;
+    }
 
-    let uid = cluster.uid().unwrap_or_default();
-    for listed in listed_certificates(cluster) {
-        if listed.not_after.is_some()
-            && let Some(secret) = objects.get::<Secret>(&listed.name).await?
-        {
-            disown(objects, &secret, &uid).await?;
+    for name in secrets {
+        if let Some(secret) = objects.get::<Secret>(name).await? {
+            disown(objects, &secret, uid).await?;
         }
     }
     Ok(())
 }
 
-pub(crate) async fn disown_volumes(
-    objects: &Objects<'_>,
-    cluster: &DynamicObject,
-) -> Result<(), RequestError> {
-    // Not by label: a claim that has lost its labels would still be garbage-collected.
-    let uid = cluster.uid().unwrap_or_default();
-    for claim in objects.list::<PersistentVolumeClaim>("").await? {
-        disown(objects, &claim, &uid).await?;
-    }
-    Ok(())
-}
-
 /// Takes `uid` from the object's owners, if it is one.
-pub(super) async fn disown<K: Kind>(
-    objects: &Objects<'_>,
-    object: &K,
-    uid: &str,
-) -> Result<(), RequestError> {
+async fn disown<K: Kind>(objects: &Objects<'_>, object: &K, uid: &str) -> Result<(), RequestError> {
     if !is_owned_by(object, uid) {
         return Ok(());
     }

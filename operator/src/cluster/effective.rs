@@ -11,7 +11,7 @@ use super::build::inputs::PodInputs;
 use super::build::pod::STORE_CONTAINER;
 use super::desired::Desired;
 use super::plan::has_headroom;
-use super::version::is_first_release;
+use super::version::FLOOR;
 use super::view::{Presence, Transport, View, Volume};
 use super::wait::Reason;
 use crate::crd::{AuthMode, CompactionMode, CompactionSpec, StoreClusterStatus};
@@ -32,6 +32,7 @@ pub fn resolve(view: &View, running: Option<&Pod>) -> Desired {
         status: &view.last_status,
     };
     deletion(&mut desired, view);
+    image(&mut desired, view);
     storage(&mut desired, view);
     storage_class(&mut desired, view);
     archived_size(&mut desired, view);
@@ -40,12 +41,11 @@ pub fn resolve(view: &View, running: Option<&Pod>) -> Desired {
     compaction(&mut desired, &running);
     close_by_default(&mut desired, view, &running);
     keep_auth_in_force(&mut desired, view);
-    tls(&mut desired, view);
     keep_tls_under_auth(&mut desired, view);
     desired
 }
 
-/// Where the current values are found. A store of release 0.1 has them only in its pod.
+/// Where the current values are found: in the status or, until that has recorded them, in a pod.
 struct Running<'a> {
     status: &'a StoreClusterStatus,
     pod: Option<&'a Pod>,
@@ -81,6 +81,20 @@ fn deletion(desired: &mut Desired, view: &View) {
 fn is_of_older_store(volume: &Volume) -> bool {
     // Only a claim that a user has prepared records no transport.
     volume.marks.transport.is_some() && !volume.marks.has_known_policy && !volume.retired
+}
+
+/// A store that the operator manages does not go back to a release below the floor.
+fn image(desired: &mut Desired, view: &View) {
+    if let Some(release) = view.refused_release()
+        && let Some(stable) = PodInputs::stable(&view.last_status)
+    {
+        desired.findings.push(Reason::InvalidSpec.because(format!(
+            "the spec asks for release {release}, and the operator manages only {FLOOR} or later; \
+             keeping {}",
+            stable.image
+        )));
+        desired.image = stable.image;
+    }
 }
 
 /// Enables authentication without `spec.auth`, where no client can have relied on an open store.
@@ -148,18 +162,6 @@ fn keep_auth_in_force(desired: &mut Desired, view: &View) {
             "authentication would lock out clients without a certificate: set spec.auth.mode to \
              Disabled first; still refusing plain text",
         ));
-    }
-}
-
-/// Release 0.1 does not start with the flags of a member with TLS.
-fn tls(desired: &mut Desired, view: &View) {
-    let is_plain = view
-        .volumes()
-        .any(|volume| volume.marks.transport == Some(Transport::Plain));
-    if is_plain && desired.tls.enabled == Some(true) && is_first_release(&desired.image) {
-        desired.tls.enabled = None;
-        let why = "tls needs release 0.2 or later: raise spec.version first; keeping plain text";
-        desired.findings.push(Reason::InvalidSpec.because(why));
     }
 }
 

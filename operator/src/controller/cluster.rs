@@ -96,7 +96,9 @@ async fn dispatch(
         Ok((cluster, desired)) => Box::pin(pass(objects, &cluster, desired, memory, ctx)).await,
         Err(error) => {
             // A deletion in the foreground takes what is owned before the finalizer runs.
-            let disowned = cleanup::disown_data(objects, &live).await;
+            let uid = live.metadata.uid.as_deref().unwrap_or_default();
+            let secrets = cleanup::certificate_secrets(&live);
+            let disowned = cleanup::disown_data(objects, uid, &secrets).await;
             disowned.map_err(in_stage("apply"))?;
 
             ctx.metrics.observed(

@@ -46,7 +46,7 @@ struct Chores<'a> {
 /// A gauge's name, its help, and its value. Without a value the store has no such series.
 type Gauge = (&'static str, &'static str, fn(&Chores<'_>) -> Option<i64>);
 
-const CHORE_GAUGES: [Gauge; 18] = [
+const CHORE_GAUGES: [Gauge; 19] = [
     (
         "ballast_operator_cluster_backup_missing",
         "1 while a backup's file is gone, and the store has no newer good backup.",
@@ -83,6 +83,11 @@ const CHORE_GAUGES: [Gauge; 18] = [
         "ballast_operator_cluster_writes_lost",
         "1 while the store lacks writes that it once had, and nobody has accepted that.",
         |store| Some(store.status.lost_writes.is_some().into()),
+    ),
+    (
+        "ballast_operator_cluster_unmanaged",
+        "1 while the store runs, or asks for, a release that the operator does not manage.",
+        |store| Some(conditions::is_true(&store.status.conditions, conditions::UNMANAGED).into()),
     ),
     (
         "ballast_operator_cluster_concentrated",

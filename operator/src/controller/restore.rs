@@ -1,13 +1,16 @@
-//! Rejects a StoreRestore whose store does not exist, or is paused.
+//! Rejects a StoreRestore whose store does not exist, is paused, or is not managed.
 //!
 //! Not here: everything else about a StoreRestore, which the passes over its store decide.
 
+use kube::api::DynamicObject;
 use kube::runtime::controller::Action;
+use serde::Deserialize as _;
 use serde_json::json;
 
 use super::{Context, Reconcile, ReconcileError, in_stage};
 use crate::clock;
 use crate::cluster::plan::IDLE_SECS;
+use crate::crd::conditions::{self, UNMANAGED};
 use crate::crd::{RestorePhase, StoreCluster, StoreRestore};
 use crate::objects::Objects;
 
@@ -34,6 +37,9 @@ impl Reconcile for StoreRestore {
                     "{store} is paused: set spec.paused to false, and create a new StoreRestore"
                 )
             }
+            Some(found) if is_unmanaged(&found) && status.phase.is_none() => {
+                format!("{store} is not managed: upgrade it, and create a new StoreRestore")
+            }
             Some(_) => return Ok(ctx.requeue(IDLE_SECS)),
         };
         let phase = match status.phase {
@@ -51,4 +57,9 @@ impl Reconcile for StoreRestore {
         let stage = error.stage;
         tracing::warn!(restore = name, stage, %error, "reconcile failed; retrying with backoff");
     }
+}
+
+fn is_unmanaged(store: &DynamicObject) -> bool {
+    let recorded = Vec::deserialize(&store.data["status"]["conditions"]).unwrap_or_default();
+    conditions::is_true(&recorded, UNMANAGED)
 }

@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   annotations:
     ballast.dev/source-member: sample-1
-    ballast.dev/spec-hash: fc7825254c642c10
+    ballast.dev/spec-hash: de4176da1dbadb10
     karpenter.sh/do-not-disrupt: 'true'
   labels:
     app.kubernetes.io/component: backup
@@ -40,7 +40,7 @@ spec:
     - --key=/etc/ballast/tls/tls.key
     command:
     - /agent/ballast-agent
-    image: ballast:0.1.0
+    image: ballast:0.6.0
     imagePullPolicy: IfNotPresent
     name: backup
     securityContext:
@@ -70,7 +70,7 @@ spec:
     - --to=/agent/ballast-agent
     command:
     - /usr/local/bin/ballast-operator
-    image: ballast-operator:0.1.0
+    image: ballast-operator:0.6.0
     imagePullPolicy: IfNotPresent
     name: agent
     securityContext:

@@ -65,7 +65,7 @@ spec:
     - --to=/agent/ballast-agent
     command:
     - /usr/local/bin/ballast-operator
-    image: ballast-operator:0.1.0
+    image: ballast-operator:0.6.0
     imagePullPolicy: IfNotPresent
     name: agent
     resources:

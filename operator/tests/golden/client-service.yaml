@@ -2,7 +2,7 @@ apiVersion: v1
 kind: Service
 metadata:
   annotations:
-    ballast.dev/spec-hash: b17881c2394a82c2
+    ballast.dev/spec-hash: fcadd26f92d09c90
   labels:
     app.kubernetes.io/component: store
     app.kubernetes.io/instance: sample
@@ -31,7 +31,7 @@ spec:
   - name: member-1
     port: 23791
     protocol: TCP
-    targetPort: 2379
+    targetPort: member-1
   selector:
     app.kubernetes.io/component: store
     app.kubernetes.io/instance: sample

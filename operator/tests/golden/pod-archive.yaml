@@ -2,7 +2,7 @@ apiVersion: v1
 kind: Pod
 metadata:
   annotations:
-    ballast.dev/spec-hash: 59658a2415398045
+    ballast.dev/spec-hash: 7655ab18fa2f45df
     cluster-autoscaler.kubernetes.io/safe-to-evict: 'true'
   labels:
     app.kubernetes.io/component: backup
@@ -45,7 +45,7 @@ spec:
     env:
     - name: BALLAST_ARCHIVE_SCRATCH_DIR
       value: /scratch
-    image: ballast:0.2.0
+    image: ballast:0.7.0
     imagePullPolicy: IfNotPresent
     livenessProbe:
       failureThreshold: 6

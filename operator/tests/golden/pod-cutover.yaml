@@ -2,7 +2,7 @@ apiVersion: v1
 kind: Pod
 metadata:
   annotations:
-    ballast.dev/spec-hash: bb91c714e04b566d
+    ballast.dev/spec-hash: f5a9b3817267b186
     karpenter.sh/do-not-disrupt: 'true'
   labels:
     app.kubernetes.io/component: mirror
@@ -48,7 +48,7 @@ spec:
       value: https://sample-client.default.svc:2379
     - name: BALLAST_CLIENT_CREDENTIALS_DIR
       value: /etc/ballast/client
-    image: ballast:0.3.0
+    image: ballast:0.7.0
     imagePullPolicy: IfNotPresent
     name: mirror
     ports:

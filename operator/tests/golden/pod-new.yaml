@@ -2,9 +2,9 @@ apiVersion: v1
 kind: Pod
 metadata:
   annotations:
-    ballast.dev/checked-inputs: 9939b28e90abb1ca
+    ballast.dev/checked-inputs: 5e776df3b2f8207c
     ballast.dev/cluster-state: new
-    ballast.dev/inputs: df39acbeb073a69a
+    ballast.dev/inputs: 94986fe6616cd85b
     ballast.dev/transport: plain
     ballast.dev/volume-size: '4294967296'
   labels:
@@ -68,7 +68,7 @@ spec:
           fieldPath: metadata.annotations['ballast.dev/cluster-state']
     - name: ETCD_DETAILED_EXIT_STATUS
       value: 'true'
-    image: ballast:0.1.0
+    image: ballast:0.6.0
     imagePullPolicy: IfNotPresent
     livenessProbe:
       failureThreshold: 6

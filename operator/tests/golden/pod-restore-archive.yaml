@@ -2,7 +2,7 @@ apiVersion: v1
 kind: Pod
 metadata:
   annotations:
-    ballast.dev/spec-hash: 8d5a4560f728d9e4
+    ballast.dev/spec-hash: 9b9f5622f9598f2f
     karpenter.sh/do-not-disrupt: 'true'
   labels:
     app.kubernetes.io/component: restore
@@ -45,7 +45,7 @@ spec:
     env:
     - name: BALLAST_ARCHIVE_SCRATCH_DIR
       value: /scratch
-    image: ballast:0.2.0
+    image: ballast:0.7.0
     imagePullPolicy: IfNotPresent
     name: restore
     resources:
@@ -80,7 +80,7 @@ spec:
     - --to=/agent/ballast-agent
     command:
     - /usr/local/bin/ballast-operator
-    image: ballast-operator:0.1.0
+    image: ballast-operator:0.6.0
     imagePullPolicy: IfNotPresent
     name: agent
     securityContext:

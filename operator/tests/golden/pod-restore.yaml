@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   annotations:
     ballast.dev/restored-revision: '1000'
-    ballast.dev/spec-hash: f50fea8053310e9d
+    ballast.dev/spec-hash: 3a8cb73ecb6e319b
     karpenter.sh/do-not-disrupt: 'true'
   labels:
     app.kubernetes.io/component: restore
@@ -81,7 +81,7 @@ spec:
     - --to=/agent/ballast-agent
     command:
     - /usr/local/bin/ballast-operator
-    image: ballast-operator:0.1.0
+    image: ballast-operator:0.6.0
     imagePullPolicy: IfNotPresent
     name: agent
     resources:

@@ -27,7 +27,7 @@ spec:
     - --file=/backup/11111111-2222-3333-4444-555555555555/sample-20260301000100.db
     command:
     - /usr/local/bin/ballast-operator
-    image: ballast-operator:0.1.0
+    image: ballast-operator:0.6.0
     imagePullPolicy: IfNotPresent
     name: remove
     securityContext:

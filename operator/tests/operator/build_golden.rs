@@ -109,8 +109,7 @@ fn restore() -> RestoreSource {
 fn services_and_volumes_match_the_golden_files() {
     let d = desired();
     let routes = Routes {
-        serving_only: true,
-        members: [(Ordinal(0), true), (Ordinal(1), false)].into(),
+        members: [Ordinal(0), Ordinal(1)].into(),
         main_member: None,
     };
     golden("client-service.yaml", &build_client_service(&d, &routes));
@@ -189,8 +188,9 @@ fn backup_pods_match_the_golden_files() {
 #[test]
 fn the_hash_of_unchanged_inputs_never_changes() {
     // Another value here would restart every member when the operator is upgraded.
+    let simple = desired_with(json!({ "version": "0.1.0" }));
     assert_eq!(
-        [desired(), placed()].each_ref().map(pod_hash),
+        [simple, placed()].each_ref().map(pod_hash),
         ["df39acbeb073a69a", "1a92ae17e1ba7b91"]
     );
 }
@@ -200,7 +200,7 @@ fn only_edits_that_need_a_restart_change_the_pod_hash() {
     let before = pod_hash(&desired());
     for change in [
         json!({ "quota": "1500Mi" }),
-        json!({ "version": "0.2.0" }),
+        json!({ "version": "0.7.0" }),
         json!({ "compaction": { "mode": "Revision", "retention": "1000" } }),
         json!({ "resources": { "limits": { "memory": "1Gi" } } }),
     ] {
@@ -233,7 +233,7 @@ fn archive_pods_match_the_golden_files() {
         "archive": { "keepDaily": 30, "scratchSize": "10Gi" },
         "encryption": { "identitySecretRef": { "name": "key" } },
     }));
-    spec["version"] = json!("0.2.0");
+    spec["version"] = json!("0.7.0");
     spec["tls"] = json!({ "mode": "Enabled" });
     spec["tolerations"] = json!([{ "operator": "Exists" }]);
     spec["bootstrap"] = json!({ "restore": { "archive": { "ifExists": true } } });
@@ -259,7 +259,7 @@ fn the_pod_of_a_cutover_matches_the_golden_file() {
     let source =
         json!({ "endpoints": ["https://etcd-0.etcd:2379"], "secretRef": { "name": "old" } });
     let desired = desired_with(json!({
-        "version": "0.3.0",
+        "version": "0.7.0",
         "bootstrap": { "mirror": source },
         "cutover": { "sourceClusterID": "cdf818194e3a8c32", "stoppedMembers": ["etcd-2"] },
     }));

@@ -21,7 +21,7 @@ fn valid_specs_are_accepted() {
         json!({ "version": null, "image": "x" }),
         json!({ "replicas": 2 }),
         json!({ "quota": "60%" }),
-        json!({ "version": "v0.1.0" }),
+        json!({ "version": "v0.6.0" }),
         json!({ "storage": { "size": "0.5Gi" }, "quota": "1e8" }),
         json!({ "defragmentation": { "minSize": 0 } }),
         json!({ "backup": { "schedule": " 0\t3 ? * 1\n" } }),
@@ -41,7 +41,7 @@ fn invalid_specs_are_rejected_with_a_clear_message() {
     for (change, fragment) in [
         (json!({ "version": null }), "must set version or image"),
         (json!({ "quota": "100%" }), "such as 45%"),
-        (json!({ "version": "latest" }), "such as 0.1.0"),
+        (json!({ "version": "latest" }), "such as 0.7.0"),
         (json!({ "quota": "512MB" }), "such as 8Gi"),
         (json!({ "storage": { "size": "8gi" } }), "such as 8Gi"),
         (json!({ "storage": { "size": "0" } }), "positive size"),

@@ -172,7 +172,7 @@ async fn the_pod_stays_until_the_new_image_has_run() {
     );
     assert!(world.message().contains("no such image"));
 
-    world.edit(json!({ "version": "0.2.0" }));
+    world.edit(json!({ "version": "0.7.0" }));
     world.settle().await;
     assert_eq!(
         world.status_and_reason("Progressing"),
@@ -186,7 +186,7 @@ async fn the_pod_stays_until_the_new_image_has_run() {
     world.settle().await;
     assert_eq!(
         world.pod("sample-0")["spec"]["containers"][0]["image"],
-        "ballast:0.2.0"
+        "ballast:0.7.0"
     );
     assert_eq!(world.kube.names(PODS), ["sample-0"]);
 }

@@ -13,6 +13,7 @@ mod certificates;
 mod chores;
 mod deletion;
 mod edits;
+mod floor;
 mod generated;
 mod in_place;
 mod labels;

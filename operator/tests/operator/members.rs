@@ -21,7 +21,7 @@ fn min_available(world: &World) -> Value {
 #[tokio::test]
 async fn a_new_store_is_ready_only_with_all_members_and_its_client_secret() {
     let world = World::new();
-    world.apply(json!({ "replicas": 3, "version": "0.2.0" }));
+    world.apply(json!({ "replicas": 3, "version": "0.7.0" }));
     world.store.set_report(Some(report()));
     world
         .converge_checking(|| {
@@ -135,7 +135,7 @@ async fn a_store_wakes_from_hibernation_even_without_its_status() {
 #[tokio::test]
 async fn an_evicted_member_does_not_get_an_image_that_failed_its_check() {
     let world = World::replicated(json!({})).await;
-    world.edit(json!({ "version": "0.2.1" }));
+    world.edit(json!({ "version": "0.7.1" }));
     world.settle().await;
     world.image_is_missing("sample-check");
     world.kube.force_delete(PODS, "sample-2");
@@ -144,7 +144,7 @@ async fn an_evicted_member_does_not_get_an_image_that_failed_its_check() {
     world.converge().await;
     assert_eq!(
         world.pod("sample-2")["spec"]["containers"][0]["image"],
-        "ballast:0.2.0"
+        "ballast:0.7.0"
     );
     assert_eq!(world.status_and_reason("Stalled"), "True UpdateCheckFailed");
     assert_eq!(world.condition("Ready")["observedGeneration"], 1);
@@ -248,7 +248,7 @@ async fn nothing_is_recreated_for_a_store_that_is_being_deleted_or_gone() {
 #[tokio::test]
 async fn a_single_member_is_ready_only_with_its_client_secret() {
     let world = World::new();
-    world.apply(json!({ "version": "0.2.0" }));
+    world.apply(json!({ "version": "0.7.0" }));
     world.store.set_report(Some(report()));
     world
         .converge_checking(|| {
@@ -257,24 +257,6 @@ async fn a_single_member_is_ready_only_with_its_client_secret() {
         })
         .await;
     world.assert_up_to_date();
-}
-
-#[tokio::test]
-async fn a_restored_store_does_not_grow_under_the_first_release() {
-    let world = World::running(json!({})).await;
-    let restore = json!({ "backupName": "b", "backupRevision": 1, "time": "2026-03-01T00:00:00Z" });
-    world.kube.change(
-        CLUSTERS,
-        "sample",
-        json!({ "status": { "restore": restore } }),
-    );
-    world.edit(json!({ "replicas": 3 }));
-    world.converge().await;
-    assert_eq!(
-        world.status_and_reason("Degraded"),
-        "True ReplicasNotSupported"
-    );
-    assert_eq!(world.member_ids(), [1]);
 }
 
 #[tokio::test]
@@ -287,16 +269,6 @@ async fn a_required_anti_affinity_does_not_repel_helper_pods() {
     let rule = &term["labelSelector"]["matchExpressions"][0];
     assert_eq!(rule["operator"], "NotIn");
     assert_eq!(rule["values"], json!(["check", "bucket", "backup"]));
-}
-
-#[tokio::test]
-async fn the_first_release_is_not_converted_to_tls() {
-    let world = World::running(json!({})).await;
-    world.edit(json!({ "tls": { "mode": "Enabled" } }));
-    world.settle().await;
-    world.kube.force_delete(PODS, "sample-0");
-    world.settle().await;
-    assert_eq!(world.flag("sample-0", "--maintenance-client-cn"), None);
 }
 
 #[tokio::test]
@@ -333,4 +305,36 @@ async fn adopted_pods_are_deleted_with_their_new_store() {
     world.kube.delete(CLUSTERS, "sample");
     world.settle().await;
     assert!(world.kube.names(PODS).is_empty());
+}
+
+#[tokio::test]
+async fn a_member_is_set_back_by_its_typed_reason_and_by_its_words_only_in_release_0_6_0() {
+    const WORDS: &str = "this member has lost log entries that it acknowledged";
+    for (release, status, log, is_set_back) in [
+        ("0.6.0", 1, WORDS, true),
+        ("0.6.0", exit::DATA_LOST, WORDS, true),
+        ("0.6.0", 137, WORDS, false),
+        ("0.7.0", 1, WORDS, false),
+        ("0.7.0", 1, r#"{"msg":"failed","reason":"set-back"}"#, true),
+        (
+            "0.7.0",
+            1,
+            "error\tfailed\t{\"reason\":\"set-back\"}\n",
+            true,
+        ),
+    ] {
+        let world = World::running(json!({})).await;
+        world.store.state().release = Some(release.to_owned());
+        world.settle().await;
+
+        world.store.set_report(None);
+        world.container_ends("sample-0", status.into(), log);
+        world.settle().await;
+        let message = world.message();
+        assert_eq!(
+            message.contains("volume is set back"),
+            is_set_back,
+            "{message}"
+        );
+    }
 }

@@ -5,7 +5,7 @@ use std::assert_matches;
 use ballast_api::MemberId;
 use ballast_api::ballast::v1::Mismatch;
 use ballast_api::ballast::v1::mismatch::{Kind, Side};
-use ballast_api::supervision::exit;
+use ballast_api::supervision::{ExitReason, exit};
 use ballast_operator::clock;
 use ballast_operator::cluster::build::archive::build_archiver;
 use ballast_operator::cluster::desired::names::Ordinal;
@@ -238,19 +238,6 @@ fn no_member_is_added_while_no_content_has_a_majority() {
 }
 
 #[test]
-fn a_member_of_a_release_that_compares_nothing_is_to_be_replaced_first() {
-    let mut view = store(three(), &[lower(1, 2)]);
-    if let Response::Report(report) = &mut slot(&mut view, 0).response {
-        report.release = Some("0.3.0".to_owned());
-    }
-
-    let advice = "`kubectl ballast replace sample sample-0` and then \
-                  `kubectl ballast replace sample sample-1`";
-    assert!(message(&view).contains(advice), "{}", message(&view));
-    assert!(message(&view).contains("sample-0 may be wrong too"));
-}
-
-#[test]
 fn the_advice_names_both_sides_and_keeps_the_data_first() {
     let mut view = lower_majority(three());
     assert_eq!(
@@ -301,14 +288,14 @@ fn commands(view: &View) -> Vec<String> {
     quoted.map(str::to_owned).collect()
 }
 
-fn exit_with(view: &mut View, number: u32, exit_status: u8, message: &str) {
+fn exit_with(view: &mut View, number: u32, exit_status: u8) {
     let member = slot(view, number);
     (member.response, member.healthy) = (Response::Failed("refused".into()), false);
     let pod = member.pod.as_mut().unwrap();
     pod.started_at = None;
     pod.state = PodState::Failing {
         exit_status: Some(exit_status),
-        message: message.to_owned(),
+        message: String::new(),
     };
 }
 
@@ -327,23 +314,12 @@ fn only_the_commands_that_keep_an_outvoted_members_data_are_advised() {
         ]
     );
 
-    exit_with(&mut view, 0, exit::DAMAGED, "");
+    exit_with(&mut view, 0, exit::DAMAGED);
     assert_eq!(actions(&view), []);
     assert_eq!(
         commands(&view),
         ["backup sample --member sample-1", "status sample"]
     );
-}
-
-#[test]
-fn a_member_of_an_older_release_that_exits_with_a_conflict_is_outvoted() {
-    let mut view = store(three(), &[]);
-    exit_with(&mut view, 0, 137, "conflict with committed entry 9");
-    assert!(!view.writes_differ(), "a killed member is outvoted");
-
-    exit_with(&mut view, 0, 1, "conflict with committed entry 9");
-    assert!(message(&view).contains("sample-0 may hold the only copy"));
-    assert!(commands(&view).contains(&"recover sample".to_owned()));
 }
 
 #[test]
@@ -373,18 +349,22 @@ fn an_outvoted_member_is_saved_when_its_claim_is_deleted() {
     );
 }
 
+fn set_back(view: &mut View, number: u32, exit_status: u8) {
+    exit_with(view, number, exit_status);
+    slot(view, number).pod.as_mut().unwrap().exit_reason = Some(ExitReason::SetBack);
+}
+
 #[test]
 fn a_rolled_back_member_is_replaced_only_with_proof_and_a_majority_is_recovered() {
-    const WORDS: &str = "this member has lost log entries that it acknowledged";
     let mut view = store(three(), &[]);
     let is_removed = |view: &View| actions(view).iter().any(Step::changes_group);
-    exit_with(&mut view, 0, 1, WORDS);
+    set_back(&mut view, 0, 1);
     assert!(!is_removed(&view));
-    exit_with(&mut view, 0, exit::DATA_LOST, WORDS);
+    set_back(&mut view, 0, exit::DATA_LOST);
     assert!(is_removed(&view));
 
-    exit_with(&mut view, 1, exit::DATA_LOST, WORDS);
-    exit_with(&mut view, 2, exit::DAMAGED, "");
+    set_back(&mut view, 1, exit::DATA_LOST);
+    exit_with(&mut view, 2, exit::DAMAGED);
     view.group = None;
     let mut commands = commands(&view);
     commands.dedup();

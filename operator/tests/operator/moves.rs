@@ -18,7 +18,7 @@ pub(crate) const MIRROR: &str = "sample-mirror";
 /// A store whose mirror follows its source, with `change` merged into its spec.
 pub(crate) async fn shadowing(change: Value) -> World {
     let source = json!({ "endpoints": ["http://etcd:2379"], "secretRef": { "name": "old" } });
-    let mut spec = json!({ "version": "0.4.0", "backup": null, "bootstrap": { "mirror": source } });
+    let mut spec = json!({ "version": "0.7.0", "backup": null, "bootstrap": { "mirror": source } });
     merge(&mut spec, change);
 
     let world = World::new();

@@ -48,7 +48,7 @@ async fn argo_cd_never_finds_data_to_prune() {
     for annotations in [json!({}), json!({ SYNC_OPTIONS: "Validate=false" })] {
         let world = World::new();
         world.apply(json!({
-            "version": "0.2.0",
+            "version": "0.7.0",
             "storage": { "whenDeleted": "Retain" },
             "metadata": { "annotations": annotations },
         }));
@@ -296,14 +296,6 @@ async fn each_published_endpoint_leads_to_one_member_and_never_to_a_learner() {
     let world = World::replicated(json!({})).await;
     let apart = [["sample-0"], ["sample-1"], ["sample-2"]];
     assert_eq!(routes(&world), apart);
-
-    // A pod of an earlier release has no port of its own.
-    let mut pod = world.pod("sample-1");
-    let ports = pod["spec"]["containers"][0]["ports"].as_array_mut();
-    ports.unwrap().truncate(3);
-    world.kube.put(PODS, pod);
-    world.converge().await;
-    assert_eq!(routes(&world)[1], apart.concat());
 
     let replace = json!({ REPLACE_REQUEST: "now" });
     annotate(&world, CLAIMS, "data-sample-1", replace);

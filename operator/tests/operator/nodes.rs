@@ -215,7 +215,7 @@ async fn a_replacement_proves_the_new_placement_and_gets_nothing_else_of_the_upd
         spec["containers"][0]["image"]
             .as_str()
             .unwrap()
-            .ends_with(":0.2.0")
+            .ends_with(":0.7.0")
     );
 }
 

@@ -334,12 +334,8 @@ fn a_wait_for_the_user_requeues_at_the_idle_interval() {
 #[test]
 fn space_that_the_last_defragmentation_could_not_return_is_no_reason_for_another() {
     let d = desired_with(json!({ "defragmentation": { "minFreeRatioPercent": 20 } }));
-    // Each row has the live MiB out of 200, the seconds since the last attempt, and the step.
-    for (live_mib, attempted, want) in [
-        (120, 5000, "Idle"),
-        (60, 5000, "Defragment"),
-        (60, 30, "Idle"),
-    ] {
+    // Each row has the live MiB out of 200, and the step.
+    for (live_mib, want) in [(120, "Idle"), (60, "Defragment")] {
         let got = step(&d, |o| {
             answer(
                 o,
@@ -348,7 +344,7 @@ fn space_that_the_last_defragmentation_could_not_return_is_no_reason_for_another
                     ..report()
                 },
             );
-            o.last_status.last_defragmentation_attempt_time = Some(clock::at(NOW - attempted));
+            o.last_status.last_defragmentation_attempt_time = Some(clock::at(NOW - 5000));
             o.last_status.last_defragmentation = Some(LastDefragmentation {
                 member: None,
                 time: clock::at(NOW - 4000),
@@ -357,7 +353,7 @@ fn space_that_the_last_defragmentation_could_not_return_is_no_reason_for_another
                 in_use_bytes: Some(120 << 20),
             });
         });
-        assert_eq!(got.name(), want, "{live_mib} MiB, {attempted} s");
+        assert_eq!(got.name(), want, "{live_mib} MiB");
     }
 }
 

@@ -395,15 +395,15 @@ async fn an_object_that_cannot_be_read_says_so_and_keeps_its_store() {
 
 #[tokio::test]
 async fn the_kubectl_columns_are_human_readable() {
-    let world = World::running(json!({ "version": "v0.1.0" })).await;
+    let world = World::running(json!({ "version": "v0.6.0", "tls": { "mode": "Disabled" } })).await;
     let status = &world.cluster()["status"];
-    assert_eq!(status["image"], "ballast:0.1.0");
+    assert_eq!(status["image"], "ballast:0.6.0");
     assert_eq!(
         status["columns"],
         json!({
             "status": "ready",
             "members": "1/1",
-            "release": "0.1.0",
+            "release": "0.6.0",
             "dbSize": "200.0 MiB",
             "quota": "1.0 GiB",
         })

@@ -25,7 +25,7 @@ pub(crate) const KINDS: &[&str] = &[
 pub(crate) fn play(world: &mut World) {
     let is_declared = world.rng.random_ratio(2, 3);
     let spec = json!({
-        "image": "ballast:0.5.0",
+        "image": "ballast:0.7.0",
         "replicas": world.pick(&[1, 3]),
         "auth": is_declared.then(|| json!({ "mode": "Enabled" })),
         "clients": world.random_clients(),
@@ -53,7 +53,7 @@ pub(crate) fn play(world: &mut World) {
     world.check_convergence();
 
     let mut admissions = world.pods.values().map(|pod| world.admission(pod));
-    let all_serve = admissions.all(|admission| admission == Some(Admission::ByPermission));
+    let all_serve = admissions.all(|admission| admission == Admission::ByPermission);
     world.record(ensure(
         all_serve && world.accounts_match(),
         "the store ends with other permissions than the spec's",

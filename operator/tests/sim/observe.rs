@@ -66,7 +66,8 @@ impl World {
     /// Moves the status into the view. The pass puts it back.
     pub(crate) fn observe(&mut self) -> View {
         let mut view = View::new(self.desired.clone(), take(&mut self.status), self.clock.now);
-        view.stable_inputs = self.stable.as_ref().map(|inputs| inputs.hash.clone());
+        let stable = (self.stable.as_ref()).filter(|_| view.last_status.stable_inputs.is_some());
+        view.stable_inputs = stable.map(|inputs| inputs.hash.clone());
         view.defragmentation = self.defragmentation();
         view.last_status.archive_search = self.desired.archive_bucket().map(|_| empty_search());
         view.backups.all.clone_from(&self.backups);
@@ -93,7 +94,8 @@ impl World {
             .filter(|_| view.last_status.sizes.is_none());
         let running = running.map(Pod::with_quota_flag);
         view.desired = Arc::new(effective::resolve(&view, running.as_ref()));
-        if view.desired.quota_bytes != self.inputs.quota {
+        if view.desired.quota_bytes != self.inputs.quota || view.desired.image != self.inputs.image
+        {
             self.inputs = Inputs::of(PodInputs::of(&view.desired));
         }
         view.inputs.clone_from(&self.inputs.hash);
@@ -185,7 +187,7 @@ impl World {
             db_size_in_use: self.raft.bytes_in_use(),
             quota: pod.inputs.quota,
             release: pod.inputs.release(),
-            defragmenting: Some(process.defragments_until.is_some()),
+            defragmenting: process.defragments_until.is_some(),
             disk_full: process.is_full(),
             disk_free: Some(self.disk_free(pod)),
             // The model's log has its full size from the start.
@@ -200,7 +202,7 @@ impl World {
             mismatches: self.raft.mismatches_of(process.id),
             stopped: self.raft.sides.is_stopped(process.id),
             losses: self.raft.sides.losses.clone(),
-            admission: self.admission(pod),
+            admission: Some(self.admission(pod)),
         })
     }
 
@@ -250,7 +252,7 @@ impl World {
             CheckState::Failed("ErrImagePull".into())
         } else {
             CheckState::Passed {
-                release: check.inputs.release(),
+                release: Some(check.inputs.release()),
             }
         };
         Some(Check {

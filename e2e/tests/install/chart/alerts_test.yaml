@@ -14,6 +14,12 @@ tests:
     values: 3x30
   - series: ballast_operator_cluster_degraded{name="well"}
     values: 0x30
+  - series: ballast_operator_cluster_unmanaged{name="well"}
+    values: 0x30
+  - series: ballast_operator_cluster_unmanaged{name="older"}
+    values: 1x30
+  - series: ballast_operator_cluster_unmanaged{name="upgraded"}
+    values: 1x20 0x9
   - series: ballast_operator_cluster_ready{name="down"}
     values: 0x30
   - series: ballast_operator_cluster_voters{name="down"}
@@ -47,6 +53,7 @@ tests:
     - {labels: '{alertname="BallastStoreUnavailable", name="down"}', value: 1}
     - {labels: '{alertname="BallastStoreDegraded", name="down"}', value: 1}
     - {labels: '{alertname="BallastStoreMemberDown", name="weak"}', value: 1}
+    - {labels: '{alertname="BallastStoreUnmanaged", name="older"}', value: 1}
 - name: space
   interval: 1m
   input_series:

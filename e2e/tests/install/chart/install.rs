@@ -8,6 +8,7 @@ use ballast_e2e::host::command::stdout;
 use ballast_e2e::host::paths;
 use ballast_e2e::kubernetes::addons;
 use ballast_e2e::kubernetes::cluster::{Cluster, Guard, Options};
+use ballast_e2e::markdown;
 use ballast_e2e::progress::Progress;
 use ballast_e2e::wait::{TIMEOUT, wait_for_blocking};
 use serde_json::{Value, json};
@@ -17,6 +18,7 @@ use super::harness::{ApiServer, assert_fails, helm};
 const CRD: &str = "crd/storeclusters.ballast.dev";
 const STATUS_FIELDS: &str = "/spec/versions/0/schema/openAPIV3Schema/properties/status/properties";
 const RELEASE: &str = "/metadata/annotations/ballast.dev~1release";
+const UPGRADING: &str = include_str!("../../../../docs/operate/upgrading.md");
 const STORE: &str = "
 apiVersion: ballast.dev/v1alpha1
 kind: StoreCluster
@@ -37,6 +39,7 @@ async fn the_chart_is_installed_upgraded_and_uninstalled() -> Result<()> {
     the_roles_view_edit_and_admin_cover_stores(&api)?;
     an_older_crd_stops_the_operator_until_the_hook_upgrades_it(&api)?;
     a_newer_crd_is_kept_and_accepted(&api)?;
+    an_upgrade_stops_and_names_older_stores(&api)?;
     only_the_first_cluster_wide_release_runs(&api)?;
 
     api.helm("uninstall first")?;
@@ -53,7 +56,7 @@ async fn the_chart_is_installed_upgraded_and_uninstalled() -> Result<()> {
     the_commands_of_the_notes_work(&api, "elsewhere", "tenants")
 }
 
-/// Runs the indented lines of a release's notes in the clone, as if they were pasted into a shell.
+/// Runs the indented lines of a release's notes, as if they were pasted into a shell.
 fn the_commands_of_the_notes_work(api: &ApiServer, release: &str, namespace: &str) -> Result<()> {
     let kubeconfig = api.0.kubeconfig(0);
     let notes = addons::helm(&kubeconfig, &["get", "notes", release])?;
@@ -62,18 +65,23 @@ fn the_commands_of_the_notes_work(api: &ApiServer, release: &str, namespace: &st
         .lines()
         .filter(|line| line.starts_with("  "))
         .collect();
+    paste(api, &commands.join("\n"))?;
+    let store = format!("storecluster/store --namespace={namespace}");
+    assert_eq!(api.get(&store)?["spec"]["replicas"], 3);
+    api.kubectl(&format!("delete {store}")).map(drop)
+}
+
+/// Runs a script in the clone, and returns its output.
+fn paste(api: &ApiServer, script: &str) -> Result<String> {
     let mut bash = Command::new("bash");
-    bash.args(["-eu", "-o", "pipefail", "-c", &commands.join("\n")])
+    bash.args(["-eu", "-o", "pipefail", "-c", script])
         .current_dir(paths::repository())
         .env(
             "PATH",
             format!("{}/bin:/usr/bin", paths::cache()?.display()),
         )
-        .env("KUBECONFIG", kubeconfig);
-    stdout(&mut bash)?;
-    let store = format!("storecluster/store --namespace={namespace}");
-    assert_eq!(api.get(&store)?["spec"]["replicas"], 3);
-    api.kubectl(&format!("delete {store}")).map(drop)
+        .env("KUBECONFIG", api.0.kubeconfig(0));
+    stdout(&mut bash)
 }
 
 fn assert_leads(api: &ApiServer, release: &str) -> Result<()> {
@@ -197,6 +205,45 @@ fn a_newer_crd_is_kept_and_accepted(api: &ApiServer) -> Result<()> {
     api.helm("upgrade first .")?;
     assert!(api.get(CRD)?.pointer(&field).is_some());
     assert_leads(api, "first")
+}
+
+/// No operator runs meanwhile, so each store has only the status that it is given here.
+fn an_upgrade_stops_and_names_older_stores(api: &ApiServer) -> Result<()> {
+    let stores = [
+        ("by-report", "image: 'ballast@sha256:00'", Some("0.5.0")),
+        ("by-tag", "image: 'example.com:5000/ballast:0.1.0'", None),
+        ("by-version", "version: 0.4.0", None),
+        ("floor", "version: 0.6.0", Some("0.6.0")),
+        ("unknown", "image: 'ballast:stable'", None),
+    ];
+    for (name, image, release) in stores {
+        let store = STORE
+            .replace("sample", name)
+            .replace("version: 0.7.0", image);
+        addons::apply(&api.0.kubeconfig(0), &store)?;
+
+        let member = json!({
+            "name": name, "release": release, "endpoint": "", "ready": true, "upToDate": true,
+        });
+        let patch = json!({ "status": { "members": release.map(|_| [member]) } });
+        api.kubectl(&format!(
+            "patch stc {name} --subresource=status --type=merge -p {patch}"
+        ))?;
+    }
+
+    let named = "one: default/by-report, default/by-tag, default/by-version. ";
+    assert_fails(api.helm("upgrade first ."), named);
+    api.helm("upgrade first . --set allowOlderStores=true")?;
+
+    let check = markdown::commands(UPGRADING, "custom-columns")?;
+    let printed = paste(api, check)?;
+    let names = printed
+        .lines()
+        .filter_map(|line| line.split_whitespace().nth(1));
+    assert!(names.eq(["by-report", "by-tag", "by-version"]), "{printed}");
+
+    let names = stores.map(|(name, ..)| name).join(" ");
+    api.kubectl(&format!("delete stc {names}")).map(drop)
 }
 
 fn only_the_first_cluster_wide_release_runs(api: &ApiServer) -> Result<()> {

@@ -19,6 +19,7 @@ fn an_invalid_value_is_named() {
         ("watchNamespaces=a", "watchNamespaces"),
         ("image.pullPolicy=always", "pullPolicy"),
         ("store.imagePullSecrets={registry}", "imagePullSecrets"),
+        ("maxConcurrentMaintenance=null", "maxConcurrentMaintenance"),
         ("replicas=2,leaderElection=false", "need leaderElection"),
         (
             "metrics.rules.enabled=true,metrics.rules.disabled={Typo}",
@@ -27,15 +28,6 @@ fn an_invalid_value_is_named() {
     ] {
         assert_fails(render(&format!("--set {values}")), expected);
     }
-}
-
-/// `helm upgrade --reuse-values` leaves out the values that the previous chart did not have.
-#[test]
-fn values_that_are_newer_than_the_first_release_may_be_absent() -> Result<()> {
-    let absent = "--set metrics.podMonitor=null,metrics.rules=null,metrics.dashboards=null,\
-                  networkPolicy=null";
-    assert_eq!(render(absent)?, render("")?);
-    Ok(())
 }
 
 #[test]

@@ -1,5 +1,4 @@
-//! Steps for a store with the manifests of release 0.1.0: one member, plain text, backups on a
-//! claim.
+//! Steps for a store of the simplest kind: one member, plain text, backups on a claim.
 //!
 //! The steps drive the operator only through Kubernetes objects, as a user would. They use the
 //! store's API only to write and verify data. Each builds on the data of the steps before it.
@@ -28,7 +27,8 @@ apiVersion: ballast.dev/v1alpha1
 kind: StoreCluster
 metadata: {name: store}
 spec:
-  version: 0.1.0
+  version: 0.7.0
+  tls: {mode: Disabled}
   storage: {size: 1Gi}
   quota: 128Mi
   resources: {requests: {cpu: 200m}}
@@ -44,7 +44,8 @@ apiVersion: ballast.dev/v1alpha1
 kind: StoreCluster
 metadata: {name: again}
 spec:
-  version: 0.1.0
+  version: 0.7.0
+  tls: {mode: Disabled}
   storage: {size: 1Gi}
   quota: 128Mi
   resources: {requests: {cpu: 200m}}

@@ -9,12 +9,9 @@ use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::host::command::stdout;
-use ballast_e2e::host::{paths, tools};
 use ballast_e2e::kubernetes::cluster::ADDRESS;
 use ballast_e2e::kubernetes::{addons, forward, s3};
-use ballast_e2e::{images, markdown};
-use ballast_packaging::platform::Platform;
-use ballast_packaging::{RELEASE, etcd_image};
+use ballast_e2e::markdown;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
@@ -24,7 +21,6 @@ use super::world::{is, list, text, until};
 use super::{archive, events};
 
 const SAMPLE: &str = include_str!("../../../../docs/kubernetes/samples/kamaji.yaml");
-const SAMPLE_WITH_JOB: &str = include_str!("kamaji-0.4.0.yaml");
 const API_SERVER: &str = include_str!("../../../../docs/kubernetes/samples/apiserver.yaml");
 const TENANT: &str = "deployment/tenant-apiserver";
 /// A key of another tenant, whose name begins like that of `team-a`.
@@ -51,7 +47,7 @@ fn etcdctl(store: &Store<'_>, secret: &str, line: &str) -> Result<String> {
 }
 
 /// Installs what the sample needs, and saves it under the name that the page uses.
-fn save_sample(store: &Store<'_>, sample: &str) -> Result<()> {
+fn save_sample(store: &Store<'_>) -> Result<()> {
     if store.world.cluster.process("cert-manager").is_err() {
         super::cert_manager::start(store)?;
     }
@@ -61,44 +57,16 @@ fn save_sample(store: &Store<'_>, sample: &str) -> Result<()> {
     prepare(store)?;
     Ok(fs::write(
         folder(store).join("kamaji.yaml"),
-        adapted(store, sample),
+        adapted(store, SAMPLE),
     )?)
 }
 
 pub(crate) fn create(scenario: &Store<'_>) -> Result<()> {
     let store = &shared(scenario);
-    save_sample(store, SAMPLE)?;
+    save_sample(store)?;
     run(store, "apply -f kamaji.yaml")?;
     store.settle()?;
     store.wait_status("the archive is current", |status| is(status, "Archiving"))?;
-    Ok(())
-}
-
-/// The sample of release 0.4.0, whose Job enables authentication, works with `spec.auth` and
-/// without it.
-pub(crate) fn run_released_job(scenario: &Store<'_>) -> Result<()> {
-    let store = &shared(scenario);
-    let (server, client) = (paths::server_binary(), tools::path("etcdctl")?);
-    let image = etcd_image::with_shell(&Platform::native(), &server, &client)?;
-    for node in store.world.cluster.initial_nodes()? {
-        node.import(&images::cached(&image)?)?;
-    }
-    save_sample(store, &SAMPLE_WITH_JOB.replace("0.4.0", RELEASE))?;
-
-    // Argo CD runs the Job again at every sync.
-    let sync = || {
-        stdout(&mut shell(store, "kubectl -n stores apply -f kamaji.yaml")?)?;
-        store.kubectl("wait job/shared-enable-auth --for=condition=Complete --timeout=5m")?;
-        store.wait_status("authentication", |status| is(status, "Authenticated"))?;
-        store.kubectl("delete job/shared-enable-auth")?;
-        store.settle()
-    };
-    sync()?;
-
-    let containers = store.containers()?;
-    store.change("auth: {mode: Enabled}")?;
-    sync()?;
-    ensure!(store.containers()? == containers, "a member was restarted");
     Ok(())
 }
 

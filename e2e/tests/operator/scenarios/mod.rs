@@ -446,15 +446,6 @@ const SCENARIOS: &[Scenario] = &[
         long_only: true,
     },
     Scenario {
-        name: "kamaji-job",
-        policies: Policies::Labels,
-        create: |_| Ok(()),
-        steps: &[("released-job", kamaji::run_released_job)],
-        load: false,
-        operator: Operator::Exclusive,
-        long_only: true,
-    },
-    Scenario {
         name: "accounts",
         create: tenants::create_single,
         steps: &[("widen-and-remove", tenants::widen_and_remove)],

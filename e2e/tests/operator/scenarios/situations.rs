@@ -31,7 +31,7 @@ const SITUATIONS: [(&str, Action); 10] = [
     }),
     ("no-image", |store| {
         store.create("")?;
-        store.patch("version: 0.2.999")
+        store.patch("version: 0.7.999")
     }),
     ("no-bucket", |store| {
         store.apply(&store.manifest(&data::s3_backups("missing"))?)

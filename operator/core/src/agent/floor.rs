@@ -1,7 +1,7 @@
 //! Chooses the revision at which a store starts that is restored from a backup.
 //!
-//! `ballast_archive::floor` explains the floor. The agent applies it itself for the releases before
-//! 0.3.0, whose `snapshot restore` only adds to a revision.
+//! `ballast_archive::floor` explains the floor. The agent applies it itself if `bumpRevision` asks
+//! for more than `ballast restore` would add.
 
 use ballast_archive::floor::{self, AHEAD_BUMP_MIN};
 use k8s_openapi::jiff::Timestamp;

@@ -142,10 +142,6 @@ pub enum AgentError {
     /// The backup itself is at fault.
     #[error("{0}")]
     Damaged(String),
-    #[error("the store's release cannot do this: raise spec.version to 0.3.0 or later first")]
-    OldRelease,
-    #[error("cannot tell the store's release: `ballast --version` printed {0:?}")]
-    UnknownRelease(String),
     #[error("cannot encrypt the backup: {0}")]
     Key(String),
     #[error(
@@ -280,17 +276,10 @@ fn call(program: &Path, args: &[&str]) -> Result<String, AgentError> {
 fn ask<T: serde::de::DeserializeOwned>(mut command: Command, name: &str) -> Result<T, AgentError> {
     let program = PathBuf::from(command.get_program());
     let output = command.output().map_err(io_error("run", &program))?;
-    serde_json::from_slice(&output.stdout).map_err(|_| {
-        let stderr = tail(&String::from_utf8_lossy(&output.stderr));
-        // What a release says about a command or a flag that it does not have.
-        if stderr.contains("unrecognized subcommand") || stderr.contains("unexpected argument") {
-            return AgentError::OldRelease;
-        }
-        AgentError::Command {
-            command: format!("{} {name}", program.display()),
-            status: output.status.to_string(),
-            stderr,
-        }
+    serde_json::from_slice(&output.stdout).map_err(|_| AgentError::Command {
+        command: format!("{} {name}", program.display()),
+        status: output.status.to_string(),
+        stderr: tail(&String::from_utf8_lossy(&output.stderr)),
     })
 }
 

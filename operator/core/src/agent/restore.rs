@@ -10,15 +10,13 @@ use std::process::Command;
 
 use ballast_archive::floor::AHEAD_BUMP_MIN;
 use ballast_archive::report::Restored;
-use ballast_text::release::minor;
 use clap::Args;
 
 use super::backup::status;
 use super::floor::{bump, revision_floor};
 use super::snapshot::SnapshotArgs;
-use super::{AgentError, ask, call, io_error, part_path, sync_dir, tail};
+use super::{AgentError, ask, call, io_error, part_path, sync_dir};
 use crate::clock;
-use crate::store::release::printed_release;
 
 const BUMP_FLAG: &str = "--bump-revision=";
 /// The file in the data directory that holds the mark.
@@ -34,12 +32,11 @@ pub struct RestoreArgs {
     source: SnapshotArgs,
     #[arg(long)]
     data_dir: PathBuf,
-    /// Identifies this restore: an existing directory without this mark is refused. If omitted,
-    /// any existing directory counts as restored, for pods that run the restore at every start.
+    /// Identifies this restore: an existing directory without this mark is refused.
     #[arg(long)]
-    mark: Option<String>,
+    mark: String,
     /// Write the snapshot's revision to this file.
-    #[arg(long, requires = "mark")]
+    #[arg(long)]
     report: Option<PathBuf>,
     /// A revision that clients have seen.
     #[arg(long, default_value_t = 0)]
@@ -56,7 +53,7 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), AgentError> {
     let empty = fs::read_dir(data_dir).is_ok_and(|mut entries| entries.next().is_none());
     if data_dir.exists() && !empty {
         let found = fs::read_to_string(data_dir.join(MARK_FILE)).ok();
-        if args.mark.is_some() && args.mark != found {
+        if found.as_ref() != Some(&args.mark) {
             return Err(AgentError::NotEmpty(data_dir.clone()));
         }
         tracing::info!(dir = %data_dir.display(), "data directory is already restored");
@@ -74,7 +71,7 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), AgentError> {
 
 fn restore(args: &RestoreArgs, snapshot: &Path) -> Result<(), AgentError> {
     let (data_dir, part) = (&args.data_dir, part_path(&args.data_dir));
-    let revision = if leaves_revision_to_store(args)? {
+    let revision = if leaves_revision_to_store(args) {
         fill(args, snapshot, &part)?
     } else {
         let found = status(&args.ballast, snapshot)?.revision;
@@ -83,9 +80,7 @@ fn restore(args: &RestoreArgs, snapshot: &Path) -> Result<(), AgentError> {
         }
         found
     };
-    if let Some(mark) = &args.mark {
-        write_durably(&part, MARK_FILE, mark)?;
-    }
+    write_durably(&part, MARK_FILE, &args.mark)?;
     if args.report.is_some() {
         write_durably(&part, REVISION_FILE, &revision.to_string())?;
     }
@@ -93,31 +88,13 @@ fn restore(args: &RestoreArgs, snapshot: &Path) -> Result<(), AgentError> {
     sync_dir(data_dir.parent().unwrap_or(Path::new("/")))
 }
 
-/// Whether the store's `ballast restore` takes a snapshot, and would add as much to a revision that
-/// is ahead of the clock as the flags ask for.
-fn leaves_revision_to_store(args: &RestoreArgs) -> Result<bool, AgentError> {
-    let own_bump_suffices = args
-        .flags
+/// Whether `ballast restore` would add as much to a revision that is ahead of the clock as the
+/// flags ask for.
+fn leaves_revision_to_store(args: &RestoreArgs) -> bool {
+    args.flags
         .iter()
         .filter_map(|flag| flag.strip_prefix(BUMP_FLAG))
-        .any(|bump| bump.parse().is_ok_and(|bump: i64| bump <= AHEAD_BUMP_MIN));
-    if !own_bump_suffices {
-        return Ok(false);
-    }
-
-    restore_takes_snapshot(&call(&args.ballast, &["--version"])?)
-}
-
-/// Whether `ballast restore` takes a snapshot in the release that printed this for `--version`.
-///
-/// It does from release 0.3.0 on. The two releases numbered 0.2.0 need not be told apart: the early
-/// one has no such command, and the late one's does not take a snapshot.
-fn restore_takes_snapshot(version_output: &str) -> Result<bool, AgentError> {
-    // Every release prints its number, so other output is no sign of an old release.
-    let release = printed_release(version_output)
-        .and_then(minor)
-        .ok_or_else(|| AgentError::UnknownRelease(tail(version_output)))?;
-    Ok(release >= (0, 3))
+        .any(|bump| bump.parse().is_ok_and(|bump: i64| bump <= AHEAD_BUMP_MIN))
 }
 
 /// Returns the snapshot's revision.
@@ -182,7 +159,7 @@ fn fill_by_bump(
     Ok(real.filter(|real| *real > revision))
 }
 
-/// Every release prints "restored 3 records at revision 9, 0 leases".
+/// `snapshot restore` prints "restored 3 records at revision 9, 0 leases".
 fn start_revision(printed: &str) -> Option<i64> {
     let (_, rest) = printed.split_once(" at revision ")?;
     rest.split_once(',')?.0.parse().ok()
@@ -194,43 +171,4 @@ pub(super) fn write_durably(folder: &Path, name: &str, content: &str) -> Result<
         .and_then(|()| File::open(&path)?.sync_all())
         .map_err(io_error("write", &path))?;
     sync_dir(folder)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::assert_matches;
-
-    use super::*;
-
-    /// What each release prints for `--version`.
-    const RELEASE_118D90E: &str =
-        "etcd Version: 3.7.3\nBallast Version: 0.1.0\nOS/Arch: linux/x86_64\n";
-    const RELEASES_7E08721_AND_CC67D14: &str =
-        "etcd Version: 3.7.3\nBallast Version: 0.2.0\nOS/Arch: linux/x86_64\n";
-    const RELEASE_6DD4223A: &str =
-        "etcd Version: 3.7.3\nBallast Version: 0.3.0\nOS/Arch: linux/x86_64\n";
-
-    #[test]
-    fn restore_takes_a_snapshot_from_release_0_3_on() {
-        assert!(!restore_takes_snapshot(RELEASE_118D90E).unwrap());
-        assert!(!restore_takes_snapshot(RELEASES_7E08721_AND_CC67D14).unwrap());
-        assert!(restore_takes_snapshot(RELEASE_6DD4223A).unwrap());
-
-        for later in [env!("CARGO_PKG_VERSION"), "0.10.0", "1.0.0-rc.1"] {
-            let output = RELEASE_6DD4223A.replace("0.3.0", later);
-            assert!(restore_takes_snapshot(&output).unwrap(), "{later}");
-        }
-    }
-
-    #[test]
-    fn an_unreadable_version_is_not_taken_for_an_old_release() {
-        for output in ["", "etcd Version: 3.7.3\n", "Ballast Version: next\n"] {
-            let result = restore_takes_snapshot(output);
-            assert_matches!(
-                result,
-                Err(AgentError::UnknownRelease(_)),
-                "{output:?}: {result:?}"
-            );
-        }
-    }
 }

@@ -77,9 +77,8 @@ pub fn may_promote(view: &View, group: &Group, slot: &Slot) -> Result<(), Wait> 
 
 /// How many learners catch up together on the way to `size` voters. Two voters survive no failure,
 /// so a single voter gets two learners, which are promoted back to back.
-pub fn learners_at_once(view: &View, group: &Group, size: u32) -> usize {
-    let allows_two = view.pods().all(|pod| !pod.one_learner);
-    1 + usize::from(group.voters() == 1 && size >= FAULT_TOLERANT_SIZE && allows_two)
+pub fn learners_at_once(group: &Group, size: u32) -> usize {
+    1 + usize::from(group.voters() == 1 && size >= FAULT_TOLERANT_SIZE)
 }
 
 /// The voters that an eviction must leave running. A single member may be evicted, or its node

@@ -63,7 +63,7 @@ reasons! {
         InvalidSpec, NameTaken, VolumeLost, VolumeTerminating, VolumeNotEmpty,
         PodFailing, UpdateCheckFailed, RollStopped, WrongCluster, Corrupt, QuorumLost, MemberDown,
         MemberLost, UnknownMember, CertificateInvalid, CertificateExpiring, AuthorityLost,
-        ReplicasNotSupported, LowDiskSpace, VolumeAtMaxSize, MirrorFailed, CutoverRefused,
+        OlderRelease, LowDiskSpace, VolumeAtMaxSize, MirrorFailed, CutoverRefused,
         OldStoreAnswers, FencedByMirror, DataMismatch, AuthRefused;
 }
 

@@ -19,7 +19,7 @@ pub const BACKUP_VERIFIED: &str = "BackupVerified";
 pub const MIRRORING: &str = "Mirroring";
 /// The store has reached its quota and refuses writes, or is about to.
 pub const NO_SPACE: &str = "NoSpace";
-/// Exactly one party compacts the store. Absent with members of release 7e08721 and before.
+/// Exactly one party compacts the store.
 pub const COMPACTING: &str = "Compacting";
 /// A problem needs manual intervention.
 pub const DEGRADED: &str = "Degraded";
@@ -45,6 +45,8 @@ pub const LOW_MEMORY: &str = "LowMemory";
 pub const CONCENTRATED: &str = "Concentrated";
 /// The store lacks writes that it once had. Present only while true.
 pub const WRITES_LOST: &str = "WritesLost";
+/// The store runs, or asks for, a release below the floor. Present only while true.
+pub const UNMANAGED: &str = "Unmanaged";
 /// Progressing under the name that Flux and kstatus read. Present only while true.
 pub const RECONCILING: &str = "Reconciling";
 /// Degraded under the name that Flux and kstatus read. Present only while true.

@@ -25,7 +25,7 @@ pub struct UpdateSpec {
     pub backup_max_age_seconds: Option<i32>,
 
     /// Allows a release that is older, or more than one minor release newer, than the running one.
-    /// Defaults to `false`.
+    /// A release before 0.6.0 is refused all the same. Defaults to `false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allow_any_version: Option<bool>,
 }

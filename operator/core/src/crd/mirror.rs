@@ -126,7 +126,7 @@ pub struct MirrorStatus {
     /// Time of the last comparison.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_check_time: Option<Time>,
-    /// The result of the cut-over's rehearsal. Absent if the store's image is too old to rehearse.
+    /// The result of the cut-over's rehearsal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rehearsal: Option<String>,
     /// False if `spec.cutover` was set before the copy was complete, as in a manifest that is

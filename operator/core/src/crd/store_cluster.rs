@@ -116,10 +116,10 @@ pub struct StoreClusterSpec {
     pub replicas: i32,
 
     /// Version of the store. Used as the image tag, without a leading `v`, unless `image` is set.
-    /// One of the two is required.
+    /// One of the two is required. The operator refuses a release before 0.6.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
-    #[x_kube(validation = Rule::new("self.matches('^v?[0-9]+[.][0-9]+[.][0-9]+(-[0-9A-Za-z.-]+)?$')").message("must be a version such as 0.1.0; for any other tag set image"))]
+    #[x_kube(validation = Rule::new("self.matches('^v?[0-9]+[.][0-9]+[.][0-9]+(-[0-9A-Za-z.-]+)?$')").message("must be a version such as 0.7.0; for any other tag set image"))]
     pub version: Option<String>,
 
     /// Image of the store. Overrides `version`. Defaults to the operator's `--store-repository`,
@@ -198,8 +198,7 @@ pub struct StoreClusterSpec {
     pub runtime_class_name: Option<String>,
 
     /// Quotas for key prefixes. A prefix over its quota refuses writes that would enlarge it; other
-    /// prefixes are unaffected. Quotas need members of 0.3.0 or later, and a change restarts the
-    /// members.
+    /// prefixes are unaffected. A change restarts the members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["prefix"]))]
     pub prefix_quotas: Option<Vec<PrefixQuotaSpec>>,
@@ -236,9 +235,9 @@ pub struct StoreClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsSpec>,
 
-    /// Authentication, which needs TLS and members of 0.5.0 or later. If omitted, a store that
-    /// is founded empty with a client's `permissions` has it enabled for good. In other stores the
-    /// operator then neither enables nor disables it, and changes no user.
+    /// Authentication, which needs TLS. If omitted, a store that is founded empty with a client's
+    /// `permissions` has it enabled for good. In other stores the operator then neither enables nor
+    /// disables it, and changes no user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auth: Option<AuthSpec>,
 

@@ -114,7 +114,7 @@ pub struct StoreClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sizes: Option<StoreSizes>,
 
-    /// Who compacts the store. Absent if the members are too old to report it.
+    /// Who compacts the store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compaction: Option<CompactionStatus>,
 

@@ -185,8 +185,9 @@ async fn status(channel: Channel) -> Result<MemberReport, Status> {
         db_size: status.db_size,
         db_size_in_use: status.db_size_in_use,
         quota: status.db_size_quota,
-        release: extra(metadata::RELEASE),
-        defragmenting: extra(metadata::DEFRAGMENTING).map(|value| value == "true"),
+        // Only the first release does not name itself.
+        release: extra(metadata::RELEASE).unwrap_or_else(|| "0.1.0".to_owned()),
+        defragmenting: extra(metadata::DEFRAGMENTING).is_some_and(|value| value == "true"),
         disk_full: extra(metadata::DISK_FULL).is_some_and(|value| value == "true"),
         disk_free: number(metadata::DISK_FREE),
         log_growth: number(metadata::LOG_GROWTH_BYTES),
@@ -322,13 +323,8 @@ async fn report_loss(
         }),
     };
 
-    match ArchiveClient::new(channel).report_loss(request).await {
-        // Releases before 0.5.0 keep no such notice, so the status alone has it.
-        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
-            Ok(())
-        }
-        result => result.map(drop),
-    }
+    ArchiveClient::new(channel).report_loss(request).await?;
+    Ok(())
 }
 
 /// The innermost error, because tonic's own message is only "transport error".

@@ -92,6 +92,7 @@ pub enum Admission {
 /// A member's response to Status. A member answers once it has caught up with a leader, and from
 /// then on also without a quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent observations")]
 pub struct MemberReport {
     pub cluster_id: ClusterId,
     pub id: MemberId,
@@ -105,36 +106,33 @@ pub struct MemberReport {
     pub db_size: i64,
     pub db_size_in_use: i64,
     pub quota: i64,
-    /// Release 0.1 reports neither this nor the fields below.
-    pub release: Option<String>,
-    pub defragmenting: Option<bool>,
+    pub release: String,
+    pub defragmenting: bool,
     pub disk_full: bool,
-    /// Bytes available on the database's file system. Release 7e08721 does not report them.
+    /// Bytes available on the database's file system. None if that does not answer.
     pub disk_free: Option<i64>,
     /// Bytes of those that the write-ahead log will take at the store's present size.
     pub log_growth: Option<i64>,
     /// The size of all keys and values before compression, and the size at which that raises
-    /// NOSPACE. Release 7e08721 has no such limit.
+    /// NOSPACE. A store without a quota has no such limit.
     pub data_bytes: Option<i64>,
     pub data_limit: Option<i64>,
-    /// Release 7e08721 reports none, and does not answer `usage` either.
     pub history: Option<History>,
     /// Digest of the certificate that the member serves.
     pub certificate: Option<String>,
     /// Digest of the authorities that the member trusts.
     pub trust: Option<String>,
-    /// The memory of the member's keys, and the size from which it refuses new ones. Release
-    /// cc67d14 reports neither.
+    /// The memory of the member's keys, and the size from which it refuses new ones.
     pub index_memory: Option<(i64, i64)>,
-    /// What the member finds slow. Release cc67d14 reports nothing.
+    /// What the member finds slow.
     pub slow: Vec<Slowness>,
-    /// How the member's data differs from its peers'. Releases before 0.4.0 report nothing.
+    /// How the member's data differs from its peers'.
     pub mismatches: Vec<Mismatch>,
     /// The member serves no keys because of a mismatch. It still votes if it has a leader.
     pub stopped: bool,
-    /// The losses of writes that nobody has accepted. Releases before 0.5.0 report nothing.
+    /// The losses of writes that nobody has accepted.
     pub losses: Vec<Loss>,
-    /// Releases before 0.5.0 report nothing.
+    /// None if a member below the floor does not say.
     pub admission: Option<Admission>,
 }
 

@@ -28,7 +28,6 @@ pub struct History {
 }
 
 impl History {
-    /// None for a member of release 7e08721 or before.
     pub(super) fn read(number: impl Fn(&str) -> Option<i64>) -> Option<Self> {
         Some(Self {
             compact_revision: number(metadata::COMPACT_REVISION)?,

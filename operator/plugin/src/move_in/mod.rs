@@ -281,14 +281,7 @@ async fn new_request(
         "stoppedMembers": Some(&args.stopped).filter(|names| !names.is_empty()),
     });
 
-    // An older operator's CRD would refuse the fields of the rehearsal.
-    if status.rehearsal.is_none() {
-        note(&format!(
-            "warning: the image or the operator of {} is too old to rehearse. Nothing checks that \
-             its members start, or that the clients' TLS settings, names and authority fit them",
-            store.name
-        ));
-    } else if args.rehearsal.skip_rehearsal {
+    if args.rehearsal.skip_rehearsal {
         request["skipRehearsal"] = json!(true);
     } else if !args.rehearsal.client_endpoints.is_empty() {
         request["clientEndpoints"] = json!(spec::urls(

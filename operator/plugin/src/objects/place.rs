@@ -4,13 +4,12 @@
 //! authentication, so the command borrows root's from a user who may read that Secret anyway. The
 //! key travels on stdin, and so reaches neither a disk nor the API server's audit log.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use ballast_operator_core::cluster::build::archive::ARCHIVE_CONTAINER;
 use ballast_operator_core::cluster::build::pod::{DATA_MOUNT, STORE_CONTAINER, TLS_MOUNT};
 use ballast_operator_core::crd::conditions::{self, READY};
 use ballast_operator_core::crd::{AuthMode, MemberStatus};
 use ballast_operator_core::pod_state;
-use ballast_text::release::minor;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
@@ -21,8 +20,6 @@ use crate::session::{Session, Store};
 /// The archiver's flags that `ballast history` takes too.
 const READ_FLAGS: [&str; 3] = ["--bucket-settings", "--bucket-secrets", "--identity"];
 const CONNECTION_FLAGS: [&str; 4] = ["--endpoints", "--cacert", "--cert", "--key"];
-/// The first release whose `ballast history` has `--cert-from-stdin`.
-const READS_STDIN_SINCE: (u32, u32) = (0, 6);
 
 /// A container, and the way from there to the store's history.
 #[derive(Default)]
@@ -57,7 +54,7 @@ impl Place {
         if !is_authenticated(store) {
             return Ok(Self::in_member(member, None));
         }
-        let obstacle = match certificate_of_root(session, store, member).await {
+        let obstacle = match certificate_of_root(session, store).await {
             Ok(certificate) => return Ok(Self::in_member(member, certificate)),
             Err(obstacle) => obstacle,
         };
@@ -173,15 +170,7 @@ fn choose_member(store: &Store) -> Result<&MemberStatus> {
 }
 
 /// None for a store without TLS.
-async fn certificate_of_root(
-    session: &Session<'_>,
-    store: &Store,
-    member: &MemberStatus,
-) -> Result<Option<String>> {
-    ensure!(
-        member.release.as_deref().and_then(minor) >= Some(READS_STDIN_SINCE),
-        "only members of release 0.6.0 or later can be given that, so raise spec.version"
-    );
+async fn certificate_of_root(session: &Session<'_>, store: &Store) -> Result<Option<String>> {
     let root = client_credentials(session, store, None).await?;
     Ok(root.map(|root| format!("{}\n{}\n", root.certificate, root.key)))
 }

@@ -155,7 +155,6 @@ struct Line {
 /// The running command. Dropping it ends the command.
 pub struct Versions<'a> {
     source: &'a Source,
-    query: Query,
     child: Child,
     stdout: BufReader<ChildStdout>,
     /// None once the command has ended.
@@ -286,7 +285,6 @@ impl Source {
         let stderr = tokio::spawn(show_progress(stderr));
         Ok(Versions {
             source: self,
-            query: query.clone(),
             stdout: BufReader::new(child.stdout.take().expect("stdout is piped")),
             child,
             stderr: Some(stderr),
@@ -299,10 +297,6 @@ impl Source {
             Some(place) => format!("pod {}", place.pod),
             None => self.program.display().to_string(),
         };
-        // An older release takes the command for a flag of the server.
-        if stderr.contains(r#"\"history\" is not a valid flag"#) {
-            return anyhow!("{place} is of a release without `ballast history`: update it");
-        }
         let lines = stderr
             .lines()
             .filter(|it| !it.starts_with("command terminated with"));
@@ -369,11 +363,6 @@ impl Versions<'_> {
             return Ok(None);
         };
         let (status, stderr) = (self.child.wait().await?, stderr.await?);
-        // Release cc67d14 lacks the flag, and reads all changes.
-        if stderr.contains("unexpected argument '--last") && self.query.last.take().is_some() {
-            *self = self.source.read(&self.query)?;
-            return Box::pin(self.advance()).await;
-        }
         if !status.success() {
             let why = Some(stderr).filter(|text| !text.is_empty());
             return Err(self.source.failure(&why.unwrap_or(status.to_string())));

@@ -14,7 +14,6 @@ use crate::cluster::build::helper::restored_revision;
 use crate::cluster::build::neighbours::keep_from_pruning;
 use crate::cluster::build::store_labels;
 use crate::cluster::build::volume::build_backup_volume;
-use crate::cluster::cleanup::disown;
 use crate::cluster::desired::names::Ordinal;
 use crate::crd::labels::{
     GROWN_ANNOTATION, PROGRESS_ANNOTATION, RESTORED_FOR_ANNOTATION, RESTORED_POINT_ANNOTATION,
@@ -50,20 +49,6 @@ impl Applier<'_> {
             "ownerReferences": self.other_owners(claim),
         } });
         self.patch(claim, change).await
-    }
-
-    /// Takes the StoreCluster from the owners of all claims and certificates, in one pass.
-    pub(super) async fn keep_data(&self) -> Applied {
-        let (view, uid) = (self.view, &self.view.desired.uid);
-        for volume in view.all_volumes() {
-            let claim = required(self.live.claims.get(&volume.name))?;
-            disown(self.objects, claim, uid).await?;
-        }
-        for name in &view.certificates.owned {
-            let secret = required(self.live.secrets.found.get(name))?;
-            disown(self.objects, secret, uid).await?;
-        }
-        Ok(())
     }
 
     pub(super) async fn protect_volume(&self, name: &str) -> Applied {

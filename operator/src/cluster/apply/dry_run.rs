@@ -121,8 +121,8 @@ impl Applier<'_> {
             return Err(ApplyError::NotAdmitted(error.to_string()));
         }
 
-        let quotas: Vec<ResourceQuota> = self.objects.list_if_allowed().await?;
-        let ranges: Vec<LimitRange> = self.objects.list_if_allowed().await?;
+        let quotas: Vec<ResourceQuota> = self.objects.list("").await?;
+        let ranges: Vec<LimitRange> = self.objects.list("").await?;
         let objection = exchange.objection(&quotas, &ranges);
         objection.map_or(Ok(()), |why| Err(ApplyError::NotAdmitted(why)))
     }

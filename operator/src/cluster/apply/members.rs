@@ -54,14 +54,6 @@ impl Applier<'_> {
         .await
     }
 
-    pub(super) async fn accept_loss(&self) -> Applied {
-        // Releases before 0.5.0 have neither a notice nor this call.
-        if self.view.reported_losses().is_empty() {
-            return Ok(());
-        }
-        self.change(Change::AcceptLoss).await
-    }
-
     pub(super) async fn defragment(
         &self,
         ordinal: Ordinal,

@@ -23,6 +23,7 @@ use super::build::helper::{build_bucket_pod, build_restore_pod, build_search_pod
 use super::build::marks::volume_annotations_patch;
 use super::build::service::{build_client_service, build_peer_service};
 use super::build::volume::build_data_volume;
+use super::cleanup::disown_data;
 use super::desired::names::Ordinal;
 use super::memory::StoreMemory;
 use super::observe::Live;
@@ -118,7 +119,9 @@ impl Applier<'_> {
                 self.grow(self.claim(*ordinal)?, &desired.storage.size)
                     .await
             }
-            Step::KeepData => self.keep_data().await,
+            Step::KeepData => {
+                Ok(disown_data(self.objects, &desired.uid, &view.certificates.owned).await?)
+            }
             Step::SetVolumeOwner(name) => self.set_volume_owner(name).await,
             Step::GrowVolume(ordinal, bytes) => self.auto_grow(*ordinal, *bytes).await,
             Step::ProtectVolume(name) => self.protect_volume(name).await,
@@ -172,7 +175,7 @@ impl Applier<'_> {
                 self.change(Change::Disarm(Alarm { member, kind })).await
             }
             Step::ReportLoss(seen_revision) => self.report_loss(*seen_revision).await,
-            Step::AcceptLoss => self.accept_loss().await,
+            Step::AcceptLoss => self.change(Change::AcceptLoss).await,
 
             Step::CreateBackupVolume => self.create_backup_volume().await,
             Step::UpdateBackupVolume => self.grow_backup_volume().await,

@@ -18,8 +18,7 @@ use crate::cluster::plan::{StopCause, is_relocating};
 use crate::cluster::view::PodMarks;
 use crate::crd::CutoverSpec;
 use crate::crd::labels::{
-    CHECKED_INPUTS_ANNOTATION, CLUSTER_STATE_ANNOTATION, INPUTS_ANNOTATION, MEMBER_LABEL,
-    SECRET_ANNOTATION, SERVING_LABEL,
+    CLUSTER_STATE_ANNOTATION, INPUTS_ANNOTATION, MEMBER_LABEL, SECRET_ANNOTATION, SERVING_LABEL,
 };
 use crate::pod_state;
 
@@ -48,10 +47,7 @@ impl Applier<'_> {
     }
 
     pub(super) async fn mark_pod(&self, ordinal: Ordinal, wanted: &PodMarks) -> Applied {
-        let (desired, pod) = (
-            &self.view.desired,
-            required(self.slot(ordinal)?.pod.as_ref())?,
-        );
+        let desired = &self.view.desired;
         let mut labels = json!(store_labels(desired));
         labels[SERVING_LABEL] = json!(wanted.serving.then_some("true"));
         let mut annotations = desired.metadata.annotations.clone();
@@ -60,12 +56,6 @@ impl Applier<'_> {
             (
                 CLUSTER_STATE_ANNOTATION,
                 wanted.serving.then(|| "existing".to_owned()),
-            ),
-            // These two change only on a pod of release 0.1.
-            (INPUTS_ANNOTATION, Some(pod.inputs.clone())),
-            (
-                CHECKED_INPUTS_ANNOTATION,
-                (!pod.needs_check).then(|| PodInputs::of(desired).checked_hash()),
             ),
         ]));
         let mut change = json!({ "metadata": { "labels": labels, "annotations": annotations } });

@@ -123,7 +123,7 @@ fn add_member_annotations(volume: &mut Volume, claim: &PersistentVolumeClaim) {
     let annotations = claim.annotations();
 
     volume.marks = marks::volume_marks(annotations);
-    // Release 0.1 recorded no transport on the claims that it created, and spoke only plain text.
+    // For stored data: release 0.1 recorded no transport on its claims, and spoke only plain text.
     if has_label(claim, MANAGED_BY_LABEL, MANAGER) {
         volume.marks.transport.get_or_insert(Transport::Plain);
     }

@@ -47,8 +47,7 @@ pub(super) async fn observe(objects: &Objects<'_>, view: &mut View, live: &Live)
         let has_waited = view.now - holdup.since >= Holdup::COMPLAINT_SECS;
         let lacks_cause = matches!(holdup.account, Account::State(_));
         if let Some(uid) = uid.filter(|_| has_waited && lacks_cause) {
-            // A role that was written for an earlier release does not allow this list. The holdup
-            // is reported all the same, later and with less detail.
+            // If this list fails, the holdup is reported all the same, later and with less detail.
             let events = objects.events(&uid).await.unwrap_or_default();
             holdup.account = account_of(&events, holdup.since).unwrap_or(holdup.account);
         }

@@ -24,11 +24,7 @@ use crate::pod_state::{self, Outcome};
 
 /// The unfinished StoreRestores of a namespace.
 pub(super) async fn unfinished(objects: &Objects<'_>) -> Result<Vec<StoreRestore>, RequestError> {
-    let mut all: Vec<StoreRestore> = match objects.list("").await {
-        // A role that was written for an earlier release does not allow this list.
-        Err(error) if error.is_refusal() => Vec::new(),
-        listed => listed?,
-    };
+    let mut all: Vec<StoreRestore> = objects.list("").await?;
     all.retain(|restore| !restore.is_finished());
     Ok(all)
 }

@@ -13,7 +13,7 @@ use crate::cluster::desired::PREFIX_QUOTA;
 use crate::cluster::desired::names::{CLIENT_PORT, Holder, METRICS_PORT, Ordinal};
 use crate::cluster::ownership::is_ours;
 use crate::cluster::plan::usage_source;
-use crate::cluster::view::{Response, Slot, View};
+use crate::cluster::view::{Response, View};
 use crate::objects::{Objects, RequestError};
 use crate::pod_state;
 use crate::store::{Group, StoreClient, Target};
@@ -134,10 +134,8 @@ fn source_for_prefix_quotas(view: &View) -> Option<Ordinal> {
         return None;
     }
 
-    // Release 7e08721 reports no history, and does not answer the call for usage either.
-    let has_usage = |slot: &Slot| slot.report().is_some_and(|report| report.history.is_some());
     view.voters()
-        .find(|slot| slot.healthy && !slot.refuses_clients() && has_usage(slot))
+        .find(|slot| slot.healthy && !slot.refuses_clients())
         .map(|slot| slot.ordinal)
 }
 

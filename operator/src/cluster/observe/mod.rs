@@ -128,7 +128,7 @@ fn expected_member_pods(view: &View) -> BTreeSet<String> {
 
 /// Replaces the spec's settings in the view by those that are safe to apply now.
 fn resolve_settings(view: &mut View, live: &Live) {
-    // A store of release 0.1 has its current settings only in the pod of its one member.
+    // A store whose status is new or lost has its current settings only in its pods.
     let first_pod = live
         .pods
         .get(&view.desired.member_name(Ordinal::FIRST))

@@ -1,6 +1,6 @@
 //! Compares the live Services and the PodDisruptionBudget with the built ones.
 
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::Serialize;
@@ -8,15 +8,12 @@ use serde_json::json;
 
 use super::Live;
 use crate::cluster::build::budget::build_budget;
-use crate::cluster::build::pod::STORE_CONTAINER;
 use crate::cluster::build::service::{Routes, build_client_service, build_peer_service};
-use crate::cluster::desired::names::{CLIENT_PORT, Ordinal, member_port_name};
+use crate::cluster::desired::names::{CLIENT_PORT, Ordinal};
 use crate::cluster::ownership::presence;
 use crate::cluster::plan::main_member;
 use crate::cluster::view::{Presence, View};
-use crate::crd::labels::SERVING_LABEL;
 use crate::objects::{Kind, Objects, RequestError, contains};
-use crate::pod_state;
 
 pub(super) async fn observe(
     objects: &Objects<'_>,
@@ -32,7 +29,7 @@ pub(super) async fn observe(
         objects.get::<PodDisruptionBudget>(&desired.name)
     )?;
 
-    live.routes = routes(view, live, client.as_ref());
+    live.routes = routes(view);
     let built_client = build_client_service(&desired, &live.routes);
     view.peer_service = compare(view, peer.as_ref(), &build_peer_service(&desired));
     view.client_service = compare(view, client.as_ref(), &built_client);
@@ -51,29 +48,11 @@ pub(super) async fn observe(
     Ok(())
 }
 
-/// What the client Service can select without cutting off the pods of earlier releases.
-fn routes(view: &View, live: &Live, client_service: Option<&Service>) -> Routes {
-    let desired = &view.desired;
-
-    // The Service of release 0.1 selects pods without the serving label. Narrowing that selector
-    // before the pods have the label would empty the Service.
-    let selector = client_service.and_then(|service| service.spec.as_ref()?.selector.as_ref());
-    let has_old_selector = selector.is_some_and(|selector| !selector.contains_key(SERVING_LABEL));
-    let serving_only = !has_old_selector || view.pods().all(|pod| pod.marks.serving);
-
-    // A member that is still to be removed keeps its port, because clients may still use it. A pod
-    // that does not exist yet will get a port name of its own.
-    let members = Ordinal::below(desired.replicas)
-        .chain(view.slots.keys().copied())
-        .map(|ordinal| {
-            let pod = live.pods.get(&desired.member_name(ordinal));
-            let is_named = pod.is_none_or(|pod| has_port(pod, &member_port_name(ordinal)));
-            (ordinal, is_named)
-        })
-        .collect();
+fn routes(view: &View) -> Routes {
+    // A member that is still to be removed keeps its port, because clients may still use it.
+    let members = Ordinal::below(view.desired.replicas).chain(view.slots.keys().copied());
     Routes {
-        serving_only,
-        members,
+        members: members.collect(),
         main_member: main_member(view),
     }
 }
@@ -95,12 +74,6 @@ fn may_write_budget(view: &View, budget: Presence) -> bool {
     // A single member needs no budget. One that is left over from a larger store must allow the
     // member's eviction, even while that member is down.
     budget.is_usable() && (knows_voters || view.desired.replicas == 1)
-}
-
-fn has_port(pod: &Pod, name: &str) -> bool {
-    let container = pod_state::container(pod, STORE_CONTAINER);
-    let ports = container.and_then(|container| container.ports.as_ref());
-    ports.is_some_and(|ports| ports.iter().any(|port| port.name.as_deref() == Some(name)))
 }
 
 /// A live object is current if it has all that the built one has. The API server adds defaults, so

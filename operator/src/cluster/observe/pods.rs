@@ -1,5 +1,6 @@
 //! Summarises the pods of a store's members, and its check pod.
 
+use ballast_api::supervision::{ExitReason, exit};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
@@ -13,9 +14,9 @@ use crate::cluster::desired::Desired;
 use crate::cluster::desired::names::{Ordinal, ordinal_of, parse_volume_name};
 use crate::cluster::ownership::{has_metadata, is_ours, presence};
 use crate::cluster::plan::{is_outdated, is_relocating};
-use crate::cluster::version::image_tag;
+use crate::cluster::version::{image_tag, minor};
 use crate::cluster::view::{
-    Check, CheckState, MemberPod, PodMarks, PodState, Presence, Requests, Transport, View,
+    Check, CheckState, MemberPod, PodMarks, PodState, Presence, Requests, Slot, Transport, View,
 };
 use crate::crd::labels::{
     CHECKED_INPUTS_ANNOTATION, DEFRAGMENT_REQUEST, HASH_ANNOTATION, INPUTS_ANNOTATION,
@@ -29,15 +30,23 @@ use crate::store::release::printed_release;
 /// Puts each pod that has a member's name into its slot.
 pub(super) fn observe_members(view: &mut View, live: &Live) {
     let desired = view.desired.clone();
-    let inputs = PodInputs::of(&desired);
+    let checked_inputs = PodInputs::of(&desired).checked_hash();
     for (name, pod) in &live.pods {
-        if let Some(ordinal) = ordinal_of(&desired.name, name) {
-            view.slot_mut(ordinal).pod = Some(summarise(&desired, &inputs, pod));
+        let Some(ordinal) = ordinal_of(&desired.name, name) else {
+            continue;
+        };
+        view.slot_mut(ordinal).pod = Some(summarise(&desired, &checked_inputs, pod));
+
+        if let Some(reason) = reason_in_words(view, &view.slots[&ordinal])
+            && let Some(pod) = &mut view.slot_mut(ordinal).pod
+        {
+            pod.exit_reason = Some(reason);
         }
     }
 }
 
-fn summarise(desired: &Desired, wanted: &PodInputs, pod: &Pod) -> MemberPod {
+/// `checked_inputs` is the hash of those inputs of the spec that a check pod must try first.
+fn summarise(desired: &Desired, checked_inputs: &String, pod: &Pod) -> MemberPod {
     // Another owner's pod only blocks the name, and says nothing about the member.
     if !is_ours(desired, pod) {
         return MemberPod {
@@ -47,8 +56,6 @@ fn summarise(desired: &Desired, wanted: &PodInputs, pod: &Pod) -> MemberPod {
     }
 
     let annotation = |key: &str| pod.annotations().get(key);
-    let flag = |name| pod_state::argument(pod, STORE_CONTAINER, name);
-    let inputs = running_inputs(wanted, pod);
     let created = pod
         .creation_timestamp()
         .map_or(0, |time| time.0.as_second());
@@ -64,6 +71,7 @@ fn summarise(desired: &Desired, wanted: &PodInputs, pod: &Pod) -> MemberPod {
             defragment: annotation(DEFRAGMENT_REQUEST).is_some(),
         },
         state: state(pod),
+        exit_reason: pod_state::exit(pod, STORE_CONTAINER).and_then(pod_state::exit_reason),
         created,
         since: pod_state::ready_transition(pod).unwrap_or(created),
         started_at: pod_state::started_at(pod, STORE_CONTAINER),
@@ -83,52 +91,29 @@ fn summarise(desired: &Desired, wanted: &PodInputs, pod: &Pod) -> MemberPod {
         transport: annotation(TRANSPORT_ANNOTATION)
             .and_then(|name| Transport::parse(name))
             .unwrap_or_default(),
-        awaited_role: flag(AWAIT_ROLE_FLAG).map(str::to_owned),
-        inputs: inputs.hash,
-        needs_check: inputs.needs_check,
+        awaited_role: pod_state::argument(pod, STORE_CONTAINER, AWAIT_ROLE_FLAG).map(str::to_owned),
+        inputs: annotation(INPUTS_ANNOTATION).cloned().unwrap_or_default(),
+        needs_check: annotation(CHECKED_INPUTS_ANNOTATION) != Some(checked_inputs),
         lacks_pull_secret: lacks_pull_secret(desired, pod),
-        // These flags give away a pod that release 0.1 created.
-        one_learner: flag("--max-learners").is_none(),
-        always_founds: flag("--initial-cluster-state") == Some("new"),
     }
 }
 
-/// The settings with which a pod runs.
-struct RunningInputs {
-    /// The hash of the pod's `PodInputs`.
-    hash: String,
-    /// The spec differs from the pod in a setting that a check pod must try first.
-    needs_check: bool,
-}
+/// Needed only beside release 0.6.0, whose members give no typed reason for their exit.
+fn reason_in_words(view: &View, slot: &Slot) -> Option<ExitReason> {
+    let is_later = view.recorded_release(slot).and_then(minor) > Some((0, 6));
+    let PodState::Failing { message, .. } = &slot.pod.as_ref()?.state else {
+        return None;
+    };
 
-fn running_inputs(wanted: &PodInputs, pod: &Pod) -> RunningInputs {
-    let annotations = pod.annotations();
-    if let Some(hash) = annotations.get(INPUTS_ANNOTATION) {
-        return RunningInputs {
-            hash: hash.clone(),
-            needs_check: annotations.get(CHECKED_INPUTS_ANNOTATION) != Some(&wanted.checked_hash()),
-        };
-    }
-
-    // Release 0.1 recorded no inputs. Its pod is compared with the spec directly, so that an
-    // upgrade of the operator alone does not restart the member.
-    if wanted.describe(pod) {
-        RunningInputs {
-            hash: wanted.hash(),
-            needs_check: false,
-        }
-    } else {
-        RunningInputs {
-            hash: "unknown".to_owned(),
-            needs_check: true,
-        }
-    }
+    // A member that was killed may have last logged the same words about a peer.
+    let is_set_back = matches!(slot.exit_status(), Some(1 | exit::DATA_LOST))
+        && message.contains("has lost log entries");
+    (is_set_back && !is_later).then_some(ExitReason::SetBack)
 }
 
 /// Whether a member's pod has all labels and annotations that it should have, and an owner.
 fn has_member_metadata(desired: &Desired, pod: &Pod) -> bool {
     has_metadata(desired, &desired.metadata.annotations, pod)
-        && pod.annotations().contains_key(INPUTS_ANNOTATION)
         && !pod.owner_references().is_empty()
         && eviction_changes(desired, pod.annotations()).count() == 0
 }

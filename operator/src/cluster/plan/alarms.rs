@@ -116,10 +116,9 @@ pub fn usage_source(view: &View) -> Option<Ordinal> {
         return None;
     }
 
-    // A member of a release that reports no history cannot report its usage either.
     let best = view
         .voters()
-        .filter(|slot| slot.report().is_some_and(|report| report.history.is_some()))
+        .filter(|slot| slot.report().is_some())
         .max_by_key(|slot| (!slot.refuses_clients(), slot.healthy))?;
     Some(best.ordinal)
 }

@@ -68,9 +68,7 @@ fn release_deleted_claim(slot: &Slot) -> Option<Step> {
     let pod = slot.usable_pod()?;
     let volume = slot.volume.as_ref()?;
 
-    // A pod of release 0.1 may have had clients without being labelled as serving.
-    let may_have_had_clients = pod.marks.serving || pod.always_founds;
-    let may_hold_data = may_have_had_clients || volume.inherited;
+    let may_hold_data = pod.marks.serving || volume.inherited;
     let is_failing = matches!(pod.state, PodState::Failing { .. });
     (is_failing && !may_hold_data).then_some(Step::DeletePod(Ordinal::FIRST, StopCause::Terminated))
 }

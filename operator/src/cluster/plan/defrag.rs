@@ -13,9 +13,6 @@ use crate::store::{AlarmType, MemberReport};
 const BACKOFF_SECS_MAX: i64 = 3600;
 /// The backoff after the first failure. It doubles with each further one.
 const BACKOFF_SECS: i64 = 60;
-/// The time allowed for a run whose result was lost in a restart of the operator, on a member that
-/// does not report whether it is defragmenting.
-const LOST_RUN_SECS: i64 = 600;
 /// With less live data, the measured overhead does not predict that of a larger database.
 const OVERHEAD_SAMPLE_BYTES_MIN: i64 = 1 << 20;
 /// The cap on the ratio of size to live data after a run. A higher one is due to concurrent writes.
@@ -47,10 +44,7 @@ pub(super) fn plan(view: &View) -> Option<Step> {
 
 /// Whether a member is defragmenting, or the result of its run has yet to be recorded.
 pub fn is_defragmenting(view: &View) -> bool {
-    view.defragmentation.is_some()
-        || view
-            .reports()
-            .any(|report| report.defragmenting == Some(true))
+    view.defragmentation.is_some() || view.reports().any(|report| report.defragmenting)
 }
 
 /// Whether a failed run may still be retried. That is assumed while the store does not answer.
@@ -154,19 +148,10 @@ fn last_run_of<'a>(view: &'a View, slot: &Slot) -> Option<&'a Time> {
 /// How long after the last attempt no member is defragmented.
 fn backoff_secs(view: &View) -> i64 {
     let status = &view.last_status;
-    if status.defragmentation_failures > 0 {
-        let doublings = (status.defragmentation_failures - 1).min(10);
-        return (BACKOFF_SECS << doublings).min(BACKOFF_SECS_MAX);
+    if status.defragmentation_failures <= 0 {
+        return 0;
     }
 
-    // An attempt with neither a result nor a failure may still be running. `is_defragmenting` sees
-    // that only on members that report it.
-    let last_success = status.last_defragmentation.as_ref().map(|run| &run.time);
-    let lacks_result = status.last_defragmentation_attempt_time.as_ref() > last_success;
-    let may_run_unseen = view.reports().any(|report| report.defragmenting.is_none());
-    if lacks_result && may_run_unseen {
-        LOST_RUN_SECS
-    } else {
-        0
-    }
+    let doublings = (status.defragmentation_failures - 1).min(10);
+    (BACKOFF_SECS << doublings).min(BACKOFF_SECS_MAX)
 }

@@ -6,7 +6,7 @@ use super::pods::{DOWN_AFTER_SECS, is_overdue};
 use super::preflight::relocation_advice;
 use super::questions::evidence_of_loss;
 use super::quorum_loss::{self, restore_advice};
-use super::{ReasonExt, Step, blocker, grow};
+use super::{ReasonExt, Step, blocker};
 use crate::cluster::build::inputs::PodInputs;
 use crate::cluster::desired::names::Ordinal;
 use crate::cluster::lost_node;
@@ -61,12 +61,6 @@ fn problem_despite_quorum(view: &View, group: &Group) -> Option<Step> {
         )));
     }
 
-    if view.desired.replicas > 1 && grow::cannot_replicate(view) {
-        return Some(Reason::ReplicasNotSupported.wait(format!(
-            "release 0.1 cannot add members to a restored store: \
-             upgrade spec.version with `kubectl edit stc {store}`"
-        )));
-    }
     unknown_member(view, group)
 }
 

@@ -17,10 +17,6 @@ use crate::store::{Group, Scheme};
 /// It exceeds `replicas` while temporary members cover for one that must be restarted or replaced.
 /// Once none needs cover the size falls back, and `shrink.rs` removes the temporary members.
 pub(super) fn size(view: &View) -> u32 {
-    if cannot_replicate(view) {
-        return 1;
-    }
-
     let desired = &view.desired;
     let replicas = desired.replicas;
     let mut permanent_voters = view.voters().filter(|slot| slot.ordinal.is_below(replicas));
@@ -49,14 +45,6 @@ pub(super) fn size(view: &View) -> u32 {
     }
 }
 
-/// Whether the store was restored and its only voter runs release 0.1, which reports no release.
-/// That release might not send the restored data to a new member.
-pub(super) fn cannot_replicate(view: &View) -> bool {
-    view.last_status.restore.is_some()
-        && view.voters().count() == 1
-        && view.reports().any(|report| report.release.is_none())
-}
-
 /// The next step towards a learner at the lowest ordinal that lacks a member.
 pub(super) fn plan(view: &View, group: &Group) -> Next {
     let size = size(view);
@@ -69,7 +57,7 @@ pub(super) fn plan(view: &View, group: &Group) -> Next {
     };
     let wait_for = |what| Err(waiting_for(view, ordinal, what));
 
-    if group.learners() >= quorum::learners_at_once(view, group, size) {
+    if group.learners() >= quorum::learners_at_once(group, size) {
         return wait_for("another learner");
     }
 

@@ -27,7 +27,7 @@ pub(super) fn plan(view: &View, group: &Group) -> Next {
 
     // Two voters survive no failure, so a single voter gets two learners, and neither is promoted
     // before both have caught up. A wait here would keep `grow.rs` from adding the second.
-    if group.learners() < quorum::learners_at_once(view, group, size) {
+    if group.learners() < quorum::learners_at_once(group, size) {
         return Ok(None);
     }
     if let Some(slot) = learners().find(|slot| !slot.healthy) {

@@ -1,5 +1,5 @@
-//! Keeps the operator's annotations and labels on claims and pods true. This also adopts the
-//! objects of earlier releases.
+//! Keeps the operator's annotations and labels on claims and pods true. This also completes the
+//! claims that older operators made.
 //!
 //! ```text
 //! the member is listed -> its ID is on its claim -> it votes -> its pod gets clients

@@ -14,7 +14,6 @@ use std::collections::BTreeSet;
 use ballast_api::ballast::v1::Mismatch;
 
 use super::{ReasonExt, Step};
-use crate::cluster::version::compares_no_data;
 use crate::cluster::view::{Slot, View};
 use crate::cluster::wait::{Reason, save_command};
 use crate::crd::Standing;
@@ -118,15 +117,6 @@ fn members_with(view: &View, standing: Standing) -> Vec<&Slot> {
         .collect()
 }
 
-/// The members whose side is unknown, because their release is too old to compare data.
-fn uncompared_members(view: &View) -> Vec<&Slot> {
-    let is_uncompared = |slot: &&Slot| {
-        let release = slot.report().and_then(|report| report.release.as_deref());
-        release.is_some_and(compares_no_data) && view.standing(slot).is_none()
-    };
-    view.slots.values().filter(is_uncompared).collect()
-}
-
 /// The advice where some members lack writes. It begins with the remedy that keeps those writes.
 fn revision_advice(view: &View) -> String {
     let store = &view.desired.name;
@@ -164,18 +154,8 @@ fn save_and_replace_the_others(view: &View, name: &str) -> String {
         None => format!("kubectl ballast shell {store} {name} -- etcdctl snapshot save FILE"),
     };
 
-    let uncompared = uncompared_members(view);
-    let doubt = |slot: &&Slot| {
-        let member = view.name(slot);
-        format!("; {member} may be wrong too, because its release compares no data")
-    };
-    let doubts: String = uncompared.iter().map(doubt).collect();
-
-    // The uncompared members are replaced first, because the mismatch ends with the last member
-    // that reports it.
-    let suspects = [uncompared, members_with(view, Standing::Lower)].concat();
-    let replace = replace_commands(view, &suspects);
-    format!("save it with `{save}`, then run {replace}{doubts}")
+    let replace = replace_commands(view, &members_with(view, Standing::Lower));
+    format!("save it with `{save}`, then run {replace}")
 }
 
 /// The advice where members hold different content at one revision, which a majority can settle.

@@ -18,6 +18,7 @@ mod clients;
 mod comeback;
 mod defrag;
 mod diagnose;
+mod floor;
 mod grow;
 mod headroom;
 mod in_place;
@@ -217,22 +218,28 @@ fn secs_until_due(view: &View, attempts: &[Attempt], step: &Step) -> i64 {
 
 /// All steps and waits that the store needs, in order of precedence.
 fn pending(view: &View, attempts: &[Attempt]) -> Vec<Step> {
-    let in_place = in_place::plan(view, attempts);
-    let mut pending = in_place.steps;
-
-    // While a restore in place keeps the store closed, the procedures would start its members.
-    if !in_place.is_exclusive {
-        pending.extend(run_procedures(view));
-    }
+    let mut pending = floor::plan(view).unwrap_or_else(|| manage(view, attempts));
     pending.extend(view.desired.findings.iter().cloned().map(Step::Wait));
 
     if view.desired.paused {
         pause(view, &mut pending);
     }
 
-    // A deletion may come at any time, so neither a pause nor a restore holds this back.
+    // A deletion may come at any time, so this is done even for a store that is paused or older.
     pending.splice(..0, volumes::retention(view));
     pending
+}
+
+/// The steps and waits of a store that the operator manages.
+fn manage(view: &View, attempts: &[Attempt]) -> Vec<Step> {
+    let in_place = in_place::plan(view, attempts);
+    let mut steps = in_place.steps;
+
+    // While a restore in place keeps the store closed, the procedures would start its members.
+    if !in_place.is_exclusive {
+        steps.extend(run_procedures(view));
+    }
+    steps
 }
 
 /// The steps and waits of all procedures. At most one of them comes from a disruptive procedure.

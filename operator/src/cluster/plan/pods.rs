@@ -145,8 +145,7 @@ pub(super) fn keeps_stable_inputs(view: &View, volume: &Volume) -> bool {
 }
 
 /// Whether the claim is annotated as holding another cluster's data. Its member must not run: a
-/// client that still has the `endpoints` of an earlier release reaches it by its own name, whatever
-/// its labels are.
+/// client can reach it by its own name, whatever its labels are.
 fn holds_other_cluster(view: &View, slot: &Slot, volume: &Volume) -> bool {
     volume.marks.other_cluster.is_some() && volume.marks.other_cluster == view.other_cluster(slot)
 }

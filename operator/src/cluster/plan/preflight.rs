@@ -9,7 +9,7 @@ use kube::ResourceExt;
 use super::questions::{DECIDE_ON_AUTH, is_outdated, is_relocating, is_version_refused};
 use super::{Next, Step, archive, blocker};
 use crate::cluster::build::helper::Helper;
-use crate::cluster::version::{FIRST_RELEASE, is_release, may_follow};
+use crate::cluster::version::{FLOOR, is_below_floor, is_release, may_follow};
 use crate::cluster::view::{CheckState, MemberPod, Presence, Slot, View};
 use crate::cluster::wait::{Reason, Wait};
 use crate::crd::labels::REPLACE_REQUEST;
@@ -41,9 +41,7 @@ pub(super) fn plan(view: &View, slot: &Slot) -> Next {
     if is_rollback || pod.image == view.desired.image {
         return Ok(None);
     }
-    if !view.desired.update.allow_any_version {
-        check_release(view)?;
-    }
+    check_release(view)?;
     require_backup(view)
 }
 
@@ -125,18 +123,28 @@ pub(super) fn relocation_advice(view: &View, slot: &Slot) -> String {
 }
 
 /// Whether the pod's successor differs from it in a way that could keep it from starting. TLS is
-/// not among a pod's inputs, but it adds flags that an old image may not know.
+/// not among a pod's inputs, but it adds flags that may contradict the spec's options.
 fn needs_check(view: &View, pod: &MemberPod) -> bool {
     let gains_tls = view.transport.has_tls() && !pod.transport.has_tls();
     pod.needs_check || gains_tls
 }
 
-/// Requires that the new release is known, and may follow that of every member that answers.
+/// Requires that the new release is not below the floor. Unless the spec allows any version, it
+/// must also be known, and may follow that of every member that answers.
 fn check_release(view: &View) -> Result<(), Wait> {
     let new_release = match view.check.as_ref().map(|check| &check.state) {
         Some(CheckState::Passed { release }) => release.as_deref(),
         _ => None,
     };
+    if let Some(older) = new_release.filter(|release| is_below_floor(release)) {
+        let why =
+            format!("the new release is {older}, and the operator manages only {FLOOR} or later");
+        return Err(refusal(view, &why));
+    }
+    if view.desired.update.allow_any_version {
+        return Ok(());
+    }
+
     let Some(to) = new_release.filter(|text| is_release(text)) else {
         let why = "neither the check pod's log nor the tag gives the new release \
                    (see update.allowAnyVersion)";
@@ -144,7 +152,7 @@ fn check_release(view: &View) -> Result<(), Wait> {
     };
 
     for report in view.reports() {
-        let from = report.release.as_deref().unwrap_or(FIRST_RELEASE);
+        let from = &report.release;
         if !may_follow(from, to) {
             let why =
                 format!("release {to} cannot follow {from}: go up one minor release at a time");

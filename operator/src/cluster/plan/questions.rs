@@ -48,27 +48,22 @@ pub fn is_outdated(view: &View, slot: &Slot) -> bool {
         return false;
     }
 
-    // On an empty volume, a pod of release 0.1 would found a second cluster beside its peers.
-    let could_split_store = pod.always_founds && view.desired.replicas > 1;
     pod.inputs != view.inputs
         || pod.transport != view.transport
         || pod.requests.restart
         || pod.lacks_pull_secret
         || needs_remount(view, slot)
-        || could_split_store
         || awaits_in_vain(view, slot, pod)
 }
 
-/// Whether only a new pod can open the member, as `spec.auth` asks: the operator lacks the
-/// certificate with which it confirms accounts, or the image does not know `--await-role`.
+/// Whether only a new pod can open the member, as `spec.auth` asks, because the operator lacks the
+/// certificate with which it confirms accounts.
 fn awaits_in_vain(view: &View, slot: &Slot, pod: &MemberPod) -> bool {
-    if pod.awaited_role.is_none() || view.desired.auth.mode != Some(AuthMode::Disabled) {
-        return false;
-    }
-    match slot.report() {
-        Some(_) => view.is_closed() && view.accounts_read == AccountsRead::NoCertificate,
-        None => matches!(pod.state, PodState::Failing { .. }),
-    }
+    pod.awaited_role.is_some()
+        && view.desired.auth.mode == Some(AuthMode::Disabled)
+        && slot.report().is_some()
+        && view.is_closed()
+        && view.accounts_read == AccountsRead::NoCertificate
 }
 
 /// Whether the claims have yet to record that the store starts closed. No member may start before

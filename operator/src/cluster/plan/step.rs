@@ -103,7 +103,8 @@ pub enum Step {
     UpdateVolume(Ordinal),
     /// Requests this many bytes for a data volume, under `storage.autoGrow`.
     GrowVolume(Ordinal, i64),
-    /// Takes the StoreCluster from the owners of its claims and certificates.
+    /// Takes the StoreCluster from the owners of the claims and certificates that an older operator
+    /// has made.
     KeepData,
     /// Sets the claim's labels, which name the StoreCluster that it belongs to.
     SetVolumeOwner(String),

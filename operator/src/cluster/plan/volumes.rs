@@ -20,8 +20,8 @@ pub(super) fn protection(view: &View) -> Vec<Step> {
     claims.map(Step::ProtectVolume).collect()
 }
 
-/// Frees the data from the owner that release 0.6.0 gave it, with which Kubernetes would delete it.
-/// This cannot be left to the finalizer, for which a deletion in the foreground does not wait.
+/// Frees the data from the owner that an older operator has given it, with which Kubernetes would
+/// delete it. A deletion in the foreground does not wait for the finalizer to do this.
 pub(super) fn retention(view: &View) -> Option<Step> {
     let owns_data =
         view.all_volumes().any(|volume| volume.owned) || !view.certificates.owned.is_empty();

@@ -114,6 +114,7 @@ pub(super) fn record(
         (conditions::CONCENTRATED, super::placement::condition(view)),
         (conditions::SLOW, slow::condition(view)),
         (conditions::WRITES_LOST, writes_lost),
+        (conditions::UNMANAGED, unmanaged(&problems)),
         (conditions::RECONCILING, reconciling),
         (conditions::STALLED, stalled),
     ] {
@@ -122,6 +123,11 @@ pub(super) fn record(
             None => all.retain(|condition| condition.type_ != type_),
         }
     }
+}
+
+fn unmanaged(problems: &[ConditionState]) -> Option<ConditionState> {
+    let is_of_floor = |problem: &&ConditionState| problem.reason == Reason::OlderRelease.name();
+    problems.iter().find(is_of_floor).cloned()
 }
 
 /// The conditions Reconciling and Stalled, of which at most one is present.
@@ -185,8 +191,9 @@ fn ready(
     let client = view.certificates.leaves.get(&Holder::Client);
     let lacks_secret = client.is_some_and(|leaf| leaf.presence == Presence::Absent);
     let is_forming = !conditions::is_true(&status.conditions, conditions::READY)
+        && view.older_release().is_none()
         && (lacks_secret || (view.stable_inputs.is_none() && !is_rolled_out(view)));
-    let serves = (status.ready_replicas > 0 || is_being_adopted(status, view))
+    let serves = status.ready_replicas > 0
         && view.client_service.is_usable()
         && !view.is_closed()
         && !view.has_alarm(AlarmType::Corrupt);
@@ -202,14 +209,6 @@ fn ready(
         Some(Reason::StoreUnreachable) => from_step(Status::Unknown, view, step, attempts),
         _ => from_step(Status::False, view, step, attempts),
     }
-}
-
-/// Whether a ready pod of release 0.1 serves, and only lacks its label.
-fn is_being_adopted(status: &StoreClusterStatus, view: &View) -> bool {
-    conditions::is_true(&status.conditions, conditions::READY)
-        && view
-            .voters()
-            .any(|slot| slot.healthy && slot.pod_is_ready() && !slot.is_serving())
 }
 
 /// The first part of the spec that is not applied yet. A rotation's long wait comes last.

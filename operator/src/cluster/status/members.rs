@@ -4,7 +4,7 @@ use ballast_api::MemberId;
 
 use crate::cluster::desired::names::ordinal_of;
 use crate::cluster::plan::{Step, is_outdated};
-use crate::cluster::view::{Defragmentation, Presence, Slot, View};
+use crate::cluster::view::{Defragmentation, Presence, Slot, View, has_run_older_release};
 use crate::crd::{MemberStatus, StoreClusterStatus, StoreSizes, role};
 use crate::store::{AlarmType, Group, MemberReport};
 
@@ -25,6 +25,13 @@ pub(super) fn record(status: &mut StoreClusterStatus, view: &View, done: Option<
     status.replicas = Some(pods.filter(|pod| pod.presence != Presence::Foreign).count() as i32);
     status.ready_replicas = status.members.iter().filter(|member| member.ready).count() as i32;
     status.leader = view.leader().map(|slot| view.name(slot));
+
+    // The next pods of an older store are meant to run a newer release, even under the same tag.
+    if status.replicas == Some(0) && has_run_older_release(status) {
+        for member in &mut status.members {
+            member.release = None;
+        }
+    }
 }
 
 fn record_group(status: &mut StoreClusterStatus, view: &View, group: &Group) {
@@ -104,7 +111,7 @@ fn member(view: &View, slot: &Slot, done: Option<&Step>) -> MemberStatus {
         status.alarms = alarms(group, |member| id.is_some() && member == id);
     }
     if let Some(report) = slot.report() {
-        status.release.clone_from(&report.release);
+        status.release = Some(report.release.clone());
         refresh(&mut status.sizes, report);
     }
     if let Some(Defragmentation::Ended(run)) = &view.defragmentation

@@ -27,7 +27,7 @@ pub(super) fn encrypted_backup(sandbox: &Sandbox, flags: &str) -> BackupReport {
 fn restore(sandbox: &Sandbox, flags: &str) -> Result<(), String> {
     let line = format!(
         "agent restore --ballast=~/ballast --snapshot=~/{FILE} --data-dir=~/data --scratch-dir=~ \
-         {flags}"
+         --mark=m {flags}"
     );
     sandbox.run(&line).map_err(|error| error.to_string())?;
     assert_eq!(fs::read(sandbox.path("data/db")).unwrap(), snapshot());

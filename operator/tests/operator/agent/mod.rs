@@ -93,21 +93,22 @@ impl Sandbox {
     }
 
     fn restore(&self) -> Result<(), AgentError> {
-        self.restore_as(Some("first"))
+        self.restore_as("first")
     }
 
-    fn restore_as(&self, mark: Option<&str>) -> Result<(), AgentError> {
-        let mark = mark.map_or_default(|mark| format!("--mark={mark}"));
+    fn restore_as(&self, mark: &str) -> Result<(), AgentError> {
         let sha256 = hash(&snapshot());
+        let restore = RESTORE.replace("--mark=m", &format!("--mark={mark}"));
         self.run(&format!(
-            "{RESTORE} --sha256={sha256} {mark} -- --bump-revision=5"
+            "{restore} --sha256={sha256} -- --bump-revision=2000000000"
         ))
     }
 }
 
 const BACKUP: &str = "agent backup --ballast=~/ballast --endpoint=http://store:2379 \
                       --file=~/backups/uid/b.db --report=~/report";
-const RESTORE: &str = "agent restore --ballast=~/ballast --snapshot=~/snapshot --data-dir=~/data";
+const RESTORE: &str =
+    "agent restore --ballast=~/ballast --snapshot=~/snapshot --data-dir=~/data --mark=m";
 
 const SAVE: &str = r#"
 case "$2" in
@@ -116,15 +117,9 @@ case "$2" in
 esac
 "#;
 
-/// The first line of a script that answers `--version` as this release does.
-fn of_release(release: &str) -> String {
-    format!("[ \"$1\" != --version ] || {{ echo 'Ballast Version: {release}'; exit 0; }}\n")
-}
-
-/// A `ballast` of release 0.2.0 that runs `script` for `snapshot restore`.
+/// A `ballast` that runs `script` for `snapshot restore`.
 fn restoring(script: &str) -> String {
-    let version = of_release("0.2.0");
-    format!("{version}{SAVE}[ \"$2\" = restore ] || exit 0\n{script}")
+    format!("{SAVE}[ \"$2\" = restore ] || exit 0\n{script}")
 }
 
 /// Two sectors of content, with the magic number of a database, and their hash.
@@ -203,15 +198,14 @@ fn a_restore_is_one_offline_command_that_runs_once() {
 
 #[test]
 fn data_that_this_restore_did_not_write_is_refused_and_kept() {
-    for earlier in [None, Some("another")] {
-        let sandbox = Sandbox::new(&restoring("mkdir \"$5\"; echo old > \"$5/db\""));
-        sandbox.restore_as(earlier).unwrap();
-        assert_matches!(sandbox.restore(), Err(AgentError::NotEmpty(_)));
-        // Member pods created by release 0.1.0 run the restore without a mark at every start.
-        sandbox.restore_as(None).unwrap();
-        assert_eq!(sandbox.calls().matches("snapshot restore").count(), 1);
-        assert!(exists(&sandbox.path("data/db")));
-    }
+    let sandbox = Sandbox::new(&restoring("mkdir \"$5\"; echo old > \"$5/db\""));
+    sandbox.restore_as("another").unwrap();
+    assert_matches!(sandbox.restore(), Err(AgentError::NotEmpty(_)));
+
+    fs::remove_file(sandbox.path("data/restored-from")).unwrap();
+    assert_matches!(sandbox.restore(), Err(AgentError::NotEmpty(_)));
+    assert_eq!(sandbox.calls().matches("snapshot restore").count(), 1);
+    assert!(exists(&sandbox.path("data/db")));
 }
 
 #[test]
@@ -222,15 +216,6 @@ fn an_interrupted_restore_begins_again() {
     sandbox.set_script(&restoring("mkdir \"$5\"; echo whole > \"$5/db\""));
     sandbox.restore().unwrap();
     assert!(exists(&sandbox.path("data/db")) && !exists(&sandbox.path("data/half")));
-}
-
-#[test]
-fn a_server_that_does_not_tell_its_release_restores_nothing() {
-    let sandbox = Sandbox::new(SAVE);
-    let error = sandbox.restore().unwrap_err().to_string();
-    assert!(error.contains("cannot tell the store's release"), "{error}");
-    assert_eq!(sandbox.calls(), "--version\n");
-    assert!(!exists(&sandbox.path("data")));
 }
 
 #[test]

@@ -5,7 +5,10 @@ use std::fs;
 use ballast_operator::agent::revision_floor;
 use ballast_operator::clock;
 
-use super::{RESTORE, Sandbox, of_release};
+use super::{RESTORE, Sandbox};
+
+/// More than `ballast restore` adds, so the agent computes the revision.
+const LARGE_BUMP: i64 = 1 << 32;
 
 fn floor() -> i64 {
     revision_floor(clock::now_micros())
@@ -14,9 +17,8 @@ fn floor() -> i64 {
 /// Restores a snapshot whose last record and whose store had these revisions. Returns the new
 /// store's revision and the agent's log.
 fn restore(last_record: i64, revision: i64, bump: i64) -> (i64, String) {
-    let version = of_release("0.2.0");
     let sandbox = Sandbox::new(&format!(
-        r#"{version}case "$2" in
+        r#"case "$2" in
   status) echo '{{"revision":{last_record},"totalKey":7}}' ;;
   restore) mkdir "$5"; start=$(({revision} + ${{6#*=}})); printf $start > "$5/start"
     echo "restored 7 records at revision $start, 0 leases" ;;
@@ -32,7 +34,7 @@ esac"#
 
 #[test]
 fn each_restore_of_one_file_starts_at_the_clock_whatever_the_bump() {
-    for bump in [1_000_000_000, 1_000_000_000, 1, i64::MAX / 2] {
+    for bump in [LARGE_BUMP, LARGE_BUMP, i64::MAX / 2] {
         let before = floor();
         let (start, _) = restore(42, 42, bump);
         assert!((before..=floor()).contains(&start), "{start}");
@@ -41,11 +43,11 @@ fn each_restore_of_one_file_starts_at_the_clock_whatever_the_bump() {
 
 #[test]
 fn the_backup_of_a_restored_store_also_starts_at_the_clock() {
-    let (first, _) = restore(42, 42, 1_000_000_000);
+    let (first, _) = restore(42, 42, LARGE_BUMP);
     // In the second case a compaction has removed the record that raised the revision.
     for last_record in [first, 42] {
         let before = floor();
-        let (start, _) = restore(last_record, first, 1_000_000_000);
+        let (start, _) = restore(last_record, first, LARGE_BUMP);
         assert!((before..=floor()).contains(&start), "{start}");
     }
 }
@@ -53,9 +55,9 @@ fn the_backup_of_a_restored_store_also_starts_at_the_clock() {
 #[test]
 fn a_snapshot_that_is_ahead_of_the_clock_is_bumped_with_a_warning() {
     let ahead = 2 * floor();
-    for (last_record, bump, added) in [(ahead, 1, 1_000_000_000), (42, 1 << 32, 1 << 32)] {
-        let (start, log) = restore(last_record, ahead, bump);
-        assert_eq!(start, ahead + added);
+    for last_record in [ahead, 42] {
+        let (start, log) = restore(last_record, ahead, LARGE_BUMP);
+        assert_eq!(start, ahead + LARGE_BUMP);
         assert!(
             log.contains("exceeds the clock-based starting revision"),
             "{log}"
@@ -64,11 +66,10 @@ fn a_snapshot_that_is_ahead_of_the_clock_is_bumped_with_a_warning() {
 }
 
 #[test]
-fn a_release_whose_restore_takes_a_snapshot_chooses_the_revision_itself() {
+fn the_store_chooses_the_revision_itself_under_the_default_bump() {
     let restored = serde_json::json!(ballast_archive::report::Restored::default());
-    let version = of_release("0.3.0");
     let sandbox = Sandbox::new(&format!(
-        r#"{version}case "$2" in
+        r#"case "$2" in
   --json) mkdir "$7"; echo "$@" > "$7/flags"; echo '{restored}' ;;
 esac"#
     ));

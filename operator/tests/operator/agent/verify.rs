@@ -40,11 +40,6 @@ fn a_proof_restores_the_decrypted_snapshot_and_reports_the_stores_verdict() {
     for (script, outcome, why) in [
         (&*proving("Failed", 1), Failed, "the store's word"),
         ("kill -9 $$", CouldNotRun, "SIGKILL"),
-        (
-            "echo \"error: unrecognized subcommand 'prove'\" >&2; exit 2",
-            CouldNotRun,
-            "raise spec.version",
-        ),
     ] {
         sandbox.set_script(script);
         let proof = verify(&sandbox, "");

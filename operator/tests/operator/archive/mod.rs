@@ -190,8 +190,8 @@ async fn the_archiver_gets_a_new_image_after_the_member_and_its_archive_replaces
     let world = archiving(json!({})).await;
     let image =
         |pod: &str| Some(world.kube.get(PODS, pod)?["spec"]["containers"][0]["image"].take());
-    let new = Some(json!("ballast:0.2.1"));
-    world.edit(json!({ "version": "0.2.1" }));
+    let new = Some(json!("ballast:0.7.1"));
+    world.edit(json!({ "version": "0.7.1" }));
     world
         .converge_checking(|| {
             assert!(image(POD) != new || image("sample-0") == new);
@@ -215,7 +215,7 @@ async fn an_old_or_disproved_archive_does_not_replace_the_backup_before_an_upgra
     for state in [old, disproved] {
         let world = single(spec(json!({}))).await;
         report(&world, state).await;
-        world.edit(json!({ "version": "0.2.1" }));
+        world.edit(json!({ "version": "0.7.1" }));
         world.converge().await;
         assert_eq!(
             world.status_and_reason("Progressing"),

@@ -38,13 +38,12 @@ async fn a_new_store_is_closed_from_its_first_pod_and_stays_so_without_its_permi
 #[tokio::test]
 async fn the_empty_claim_of_a_store_that_never_ran_does_not_leave_its_successor_open() {
     let world = World::new();
-    world.store.state().release = Some("0.5.0".to_owned());
-    world.apply(json!({ "version": "0.5.0", "backup": null }));
+    world.apply(json!({ "version": "0.7.0", "backup": null }));
     world.settle().await;
     assert_eq!(world.kube.names(CLAIMS), ["data-sample-0"]);
 
     world.store.set_report(Some(report()));
-    let spec = json!({ "version": "0.5.0", "clients": [client("a", "/a/")] });
+    let spec = json!({ "version": "0.7.0", "clients": [client("a", "/a/")] });
     world.apply_again(spec).await;
 
     world.assert_says("Authenticated", "True AccountsMatch", "limited");
@@ -77,7 +76,6 @@ async fn a_store_that_could_not_be_closed_is_not_founded_until_it_has_no_permiss
         (json!({ "tls": { "mode": "Disabled" } }), "plain text"),
         (json!({ "tls": { "plaintext": "Allowed" } }), "plain text"),
         (json!({ "tls": { "secrets": supplied } }), "secrets.client"),
-        (json!({ "version": "0.4.0" }), "0.5.0 or later"),
     ] {
         obstacle["auth"] = Value::Null;
         let world = shared(obstacle).await;
@@ -97,10 +95,9 @@ async fn a_restored_store_is_closed_by_default_only_if_its_data_is_closed() {
     let closed = shared(json!({})).await.accounts();
     for accounts in [closed, Accounts::default()] {
         let (world, is_closed) = (World::new(), accounts.enabled);
-        world.store.state().release = Some("0.5.0".to_owned());
         world.store.state().accounts = accounts;
         world.apply(json!({
-            "version": "0.5.0",
+            "version": "0.7.0",
             "backup": null,
             "bootstrap": { "restore": from_bucket()["source"] },
             "clients": [client("a", "/a/")],
@@ -160,17 +157,17 @@ async fn an_open_store_takes_other_changes_but_no_new_version_until_its_owner_de
     let pods = world.pod_uids();
     assert_ne!(pods, first);
 
-    world.change_to(json!({ "version": "0.5.1" })).await;
+    world.change_to(json!({ "version": "0.7.1" })).await;
     world.assert_says("Degraded", "True AuthRefused", "spec.auth.mode");
     assert_eq!(world.pod_uids(), pods);
 
     world.kube.force_delete(PODS, "sample-0");
     world.converge().await;
-    assert_eq!(images(&world), ["ballast:0.5.0"], "after an eviction");
+    assert_eq!(images(&world), ["ballast:0.7.0"], "after an eviction");
 
     let decided = json!({ "auth": { "mode": "Disabled" } });
     world.change_to(decided).await;
-    assert_eq!(images(&world), ["ballast:0.5.1"]);
+    assert_eq!(images(&world), ["ballast:0.7.1"]);
 }
 
 #[tokio::test]
@@ -179,12 +176,12 @@ async fn an_open_store_finishes_an_update_that_has_begun() {
     let spec = json!({ "replicas": 3, "auth": disabled, "update": { "soakSeconds": 0 } });
     let world = shared(spec).await;
 
-    world.edit(json!({ "version": "0.5.1" }));
+    world.edit(json!({ "version": "0.7.1" }));
     let revert_once_begun = || {
         let has_begun = world
             .kube
             .get(PODS, "sample-2")
-            .is_some_and(|pod| pod["spec"]["containers"][0]["image"] == "ballast:0.5.1");
+            .is_some_and(|pod| pod["spec"]["containers"][0]["image"] == "ballast:0.7.1");
         if has_begun && !world.cluster()["spec"]["auth"].is_null() {
             let change = json!({ "spec": { "auth": null } });
             world.kube.change(CLUSTERS, "sample", change);
@@ -193,5 +190,5 @@ async fn an_open_store_finishes_an_update_that_has_begun() {
     world.converge_checking(revert_once_begun).await;
 
     world.assert_says("AuthWarning", "True PermissionsNotApplied", "Enabled");
-    assert_eq!(images(&world), ["ballast:0.5.1"; 3]);
+    assert_eq!(images(&world), ["ballast:0.7.1"; 3]);
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::in_place::from_bucket;
 use crate::support::printed::assert_commands_parse;
-use crate::support::world::{CLAIMS, CLUSTERS, PODS, SECRETS, World};
+use crate::support::world::{CLUSTERS, SECRETS, World};
 use crate::support::{auth_service, cluster_with, merge, report};
 
 fn client(name: &str, prefix: &str) -> Value {
@@ -20,7 +20,7 @@ fn client(name: &str, prefix: &str) -> Value {
 /// A store of one member with authentication and two clients, and `change` merged into its spec.
 async fn shared(change: Value) -> World {
     let mut spec = json!({
-        "version": "0.5.0",
+        "version": "0.7.0",
         "backup": null,
         "compaction": { "mode": "Periodic", "retention": "5m" },
         "auth": { "mode": "Enabled" },
@@ -29,7 +29,6 @@ async fn shared(change: Value) -> World {
     merge(&mut spec, change);
 
     let world = World::new();
-    world.store.state().release = spec["version"].as_str().map(str::to_owned);
     world.store.set_report(Some(report()));
     world.apply(spec);
     world.converge().await;
@@ -149,11 +148,7 @@ async fn a_serving_store_says_that_it_is_open_and_is_closed_without_a_restart() 
 }
 
 #[tokio::test]
-async fn a_store_that_could_not_be_closed_is_neither_created_nor_changed() {
-    let world = shared(json!({ "version": "0.4.0" })).await;
-    world.assert_says("Degraded", "True AuthRefused", "0.5.0 or later");
-    assert!(world.kube.names(PODS).is_empty() && world.kube.names(CLAIMS).is_empty());
-
+async fn a_store_that_could_not_be_closed_is_not_changed() {
     let disabled = json!({ "mode": "Disabled" });
     let world = shared(json!({ "auth": disabled, "tls": disabled })).await;
     world
@@ -161,13 +156,6 @@ async fn a_store_that_could_not_be_closed_is_neither_created_nor_changed() {
         .await;
     world.assert_says("Degraded", "True AuthRefused", "plain text");
     assert_eq!(world.accounts(), Accounts::default());
-}
-
-#[tokio::test]
-async fn an_older_store_with_clients_also_says_that_it_is_open() {
-    let clients = json!([{ "name": "a" }, { "name": "b" }]);
-    let world = shared(json!({ "version": "0.4.0", "auth": null, "clients": clients })).await;
-    world.assert_says("Authenticated", "False OpenToAllClients", "all keys");
 }
 
 #[tokio::test]
@@ -411,7 +399,10 @@ fn the_api_server_refuses_what_would_lock_somebody_out_or_in() {
             Some("lock out the operator"),
         ),
     ] {
-        spec["auth"] = json!({ "mode": "Enabled" });
+        merge(
+            &mut spec,
+            json!({ "version": "0.7.0", "auth": { "mode": "Enabled" } }),
+        );
         match (validate_cel(&cluster_with(spec.clone())), fragment) {
             (Ok(()), None) => {}
             (Err(error), Some(fragment)) if error.to_string().contains(fragment) => {}

@@ -153,7 +153,7 @@ async fn an_upgrade_takes_another_backup_for_each_that_is_lost_or_damaged() {
     };
 
     world.kube.force_delete(CLAIMS, CLAIM);
-    world.edit(json!({ "version": "0.2.0" }));
+    world.edit(json!({ "version": "0.7.0" }));
     let first = finish_next(1).await;
 
     let proof = json!({ "time": clock::now(), "outcome": "Failed" });

@@ -304,7 +304,7 @@ async fn a_pod_that_cannot_start_follows_the_spec_but_keeps_the_image_that_runs(
     world.settle_backup("b").await;
     let spec = &world.pod("b-run")["spec"];
     assert_eq!(spec["imagePullSecrets"][0]["name"], "key");
-    assert_eq!(spec["containers"][0]["image"], "ballast:0.1.0");
+    assert_eq!(spec["containers"][0]["image"], "ballast:0.6.0");
 }
 
 #[tokio::test]
@@ -400,7 +400,7 @@ async fn a_restarted_operator_catches_up_once_and_keeps_the_schedule() {
 async fn an_upgrade_does_not_rely_on_a_backup_that_is_being_deleted() {
     let world = with_completed_backup(json!({})).await;
     world.kube.delete(BACKUPS, "b");
-    world.edit(json!({ "version": "0.2.0" }));
+    world.edit(json!({ "version": "0.7.0" }));
     world.converge().await;
     assert!(
         world

@@ -112,7 +112,7 @@ async fn a_backup_from_the_future_is_reported_and_does_not_count_as_recent() {
     let world = with_completed_backup(json!({})).await;
     let future = json!({ "status": { "completionTime": "2200-01-01T00:00:00Z" } });
     world.kube.change(BACKUPS, "b", future);
-    world.edit(json!({ "version": "0.2.0" }));
+    world.edit(json!({ "version": "0.7.0" }));
     world.converge().await;
     assert_eq!(world.status_and_reason("BackupReady"), "False TimeInFuture");
     assert!(world.cluster()["status"]["lastBackup"].is_null());

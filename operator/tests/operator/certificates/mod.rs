@@ -88,9 +88,11 @@ fn goes_on(world: &World, client: &Credentials) -> bool {
 /// A store with TLS that the operator has not seen yet.
 fn new_store(spec: impl FnOnce(&World) -> Value) -> World {
     let world = World::new();
-    world.apply(spec(&world));
+    let mut spec = spec(&world);
+    spec["version"] = json!("0.7.0");
+    world.apply(spec);
     let update = json!({ "soakSeconds": 0 });
-    world.edit(json!({ "version": "0.2.0", "backup": null, "update": update }));
+    world.edit(json!({ "backup": null, "update": update }));
     world.store.set_report(Some(report()));
     world
 }
@@ -328,9 +330,9 @@ async fn cert_manager_is_asked_for_every_certificate() {
 
 #[tokio::test]
 async fn a_plain_store_stays_plain_until_its_owner_converts_it() {
-    let world = World::replicated(json!({ "version": "0.1.0" })).await;
+    let world = World::replicated(json!({ "tls": { "mode": "Disabled" } })).await;
     for (edit, encrypted, peers_use_tls) in [
-        (json!({ "version": "0.2.0" }), "False Plaintext", false),
+        (json!({ "tls": null }), "False Plaintext", false),
         (
             json!({ "tls": { "mode": "Enabled" } }),
             "False PlaintextAllowed",

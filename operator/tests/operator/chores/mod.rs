@@ -9,7 +9,7 @@ use ballast_operator::cluster::desired::names::Ordinal;
 use ballast_operator::cluster::plan::plan;
 use ballast_operator::cluster::view::{Response, View};
 use ballast_operator::crd::PrefixUsage;
-use ballast_operator::store::{History, MemberReport, Usage};
+use ballast_operator::store::{MemberReport, Usage};
 use serde_json::{Value, json};
 
 use crate::archive::{archiving, current, single};
@@ -107,17 +107,6 @@ async fn what_raised_the_alarm_is_recorded_before_the_compaction_and_outlasts_it
     assert_eq!(recorded(&world)["bytes"], 1024 * MIB);
 }
 
-/// Such a member would ignore `by_resource`, or refuse the operator's certificate.
-#[tokio::test]
-async fn members_of_an_earlier_release_are_not_asked_and_are_compacted_at_once() {
-    let world = single(json!({})).await;
-    world.store.set_report(Some(sized(1024, true)));
-    world.pass().await.unwrap();
-    assert_eq!(world.store.calls(), ["compact"]);
-    assert_eq!(recorded(&world), Value::Null);
-    assert_eq!(world.condition("Compacting"), Value::Null);
-}
-
 #[tokio::test]
 async fn the_compaction_follows_as_soon_as_the_archive_has_the_last_revision() {
     let world = archiving(json!({})).await;
@@ -139,7 +128,6 @@ fn neither_the_archiver_nor_the_status_holds_the_compaction_for_more_than_ten_se
         for (age, wanted) in [(0, "SavingHistory"), (9, "SavingHistory"), (10, "Compact")] {
             let mut view = healthy(&desired_with(spec.clone()));
             answer(&mut view, &sized(1024, true));
-            first_report(&mut view).history = Some(History::default());
             view.chores.usage = Some(usage(1024, 10));
             view.chores.no_space_since = Some(NOW - age);
             let pending = plan(&view, &[]).pending;

@@ -54,7 +54,7 @@ impl Tenant {
 
         let world = &tenant.world;
         world.apply(json!({
-            "version": "0.2.0",
+            "version": "0.7.0",
             "replicas": 1,
             "clients": [{ "name": "app" }],
             "backup": { "archive": { "storage": { "s3": tenant.bucket() } } },

@@ -347,7 +347,6 @@ async fn the_archive_is_read_in_its_pod_and_otherwise_a_follower_is_asked() {
 async fn a_history_that_is_cut_off_is_an_error() {
     let mut store = Store::new().await;
     store.write(CONFIG, config("helm", &json!({})));
-    let old = r#"echo '{"error":"\"history\" is not a valid flag"}' >&2; exit 1"#;
     for (end, error) in [
         (
             "echo 'error: connection reset' >&2; exit 1",
@@ -356,7 +355,6 @@ async fn a_history_that_is_cut_off_is_an_error() {
         (r#"printf '{"revision":'"#, "is cut off"),
         ("echo garbage", "cannot read the output"),
         ("exec sleep 60", "a longer --timeout"),
-        (old, "a release without `ballast history`"),
     ] {
         store.end_with(end);
         let timeout = if end.contains("sleep") { "1s" } else { "1m" };
@@ -483,29 +481,11 @@ async fn a_rollback_is_a_row_and_the_new_side_of_a_diff_also_from_an_earlier_rel
         r#"rolled back - data.size: "9" -> "5""#,
     );
     assert_has(&store.arguments(), "--last=50");
-
-    let old =
-        r#"case "$*" in *--last*) echo "error: unexpected argument '--last'" >&2; exit 2 ;; esac"#;
-    let script = KUBECTL.replacen("for key", &format!("{old}\nfor key"), 1);
-    store.end_with(&format!(
-        "cat >kubectl.new <<'END'\n{script}END\nchmod +x kubectl.new; mv kubectl.new kubectl"
-    ));
-    store.run("diff sample shop/cm/web").await.unwrap();
-    store.end_with("true");
-    assert_has(
-        &store.run("diff sample shop/cm/web").await.unwrap(),
-        "+  size: \"5\"",
-    );
-    assert!(!store.arguments().contains("--last"));
 }
 
-/// Makes the status say that authentication is on, and that the members are of this release.
-fn authenticate(world: &World, release: &str) {
-    let mut members = world.cluster()["status"]["members"].take();
-    for member in members.as_array_mut().unwrap() {
-        member["release"] = json!(release);
-    }
-    let status = json!({ "auth": { "enabled": true }, "members": members });
+/// Makes the status say that authentication is on.
+fn authenticate(world: &World) {
+    let status = json!({ "auth": { "enabled": true } });
     world
         .kube
         .change(CLUSTERS, "sample", json!({ "status": status }));
@@ -514,7 +494,7 @@ fn authenticate(world: &World, release: &str) {
 #[tokio::test]
 async fn under_authentication_the_key_of_root_travels_only_on_stdin() {
     let store = Store::new().await;
-    authenticate(&store.world, "0.6.0");
+    authenticate(&store.world);
     store.end_with("cat > stdin");
     let output = store.run("history sample --deleted").await.unwrap();
     assert_has(
@@ -536,9 +516,10 @@ async fn under_authentication_the_key_of_root_travels_only_on_stdin() {
 }
 
 #[tokio::test]
-async fn under_authentication_older_members_are_read_from_the_archivers_pod() {
+async fn without_the_key_of_root_the_members_are_read_from_the_archivers_pod() {
     let store = Store::of(archiving(json!({})).await);
-    authenticate(&store.world, "0.5.0");
+    authenticate(&store.world);
+    store.world.kube.force_delete(SECRETS, "sample-client");
     store.start_archiver();
     store
         .run("history sample --deleted --ignore-archive")

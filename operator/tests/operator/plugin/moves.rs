@@ -49,7 +49,7 @@ async fn an_unknown_field_of_a_spec_file_is_refused() {
 }
 
 #[tokio::test]
-async fn the_flags_of_the_rehearsal_go_only_to_a_store_that_can_rehearse() {
+async fn the_flags_of_the_rehearsal_go_to_the_store() {
     for (flag, field, value) in [
         ("--skip-rehearsal", "skipRehearsal", json!(true)),
         (
@@ -58,19 +58,11 @@ async fn the_flags_of_the_rehearsal_go_only_to_a_store_that_can_rehearse() {
             json!(["http://a:1"]),
         ),
     ] {
-        for can_rehearse in [true, false] {
-            let world = &shadowing(json!({})).await;
-            if !can_rehearse {
-                world.store.state().mirror.as_mut().unwrap().rehearsal = None;
-                world.settle().await;
-            }
+        let world = &shadowing(json!({})).await;
+        let line = format!("move sample --cutover --wait=false {flag}");
+        run(world, &line).await.unwrap();
 
-            let line = format!("move sample --cutover --wait=false {flag}");
-            run(world, &line).await.unwrap();
-
-            let expected = json!(can_rehearse.then_some(&value));
-            assert_eq!(world.cluster()["spec"]["cutover"][field], expected);
-        }
+        assert_eq!(world.cluster()["spec"]["cutover"][field], value);
     }
 }
 

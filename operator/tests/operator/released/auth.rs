@@ -4,37 +4,47 @@
 //! been taken out of its spec.
 
 use ballast_operator::crd::Access;
-use ballast_operator::objects::contains;
 use ballast_operator::store::accounts::{AccountChange, Accounts, Permission};
 use k8s_openapi::ByteString;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use super::{SIXTH_WITH_AUTH, assert_all_kept, dumped, text};
+use super::jump::{OlderStore, TODAY};
+use super::{SIXTH_WITH_AUTH, text};
 use crate::support::auth_service;
 use crate::support::world::{SECRETS, World};
 
 /// What `etcdctl -w json` has printed for the store's authentication, and for each user and role.
 const ACCOUNTS: &str = include_str!("../../released/0.5.0/accounts.json");
 
+/// The store, hibernated by today's operator and given today's version.
+async fn hibernated(dump: &str) -> World {
+    let world = OlderStore::load(dump, "sample").world;
+    world.store.state().accounts = recorded_accounts();
+    world.edit(json!({ "replicas": 0 }));
+    world.settle().await;
+
+    world.store.state().release = Some(TODAY.to_owned());
+    world.edit(json!({ "version": TODAY }));
+    world
+}
+
 #[tokio::test]
-async fn a_store_with_authentication_keeps_its_members_and_its_accounts() {
-    let dump = dump_of_today();
-    let world = adopted(&dump).await;
-
-    // Here the kubelet also tells the members which role their pods await.
-    let pods = world.pod_uids();
+async fn a_store_with_authentication_wakes_with_its_accounts() {
+    let world = hibernated(&dump_of_today()).await;
+    world.edit(json!({ "replicas": 3 }));
     world.converge().await;
+
     world.assert_up_to_date();
-    assert_eq!(world.pod_uids(), pods);
+    let (accounts, before) = (world.store.state().accounts.clone(), recorded_accounts());
+    assert!(accounts.enabled);
+    assert_eq!(accounts.users, before.users);
+    assert_eq!(
+        accounts.roles["ballast.dev/kept"],
+        before.roles["ballast.dev/kept"]
+    );
 
-    assert!(world.store.calls().is_empty());
-    assert_eq!(world.store.state().accounts, recorded_accounts());
     assert!(world.kube.get(SECRETS, "sample-client-removed").is_none());
-
-    let before = &dumped(&dump, "StoreCluster")[0];
-    let auth = &world.cluster()["status"]["auth"];
-    assert!(contains(auth, &before["status"]["auth"]), "{auth}");
     assert_eq!(
         world.status_and_reason("Authenticated"),
         "True AccountsMatch"
@@ -44,9 +54,7 @@ async fn a_store_with_authentication_keeps_its_members_and_its_accounts() {
 
 #[tokio::test]
 async fn older_accounts_do_not_revive_a_client_that_an_earlier_release_removed() {
-    let world = adopted(&dump_of_today()).await;
-    world.edit(json!({ "replicas": 0 }));
-    world.converge().await;
+    let world = hibernated(&dump_of_today()).await;
 
     // The store wakes with two more users, as after a restore. Neither has a role, so only the
     // recorded status tells the removed client from the stranger.
@@ -60,13 +68,6 @@ async fn older_accounts_do_not_revive_a_client_that_an_earlier_release_removed()
     world.assert_up_to_date();
     let users: Vec<String> = world.store.state().accounts.users.keys().cloned().collect();
     assert_eq!(users, ["kept", "root", "stranger"]);
-}
-
-async fn adopted(dump: &str) -> World {
-    let world = World::new();
-    world.store.state().accounts = recorded_accounts();
-    assert_all_kept(&world, dump).await;
-    world
 }
 
 /// The operator forgets a removed client once its certificate has expired, so this moves the

@@ -1,8 +1,10 @@
-//! Tests that objects written by a released operator stay valid and are adopted without a restart.
+//! Tests that objects written by a released operator stay valid, and that its stores are adopted
+//! without a restart from the floor on.
 //!
 //! The fixtures were dumped from a real cluster and are never edited.
 
 mod auth;
+mod jump;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +17,7 @@ use ballast_operator::cluster::desired::names::{Holder, Ordinal};
 use ballast_operator::cluster::validate::validate;
 use ballast_operator::controller::{Reconcile, reconcile};
 use ballast_operator::crd::{StoreBackup, StoreCluster, StoreRestore};
-use ballast_operator::store::{History, Member, MirrorStage, MirrorState};
+use ballast_operator::store::Member;
 use ballast_operator::tls::{self, Credentials};
 use k8s_openapi::ByteString;
 use kube::core::cel::{validate_cel, validate_cel_update};
@@ -23,7 +25,7 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use crate::support::fake_store::StoreReport;
-use crate::support::world::{BACKUPS, CLAIMS, CLUSTERS, PODS, SERVICES, World};
+use crate::support::world::World;
 use crate::support::{report, settings};
 
 const FIRST: &str = include_str!("../../released/0.1.0/objects.yaml");
@@ -34,8 +36,6 @@ const FIFTH: &str = include_str!("../../released/0.4.0/objects.yaml");
 const SIXTH: &str = include_str!("../../released/0.5.0/objects.yaml");
 const SIXTH_WITH_AUTH: &str = include_str!("../../released/0.5.0/auth.yaml");
 const SEVENTH: &str = include_str!("../../released/0.6.0/objects.yaml");
-/// The second until which `THIRD` keeps the claims that its restore replaced.
-const KEPT_UNTIL: &str = "1798540819";
 
 /// The objects of one kind in a dump, which has a list for each namespace.
 fn dumped(dump: &str, kind: &str) -> Vec<Value> {
@@ -46,10 +46,6 @@ fn dumped(dump: &str, kind: &str) -> Vec<Value> {
     items.retain(|item| item["kind"] == kind);
     assert!(!items.is_empty(), "{kind}");
     items
-}
-
-fn released(kind: &str) -> Vec<Value> {
-    dumped(FIRST, kind)
 }
 
 #[test]
@@ -90,200 +86,6 @@ fn released_objects_round_trip_and_pass_validation() {
 }
 
 #[tokio::test]
-async fn released_stores_are_taken_over_with_nothing_but_marks() {
-    let world = World::new();
-    for (kind, collection) in [
-        ("StoreCluster", CLUSTERS),
-        ("StoreBackup", BACKUPS),
-        ("Pod", PODS),
-        ("PersistentVolumeClaim", CLAIMS),
-        ("Service", SERVICES),
-    ] {
-        for object in released(kind) {
-            world.kube.put(collection, object);
-        }
-    }
-    for name in world.kube.names(BACKUPS) {
-        for _ in 0..3 {
-            world.backup_pass(&name).await.unwrap();
-        }
-    }
-    for before in released("StoreCluster") {
-        // `wants-three` was refused by that release, and is now created.
-        let Some(id) = before["status"]["clusterID"].as_str() else {
-            continue;
-        };
-        world.store.state().members.clear();
-        world.store.set_report(Some(StoreReport {
-            cluster_id: ClusterId(u64::from_str_radix(id, 16).unwrap()),
-            ..report()
-        }));
-        let seen = Arc::new(serde_json::from_value(before.clone()).unwrap());
-        for _ in 0..8 {
-            reconcile::<StoreCluster>(Arc::clone(&seen), world.ctx.clone())
-                .await
-                .unwrap();
-        }
-        let name = before["metadata"]["name"].as_str().unwrap();
-        let after = world.kube.get(CLUSTERS, name).unwrap();
-        // BackupReady depends on today's date, and messages are not API.
-        let comparable = |object: &Value| {
-            let mut all = object["status"]["conditions"].as_array().unwrap().clone();
-            all.retain(|condition| {
-                let type_ = condition["type"].as_str().unwrap();
-                !["BackupReady", "Encrypted", "Retained"].contains(&type_)
-            });
-            for condition in &mut all {
-                condition["message"].take();
-                if condition["type"] == "Progressing" {
-                    condition["lastTransitionTime"].take();
-                }
-            }
-            all
-        };
-        assert_eq!(comparable(&after), comparable(&before), "{name}");
-        assert_eq!(after["spec"], before["spec"], "{name}");
-        for field in ["clusterID", "restore", "lastBackup"] {
-            assert_eq!(after["status"][field], before["status"][field], "{name}");
-        }
-    }
-    let mut writes = world.kube.writes();
-    writes.retain(|write| {
-        write.starts_with("POST /api/v1/")
-            || write.contains("/policy/")
-            || write.starts_with("DELETE")
-    });
-    assert_eq!(writes, Vec::<String>::new());
-    for (kind, collection) in [("Pod", PODS), ("PersistentVolumeClaim", CLAIMS)] {
-        for before in released(kind) {
-            let after = world
-                .kube
-                .get(collection, before["metadata"]["name"].as_str().unwrap());
-            assert_eq!(after.unwrap()["spec"], before["spec"]);
-        }
-    }
-}
-
-#[tokio::test]
-async fn stores_of_the_second_release_are_taken_over_without_a_restart() {
-    assert_adopted(&World::new(), SECOND).await;
-}
-
-/// Its members report 0.2.0, as those of the second release do.
-#[tokio::test]
-async fn a_restored_store_of_the_third_release_keeps_its_pods_claims_and_features() {
-    let world = World::new();
-    world.store.state().archiver = Some(crate::archive::current());
-    world.store.state().history = Some(History {
-        api_server_secs: Some(1),
-        ..History::default()
-    });
-    // Whatever the date, the old claims are not yet due.
-    let tomorrow = ballast_operator::clock::now().0.as_second() + 86_400;
-    assert!(THIRD.contains(KEPT_UNTIL));
-    let dump = THIRD.replace(KEPT_UNTIL, &tomorrow.to_string());
-    let restore = &dumped(&dump, "StoreRestore")[0];
-    world.kube.put(&collection(restore), restore.clone());
-    assert_adopted(&world, &dump).await;
-
-    converge::<StoreRestore>(&world, restore).await;
-    assert_eq!(current(&world, restore)["status"], restore["status"]);
-    for (kind, collection) in [("Pod", PODS), ("PersistentVolumeClaim", CLAIMS)] {
-        let mut names = world.kube.names(collection);
-        // The backup is past its `nextCheckTime`, so a pod checks its file.
-        names.retain(|name| name != "sample-20261228110000-run");
-        assert_eq!(names.len(), dumped(&dump, kind).len(), "{names:?}");
-    }
-    let (before, after) = (&dumped(&dump, "StoreCluster")[0], world.cluster());
-    for field in ["epoch", "endpoints", "replacedClusterIDs"] {
-        assert_eq!(after["status"][field], before["status"][field], "{field}");
-    }
-    assert_eq!(after["status"]["columns"]["release"], "0.2.0");
-    for (type_, wanted) in [
-        ("Archiving", "True ArchiveCurrent"),
-        ("BackupVerified", "True ProofPassed"),
-        ("Compacting", "True ApiServer"),
-    ] {
-        assert_eq!(world.status_and_reason(type_), wanted);
-    }
-}
-
-/// The dump was taken while a member of the old store answered. It lacks the pod that saw that.
-#[tokio::test]
-async fn a_moved_store_of_the_fourth_release_is_neither_restarted_nor_cut_over_again() {
-    let world = World::new();
-    let kept = [
-        "Pod",
-        "PersistentVolumeClaim",
-        "Service",
-        "PodDisruptionBudget",
-    ];
-    let kept = kept.map(|kind| dumped(FOURTH, kind)).concat();
-    let store = &dumped(FOURTH, "StoreCluster")[0];
-    for object in kept.iter().chain([store]) {
-        world.kube.put(&collection(object), object.clone());
-    }
-    run_members(&world, store);
-    let secrets = issue_secrets(&world, store);
-
-    // Only a pod can fence the source, so no pass may make one that does more than watch it.
-    let pods = collection(&kept[0]);
-    let seen = Arc::new(serde_json::from_value(store.clone()).unwrap());
-    for _ in 0..20 {
-        let pass = reconcile::<StoreCluster>(Arc::clone(&seen), world.ctx.clone());
-        pass.await.unwrap();
-        if let Some(pod) = world.kube.get(&pods, "prod-mirror") {
-            let arguments = pod["spec"]["containers"][0]["args"].as_array().unwrap();
-            let watch = ["mirror", "watch", "--source-cluster-id=9c3a8eb86bab5e36"];
-            assert_eq!(arguments[..3], watch);
-            assert!(!pod["spec"]["volumes"].to_string().contains("data-prod"));
-        }
-    }
-    let names = world.kube.names(&pods);
-    assert_eq!(names, ["prod-0", "prod-1", "prod-2", "prod-mirror"]);
-
-    // Once that pod reports what the earlier one did, the status is as it was dumped.
-    let running = json!({ "status": { "phase": "Running", "podIP": "10.0.0.7" } });
-    world.kube.change(&pods, "prod-mirror", running);
-    world.store.state().mirror = Some(MirrorState {
-        phase: MirrorStage::Switched,
-        source_answers: true,
-        ..MirrorState::default()
-    });
-    converge::<StoreCluster>(&world, store).await;
-    let after = current(&world, store);
-    assert_eq!(reasons(&after), reasons(store), "{}", after["status"]);
-    for field in ["clusterID", "endpoints", "mirror", "stableInputs"] {
-        assert_eq!(after["status"][field], store["status"][field], "{field}");
-    }
-
-    assert_kept(&world, &kept);
-    assert_same_trust(&world, &secrets);
-}
-
-#[tokio::test]
-async fn a_store_of_the_fifth_release_keeps_its_members_and_its_archiver() {
-    let world = World::new();
-    world.store.state().archiver = Some(crate::archive::current());
-
-    assert_all_kept(&world, FIFTH).await;
-    assert_eq!(world.cluster()["status"]["columns"]["release"], "0.4.0");
-    assert_eq!(world.status_and_reason("Archiving"), "True ArchiveCurrent");
-}
-
-#[tokio::test]
-async fn a_store_of_the_sixth_release_keeps_its_members_its_archiver_and_its_backup() {
-    let world = World::new();
-    world.store.state().archiver = Some(crate::archive::current());
-
-    assert_adopted(&world, SIXTH).await;
-    assert_kept(&world, &dumped(SIXTH, "Service"));
-    assert_kept(&world, &dumped(SIXTH, "PodDisruptionBudget"));
-    assert_eq!(world.cluster()["status"]["columns"]["release"], "0.5.0");
-    assert_eq!(world.status_and_reason("Archiving"), "True ArchiveCurrent");
-}
-
-#[tokio::test]
 async fn a_store_of_the_seventh_release_keeps_its_members_its_archiver_and_its_backup() {
     let world = World::new();
     world.store.state().archiver = Some(crate::archive::current());
@@ -293,39 +95,6 @@ async fn a_store_of_the_seventh_release_keeps_its_members_its_archiver_and_its_b
     assert_kept(&world, &dumped(SEVENTH, "PodDisruptionBudget"));
     assert_eq!(world.cluster()["status"]["columns"]["release"], "0.6.0");
     assert_eq!(world.status_and_reason("Archiving"), "True ArchiveCurrent");
-}
-
-#[tokio::test]
-async fn a_released_member_gets_the_progress_interval_only_with_its_next_pod() {
-    let world = World::new();
-    world.store.state().archiver = Some(crate::archive::current());
-    let interval = |pod| world.flag(pod, "--watch-progress-notify-interval");
-
-    assert_adopted(&world, SIXTH).await;
-    assert_eq!(interval("sample-1"), None);
-
-    world.kube.force_delete(PODS, "sample-1");
-    world.settle().await;
-    assert_eq!(interval("sample-1").as_deref(), Some("5s"));
-    assert_eq!([interval("sample-0"), interval("sample-2")], [None, None]);
-}
-
-/// Reconciles the only store of a dump without backups, and checks that its objects stay.
-async fn assert_all_kept(world: &World, dump: &str) {
-    let kinds = [
-        "Pod",
-        "PersistentVolumeClaim",
-        "Service",
-        "PodDisruptionBudget",
-    ];
-    let kept = kinds.map(|kind| dumped(dump, kind)).concat();
-    let store = &dumped(dump, "StoreCluster")[0];
-    for object in kept.iter().chain([store]) {
-        world.kube.put(&collection(object), object.clone());
-    }
-
-    assert_store_adopted(world, store).await;
-    assert_kept(world, &kept);
 }
 
 /// Reconciles the objects of a dump, and checks that no pod, claim or backup is replaced.
@@ -435,7 +204,16 @@ fn run_members(world: &World, store: &Value) {
         cluster_id: ClusterId(id(&status["clusterID"])),
         ..report()
     }));
-    let members = status["members"].as_array().unwrap().iter();
+
+    // The first release had one member, and recorded it at the top of the status.
+    let (name, namespace) = (
+        text(&store["metadata"]["name"]),
+        text(&store["metadata"]["namespace"]),
+    );
+    let endpoint = format!("http://{name}-0.{name}.{namespace}.svc:2379");
+    let only_member = vec![json!({ "id": status["memberID"], "endpoint": endpoint })];
+    let members = status["members"].as_array().unwrap_or(&only_member).iter();
+
     let mut state = world.store.state();
     state.members = members
         .map(|member| Member {
@@ -446,7 +224,7 @@ fn run_members(world: &World, store: &Value) {
         .collect();
     state.leader = Some(state.members[0].id);
     state.revision = status["seenRevision"].as_i64();
-    state.release = status["columns"]["release"].as_str().map(str::to_owned);
+    state.release = Some(text(&store["spec"]["version"]).to_owned());
 }
 
 /// The dump holds no keys, so this writes the store's Secrets in the layout of its release.

@@ -13,7 +13,6 @@ use ballast_api::{ClusterId, MemberId};
 use ballast_archive::report;
 use ballast_operator::clock;
 use ballast_operator::cluster::desired::names::PEER_PORT;
-use ballast_operator::cluster::version::lacks_gate;
 use ballast_operator::store::accounts::{AccountChange, Accounts, ROOT};
 use ballast_operator::store::{
     Admission, Alarm, AlarmType, Change, Group, History, Member, MemberReport, MirrorState,
@@ -23,6 +22,9 @@ use ballast_operator::tls::{self, Credentials};
 
 use super::auth_service;
 use crate::mismatch::with_mismatches;
+
+/// The release of the members, unless a test sets another.
+const RELEASE: &str = "0.6.0";
 
 /// What all members report.
 #[derive(Clone, Debug)]
@@ -47,8 +49,8 @@ impl StoreReport {
             db_size: self.db_size,
             db_size_in_use: self.db_size_in_use,
             quota: 1 << 30,
-            release: None,
-            defragmenting: None,
+            release: RELEASE.to_owned(),
+            defragmenting: false,
             disk_full: false,
             disk_free: None,
             log_growth: None,
@@ -62,7 +64,7 @@ impl StoreReport {
             mismatches: Vec::new(),
             stopped: false,
             losses: Vec::new(),
-            admission: None,
+            admission: Some(Admission::All),
         }
     }
 
@@ -95,7 +97,6 @@ pub(crate) struct State {
     pub(crate) archiver: Option<report::State>,
     /// With None, the pod of a move does not answer.
     pub(crate) mirror: Option<MirrorState>,
-    /// With None, the members are of release 7e08721, and must not be asked for `usage`.
     pub(crate) history: Option<History>,
     pub(crate) release: Option<String>,
     pub(crate) usage: Usage,
@@ -168,15 +169,12 @@ pub(crate) fn handshake(
 }
 
 impl State {
-    fn admission(&self, host: &str) -> Option<Admission> {
-        self.release
-            .as_ref()
-            .filter(|release| !lacks_gate(release))?;
-        Some(match self.awaited_roles.get(host) {
+    fn admission(&self, host: &str) -> Admission {
+        match self.awaited_roles.get(host) {
             Some(Some(role)) if !self.accounts.roles.contains_key(role) => Admission::Closed,
             _ if self.accounts.enabled => Admission::ByPermission,
             _ => Admission::All,
-        })
+        }
     }
 
     fn require_root(&self, target: &Target) -> Result<(), StoreError> {
@@ -236,10 +234,10 @@ impl StoreClient for FakeStore {
             stopped: report.stopped && !state.only_warns,
             learner: member.learner,
             losses: state.losses.clone(),
-            admission: state.admission(&target.host),
+            admission: Some(state.admission(&target.host)),
             index_memory: state.index_memory,
             slow: state.slow.get(&member.id).cloned().unwrap_or_default(),
-            release: state.release.clone(),
+            release: state.release.as_deref().unwrap_or(RELEASE).to_owned(),
             history: state.history.clone(),
             quota: state.quota.unwrap_or(report.quota),
             certificate: loaded.map(|files| tls::digest(&files.certificate)),
@@ -253,12 +251,7 @@ impl StoreClient for FakeStore {
     }
 
     async fn usage(&self, _: &Target) -> Result<Usage, StoreError> {
-        let state = self.state();
-        assert!(
-            state.history.is_some(),
-            "release 7e08721 was asked for usage"
-        );
-        Ok(state.usage.clone())
+        Ok(self.state().usage.clone())
     }
 
     async fn archiver_state(&self, _: SocketAddr) -> Result<report::State, StoreError> {

@@ -11,7 +11,7 @@ impl World {
     /// A converged store of three members with TLS, and `change` merged into its spec.
     pub(crate) async fn replicated(change: Value) -> Self {
         let world = Self::new();
-        let mut spec = json!({ "replicas": 3, "version": "0.2.0", "backup": null, "update": { "soakSeconds": 0 } });
+        let mut spec = json!({ "replicas": 3, "version": "0.7.0", "backup": null, "update": { "soakSeconds": 0 } });
         merge(&mut spec, change);
         world.apply(spec);
         world.store.set_report(Some(report()));

@@ -34,11 +34,22 @@ pub(crate) fn settings() -> Settings {
     Settings {
         store_repository: "ballast".to_owned(),
         pull_secrets: Vec::new(),
-        agent_image: "ballast-operator:0.1.0".to_owned(),
+        agent_image: "ballast-operator:0.6.0".to_owned(),
         agent_pull_policy: "IfNotPresent".to_owned(),
         compaction_patience_secs: 1200,
         node_patience_secs: 600,
     }
+}
+
+/// Merges `change` into the sample's spec. A change that names a version describes a new store,
+/// which has TLS by default. Otherwise the store speaks plain text, which needs no certificates.
+pub(crate) fn change_sample(spec: &mut Value, change: Value) {
+    let is_plain = change["version"].is_null() && change["image"].is_null();
+    spec["tls"] = json!({ "mode": "Disabled" });
+    if !is_plain || change["tls"].is_object() {
+        merge(spec, json!({ "tls": null }));
+    }
+    merge(spec, change);
 }
 
 /// The sample, with `change` merged into its spec.
@@ -54,7 +65,7 @@ pub(crate) fn cluster_with(change: Value) -> StoreCluster {
             "creationTimestamp": "2026-03-01T00:00:00Z",
         },
         "spec": {
-            "version": "0.1.0",
+            "version": "0.6.0",
             "storage": { "size": "4Gi" },
             "quota": "1Gi",
             "backup": {
@@ -64,7 +75,7 @@ pub(crate) fn cluster_with(change: Value) -> StoreCluster {
             },
         },
     });
-    merge(&mut object["spec"], change);
+    change_sample(&mut object["spec"], change);
     serde_json::from_value(object).unwrap()
 }
 

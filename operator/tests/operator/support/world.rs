@@ -49,7 +49,7 @@ impl World {
     pub(crate) fn apply(&self, change: Value) {
         let mut object =
             serde_json::to_value(cluster_with(json!({ "backup": { "schedule": null } }))).unwrap();
-        crate::support::merge(&mut object["spec"], change);
+        crate::support::change_sample(&mut object["spec"], change);
         object["metadata"]["uid"] = Value::Null;
         self.kube.put(CLUSTERS, object);
     }

@@ -222,7 +222,7 @@ fn permissions_that_only_the_backup_has_keep_no_other_client_out() {
         json!({ "name": name, "permissions": [permission] })
     };
     let mut world = busy(running(json!({
-        "image": "ballast:0.5.0",
+        "image": "ballast:0.7.0",
         "auth": { "mode": "Enabled" },
         "clients": [client(first), client(second)],
     })));

@@ -3,6 +3,7 @@
 //! Every invariant is checked throughout, so a scenario asserts only what is particular to it.
 
 mod dead_ends;
+mod floor;
 mod in_place;
 mod maintenance;
 mod members;

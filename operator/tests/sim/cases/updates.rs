@@ -52,12 +52,12 @@ fn a_failed_upgrade_stops_at_one_member_and_its_rollback_keeps_all() {
 #[test]
 fn an_upgrade_to_a_missing_older_or_distant_release_stops_no_member() {
     let mut world = store(3);
-    for refused in [image::MISSING, "ballast:0.1.0", "ballast:0.4.0"] {
+    for refused in [image::MISSING, "ballast:0.6.0", "ballast:0.9.0"] {
         world.edit(json!({ "image": refused }));
         world.degrade("UpdateCheckFailed");
         world.assert_steps("");
     }
-    for next in ["ballast:0.3.0", "ballast:0.4.0"] {
+    for next in ["ballast:0.8.0", "ballast:0.9.0"] {
         world.edit(json!({ "image": next }));
         world.converge_without_outage();
     }
@@ -75,7 +75,7 @@ fn an_upgrade_waits_for_a_recent_backup() {
     world.run_to("ReplacePod");
     assert_eq!(world.backups[0].outcome(), Some(true));
     world.converge();
-    for (pause, image, backups) in [(0, "ballast:0.3.0", 1), (3600, "ballast:0.4.0", 2)] {
+    for (pause, image, backups) in [(0, "ballast:0.8.0", 1), (3600, "ballast:0.9.0", 2)] {
         world.run_for(pause);
         world.edit(json!({ "image": image }));
         world.converge();

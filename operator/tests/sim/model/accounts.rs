@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use ballast_operator::cluster::desired::names::Holder;
-use ballast_operator::cluster::version::lacks_gate;
 use ballast_operator::cluster::view::{AccountsRead, Transport, View};
 use ballast_operator::crd::{Access, AuthMode};
 use ballast_operator::store::Admission;
@@ -112,16 +111,13 @@ impl World {
         self.auth.must_stay_closed = self.desired.auth.is_enabled() || begins_closed;
     }
 
-    pub(crate) fn admission(&self, pod: &Pod) -> Option<Admission> {
-        pod.inputs
-            .release()
-            .filter(|release| !lacks_gate(release))?;
+    pub(crate) fn admission(&self, pod: &Pod) -> Admission {
         let accounts = &self.auth.accounts;
-        Some(match &pod.facts.awaited_role {
+        match &pod.facts.awaited_role {
             Some(role) if !accounts.roles.contains_key(role) => Admission::Closed,
             _ if accounts.enabled => Admission::ByPermission,
             _ => Admission::All,
-        })
+        }
     }
 
     pub(crate) fn read_accounts(&self, view: &View) -> AccountsRead {
@@ -212,7 +208,7 @@ impl World {
         let mut verdict = Ok(());
         for pod in self.pods.values().filter(|pod| pod.process.is_some()) {
             let admission = self.admission(pod);
-            if self.auth.must_stay_closed && admission != Some(Admission::Closed) {
+            if self.auth.must_stay_closed && admission != Admission::Closed {
                 verdict = Err("a new or restored store is open");
             }
             if self.auth.accounts.enabled && pod.facts.transport == Transport::Plain {

@@ -43,14 +43,14 @@ pub(crate) const MIB: i64 = 1 << 20;
 const BACKUP_SECS: i64 = 20;
 
 pub(crate) mod image {
-    pub(crate) const FIRST: &str = "ballast:0.2.0";
-    pub(crate) const PATCHED: &str = "ballast:0.2.1";
+    pub(crate) const FIRST: &str = "ballast:0.7.0";
+    pub(crate) const PATCHED: &str = "ballast:0.7.1";
     /// Cannot be pulled, so it fails the check.
-    pub(crate) const MISSING: &str = "ballast:0.2.2";
+    pub(crate) const MISSING: &str = "ballast:0.7.2";
     /// Passes the check, and crashes as a member.
-    pub(crate) const CRASHING: &str = "ballast:0.2.3";
+    pub(crate) const CRASHING: &str = "ballast:0.7.3";
     /// Passes the check, and reports intact data as damaged.
-    pub(crate) const MISREADING: &str = "ballast:0.2.4";
+    pub(crate) const MISREADING: &str = "ballast:0.7.4";
     pub(crate) const BAD: [&str; 3] = [MISSING, CRASHING, MISREADING];
 }
 
@@ -84,8 +84,8 @@ impl Inputs {
         })
     }
 
-    pub(crate) fn release(&self) -> Option<String> {
-        Some(self.image.strip_prefix("ballast:")?.to_owned())
+    pub(crate) fn release(&self) -> String {
+        self.image.trim_start_matches("ballast:").to_owned()
     }
 }
 

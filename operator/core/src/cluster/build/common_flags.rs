@@ -4,7 +4,7 @@
 //! So it uses only the standard library.
 //!
 //! These flags are not among a pod's inputs: a new one restarts no member, and arrives with the
-//! member's next pod. Every release of the server must therefore know it.
+//! member's next pod. Every release from the floor on must therefore know it.
 
 use std::collections::BTreeMap;
 

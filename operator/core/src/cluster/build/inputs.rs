@@ -5,19 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use super::hash;
-use super::pod::STORE_CONTAINER;
 use crate::cluster::desired::Desired;
 use crate::cluster::desired::pod_settings::PodSettings;
 use crate::cluster::view::{View, Volume};
 use crate::crd::{CompactionSpec, StoreClusterStatus};
-use crate::objects::contains;
-use crate::{pod_state, quantity};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -76,44 +70,4 @@ impl PodInputs {
     pub fn checked_hash(&self) -> String {
         hash(&(&self.image, &self.pull_policy, &self.pod, &self.options))
     }
-
-    /// Whether a pod of release 0.1, which records no inputs, runs with these. Admission may have
-    /// added to the pod, or put a mirror in front of its image.
-    pub fn describe(&self, pod: &Pod) -> bool {
-        let Some(container) = pod_state::container(pod, STORE_CONTAINER) else {
-            return false;
-        };
-        let flag = |name| pod_state::argument(pod, STORE_CONTAINER, name);
-        let image = container.image.as_deref().unwrap_or_default();
-        let is_image =
-            |image: &str| image == self.image || image.ends_with(&format!("/{}", self.image));
-        let compaction = self
-            .compaction
-            .as_ref()
-            .map(|c| (c.mode.as_flag(), c.retention.as_str()));
-        let wanted = self.pod.resources.clone().unwrap_or_default();
-        let live = container.resources.clone().unwrap_or_default();
-        (is_image(image)
-            || image
-                .split_once('@')
-                .is_some_and(|(name, _)| is_image(name)))
-            && self.options.is_empty()
-            && flag("--quota-backend-bytes") == Some(&self.quota_bytes.to_string())
-            && flag("--auto-compaction-mode").zip(flag("--auto-compaction-retention")) == compaction
-            && has_amounts(live.requests.as_ref(), wanted.requests.as_ref())
-            && has_amounts(live.limits.as_ref(), wanted.limits.as_ref())
-            && contains(&json!(pod.spec), &json!(self.pod.spec("Always", 30)))
-    }
-}
-
-/// Compares by value, because the API server rewrites quantities.
-fn has_amounts(
-    live: Option<&BTreeMap<String, Quantity>>,
-    wanted: Option<&BTreeMap<String, Quantity>>,
-) -> bool {
-    wanted.into_iter().flatten().all(|(name, amount)| {
-        live.and_then(|all| all.get(name))
-            .and_then(quantity::millis)
-            == quantity::millis(amount)
-    })
 }

@@ -53,7 +53,7 @@ pub enum Start {
 pub fn build_pod(view: &View, volume: &view::Volume, inputs: &PodInputs, start: Start) -> Pod {
     let (desired, ordinal) = (&view.desired, volume.ordinal);
 
-    // An older release refuses this flag, whereas it would ignore a variable and serve everybody.
+    // A program that does not know this flag refuses it, whereas it would ignore a variable.
     let mut args = member_args(view, ordinal, inputs);
     if view.awaits_confirmation() {
         args.push(format!("{AWAIT_ROLE_FLAG}={}", view.confirmation()));
@@ -185,7 +185,7 @@ fn environment() -> Vec<EnvVar> {
                 ..EnvVarSource::default()
             }),
         },
-        // A variable, because release 0.1 would refuse the flag.
+        // The exit status tells the operator why the member has ended.
         EnvVar {
             name: "ETCD_DETAILED_EXIT_STATUS".to_owned(),
             value: Some("true".to_owned()),

@@ -5,7 +5,7 @@
 //! port to any of them unless [`Routes`] names one, and one more port for each member to that
 //! member alone.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -16,50 +16,36 @@ use crate::cluster::desired::names::{
     CLIENT_PORT, Ordinal, PEER_PORT, member_port, member_port_name,
 };
 
-/// What the client Service can select, given the pods that earlier releases created.
+/// Where the ports of the client Service lead.
 #[derive(Clone, Debug, Default)]
 pub struct Routes {
-    /// False until the pods of release 0.1 are labelled.
-    pub serving_only: bool,
-    /// For each ordinal, whether its pod has a port name of its own. If not, any voter stands in.
-    pub members: BTreeMap<Ordinal, bool>,
+    /// The members that have a port of their own.
+    pub members: BTreeSet<Ordinal>,
     /// The one member to which the main port leads, while the others are about to stop.
     pub main_member: Option<Ordinal>,
 }
 
-impl Routes {
-    /// The target port that leads to this member alone, or else to any voter.
-    fn target(&self, member: Option<Ordinal>) -> IntOrString {
-        match member.filter(|ordinal| self.members.get(ordinal) == Some(&true)) {
-            Some(ordinal) => IntOrString::String(member_port_name(ordinal)),
-            None => IntOrString::Int(CLIENT_PORT.into()),
-        }
-    }
-}
-
 /// The Service for clients.
 pub fn build_client_service(desired: &Desired, routes: &Routes) -> Service {
-    let mut ports = vec![ServicePort {
-        target_port: Some(routes.target(routes.main_member)),
-        ..port("client", CLIENT_PORT)
-    }];
-    for ordinal in routes.members.keys().copied() {
+    let target = |ordinal| IntOrString::String(member_port_name(ordinal));
+
+    let mut main_port = port("client", CLIENT_PORT);
+    if let Some(ordinal) = routes.main_member {
+        main_port.target_port = Some(target(ordinal));
+    }
+    let mut ports = vec![main_port];
+    for ordinal in routes.members.iter().copied() {
         ports.push(ServicePort {
-            target_port: Some(routes.target(Some(ordinal))),
+            target_port: Some(target(ordinal)),
             ..port(&member_port_name(ordinal), member_port(ordinal))
         });
     }
 
-    let selector = if routes.serving_only {
-        serving_selector
-    } else {
-        store_selector
-    };
     with_hash(Service {
         metadata: owned(desired, desired.client_service()),
         spec: Some(ServiceSpec {
             type_: Some("ClusterIP".to_owned()),
-            selector: Some(selector(&desired.name)),
+            selector: Some(serving_selector(&desired.name)),
             ports: Some(ports),
             ..ServiceSpec::default()
         }),

@@ -7,7 +7,6 @@
 
 use super::{Slot, Transport, View};
 use crate::cluster::desired::Source;
-use crate::cluster::version::{image_tag, lacks_gate};
 use crate::crd::{AuthMode, UserStatus};
 use crate::store::accounts::{Accounts, CONFIRMATION_PREFIX, ROLE_PREFIX, ROOT};
 use crate::store::{Admission, Alarm};
@@ -37,10 +36,7 @@ impl View {
         let healthy = self.voters().filter(|slot| slot.healthy);
         let source = healthy.max_by_key(|slot| self.is_leader(slot))?;
 
-        // Members before 0.5.0 do not report whether authentication is enabled.
-        let auth = &self.desired.auth;
-        let is_unknown = source.report()?.admission.is_none() && !auth.clients.is_empty();
-        (auth.mode.is_some() || self.has_awaiting_volume() || is_unknown).then_some(source)
+        (self.desired.auth.mode.is_some() || self.has_awaiting_volume()).then_some(source)
     }
 
     /// Whether authentication is enabled. None if this pass could not tell.
@@ -115,7 +111,7 @@ impl View {
     /// Whether new or restored data must be kept from the clients. Without TLS, members could not
     /// tell the operator from a client.
     pub fn starts_closed(&self) -> bool {
-        self.desired.auth.is_enabled() && self.transport.has_tls() && !self.image_lacks_gate()
+        self.desired.auth.is_enabled() && self.transport.has_tls()
     }
 
     /// Whether the members refuse ordinary clients, or will when they start.
@@ -164,10 +160,7 @@ impl View {
             return None;
         }
 
-        let obstacle = if self.image_lacks_gate() {
-            "needs members of release 0.5.0 or later, because older ones would be open after a \
-             restore: raise spec.version"
-        } else if self.final_transport() != Transport::Tls {
+        let obstacle = if self.final_transport() != Transport::Tls {
             "would lock out the clients that use plain text: once all clients have certificates, \
              set spec.tls to {mode: Enabled, plaintext: Refused}"
         } else if matches!(&desired.tls.source, Source::Secrets(names) if names.client.is_none()) {
@@ -185,25 +178,5 @@ impl View {
         } else {
             format!("spec.auth {obstacle}, or remove spec.auth")
         })
-    }
-
-    /// Whether the spec's image is known to lack `--await-role`. If it is not known, a member that
-    /// gets that flag fails to start, so the store is not open either.
-    fn image_lacks_gate(&self) -> bool {
-        let (image, status) = (&self.desired.image, &self.last_status);
-        let runs_it_without_gate = |slot: &Slot| {
-            slot.usable_pod().is_some_and(|pod| pod.image == *image)
-                && (slot.report()).is_some_and(|report| report.admission.is_none())
-        };
-
-        // A store without a quorum may have no member that answers.
-        let mut releases = status.members.iter().flat_map(|member| &member.release);
-        let ran_it_without_gate = status.image.as_ref() == Some(image)
-            && !self.is_updating()
-            && releases.any(|release| lacks_gate(release));
-
-        image_tag(image).is_some_and(lacks_gate)
-            || self.slots.values().any(runs_it_without_gate)
-            || ran_it_without_gate
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
+use ballast_api::supervision::ExitReason;
 use ballast_api::{ClusterId, MemberId};
 
 use super::{Retention, Transport};
@@ -69,7 +70,8 @@ pub struct Volume {
     /// `Differs` if labels or annotations of the store are missing.
     pub presence: Presence,
     pub marks: VolumeMarks,
-    /// The StoreCluster is among the claim's owners, as an operator up to release 0.6.0 left it.
+    /// The StoreCluster is among the claim's owners, as operators up to release 0.6.0 made it.
+    /// This is stored data: the reference stays until a later operator sees the claim.
     pub owned: bool,
     /// An earlier StoreCluster of this name left the claim, or a user prepared it.
     pub inherited: bool,
@@ -143,13 +145,14 @@ pub enum PodState {
 
 /// A member's pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "independent observations")]
 pub struct MemberPod {
     /// `Differs` if labels or annotations of the store are missing.
     pub presence: Presence,
     pub marks: PodMarks,
     pub requests: Requests,
     pub state: PodState,
+    /// The reason that the member gave for its last exit.
+    pub exit_reason: Option<ExitReason>,
     pub created: i64,
     /// When the pod last became ready or not ready.
     pub since: i64,
@@ -176,10 +179,6 @@ pub struct MemberPod {
     pub needs_check: bool,
     /// The image pull fails, and the spec has a pull secret that the pod lacks.
     pub lacks_pull_secret: bool,
-    /// Created by release 0.1: the member allows only one learner.
-    pub one_learner: bool,
-    /// Created by release 0.1: on an empty volume the member would start a new cluster.
-    pub always_founds: bool,
 }
 
 /// The pod that tries a changed spec before a member is stopped.
@@ -207,7 +206,7 @@ pub struct Certificates {
     pub leaves: BTreeMap<Holder, Leaf>,
     /// Secrets of former members and clients, and those that cert-manager no longer has to renew.
     pub surplus: Vec<String>,
-    /// Secrets with certificates that Kubernetes would delete with the StoreCluster.
+    /// Secrets with certificates that an older operator has given the StoreCluster as an owner.
     pub owned: Vec<String>,
     pub expiry: Option<Expiry>,
 }

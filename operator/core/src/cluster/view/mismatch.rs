@@ -55,8 +55,8 @@ impl View {
         self.mismatches_of_writes().next().is_some() || self.only_copies().next().is_some()
     }
 
-    /// Whether some members are known to lack writes, whatever a majority says. Release 0.4.0
-    /// decides so by the revisions, and any release if a founder with data comes late.
+    /// Whether some members are known to lack writes, whatever a majority says. That is so if a
+    /// founder with data comes late, and by a verdict that release 0.4.0 has stored with the data.
     pub fn has_lower_side(&self) -> bool {
         (self.mismatches_of_writes()).any(|mismatch| !mismatch.undecided && !mismatch.by_majority)
     }
@@ -82,9 +82,7 @@ impl View {
             }
         });
 
-        (standings.min())
-            .or_else(|| slot.exits_with_conflict().then_some(Standing::Outvoted))
-            .or_else(|| self.recorded(slot)?.mismatch)
+        (standings.min()).or_else(|| self.recorded(slot)?.mismatch)
     }
 
     /// Whether the member may hold the only copy of some writes, and no majority agrees with it.
@@ -103,9 +101,7 @@ impl View {
             }
         });
 
-        is_reported
-            || (slot.exits_with_conflict() && self.has_member(slot))
-            || (self.recorded(slot)).is_some_and(|member| member.only_copy == Some(true))
+        is_reported || (self.recorded(slot)).is_some_and(|member| member.only_copy == Some(true))
     }
 
     /// The members for which [`Self::may_hold_only_copy`] holds.
@@ -114,7 +110,8 @@ impl View {
     }
 
     /// What the status says of a silent member, if no peer can be relied on to say it: without a
-    /// quorum, or for an outvoted member, whose exits a majority of release 0.4.0 does not report.
+    /// quorum, or for an outvoted member. An operator may have recorded that under release 0.4.0,
+    /// whose majority stored nothing about it.
     fn recorded(&self, slot: &Slot) -> Option<&MemberStatus> {
         let id = member_id(slot).filter(|_| slot.report().is_none())?;
         let still_counts = |member: &&MemberStatus| {

@@ -9,6 +9,7 @@
 mod accounts;
 mod chores;
 mod facts;
+mod floor;
 mod holdup;
 mod in_place;
 mod loss;
@@ -27,6 +28,7 @@ pub use facts::{
     Authority, Cause, Certificates, Check, CheckState, Clients, Expiry, Leaf, MemberPod, PodMarks,
     PodState, Presence, Requests, Supply, Volume, VolumeMarks,
 };
+pub use floor::has_run_older_release;
 pub use holdup::{Account, Awaited, Holdup, NodeWait};
 pub use in_place::{Filled, InPlace, Job, JobState, Retention, Survey};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -142,7 +144,12 @@ impl Mirror {
 
 impl View {
     /// The view of a store of which nothing exists.
-    pub fn new(desired: Arc<Desired>, last_status: StoreClusterStatus, now: i64) -> Self {
+    pub fn new(desired: Arc<Desired>, mut last_status: StoreClusterStatus, now: i64) -> Self {
+        // A woken member would get these inputs, and with them the image of that release again.
+        if has_run_older_release(&last_status) {
+            last_status.stable_inputs = None;
+        }
+
         Self {
             now,
             desired,

@@ -1,18 +1,14 @@
 //! A slot: the volume, the pod and the member that share one ordinal.
 
 use ballast_api::MemberId;
-use ballast_api::supervision::exit;
+use ballast_api::supervision::{ExitReason, exit};
 use ballast_text::loss;
+use ballast_text::release::is_below_floor;
 
 use super::{MemberPod, PodState, Presence, Volume};
 use crate::cluster::desired::names::Ordinal;
 use crate::cluster::lost_node::LostNode;
 use crate::store::{Group, Member, MemberReport, Progress};
-
-/// The last words of a member of release 0.4.0 or before whose log contradicts its leader's.
-const CONFLICT: &str = "conflict with committed entry";
-/// The last words of a member whose disk was set back.
-const ROLLED_BACK: &str = "has lost log entries";
 
 /// The result of asking a member for its status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -124,23 +120,11 @@ impl Slot {
         }
     }
 
-    /// Whether the member keeps exiting because it has committed other entries than its leader.
-    pub fn exits_with_conflict(&self) -> bool {
-        self.fails_with(CONFLICT)
-    }
-
     /// Whether the member keeps exiting because it lacks entries that it acknowledged. The rest of
     /// its data is intact.
     pub fn is_rolled_back(&self) -> bool {
-        self.fails_with(ROLLED_BACK)
-    }
-
-    /// These causes have no exit status of their own. A member that was killed may have last logged
-    /// the same words about a peer.
-    fn fails_with(&self, words: &str) -> bool {
-        let state = self.pod.as_ref().map(|pod| &pod.state);
-        matches!(self.exit_status(), Some(1 | exit::DATA_LOST))
-            && matches!(state, Some(PodState::Failing { message, .. }) if message.contains(words))
+        let reason = self.pod.as_ref().and_then(|pod| pod.exit_reason);
+        self.exit_status().is_some() && reason == Some(ExitReason::SetBack)
     }
 
     /// The claim, unless a recovery is known to find no data on it.
@@ -164,11 +148,15 @@ impl Slot {
 
     /// Whether this is a healthy voter to which the client Service routes.
     pub fn is_serving(&self) -> bool {
+        // The Service of a store that is not managed may select pods without the label.
+        let is_selected = self.pod.as_ref().is_some_and(|pod| pod.marks.serving)
+            || (self.report()).is_some_and(|report| is_below_floor(&report.release));
+
         self.healthy
             && self.is_voter()
             && self.pod_is_ready()
             && !self.refuses_clients()
-            && self.pod.as_ref().is_some_and(|pod| pod.marks.serving)
+            && is_selected
     }
 
     /// The member ID that is recorded on the claim.

@@ -2,7 +2,6 @@
 
 use super::{Presence, View};
 use crate::cluster::desired::names::{Ordinal, member_port};
-use crate::cluster::version::is_first_release;
 use crate::store::Scheme;
 
 /// The schemes that a member accepts on its client and peer ports.
@@ -46,14 +45,11 @@ impl View {
     /// The transport that the store should end up with. What the spec omits stays as it is.
     pub fn final_transport(&self) -> Transport {
         let (tls, recorded) = (&self.desired.tls, self.recorded_transport());
-        let as_it_is = || {
-            recorded.map_or_else(
-                || !is_first_release(&self.desired.image),
-                Transport::has_tls,
-            )
-        };
         let has_plain_clients = self.has_run() && recorded != Some(Transport::Tls);
-        if !tls.enabled.unwrap_or_else(as_it_is) {
+        if !tls
+            .enabled
+            .unwrap_or(recorded.is_none_or(Transport::has_tls))
+        {
             Transport::Plain
         } else if tls.allow_plaintext.unwrap_or(has_plain_clients) {
             Transport::Both

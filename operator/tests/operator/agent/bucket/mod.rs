@@ -108,9 +108,7 @@ fn a_large_backup_is_uploaded_in_bounded_parts_and_restored_whole() {
     bucket.write("snapshot", "left by an interrupted download");
     for _ in 0..2 {
         bucket.write("report", "");
-        bucket
-            .run(&format!("{RESTORE} --mark=m --report=~/report"))
-            .unwrap();
+        bucket.run(&format!("{RESTORE} --report=~/report")).unwrap();
         assert_eq!(fs::read(bucket.sandbox.path("report")).unwrap(), b"42");
         bucket.service.state().objects.clear();
     }
@@ -234,7 +232,7 @@ fn a_restore_accepts_relative_paths() {
     let bucket = Bucket::new();
     bucket.run(BACKUP).unwrap();
     bucket
-        .run("agent restore --ballast=./ballast --snapshot=copy --data-dir=data")
+        .run("agent restore --ballast=./ballast --snapshot=copy --data-dir=data --mark=m")
         .unwrap();
     assert_eq!(
         fs::read(bucket.sandbox.path("data/db")).unwrap(),
