@@ -97,7 +97,7 @@ const CLUSTER: Layers = Layers {
 const PLANNER: Layers = Layers {
     folder: "operator/src/cluster/plan/",
     modules: "
-        in_place bootstrap restore mirror
+        floor in_place bootstrap restore mirror
         rescue diagnose mismatch loss comeback
         quorum_loss pods certificates roll
         repair shrink clients learner leftovers grow
