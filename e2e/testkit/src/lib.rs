@@ -13,6 +13,8 @@ pub mod grammar;
 pub mod http;
 pub mod machine;
 pub mod members;
+pub mod model;
+pub mod oracles;
 pub mod part;
 pub mod ports;
 pub mod process;

@@ -59,8 +59,8 @@ thread_local! {
     static END_TURN: OnceCell<Box<dyn Fn()>> = const { OnceCell::new() };
 }
 
-/// Makes a compaction on the calling thread call `end_turn` wherever it would pause or wait. It
-/// holds no lock there, and goes on when the call returns.
+/// Makes maintenance on the calling thread call `end_turn` wherever it would pause, and go on when
+/// the call returns. A compaction holds no lock there.
 pub fn take_turns(end_turn: impl Fn() + 'static) {
     END_TURN.with(|own| _ = own.get_or_init(|| Box::new(end_turn)));
 }

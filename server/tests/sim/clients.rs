@@ -15,11 +15,13 @@ use rand::{RngExt, SeedableRng};
 use tonic::Status;
 use tonic::transport::Channel;
 
+use crate::churn;
 use crate::findings::Findings;
 use crate::history::{History, Reply, Request};
 use crate::member::Site;
 use crate::net;
 
+pub(crate) const KEY_PREFIX: &str = "k";
 const KEYS: usize = 3;
 /// The longest pause between two requests of a client.
 const PAUSE_MILLIS_MAX: u64 = 80;
@@ -29,6 +31,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
     pub(crate) history: History,
+    pub(crate) churn: Mutex<churn::Tally>,
     /// The host names of the members that take requests.
     pub(crate) members: Mutex<Vec<String>>,
     /// Replaces the usual timeout of a request.
@@ -72,7 +75,7 @@ pub(crate) async fn run(
         let client = clients
             .entry(member)
             .or_insert_with_key(|member| KvClient::new(connect(member)));
-        let key = format!("k{}", rng.random_range(0..KEYS));
+        let key = format!("{KEY_PREFIX}{}", rng.random_range(0..KEYS));
         written += 1;
         let padding = shared.padding.swap(0, Ordering::Relaxed);
         let value = format!("c{number}-{written}") + &".".repeat(padding);

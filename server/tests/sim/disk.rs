@@ -1,4 +1,4 @@
-//! A simulated disk: steps a member's workers, such as the log writer, at times drawn from the seed.
+//! A simulated disk: steps the log writer and the other workers at times drawn from the seed.
 //!
 //! Writes that are queued between two steps exist only in memory and are lost in a crash, so they
 //! must not have been acknowledged.
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use ballast_storage::runner::{Runner, Wait, Worker};
+use ballast_storage::runner::{self, Runner, Wait, Worker};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -79,6 +79,9 @@ impl Runner for Disk {
 
 impl Disk {
     pub(crate) fn new(seed: u64, speed: Arc<Mutex<Speed>>) -> Arc<Self> {
+        // Defragmentations and hashes run on the simulation's own thread, where no pause may sleep.
+        runner::take_turns(|| ());
+
         Arc::new(Self {
             workers: Mutex::default(),
             rng: Mutex::new(StdRng::seed_from_u64(seed)),

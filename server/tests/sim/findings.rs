@@ -8,11 +8,18 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use ballast_api::etcdserverpb::InternalRaftRequest;
 use ballast_storage::LogPosition;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
+use prost::Message;
+
+use crate::expected::Expected;
 
 #[derive(Debug, Default)]
-pub(crate) struct Findings(Mutex<State>);
+pub(crate) struct Findings {
+    state: Mutex<State>,
+    expected: Mutex<Expected>,
+}
 
 #[derive(Debug, Default)]
 struct State {
@@ -29,13 +36,34 @@ impl Findings {
     pub(crate) fn note(&self, line: impl AsRef<str>) {
         // Outside a host there is no simulated clock, and `World::note` adds the time.
         let at = turmoil::sim_elapsed().map_or(String::new(), |at| format!("{} ", at.as_micros()));
-        self.0.lock().trace.push(format!("{at}{}", line.as_ref()));
+        self.state
+            .lock()
+            .trace
+            .push(format!("{at}{}", line.as_ref()));
     }
 
     pub(crate) fn violated(&self, what: impl Into<String>) {
         let what = what.into();
         self.note(&what);
-        self.0.lock().violations.push(what);
+        self.state.lock().violations.push(what);
+    }
+
+    /// What the store must hold after the requests that have been applied so far.
+    pub(crate) fn expected(&self) -> MutexGuard<'_, Expected> {
+        self.expected.lock()
+    }
+
+    pub(crate) fn applied_request(
+        &self,
+        member: &str,
+        at: LogPosition,
+        request: &InternalRaftRequest,
+    ) {
+        let is_first = !self.state.lock().applied.contains_key(&at.index);
+        if is_first {
+            self.expected().apply(request);
+        }
+        self.applied(member, at, &request.encode_to_vec());
     }
 
     pub(crate) fn applied(&self, member: &str, at: LogPosition, bytes: &[u8]) {
@@ -47,7 +75,7 @@ impl Findings {
             at.index, at.term
         ));
         let first = {
-            let mut state = self.0.lock();
+            let mut state = self.state.lock();
             let first = state
                 .applied
                 .entry(at.index)
@@ -64,7 +92,7 @@ impl Findings {
 
     pub(crate) fn leads(&self, member: &str, term: u64) {
         let first = {
-            let mut state = self.0.lock();
+            let mut state = self.state.lock();
             let first = state.leaders.entry(term);
             first.or_insert_with(|| member.to_owned()).clone()
         };
@@ -75,16 +103,16 @@ impl Findings {
 
     /// The number of terms that had a leader.
     pub(crate) fn terms(&self) -> usize {
-        self.0.lock().leaders.len()
+        self.state.lock().leaders.len()
     }
 
     pub(crate) fn is_violated(&self) -> bool {
-        !self.0.lock().violations.is_empty()
+        !self.state.lock().violations.is_empty()
     }
 
     /// Returns the trace and the violations.
     pub(crate) fn take(&self) -> (Vec<String>, Vec<String>) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         (
             std::mem::take(&mut state.trace),
             std::mem::take(&mut state.violations),

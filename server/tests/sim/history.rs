@@ -4,17 +4,19 @@
 //!
 //! - Real time: a read's revision is at least the highest that any client had received when the
 //!   request was sent. A write's revision is above it.
-//! - Contents: the store's final events match the acknowledged writes, and each read returned the
-//!   value at its revision.
+//! - Contents: the events that follow from the log match the acknowledged writes, and each read
+//!   returned the value at its revision.
 //!
 //! A write with an unknown outcome may appear among the events at most once, under the same
 //! real-time rule.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ballast_storage::mvcc::{Event, EventKind};
+use ballast_testkit::oracles::Event;
+use ballast_testkit::oracles::reference::Reference;
 use parking_lot::Mutex;
 
+use crate::clients::KEY_PREFIX;
 use crate::findings::Findings;
 
 #[derive(Clone, Debug)]
@@ -165,12 +167,18 @@ impl History {
         self.0.lock().tally
     }
 
-    /// Checks all responses against the store's events.
-    pub(crate) fn verify(&self, events: &[Event], findings: &Findings) {
+    /// Checks all responses against the events of the clients' keys.
+    pub(crate) fn verify(&self, reference: &Reference, findings: &Findings) {
+        let revisions = reference.between(0, reference.head());
+        let events = revisions.flat_map(|(_, events)| events);
+        let events: Vec<_> = events
+            .filter(|event| event.kv.key.starts_with(KEY_PREFIX))
+            .collect();
+
         let state = self.0.lock();
         let writes: Writes = events
             .iter()
-            .map(|event| (event.kv.mod_revision, pair(event)))
+            .map(|event| (event.kv.modified, pair(event)))
             .collect();
         if writes.len() != events.len() {
             findings.violated("two events have the same revision");
@@ -208,13 +216,9 @@ impl History {
     }
 }
 
+/// The key and the value, which is empty for a deletion.
 fn pair(event: &Event) -> (String, String) {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let value = match event.kind {
-        EventKind::Put => text(&event.kv.value),
-        EventKind::Delete => String::new(),
-    };
-    (text(&event.kv.key), value)
+    (event.kv.key.clone(), event.kv.value.clone())
 }
 
 fn value_at(writes: &Writes, key: &str, revision: i64) -> Option<(i64, String)> {

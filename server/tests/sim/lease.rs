@@ -45,7 +45,7 @@ pub(crate) async fn run(
             client.lease_grant(request).await?;
             is_granted = true;
         } else if !shared.rests.load(Ordering::Relaxed) {
-            let answer = tokio::time::timeout(shared.patience(), renew(client)).await;
+            let answer = tokio::time::timeout(shared.patience(), renew(client, ID)).await;
             let ttl = answer.ok().and_then(Result::ok).flatten();
             if ttl == Some(0) {
                 findings.violated("the lease has expired although it was renewed".to_owned());
@@ -56,8 +56,12 @@ pub(crate) async fn run(
     Ok(())
 }
 
-async fn renew(client: &mut LeaseClient<Channel>) -> Result<Option<i64>, Status> {
-    let request = futures::stream::iter([pb::LeaseKeepAliveRequest { id: ID }]);
+/// Returns the lease's new TTL, which is 0 if the lease is gone.
+pub(crate) async fn renew(
+    client: &mut LeaseClient<Channel>,
+    id: i64,
+) -> Result<Option<i64>, Status> {
+    let request = futures::stream::iter([pb::LeaseKeepAliveRequest { id }]);
     let mut answers = client.lease_keep_alive(request).await?.into_inner();
     Ok(answers.message().await?.map(|answer| answer.ttl))
 }

@@ -7,15 +7,18 @@
 //! | `process.rs` | a member's process, which is the server's own `node` |
 //! | `clock.rs` | the wall clock |
 //! | `disk.rs` | when the log and the database are written |
+//! | `turns.rs` | when a compaction takes its next step |
 //! | `net.rs` | connections over turmoil's TCP |
 //! | `links.rs` | thin links, and those with a wrong MTU |
-//! | `clients.rs` | the load |
+//! | `clients.rs` | the load of single keys |
+//! | `churn/` | the load of watchers, compactions, defragmentations and leases |
 //! | `lease.rs` | a lease that is kept alive |
 //! | `faults.rs` | the schedule of faults |
 //! | `slow.rs` | one run on slow machines, which must serve throughout |
 //! | `service.rs` | single faults that last, during which requests must be served |
 //! | `findings.rs` | the trace, and Raft's safety properties |
 //! | `history.rs` | linearizability |
+//! | `expected.rs` | the events and the data that follow from the log |
 //!
 //! | variable | effect |
 //! |---|---|
@@ -27,7 +30,8 @@
 //! other randomness: openraft's, `select!`'s and that of hash maps. Some of it also depends on
 //! process-wide counters, so each run has its own process.
 //!
-//! Not here: watches, keys with leases, compaction, and torn writes (`fault_power_cut`).
+//! Not here: torn writes (`fault_power_cut`), and requests or crashes during a defragmentation,
+//! which takes no simulated time (`server/storage/src/mvcc/defrag.rs`).
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![expect(
@@ -36,9 +40,11 @@
     reason = "the test prints seeds and traces"
 )]
 
+mod churn;
 mod clients;
 mod clock;
 mod disk;
+mod expected;
 mod faults;
 mod findings;
 mod history;
@@ -220,9 +226,14 @@ fn assert_coverage(outcomes: &[Outcome]) {
     assert!(answered > 100 * runs, "{answered} of {requests} answered");
     assert!(sum(|c| c.terms) > runs, "too few elections");
     assert!(sum(|c| c.crashes) > runs, "too few crashes");
+    assert!(sum(|c| c.churn.events) > 30 * runs, "too few events");
+    assert!(sum(|c| c.churn.compactions) > runs, "too few compactions");
+    assert!(sum(|c| c.churn.ended_leases) > runs, "too few leases ended");
     if runs >= FULL_COVERAGE_RUNS {
         assert!(sum(|c| c.snapshots) > 0, "no member needed a snapshot");
         assert!(sum(|c| c.grown) > 0, "no membership change completed");
+        assert!(sum(|c| c.churn.overtaken) > 0, "no watcher was compacted");
+        assert!(sum(|c| c.churn.defragmentations) > 0, "no defragmentation");
         let sizes = [3, 5].map(|size| outcomes.iter().any(|o| o.counts.members == size));
         assert_eq!(sizes, [true, true], "three and five members");
     }
@@ -262,6 +273,8 @@ fn the_same_seed_gives_the_same_trace() {
         assert_eq!(one, two, "line {line}");
     }
     assert_eq!(once.digest(), again.digest());
+    let churn = once.counts.churn;
+    assert!(churn.events > 0 && churn.compactions > 0, "{churn:?}");
     let other = simulate(Kind::Faults, 8);
     assert_ne!(once.digest(), other.digest());
 }

@@ -19,7 +19,6 @@ use ballast_storage::mvcc::Store;
 use ballast_storage::runner::Runner;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use prost::Message;
 
 use crate::disk::Disk;
 use crate::findings::Findings;
@@ -135,8 +134,7 @@ struct RecordingApplier {
 
 impl Apply for RecordingApplier {
     fn apply(&self, at: LogPosition, request: &InternalRaftRequest) -> Applied {
-        self.findings
-            .applied(&self.member, at, &request.encode_to_vec());
+        self.findings.applied_request(&self.member, at, request);
         self.inner.apply(at, request)
     }
 

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use turmoil::{Builder, Sim};
 
+use crate::churn;
 use crate::clients::{self, Shared};
 use crate::clock;
 use crate::faults::Faults;
@@ -65,6 +66,7 @@ pub(crate) struct Counts {
     pub(crate) crashes: usize,
     pub(crate) snapshots: usize,
     pub(crate) grown: usize,
+    pub(crate) churn: churn::Tally,
 }
 
 impl Outcome {
@@ -105,9 +107,11 @@ pub(crate) fn run(seed: u64) -> Outcome {
     let grows = rng.random_bool(0.4);
     let site = Site {
         lease_reads: seed.is_multiple_of(2),
+        flags: churn::FLAGS.map(str::to_owned).to_vec(),
         ..Site::new(seed)
     };
     let mut world = World::at(site, founders, NEAR);
+    world.churn();
     let mut faults = Faults::new(rng, grows);
     let result = world.run_phases(&mut faults);
     world.counts.grown = usize::from(faults.has_grown());
@@ -135,6 +139,8 @@ pub(crate) fn retained_log_with_hung_follower(seed: u64, entries: u64) -> Result
     world.run_for(CALM)?;
     let leader = world.leader().ok_or("no leader")?;
     world.hang_disk((leader + 1) % 3, true);
+    // Requests to the hung member would only wait.
+    *world.shared.members.lock() = vec![name_of(leader)];
 
     let mut hung_at = None;
     let mut most_kept = 0;
@@ -222,6 +228,13 @@ impl World {
         world
     }
 
+    /// Adds the clients that watch, compact, defragment and use leases.
+    fn churn(&mut self) {
+        let (shared, findings) = (Arc::clone(&self.shared), Arc::clone(&self.findings));
+        let clients = churn::run(self.site.seed, shared, findings);
+        self.sim.client(churn::HOST, clients);
+    }
+
     /// Adds a client that keeps a lease alive. The members must have a leader.
     pub(crate) fn keep_a_lease(&mut self) {
         let (shared, findings) = (Arc::clone(&self.shared), Arc::clone(&self.findings));
@@ -239,6 +252,7 @@ impl World {
             requests,
             answered,
             terms: self.findings.terms(),
+            churn: *self.shared.churn.lock(),
             ..self.counts
         };
         let (trace, violations) = self.findings.take();
@@ -550,27 +564,23 @@ impl World {
         lines.collect::<Vec<_>>().join(", ")
     }
 
+    /// Compares the clients' history, and each member's data, with what follows from the log.
     fn verify(&self) {
-        let mut hashes = BTreeSet::new();
+        let expected = self.findings.expected();
+        for violation in &expected.reference.violations {
+            self.findings.violated(violation);
+        }
+        self.shared
+            .history
+            .verify(&expected.reference, &self.findings);
+
         for machine in self.current_machines() {
             let running = machine.running.lock();
             let Some(context) = &*running else { continue };
-            match context.store.hash_kv(0) {
-                Ok(hash) => {
-                    self.note(format!("{} has {hash:?}", machine.name));
-                    hashes.insert((hash.current_revision, hash.hash));
-                }
-                Err(error) => self.findings.violated(error.to_string()),
+            if let Err(violation) = expected.verify(&context.store) {
+                self.findings
+                    .violated(format!("on {}, {violation}", machine.name));
             }
-            let view = context.store.view();
-            match view.events(1, usize::MAX) {
-                Ok((events, _)) => self.shared.history.verify(&events, &self.findings),
-                Err(error) => self.findings.violated(error.to_string()),
-            }
-        }
-        if hashes.len() != 1 {
-            self.findings
-                .violated(format!("the members' data differ: {hashes:?}"));
         }
     }
 

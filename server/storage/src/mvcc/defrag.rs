@@ -69,8 +69,8 @@ const FAST_STEPS: CopySteps = CopySteps {
 const FREE_PAUSE_MAX: Duration = Duration::from_millis(3);
 /// The longest pause after a batch.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// How long the swap waits for reads that began before it to end.
-const READERS_WAIT_MAX: Duration = Duration::from_secs(2);
+/// The swap waits about two seconds for reads that began before it to end.
+const READERS_POLLS_MAX: usize = 400;
 const READERS_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Bytes per synced catch-up batch, at background and at urgent pace.
 const CATCH_UP_BYTES: usize = 256 << 10;
@@ -284,9 +284,8 @@ impl Shared {
 
         // The last close of the old file frees gigabytes at once. Wait for readers, so that this
         // cost does not fall on a read.
-        let deadline = crate::clock::now() + READERS_WAIT_MAX;
-        while Arc::strong_count(&old) > 1 && crate::clock::now() < deadline {
-            if !self.compact_queue.pause(READERS_POLL_INTERVAL) {
+        for _ in 0..READERS_POLLS_MAX {
+            if Arc::strong_count(&old) == 1 || !self.compact_queue.pause(READERS_POLL_INTERVAL) {
                 break;
             }
         }
