@@ -275,10 +275,8 @@ sim-slow: packages ## simulate slow disks, links and names for longer than `make
 	cargo test --locked -p ballast-features -p ballast-server --test sim -- --ignored
 
 .PHONY: administrator
-administrator: packages needs-clone $(NEEDS_OPTIMISED_SERVER) ## play 500 histories of an administrator's mistakes on real members
-	$(BUILD_DEV) --bin ballast-e2e
-	earlier=$$($(E2E) released fb144e13 | tail -n 1); \
-		BALLAST_ADMIN_EARLIER=$$earlier BALLAST_TEST_SERVER=$(OPTIMISED_SERVER) \
+administrator: packages $(NEEDS_OPTIMISED_SERVER) ## play 500 histories of an administrator's mistakes on real members
+	BALLAST_TEST_SERVER=$(OPTIMISED_SERVER) \
 		cargo test --workspace --locked --test cluster administrator:: -- --ignored --nocapture
 
 .PHONY: moves

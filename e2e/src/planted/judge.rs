@@ -21,6 +21,8 @@ const ARCHIVE_SEEDS: &str = "20";
 const ADMIN_HISTORIES: &str = "8";
 /// The simulation of slow members must catch a bug within this many seeds, as many as CI runs.
 const SLOW_SEEDS: &str = "24";
+/// The simulated administrator must catch a bug within this many histories, or five minutes.
+const SIMULATED_ADMIN_SEEDS: &str = "64";
 /// The operator's simulation must catch a bug within this many histories, as CI plays them.
 const HISTORIES: &str = "10000";
 /// A suite that runs longer is killed, and the bug counts as missed.
@@ -63,6 +65,7 @@ impl Judge {
             "slow-sim" => seeded(["--test=sim", "a_slow_majority", "SEED="])?,
             "archive-seeds" => seeded(["--lib", "archive::tests::", "seed "])?,
             "administrator" => seeded(["--test=cluster", "administrator::a_few", "SEED="])?,
+            "administrator-sim" => seeded(["--test=sim", "an_administrators_", "SEED="])?,
             "watch-seeds" => seeded(["--lib", "watch::tests::resumed::", "seed "])?,
             "diff" => return by_diff(&server()?),
             "nemesis" => by_nemesis(&server()?, self.faults.as_deref())?,
@@ -109,6 +112,10 @@ fn by_seeded_test(
     target: &Path,
     [tests, filter, unit]: [&str; 3],
 ) -> Result<Option<String>> {
+    let sim_seeds = match filter {
+        "an_administrators_" => SIMULATED_ADMIN_SEEDS,
+        _ => SLOW_SEEDS,
+    };
     let cargo_test = |argument: &str| {
         let mut command = Command::new("cargo");
         command
@@ -117,7 +124,7 @@ fn by_seeded_test(
             .env("CARGO_TARGET_DIR", target)
             .env("BALLAST_HISTORIES", HISTORIES)
             .env("BALLAST_ADMIN_HISTORIES", ADMIN_HISTORIES)
-            .env("BALLAST_SIM_SEEDS", SLOW_SEEDS)
+            .env("BALLAST_SIM_SEEDS", sim_seeds)
             .env("BALLAST_ARCHIVE_SEEDS", ARCHIVE_SEEDS);
         command
     };

@@ -49,7 +49,7 @@ impl Client {
         Ok(Self::over(endpoint.connect().await?))
     }
 
-    fn over(channel: Channel) -> Self {
+    pub fn over(channel: Channel) -> Self {
         Self {
             kv: KvClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX),
             lease: LeaseClient::new(channel.clone()),

@@ -6,6 +6,7 @@
 pub mod advice;
 pub mod client;
 pub mod compressed;
+pub mod data;
 pub mod deployment;
 pub mod dynamic;
 pub mod frozen;

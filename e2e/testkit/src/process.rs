@@ -21,6 +21,7 @@ use crate::wait::{Retry, TIMEOUT, now};
 
 /// The line that etcd and Ballast log when they start to serve.
 pub const READY: &str = "ready to serve client requests";
+pub const SERVES_PEERS: &str = "serving peer traffic";
 /// The variable that names a file, to which each dropped process appends the end of its log.
 pub const LOG_TAILS: &str = "BALLAST_LOG_TAILS";
 /// The variable that turns all of a server's assertions on or off.

@@ -49,10 +49,16 @@ pub struct MemberConfig {
 impl MemberConfig {
     /// A single member on free loopback ports.
     pub fn on_loopback(name: &str) -> Self {
+        let address = || format!("127.0.0.1:{}", free_port());
+        Self::at(name, address(), address())
+    }
+
+    /// A single member with these addresses for clients and for peers.
+    pub fn at(name: &str, client: String, peer: String) -> Self {
         Self {
             name: name.to_owned(),
-            client: format!("127.0.0.1:{}", free_port()),
-            peer: format!("127.0.0.1:{}", free_port()),
+            client,
+            peer,
             peer_scheme: "http",
             peer_host: None,
             initial_cluster: None,
@@ -76,6 +82,36 @@ impl MemberConfig {
     /// This member's entry in `--initial-cluster`.
     pub fn initial(&self) -> String {
         format!("{}={}", self.name, self.peer_url())
+    }
+
+    /// The flags that give a server these settings.
+    pub fn flags(&self, data_dir: &Path) -> Vec<String> {
+        let state = if self.joins { "existing" } else { "new" };
+        let initial = self.initial_cluster.clone();
+        let initial = initial.unwrap_or_else(|| self.initial());
+        let client_url = format!("http://{}", self.client);
+
+        let mut flags = vec![
+            format!("--name={}", self.name),
+            format!("--data-dir={}", data_dir.display()),
+        ];
+        flags.extend(listen_flags(&client_url, &self.listen_peer_url()));
+        flags.extend([
+            format!("--initial-advertise-peer-urls={}", self.peer_url()),
+            format!("--initial-cluster={initial}"),
+            format!("--initial-cluster-state={state}"),
+        ]);
+        flags
+    }
+
+    /// The flags with which a restore into `data_dir` founds a cluster of this member alone.
+    pub fn restore_flags(&self, data_dir: &Path) -> [String; 4] {
+        [
+            format!("--data-dir={}", data_dir.display()),
+            format!("--name={}", self.name),
+            format!("--initial-cluster={}", self.initial()),
+            format!("--initial-advertise-peer-urls={}", self.peer_url()),
+        ]
     }
 }
 
@@ -175,19 +211,9 @@ impl<P: AsRef<Path> + Clone> Server<P> {
     /// Starts the process without waiting for it.
     pub fn spawn(&mut self) -> Result<()> {
         ensure!(!self.started, "{} is already running", self.config.name);
-        let client = format!("http://{}", self.endpoint());
-        let (listen, peer) = (self.config.listen_peer_url(), self.peer_url());
-        let state = if self.config.joins { "existing" } else { "new" };
-        let initial = &self.config.initial_cluster;
-        let initial = initial.clone().unwrap_or_else(|| self.config.initial());
         let mut command = self.command();
         command
-            .arg(format!("--name={}", self.config.name))
-            .arg(format!("--data-dir={}", self.data_dir().display()))
-            .args(listen_flags(&client, &listen))
-            .arg(format!("--initial-advertise-peer-urls={peer}"))
-            .arg(format!("--initial-cluster={initial}"))
-            .arg(format!("--initial-cluster-state={state}"))
+            .args(self.config.flags(&self.data_dir))
             .args(&self.flags)
             .envs(self.environment.iter().map(|(name, value)| (name, value)));
         self.process = Some(ServerProcess::spawn_with_log(
@@ -248,12 +274,7 @@ impl<P: AsRef<Path> + Clone> Server<P> {
 
     /// The flags with which a restore creates the data of this member, as a cluster of one.
     pub fn restore_flags(&self) -> [String; 4] {
-        [
-            format!("--data-dir={}", self.data_dir.display()),
-            format!("--name={}", self.config.name),
-            format!("--initial-cluster={}", self.config.initial()),
-            format!("--initial-advertise-peer-urls={}", self.peer_url()),
-        ]
+        self.config.restore_flags(&self.data_dir)
     }
 
     pub fn program(&self) -> &P {

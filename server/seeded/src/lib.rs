@@ -1,4 +1,4 @@
-//! Replaces `getrandom` and the wall clock with repeatable ones, for simulations. No server links
+//! Replaces `getrandom` and the clocks with repeatable ones, for simulations. No server links
 //! this crate.
 //!
 //! All randomness in the program comes from the C library: hash map order, the branch that
@@ -10,8 +10,8 @@
 //! Many generators are seeded once per thread, on first use, so a repeatable run must start on a
 //! new thread.
 //!
-//! The wall clock is replaced in the same way, on a thread that has called [`set_wall_clock`]. IDs
-//! and the reports to peers depend on it.
+//! The clocks are replaced in the same way, on a thread that has set them. IDs and the reports to
+//! peers depend on the wall clock, and libraries such as h2 read the monotonic one past tokio.
 
 use std::cell::Cell;
 use std::sync::LazyLock;
@@ -21,6 +21,7 @@ use libc::{c_int, c_uint, c_void, clockid_t, size_t, ssize_t, timespec};
 
 thread_local! {
     static STATE: Cell<Option<u64>> = const { Cell::new(None) };
+    static MONOTONIC_CLOCK: Cell<Option<Duration>> = const { Cell::new(None) };
     static WALL_CLOCK: Cell<Option<Duration>> = const { Cell::new(None) };
 }
 
@@ -44,6 +45,11 @@ pub fn set_wall_clock(time: Duration) {
     WALL_CLOCK.set(Some(time));
 }
 
+/// Has the monotonic clock of this thread stand at this time. The thread must not wait for it.
+pub fn set_monotonic_clock(time: Duration) {
+    MONOTONIC_CLOCK.set(Some(time));
+}
+
 /// Reads a clock, like clock_gettime(2).
 ///
 /// # Safety
@@ -51,16 +57,21 @@ pub fn set_wall_clock(time: Duration) {
 /// `time` must be valid for writes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_int {
-    let Some(wall) = WALL_CLOCK.get().filter(|_| clock == libc::CLOCK_REALTIME) else {
+    let replaced = match clock {
+        libc::CLOCK_REALTIME => WALL_CLOCK.get(),
+        libc::CLOCK_MONOTONIC => MONOTONIC_CLOCK.get(),
+        _ => None,
+    };
+    let Some(now) = replaced else {
         // SAFETY: the caller's guarantee is the one that the C library needs.
         return unsafe { REAL_CLOCKS(clock, time) };
     };
-    let wall = timespec {
-        tv_sec: wall.as_secs().cast_signed(),
-        tv_nsec: wall.subsec_nanos().into(),
+    let now = timespec {
+        tv_sec: now.as_secs().cast_signed(),
+        tv_nsec: now.subsec_nanos().into(),
     };
     // SAFETY: the caller guarantees that `time` is writable.
-    unsafe { time.write(wall) };
+    unsafe { time.write(now) };
     0
 }
 

@@ -31,7 +31,6 @@ use crate::jobs::corruption_check::mutual::MutualCheck;
 use crate::jobs::membership::{follow_members, probe_peers};
 use crate::jobs::{self, auto_compaction, cluster_version, lease_expiry};
 use crate::request::mismatches::holds_up;
-use crate::request::reminders::Launch;
 use crate::request::startup::{Stage, Startup};
 use crate::request::{Context, Limits, MemberRules};
 use crate::runtime::tasks::{Group, blocking};
@@ -166,16 +165,8 @@ impl Node {
             strict: config.strict_reconfig_check,
             learners_max: config.learners_max,
         };
-        let tls = Some(Arc::clone(&security.client));
-        let context = Context::new(
-            replica,
-            raft,
-            limits(&config),
-            rules,
-            config.watch_config(),
-            tls,
-            auth,
-        );
+        let tls = Arc::clone(&security.client);
+        let context = Context::new(replica, raft, limits(&config), rules, &config, tls, auth);
         let node = Self {
             context,
             serving: Group::default(),
@@ -290,8 +281,6 @@ impl Node {
     }
 
     fn start_loops(&self, config: &Config) {
-        self.context.launch.get_or_init(|| Launch::new(config));
-
         // Before the jobs start, because a loss holds back some of them.
         let context = &self.context;
         let revision = context.store.view().revision();

@@ -23,12 +23,13 @@ pub(crate) mod startup;
 pub(crate) mod status;
 mod timings;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use ballast_api::error::Error;
 use ballast_storage::mvcc::Store;
 use tonic::Status;
 
+use crate::config::Config;
 use crate::config::auth::Tokens;
 use crate::config::options::WatchConfig;
 use crate::consensus::raft::{ProposeError, RaftNode};
@@ -97,20 +98,18 @@ pub struct Context {
     pub(crate) samples: Samples,
     pub(crate) compactions: Compactions,
     fair_shares: Option<Arc<FairShares>>,
-    /// None in the simulation.
-    pub client_tls: Option<Arc<Tls>>,
-    /// Empty in the simulation.
-    pub(crate) launch: OnceLock<Launch>,
+    pub client_tls: Arc<Tls>,
+    pub(crate) launch: Launch,
 }
 
 impl Context {
-    pub fn new(
+    pub(crate) fn new(
         replica: Replica,
         raft: Arc<RaftNode>,
         limits: Limits,
         rules: MemberRules,
-        watch: WatchConfig,
-        client_tls: Option<Arc<Tls>>,
+        config: &Config,
+        client_tls: Arc<Tls>,
         auth_settings: AuthSettings,
     ) -> Arc<Self> {
         let Replica {
@@ -149,7 +148,7 @@ impl Context {
             losses: KnownLosses::default(),
             samples: Samples::default(),
             compactions: Compactions::default(),
-            launch: OnceLock::new(),
+            launch: Launch::new(config),
             fair_shares: limits
                 .client_share
                 .map(|config| FairShares::new(config, limits.request_timeout)),
@@ -165,7 +164,7 @@ impl Context {
             insight,
             limits,
             rules,
-            watch,
+            watch: config.watch_config(),
             client_tls,
         });
         context.divide_memory();

@@ -52,7 +52,7 @@ impl Context {
         if !self.auth_settings.gate.is_open(&self.auth) {
             reminders.push(AWAITS_ROLE.to_owned());
         }
-        if self.launch.get().is_some_and(|launch| launch.skips_syncs) {
+        if self.launch.skips_syncs {
             reminders.push(format!(
                 "{SKIPS_SYNCS}, so a crash of its machine loses acknowledged writes; restart it \
                  without that flag, unless its data is disposable"
@@ -67,7 +67,7 @@ impl Context {
 
     /// The flags set a peer URL only at the first start, and a later change is easily overlooked.
     fn other_peer_url(&self) -> Option<String> {
-        let (flags, id) = (&self.launch.get()?.initial_cluster, self.cluster.member_id);
+        let (flags, id) = (&self.launch.initial_cluster, self.cluster.member_id);
         let recorded = self.cluster.member(id)?.peer_ur_ls;
         if !flags.contradicts(&recorded) {
             return None;
@@ -109,6 +109,6 @@ impl Context {
     }
 
     pub(crate) fn tls_sides(&self) -> impl Iterator<Item = &Arc<Tls>> {
-        self.client_tls.iter().chain(self.raft.peers().tls())
+        std::iter::once(&self.client_tls).chain(self.raft.peers().tls())
     }
 }

@@ -20,10 +20,6 @@ use crate::transport::net::url::Url;
 
 /// The members and the cluster version.
 #[derive(Debug)]
-#[expect(
-    clippy::struct_field_names,
-    reason = "`id` would not say which of the two"
-)]
 pub struct Cluster {
     pub cluster_id: ClusterId,
     /// This member.

@@ -6,14 +6,16 @@
 use std::assert_matches;
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus};
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use ballast_api::ballastpeerpb::peer_client::PeerClient;
 use ballast_api::{ballastpeerpb as peerpb, etcdserverpb as pb};
 use ballast_testkit::client::{Client, peer_request};
+pub(crate) use ballast_testkit::data::copy_dir;
 use ballast_testkit::http::get;
 use ballast_testkit::members::{Members, Setup};
+pub(crate) use ballast_testkit::process::SERVES_PEERS;
 use ballast_testkit::server::{MemberConfig, Server};
 use ballast_testkit::wait::{TIMEOUT, eventually};
 use pb::cluster_client::ClusterClient;
@@ -35,7 +37,6 @@ const STEADY_LEADER: &str = "--election-timeout=5000";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Each founder starts with a vote for itself in this term.
 const FOUNDING_TERM: u64 = 1;
-pub(crate) const SERVES_PEERS: &str = "serving peer traffic";
 
 /// One member, running or not.
 pub(crate) struct Member {
@@ -284,15 +285,6 @@ pub(crate) fn run_tool(arguments: &[&str]) -> String {
     let (has_succeeded, printed) = tool(arguments);
     assert!(has_succeeded, "{arguments:?}: {printed}");
     printed
-}
-
-/// Replaces `to` with a copy of `from`.
-pub(crate) fn copy_dir(from: &Path, to: &Path) {
-    if to.exists() {
-        std::fs::remove_dir_all(to).unwrap();
-    }
-    let copied = Command::new("cp").arg("-a").args([from, to]).status();
-    assert!(copied.unwrap().success());
 }
 
 impl Cluster {

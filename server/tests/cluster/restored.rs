@@ -1,14 +1,10 @@
 //! Tests that a member which joins a restored cluster gets the data that no log entry wrote.
 
+pub(crate) use ballast_testkit::data::{IMPORT, RESTORE};
 use ballast_testkit::process::READY;
 use ballast_testkit::wait::eventually;
 
 use crate::harness::{Cluster, SERVES_PEERS, run_tool};
-
-/// The first keeps the cluster ID that the founders' flags give, and the second makes another. Both
-/// keep the revision, which leaves the members the least evidence of a restore.
-pub(crate) const RESTORE: &[&str] = &["snapshot", "restore", "--bump-revision=0"];
-pub(crate) const IMPORT: &[&str] = &["import"];
 
 /// Prepares `count` members, and restores these from a snapshot that holds the key `old`.
 pub(crate) async fn with_restored(

@@ -16,6 +16,7 @@
 //! | `faults.rs` | the schedule of faults |
 //! | `slow.rs` | one run on slow machines, which must serve throughout |
 //! | `service.rs` | single faults that last, during which requests must be served |
+//! | `administrator/` | one history of wiped, copied and restored disks |
 //! | `findings.rs` | the trace, and Raft's safety properties |
 //! | `history.rs` | linearizability |
 //! | `expected.rs` | the events and the data that follow from the log |
@@ -24,7 +25,7 @@
 //! |---|---|
 //! | `BALLAST_SIM_SEED=7` | runs only this seed, and prints its full trace on failure |
 //! | `BALLAST_SIM_SEEDS=500` | runs this many seeds from the one that `BALLAST_SEED` chooses |
-//! | `BALLAST_SIM_LOG=info` | prints the members' logs on standard error |
+//! | `BALLAST_SIM_LOG=info` | prints the members' logs on standard error (not the administrator's) |
 //!
 //! The network, the clock and the timing of disk writes are simulated. `ballast_seeded` seeds all
 //! other randomness: openraft's, `select!`'s and that of hash maps. Some of it also depends on
@@ -40,6 +41,7 @@
     reason = "the test prints seeds and traces"
 )]
 
+mod administrator;
 mod churn;
 mod clients;
 mod clock;
@@ -73,6 +75,8 @@ const LINES_MAX: usize = 60;
 /// The default seeds are fixed, so that `make check` is repeatable.
 const SEEDS: Range<u64> = 1..4;
 const SLOW_SEEDS: Range<u64> = 1..3;
+/// One history with kubeadm's flags, one with the defaults, and one with the operator's.
+const ADMINISTRATOR_SEEDS: Range<u64> = 23..26;
 const MORE_SLOW_SEEDS: Range<u64> = 3..25;
 /// This many runs are expected to cover every kind of event.
 const FULL_COVERAGE_RUNS: usize = 20;
@@ -87,6 +91,7 @@ const FILE_OF_RUN: &str = "BALLAST_SIM_FILE";
 enum Kind {
     Faults,
     Slow,
+    Administrator,
 }
 
 /// Runs one seed in a child process.
@@ -97,6 +102,8 @@ fn simulate(kind: Kind, seed: u64) -> Outcome {
         .env(KIND_OF_RUN, (kind as u64).to_string())
         .env(SEED_OF_RUN, seed.to_string())
         .env(FILE_OF_RUN, file.path())
+        // A history makes many errors while it waits, and a backtrace for each is costly.
+        .env("RUST_LIB_BACKTRACE", "0")
         .stdout(Stdio::null())
         .status()
         .unwrap();
@@ -110,7 +117,8 @@ fn a_child_process_runs_its_seed() {
     let Some(seed) = from_environment(SEED_OF_RUN) else {
         return;
     };
-    if let Ok(filter) = std::env::var("BALLAST_SIM_LOG") {
+    let keeps_logs = from_environment(KIND_OF_RUN) == Some(Kind::Administrator as u64);
+    if !keeps_logs && let Ok(filter) = std::env::var("BALLAST_SIM_LOG") {
         tracing_subscriber::fmt()
             .with_env_filter(filter)
             .with_writer(std::io::stderr)
@@ -126,10 +134,10 @@ fn a_child_process_runs_its_seed() {
     ballast_server::exit_on_broken_invariant();
     let running = std::thread::spawn(move || {
         ballast_seeded::seed_thread(seed);
-        if from_environment(KIND_OF_RUN) == Some(Kind::Slow as u64) {
-            slow::run(seed)
-        } else {
-            run::run(seed)
+        match from_environment(KIND_OF_RUN) {
+            Some(kind) if kind == Kind::Slow as u64 => slow::run(seed),
+            Some(kind) if kind == Kind::Administrator as u64 => administrator::run(seed),
+            _ => run::run(seed),
         }
     });
     let outcome = serde_json::to_vec(&running.join().unwrap()).unwrap();
@@ -170,6 +178,11 @@ fn the_cluster_stays_linearizable_under_faults() {
     if from_environment("BALLAST_SIM_SEED").is_none() {
         assert_coverage(&outcomes);
     }
+}
+
+#[test]
+fn an_administrators_mistakes_give_one_answer_and_lose_nothing() {
+    simulate_and_judge(Kind::Administrator, ADMINISTRATOR_SEEDS);
 }
 
 #[test]
@@ -266,15 +279,26 @@ fn a_leader_whose_disk_hangs_is_succeeded_within_two_election_timeouts() {
 /// Otherwise a printed seed would not reproduce a failure.
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    let [once, again] = &simulate_all(Kind::Faults, &[7, 7])[..] else {
-        panic!("two runs");
-    };
-    for (line, (one, two)) in once.trace.iter().zip(&again.trace).enumerate() {
-        assert_eq!(one, two, "line {line}");
-    }
-    assert_eq!(once.digest(), again.digest());
+    let once = simulate_twice(Kind::Faults, 7);
     let churn = once.counts.churn;
     assert!(churn.events > 0 && churn.compactions > 0, "{churn:?}");
     let other = simulate(Kind::Faults, 8);
     assert_ne!(once.digest(), other.digest());
+}
+
+/// The trace has every line of the members' logs. This history restores two different backups.
+#[test]
+fn the_same_seed_gives_the_same_history_of_an_administrator() {
+    let seed = from_environment("BALLAST_SIM_SEED").unwrap_or(17);
+    simulate_twice(Kind::Administrator, seed);
+}
+
+/// Returns the outcome, which must be the same both times.
+fn simulate_twice(kind: Kind, seed: u64) -> Outcome {
+    let [once, again]: [Outcome; 2] = simulate_all(kind, &[seed, seed]).try_into().unwrap();
+    for (line, (one, two)) in once.trace.iter().zip(&again.trace).enumerate() {
+        assert_eq!(one, two, "line {line}");
+    }
+    assert_eq!(once.digest(), again.digest());
+    once
 }

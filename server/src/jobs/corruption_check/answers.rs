@@ -1,6 +1,6 @@
 //! What a member tells its peers of its data, and whose snapshots it refuses.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use ballast_api::MemberId;
 use ballast_api::ballast::v1::Mismatch;
@@ -17,11 +17,7 @@ use crate::consensus::peer::probe;
 use crate::consensus::raft::refusals;
 use crate::request::mismatches::blames;
 use crate::request::{Context, status};
-use crate::runtime::clock;
 use crate::runtime::tasks::blocking;
-
-/// Tells this process from earlier ones of the member, whose data may have been replaced.
-static STARTED_MS: LazyLock<u64> = LazyLock::new(|| clock::wall_ms().cast_unsigned());
 
 /// The part of each reply to a probe that the peers compare.
 pub(crate) fn report(context: &Context) -> DataReport {
@@ -38,7 +34,7 @@ pub(crate) fn report(context: &Context) -> DataReport {
         started_with_data: context.raft.started_with_data(),
         compaction: compaction.map(without_header),
         mismatches: Some(context.mismatches.get()),
-        process: (*STARTED_MS ^ raft.member_id().0).max(1),
+        process: context.launch.process.max(1),
         unused,
         leader: MemberId::to_wire(leader),
         term: status.term,

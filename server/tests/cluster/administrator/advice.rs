@@ -5,17 +5,17 @@
 //! these tests lack, the same requests are sent.
 
 use anyhow::ensure;
-use ballast_testkit::wait::{wait_for, wait_for_blocking};
+use ballast_testkit::wait::wait_for;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
+use super::lab::{HAS_ONLINE_TOOLS, run_tool, tool};
 use super::oracle::{
     BEHIND_LOG, Expect, MISMATCH, MOVED, OTHER_CLUSTER, REMOVED, ROLLED_BACK, State,
     is_majority_out,
 };
 use super::printed::{self, Choice, assert_says, between};
 use super::world::{Data, Machine, World};
-use crate::harness::{run_tool, tool};
 
 /// Words that tell the kinds of advice apart.
 const OUTVOTED: &str = "To keep the majority's data";
@@ -96,9 +96,10 @@ impl World {
     }
 
     /// Waits for such advice from the member's log or from `ballast doctor`, as the seed decides.
-    fn read_advice(&mut self, index: usize, is_awaited: impl Fn(&str) -> bool) -> String {
-        let (machine, asks_doctor) = (&self.machines[index], self.random.random());
-        let read = || {
+    async fn read_advice(&mut self, index: usize, is_awaited: impl Fn(&str) -> bool) -> String {
+        let machine = &self.machines[index];
+        let asks_doctor = self.random.random() && HAS_ONLINE_TOOLS;
+        let read = || async {
             let all = if asks_doctor {
                 printed::by_doctor(&machine.client_url())
             } else {
@@ -108,7 +109,8 @@ impl World {
             ensure!(awaited.is_some(), "m{index} advises only {all:#?}");
             Ok(awaited.cloned())
         };
-        let advice = wait_for_blocking("fitting advice", self.pace.patience, read).unwrap();
+        let advice = wait_for("fitting advice", self.pace.patience, read).await;
+        let advice = advice.unwrap();
         self.note(format!("  read: {advice}"));
         advice
     }
@@ -146,9 +148,11 @@ impl World {
         } else {
             &[UNDECIDED]
         };
-        let advice = self.read_advice(index, |advice| {
-            kinds.iter().any(|kind| advice.contains(kind))
-        });
+        let advice = self
+            .read_advice(index, |advice| {
+                kinds.iter().any(|kind| advice.contains(kind))
+            })
+            .await;
         if advice.contains(REBUILD) {
             return self
                 .rebuild(self.machine_named(between(&advice, "stop ", " and run")))
@@ -242,6 +246,10 @@ impl World {
 
     /// The command refuses until a member with the right data leads.
     async fn rebuild(&mut self, index: usize) {
+        if !HAS_ONLINE_TOOLS {
+            return self.replace(index).await;
+        }
+
         self.machines[index].kill();
         let data_dir = self.machines[index].server.data_dir();
         let flag = format!("--data-dir={}", data_dir.display());
@@ -265,7 +273,9 @@ impl World {
         restored: &[usize],
         states: &[State],
     ) {
-        let advice = self.read_advice(stopped, |advice| advice.contains(STARTED_EMPTY));
+        let advice = self
+            .read_advice(stopped, |advice| advice.contains(STARTED_EMPTY))
+            .await;
         self.save_both_sides(&advice, states);
         if self.random.random() {
             self.keep_restored_founders(Choice::both(&advice)[1], restored)
@@ -301,9 +311,11 @@ impl World {
         let mut removed = Vec::new();
         let founder_in = |advice: &str| Choice::both(advice)[0].id_to_remove().unwrap();
         for _ in restored {
-            let advice = self.read_advice(stopped, |advice| {
-                advice.contains(STARTED_EMPTY) && !removed.contains(&founder_in(advice))
-            });
+            let advice = self
+                .read_advice(stopped, |advice| {
+                    advice.contains(STARTED_EMPTY) && !removed.contains(&founder_in(advice))
+                })
+                .await;
             let lost = Choice::both(&advice)[0].loses;
             self.note(format!("  choose what loses {lost}"));
             assert_says(lost, "that of");

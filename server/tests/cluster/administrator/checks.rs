@@ -2,10 +2,10 @@
 
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::deployment::Deployment;
+use ballast_testkit::process::SERVES_PEERS;
 use ballast_testkit::wait::wait_for;
 
 use super::world::World;
-use crate::harness::SERVES_PEERS;
 
 /// The leader logs one of these when it has compared the hashes of a compaction.
 const COMPARED: [&str; 3] = [

@@ -3,11 +3,15 @@
 use ballast_testkit::deployment::Deployment;
 use rand::seq::{IndexedRandom, SliceRandom};
 
-use super::world::World;
+use super::world::{MANY_WRITES, World};
+
+const ORIGIN: &str = "member/db/origin";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     RestoreMajorityInPlace,
+    RestoreLeaderAlone,
+    RestoreMinorityApart,
     ActOnMinority,
     RestoreOneBackup,
     RestoreTwoBackups,
@@ -43,19 +47,21 @@ impl World {
         ];
         steps.shuffle(&mut self.random);
 
-        // This step needs the founders' IDs and addresses, so it comes first.
-        if matches!(self.seed % 8, 5..) {
-            steps.insert(0, Step::RestoreMajorityInPlace);
+        // These steps need the founders' IDs and addresses, so they come first.
+        match (self.seed % 8, self.machines.len()) {
+            (5.., _) => steps.insert(0, Step::RestoreMajorityInPlace),
+            (0 | 2 | 4, 5) => steps.insert(0, Step::RestoreMinorityApart),
+            (0 | 4, _) => steps.insert(0, Step::RestoreLeaderAlone),
+            _ => {}
         }
         // Another database under the same log is damage, for which etcd's checks stop all writes.
         if steps.contains(&Step::SwapDatabase) {
             self.deployment = Deployment::Defaults;
         }
 
-        let earlier = std::env::var_os("BALLAST_ADMIN_EARLIER");
-        match earlier.filter(|_| matches!(self.seed % 8, 4..=6)) {
-            Some(program) => self.found_and_upgrade(&program.into()).await,
-            None => self.found().await,
+        self.found().await;
+        if matches!(self.seed % 8, 4..=6) {
+            self.forget_origins().await;
         }
 
         for step in steps {
@@ -70,10 +76,43 @@ impl World {
         self.note("the store is healthy");
     }
 
+    async fn found(&mut self) {
+        self.note(format!(
+            "found an empty cluster; flags: {:?}",
+            self.deployment
+        ));
+        for index in 0..self.machines.len() {
+            self.start(index, false);
+        }
+        self.start_writes();
+        self.write_at(0, 1).await;
+        self.judge().await;
+    }
+
+    /// Data from before release 0.5.0 has no record of its origin, and never gets one.
+    async fn forget_origins(&mut self) {
+        self.write_at(0, MANY_WRITES).await;
+
+        self.note("stop all members, and delete the records of their origin");
+        // A database that has applied no command would compute its origin again.
+        for machine in &self.machines {
+            machine.read().await;
+        }
+        for machine in &mut self.machines {
+            machine.stop().await;
+            std::fs::remove_file(machine.server.data_dir().join(ORIGIN)).unwrap();
+        }
+        self.start_all();
+        self.judge().await;
+        self.assert_no_false_alarm();
+    }
+
     async fn take(&mut self, step: Step) {
         match step {
             Step::ActOnMinority => self.act_on_minority().await,
             Step::RestoreMajorityInPlace => self.restore_majority_in_place().await,
+            Step::RestoreLeaderAlone => self.restore_leader_alone().await,
+            Step::RestoreMinorityApart => self.restore_minority_apart().await,
             Step::RestoreOneBackup => self.restore_one_backup().await,
             Step::RestoreTwoBackups => self.restore_two_backups().await,
             Step::RestoreThreeBackups => self.restore_three_backups().await,

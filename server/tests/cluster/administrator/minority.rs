@@ -1,6 +1,7 @@
 //! Mistakes and routine work on a minority of the members. The others must keep serving.
 
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::data::{IMPORT, RESTORE};
 use ballast_testkit::wait::eventually;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -8,8 +9,7 @@ use rand::seq::IndexedRandom;
 use super::oracle::{
     COPY, DATA_GONE, Expect, MISMATCH, MOVED, OTHER_CLUSTER, REMOVED, ROLLED_BACK,
 };
-use super::world::World;
-use crate::restored::{IMPORT, RESTORE};
+use super::world::{Backup, World};
 
 /// What is done to one member of a healthy cluster.
 #[derive(Clone, Copy, Debug)]
@@ -67,6 +67,29 @@ impl World {
             self.judge().await;
             self.restart(intact[0]);
         }
+    }
+
+    /// The leader returns with a backup, so the others meet its data during their election.
+    pub(super) async fn restore_leader_alone(&mut self) {
+        let leader = self.leader().await;
+        let intact = (leader + 1) % self.machines.len();
+        self.machines[leader].expect = self.act(Action::RestoreAlone, leader, intact).await;
+    }
+
+    /// Each member of the largest minority is restored from a backup of its own, under a new token.
+    /// So those members recognise only each other.
+    pub(super) async fn restore_minority_apart(&mut self) {
+        let order = self.shuffled();
+        let (intact, minority) = order.split_at(self.majority());
+
+        self.token += 1;
+        for &index in minority {
+            self.write_at(intact[0], 1).await;
+            let backup = self.back_up(intact[0], "apart.db").await;
+            self.machines[index].expect = self.fill(index, RESTORE, backup);
+            self.start_either_way(index);
+        }
+        self.token -= 1;
     }
 
     pub(super) fn restart(&mut self, index: usize) {
@@ -135,8 +158,12 @@ impl World {
 
     async fn fill_from_backup(&mut self, index: usize, intact: usize) -> Expect {
         let backup = self.back_up(intact, "alone.db").await;
-        self.machines[index].wipe();
         let command = *[RESTORE, IMPORT].choose(&mut self.random).unwrap();
+        self.fill(index, command, backup)
+    }
+
+    fn fill(&mut self, index: usize, command: &[&str], backup: Backup) -> Expect {
+        self.machines[index].wipe();
         self.restore(index, command, &backup.file);
         self.set_apart(index, backup.data);
         Expect::NeverServes(&RESTORED_ALONE)

@@ -3,13 +3,16 @@
 //! A history founds three or five real members, makes a few mistakes (`history.rs`), and repairs
 //! each as the members advise (`advice.rs`). `oracle.rs` judges the cluster after every step. The
 //! seed fixes the steps, but not their timing. `BALLAST_ADMIN_SEED` repeats one history.
+//!
+//! The simulation plays the same histories, from all files here but this one and `lab.rs`.
+//! So those files reach members, tools and the network only through `lab`.
 
 #![expect(clippy::print_stderr, reason = "a failed history tells its steps")]
 
 mod advice;
 mod checks;
-mod founding;
 mod history;
+mod lab;
 mod members;
 mod minority;
 mod oracle;
@@ -19,31 +22,16 @@ mod set_back;
 mod world;
 
 use std::panic::AssertUnwindSafe;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use ballast_testkit::wait::TIMEOUT;
 use ballast_testkit::{part, seed};
 use futures::{FutureExt, StreamExt};
+use tempfile::TempDir;
 
-use world::World;
+use world::{IDLE_MACHINE, Machine, Pace, World};
 
-/// The times that histories can rely on.
-#[derive(Clone, Copy)]
-struct Pace {
-    /// Each start of a member draws one of these, in milliseconds.
-    election_timeouts: [u32; 3],
-    /// For how long answers may differ, or an untouched majority may give none.
-    trouble_max: Duration,
-    /// Ends a step that hangs.
-    patience: Duration,
-}
-
-/// The promise for a machine that is not overloaded.
-const IDLE_MACHINE: Pace = Pace {
-    election_timeouts: [500, 1000, 1500],
-    trouble_max: Duration::from_secs(10),
-    patience: Duration::from_mins(1),
-};
 /// Beside other tests, one sync may take longer than half a second.
 const BUSY_MACHINE: Pace = Pace {
     election_timeouts: [1000, 1000, 1500],
@@ -59,11 +47,21 @@ async fn play(seed: u64, pace: Pace) -> Option<Duration> {
     let outcome = AssertUnwindSafe(world.play()).catch_unwind().await;
     if outcome.is_err() || world.longest_trouble > pace.trouble_max {
         eprintln!("BALLAST_ADMIN_SEED={seed} has failed:\n{}", world.story());
-        eprintln!("The whole logs are in {}.", world.save_logs().display());
+        eprintln!("The whole logs are in {}.", save_logs(&world).display());
     } else if number("BALLAST_ADMIN_SEED").is_some() {
         eprintln!("{}", world.story());
     }
     outcome.ok().map(|()| world.longest_trouble)
+}
+
+/// Keeps the members' whole logs beyond the test, and returns their folder.
+fn save_logs(world: &World) -> PathBuf {
+    let folder = TempDir::with_prefix("ballast-history-").unwrap().keep();
+    for Machine { server, .. } in &world.machines {
+        let file = folder.join(format!("{}.log", server.config().name));
+        std::fs::write(file, server.log()).unwrap();
+    }
+    folder
 }
 
 async fn play_all(seeds: Vec<u64>, at_once: usize, pace: Pace) {

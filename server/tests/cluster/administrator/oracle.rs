@@ -15,10 +15,10 @@ use ballast_api::etcdserverpb as pb;
 use ballast_api::mvccpb::KeyValue;
 use ballast_api::supervision;
 use ballast_testkit::client::Client;
-use ballast_testkit::http::get;
 use ballast_testkit::wait::{now, wait_for};
 use futures::future::join_all;
 
+use super::lab::get;
 use super::world::{Machine, World};
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);

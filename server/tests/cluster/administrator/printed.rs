@@ -1,6 +1,6 @@
 //! Reads advice as a person would: its choices, what each loses, and the commands in it.
 
-use crate::harness::tool;
+use super::lab::tool;
 
 /// The text after the first `start`, up to the next `end`.
 #[track_caller]

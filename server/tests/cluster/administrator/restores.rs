@@ -2,14 +2,15 @@
 
 use ballast_api::authpb::UserAddOptions;
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::data::{IMPORT, RESTORE};
+use ballast_testkit::process::SERVES_PEERS;
 use pb::auth_client::AuthClient;
 use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 
+use super::lab;
 use super::oracle::{Expect, MISMATCH, NO_LEADER, OTHER_CLUSTER};
 use super::world::{Backup, Data, MANY_WRITES, World};
-use crate::harness::SERVES_PEERS;
-use crate::restored::{IMPORT, RESTORE};
 
 /// The one respect in which a restore differs from the one before.
 #[derive(Clone, Copy, Debug)]
@@ -160,7 +161,7 @@ impl World {
 
     /// The engine varies, because it is no part of the origin.
     fn restore_origin(&mut self, index: usize, origin: &Origin) {
-        let engines = ["--storage-engine=redb", "--storage-engine=sled"];
+        let engines = ["--storage-engine=redb", lab::OTHER_ENGINE];
         let bump = format!("--bump-revision={}", origin.bump);
         let engine = *engines.choose(&mut self.random).unwrap();
         let command = ["snapshot", "restore", &bump, engine];

@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
+use ballast_testkit::data::copy_dir;
 use ballast_testkit::wait::Retry;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::oracle::{BEHIND_LOG, Expect, MISMATCH, ROLLED_BACK, State, state_of};
 use super::world::{Data, MANY_WRITES, World};
-use crate::harness::copy_dir;
 
 const DATABASE: &str = "member/db";
 /// A member may see at its start that the database does not belong to its log.

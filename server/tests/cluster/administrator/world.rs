@@ -8,22 +8,19 @@ use std::time::{Duration, Instant};
 
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::client::Client;
+use ballast_testkit::data::copy_dir;
 use ballast_testkit::deployment::Deployment;
-use ballast_testkit::ports::free_port;
-use ballast_testkit::server::{MemberConfig, Server};
+use ballast_testkit::server::MemberConfig;
 use ballast_testkit::wait::{eventually, now, wait_for};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
-use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
-use super::Pace;
+use super::lab::{self, Server, run_tool};
 use super::oracle::{Answer, Expect};
-use crate::binary::ballast;
-use crate::harness::{copy_dir, run_tool};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -32,6 +29,24 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 const SHORT_LOG: [&str; 2] = ["--snapshot-count=20", "--snapshot-catchup-entries=5"];
 /// Enough writes to have a short log purged.
 pub(super) const MANY_WRITES: usize = 30;
+
+/// The times that histories can rely on.
+#[derive(Clone, Copy)]
+pub(super) struct Pace {
+    /// Each start of a member draws one of these, in milliseconds.
+    pub(super) election_timeouts: [u32; 3],
+    /// For how long answers may differ, or an untouched majority may give none.
+    pub(super) trouble_max: Duration,
+    /// Ends a step that hangs.
+    pub(super) patience: Duration,
+}
+
+/// The promise for a machine that is not overloaded.
+pub(super) const IDLE_MACHINE: Pace = Pace {
+    election_timeouts: [500, 1000, 1500],
+    trouble_max: Duration::from_secs(10),
+    patience: Duration::from_mins(1),
+};
 
 /// What clients know a store, a backup or a disk to hold at the least.
 #[derive(Clone, Debug, Default)]
@@ -55,7 +70,7 @@ pub(super) struct Backup {
 }
 
 pub(super) struct Machine {
-    pub(super) server: Server<PathBuf>,
+    pub(super) server: Server,
     pub(super) metrics_url: String,
     /// The member's ID, once it has served.
     pub(super) id: u64,
@@ -72,11 +87,10 @@ pub(super) struct Machine {
 
 impl Machine {
     fn new(name: &str) -> Self {
-        let program = PathBuf::from(ballast().get_program());
-        let server = Server::prepare_at(&program, &[], MemberConfig::on_loopback(name));
+        let server = lab::server(name);
         Self {
-            server: server.unwrap(),
-            metrics_url: format!("http://127.0.0.1:{}", free_port()),
+            metrics_url: format!("http://{}", lab::free_address(&server)),
+            server,
             id: 0,
             expect: Expect::Serves,
             untouched_since: None,
@@ -87,17 +101,18 @@ impl Machine {
     }
 
     pub(super) fn client(&self) -> Client {
-        Client::with_timeout(&self.server.endpoint(), REQUEST_TIMEOUT).unwrap()
+        lab::client(&self.server, REQUEST_TIMEOUT)
     }
 
     pub(super) fn client_url(&self) -> String {
         format!("http://{}", self.server.endpoint())
     }
 
-    /// Reads all keys, so the member has then applied each acknowledged write.
+    /// Reads all keys. The member has then applied each acknowledged write, and has it on its disk.
     pub(super) async fn read(&self) -> Data {
         let client = self.client();
         let answer = eventually("an answer", || Answer::of(&client)).await;
+        lab::wait_for_disk(&self.server).await;
         Data {
             keys: answer.keys(),
             revision: answer.revision,
@@ -146,7 +161,7 @@ impl Machine {
 
     /// Takes effect at the next start.
     pub(super) fn change_peer_address(&mut self) {
-        let peer = format!("127.0.0.1:{}", free_port());
+        let peer = lab::free_address(&self.server);
         let config = self.server.config().clone();
         self.server.set_config(MemberConfig { peer, ..config });
     }
@@ -159,7 +174,6 @@ pub(super) struct World {
     pub(super) machines: Vec<Machine>,
     /// Changes whenever the cluster is founded anew.
     pub(super) token: u32,
-    pub(super) folder: TempDir,
     /// What must not be lost.
     pub(super) acknowledged: Arc<Mutex<Data>>,
     /// For how long answers differed, or an untouched majority gave none.
@@ -190,7 +204,6 @@ impl World {
             random: StdRng::seed_from_u64(seed),
             machines: (0..count).map(machine).collect(),
             token: 0,
-            folder: tempfile::tempdir().unwrap(),
             acknowledged: Arc::default(),
             longest_trouble: Duration::ZERO,
             pace,
@@ -233,16 +246,6 @@ impl World {
         self.machines.iter_mut().for_each(Machine::kill);
     }
 
-    /// Keeps the members' whole logs beyond the test, and returns their folder.
-    pub(super) fn save_logs(&self) -> PathBuf {
-        let folder = TempDir::with_prefix("ballast-history-").unwrap().keep();
-        for Machine { server, .. } in &self.machines {
-            let file = folder.join(format!("{}.log", server.config().name));
-            std::fs::write(file, server.log()).unwrap();
-        }
-        folder
-    }
-
     /// The steps so far, and each member's warnings.
     pub(super) fn story(&self) -> String {
         let mut story = self.steps.join("\n");
@@ -261,9 +264,7 @@ impl World {
 
     /// Writes to all machines in turn, whether or not they should serve.
     pub(super) fn start_writes(&mut self) {
-        let client = |machine: &Machine| {
-            Client::with_timeout(&machine.server.endpoint(), WRITE_TIMEOUT).unwrap()
-        };
+        let client = |machine: &Machine| lab::client(&machine.server, WRITE_TIMEOUT);
         let clients: Vec<Client> = self.machines.iter().map(client).collect();
         let (acknowledged, prefix) = (Arc::clone(&self.acknowledged), self.steps.len());
 
@@ -325,7 +326,7 @@ impl World {
             &[
                 "--storage-engine=redb",
                 "--storage-engine=redb",
-                "--storage-engine=sled",
+                lab::OTHER_ENGINE,
             ],
             &["--leader-lease-reads=true", "--leader-lease-reads=false"],
             &[
@@ -369,7 +370,6 @@ impl World {
             joins,
             ..server.config().clone()
         });
-        server.clear_environment();
         server.spawn().unwrap();
     }
 
@@ -420,17 +420,9 @@ impl World {
     }
 
     pub(super) fn save_snapshot(&self, index: usize, name: &str) -> PathBuf {
-        let (file, url) = (
-            self.folder.path().join(name),
-            self.machines[index].client_url(),
-        );
-        run_tool(&[
-            "snapshot",
-            "save",
-            "--endpoints",
-            &url,
-            file.to_str().unwrap(),
-        ]);
+        let server = &self.machines[index].server;
+        let file = server.folder().join(name);
+        lab::save_snapshot(server, &file);
         file
     }
 

@@ -52,9 +52,7 @@ pub(super) async fn status_metadata(context: &Context) -> MetadataMap {
     }
     set(status::INDEX_BYTES, &context.index_bytes().to_string());
     set(status::LEASE_BYTES, &context.lease_bytes().to_string());
-    if let Some(launch) = context.launch.get() {
-        set(status::PROCESS, &launch.process.to_string());
-    }
+    set(status::PROCESS, &context.launch.process.to_string());
     let index_max = context.limits.memory.index_max();
     set(status::INDEX_LIMIT_BYTES, &index_max.to_string());
     let compact_revision = context.store.view().compact_revision().max(0);
@@ -73,9 +71,7 @@ pub(super) async fn status_metadata(context: &Context) -> MetadataMap {
         set(status::CLIENT_COMPACT_REVISION, &revision.to_string());
         set(status::CLIENT_COMPACT_SECONDS, &age.as_secs().to_string());
     }
-    if let Some(tls) = &context.client_tls
-        && let Some(digests) = tls.digests().await
-    {
+    if let Some(digests) = context.client_tls.digests().await {
         set(status::CERT_SHA256, &digests.cert_file);
         if let Some(digest) = &digests.trusted_ca_file {
             set(status::CA_SHA256, digest);
