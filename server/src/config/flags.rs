@@ -5,7 +5,7 @@
 //! docs/reference/configuration.md. To use the value, add a field to `Config` and set it in
 //! `config/validate.rs`.
 //!
-//! Not here: the flags that etcd 3.7 has dropped (`config/retired`).
+//! Not here: the flags that etcd 3.7 has dropped (`config/retired_flags.rs`).
 //!
 //! etcd: server/embed/config.go (AddFlags), server/etcdmain/config.go.
 

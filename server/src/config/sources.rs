@@ -11,7 +11,7 @@ use std::ffi::{OsStr, OsString};
 
 use super::file;
 use super::flags::{self, FLAGS, Flag, Form, OBSOLETE};
-use super::retired::{Retired, Setting, Source};
+use super::retired_flags::{Retired, Setting, Source};
 use super::syntax::parse_bool;
 use super::values::{Stop, Values, check_form};
 

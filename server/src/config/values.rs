@@ -7,7 +7,7 @@ use std::time::Duration;
 use ballast_text::{duration, path};
 
 use super::flags::{self, AUTO, DEPRECATED, FORMER_DEFAULTS, Flag, Form};
-use super::retired::Setting;
+use super::retired_flags::Setting;
 use super::syntax::{parse_bool, parse_int, parse_uint};
 use super::units;
 use crate::transport::net::url::Url;

@@ -22,6 +22,7 @@ use ballast_api::etcdserverpb::lease_client::LeaseClient;
 use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use ballast_api::etcdserverpb::{
     AuthenticateRequest, LeaseTimeToLiveRequest, RangeRequest, RangeResponse, SnapshotRequest,
+    StatusRequest, StatusResponse,
 };
 use ballast_api::leasepb::Lease;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -442,6 +443,16 @@ impl Connection {
         token.set_sensitive(true);
         *self.token.0.lock() = Some(token);
         Ok(())
+    }
+
+    /// Asks the member for its status, which it gives without a quorum too.
+    pub(crate) async fn status(&self) -> Result<StatusResponse, ClientError> {
+        let call = async |channel| {
+            MaintenanceClient::new(channel)
+                .status(StatusRequest {})
+                .await
+        };
+        self.call(call).await
     }
 }
 

@@ -13,7 +13,7 @@ use std::path::Path;
 use ballast_archive::text_file;
 
 use super::flags::{self, CLIENT_ALLOWED_CN, Effect, Flag, Form};
-use super::retired::{Retired, Setting, Source};
+use super::retired_flags::{Retired, Setting, Source};
 use super::syntax::whole_number;
 use super::values::{Stop, Values};
 use super::yaml::{self, Node};

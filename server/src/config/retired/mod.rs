@@ -4,12 +4,10 @@
 //! etcd 3.7 ignores these variables and options, so they linger in configurations that work: one
 //! that cannot be used is left out with a warning.
 //!
-//! Not here: which flags these are (`table`), and reading them (`config/sources.rs`,
-//! `config/file`).
+//! Not here: which flags these are (`config/retired_flags.rs`), and reading them
+//! (`config/sources.rs`, `config/file`).
 //!
 //! etcd 3.6: Validate and `SetFeatureGatesFromExperimentalFlags` in server/embed/config.go.
-
-mod table;
 
 use std::time::Duration;
 
@@ -17,26 +15,9 @@ use ballast_text::duration;
 
 use super::flags::{self, FEATURE_GATES, Form};
 use super::gates;
+use super::retired_flags::{Fate, RETIRED, Setting, Source};
 use super::syntax::parse_bool;
 use super::values::{self, Values};
-pub(crate) use table::{Fate, RETIRED, Retired};
-
-/// Where a setting was written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Source {
-    Flag,
-    Variable,
-    File,
-}
-
-/// A retired flag as the user gave it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Setting {
-    pub retired: &'static Retired,
-    pub source: Source,
-    /// The value in command-line syntax, or why it could not be read.
-    pub value: Result<String, String>,
-}
 
 /// Returns the values with each retired setting moved to its successor. `validate` tells whether
 /// values make a configuration.

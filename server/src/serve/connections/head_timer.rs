@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use hyper::rt::{Sleep, Timer};
 
 use crate::transport::net::account::Account;
-use crate::transport::net::receive::ReceiveTimer;
+use crate::transport::net::receive_timer::ReceiveTimer;
 
 /// Also applies where `--request-receive-timeout` does not, as on a peer port.
 const HEAD_TIME_MAX: Duration = Duration::from_secs(30);

@@ -13,7 +13,7 @@ use tonic::body::Body;
 
 use crate::transport::net::account::{Account, Charge};
 use crate::transport::net::intake::Intake;
-use crate::transport::net::receive::ReceiveTimer;
+use crate::transport::net::receive_timer::ReceiveTimer;
 use crate::transport::net::unread::Event;
 
 /// Editors on Windows put it at the start of a file.

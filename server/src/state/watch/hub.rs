@@ -29,12 +29,11 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering}
 use std::time::{Duration, Instant};
 
 use ballast_storage::mvcc::{Committed, EventKind, Store};
-use ballast_storage::runner::{Runner, Wait, Worker};
+use ballast_storage::runner::{Wait, Worker};
 use ballast_storage::{MvccError, ReadError, assert_in_tests};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::backlog::Backlog;
-use super::catch_up::CatchUp;
 use super::commit::Commit;
 use super::mailbox::{Events, Mailbox};
 use super::metrics::WatchMetrics;
@@ -192,12 +191,11 @@ struct Matched {
 }
 
 impl Hub {
-    /// Starts the dispatcher and catch-up on `runner`. They run until [`close`](Self::close).
-    pub fn new(store: Arc<Store>, metrics: WatchMetrics, runner: &dyn Runner) -> Arc<Self> {
+    pub(super) fn without_workers(store: Arc<Store>, metrics: WatchMetrics) -> Arc<Self> {
         let revision = store.view().revision();
         // The ring shares its events with the store's recent history.
         let ring_bytes = store.recent_bytes_max();
-        let hub = Arc::new(Self {
+        Arc::new(Self {
             store,
             ring: Mutex::new(RingState {
                 ring: Ring::new(revision, ring_bytes),
@@ -224,19 +222,7 @@ impl Hub {
             catch_up: Signal::default(),
             stopping: AtomicBool::new(false),
             metrics,
-        });
-
-        let start = |name, worker: Box<dyn Worker>| {
-            let started = runner.start(name, worker);
-            started.expect("the process may start a thread while it starts up");
-        };
-        let dispatcher = Dispatcher {
-            hub: Arc::clone(&hub),
-            sleeps: false,
-        };
-        start("watch-dispatch", Box::new(dispatcher));
-        start("watch-catch-up", Box::new(CatchUp::new(Arc::clone(&hub))));
-        hub
+        })
     }
 
     /// For a task, which must not wait long: catch-up may hold `core` while it reads from the disk.
@@ -595,9 +581,15 @@ pub(super) fn wants(target: &Target, kind: EventKind, revision: i64) -> bool {
 }
 
 /// The worker that dispatches what apply does not dispatch itself.
-struct Dispatcher {
+pub(super) struct Dispatcher {
     hub: Arc<Hub>,
     sleeps: bool,
+}
+
+impl Dispatcher {
+    pub(super) const fn new(hub: Arc<Hub>) -> Self {
+        Self { hub, sleeps: false }
+    }
 }
 
 impl Worker for Dispatcher {

@@ -33,6 +33,7 @@ mod metrics;
 mod passes;
 mod read_progress;
 mod ring;
+mod start;
 mod stream;
 mod watcher_set;
 

@@ -17,7 +17,7 @@ use tonic::Status;
 
 use super::account::Account;
 use super::lane::Permit;
-use super::receive::ReceiveTimer;
+use super::receive_timer::ReceiveTimer;
 
 /// A request that has not arrived this long into its turn goes on without one.
 const TURN_TIME_MAX: Duration = Duration::from_secs(3);

@@ -11,6 +11,7 @@ pub(crate) mod last_read;
 pub(crate) mod metered;
 pub mod ping_limit;
 pub(crate) mod receive;
+pub(crate) mod receive_timer;
 pub(crate) mod srv;
 pub(crate) mod status_port;
 pub mod stream;

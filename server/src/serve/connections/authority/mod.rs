@@ -27,7 +27,7 @@ use crate::transport::net::account::{Account, Charge};
 use crate::transport::net::http2_frames::{
     CONTINUATION, FRAME_HEADER_BYTES, Frame, HEADERS, PREFACE, frame,
 };
-use crate::transport::net::receive::ReceiveTimer;
+use crate::transport::net::receive_timer::ReceiveTimer;
 use hpack::Table;
 
 const END_HEADERS: u8 = 0x4;

@@ -18,7 +18,7 @@ use bytes::{Bytes, BytesMut};
 use tonic::Status;
 
 use super::deferred::Deferred;
-use super::session::{Watcher, Watchers};
+use super::watchers::{Watcher, Watchers};
 use crate::request::status;
 use crate::state::watch::frame::{self, Head, HeaderIds};
 use crate::state::watch::{Commit, Delivery, Events};

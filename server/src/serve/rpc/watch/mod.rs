@@ -15,6 +15,7 @@ mod batch;
 mod checks;
 mod deferred;
 mod session;
+mod watchers;
 
 use std::future::ready;
 use std::pin::Pin;

@@ -6,9 +6,8 @@
 //!
 //! etcd: serverWatchStream in server/etcdserver/api/v3rpc/watch.go.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::future::Future;
-use std::hash::{BuildHasherDefault, Hasher};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -26,12 +25,12 @@ use tonic::{Code, Status, Streaming};
 use super::Shared;
 use super::batch::{Batch, Refusal, ResponseSettings, Written};
 use super::checks::{Checked, Checks};
+use super::watchers::{Watcher, Watchers};
 use crate::serve::rpc::wire::require_leader;
 use crate::state::auth::{Access, Epoch, Need};
 use crate::state::watch::frame::{self, Head};
-use crate::state::watch::{CreateWatch, Delivery, KeyRange, StreamHandle, WatcherId};
+use crate::state::watch::{CreateWatch, Delivery, KeyRange, StreamHandle};
 use crate::transport::caller::Caller;
-use crate::transport::net::account::Charge;
 use crate::transport::net::ticks::Ticker;
 
 /// The size at which a chunk is sent. No request is read while a full chunk is pending, which
@@ -49,85 +48,6 @@ const PROGRESS_REQUESTS_MAX: u32 = 16;
 const WATCHER_BYTES: usize = 512;
 /// The watch id of stream-wide progress notifications and of rejected create requests.
 const INVALID_WATCH_ID: i64 = -1;
-
-/// The stream's state for one watcher.
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "independent flags, three of them straight from the request"
-)]
-#[derive(Debug)]
-pub(super) struct Watcher {
-    id: WatcherId,
-    pub(super) watch_id: i64,
-    pub(super) prev_kv: bool,
-    pub(super) fragment: bool,
-    pub(super) start_revision: i64,
-    range: KeyRange,
-    progress_notify: bool,
-    /// No event was sent since the last tick, so the next tick sends a progress notification.
-    pub(super) idle: bool,
-    /// Cancelled as compacted. The id stays taken until the client cancels it, as in etcd.
-    compacted: bool,
-    /// Scratch space for `Batch::new`.
-    pub(super) last_link: u32,
-    _charge: Charge,
-}
-
-/// A stream's watchers by slot and by the client's id.
-#[derive(Debug, Default)]
-pub(super) struct Watchers {
-    slots: HashMap<u32, Watcher, BuildHasherDefault<SlotHasher>>,
-    ids: HashMap<i64, u32>,
-    next_slot: u32,
-    next_id: i64,
-}
-
-/// A cheap hasher. The server assigns slots consecutively, so it needs no collision resistance.
-#[derive(Debug, Default)]
-struct SlotHasher(u64);
-
-impl Hasher for SlotHasher {
-    fn finish(&self) -> u64 {
-        self.0
-    }
-
-    fn write(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.write_u32(u32::from(*byte));
-        }
-    }
-
-    fn write_u32(&mut self, slot: u32) {
-        self.0 = (self.0 ^ u64::from(slot)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    }
-}
-
-impl Watchers {
-    pub(super) fn by_slot_mut(&mut self, slot: u32) -> Option<&mut Watcher> {
-        self.slots.get_mut(&slot)
-    }
-
-    /// Returns the requested id, or the next free one for 0. Returns `None` if the id is in use.
-    fn choose_id(&mut self, wanted: i64) -> Option<i64> {
-        if wanted != 0 {
-            return (!self.ids.contains_key(&wanted)).then_some(wanted);
-        }
-        while self.ids.contains_key(&self.next_id) {
-            self.next_id += 1;
-        }
-        self.next_id += 1;
-        Some(self.next_id - 1)
-    }
-
-    fn active(&self) -> impl Iterator<Item = &Watcher> {
-        self.slots.values().filter(|w| !w.compacted)
-    }
-
-    fn remove(&mut self, watch_id: i64) -> Option<Watcher> {
-        let slot = self.ids.remove(&watch_id)?;
-        self.slots.remove(&slot)
-    }
-}
 
 /// Clients compare this text, which is how grpc-go prints a status.
 fn cancel_reason(status: &Status) -> String {

@@ -10,7 +10,7 @@ use super::manifest::Manifest;
 use crate::config::flags::{
     AUTO_COMPACTION_RETENTION, BACKEND_BBOLT_FREELIST_TYPE, FEATURE_GATES, FLAGS, Form, is_own,
 };
-use crate::config::retired::{Fate, RETIRED, Retired};
+use crate::config::retired_flags::{Fate, RETIRED, Retired};
 use crate::config::units::in_etcd_form;
 use crate::runtime::version::Version;
 

@@ -26,13 +26,14 @@ use crate::runtime::signals;
 use crate::state::cluster;
 use crate::tools::migrate::export::export;
 use crate::tools::migrate::import::{adopt, import};
-use crate::tools::migrate::mirror::back::{self, WayBack};
-use crate::tools::migrate::mirror::inward::{self, Inward};
+use crate::tools::migrate::mirror::back::WayBack;
+use crate::tools::migrate::mirror::inward::Inward;
 use crate::tools::migrate::mirror::survey::{self, Answer, Survey};
 use crate::tools::migrate::mirror::write_block::{self, WriteBlock};
 use crate::tools::migrate::mirror::{
-    Monitor, Options, Plan, Report, Seal, Stop, Successor, read_header,
+    Monitor, Options, Plan, Report, Seal, Stop, Successor, switched_back, switched_inward,
 };
+use crate::tools::migrate::read_header;
 use crate::tools::migrate::rehearsal::User;
 use crate::tools::offline::staging::{self, Staging};
 use crate::tools::offline::target::Target;
@@ -194,7 +195,7 @@ async fn check_readiness(machine: &Machine, timeout: Duration) -> Result<()> {
         }
 
         // A write block may have a NOSPACE alarm of its own.
-        let alarms = survey::status(&own_member).await?.errors;
+        let alarms = own_member.status().await?.errors;
         let is_full = alarms.iter().any(|alarm| alarm.contains("NOSPACE"));
         ensure!(!is_full || machine.is_blocked().await?, joiner::NO_SPACE);
         bail!("{} is not waiting: run {command} there", peer.name);
@@ -331,7 +332,7 @@ async fn record_decision(machine: &mut Machine, monitor: &Monitor) -> Result<()>
     // have all that the copy has, before the others are told to stop.
     let own_endpoint = machine.own_endpoint()?;
     let has_reached_seal = async || {
-        let status = survey::status(&own_endpoint.connect_from(0).await?).await?;
+        let status = own_endpoint.connect_from(0).await?.status().await?;
         ensure!(status.raft_applied_index >= seal.index, "it is behind");
         Ok(())
     };
@@ -513,8 +514,8 @@ async fn update_kubernetes(machine: &Machine, monitor: &Monitor) -> Result<()> {
 /// The seal of the copy in the work directory, if that copy is cut over.
 fn seal_of_copy(machine: &Machine) -> Result<Option<Seal>> {
     match machine.record.to {
-        Store::Ballast => inward::switched(&machine.work_dir()),
-        Store::Etcd => back::switched(&machine.work_dir()),
+        Store::Ballast => switched_inward(&machine.work_dir()),
+        Store::Etcd => switched_back(&machine.work_dir()),
     }
 }
 

@@ -20,7 +20,8 @@ use super::{POLL_INTERVAL, RETRY_INTERVAL, persist};
 use crate::config::data_dir;
 use crate::consensus::client::{ClientError, Connection, Endpoints};
 use crate::tools::migrate::mirror::survey::{self, Answer, Survey};
-use crate::tools::migrate::mirror::{Monitor, read_header, write_block};
+use crate::tools::migrate::mirror::{Monitor, write_block};
+use crate::tools::migrate::read_header;
 use crate::tools::offline::staging;
 
 /// The TTL in seconds of the lease that shows this machine to be ready.

@@ -162,7 +162,7 @@ impl Machine {
         let own_endpoint =
             ClientFiles::of(&old)?.endpoints([&*old.required("advertise-client-urls")?])?;
         let own_member = own_endpoint.connect_from(0).await?;
-        let status = survey::status(&own_member).await?;
+        let status = own_member.status().await?;
         let cluster_id = status.header.unwrap_or_default().cluster_id;
         let members = survey::members(&own_member).await?;
         let named_members = survey::named(&members);

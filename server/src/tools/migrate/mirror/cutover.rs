@@ -24,7 +24,7 @@ use super::plan::{self, Plan};
 use super::successor::Handover;
 use super::survey::{self, BrokenSeal, Survey};
 use super::write_block::WriteBlock;
-use super::{CURRENT_REVISION, Monitor, Report, Successor, connect_to_voter, read_header};
+use super::{CURRENT_REVISION, Monitor, Options, Report, Stop, connect_to_voter, read_header};
 use crate::consensus::client::{Connection, Endpoints};
 use crate::runtime::clock;
 use crate::runtime::signals;
@@ -36,34 +36,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const SILENCE: Duration = Duration::from_secs(1);
 /// A member that cannot serve a linearizable read within this time is taken to have no quorum.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
-
-#[derive(Clone, Debug)]
-pub(crate) struct Options {
-    /// How long the source may refuse writes before the cut-over gives up.
-    pub(crate) timeout: Duration,
-    pub(crate) stop: Stop,
-    /// The names or IDs of the members for whose stop a person vouches.
-    pub(crate) stopped: Vec<String>,
-    /// The new store's quota.
-    pub(crate) quota_bytes: u64,
-    /// Whether the operator's pod runs the command. An earlier attempt in the journal then forbids
-    /// a new one: the kubelet restarts the command, and one request must not block writes twice.
-    pub(crate) for_operator: bool,
-    pub(crate) successor: Successor,
-}
-
-/// Says who makes sure that the source stops before the copy serves.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stop {
-    /// The user stops the source afterwards. No plan is checked, and the endpoints need not lead to
-    /// every member.
-    Unchecked,
-    /// The cut-over waits until no member answers.
-    Awaited,
-    /// The caller sees to the stop afterwards. The plan is checked, so the endpoints must lead to
-    /// every member.
-    ByCaller,
-}
 
 /// What a cut-over needs from a copy, in either direction.
 pub(super) trait Mirrored {
@@ -384,7 +356,7 @@ impl<'a> Cutover<'a> {
             cluster_id: header.cluster_id,
             revision,
             alarm_id,
-            index: survey::status(source).await?.raft_index,
+            index: source.status().await?.raft_index,
             members: survey::named(&survey::members(source).await?),
             has_guard,
             overtaken: None,

@@ -114,6 +114,24 @@ impl Journal {
     }
 }
 
+/// Returns the seal of the cut-over that has made `data_dir` a member's, if one has.
+pub(crate) fn switched_inward(data_dir: &Path) -> Result<Option<Seal>> {
+    // The rename that decides the move takes the journal along into `member`.
+    let member = data_dir.join("member");
+    Ok(match Journal::new(&member).load()? {
+        Some(Step::Sealed(seal)) => Some(seal),
+        _ => None,
+    })
+}
+
+/// The seal of the cut-over to the copy in `data_dir`, if that cut-over is complete.
+pub(crate) fn switched_back(data_dir: &Path) -> Result<Option<Seal>> {
+    Ok(match Journal::new(data_dir).load()? {
+        Some(Step::Done(seal)) => Some(seal),
+        _ => None,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use std::assert_matches;

@@ -15,7 +15,10 @@ mod cutover;
 mod decided;
 pub(crate) mod inward;
 mod journal;
+pub(super) mod links;
+mod log_folder;
 mod monitor;
+mod options;
 mod plan;
 mod report;
 mod successor;
@@ -26,14 +29,13 @@ pub(super) mod write_block;
 use std::time::Duration;
 
 use ballast_api::error::Error as EtcdError;
-use ballast_api::etcdserverpb as pb;
-use pb::kv_client::KvClient;
 
+use super::read_header;
 use crate::consensus::client::{ClientError, Connection, Endpoints};
-pub(crate) use cutover::{Options, Stop};
 pub(crate) use decided::is_overtaken;
-pub(crate) use journal::Seal;
+pub(crate) use journal::{Seal, switched_back, switched_inward};
 pub(crate) use monitor::Monitor;
+pub(crate) use options::{Options, Stop};
 pub(crate) use plan::Plan;
 pub(crate) use report::Report;
 pub(crate) use successor::{NewServer, Successor};
@@ -57,29 +59,11 @@ async fn connect_to_voter(endpoints: &Endpoints, first: usize) -> Result<Connect
     for next in first..first + endpoints.urls.len() {
         let member = endpoints.connect_from(next).await?;
         // Any other failure is left to the caller's first request, which can judge it.
-        let status = survey::status(&member).await;
+        let status = member.status().await;
         if !status.is_ok_and(|status| status.is_learner) {
             return Ok(member);
         }
     }
     let why = "a voter: each endpoint that answers is a learner";
     Err(ClientError::Unreachable(why.to_owned()))
-}
-
-/// Makes a small linearizable read at `revision`, where 0 is the current one.
-///
-/// Success shows that the member has a quorum and can still read that revision. The header has the
-/// cluster's ID and its current revision, whichever revision was read.
-pub(super) async fn read_header(
-    source: &Connection,
-    revision: i64,
-) -> Result<pb::ResponseHeader, ClientError> {
-    let request = pb::RangeRequest {
-        key: "\0".into(),
-        revision,
-        count_only: true,
-        ..pb::RangeRequest::default()
-    };
-    let call = async |channel| KvClient::new(channel).range(request.clone()).await;
-    Ok(source.call(call).await?.header.unwrap_or_default())
 }

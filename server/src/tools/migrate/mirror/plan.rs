@@ -12,15 +12,13 @@ use ballast_api::etcdserverpb::AuthRoleListRequest;
 use ballast_api::etcdserverpb::auth_client::AuthClient;
 use ballast_storage::space;
 
-use super::successor::Handover;
+use super::successor::{Handover, LOG_BYTES};
 use super::survey::{self, Survey};
 use super::write_block::WriteBlock;
-use super::{Options, Report, back, inward};
+use super::{Options, Report, switched_back, switched_inward};
 use crate::consensus::client::{Connection, Endpoints};
 use crate::tools::offline::target::Target;
 
-/// The first segments of the new member's log need this much room, in Ballast or in etcd.
-pub(super) const LOG_BYTES: u64 = 128 << 20;
 /// A store that starts fuller than this would soon refuse writes.
 const QUOTA_PERCENT_MAX: u64 = 90;
 
@@ -48,7 +46,7 @@ impl Plan {
     ) -> Result<Self> {
         let dir = &target.data_dir;
         ensure!(
-            inward::switched(dir)?.is_none() && back::switched(dir)?.is_none(),
+            switched_inward(dir)?.is_none() && switched_back(dir)?.is_none(),
             "{} is cut over already: repeat the cut-over with --await-stop, which says whether the \
              copy is still good",
             dir.display()
@@ -102,7 +100,7 @@ impl Plan {
         report: &Report,
         options: &Options,
     ) -> Result<()> {
-        let status = survey::status(source).await?;
+        let status = source.status().await?;
         let revision = status.header.unwrap_or_default().revision;
         let description = format!(
             "cluster {}, version {}, revision {revision}",

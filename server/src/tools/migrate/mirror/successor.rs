@@ -15,16 +15,17 @@ use ballast_storage::{dirs, space};
 use rustix::process::geteuid;
 
 use super::addresses::{self, SourceUrls};
-use super::back::log_folder;
-use super::plan::LOG_BYTES;
-use super::{Report, survey};
+use super::links::{self, NewMember};
+use super::{Report, log_folder, survey};
 use crate::config::data_dir::{self, DIR_MODE};
 use crate::config::flags;
 use crate::consensus::client::{Connection, Endpoints};
-use crate::tools::migrate::links::{self, NewMember};
 use crate::tools::migrate::rehearsal::{self, Clients, Server, Settings, User};
 use crate::tools::offline::target::Target;
 use crate::transport::net::url::Url;
+
+/// The first segments of the new member's log need this much room, in Ballast or in etcd.
+pub(super) const LOG_BYTES: u64 = 128 << 20;
 
 /// A folder above one that is created for another user must let that user pass.
 const PARENT_MODE: u32 = 0o755;

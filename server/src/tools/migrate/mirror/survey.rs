@@ -14,10 +14,7 @@ use ballast_api::MemberId;
 use ballast_api::error::Error as EtcdError;
 use ballast_api::etcdserverpb::auth_client::AuthClient;
 use ballast_api::etcdserverpb::cluster_client::ClusterClient;
-use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
-use ballast_api::etcdserverpb::{
-    AuthStatusRequest, Member, MemberListRequest, StatusRequest, StatusResponse,
-};
+use ballast_api::etcdserverpb::{AuthStatusRequest, Member, MemberListRequest, StatusResponse};
 use futures::future::join_all;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::net::{TcpStream, UnixStream, lookup_host};
@@ -302,7 +299,7 @@ impl<'a> Probe<'a> {
             Some(connection) => connection,
             none => none.insert(Rc::new(endpoints.connect_to(self.url).await?)),
         };
-        status(connection).await
+        connection.status().await
     }
 
     async fn is_listening(&self) -> bool {
@@ -325,16 +322,6 @@ async fn accepts(connect: impl Future<Output = std::io::Result<impl AsyncRead + 
     let first_byte = timeout(PROXY_PATIENCE, stream.read_u8()).await;
     let was_closed = matches!(first_byte, Ok(Err(_)));
     !was_closed
-}
-
-/// Asks a member for its status, which it gives without a quorum too.
-pub(crate) async fn status(member: &Connection) -> Result<StatusResponse, ClientError> {
-    let call = async |channel| {
-        MaintenanceClient::new(channel)
-            .status(StatusRequest {})
-            .await
-    };
-    member.call(call).await
 }
 
 /// Whether the store has authentication enabled.

@@ -22,7 +22,7 @@ use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use ballast_api::etcdserverpb::{AlarmRequest, AlarmType, StatusResponse};
 use ballast_text::mirror::is_of_mirror;
 
-use super::{Seal, survey};
+use super::Seal;
 use crate::consensus::client::Connection;
 
 /// A handle to one CORRUPT alarm on a source, whether or not that alarm is raised.
@@ -93,7 +93,7 @@ impl<'a> WriteBlock<'a> {
     /// Whether a member of the source may be an etcd 3.5. While one is, those of 3.6 keep its
     /// storage version.
     pub(super) async fn needs_guard(&self) -> Result<bool> {
-        let status = survey::status(self.source).await?;
+        let status = self.source.status().await?;
         let versions = [&status.version, &status.storage_version];
         Ok(versions.iter().any(|version| version.starts_with("3.5.")))
     }

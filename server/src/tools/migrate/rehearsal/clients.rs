@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::stage::{ClientPort, Stage};
 use crate::consensus::client::{ClientError, Connection, Credentials, Endpoints, Options, Secret};
-use crate::tools::migrate::mirror::read_header;
+use crate::tools::migrate::read_header;
 use crate::transport::net::url::Url;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -13,12 +13,14 @@
 
 pub(crate) mod child;
 mod clients;
+mod program;
 mod server;
 mod server_file;
 mod settings;
 mod stage;
 mod unit;
 mod user;
+mod variables;
 
 use std::fmt;
 use std::fs::{self, File};
@@ -28,8 +30,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow};
 use tempfile::TempDir;
 
+use crate::config::file;
 pub(crate) use clients::Clients;
-pub(crate) use server::{Program, Server};
+pub(crate) use program::Program;
+pub(crate) use server::Server;
 pub(crate) use settings::Settings;
 pub(crate) use stage::Stage;
 pub(crate) use user::User;
@@ -153,4 +157,8 @@ impl fmt::Display for Outcome {
             self.client_urls.join(", ")
         )
     }
+}
+
+fn read_text(path: &Path) -> Result<String> {
+    file::read_text(path).map_err(anyhow::Error::msg)
 }

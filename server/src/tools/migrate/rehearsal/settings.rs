@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 
-use super::{Server, server_file};
+use super::{Server, read_text};
 use crate::config::flags::{self, Flag, Form};
 use crate::config::{file, quota_bytes_of};
 use crate::transport::net::url::{Endpoint, Url};
@@ -39,8 +39,14 @@ pub(super) struct ConfigFile {
     pub(super) text: String,
 }
 
+impl Server {
+    pub(crate) fn settings(&self) -> Result<Settings> {
+        Settings::of(self)
+    }
+}
+
 impl Settings {
-    pub(super) fn of(server: &Server) -> Result<Self> {
+    fn of(server: &Server) -> Result<Self> {
         let mut values = BTreeMap::new();
         for (variable, value) in &server.variables {
             if let Some(name) = variable.strip_prefix("ETCD_")
@@ -58,7 +64,7 @@ impl Settings {
         };
         if let Some(path) = settings.get("config-file") {
             let path = settings.resolve(path);
-            let text = server_file::read_text(&path)?;
+            let text = read_text(&path)?;
             settings.values = file::top_level_options(&text)
                 .map_err(anyhow::Error::msg)
                 .with_context(|| path.display().to_string())?;

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 
 use super::server::assignment;
-use super::server_file::{is_comment_or_empty, read_text, variables_in};
-use super::{Server, User, user};
+use super::variables::{is_comment_or_empty, variables_in};
+use super::{Server, User, read_text, user};
 use crate::tools::offline::staging;
 
 /// A unit or a drop-in hides one of the same name in an earlier folder of this list.

@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 use tonic::Status;
 
 use super::lane::{Halves, Kind, Lane, Permit};
-use super::receive::ReceiveTimer;
+use super::receive_timer::ReceiveTimer;
 use super::unread::{Event, Unread};
 use eviction::Reviews;
 pub(crate) use eviction::{Eviction, Pressure};

@@ -13,7 +13,6 @@
 mod base;
 mod etcd_folder;
 mod follower;
-pub(super) mod log_folder;
 mod proof;
 
 use std::fs::File;
@@ -27,10 +26,11 @@ use ballast_text::mirror::Phase;
 use tokio::time::sleep;
 
 use super::cutover::{self, Cutover, Mirrored};
-use super::journal::{Journal, Step};
+use super::journal::{Journal, Step, switched_back};
+use super::log_folder;
 use super::report::{self, Check};
 use super::{
-    Monitor, Options, RETRY_INTERVAL, Report, Seal, Stop, connect_to_voter, decided, is_transient,
+    Monitor, Options, RETRY_INTERVAL, Report, Stop, connect_to_voter, decided, is_transient,
 };
 use crate::config::data_dir::{self, DIR_MODE};
 use crate::consensus::client::{Connection, Endpoints};
@@ -61,20 +61,12 @@ pub(crate) struct WayBack<'a> {
     pub(crate) quota_bytes: u64,
 }
 
-/// The seal of the cut-over to the copy in `data_dir`, if that cut-over is complete.
-pub(crate) fn switched(data_dir: &Path) -> Result<Option<Seal>> {
-    Ok(match Journal::new(data_dir).load()? {
-        Some(Step::Done(seal)) => Some(seal),
-        _ => None,
-    })
-}
-
 impl WayBack<'_> {
     /// Follows the store until a signal.
     pub(crate) async fn run(self) -> Result<Report> {
         let dir = &self.target.data_dir;
         ensure!(
-            switched(dir)?.is_none(),
+            switched_back(dir)?.is_none(),
             "{} is cut over: start etcd on it, or give another --data-dir",
             dir.display()
         );
@@ -101,7 +93,7 @@ impl WayBack<'_> {
         let wal_dir = options.successor.wal_dir();
 
         // A script may start etcd when a repeated command succeeds, so the store must have stopped.
-        if let Some(seal) = switched(dir)? {
+        if let Some(seal) = switched_back(dir)? {
             if let Some(wal_dir) = &wal_dir {
                 log_folder::settle(wal_dir, dir, &Report::find(dir)?)?;
             }

@@ -22,10 +22,10 @@ use ballast_text::mirror::Phase;
 use tokio::time::sleep;
 
 use super::cutover::{self, Cutover, Mirrored};
-use super::journal::{Journal, Step};
+use super::journal::{Journal, Step, switched_inward};
 use super::{
-    CURRENT_REVISION, Monitor, Options, RETRY_INTERVAL, Report, Seal, Stop, connect_to_voter,
-    decided, is_transient, read_header, report,
+    CURRENT_REVISION, Monitor, Options, RETRY_INTERVAL, Report, Stop, connect_to_voter, decided,
+    is_transient, read_header, report,
 };
 use crate::config::data_dir::MIRRORING;
 use crate::consensus::client::{Connection, Endpoints};
@@ -47,16 +47,6 @@ pub(crate) struct Inward<'a> {
     pub(crate) monitor: &'a Monitor,
     /// The StoreCluster that the copy is for, if the mirror runs in a pod of the operator.
     pub(crate) owner: Option<&'a Owner>,
-}
-
-/// Returns the seal of the cut-over that has made `data_dir` a member's, if one has.
-pub(crate) fn switched(data_dir: &Path) -> Result<Option<Seal>> {
-    // The rename that decides the move takes the journal along into `member`.
-    let member = data_dir.join("member");
-    Ok(match Journal::new(&member).load()? {
-        Some(Step::Sealed(seal)) => Some(seal),
-        _ => None,
-    })
 }
 
 impl<'a> Inward<'a> {
@@ -116,7 +106,7 @@ impl<'a> Inward<'a> {
 
         // A command that is repeated after the decision succeeds once the source has stopped. An
         // unchecked command never looks for that stop, and fails below because no mirror is left.
-        if let Some(seal) = switched(&target.data_dir)?
+        if let Some(seal) = switched_inward(&target.data_dir)?
             && options.stop != Stop::Unchecked
         {
             let data_dir = &target.data_dir;

@@ -15,7 +15,7 @@ use ballast_text::mirror::Phase;
 use tokio::time::sleep;
 
 use super::session::Mirror;
-use super::{Inward, switched};
+use super::{Inward, switched_inward};
 use crate::consensus::client::ClientError;
 use crate::runtime::signals;
 use crate::tools::migrate::mirror::cutover::Cutover;
@@ -124,7 +124,7 @@ impl Inward<'_> {
     /// Returns whether an earlier process has decided the move. If so, shows the final state, which
     /// the pod passes on to the operator as its result.
     fn show_if_switched(self, data_dir: &Path) -> Result<bool> {
-        let Some(seal) = switched(data_dir)? else {
+        let Some(seal) = switched_inward(data_dir)? else {
             return Ok(false);
         };
         self.monitor.show(&Report::find(data_dir)?);

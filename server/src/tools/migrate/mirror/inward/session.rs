@@ -37,7 +37,7 @@ use crate::runtime::clock;
 use crate::tools::migrate::mirror::journal::Journal;
 use crate::tools::migrate::mirror::report::{self, AuthState, Check, Report};
 use crate::tools::migrate::mirror::write_block::WriteBlock;
-use crate::tools::migrate::mirror::{CURRENT_REVISION, read_header, survey};
+use crate::tools::migrate::mirror::{CURRENT_REVISION, read_header};
 use crate::tools::offline::staging::{self, Staging};
 use crate::tools::offline::{database, snapshot_file};
 
@@ -172,7 +172,7 @@ impl<'a> Mirror<'a> {
         let scratch = self.staging.scratch()?;
         let new_db_dir = scratch.join("new");
         self.inward.monitor.enter(Phase::Copying);
-        let size = survey::status(source).await?.db_size.cast_unsigned();
+        let size = source.status().await?.db_size.cast_unsigned();
         space::check(&scratch, size).context("the disk is too small for the source's snapshot")?;
         let snapshot = download(source, &scratch).await?;
         if let Some(owner) = self.inward.owner {

@@ -14,21 +14,17 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use ballast_storage::dirs;
 
+use super::Report;
 use crate::tools::migrate::etcd_wal::FIRST_SEGMENT;
-use crate::tools::migrate::mirror::Report;
 use crate::tools::offline::staging;
 
 /// Whether the log in `wal_dir` is that of an undecided cut-over to this copy.
-pub(in crate::tools::migrate::mirror) fn is_of(wal_dir: &Path, report: &Report) -> bool {
+pub(super) fn is_of(wal_dir: &Path, report: &Report) -> bool {
     wal_dir.join(note_of(report)).exists()
 }
 
 /// Copies the log of the way back in `data_dir` into `wal_dir`, over that of an earlier attempt.
-pub(in crate::tools::migrate::mirror) fn fill(
-    wal_dir: &Path,
-    data_dir: &Path,
-    report: &Report,
-) -> Result<()> {
+pub(super) fn fill(wal_dir: &Path, data_dir: &Path, report: &Report) -> Result<()> {
     // The note comes first, so that whatever a kill leaves here is known to be this copy's.
     let note = wal_dir.join(note_of(report));
     fs::write(&note, "").with_context(|| format!("write {}", note.display()))?;

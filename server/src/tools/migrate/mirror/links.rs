@@ -15,12 +15,12 @@ use ballast_api::etcdserverpb::Member;
 use futures::future::join_all;
 use tokio::time::sleep;
 
-use super::mirror::survey::{self, Survey};
-use super::rehearsal::Server;
+use super::survey::{self, Survey};
 use crate::config::Config;
 use crate::consensus::client::{Connection, Endpoints};
 use crate::consensus::peer::explain::Link;
 use crate::consensus::peer::{Dial, channel};
+use crate::tools::migrate::rehearsal::Server;
 use crate::transport::net::url::Url;
 use crate::transport::tls::Tls;
 
@@ -35,11 +35,11 @@ const OTHER_AUTHORITY: &str = "certificate signed by unknown authority";
 
 /// The member that is to run on this machine.
 #[derive(Clone, Copy)]
-pub(super) struct NewMember<'a> {
-    pub(super) name: &'a str,
-    pub(super) peer_urls: &'a [String],
+pub(crate) struct NewMember<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) peer_urls: &'a [String],
     /// None if the user has not said how it is started.
-    pub(super) server: Option<&'a Server>,
+    pub(crate) server: Option<&'a Server>,
 }
 
 /// What became of the connections to one old member.
@@ -52,7 +52,7 @@ enum Trial {
 
 /// Fails if the new member could not connect to an old one that runs. Otherwise says what was
 /// tried, and what could not be.
-pub(super) async fn check(
+pub(crate) async fn check(
     new: NewMember<'_>,
     source: &Connection,
     endpoints: &Endpoints,

@@ -8,6 +8,23 @@
 use crate::config::flags::{self, Flag, Form};
 use crate::config::gates::{self, Gate};
 
+/// Where a setting was written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    Flag,
+    Variable,
+    File,
+}
+
+/// A retired flag as the user gave it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Setting {
+    pub retired: &'static Retired,
+    pub source: Source,
+    /// The value in command-line syntax, or why it could not be read.
+    pub value: Result<String, String>,
+}
+
 /// A flag that etcd 3.7 no longer has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Retired {
