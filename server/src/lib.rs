@@ -3,7 +3,8 @@
 //! Each folder is a layer, and uses only the layers below it:
 //!
 //! ```text
-//! cli  tools  node  serve  jobs  request  consensus  state  config  telemetry  transport  runtime
+//! cli  tools  node  serve  jobs  request  consensus  state
+//! client  config  telemetry  command  transport  runtime
 //! ```
 //!
 //! A put passes through `serve`, `request`, `consensus` and `state` into the storage crate.
@@ -12,6 +13,8 @@
 //! A module is public only if the binary or a test uses it, so that the compiler finds dead code.
 
 pub mod cli;
+mod client;
+mod command;
 pub mod config;
 pub mod consensus;
 pub mod jobs;

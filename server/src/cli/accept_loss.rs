@@ -12,9 +12,9 @@ use tonic::Code;
 
 use super::args::BadArgs;
 use super::connect::ClientArgs;
+use crate::client::{self, ClientError};
 use crate::config::data_dir::{DataDirError, ROLLED_BACK};
 use crate::config::nesting;
-use crate::consensus::client::{self, ClientError};
 use crate::tools::offline::check;
 
 #[derive(Debug, clap::Args)]

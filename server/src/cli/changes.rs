@@ -21,7 +21,7 @@ use tonic::{Request, Streaming};
 use super::args::JsonLinesArgs;
 use super::connect::ClientArgs;
 use super::output::print_error;
-use crate::consensus::client::{self, ClientError};
+use crate::client::{self, ClientError};
 
 /// Keeps a stream that fails at once from being reopened in a busy loop.
 const RESUME_DELAY: Duration = Duration::from_millis(200);

@@ -14,7 +14,7 @@ use ballast_text::{duration, size};
 use clap::builder::BoolishValueParser;
 use clap::{ArgAction, Args as _};
 
-use crate::consensus::client::{ClientError, Connection, Credentials, Endpoints, Options, Secret};
+use crate::client::{ClientError, Connection, Credentials, Endpoints, Options, Secret};
 use crate::transport::net::srv;
 use crate::transport::net::url::Url;
 use crate::transport::tls::Tls;

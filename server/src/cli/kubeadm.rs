@@ -8,7 +8,7 @@ use ballast_api::API_VERSION;
 use super::args::duration;
 use super::connect::if_set;
 use super::output::print;
-use crate::consensus::client;
+use crate::client;
 use crate::tools::migrate::kubeadm::{self, Request, Store};
 use crate::tools::migrate::mirror::Monitor;
 

@@ -17,7 +17,7 @@ use serde_json::json;
 use super::args::{FormatArgs, duration};
 use super::connect::ClientArgs;
 use super::output::{human_bytes, print};
-use crate::consensus::client::{self, ClientError, Connection};
+use crate::client::{self, ClientError, Connection};
 
 /// Moves the cursor home and erases the screen.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";

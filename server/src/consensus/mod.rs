@@ -3,13 +3,11 @@
 //! - `replica` loads the replicated state, and `bootstrap` determines the member's identity.
 //! - `raft` replicates commands, and is the only folder that imports openraft.
 //! - `peer` keeps the connections to the other members.
-//! - `client` connects to a client port. Discovery needs that, and the tools share it.
 //! - `spool` keeps a slow reader of a snapshot from delaying a compaction.
 //!
 //! What a committed command does belongs in `state`.
 
 pub mod bootstrap;
-pub(crate) mod client;
 pub mod peer;
 pub mod raft;
 pub mod replica;

@@ -10,9 +10,9 @@ use ballast_storage::runner::{Runner, Threads};
 use ballast_storage::wal::SEGMENT_BYTES;
 
 use crate::config::Config;
-use crate::consensus::peer::channel::{Network, OperatingSystem};
 use crate::serve::connections::Listener;
 use crate::state::apply::{Applier, Apply};
+use crate::transport::dial::channel::{Network, OperatingSystem};
 use crate::transport::net::url::Url;
 
 /// The machine that a member runs on.

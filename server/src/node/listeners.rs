@@ -8,13 +8,14 @@ use tokio_util::sync::DropGuard;
 
 use super::{Host, Node, StartError};
 use crate::config::Config;
-use crate::consensus::peer::{Dial, Purpose, channel};
+use crate::consensus::peer::Purpose;
 use crate::request::startup::Startup;
 use crate::runtime::tasks::Group;
 use crate::serve::connections::{ConnectionSettings, Listener, Ports, Routes, Served};
 use crate::serve::http::{Endpoints, Http};
 use crate::serve::rpc::peer::PeerMux;
 use crate::serve::rpc::peer_access::PeerAccess;
+use crate::transport::dial::{Dial, channel};
 use crate::transport::net::connection_limit::ConnectionLimit;
 use crate::transport::net::stream::Security;
 use crate::transport::net::url::{Endpoint, Url};

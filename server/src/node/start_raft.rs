@@ -9,8 +9,8 @@ use super::{Host, StartError};
 use crate::config::data_dir::DataDir;
 use crate::config::{Config, gates};
 use crate::consensus::bootstrap::{Identity, forcing};
+use crate::consensus::peer::Peers;
 use crate::consensus::peer::identity::MemberIdentity;
-use crate::consensus::peer::{Dial, Peers};
 use crate::consensus::raft::observe::ApplyMetrics;
 use crate::consensus::raft::open::open_parts;
 use crate::consensus::raft::{PeerNode, RaftNode, RaftOptions};
@@ -18,6 +18,7 @@ use crate::consensus::replica::Replica;
 use crate::jobs::corruption_check::alarms;
 use crate::request::startup::{Stage, Startup};
 use crate::telemetry::metrics;
+use crate::transport::dial::Dial;
 
 pub(super) async fn start_raft(
     replica: &Replica,

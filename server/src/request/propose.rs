@@ -11,6 +11,7 @@ use ballast_storage::mvcc::Compaction;
 use prost::Message;
 use tonic::Status;
 
+use crate::command::{Command, describe};
 use crate::consensus::raft::ProposeError;
 use crate::request::admission::admit::{self, Permits};
 use crate::request::admission::budget::Share;
@@ -20,7 +21,6 @@ use crate::runtime::clock;
 use crate::state::apply::waiters::Wanted;
 use crate::state::apply::{Answer, Applied, ApplyError};
 use crate::state::auth::Principal;
-use crate::telemetry::command::{Command, describe};
 use crate::telemetry::metrics::{self, PROPOSALS_PENDING};
 use crate::telemetry::spans;
 use crate::transport::caller::Caller;

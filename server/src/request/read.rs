@@ -10,6 +10,7 @@ use ballast_storage::mvcc::View;
 use prost::Message;
 use tonic::Status;
 
+use crate::command::{Op, describe};
 use crate::request::admission::admit;
 use crate::request::admission::budget::{SMALL_RESPONSE_BYTES, Share, TINY_RESPONSE_BYTES};
 use crate::request::call::{self, Stats};
@@ -21,7 +22,6 @@ use crate::state::apply::demand::{Part, Reach};
 use crate::state::apply::txn::Read;
 use crate::state::apply::{self, Failure, selection};
 use crate::state::watch::key_digest;
-use crate::telemetry::command::{Op, describe};
 use crate::telemetry::metrics::{self, RANGES, timed};
 use crate::telemetry::spans;
 use crate::transport::net::account::Account;

@@ -22,7 +22,7 @@ use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider};
 use pb::request_op::Request;
 
-use crate::telemetry::command::Command;
+use crate::command::Command;
 
 /// The sampling rate at which every call is traced: rates are per million.
 pub(crate) const SAMPLING_RATE_MAX: i64 = 1_000_000;

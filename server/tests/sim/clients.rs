@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ballast_api::etcdserverpb as pb;
-use ballast_server::consensus::peer::channel;
+use ballast_server::transport::dial::channel;
 use ballast_server::transport::net::url::Url;
 use parking_lot::Mutex;
 use pb::kv_client::KvClient;

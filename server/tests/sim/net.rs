@@ -6,10 +6,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_server::consensus::peer::Dial;
-use ballast_server::consensus::peer::addresses::LookUp;
-use ballast_server::consensus::peer::channel::Network;
 use ballast_server::serve::connections::{Accept, Listener};
+use ballast_server::transport::dial::Dial;
+use ballast_server::transport::dial::addresses::LookUp;
+use ballast_server::transport::dial::channel::Network;
 use ballast_server::transport::net::stream::Socket;
 use ballast_server::transport::net::url::Url;
 use futures::FutureExt;

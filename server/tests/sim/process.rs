@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use ballast_api::etcdserverpb::InternalRaftRequest;
 use ballast_server::config::Config;
-use ballast_server::consensus::peer::channel::Network;
 use ballast_server::node::{Ending, Host, Node, Resources};
 use ballast_server::request::Context;
 use ballast_server::serve::connections::{Listener, Ports};
 use ballast_server::state::apply::{Applied, Applier, Apply, GroupMember};
 use ballast_server::state::watch::Hub;
+use ballast_server::transport::dial::channel::Network;
 use ballast_server::transport::net::url::Url;
 use ballast_storage::LogPosition;
 use ballast_storage::mvcc::Store;

@@ -9,17 +9,6 @@ use crate::source::{Source, assert_none, sources};
 
 const SERVER: &str = "server/src/";
 
-/// The folders whose modules still import each other in a circle. ARCHITECTURE.md names them too.
-const KNOTS: [&str; 7] = [
-    "config",
-    "serve/rpc/watch",
-    "state/watch",
-    "tools/migrate",
-    "tools/migrate/mirror",
-    "tools/migrate/rehearsal",
-    "transport/net",
-];
-
 /// For each module of one folder, the names of that folder which it imports.
 type Imports = BTreeMap<String, BTreeSet<String>>;
 
@@ -69,10 +58,8 @@ fn the_modules_of_each_folder_import_each_other_in_one_direction() {
     let mut problems = Vec::new();
     for (folder, imports) in imports_by_folder(&sources("rs")) {
         let tangled = without_an_order(imports);
-        match (tangled.is_empty(), KNOTS.contains(&&*folder)) {
-            (false, false) => problems.push(format!("{folder} has a circle among {tangled:?}")),
-            (true, true) => problems.push(format!("{folder} is no knot any more; unlist it")),
-            _ => {}
+        if !tangled.is_empty() {
+            problems.push(format!("{folder} has a circle among {tangled:?}"));
         }
     }
     assert_none(problems);

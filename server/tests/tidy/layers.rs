@@ -14,7 +14,8 @@ struct Layers {
 const SERVER: Layers = Layers {
     folder: "server/src/",
     modules: "
-        cli tools node serve jobs request consensus state config telemetry transport runtime",
+        cli tools node serve jobs request consensus state
+        client config telemetry command transport runtime",
 };
 
 /// The order within each of the server's layers.
@@ -29,7 +30,7 @@ const SERVER_FOLDERS: [Layers; 7] = [
     },
     Layers {
         folder: "server/src/consensus/",
-        modules: "replica bootstrap raft client peer spool",
+        modules: "replica bootstrap raft peer spool",
     },
     Layers {
         folder: "server/src/state/",
@@ -37,11 +38,11 @@ const SERVER_FOLDERS: [Layers; 7] = [
     },
     Layers {
         folder: "server/src/telemetry/",
-        modules: "audit metrics spans command",
+        modules: "audit metrics spans",
     },
     Layers {
         folder: "server/src/transport/",
-        modules: "caller net tls",
+        modules: "caller dial net tls",
     },
     Layers {
         folder: "server/src/runtime/",

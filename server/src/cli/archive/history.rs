@@ -22,7 +22,7 @@ use super::args::ReadArgs;
 use crate::cli::args::{BadArgs, JsonLinesArgs};
 use crate::cli::connect::ClientArgs;
 use crate::cli::output::print_error;
-use crate::consensus::client;
+use crate::client;
 use crate::tools::archive::history::{Archived, Origin, Output, Question, Reader, Selection};
 
 /// A time may come from another machine's clock, as that of `kubectl ballast` does.

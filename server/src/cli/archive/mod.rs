@@ -17,7 +17,7 @@ use ballast_archive::{clock, discover};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 use crate::cli::args::FormatArgs;
-use crate::consensus::client;
+use crate::client;
 use crate::tools::archive::{proof, restore::export};
 use args::{BucketArgs, PointArgs, ReadArgs};
 pub(super) use print::proof as print_proof;

@@ -10,7 +10,7 @@ use ballast_api::etcdserverpb::Member;
 use super::survey::{ANSWER_TIMEOUT, Answer, Failure, Survey};
 use super::verdict::{Finding, Kind, Severity, Verdict};
 use crate::cli::output::human_bytes;
-use crate::consensus::client::ClientError;
+use crate::client::ClientError;
 use crate::consensus::peer::explain::Link;
 use crate::consensus::peer::identity::{CLUSTER_ID_MISMATCH, MEMBER_ID_MISMATCH};
 use crate::request::reminders::{OTHER_PEER_URL, PREVIOUS_PEER_URL, SKIPS_SYNCS};

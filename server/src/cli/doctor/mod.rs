@@ -31,7 +31,7 @@ use serde_json::{Value, json};
 use super::args::{BadArgs, FormatArgs};
 use super::connect::ClientArgs;
 use super::output::{EXIT_FAILURE, Reported, human_bytes, print};
-use crate::consensus::client;
+use crate::client;
 use crate::tools::offline::syncs::{self, Syncs};
 use speed::Speed;
 use survey::{Answer, Survey};

@@ -21,9 +21,9 @@ use tonic::Response;
 use tonic::metadata::MetadataMap;
 
 use crate::cli::connect::ClientArgs;
-use crate::consensus::client::{ClientError, Connection, Credentials, Endpoints};
-use crate::consensus::peer::{Dial, channel};
+use crate::client::{ClientError, Connection, Credentials, Endpoints};
 use crate::request::mismatches::blames;
+use crate::transport::dial::{Dial, channel};
 use crate::transport::net::url::Url;
 
 /// For a connection, a login and the answer.

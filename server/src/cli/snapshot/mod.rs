@@ -18,7 +18,7 @@ mod save;
 use anyhow::Result;
 
 use super::args::BadArgs;
-use crate::consensus::client::ClientError;
+use crate::client::ClientError;
 use inspect::{StatusArgs, Verify, run_status, run_verify};
 use prove::{Prove, run_prove};
 use restore::{Restore, run_restore};

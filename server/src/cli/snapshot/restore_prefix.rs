@@ -6,7 +6,7 @@ use anyhow::Result;
 use clap::builder::NonEmptyStringValueParser;
 
 use crate::cli::connect::ClientArgs;
-use crate::consensus::client;
+use crate::client;
 use crate::tools::migrate::prefix;
 
 #[derive(Debug, clap::Args)]

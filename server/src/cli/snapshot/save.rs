@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, bail};
 use clap::builder::NonEmptyStringValueParser;
 
 use crate::cli::connect::ClientArgs;
-use crate::consensus::client::{self, ClientError};
+use crate::client::{self, ClientError};
 use crate::runtime::leftovers::RemoveOnSignal;
 use crate::tools::migrate::prefix;
 use crate::tools::offline::snapshot_file::{FileError, check_hash};

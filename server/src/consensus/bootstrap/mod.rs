@@ -33,12 +33,13 @@ use tokio::sync::oneshot;
 use crate::config::Config;
 use crate::config::discovery::Discovery;
 use crate::config::initial_cluster::{self, Members};
+use crate::consensus::peer::explain;
 use crate::consensus::peer::founders::awaits;
-use crate::consensus::peer::{Dial, channel, explain};
 use crate::runtime::clock;
 use crate::runtime::logging::Repeats;
 use crate::runtime::tasks::blocking;
 use crate::state::cluster::{self, has_run};
+use crate::transport::dial::{Dial, channel};
 use crate::transport::net::url::Url;
 
 /// A joining member retries, because names may resolve late and members may start together.

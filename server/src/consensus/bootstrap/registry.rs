@@ -17,9 +17,9 @@ use pb::kv_client::KvClient;
 use pb::range_request::SortTarget;
 use tonic::{Code, Status};
 
+use crate::client::{ClientError, Connection, Credentials, Options, Secret};
 use crate::config::discovery::DiscoveryService;
 use crate::config::initial_cluster::{self, InitialCluster, Members};
-use crate::consensus::client::{ClientError, Connection, Credentials, Options, Secret};
 use crate::state::cluster;
 use crate::transport::net::url::Url;
 use crate::transport::tls::Tls;

@@ -5,9 +5,9 @@ use std::error::Error;
 use ballast_api::MemberId;
 use tonic::Status;
 
-use super::channel::{CLOSED_AT_ONCE, NEEDS_TLS};
 use super::{Peers, probe};
 use crate::runtime::clock;
+use crate::transport::dial::channel::{CLOSED_AT_ONCE, NEEDS_TLS};
 use crate::transport::tls::NAME_NOT_ALLOWED;
 use crate::transport::tls::names::remedy_for_address;
 

@@ -79,8 +79,9 @@ mod tests {
     use ballast_api::ClusterId;
 
     use super::*;
+    use crate::consensus::peer::Purpose;
     use crate::consensus::peer::identity::MemberIdentity;
-    use crate::consensus::peer::{Dial, Purpose};
+    use crate::transport::dial::Dial;
 
     #[tokio::test]
     async fn a_peer_is_refused_from_its_report_of_an_old_release_until_that_of_a_later_one() {

@@ -15,10 +15,10 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use tonic::body::Body;
 
-use super::channel::PING_INTERVAL;
-use super::liveness::Liveness;
 use super::{PURPOSES, Peers, Purpose, identity};
 use crate::runtime::clock;
+use crate::transport::dial::channel::PING_INTERVAL;
+use crate::transport::dial::liveness::Liveness;
 
 /// What does not pass between a leader and a follower that answers its probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

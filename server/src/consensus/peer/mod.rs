@@ -1,10 +1,9 @@
 //! Keeps the URLs, connections and reachability of the other members.
 //!
-//! - `channel.rs` connects to a member by its URLs, whose names `addresses.rs` looks up.
 //! - `identity.rs` identifies the sender of a request, and checks that it belongs to this cluster.
 //! - `floor.rs` refuses a peer whose release is too old.
 //! - `founders.rs` finds a founder that was restored, for one that starts empty.
-//! - `liveness.rs` closes a silent connection, and `flow.rs` tells both ends whether bytes move.
+//! - `flow.rs` tells both ends whether bytes move.
 //! - `probe.rs` measures reachability and round-trip time, and `timings.rs` keeps the results.
 //! - `read_hints.rs` tells the peers of reads for which their watchers may wait.
 //! - `explain.rs` says why a link fails, and `traffic.rs` counts its bytes for the metrics.
@@ -12,25 +11,22 @@
 //! Promises: log replication, heartbeats and votes, snapshots, and forwarded requests each have
 //! their own connection, so that none blocks another.
 //!
-//! Not here: Raft messages (`raft/network/`), the peer service (`rpc/peer.rs`).
+//! Not here: making a connection (`transport/dial/`), Raft messages (`raft/network/`), and the peer
+//! service (`rpc/peer.rs`).
 //!
 //! etcd: server/etcdserver/api/rafthttp.
 
-pub mod addresses;
-pub mod channel;
 pub(crate) mod explain;
 pub(crate) mod floor;
 mod flow;
 pub(crate) mod founders;
 pub mod identity;
-mod liveness;
 pub mod probe;
 mod read_hints;
 mod timings;
 mod traffic;
 
 use std::collections::HashMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -47,10 +43,9 @@ use tonic::{Code, Status};
 use crate::runtime::clock;
 use crate::runtime::logging::Repeats;
 use crate::telemetry::metrics::peer::PeerMetrics;
+use crate::transport::dial::{Dial, channel};
 use crate::transport::net::url::Url;
 use crate::transport::tls::Tls;
-use addresses::AddressBook;
-use channel::{Network, OperatingSystem};
 use flow::Flow;
 pub use flow::Stall;
 use identity::{AnnouncedOrigin, IdentityHeader, MemberIdentity};
@@ -92,49 +87,6 @@ const PURPOSES: [Purpose; 4] = [
     Purpose::Snapshot,
     Purpose::Forward,
 ];
-
-/// A short `--election-timeout` does not shorten [`Dial::patience`] below this.
-const PATIENCE_MIN: Duration = Duration::from_secs(1);
-
-/// The options for connecting to peers.
-#[derive(Clone, Debug)]
-pub struct Dial {
-    /// None if no peer is reached over TLS.
-    pub tls: Option<Arc<Tls>>,
-    /// A connection is closed if it stays silent for this long after a ping.
-    pub ping_timeout: Duration,
-    /// The time for a name's first look-up, for connecting, and for a probe.
-    pub patience: Duration,
-    /// The real network, or a simulated one.
-    pub network: Arc<dyn Network>,
-    pub addresses: Arc<AddressBook>,
-}
-
-impl Dial {
-    /// Uses the operating system's network. A member passes its election timeout.
-    pub fn new(tls: Option<Arc<Tls>>, ping_timeout: Duration) -> Self {
-        Self {
-            tls,
-            ping_timeout,
-            patience: ping_timeout.max(PATIENCE_MIN),
-            network: Arc::new(OperatingSystem::default()),
-            addresses: Arc::default(),
-        }
-    }
-
-    /// Uses the operating system's network, with this source address if one is given.
-    #[must_use]
-    pub fn bound_to(self, source: Option<IpAddr>) -> Self {
-        Self {
-            network: Arc::new(OperatingSystem { source }),
-            ..self
-        }
-    }
-
-    fn refuses(&self, url: &Url) -> bool {
-        !url.is_secure() && self.tls.as_ref().is_some_and(|tls| tls.is_tls_only())
-    }
-}
 
 /// How many of a member's previous URLs are still tried after an update.
 const PREVIOUS_URLS_MAX: usize = 4;

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use ballast_api::MemberId;
 use ballast_api::ballastpeerpb::{DataReport, PingReply};
 
-use super::addresses::LookUpState;
 use super::{PeerState, Peers};
 use crate::runtime::clock;
 use crate::telemetry::metrics::recent::Recent;
+use crate::transport::dial::addresses::LookUpState;
 use crate::transport::net::url::Url;
 
 /// Twice the time between two probes.

@@ -36,8 +36,8 @@ use openraft::{EntryPayload, Membership, StoredMembership, alias};
 use prost::Message;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::command::Command;
 use crate::state::apply::Applied;
-use crate::telemetry::command::Command;
 
 openraft::declare_raft_types!(
     /// The types that openraft is instantiated with.

@@ -6,9 +6,9 @@ use ballast_api::etcdserverpb::InternalRaftRequest;
 use ballast_storage::MvccError;
 use ballast_storage::wal::Unobserved;
 
+use crate::command::{Command, describe};
 use crate::runtime::clock;
 use crate::state::apply::{Applied, ApplyError};
-use crate::telemetry::command::{Command, describe};
 use crate::telemetry::metrics::{slow_apply, timed};
 
 /// Called around each command that is applied: the place to time it, since `apply` reads no clock.

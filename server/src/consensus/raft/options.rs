@@ -10,11 +10,12 @@ use ballast_storage::runner::{Runner, Threads};
 use ballast_storage::wal::{Identity, SEGMENT_BYTES, Unobserved, WalObserver, WalOptions};
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 
+use crate::consensus::peer::Peers;
 use crate::consensus::peer::identity::MemberIdentity;
-use crate::consensus::peer::{Dial, Peers};
 use crate::consensus::raft::entry::PeerNode;
 use crate::consensus::raft::observe::ApplyObserver;
 use crate::consensus::raft::timeouts::Timeouts;
+use crate::transport::dial::Dial;
 
 /// Proposals are rejected while more entries than this are committed but not applied (etcd:
 /// maxGapBetweenApplyAndCommitIndex).

@@ -21,12 +21,12 @@ use super::budget::{Reservation, SMALL_RESPONSE_BYTES};
 use super::fair_share::{Admission, Work};
 use super::prefix_quota::Growth;
 use super::quota;
+use crate::command::Command;
 use crate::request::Context;
 use crate::state::apply::demand::{Part, Reach, deletion_bytes};
 use crate::state::apply::quota::{LEASE_COST_BYTES, put_cost, txn_cost};
 use crate::state::apply::waiters::Wanted;
 use crate::state::auth::{Need, Principal};
-use crate::telemetry::command::Command;
 use crate::transport::caller::Caller;
 
 /// The work that a transaction may take beyond reading the whole store once: a few seconds.

@@ -15,7 +15,7 @@ use pb::compare::CompareTarget;
 use pb::request_op::Request;
 
 use super::range;
-use crate::telemetry::command::Command;
+use crate::command::Command;
 
 /// What a deleted key holds until it is in the database: its tombstone, event and index entry.
 const DELETED_KEY_BYTES: u64 = 700;

@@ -27,13 +27,13 @@ use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, ReadError, StorageError};
 use bytes::Bytes;
 
+use crate::command::Command;
 use crate::runtime::threads::may_block;
 use crate::state::auth::AuthStore;
 use crate::state::cluster::Cluster;
 use crate::state::insight::Insight;
 use crate::state::lease::{GrantError, LeaseKeys, Lessor};
 use crate::state::watch::Hub;
-use crate::telemetry::command::Command;
 pub use alarm::Alarms;
 use demand::{Part, Reach};
 use waiters::{Reads, Waiters};

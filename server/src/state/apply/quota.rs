@@ -9,7 +9,7 @@ use ballast_api::etcdserverpb as pb;
 use pb::request_op::Request;
 
 use super::{Alarms, ApplyError};
-use crate::telemetry::command::Command;
+use crate::command::Command;
 
 /// etcd's estimate for a key's metadata.
 const KEY_OVERHEAD_BYTES: u64 = 256;

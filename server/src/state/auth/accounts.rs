@@ -18,7 +18,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::key_set::{self, KeySet};
-use crate::telemetry::command::AuthCommand;
+use crate::command::AuthCommand;
 
 /// The user that must exist while authentication is enabled, and the role that may do everything.
 pub(crate) const ROOT: &str = "root";

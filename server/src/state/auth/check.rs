@@ -13,8 +13,8 @@ use pb::request_op::Request;
 use super::Principal;
 use super::accounts::{Accounts, ROOT};
 use super::key_set::KeySet;
+use crate::command::{AuthCommand, Command, describe};
 use crate::state::lease::Lessor;
-use crate::telemetry::command::{AuthCommand, Command, describe};
 
 /// What a request does with keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -29,9 +29,9 @@ use ballast_storage::mvcc::WriteTxn;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::watch;
 
+use crate::command::{AuthCommand, Command};
 use crate::runtime::clock;
 use crate::state::lease::Lessor;
-use crate::telemetry::command::{AuthCommand, Command};
 use crate::telemetry::metrics::AUTH_REVISION;
 pub(crate) use accounts::{Accounts, FIRST_REVISION, ROOT};
 pub(crate) use check::{Access, Need};

@@ -9,7 +9,7 @@ use ballast_api::ballast::v1::{
 };
 use ballast_api::etcdserverpb as pb;
 
-use crate::telemetry::command::{AuthCommand, Command};
+use crate::command::{AuthCommand, Command};
 
 /// What a successful command changed, apart from keys and members.
 pub(super) fn command(request: &pb::InternalRaftRequest) -> Option<Subject> {

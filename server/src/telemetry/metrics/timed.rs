@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use prometheus::{Histogram, HistogramOpts, HistogramVec, exponential_buckets};
 
-use crate::telemetry::command::Op;
+use crate::command::Op;
 
 const OPS: usize = Op::Unknown as usize + 1;
 

@@ -18,7 +18,7 @@ use futures::stream::LocalBoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use tonic::Code;
 
-use crate::consensus::client::{Channel, ClientError, Connection};
+use crate::client::{Channel, ClientError, Connection};
 
 /// For a login and a first answer, of which the slowest part is a read barrier.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);

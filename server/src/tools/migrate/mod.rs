@@ -18,7 +18,7 @@ use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 
-use crate::consensus::client::{ClientError, Connection};
+use crate::client::{ClientError, Connection};
 
 /// Whether a source is a directory rather than a file.
 fn is_data_dir(source: &Path, wal_dir: Option<&Path>) -> Result<bool> {

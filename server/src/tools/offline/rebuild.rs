@@ -37,16 +37,17 @@ use prost::Message as _;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Status, Streaming};
 
+use crate::client::{ClientError, Connection, Endpoints};
 use crate::config::Config;
 use crate::config::data_dir::{DataDir, DataDirError};
 use crate::config::nesting;
-use crate::consensus::client::{ClientError, Connection, Endpoints};
 use crate::consensus::peer::identity::MemberIdentity;
-use crate::consensus::peer::{Dial, Peers, Purpose};
+use crate::consensus::peer::{Peers, Purpose};
 use crate::consensus::raft::{landmarks, origin, snapshot};
 use crate::jobs::corruption_check;
 use crate::node;
 use crate::request::mismatches::{self, blames};
+use crate::transport::dial::Dial;
 use crate::transport::tls::{Tls, TlsError};
 
 /// Attempts to get a snapshot that is not behind this member's applied index.

@@ -10,11 +10,11 @@ use ballast_api::etcdserverpb::InternalRaftRequest;
 use ballast_api::{ClusterId, MemberId};
 use ballast_storage::mvcc::Store;
 
+use crate::command::Command;
 use crate::consensus::bootstrap::Identity;
 use crate::consensus::replica::Replica;
 use crate::state::apply::{Applier, Apply as _};
 use crate::state::lease::Lessor;
-use crate::telemetry::command::Command;
 
 /// Applies the entries of a log that its database did not hold yet.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use ballast_storage::mvcc::Store;
 use pb::request_op::Request;
 use prost::Message;
 
-use crate::telemetry::command::Command;
+use crate::command::Command;
 
 /// A request that counts against a share.
 #[derive(Clone, Copy, Debug)]

@@ -15,10 +15,10 @@ use ballast_storage::bolt::KEY_LEN_MAX;
 use pb::auth_server::Auth;
 use tonic::{Request, Response, Status};
 
+use crate::command::{AuthCommand, Command};
 use crate::request::propose::Proposal;
 use crate::request::{Context, status};
 use crate::state::auth::{Need, Principal};
-use crate::telemetry::command::{AuthCommand, Command};
 use crate::transport::caller::Caller;
 
 /// The Auth service.

@@ -29,7 +29,7 @@ use tonic::{Code, Streaming};
 
 use super::collect::{Collector, When};
 use super::{Question, Selection};
-use crate::consensus::client::{Channel, ClientError, Connection, FIRST_PAGE_KEYS};
+use crate::client::{Channel, ClientError, Connection, FIRST_PAGE_KEYS};
 use crate::tools::archive::copy::create_private;
 use crate::tools::archive::scratch::check_room;
 use crate::tools::offline::snapshot_file;

@@ -32,7 +32,7 @@ use ballast_archive::point::Point;
 use jiff::Timestamp;
 
 use super::scratch::Scratch;
-use crate::consensus::client::{ClientError, Connection, range_of};
+use crate::client::{ClientError, Connection, range_of};
 pub(crate) use archived::Archived;
 use archived::Pass;
 use collect::{Collector, OpenEnd};

@@ -14,7 +14,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::consensus::peer::{Dial, channel};
+use crate::transport::dial::{Dial, channel};
 use crate::transport::net::url::Url;
 use crate::transport::tls::Tls;
 use crate::transport::tls::options::TlsOptions;

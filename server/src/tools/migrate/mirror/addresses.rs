@@ -10,8 +10,8 @@ use anyhow::{Result, bail, ensure};
 use ballast_api::etcdserverpb::Member;
 use tokio::net::lookup_host;
 
+use crate::client::Endpoints;
 use crate::config::flags;
-use crate::consensus::client::Endpoints;
 use crate::tools::migrate::rehearsal::Settings;
 use crate::transport::net::url::Url;
 

@@ -25,7 +25,7 @@ use super::successor::Handover;
 use super::survey::{self, BrokenSeal, Survey};
 use super::write_block::WriteBlock;
 use super::{CURRENT_REVISION, Monitor, Options, Report, Stop, connect_to_voter, read_header};
-use crate::consensus::client::{Connection, Endpoints};
+use crate::client::{Connection, Endpoints};
 use crate::runtime::clock;
 use crate::runtime::signals;
 use crate::tools::offline::target::Target;

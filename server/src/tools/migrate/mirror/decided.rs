@@ -12,7 +12,7 @@ use anyhow::{Result, bail};
 
 use super::journal::{Journal, Seal, Step};
 use super::survey::Survey;
-use crate::consensus::client::Endpoints;
+use crate::client::Endpoints;
 
 /// Fails unless the source has stopped, and was never seen past `seal`. Returns the text to print.
 ///

@@ -16,11 +16,11 @@ use futures::future::join_all;
 use tokio::time::sleep;
 
 use super::survey::{self, Survey};
+use crate::client::{Connection, Endpoints};
 use crate::config::Config;
-use crate::consensus::client::{Connection, Endpoints};
 use crate::consensus::peer::explain::Link;
-use crate::consensus::peer::{Dial, channel};
 use crate::tools::migrate::rehearsal::Server;
+use crate::transport::dial::{Dial, channel};
 use crate::transport::net::url::Url;
 use crate::transport::tls::Tls;
 

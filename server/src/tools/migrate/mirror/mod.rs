@@ -31,7 +31,7 @@ use std::time::Duration;
 use ballast_api::error::Error as EtcdError;
 
 use super::read_header;
-use crate::consensus::client::{ClientError, Connection, Endpoints};
+use crate::client::{ClientError, Connection, Endpoints};
 pub(crate) use decided::is_overtaken;
 pub(crate) use journal::{Seal, switched_back, switched_inward};
 pub(crate) use monitor::Monitor;

@@ -16,7 +16,7 @@ use super::successor::{Handover, LOG_BYTES};
 use super::survey::{self, Survey};
 use super::write_block::WriteBlock;
 use super::{Options, Report, switched_back, switched_inward};
-use crate::consensus::client::{Connection, Endpoints};
+use crate::client::{Connection, Endpoints};
 use crate::tools::offline::target::Target;
 
 /// A store that starts fuller than this would soon refuse writes.

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 
 use super::journal::IdAndName;
 use super::{CURRENT_REVISION, Seal, read_header, write_block};
-use crate::consensus::client::{ClientError, Connection, Credentials, Endpoints};
+use crate::client::{ClientError, Connection, Credentials, Endpoints};
 use crate::transport::net::url::{Scheme, Url};
 
 /// The first look at an endpoint has this long to connect, log in and get the status. A read that

@@ -10,7 +10,7 @@ use ballast_text::mirror::Phase;
 
 use super::Monitor;
 use super::survey::Survey;
-use crate::consensus::client::Endpoints;
+use crate::client::Endpoints;
 use crate::runtime::signals;
 
 const INTERVAL: Duration = Duration::from_secs(5);

@@ -23,7 +23,7 @@ use ballast_api::etcdserverpb::{AlarmRequest, AlarmType, StatusResponse};
 use ballast_text::mirror::is_of_mirror;
 
 use super::Seal;
-use crate::consensus::client::Connection;
+use crate::client::Connection;
 
 /// A handle to one CORRUPT alarm on a source, whether or not that alarm is raised.
 pub(crate) struct WriteBlock<'a> {

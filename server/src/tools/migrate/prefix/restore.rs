@@ -25,7 +25,7 @@ use pb::lease_client::LeaseClient;
 use pb::request_op::Request;
 use prost::Message as _;
 
-use crate::consensus::client::{ClientError, Connection, range_of};
+use crate::client::{ClientError, Connection, range_of};
 use crate::runtime::signals;
 use crate::tools::offline::snapshot_file::{open_verified, revision_of};
 

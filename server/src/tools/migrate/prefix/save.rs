@@ -19,7 +19,7 @@ use ballast_storage::bolt::KeysSnapshot;
 use ballast_text::counted;
 use prost::Message as _;
 
-use crate::consensus::client::{Connection, FIRST_PAGE_KEYS, range_of};
+use crate::client::{Connection, FIRST_PAGE_KEYS, range_of};
 use crate::runtime::progress::Progress;
 use crate::tools::offline::staging::parent;
 

@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::stage::{ClientPort, Stage};
-use crate::consensus::client::{ClientError, Connection, Credentials, Endpoints, Options, Secret};
+use crate::client::{ClientError, Connection, Credentials, Endpoints, Options, Secret};
 use crate::tools::migrate::read_header;
 use crate::transport::net::url::Url;
 

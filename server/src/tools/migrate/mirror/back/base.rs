@@ -12,7 +12,7 @@ use ballast_storage::space;
 use super::etcd_folder::EtcdFolder;
 use super::follower::{self, Follower};
 use super::{WayBack, proof};
-use crate::consensus::client::Connection;
+use crate::client::Connection;
 use crate::tools::migrate::export;
 use crate::tools::migrate::mirror::report::Check;
 use crate::tools::offline::snapshot_file;

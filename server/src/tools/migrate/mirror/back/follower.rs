@@ -30,7 +30,7 @@ use tempfile::SpooledTempFile;
 use tonic::{Code, Status, Streaming};
 
 use super::etcd_folder::{self, EtcdFolder};
-use crate::consensus::client::{Channel, ClientError, Connection};
+use crate::client::{Channel, ClientError, Connection};
 use crate::tools::migrate::mirror::Report;
 
 /// Transactions that wait for their mark go to a file when they exceed this size.

@@ -32,8 +32,8 @@ use super::report::{self, Check};
 use super::{
     Monitor, Options, RETRY_INTERVAL, Report, Stop, connect_to_voter, decided, is_transient,
 };
+use crate::client::{Connection, Endpoints};
 use crate::config::data_dir::{self, DIR_MODE};
-use crate::consensus::client::{Connection, Endpoints};
 use crate::runtime::clock;
 use crate::runtime::signals;
 use crate::tools::offline::staging;

@@ -19,7 +19,7 @@ use tonic::Status;
 
 use super::etcd_folder::{self, Point};
 use super::follower;
-use crate::consensus::client::{ClientError, Connection, Options};
+use crate::client::{ClientError, Connection, Options};
 use crate::runtime::clock;
 use crate::tools::migrate::etcd_wal::FIRST_SEGMENT;
 use crate::tools::migrate::mirror::report::{self, Check};

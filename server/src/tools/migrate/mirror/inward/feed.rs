@@ -13,7 +13,7 @@ use futures::{StreamExt as _, stream};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Status, Streaming};
 
-use crate::consensus::client::{ClientError, Connection};
+use crate::client::{ClientError, Connection};
 
 /// One watch of the whole key space.
 pub(super) struct Feed {

@@ -27,8 +27,8 @@ use super::{
     CURRENT_REVISION, Monitor, Options, RETRY_INTERVAL, Report, Stop, connect_to_voter, decided,
     is_transient, read_header, report,
 };
+use crate::client::{Connection, Endpoints};
 use crate::config::data_dir::MIRRORING;
-use crate::consensus::client::{Connection, Endpoints};
 use crate::runtime::clock;
 use crate::runtime::signals;
 use crate::tools::offline::database;

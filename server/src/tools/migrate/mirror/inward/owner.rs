@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use super::session::Mirror;
 use super::{Inward, switched_inward};
-use crate::consensus::client::ClientError;
+use crate::client::ClientError;
 use crate::runtime::signals;
 use crate::tools::migrate::mirror::cutover::Cutover;
 use crate::tools::migrate::mirror::journal::Journal;

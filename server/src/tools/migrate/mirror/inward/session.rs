@@ -31,8 +31,8 @@ use tonic::Code;
 
 use super::Inward;
 use super::feed::{Feed, WholeRevision};
+use crate::client::{ClientError, Connection};
 use crate::config::data_dir::MIRRORING;
-use crate::consensus::client::{ClientError, Connection};
 use crate::runtime::clock;
 use crate::tools::migrate::mirror::journal::Journal;
 use crate::tools::migrate::mirror::report::{self, AuthState, Check, Report};

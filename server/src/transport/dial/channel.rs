@@ -43,7 +43,7 @@ pub const ACCEPTED_PING_INTERVAL: Duration = PING_INTERVAL.saturating_mul(4);
 const PING_TIMEOUTS_MAX: u32 = 60;
 /// The name that a peer on a Unix socket must have in its certificate.
 const SOCKET_FILE_HOST: &str = "localhost";
-pub(super) const NEEDS_TLS: &str = "the URL has no TLS, and this member requires peer certificates";
+pub(crate) const NEEDS_TLS: &str = "the URL has no TLS, and this member requires peer certificates";
 /// The cause in an error if connecting takes longer than [`Dial::patience`].
 pub(crate) const TIMED_OUT: &str = "timed out";
 /// When etcd and Ballast close a connection from an address that is not in its certificate.
@@ -123,7 +123,7 @@ pub fn open(urls: &[Url], dial: &Dial) -> Channel {
     open_watched(urls, dial, Arc::default())
 }
 
-pub(super) fn open_watched(urls: &[Url], dial: &Dial, liveness: Arc<Liveness>) -> Channel {
+pub(crate) fn open_watched(urls: &[Url], dial: &Dial, liveness: Arc<Liveness>) -> Channel {
     let (urls, dial) = (urls.to_vec(), dial.clone());
     Endpoint::from_static("http://peer")
         .initial_stream_window_size(STREAM_WINDOW_BYTES)

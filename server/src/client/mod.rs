@@ -2,7 +2,8 @@
 //!
 //! Promises: an error names the endpoint. Passwords and tokens are never printed.
 //!
-//! Not here: etcdctl's flags (`cli/connect.rs`), and connections between members (`peer/`).
+//! Not here: etcdctl's flags (`cli/connect.rs`), and connections between members
+//! (`consensus/peer/`).
 //!
 //! etcd: client/v3/client.go.
 
@@ -37,8 +38,8 @@ use tonic::transport::{self, Endpoint};
 use tonic::{Code, Request, Response, Status};
 use tower::service_fn;
 
-use crate::consensus::peer::{Dial, channel};
 use crate::runtime::progress::Progress;
+use crate::transport::dial::{Dial, channel};
 use crate::transport::net::url::Url;
 use crate::transport::tls::{Tls, TlsError};
 

@@ -48,7 +48,7 @@ pub(crate) struct LookUpState {
 
 impl AddressBook {
     /// The addresses of `host:port`. Waits up to `patience` if the name has never had any.
-    pub(super) async fn find(
+    pub(crate) async fn find(
         &self,
         address: &str,
         patience: Duration,
@@ -67,20 +67,20 @@ impl AddressBook {
     }
 
     /// Starts a look-up, unless `address` needs none or one is running.
-    pub(super) fn refresh(&self, address: &str, look_up: impl FnOnce() -> LookUp) {
+    pub(crate) fn refresh(&self, address: &str, look_up: impl FnOnce() -> LookUp) {
         if address.parse::<SocketAddr>().is_err() {
             self.ask(address, look_up);
         }
     }
 
     /// The last answer that had an address, without a look-up.
-    pub(super) fn last_found(&self, address: &str) -> Vec<SocketAddr> {
+    pub(crate) fn last_found(&self, address: &str) -> Vec<SocketAddr> {
         let name = self.0.lock().get(address).cloned();
         name.map_or_default(|name| name.borrow().addresses.clone())
     }
 
     /// None if the name was never asked for.
-    pub(super) fn state(&self, address: &str) -> Option<LookUpState> {
+    pub(crate) fn state(&self, address: &str) -> Option<LookUpState> {
         let name = self.0.lock().get(address)?.clone();
         let name = name.borrow();
         let running = name.asked_at.map_or_default(|at| at.elapsed());

@@ -23,7 +23,7 @@ use crate::transport::tls;
 
 /// The signs of life of one connection, and of those that replace it.
 #[derive(Debug, Default)]
-pub(super) struct Liveness(Mutex<State>);
+pub(crate) struct Liveness(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -45,21 +45,21 @@ struct State {
 }
 
 impl Liveness {
-    pub(super) fn record_url(&self, url: &Url) {
+    pub(crate) fn record_url(&self, url: &Url) {
         self.0.lock().url = Some(url.clone());
     }
 
-    pub(super) fn url(&self) -> Option<Url> {
+    pub(crate) fn url(&self) -> Option<Url> {
         self.0.lock().url.clone()
     }
 
-    pub(super) fn is_connected(&self) -> bool {
+    pub(crate) fn is_connected(&self) -> bool {
         self.0.lock().alive_at.is_some()
     }
 
     /// Takes the peer's count of the bytes that have arrived. `probes_lost_at` is when the probes'
     /// connection was last closed for its silence.
-    pub(super) fn report_delivered(&self, bytes: Option<u64>, probes_lost_at: Option<Instant>) {
+    pub(crate) fn report_delivered(&self, bytes: Option<u64>, probes_lost_at: Option<Instant>) {
         let mut state = self.0.lock();
         if std::mem::replace(&mut state.delivered, bytes) != bytes {
             state.alive_at = state.alive_at.map(|_| Instant::now());
@@ -69,13 +69,13 @@ impl Liveness {
         }
     }
 
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         let mut state = self.0.lock();
         state.is_closed = true;
         state.reader.take().into_iter().for_each(Waker::wake);
     }
 
-    pub(super) fn timed_out_at(&self) -> Option<Instant> {
+    pub(crate) fn timed_out_at(&self) -> Option<Instant> {
         self.0.lock().timed_out_at
     }
 
@@ -86,7 +86,7 @@ impl Liveness {
 
     /// Whether nothing has moved for `time`, or a connection was closed for that within `time`.
     /// False if the peer reports no bytes, because the link may then only be slow.
-    pub(super) fn is_stalled(&self, time: Duration) -> bool {
+    pub(crate) fn is_stalled(&self, time: Duration) -> bool {
         let state = self.0.lock();
         state.delivered.is_some()
             && (state.alive_at.is_some_and(|at| at.elapsed() >= time)
@@ -96,7 +96,7 @@ impl Liveness {
 
 /// A connection whose reads and writes fail once it has shown no sign of life for `silence_max`.
 #[derive(Debug)]
-pub(super) struct Watched<S> {
+pub(crate) struct Watched<S> {
     stream: S,
     liveness: Arc<Liveness>,
     silence_max: Duration,
@@ -107,7 +107,7 @@ pub(super) struct Watched<S> {
 }
 
 impl<S> Watched<S> {
-    pub(super) fn new(stream: S, liveness: Arc<Liveness>, silence_max: Duration) -> Self {
+    pub(crate) fn new(stream: S, liveness: Arc<Liveness>, silence_max: Duration) -> Self {
         liveness.record_read();
         Self {
             stream,
@@ -118,7 +118,7 @@ impl<S> Watched<S> {
         }
     }
 
-    pub(super) fn with_early_end(mut self, error: Option<String>) -> Self {
+    pub(crate) fn with_early_end(mut self, error: Option<String>) -> Self {
         self.early_end = error;
         self
     }

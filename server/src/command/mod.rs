@@ -3,6 +3,8 @@
 //! Apply, the alarms, metrics, logs and spans all match on `Command` without a wildcard. A new
 //! field of `InternalRaftRequest` does not compile until it is listed here, and a new variant does
 //! not compile until each of them handles it. The log's decoder refuses `Unknown`.
+//!
+//! Not here: what a command does (`state/apply/`).
 
 mod auth;
 pub(crate) mod describe;
