@@ -89,16 +89,10 @@ fn refusal(known: &Mismatches) -> Option<Status> {
     )))
 }
 
-/// Whether the mismatch says that `member` holds the wrong data.
-pub(crate) fn blames(mismatch: &Mismatch, member: MemberId) -> bool {
-    let wrong = mismatch.wrong.as_ref();
-    !mismatch.undecided && wrong.is_some_and(|side| side.member_id == member.0)
-}
-
 /// Whether the mismatch may keep `member` from becoming ready. It does not if only the peer is
 /// outvoted, or if the members merely warn.
 pub(crate) fn holds_up(mismatch: &Mismatch, member: MemberId) -> bool {
-    blames(mismatch, member) || !(mismatch.by_majority || mismatch.kind() == Kind::Content)
+    mismatch.blames(member) || !(mismatch.by_majority || mismatch.kind() == Kind::Content)
 }
 
 /// The mismatches that [`save`] has written. Blocking.

@@ -188,12 +188,6 @@ pub fn holdings(side: &Side) -> String {
     format!("revision {revision}, {keys} {noun}")
 }
 
-/// Whether a majority has decided against the wrong side. A verdict that release 0.4.0 has stored
-/// rests on votes only where the content alone differs.
-pub fn is_outvoted(mismatch: &Mismatch) -> bool {
-    !mismatch.undecided && (mismatch.by_majority || mismatch.kind() == Kind::Content)
-}
-
 /// Ranks a cause above its effects: another origin or history also gives other revisions.
 pub fn depth(kind: Kind) -> u8 {
     match kind {

@@ -10,7 +10,6 @@ use ballast_text::{loss, mismatch};
 
 use super::survey::{Answer, Survey};
 use super::verdict::{Finding, Kind, Verdict};
-use crate::request::mismatches::blames;
 
 const JOIN_STORES: &str = "To make one store, save a snapshot of each, stop all, move their data \
     and WAL directories aside, and start them with the same --initial-cluster. That store is \
@@ -124,7 +123,7 @@ fn mismatches(answers: &[Answer]) -> Vec<Mismatch> {
     let mut findings: Vec<Mismatch> = Vec::new();
     for pair in pairs {
         let (wrong, other) = mismatch::sides(pair);
-        let is_named = |id| findings.iter().any(|found| blames(found, MemberId(id)));
+        let is_named = |id| findings.iter().any(|found| found.blames(MemberId(id)));
         if !(is_named(wrong.member_id) || pair.undecided && is_named(other.member_id)) {
             findings.push(pair.clone());
         }

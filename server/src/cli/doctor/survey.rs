@@ -22,7 +22,6 @@ use tonic::metadata::MetadataMap;
 
 use crate::cli::connect::ClientArgs;
 use crate::client::{ClientError, Connection, Credentials, Endpoints};
-use crate::request::mismatches::blames;
 use crate::transport::dial::{Dial, channel};
 use crate::transport::net::url::Url;
 
@@ -226,7 +225,7 @@ impl<'a> Survey<'a> {
     pub(super) fn sound(&self) -> impl Iterator<Item = &Answer> {
         self.answers.iter().filter(|answer| {
             let mut mismatches = self.answers.iter().flat_map(|other| &other.mismatches);
-            !mismatches.any(|found| blames(found, answer.id()))
+            !mismatches.any(|found| found.blames(answer.id()))
         })
     }
 

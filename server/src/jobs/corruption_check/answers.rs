@@ -15,7 +15,6 @@ use tonic::Status;
 
 use crate::consensus::peer::probe;
 use crate::consensus::raft::refusals;
-use crate::request::mismatches::blames;
 use crate::request::{Context, status};
 use crate::runtime::tasks::blocking;
 
@@ -100,7 +99,7 @@ pub(crate) async fn admit_snapshot(context: &Context, leader: MemberId) -> Resul
 
     let forbids = |mismatch: &&Mismatch| {
         let (wrong, other) = sides(mismatch);
-        blames(mismatch, context.cluster.member_id)
+        mismatch.blames(context.cluster.member_id)
             || [wrong.member_id, other.member_id].contains(&leader.0)
     };
     let known = context.mismatches.get().mismatches;

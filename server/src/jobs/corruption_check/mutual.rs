@@ -34,7 +34,6 @@ use crate::consensus::peer::identity::CLUSTER_ID_MISMATCH;
 use crate::consensus::peer::probe;
 use crate::consensus::raft::refusals::Role;
 use crate::request::Context;
-use crate::request::mismatches::blames;
 use crate::runtime::clock;
 use crate::state::cluster::{cluster_id, has_run};
 
@@ -505,7 +504,7 @@ impl MutualCheck {
 
         let known = context.mismatches.get().mismatches.into_iter();
         known
-            .filter(|mismatch| blames(mismatch, context.cluster.member_id))
+            .filter(|mismatch| mismatch.blames(context.cluster.member_id))
             .map(|mismatch| MemberId(sides(&mismatch).1.member_id))
             .filter(|id| voters.contains(id) && serves_keys(id))
             .collect()

@@ -9,13 +9,13 @@ use ballast_api::MemberId;
 use ballast_api::ballast::v1::mismatch::Kind;
 use ballast_api::ballast::v1::{Mismatch, Mismatches};
 use ballast_storage::StorageError;
-use ballast_text::mismatch::{advice, describe, is_outvoted};
+use ballast_text::mismatch::{advice, describe};
 
 use super::ledger::{Ledger, is_apart, peer_in};
 use crate::consensus::raft::class::outvotes_history;
 use crate::consensus::raft::refusals::Restrictions;
 use crate::request::Context;
-use crate::request::mismatches::{self, blames};
+use crate::request::mismatches;
 use crate::runtime::tasks::blocking;
 
 #[derive(Debug)]
@@ -31,7 +31,7 @@ impl Verdicts {
     /// The verdicts from before the start. Blocking.
     pub(super) fn load(&self) -> Result<Vec<Mismatch>, StorageError> {
         let mut stored = mismatches::load_file(&self.path)?;
-        let is_own = |verdict: &Mismatch| blames(verdict, self.context.cluster.member_id);
+        let is_own = |verdict: &Mismatch| verdict.blames(self.context.cluster.member_id);
 
         // A member whose history is outvoted appends nothing. So another end means another log.
         let last = self.context.raft.last_entry();
@@ -105,8 +105,8 @@ impl Verdicts {
     }
 
     fn is_outvoted_by(&self, mismatch: &Mismatch) -> bool {
-        is_outvoted(mismatch)
-            && blames(mismatch, self.context.cluster.member_id)
+        mismatch.is_outvoted()
+            && mismatch.blames(self.context.cluster.member_id)
             && self.binds(mismatch)
     }
 
@@ -153,7 +153,7 @@ impl Verdicts {
 
     fn warn(&self, mismatch: &Mismatch, is_stopped: bool) {
         let (what, advice) = (describe(mismatch), advice(mismatch));
-        if is_stopped && (mismatch.undecided || blames(mismatch, self.context.cluster.member_id)) {
+        if is_stopped && (mismatch.undecided || mismatch.blames(self.context.cluster.member_id)) {
             tracing::error!(what, advice, "data mismatch; this member serves no keys");
         } else {
             tracing::warn!(what, advice, "data mismatch between members");

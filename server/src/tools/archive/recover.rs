@@ -69,7 +69,7 @@ impl Side {
         let own = MemberId(survivor.facts.identity().member_id);
         let known = mismatches::load(&survivor.file(MISMATCHES)).ok()?;
         let sides = known.iter().filter_map(|found| {
-            let is_blamed = mismatches::blames(found, own);
+            let is_blamed = found.blames(own);
             let (wrong, other) = mismatch::sides(found);
             if mismatch::latest(if is_blamed { &wrong } else { &other }).keys == 0 {
                 None

@@ -32,7 +32,7 @@ use ballast_storage::mvcc::{IncomingSnapshot, InstallOptions, Store};
 use ballast_storage::runner::Threads;
 use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, StorageError};
-use ballast_text::mismatch::{advice, describe, is_outvoted, sides};
+use ballast_text::mismatch::{advice, describe, sides};
 use prost::Message as _;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Status, Streaming};
@@ -46,7 +46,7 @@ use crate::consensus::peer::{Peers, Purpose};
 use crate::consensus::raft::{landmarks, origin, snapshot};
 use crate::jobs::corruption_check;
 use crate::node;
-use crate::request::mismatches::{self, blames};
+use crate::request::mismatches;
 use crate::transport::dial::Dial;
 use crate::transport::tls::{Tls, TlsError};
 
@@ -197,7 +197,7 @@ async fn replace(
             applied,
             membership: head.membership,
         };
-        if known.iter().any(|mismatch| blames(mismatch, own_id)) {
+        if known.iter().any(|mismatch| mismatch.blames(own_id)) {
             received.allow_lower_revision();
         }
 
@@ -221,7 +221,7 @@ async fn replace(
 fn known_to_be_higher(known: &[Mismatch], own_id: MemberId) -> Vec<MemberId> {
     let verdicts = known
         .iter()
-        .filter(|found| blames(found, own_id) && !is_outvoted(found));
+        .filter(|found| found.blames(own_id) && !found.is_outvoted());
     verdicts
         .map(|found| MemberId(sides(found).1.member_id))
         .collect()
@@ -238,7 +238,7 @@ fn check_verdicts(
         let (wrong, other) = sides(found);
         let is_beyond_repair = corruption_check::is_apart(found) || wrong.revision > other.revision;
         found.kind() != Kind::Content
-            && (blames(found, leader) || (blames(found, own_id) && is_beyond_repair))
+            && (found.blames(leader) || (found.blames(own_id) && is_beyond_repair))
     };
     known.iter().find(forbids).map_or(Ok(()), |found| {
         Err(RebuildError::OnlyCopy(format!(

@@ -5,7 +5,7 @@
 use ballast_api::MemberId;
 use ballast_api::ballast::v1::Mismatch;
 use ballast_api::ballast::v1::mismatch::{Kind, Side};
-use ballast_text::mismatch::{distinct, is_outvoted, latest};
+use ballast_text::mismatch::{distinct, latest};
 
 use super::{Slot, View};
 use crate::crd::{MemberStatus, Standing};
@@ -73,7 +73,7 @@ impl View {
         let decided = (self.mismatches().into_iter()).filter(|mismatch| !mismatch.undecided);
         let standings = decided.filter_map(|mismatch| {
             let is_wrong = is_side(slot, mismatch.wrong.as_ref());
-            if is_outvoted(mismatch) {
+            if mismatch.is_outvoted() {
                 is_wrong.then_some(Standing::Outvoted)
             } else if is_wrong {
                 Some(Standing::Lower)
@@ -90,7 +90,7 @@ impl View {
     pub fn may_hold_only_copy(&self, slot: &Slot) -> bool {
         let is_of_majority = || {
             (self.mismatches_of_writes())
-                .any(|mismatch| is_outvoted(mismatch) && is_side(slot, mismatch.other.as_ref()))
+                .any(|mismatch| mismatch.is_outvoted() && is_side(slot, mismatch.other.as_ref()))
         };
         let is_reported = self.mismatches_of_writes().any(|mismatch| {
             let is_wrong = is_side(slot, mismatch.wrong.as_ref());

@@ -11,7 +11,6 @@ use ballast_api::ballastpeerpb::DataReport;
 use super::{Ground, Ledger, Past, Peer, blame, is_apart, peer_in, revisions};
 use crate::consensus::raft::class::{other_origin, outvotes_history};
 use crate::consensus::raft::origin::EMPTY;
-use crate::request::mismatches::blames;
 
 /// Why this member shares no log with a peer.
 #[derive(Clone, Debug)]
@@ -75,7 +74,7 @@ impl Ledger {
     /// Often only one of the two can see the difference. Its word never outvotes this member.
     fn evidence_of_peer(&self, id: MemberId, peer: &Peer) -> Option<Evidence> {
         let concerns_this_member =
-            |theirs: &&Mismatch| match (theirs.founded_apart, blames(theirs, id)) {
+            |theirs: &&Mismatch| match (theirs.founded_apart, theirs.blames(id)) {
                 // The peer has stopped for this member's data.
                 (true, true) => peer_in(theirs, id) == Some(self.own_id) && peer.apart.is_some(),
                 // Other founders have stopped for the peer's data.
@@ -104,7 +103,7 @@ impl Ledger {
         let verdict = peer
             .apart
             .as_ref()
-            .filter(|found| blames(found, self.own_id));
+            .filter(|found| found.blames(self.own_id));
         verdict.is_some_and(|verdict| {
             if verdict.founded_apart {
                 peer.report.started_with_data && !self.has_leader_of(peer)
@@ -126,7 +125,7 @@ impl Ledger {
             return Some((self.own_id, Ground::FoundedEmpty));
         }
         let theirs = peer.reported_with(self.own_id);
-        if theirs.is_some_and(|theirs| theirs.founded_apart && blames(theirs, id)) {
+        if theirs.is_some_and(|theirs| theirs.founded_apart && theirs.blames(id)) {
             return Some((id, Ground::FoundedEmpty));
         }
 
@@ -144,7 +143,7 @@ impl Ledger {
             return;
         };
         let is_final =
-            blames(&found, self.own_id) && (found.founded_apart || found.kind() == Kind::History);
+            found.blames(self.own_id) && (found.founded_apart || found.kind() == Kind::History);
         if self.goes_on(found.kind()) && !is_final {
             found = blame(found, id, Ground::Outvoted);
         }

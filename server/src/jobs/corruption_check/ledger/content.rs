@@ -6,10 +6,8 @@ use ballast_api::MemberId;
 use ballast_api::ballast::v1::Mismatch;
 use ballast_api::ballast::v1::mismatch::Kind;
 use ballast_storage::mvcc::HashKv;
-use ballast_text::mismatch::is_outvoted;
 
 use super::{Ground, Ledger, Peer, blame};
-use crate::request::mismatches::blames;
 
 /// How a peer's hashes have compared with this member's.
 #[derive(Debug, Default)]
@@ -97,7 +95,7 @@ impl Ledger {
 
         // A verdict that release 0.4.0 has stored may count learners, so it stops nobody else.
         let is_current = theirs.kind() == Kind::Content && theirs.log_index > peer.agreed_at;
-        if is_current && (theirs.by_majority || !blames(&theirs, own_id)) {
+        if is_current && (theirs.by_majority || !theirs.blames(own_id)) {
             peer.record(theirs);
         } else if peer.content.state == State::Equal {
             peer.content.state = State::Unchecked;
@@ -144,7 +142,7 @@ impl Ledger {
         if self.is_hash_of_majority(hashes.own, hashes) {
             let own_id = self.own_id;
             for peer in self.peers.values_mut() {
-                let is_refuted = |known: &mut Mismatch| is_outvoted(known) && blames(known, own_id);
+                let is_refuted = |known: &mut Mismatch| known.is_outvoted() && known.blames(own_id);
                 if peer.mismatch.take_if(is_refuted).is_some() {
                     peer.agreed_at = hashes.log_index;
                 }

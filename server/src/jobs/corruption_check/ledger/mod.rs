@@ -27,7 +27,6 @@ use ballast_storage::mvcc::HashKv;
 use ballast_text::mismatch::sides;
 
 use crate::consensus::raft::revisions::Revisions;
-use crate::request::mismatches::blames;
 pub(super) use apart::Evidence;
 pub(super) use content::Hashes;
 
@@ -97,7 +96,7 @@ impl Ledger {
             let Some(id) = peer_in(&mismatch, own_id) else {
                 continue;
             };
-            if mismatch.log_index <= start.replaced_at && !blames(&mismatch, id) {
+            if mismatch.log_index <= start.replaced_at && !mismatch.blames(id) {
                 continue;
             }
 
@@ -188,7 +187,7 @@ impl Ledger {
 
     pub(super) fn withholds_keys_for(&self, mismatch: &Mismatch) -> bool {
         if !mismatch.undecided {
-            return blames(mismatch, self.own_id);
+            return mismatch.blames(self.own_id);
         }
 
         // Neither a learner nor a member that is known to be wrong can put a voter in doubt.
@@ -215,7 +214,7 @@ impl Ledger {
 
     fn is_blamed(&self) -> bool {
         let mut findings = self.peers.values().flat_map(Peer::findings);
-        findings.any(|found| blames(found, self.own_id))
+        findings.any(|found| found.blames(self.own_id))
     }
 
     /// Whether this member and the peers that agree with it are a majority of the voters.
@@ -284,7 +283,7 @@ impl Peer {
 
     /// The verdicts by which the peer, whose ID this is, takes its own data for wrong.
     fn own_blame(&self, id: MemberId) -> impl Iterator<Item = &Mismatch> {
-        self.reported().filter(move |theirs| blames(theirs, id))
+        self.reported().filter(move |theirs| theirs.blames(id))
     }
 
     fn agrees(&self) -> bool {

@@ -9,7 +9,6 @@ use ballast_api::ballast::v1::mismatch::Kind;
 
 use super::{Ground, Ledger, Past, Peer, blame, peer_in};
 use crate::consensus::raft::revisions::{Point, Revisions};
-use crate::request::mismatches::blames;
 
 /// The other voters have until a difference has been seen this often to confirm their agreement.
 const SIGHTINGS_WITHOUT_MAJORITY_MAX: u32 = 6;
@@ -129,7 +128,7 @@ impl Ledger {
     /// What a member without a majority learns from the peer.
     fn verdict_of_peer(&self, id: MemberId, peer: &Peer) -> Option<Mismatch> {
         let known = peer.mismatch.as_ref();
-        if known.is_some_and(|known| blames(known, self.own_id)) {
+        if known.is_some_and(|known| known.blames(self.own_id)) {
             return None;
         }
 
@@ -149,7 +148,7 @@ impl Ledger {
             let theirs = peer.reported_with(self.own_id)?;
             let is_older = theirs.kind() == Kind::Revision && !theirs.by_majority;
             let is_current = theirs.log_index > peer.agreed_at && !peer.revisions.are_equal();
-            (is_older && is_current && blames(theirs, wrong)).then(|| theirs.clone())
+            (is_older && is_current && theirs.blames(wrong)).then(|| theirs.clone())
         };
         let accusers = self.count_voters(|_, peer| older_verdict(peer, self.own_id).is_some());
         if self.is_majority(accusers) {

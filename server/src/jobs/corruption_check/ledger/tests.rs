@@ -342,7 +342,7 @@ fn the_hashes_of_compactions_decide_even_if_no_reading_ever_finishes() {
             ledger.record_report(id, report.clone(), None, &revisions, &[compaction]);
         }
         let known = ledger.mismatches();
-        let is_wrong = known.iter().any(|mismatch| blames(mismatch, MemberId(0)));
+        let is_wrong = known.iter().any(|mismatch| mismatch.blames(MemberId(0)));
         (ledger.peers_to_read().len(), is_wrong)
     };
 

@@ -12,7 +12,6 @@ use tonic::Status;
 
 use crate::consensus::peer::Purpose;
 use crate::request::Context;
-use crate::request::mismatches::blames;
 use crate::serve::rpc::maintenance;
 
 /// A member that has yet to apply the revision is asked again this often, after this pause.
@@ -32,7 +31,7 @@ pub(super) async fn find(
     let (mut others, unreachable) = (peers.ids(), peers.unreachable());
     others.retain(|id| *id != context.cluster.member_id && !unreachable.contains(id));
     let known = context.mismatches.get().mismatches;
-    others.retain(|id| !known.iter().any(|mismatch| blames(mismatch, *id)));
+    others.retain(|id| !known.iter().any(|mismatch| mismatch.blames(*id)));
     // So that one corrupt member is not the witness of every base.
     others.shuffle(&mut rand::rng());
     for id in others {
