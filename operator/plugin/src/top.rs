@@ -98,7 +98,7 @@ pub(super) async fn top(session: &Session<'_>, args: &TopArgs) -> Result<Output>
         data["quotas"] = json!(quotas);
     }
     if args.keys {
-        let keys = Key::rows(usage).map_err(|why| anyhow!(why))?;
+        let keys = Key::rows(usage);
         tables.push(table(Key::HEADER, keys.iter().map(|row| row.cells(size))));
         data["keys"] = json!(keys);
     }

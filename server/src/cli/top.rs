@@ -172,7 +172,7 @@ impl Report {
             "writers": Writer::rows(&self.writers),
         });
         if args.keys {
-            data["keys"] = json!(usage.and_then(|usage| Key::rows(usage).ok()));
+            data["keys"] = json!(usage.map(Key::rows));
         }
         escape_controls(data.to_string()) + "\n"
     }
@@ -222,10 +222,11 @@ fn usage_tables(usage: &v1::UsageResponse, with_keys: bool) -> String {
         ));
     }
     if with_keys {
-        tables.push(match Key::rows(usage) {
-            Ok(keys) => table(Key::HEADER, keys.iter().map(|row| row.cells(human_bytes))),
-            Err(why) => format!("Keys: {why}\n"),
-        });
+        let keys = Key::rows(usage);
+        tables.push(table(
+            Key::HEADER,
+            keys.iter().map(|row| row.cells(human_bytes)),
+        ));
     }
     tables.join("\n")
 }

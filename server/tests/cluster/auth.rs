@@ -217,36 +217,17 @@ async fn apply_refuses_what_a_lagging_member_has_admitted() {
 }
 
 #[tokio::test]
-async fn the_first_auth_command_waits_for_a_member_whose_release_is_unknown() {
+async fn a_member_that_is_down_holds_up_no_auth_command() {
     let mut cluster = Cluster::start(3, &[FAST, QUICK_ELECTIONS]).await;
-    cluster.members[2].kill();
-    cluster.members[0].kill();
-    cluster.run(0, "existing");
-    cluster.members[0].wait_for_log(READY).await;
-    let session = anonymous(&cluster, 0);
-    let add = || session.call("Auth/RoleAdd", json!({"name": "r"}));
-    let refusal = add().await.unwrap_err();
-    assert!(refusal.message().contains("is unreachable"), "{refusal}");
-    cluster.run(2, "existing");
-    eventually("the role", || async { add().await.ok() }).await;
-}
-
-#[tokio::test]
-async fn enabling_authentication_waits_for_a_member_whose_release_is_unknown() {
-    let mut cluster = Cluster::start(3, &[FAST, QUICK_ELECTIONS]).await;
-    anonymous(&cluster, 0).add_user("root", &[]).await.unwrap();
     cluster.stop(2).await;
     cluster.stop(0).await;
     cluster.run(0, "existing");
     cluster.members[0].wait_for_log(READY).await;
+
     let session = anonymous(&cluster, 0);
-    let role = json!({"name": "r"});
-    call(&session, "Auth/RoleAdd", role).await.unwrap();
-    let enable = || session.call("Auth/AuthEnable", json!({}));
-    let refusal = enable().await.unwrap_err();
-    assert!(refusal.message().contains("is unreachable"), "{refusal}");
-    cluster.run(2, "existing");
-    eventually("authentication", || async { enable().await.ok() }).await;
+    session.enable_auth().await.unwrap();
+    let refusal = session.call("KV/Range", json!({"key": "k"})).await;
+    assert_eq!(refusal.unwrap_err().message(), Error::UserEmpty.text());
 }
 
 #[tokio::test]

@@ -176,18 +176,14 @@ impl Key {
     pub const HEADER: [&str; 4] = ["SIZE", "LIVE", "REVISIONS", "KEY"];
 
     /// The largest keys, for a request that has asked for them.
-    pub fn rows(usage: &v1::UsageResponse) -> Result<Vec<Self>, &'static str> {
-        let has_keys = usage.total.as_ref().is_some_and(|it| it.revisions > 0);
-        if has_keys && usage.largest_keys.is_empty() {
-            return Err("--keys needs a member of release 0.3.0 or later");
-        }
+    pub fn rows(usage: &v1::UsageResponse) -> Vec<Self> {
         let rows = usage.largest_keys.iter().map(|row| Self {
             name: literal(&row.prefix),
             bytes: row.bytes,
             live_bytes: row.live_bytes,
             revisions: row.revisions,
         });
-        Ok(rows.collect())
+        rows.collect()
     }
 
     pub fn cells(&self, size: fn(u64) -> String) -> [String; 4] {

@@ -182,7 +182,6 @@ fn head(from: Sender, applied: LogPosition, membership: Bytes) -> pb::SnapshotPa
         }),
         membership,
         format: FORMAT,
-        ..pb::SnapshotHead::default()
     };
     pb::SnapshotPart {
         head: Some(head),
