@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use super::*;
 use crate::config::options::MemoryLock;
-use crate::config::retired_flags::Retired;
 use crate::config::tests::{config, manual_rows};
 use crate::config::{Config, Stop, file};
 

@@ -62,7 +62,6 @@ fn repair_checksum(page: &mut [u8]) {
 fn receive(file: &[u8], path: &Path) -> Result<(), StorageError> {
     let (metas, pages) = file.split_at(file.len().min(2 * PAGE_SIZE));
     let mut receiver = PageReceiver::new(path)?;
-    receiver.skip_metas();
     for chunk in pages.chunks(PAGE_SIZE * 3 / 2) {
         receiver.write_records(&Bytes::copy_from_slice(chunk), &mut |_, _| Ok(()))?;
     }
