@@ -271,7 +271,7 @@ impl Run {
     }
 
     async fn step(&mut self, op: &Op) -> Result<()> {
-        let (expected, plan) = self.model.answer(op);
+        let (expected, plan) = model::answer(&mut self.model, op);
         self.counts.add(op, &expected);
         if let Op::Restart { kill } = op {
             return self.restart(*kill).await;

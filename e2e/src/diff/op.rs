@@ -1,15 +1,11 @@
 //! Defines the operations that scripts consist of, and the server limits that they assume.
 
 use ballast_api::etcdserverpb as pb;
+pub use ballast_testkit::model::{REQUEST_BYTES_MAX, TXN_OPS_MAX};
 use bytes::Bytes;
 use pb::request_op::Request;
 
 use super::empty_end::EmptyEnd;
-
-/// `--max-txn-ops` of the servers of a differential run.
-pub const TXN_OPS_MAX: usize = 16;
-/// `--max-request-bytes` of the servers of a differential run.
-pub const REQUEST_BYTES_MAX: usize = 65_536;
 
 /// One operation.
 #[derive(Clone, Debug)]

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
+use ballast_testkit::oracles::{Event, Kv};
 use serde::Deserialize;
 
-use super::record::{Kind, Kv, Op, Window};
+use super::record::{Kind, Op, Window};
 use crate::host::tools;
 
 /// The JSON output of `linearize` for one history.
@@ -88,7 +89,7 @@ fn known_histories() -> BTreeMap<&'static str, Window> {
     "v2".clone_into(&mut second.value);
     let mut read = op(Kind::Read, 20, 3);
     read.kvs = vec![kv("v2", 3, 2)];
-    let event = |kv: Kv| super::record::Event {
+    let event = |kv: Kv| Event {
         deleted: false,
         kv,
         prev: None,

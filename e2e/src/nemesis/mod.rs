@@ -11,18 +11,17 @@
 //! inconclusive fails the run, which then keeps the history, the members' logs and porcupine's
 //! visualization. The members run the server under test or real etcd.
 //!
-//! Not here: the members (`servers`), their network and their disks (`faults`).
+//! Not here: the members (`servers`), their network and their disks (`faults`), and the oracles
+//! for watches and leases, which the simulation shares (`ballast_testkit::oracles`).
 
 pub mod faults;
 pub mod linearize;
 pub mod record;
-pub mod reference;
 pub mod run;
 mod slow;
 pub mod stale;
 pub mod summary;
 pub mod traffic;
-pub mod watch_check;
 pub mod watching;
 
 pub use run::{Args, run};

@@ -5,8 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
-use ballast_api::mvccpb::{self, event::EventType};
+use ballast_testkit::oracles::{Event, Kv};
 use serde::{Deserialize, Serialize};
 
 use crate::wait;
@@ -28,35 +27,6 @@ impl Clock {
 /// Converts a duration to the history's unit of time.
 pub fn nanoseconds(time: Duration) -> i64 {
     time.as_nanos() as i64
-}
-
-/// A key with its value and metadata.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kv {
-    pub key: String,
-    pub value: String,
-    pub create: i64,
-    pub modified: i64,
-    pub version: i64,
-    pub lease: i64,
-}
-
-impl Kv {
-    pub fn of(kv: &mvccpb::KeyValue) -> Self {
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Self {
-            key: text(&kv.key),
-            value: text(&kv.value),
-            create: kv.create_revision,
-            modified: kv.mod_revision,
-            version: kv.version,
-            lease: kv.lease,
-        }
-    }
-
-    pub fn all(kvs: &[mvccpb::KeyValue]) -> Vec<Self> {
-        kvs.iter().map(Self::of).collect()
-    }
 }
 
 /// The kind of a request.
@@ -140,25 +110,6 @@ impl Op {
     /// Whether this is a write of unknown outcome.
     pub fn is_unknown_write(&self) -> bool {
         !self.known && !matches!(self.kind, Kind::Read | Kind::Stale)
-    }
-}
-
-/// A watch event.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Event {
-    pub deleted: bool,
-    /// For a deletion, only the key and the mod revision.
-    pub kv: Kv,
-    pub prev: Option<Kv>,
-}
-
-impl Event {
-    pub fn of(event: &mvccpb::Event) -> Result<Self> {
-        Ok(Self {
-            deleted: event.r#type == EventType::Delete as i32,
-            kv: Kv::of(event.kv.as_ref().context("the event has no key-value")?),
-            prev: event.prev_kv.as_ref().map(Kv::of),
-        })
     }
 }
 

@@ -12,13 +12,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::oracles::Kv;
+use ballast_testkit::oracles::leases::{EXPIRING_PREFIX, Expiring};
 use pb::request_op::Request;
 use pb::response_op::Response;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tonic::Code;
 
-use super::record::{Clock, Kind, Kv, Op, nanoseconds};
+use super::record::{Clock, Kind, Op, nanoseconds};
 use crate::load::service::keep_alive;
 use crate::servers::store_server::Client;
 
@@ -26,8 +28,6 @@ const CLIENTS: usize = 9;
 const KEYS: u32 = 10;
 pub const PREFIX: &str = "k/";
 pub const PREFIX_END: &str = "k0";
-/// The prefix of keys whose leases are left to expire. `e2e/go/linearize` has the same prefix.
-pub const EXPIRING_PREFIX: &str = "ttl/";
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(2_500);
 const PAUSE_MS: std::ops::Range<u64> = 10..60;
 /// The backoff after a failed request.
@@ -39,14 +39,6 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(400);
 /// After a failure, a client sends this many requests to a random member before returning to its
 /// own.
 const FAILOVER_REQUESTS: u32 = 8;
-
-/// A lease that is left to expire.
-#[derive(Clone, Debug)]
-pub struct Expiring {
-    pub key: String,
-    /// The earliest time at which the lease may expire.
-    pub not_before: i64,
-}
 
 /// The state that all clients of a window share.
 #[derive(Debug)]

@@ -4,7 +4,7 @@
 //! short-lived watchers use random ranges, filters and start revisions. Each stream is recorded as
 //! a [`Session`].
 //!
-//! Not here: checking the sessions (`watch_check.rs`).
+//! Not here: checking the sessions (`ballast_testkit::oracles`).
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,15 +12,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use ballast_api::etcdserverpb as pb;
-use pb::watch_create_request::FilterType;
+use ballast_testkit::oracles::watch::{Response, Session};
 use pb::watch_request::RequestUnion;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::record::Event;
 use super::traffic::{PREFIX, PREFIX_END, Shared};
-use super::watch_check::{Response, Session};
 use crate::servers::store_server::Client;
 
 const RANDOM_WATCHERS: usize = 4;
@@ -212,28 +210,12 @@ impl Stream {
         life: Option<Duration>,
         delivered: &mut (dyn FnMut(i64) + Send),
     ) -> Result<Option<i64>> {
-        let mut filters = Vec::new();
-        if session.no_puts {
-            filters.push(FilterType::Noput.into());
-        }
-        if session.no_deletes {
-            filters.push(FilterType::Nodelete.into());
-        }
-        let create = pb::WatchCreateRequest {
-            key: session.key.clone().into(),
-            range_end: session.end.clone().into(),
-            start_revision: session.start,
-            filters,
-            prev_kv: session.prev_kv,
-            progress_notify: true,
-            ..pb::WatchCreateRequest::default()
-        };
         let (sender, receiver) = tokio::sync::mpsc::channel(4);
         let request = |union| pb::WatchRequest {
             request_union: Some(union),
         };
         sender
-            .send(request(RequestUnion::CreateRequest(create)))
+            .send(request(RequestUnion::CreateRequest(session.request())))
             .await?;
         let mut watch = client.watch.clone();
         let mut stop = self.stop.clone();
@@ -265,17 +247,10 @@ impl Stream {
                 () = &mut end => return Ok(None),
                 _ = stop.wait_for(|&stop| stop) => return Ok(None),
             };
-            let events: Result<Vec<Event>> = response.events.iter().map(Event::of).collect();
             let compacted = response.compact_revision;
             let canceled = response.canceled;
-            session.responses.push(Response {
-                at: self.shared.clock.now_ns(),
-                revision: response.header.map_or(0, |header| header.revision),
-                created: response.created,
-                canceled,
-                compact_revision: compacted,
-                events: events?,
-            });
+            let at = self.shared.clock.now_ns();
+            session.responses.push(Response::of(&response, at)?);
             delivered(session.last_delivered());
             if canceled {
                 return Ok((compacted > 0).then_some(compacted));

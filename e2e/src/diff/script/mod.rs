@@ -637,7 +637,7 @@ mod tests {
             (0..300)
                 .map(|_| {
                     let op = script.next(&model);
-                    model.answer(&op);
+                    crate::diff::model::answer(&mut model, &op);
                     format!("{op:?}")
                 })
                 .collect::<Vec<_>>()
