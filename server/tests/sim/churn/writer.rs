@@ -1,6 +1,7 @@
 //! Writes and deletes the keys that watchers follow, and moves them between leases.
 
 use ballast_api::etcdserverpb as pb;
+use bytes::Bytes;
 use pb::kv_client::KvClient;
 use pb::request_op::Request;
 use rand::RngExt;
@@ -94,7 +95,7 @@ fn partial_put(client: &mut Client, key: &str) -> pb::PutRequest {
     let keeps_both = client.rng.random_bool(0.4);
     let keeps_value = client.rng.random_bool(0.5);
     if keeps_both || keeps_value {
-        (request.ignore_value, request.value) = (true, Default::default());
+        (request.ignore_value, request.value) = (true, Bytes::new());
     }
     if keeps_both || !keeps_value {
         (request.ignore_lease, request.lease) = (true, 0);
@@ -134,7 +135,7 @@ pub(super) async fn send(client: &mut Client, request: Request) {
     match request {
         Request::RequestPut(put) => _ = client.call("put", kv.put(put)).await,
         Request::RequestDeleteRange(range) => {
-            _ = client.call("delete", kv.delete_range(range)).await
+            _ = client.call("delete", kv.delete_range(range)).await;
         }
         Request::RequestTxn(txn) => _ = client.call("txn", kv.txn(txn)).await,
         Request::RequestRange(_) => unreachable!("a writer does not read"),
