@@ -517,7 +517,9 @@ async fn under_authentication_the_key_of_root_travels_only_on_stdin() {
 
 #[tokio::test]
 async fn without_the_key_of_root_the_members_are_read_from_the_archivers_pod() {
-    let store = Store::of(archiving(json!({})).await);
+    let world = World::replicated(crate::archive::spec(json!({}))).await;
+    crate::archive::report(&world, crate::archive::current()).await;
+    let store = Store::of(world);
     authenticate(&store.world);
     store.world.kube.force_delete(SECRETS, "sample-client");
     store.start_archiver();

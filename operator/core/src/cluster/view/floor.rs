@@ -8,7 +8,6 @@
 use ballast_text::release::is_below_floor;
 
 use super::{Slot, View};
-use crate::cluster::build::inputs::PodInputs;
 use crate::cluster::version::image_tag;
 use crate::crd::StoreClusterStatus;
 
@@ -59,8 +58,7 @@ impl View {
         };
 
         // `View::new` has dropped the stable inputs of an older release.
-        let stable = PodInputs::stable(&self.last_status);
-        stable.is_some_and(|stable| stable.image == image) || self.slots.values().any(shows_it)
+        stable_image(&self.last_status) == Some(image) || self.slots.values().any(shows_it)
     }
 }
 
@@ -71,8 +69,13 @@ pub fn has_run_older_release(status: &StoreClusterStatus) -> bool {
     }
 
     // Older operators recorded no release for a member of 0.1.0.
-    let stable = PodInputs::stable(status);
-    stable.is_some_and(|stable| image_tag(&stable.image).is_some_and(is_below_floor))
+    let tag = stable_image(status).and_then(image_tag);
+    tag.is_some_and(is_below_floor)
+}
+
+/// The image that all members last ran.
+fn stable_image(status: &StoreClusterStatus) -> Option<&str> {
+    status.stable_inputs.as_ref()?["image"].as_str()
 }
 
 fn recorded_releases(status: &StoreClusterStatus) -> impl Iterator<Item = &str> {
