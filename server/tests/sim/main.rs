@@ -31,6 +31,9 @@
 //! other randomness: openraft's, `select!`'s and that of hash maps. Some of it also depends on
 //! process-wide counters, so each run has its own process.
 //!
+//! Each member is the server's own `node`, started from flags. A run is of one of three kinds:
+//! faults of machines and links, slow machines, or an administrator's mistakes with the data.
+//!
 //! Not here: torn writes (`fault_power_cut`), and requests or crashes during a defragmentation,
 //! which takes no simulated time (`server/storage/src/mvcc/defrag.rs`).
 
@@ -183,6 +186,14 @@ fn the_cluster_stays_linearizable_under_faults() {
 #[test]
 fn an_administrators_mistakes_give_one_answer_and_lose_nothing() {
     simulate_and_judge(Kind::Administrator, ADMINISTRATOR_SEEDS);
+}
+
+/// This history restores two of five members under a new token, and then replaces one after the
+/// other. The first must not join the second.
+#[test]
+fn an_added_member_joins_the_cluster_that_added_it_and_not_a_restored_member() {
+    let outcome = simulate(Kind::Administrator, 40);
+    assert_eq!(outcome.violations, Vec::<String>::new());
 }
 
 #[test]

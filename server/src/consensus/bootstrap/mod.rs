@@ -287,11 +287,15 @@ async fn join(config: &Config, listed: &Members, dial: &Dial) -> Result<Identity
 
         // A member that was restored alone lists this one as a founder of its own cluster. The
         // cluster to which this one was added by `member add` is the one that is meant.
+        // Under another token a founder's ID looks like an added one, and only a leader tells.
         let places = views
             .iter()
             .filter_map(|known| Some((known, known.members.iter().find(is_me)?.id)));
         let is_founder = |id| founders.iter().any(|founder| founder.id == id);
-        if let Some((known, id)) = places.min_by_key(|(_, id)| is_founder(*id)) {
+        let doubt = |(known, id): &(&ClusterView, u64)| {
+            (is_founder(*id), is_founder(*id) || !known.has_leader)
+        };
+        if let Some((known, id)) = places.min_by_key(doubt) {
             return Ok(Identity {
                 cluster_id: known.cluster_id,
                 member_id: MemberId(id),
