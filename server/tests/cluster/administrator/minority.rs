@@ -1,5 +1,7 @@
 //! Mistakes and routine work on a minority of the members. The others must keep serving.
 
+use std::time::Duration;
+
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::data::{IMPORT, RESTORE};
 use ballast_testkit::wait::eventually;
@@ -49,6 +51,8 @@ const STARTED_OVER: [&str; 3] = [DATA_GONE, OTHER_CLUSTER, REMOVED];
 const RESTORED_ALONE: [&str; 4] = [DATA_GONE, OTHER_CLUSTER, REMOVED, MISMATCH];
 /// The file in which a member notes that it was rolled back. A second copy leaves it in place.
 const VERDICT: &str = "member/rolled-back";
+/// Members probe each other once a second.
+const TIME_TO_COMPARE: Duration = Duration::from_secs(3);
 
 impl World {
     pub(super) async fn act_on_minority(&mut self) {
@@ -90,6 +94,10 @@ impl World {
             self.start_either_way(index);
         }
         self.token -= 1;
+
+        // The members must not find a tie, so there is no event to wait for.
+        self.judge().await;
+        tokio::time::sleep(TIME_TO_COMPARE).await;
     }
 
     pub(super) fn restart(&mut self, index: usize) {

@@ -279,9 +279,9 @@ impl World {
 
         // Such a member advises a choice that would throw the serving store away.
         let is_undecided = |state: &State| state.says("neither has a majority");
-        let is_alone = states.iter().filter(|state| !state.serves()).count() == 1;
-        if is_alone && states.iter().any(is_undecided) {
-            return Some("a member sees no majority, although all others serve".to_owned());
+        let serving = states.iter().filter(|state| state.serves()).count();
+        if serving >= self.majority() && states.iter().any(is_undecided) {
+            return Some("a member sees no majority, although one serves".to_owned());
         }
 
         let mut pairs = self.machines.iter().zip(states);
