@@ -196,6 +196,14 @@ fn an_added_member_joins_the_cluster_that_added_it_and_not_a_restored_member() {
     assert_eq!(outcome.violations, Vec::<String>::new());
 }
 
+/// This history restores one member of a store whose origin is unknown, and removes it while it
+/// asks the leader about that origin.
+#[test]
+fn a_leader_does_not_take_the_removal_of_a_restored_member_for_its_own() {
+    let outcome = simulate(Kind::Administrator, 1004);
+    assert_eq!(outcome.violations, Vec::<String>::new());
+}
+
 #[test]
 fn a_slow_majority_keeps_its_leader_serves_and_replaces_a_dead_leader() {
     simulate_and_judge(Kind::Slow, SLOW_SEEDS);

@@ -26,6 +26,7 @@ use tonic::Status;
 use super::class::{Class, Classifier, may_have_begun_at};
 use super::initial_state::InitialState;
 use super::refusals::{self, Refusals, Role};
+use crate::consensus::peer::identity::is_removed_member;
 use crate::consensus::peer::{Peers, Purpose, probe};
 use crate::consensus::raft::origin::{EMPTY, describe};
 use crate::runtime::clock;
@@ -111,6 +112,10 @@ impl OriginGuard {
         {
             return match self.compare(self.known_peer(peer), own).await {
                 Comparison::Unused => Err(refusals::status("the caller has no data")),
+                // The caller would take that error for the news of its own removal, and stop.
+                Comparison::Failed(status) if is_removed_member(&status) => {
+                    Err(Status::unavailable("the receiver was removed"))
+                }
                 comparison => self
                     .conclude(peer, role, comparison)
                     .map(|()| Class::SameLog),
