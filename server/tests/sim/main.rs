@@ -25,7 +25,7 @@
 //! |---|---|
 //! | `BALLAST_SIM_SEED=7` | runs only this seed, and prints its full trace on failure |
 //! | `BALLAST_SIM_SEEDS=500` | runs this many seeds from the one that `BALLAST_SEED` chooses |
-//! | `BALLAST_SIM_LOG=info` | prints the members' logs on standard error (not the administrator's) |
+//! | `BALLAST_SIM_LOG=info` | prints the members' logs, unless the trace has them already |
 //!
 //! The network, the clock and the timing of disk writes are simulated. `ballast_seeded` seeds all
 //! other randomness: openraft's, `select!`'s and that of hash maps. Some of it also depends on
