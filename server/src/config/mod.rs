@@ -249,4 +249,6 @@ impl Config {
 }
 
 #[cfg(test)]
+mod testing;
+#[cfg(test)]
 mod tests;

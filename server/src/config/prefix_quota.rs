@@ -132,23 +132,6 @@ mod tests {
     }
 
     #[test]
-    fn a_comment_or_a_dash_stays_in_the_prefix_and_is_warned_of_once() {
-        let warnings = |quotas: &str| {
-            let flags = [quotas, "/z/=1Gi"].map(|list| format!("--prefix-quota={list}"));
-            crate::config::Values::from_args(&flags).unwrap().warnings
-        };
-        for prefix in ["# events\n/a/", "#/a/", "- /a/", "\\\n/a/", "events: /a/"] {
-            let quotas = format!("/b/=2Mi,\n{prefix}=1Mi");
-            assert_eq!(parse(&quotas).unwrap()[0].pattern, prefix);
-
-            let warnings = warnings(&quotas);
-            assert_eq!(warnings.len(), 1, "{warnings:?}");
-            assert!(warnings[0].contains(&format!("{prefix:?}")), "{warnings:?}");
-        }
-        assert!(warnings("/a-b/#/ = 1Mi,\n  c/=1Mi\n").is_empty());
-    }
-
-    #[test]
     fn a_malformed_quota_is_refused_with_its_cause() {
         let many: Vec<_> = (0..=RULES_MAX).map(|n| format!("/{n}/=1")).collect();
         for (text, cause) in [

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::config::options::MemoryLock;
-use crate::config::tests::{config, manual_rows};
+use crate::config::testing::{config, manual_rows};
 use crate::config::{Config, Stop, file};
 
 /// Reads the settings, given as names and values, from one source.

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::config::tests::config;
+use crate::config::testing::config;
 use crate::transport::tls::tests::{Authority, handshake};
 use crate::transport::tls::{Tls, TlsError};
 

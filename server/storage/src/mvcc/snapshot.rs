@@ -504,10 +504,12 @@ mod tests {
         store.set_log_synced(u64::MAX);
         put(&store, "written", "again");
         store.defragment(Pace::Urgent).unwrap();
-        assert_eq!((index.strong_count(), database.strong_count()), (0, 0));
+        assert_eq!(index.strong_count(), 0);
 
         // Each stream ends without an error only if it has found all records of its revision.
-        while file.next_chunk(1 << 20).unwrap().is_some() {}
+        // Packed pages stay with their database, because they need its dictionaries.
         while pages.next_pages(1 << 20).unwrap().is_some() {}
+        assert_eq!(database.strong_count(), 0);
+        while file.next_chunk(1 << 20).unwrap().is_some() {}
     }
 }

@@ -95,6 +95,3 @@ pub(super) fn doubt(form: Form, value: &str) -> Option<String> {
         _ => None,
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -1,16 +1,12 @@
 //! Tests defaults and validation, and compares the manual with the table of gates.
 
+mod units;
+
 use std::collections::BTreeSet;
 
 use super::flags::{Effect, FLAGS, OBSOLETE, SECTIONS};
+use super::testing::{config, manual_rows};
 use super::*;
-
-const MANUAL: &str = include_str!("../../../docs/reference/configuration.md");
-
-pub(super) fn config(line: &str) -> Result<Config, String> {
-    let args: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-    Config::load(&args, &[]).map_err(|stop| stop.to_string())
-}
 
 #[test]
 fn defaults_are_etcds() {
@@ -206,18 +202,6 @@ fn every_default_has_the_form_of_its_flag() {
     }
 }
 
-/// The table rows of the manual's section `## heading`, as cells without backticks.
-pub(super) fn manual_rows(heading: &str) -> Vec<Vec<String>> {
-    let mut sections = MANUAL.split("\n## ");
-    let section = sections.find(|text| text.lines().next() == Some(heading));
-    let lines = section.expect(heading).lines();
-    let cell = |text: &str| text.trim().replace('`', "");
-    lines
-        .filter_map(|line| line.strip_prefix("| `"))
-        .map(|row| row.split('|').map(cell).collect())
-        .collect()
-}
-
 #[test]
 fn the_flags_without_effect_have_their_own_section() {
     for section in SECTIONS {
@@ -244,4 +228,21 @@ fn the_manual_lists_every_gate_with_its_stage_and_default() {
         })
         .collect();
     assert_eq!(documented, declared);
+}
+
+#[test]
+fn a_comment_or_a_dash_stays_in_a_quotas_prefix_and_is_warned_of_once() {
+    let warnings = |quotas: &str| {
+        let flags = [quotas, "/z/=1Gi"].map(|list| format!("--prefix-quota={list}"));
+        Values::from_args(&flags).unwrap().warnings
+    };
+    for prefix in ["# events\n/a/", "#/a/", "- /a/", "\\\n/a/", "events: /a/"] {
+        let quotas = format!("/b/=2Mi,\n{prefix}=1Mi");
+        assert_eq!(prefix_quota::parse(&quotas).unwrap()[0].pattern, prefix);
+
+        let warnings = warnings(&quotas);
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
+        assert!(warnings[0].contains(&format!("{prefix:?}")), "{warnings:?}");
+    }
+    assert!(warnings("/a-b/#/ = 1Mi,\n  c/=1Mi\n").is_empty());
 }

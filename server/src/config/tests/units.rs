@@ -2,8 +2,7 @@
 
 use rand::prelude::*;
 
-use super::*;
-use crate::config::flags::{self, FLAGS, Flag};
+use crate::config::flags::{self, FLAGS, Flag, Form};
 use crate::config::{Config, Values, file, quota_bytes_of};
 
 /// Each unit with its bytes.
