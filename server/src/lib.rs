@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! cli  tools  node  serve  jobs  request  consensus  state
-//! client  config  telemetry  command  transport  runtime
+//! verdict  client  config  telemetry  command  transport  runtime
 //! ```
 //!
 //! A put passes through `serve`, `request`, `consensus` and `state` into the storage crate.
@@ -26,6 +26,7 @@ pub mod state;
 mod telemetry;
 mod tools;
 pub mod transport;
+mod verdict;
 
 // The simulation has no `cli` to call this.
 pub use runtime::fatal::exit_on_broken_invariant;

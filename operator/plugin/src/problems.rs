@@ -4,6 +4,7 @@
 //! it is not running, and what follows from the members' current revision and timings.
 
 use ballast_api::ballast::v1::Mismatch;
+use ballast_api::verdict::distinct;
 use ballast_operator_core::agent::revision_floor;
 use ballast_operator_core::clock;
 use ballast_operator_core::cluster::wait::Reason;
@@ -151,15 +152,15 @@ fn has_advice(name: &str) -> bool {
 /// down or cannot reach the members.
 pub(super) fn mismatches(live: &Live, known: &[Problem]) -> Vec<Problem> {
     let reported = live.reports().flat_map(|report| &report.mismatches);
-    let mut all = mismatch::distinct(reported);
+    let mut all = distinct(reported);
 
     // The operator describes each wrong member once, and not once for each of its peers.
-    let wrong_id = |found: &Mismatch| mismatch::sides(found).0.member_id;
+    let wrong_id = |found: &Mismatch| found.members().0;
     let is_known = |found: &&Mismatch| {
         let text = mismatch::describe(found);
         known.iter().any(|problem| problem.message.contains(&text))
     };
-    let described: Vec<u64> = all.iter().copied().filter(is_known).map(wrong_id).collect();
+    let described: Vec<_> = all.iter().copied().filter(is_known).map(wrong_id).collect();
     all.retain(|found| !described.contains(&wrong_id(found)));
 
     all.into_iter()

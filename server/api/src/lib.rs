@@ -12,7 +12,7 @@ pub mod codec;
 pub mod error;
 mod ids;
 pub mod supervision;
-mod verdict;
+pub mod verdict;
 
 pub use ids::{ClusterId, LeaseId, MemberId};
 

@@ -27,7 +27,7 @@ const CHECKPOINTS_PER_ENTRY_MAX: usize = 1000;
 /// keys takes no keepalives, so it lets no lease expire either.
 pub async fn follow_leadership(context: Arc<Context>, extend: Duration, stop: CancellationToken) {
     let Context { lessor, raft, .. } = &*context;
-    let (mut changes, mut mismatches) = (raft.changes(), context.mismatches.changes());
+    let (mut changes, mut verdicts) = (raft.changes(), raft.verdicts().subscribe());
     let mut losses = context.losses.stop_changes();
     let mut led_term = None;
     let mut leader = None;
@@ -41,7 +41,7 @@ pub async fn follow_leadership(context: Arc<Context>, extend: Duration, stop: Ca
         }
         leader = now;
         let has_lost_writes = losses.borrow_and_update().is_some();
-        let is_stopped = mismatches.borrow_and_update().stopped || has_lost_writes;
+        let is_stopped = !verdicts.borrow_and_update().serves_keys() || has_lost_writes;
         let term = (raft.is_leader() && !is_stopped).then(|| raft.status().term);
         if term != led_term {
             match term {
@@ -53,7 +53,7 @@ pub async fn follow_leadership(context: Arc<Context>, extend: Duration, stop: Ca
         tokio::select! {
             () = stop.cancelled() => return,
             changed = changes.changed() => if changed.is_err() { return },
-            _ = mismatches.changed() => {}
+            _ = verdicts.changed() => {}
             _ = losses.changed() => {}
         }
     }

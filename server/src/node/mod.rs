@@ -16,7 +16,6 @@ mod stop;
 use std::sync::Arc;
 
 use ballast_api::API_VERSION;
-use ballast_api::ballast::v1::Mismatches;
 use ballast_storage::StorageError;
 
 use crate::config::Config;
@@ -30,7 +29,6 @@ use crate::jobs::corruption_check::alarms;
 use crate::jobs::corruption_check::mutual::MutualCheck;
 use crate::jobs::membership::{follow_members, probe_peers};
 use crate::jobs::{self, auto_compaction, cluster_version, lease_expiry};
-use crate::request::mismatches::holds_up;
 use crate::request::startup::{Stage, Startup};
 use crate::request::{Context, Limits, MemberRules};
 use crate::runtime::tasks::{Group, blocking};
@@ -230,7 +228,7 @@ impl Node {
 
         self.load_data_limit();
         startup.enter(Stage::Ready);
-        self.context.mismatches.set_open_early(false);
+        self.context.set_open_early(false);
         open_to_clients();
         tracing::info!(
             etcd_version = API_VERSION,
@@ -244,13 +242,11 @@ impl Node {
     /// A member whose data differs may never become ready, and may hold the only copy of some
     /// writes. It opens its client ports all the same, for Status and for a backup.
     async fn open_if_held_up(&self, open_to_clients: impl FnOnce()) -> ! {
-        let (known, own_id) = (&self.context.mismatches, self.context.cluster.member_id);
-        let is_held_up = |known: &Mismatches| {
-            (known.mismatches.iter()).any(|mismatch| holds_up(mismatch, own_id))
-        };
+        let mut verdicts = self.context.raft.verdicts().subscribe();
+        let held_up = verdicts.wait_for(|verdict| verdict.holding_up_start().is_some());
 
-        if known.changes().wait_for(is_held_up).await.is_ok() {
-            known.set_open_early(true);
+        if held_up.await.is_ok() {
+            self.context.set_open_early(true);
             open_to_clients();
         }
         std::future::pending().await

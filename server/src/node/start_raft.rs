@@ -77,7 +77,7 @@ pub(super) async fn start_raft(
         let others = alarms::Others {
             ids: replica.cluster.other_ids(),
             peers: &options.peers,
-            classifier: parts.classifier(),
+            guard: parts.origin_guard(),
             timeout: config.corruption.timeout,
         };
         let checked = alarms::check_at_start(local.member_id, &replica.store, &others, startup);

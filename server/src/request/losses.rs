@@ -200,7 +200,7 @@ impl KnownLosses {
 impl Context {
     /// The error for calls that concern keys, while a data mismatch or a loss stops this member.
     pub(crate) fn refusal_of_keys(&self) -> Option<Status> {
-        self.mismatches.refusal().or_else(|| self.losses.refusal())
+        self.mismatch_refusal().or_else(|| self.losses.refusal())
     }
 
     /// Adds `news` to what is known. That may stop this member, or let it serve again.

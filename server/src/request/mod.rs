@@ -24,6 +24,7 @@ pub(crate) mod status;
 mod timings;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use ballast_api::error::Error;
 use ballast_storage::mvcc::Store;
@@ -42,7 +43,6 @@ use crate::request::admission::scans::ScanLimit;
 use crate::request::compactions::Compactions;
 use crate::request::header::Headers;
 use crate::request::losses::KnownLosses;
-use crate::request::mismatches::KnownMismatches;
 use crate::request::reminders::Launch;
 use crate::request::samples::Samples;
 use crate::state::apply::Alarms;
@@ -93,7 +93,8 @@ pub struct Context {
     pub followers: FollowerLimit,
     /// Held while a hash is computed in the background, so that their share of the CPU is bounded.
     pub(crate) background_hash: Arc<tokio::sync::Mutex<()>>,
-    pub(crate) mismatches: KnownMismatches,
+    /// The client port is open only so that the member can be examined and saved.
+    is_open_early: AtomicBool,
     pub(crate) losses: KnownLosses,
     pub(crate) samples: Samples,
     pub(crate) compactions: Compactions,
@@ -144,7 +145,7 @@ impl Context {
             hashes: ScanLimit::default(),
             followers: FollowerLimit::default(),
             background_hash: Arc::default(),
-            mismatches: KnownMismatches::default(),
+            is_open_early: AtomicBool::default(),
             losses: KnownLosses::default(),
             samples: Samples::default(),
             compactions: Compactions::default(),

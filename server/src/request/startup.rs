@@ -12,7 +12,6 @@ use ballast_text::mismatch;
 use parking_lot::Mutex;
 
 use super::Context;
-use super::mismatches::holds_up;
 use crate::consensus::bootstrap::forcing::{Forcing, TO_FORCE_AGAIN};
 use crate::consensus::peer::identity::{CLUSTER_ID_MISMATCH, MEMBER_ID_MISMATCH};
 use crate::runtime::clock;
@@ -291,16 +290,12 @@ fn wait_for_reading(label: &'static str, source: &str) -> Wait {
 
 /// A member takes no entries or snapshot from a leader with other data.
 fn wait_for_right_leader(context: &Context) -> Option<Wait> {
-    let (known, own_id) = (
-        context.mismatches.get().mismatches,
-        context.cluster.member_id,
-    );
-    if let Some(cause) = known.iter().find(|mismatch| holds_up(mismatch, own_id)) {
+    if let Some(cause) = context.raft.verdict().holding_up_start() {
         let what = format!("a leader with its data: {}", mismatch::describe(cause));
         return Some(Wait::new("mismatch", what, mismatch::advice(cause)));
     }
 
-    let peer = context.name_of(context.raft.incomparable_peer()?);
+    let peer = context.name_of(context.raft.origin_guard().incomparable_peer()?);
     let what = format!(
         "a comparison of its restored data with that of {peer}, which has compacted it and does not know with which data it began"
     );

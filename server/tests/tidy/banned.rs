@@ -3,7 +3,32 @@
 use crate::source::{assert_none, sources};
 
 /// A folder, the words that its code must not contain, and the reason.
-const BANNED: [(&str, &[&str], &str); 3] = [
+const BANNED: [(&str, &[&str], &str); 4] = [
+    (
+        "server/src/verdict",
+        &[
+            "async ",
+            "tokio::",
+            "tonic::",
+            "tracing::",
+            "parking_lot",
+            "std::sync",
+            "std::thread",
+            "Instant",
+            "SystemTime",
+            "std::fs",
+            "std::io",
+            "std::net",
+            "std::env",
+            "Store",
+            "::client",
+            "::config",
+            "::telemetry",
+            "::transport",
+            "::runtime",
+        ],
+        "a verdict follows from its evidence alone",
+    ),
     (
         "server/src/state/apply",
         &[

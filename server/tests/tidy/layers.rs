@@ -15,7 +15,7 @@ const SERVER: Layers = Layers {
     folder: "server/src/",
     modules: "
         cli tools node serve jobs request consensus state
-        client config telemetry command transport runtime",
+        verdict client config telemetry command transport runtime",
 };
 
 /// The order within each of the server's layers.
@@ -61,7 +61,7 @@ const RAFT: Layers = Layers {
         transfer leadership acks roster
         lifetime role attendance
         state_machine forward snapshot log
-        origin landmarks revisions
+        origin landmarks
         testing options observe timeouts failure status entry",
 };
 

@@ -1,8 +1,5 @@
 //! Words how members' data differs, for their logs, `ballast doctor` and the operator.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
-
 use ballast_api::ballast::v1::Mismatch;
 use ballast_api::ballast::v1::mismatch::{Kind, Side};
 
@@ -188,41 +185,6 @@ pub fn holdings(side: &Side) -> String {
     format!("revision {revision}, {keys} {noun}")
 }
 
-/// Ranks a cause above its effects: another origin or history also gives other revisions.
-pub fn depth(kind: Kind) -> u8 {
-    match kind {
-        Kind::Content => 0,
-        Kind::Revision => 1,
-        Kind::History => 2,
-        Kind::Origin => 3,
-    }
-}
-
-/// The mismatches that several members report, with each pair of members once.
-pub fn distinct<'a>(reported: impl IntoIterator<Item = &'a Mismatch>) -> Vec<&'a Mismatch> {
-    let mut by_pair = BTreeMap::new();
-    for mismatch in reported {
-        let (wrong, other) = sides(mismatch);
-        let (one, other) = (wrong.member_id, other.member_id);
-        let known = by_pair
-            .entry((one.min(other), one.max(other)))
-            .or_insert(mismatch);
-        if prevails(mismatch, known) {
-            *known = mismatch;
-        }
-    }
-    by_pair.into_values().collect()
-}
-
-/// Whether `one` says more than `other`, another finding about the same two members.
-fn prevails(one: &Mismatch, other: &Mismatch) -> bool {
-    let rank = |found: &Mismatch| {
-        let verdict = (!found.undecided, found.founded_apart, found.by_majority);
-        (verdict, depth(found.kind()), Reverse(found.log_index))
-    };
-    rank(one) > rank(other)
-}
-
 /// The wrong side, and the other.
 pub fn sides(mismatch: &Mismatch) -> (Side, Side) {
     let side = |side: &Option<Side>| side.clone().unwrap_or_default();
@@ -318,15 +280,5 @@ mod tests {
         let (what, advice) = (describe(&mismatch), advice(&mismatch));
         assert!(!what.contains("lacks writes"), "{what}");
         assert!(advice.find("member remove").unwrap() < advice.find("empty their").unwrap());
-    }
-
-    #[test]
-    fn each_pair_is_listed_once_with_its_first_decision() {
-        let undecided = Mismatch {
-            undecided: true,
-            ..found(3, 1, 2)
-        };
-        let reported = [found(9, 1, 2), undecided, found(7, 2, 1), found(8, 1, 3)];
-        assert_eq!(distinct(&reported), [&reported[2], &reported[3]]);
     }
 }

@@ -139,9 +139,7 @@ pub struct MemberReport {
 impl MemberReport {
     /// Whether the member itself says that its data is wrong, or may be.
     pub fn is_in_doubt(&self) -> bool {
-        let is_against_it =
-            |found: &Mismatch| found.undecided || mismatch::sides(found).0.member_id == self.id.0;
-        self.stopped || self.mismatches.iter().any(is_against_it)
+        self.stopped || self.mismatches.iter().any(|found| found.doubts(self.id))
     }
 
     pub fn sizes(&self) -> StoreSizes {

@@ -17,7 +17,7 @@ use super::{ReasonExt, Step};
 use crate::cluster::view::{Slot, View};
 use crate::cluster::wait::{Reason, save_command};
 use crate::crd::Standing;
-use crate::store::mismatch::{describe, sides};
+use crate::store::mismatch::describe;
 
 const HELD: &str = "until then the operator repairs, removes and updates no member by itself";
 
@@ -28,10 +28,7 @@ pub(super) fn report(view: &View) -> Option<Step> {
         return None;
     }
 
-    let outvoted: Vec<&Slot> = view
-        .only_copies()
-        .filter(|slot| view.is_wrong(slot))
-        .collect();
+    let outvoted = view.outvoted_only_copies();
     let advice = if !outvoted.is_empty() {
         outvoted_advice(view, &outvoted)
     } else if view.has_lower_side() {
@@ -103,8 +100,8 @@ fn undecided_advice(view: &View) -> String {
 fn findings(mismatches: &[&Mismatch]) -> String {
     let mut described = BTreeSet::new();
     let texts = mismatches.iter().filter_map(|mismatch| {
-        let (wrong, _) = sides(mismatch);
-        let is_new = described.insert((wrong.member_id, mismatch.kind, mismatch.undecided));
+        let (wrong, _) = mismatch.members();
+        let is_new = described.insert((wrong, mismatch.kind, mismatch.undecided));
         is_new.then(|| describe(mismatch))
     });
     texts.collect::<Vec<_>>().join("; ")

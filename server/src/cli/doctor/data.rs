@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use ballast_api::ballast::v1::Mismatch;
+use ballast_api::verdict::distinct;
 use ballast_api::{ClusterId, MemberId, supervision};
 use ballast_text::top::Alarm;
 use ballast_text::{loss, mismatch};
@@ -117,14 +118,14 @@ fn corruption(survey: &Survey<'_>, member_id: u64) -> Finding {
 /// One mismatch for each member on the wrong side, and one for each undecided pair of the others.
 fn mismatches(answers: &[Answer]) -> Vec<Mismatch> {
     let reported = answers.iter().flat_map(|answer| &answer.mismatches);
-    let mut pairs = mismatch::distinct(reported);
-    pairs.sort_by_key(|pair| (pair.undecided, Reverse(mismatch::depth(pair.kind()))));
+    let mut pairs = distinct(reported);
+    pairs.sort_by_key(|pair| (pair.undecided, Reverse(pair.depth())));
 
     let mut findings: Vec<Mismatch> = Vec::new();
     for pair in pairs {
-        let (wrong, other) = mismatch::sides(pair);
-        let is_named = |id| findings.iter().any(|found| found.blames(MemberId(id)));
-        if !(is_named(wrong.member_id) || pair.undecided && is_named(other.member_id)) {
+        let (wrong, other) = pair.members();
+        let is_named = |id| findings.iter().any(|found| found.blames(id));
+        if !(is_named(wrong) || pair.undecided && is_named(other)) {
             findings.push(pair.clone());
         }
     }

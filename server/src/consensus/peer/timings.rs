@@ -63,9 +63,14 @@ impl Peers {
         peer.active_since.map(|_| peer.probed.clone())
     }
 
+    /// What the peer has told of its data in its last reply to a probe.
+    pub(crate) fn report_of(&self, id: MemberId) -> Option<DataReport> {
+        self.probed(id)?.data
+    }
+
     /// Whether the peer has said that it serves no keys because of a data mismatch.
     pub(crate) fn withholds_keys(&self, id: MemberId) -> bool {
-        let known = self.probed(id).and_then(|probed| probed.data?.mismatches);
+        let known = self.report_of(id).and_then(|report| report.mismatches);
         known.is_some_and(|known| known.stopped)
     }
 

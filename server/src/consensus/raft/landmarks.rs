@@ -4,7 +4,7 @@
 //! would show that is gone by then. Instead, each term's first entry, first command and last entry
 //! are kept, with their revisions. Histories part at an election, so these tell them apart even if
 //! they repeat a term. A snapshot carries its sender's landmarks, and its receiver checks them
-//! (`guards/diverged.rs`) and takes them over.
+//! (`verdict/histories.rs`) and takes them over.
 //!
 //! Promises: every landmark is true. Some may be missing, which only weakens the checks, so the
 //! file is never synced, and a damaged one counts as empty.

@@ -39,7 +39,6 @@ mod options;
 pub(crate) mod origin;
 mod read;
 mod replication;
-pub mod revisions;
 mod role;
 mod roster;
 pub(crate) mod snapshot;
@@ -55,8 +54,8 @@ mod transfer;
 
 pub use entry::PeerNode;
 pub use failure::{End, ProposeError, StartError};
-pub(crate) use guards::class;
 pub use guards::disk::DiskFault;
+pub(crate) use guards::other_origin::OriginGuard;
 pub use guards::refusals;
 pub(crate) use leadership::NO_LEADER_ELECTIONS;
 pub use node::RaftNode;

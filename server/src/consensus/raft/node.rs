@@ -10,17 +10,18 @@ use ballast_api::{MemberId, ballastpeerpb as pb};
 use ballast_storage::LogPosition;
 use ballast_storage::mvcc::Store;
 use futures::Stream;
+use parking_lot::MutexGuard;
 use tokio::sync::watch;
 use tonic::Status;
 
 use crate::consensus::peer::Peers;
 use crate::consensus::raft::election::Elections;
 use crate::consensus::raft::entry::SharedCommand;
-use crate::consensus::raft::guards::class::{Class, Classifier};
 use crate::consensus::raft::guards::disk::DiskGuard;
 use crate::consensus::raft::guards::diverged::HistoryGuard;
 use crate::consensus::raft::guards::empty_log::EmptyLogGuard;
-use crate::consensus::raft::guards::refusals::{Refusals, Role};
+use crate::consensus::raft::guards::other_origin::OriginGuard;
+use crate::consensus::raft::guards::refusals::Refusals;
 use crate::consensus::raft::guards::{DataGuards, founded_again, inbound, stalled};
 use crate::consensus::raft::leadership::Leadership;
 use crate::consensus::raft::lifetime::Lifetime;
@@ -28,11 +29,12 @@ use crate::consensus::raft::log::view::LogView;
 use crate::consensus::raft::members::{Change, ChangeLock, Group, MemberChanges};
 use crate::consensus::raft::read::Reads;
 use crate::consensus::raft::replication::Replication;
-use crate::consensus::raft::revisions::Revisions;
 use crate::consensus::raft::roster::Roster;
 use crate::consensus::raft::transfer::Transfers;
 use crate::consensus::raft::{DiskFault, End, ProposeError, RaftStatus};
 use crate::state::apply::Applied;
+use crate::verdict::Verdict;
+use crate::verdict::revisions::Revisions;
 
 /// A running member of the Raft cluster.
 pub struct RaftNode {
@@ -269,7 +271,16 @@ impl RaftNode {
 /// The guards.
 impl RaftNode {
     pub fn refusals(&self) -> &Refusals {
-        &self.guards.refusals
+        &self.guards.history.refusals
+    }
+
+    /// The verdict in force. No new one comes while the result is kept.
+    pub(crate) fn verdict(&self) -> watch::Ref<'_, Verdict> {
+        self.verdicts().borrow()
+    }
+
+    pub(crate) fn verdicts(&self) -> &watch::Sender<Verdict> {
+        &self.guards.history.verdict
     }
 
     pub(crate) fn history(&self) -> &HistoryGuard {
@@ -280,12 +291,13 @@ impl RaftNode {
         &self.guards.empty_log
     }
 
-    pub(crate) fn classifier(&self) -> &Classifier {
-        &self.guards.origin.classifier
+    pub(crate) fn origin_guard(&self) -> &Arc<OriginGuard> {
+        &self.guards.origin
     }
 
-    pub fn revisions(&self) -> &Revisions {
-        &self.guards.history.revisions
+    /// No entry is applied while the result is kept.
+    pub(crate) fn revisions(&self) -> MutexGuard<'_, Revisions> {
+        self.guards.history.revisions.lock()
     }
 
     pub fn started_with_data(&self) -> bool {
@@ -298,19 +310,6 @@ impl RaftNode {
 
     pub fn origin(&self) -> Option<pb::Origin> {
         self.guards.origin.settled()
-    }
-
-    pub(crate) fn incomparable_peer(&self) -> Option<MemberId> {
-        self.guards.origin.incomparable_peer()
-    }
-
-    pub(crate) async fn check_origin(
-        &self,
-        peer: MemberId,
-        digest: Option<u64>,
-        role: Role,
-    ) -> Result<Class, Status> {
-        self.guards.origin.check_caller(peer, digest, role).await
     }
 
     pub(crate) async fn check_other_leader(&self) -> Result<(), Status> {

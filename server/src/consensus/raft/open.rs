@@ -14,8 +14,8 @@ use prost::Message;
 use crate::consensus::raft::entry::{KIND_MEMBERSHIP, PeerNode, single_voter_payload};
 use crate::consensus::raft::failure::{StopSignal, raft_error};
 use crate::consensus::raft::forward::ForwardedProposals;
-use crate::consensus::raft::guards::class::Classifier;
 use crate::consensus::raft::guards::diverged::HistoryGuard;
+use crate::consensus::raft::guards::other_origin::OriginGuard;
 use crate::consensus::raft::guards::{DataGuards, initial_state, rolled_back};
 use crate::consensus::raft::landmarks::Landmarks;
 use crate::consensus::raft::log::LogStore;
@@ -41,8 +41,8 @@ pub(crate) struct Parts {
 }
 
 impl Parts {
-    pub(crate) fn classifier(&self) -> &Classifier {
-        &self.guards.origin.classifier
+    pub(crate) fn origin_guard(&self) -> &OriginGuard {
+        &self.guards.origin
     }
 }
 
@@ -95,7 +95,8 @@ pub(crate) async fn open_parts(
     )?;
 
     let view = LogView::new(log.clone(), machine.applied());
-    let history = HistoryGuard::new(view.clone(), machine.revisions(), Arc::clone(&landmarks));
+    let (own_id, revisions) = (options.peers.identity.member_id, machine.revisions());
+    let history = HistoryGuard::new(own_id, view.clone(), revisions, Arc::clone(&landmarks));
     let guards = DataGuards::new(history, &view, origin, started_with_data, options, &stop);
     Ok(Parts {
         wal,

@@ -7,7 +7,7 @@
 //! or ignored: it names the snapshot that it belongs to, so one that an earlier release installs
 //! voids it. The file lies in the database's folder, and so goes along with a copy of that.
 //!
-//! Not here: comparing origins (`guards/other_origin.rs`).
+//! Not here: comparing origins (`verdict/origins.rs`).
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -22,17 +22,10 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 
 use crate::consensus::raft::landmarks::{decode_checked, encode_checked};
+use crate::verdict::origins::EMPTY;
 
 /// In the database's folder. Releases before 0.5.0 wrote no such file.
 pub(crate) const FILE: &str = "origin";
-
-/// The origin of a store that began without data.
-pub(crate) const EMPTY: Origin = Origin {
-    digest: 0,
-    revision: 1,
-    compact_revision: -1,
-    hash: 0,
-};
 
 /// Beside the keys, these decide what a command does.
 const TABLES: [Table; 5] = [
@@ -42,17 +35,6 @@ const TABLES: [Table; 5] = [
     Table::AuthUser,
     Table::AuthRole,
 ];
-
-/// Completes "it began with".
-pub(crate) fn describe(origin: &Origin) -> String {
-    if *origin == EMPTY {
-        return "no data".to_owned();
-    }
-    format!(
-        "the data {:x} at revision {}",
-        origin.digest, origin.revision
-    )
-}
 
 /// The origin of a store that has just been opened. None if it is unknown. Blocking.
 pub(crate) fn open(store: &Store) -> Result<Option<Origin>, StorageError> {

@@ -153,7 +153,6 @@ impl RaftNode {
             timeouts,
             history: Arc::clone(&guards.history),
             initial: Arc::clone(&guards.initial),
-            refusals: Arc::clone(&guards.refusals),
             loyalty: Arc::clone(&loyalty),
             vote_delay: VoteDelay::new(parts.has_run, PROMISE_MAX),
             round: Default::default(),

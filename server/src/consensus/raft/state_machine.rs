@@ -37,10 +37,10 @@ use crate::consensus::raft::landmarks::Landmarks;
 use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::log::placeholders::Resolver;
 use crate::consensus::raft::observe::ApplyObserver;
-use crate::consensus::raft::revisions::{Point, Revisions};
 use crate::runtime::clock;
 use crate::runtime::tasks::blocking;
 use crate::state::apply::{Apply, GroupMember};
+use crate::verdict::revisions::{Point, Revisions};
 
 /// Watchers are notified, and the thread's other tasks run, after this many entries or this time,
 /// even if more entries are ready.
@@ -84,7 +84,7 @@ pub struct StateMachine {
     /// Publishes the applied index.
     applied: watch::Sender<u64>,
     applying: Arc<WorkingThread>,
-    revisions: Arc<Revisions>,
+    revisions: Arc<Mutex<Revisions>>,
     landmarks: Arc<Landmarks>,
     last_entry: Landmark,
     stop: StopSignal,
@@ -111,7 +111,7 @@ impl StateMachine {
             .unwrap_or_default();
 
         let (at, revision) = (store.applied(), store.view().revision());
-        let revisions = Arc::new(Revisions::default());
+        let mut revisions = Revisions::default();
         for Landmark {
             index, revision, ..
         } in landmarks.get()
@@ -138,7 +138,7 @@ impl StateMachine {
             current: Arc::default(),
             applied: watch::Sender::new(index),
             applying: Arc::default(),
-            revisions,
+            revisions: Arc::new(Mutex::new(revisions)),
             landmarks,
             last_entry,
             stop,
@@ -155,7 +155,7 @@ impl StateMachine {
         Arc::clone(&self.applying)
     }
 
-    pub(crate) fn revisions(&self) -> Arc<Revisions> {
+    pub(crate) fn revisions(&self) -> Arc<Mutex<Revisions>> {
         Arc::clone(&self.revisions)
     }
 
@@ -165,7 +165,7 @@ impl StateMachine {
             None => self.store.view().revision(),
         };
         let index = at.index;
-        self.revisions.record(Point { index, revision });
+        self.revisions.lock().record(Point { index, revision });
 
         let entry = Landmark {
             term: at.term,

@@ -22,13 +22,14 @@ use ballast_storage::mvcc::{HashKv, Store};
 use pb::alarm_request::AlarmAction;
 use tokio_util::sync::CancellationToken;
 
-use super::{Answer, Verdict, ask, compare_hashes};
+use super::ask;
 use crate::config::options::CorruptionChecks;
 use crate::consensus::peer::Peers;
-use crate::consensus::raft::class::Classifier;
+use crate::consensus::raft::OriginGuard;
 use crate::request::Context;
 use crate::request::startup::{Stage, Startup};
 use crate::runtime::tasks::blocking;
+use crate::verdict::majority::{self, Answer, corrupt_members};
 
 /// The member of an alarm when no majority says which one is corrupt.
 const UNDECIDED: MemberId = MemberId(0);
@@ -37,7 +38,7 @@ const UNDECIDED: MemberId = MemberId(0);
 pub(crate) struct Others<'a> {
     pub(crate) ids: Vec<MemberId>,
     pub(crate) peers: &'a Peers,
-    pub(crate) classifier: &'a Classifier,
+    pub(crate) guard: &'a OriginGuard,
     pub(crate) timeout: Duration,
 }
 
@@ -46,7 +47,7 @@ impl<'a> Others<'a> {
         Self {
             ids: context.cluster.other_ids(),
             peers: context.raft.peers(),
-            classifier: context.raft.classifier(),
+            guard: context.raft.origin_guard(),
             timeout,
         }
     }
@@ -57,11 +58,11 @@ impl<'a> Others<'a> {
         answers.retain(|answer| answer.hash.is_ok());
 
         // A peer may have started a moment ago, so what the last probe has shown is not enough.
-        let classified = answers.into_iter().map(|answer| async move {
-            let class = self.classifier.ask(answer.member_id, self.timeout).await;
-            if let Err(status) = class.and_then(|class| class.require_same_log()) {
+        let checked = answers.into_iter().map(|answer| async move {
+            let id = answer.member_id;
+            if let Err(status) = self.guard.check_log_of(id, self.timeout).await {
                 tracing::info!(
-                    peer_id = %answer.member_id,
+                    peer_id = %id,
                     why = status.message(),
                     "left a peer out of the corruption check"
                 );
@@ -69,29 +70,28 @@ impl<'a> Others<'a> {
             }
             Some(answer)
         });
-        let counted = futures::future::join_all(classified).await;
+        let counted = futures::future::join_all(checked).await;
         counted.into_iter().flatten().collect()
     }
 }
 
 /// Returns `own` and the answers that have the same compact revision.
 fn comparable(own_id: MemberId, own: &HashKv, answers: &[Answer]) -> Vec<(MemberId, u32)> {
-    let mut hashes = vec![(own_id, own.hash)];
     for answer in answers {
-        match &answer.hash {
-            Ok(hash) if hash.compact_revision == own.compact_revision => {
-                hashes.push((answer.member_id, hash.hash));
-            }
-            Ok(hash) => tracing::warn!(
+        if let Ok(hash) = &answer.hash
+            && hash.compact_revision != own.compact_revision
+        {
+            tracing::warn!(
                 peer_id = %answer.member_id,
                 compact_revision = hash.compact_revision,
                 local_compact_revision = own.compact_revision,
                 "skipped peer's hash; its compact revision differs"
-            ),
-            Err(_) => {}
+            );
         }
     }
-    hashes
+
+    let theirs = majority::comparable(answers, own.compact_revision);
+    [vec![(own_id, own.hash)], theirs].concat()
 }
 
 /// Refuses to start with data that the other members contradict. Unreachable members do not count.
@@ -138,12 +138,12 @@ pub(crate) async fn check_at_start(
             "found different hash values from remote peer"
         );
     }
-    match compare_hashes(&hashes, others.ids.len() + 1) {
-        Verdict::Equal => {
+    match corrupt_members(&hashes, others.ids.len() + 1) {
+        Some(wrong) if wrong.is_empty() => {
             log_success(hashes.len() - 1);
             Ok(())
         }
-        Verdict::Corrupt(wrong) if !wrong.contains(&own_id) => {
+        Some(wrong) if !wrong.contains(&own_id) => {
             tracing::warn!(
                 peer_ids = %ids_text(&wrong),
                 "hash mismatch with a minority of peers; starting, run `ballast rebuild` on them"
@@ -222,14 +222,13 @@ async fn check_now(context: &Context, timeout: Duration) -> Result<(), String> {
     }
     for answer in &answers {
         let Ok(hash) = &answer.hash else { continue };
+        let revision = hash.header.map_or(0, |header| header.revision);
         // A follower cannot be ahead of the leader.
-        if hash.current_revision > now.current_revision
-            || hash.compact_revision > now.compact_revision
-        {
+        if revision > now.current_revision || hash.compact_revision > now.compact_revision {
             tracing::warn!(
                 leader_revision = now.current_revision,
                 leader_compact_revision = now.compact_revision,
-                follower_revision = hash.current_revision,
+                follower_revision = revision,
                 follower_compact_revision = hash.compact_revision,
                 follower_peer_id = %answer.member_id,
                 "revision from follower must be less than or equal to leader's"
@@ -293,11 +292,11 @@ async fn raise_alarms(
         .filter(|(id, _)| known.iter().all(|alarm| alarm.member_id != id.0))
         .copied()
         .collect();
-    let wrong = match compare_hashes(&trusted, members) {
-        Verdict::Equal => return false,
-        Verdict::Corrupt(wrong) => wrong,
-        Verdict::Undecided => vec![UNDECIDED],
-    };
+    let wrong = corrupt_members(&trusted, members).unwrap_or_else(|| vec![UNDECIDED]);
+    if wrong.is_empty() {
+        return false;
+    }
+
     tracing::error!(
         leader_id = %context.cluster.member_id,
         leader_revision = own.hash_revision,
@@ -348,38 +347,5 @@ async fn hash(store: &Arc<Store>, revision: i64) -> Result<HashKv, ReadError> {
         Ok(hashed) => hashed,
         // The task fails only by panicking.
         Err(error) => panic!("failed to compute a hash: {error}"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::jobs::corruption_check::PeerHash;
-
-    #[test]
-    fn hashes_are_compared_at_the_same_compact_revision_only() {
-        let own = HashKv {
-            hash: 7,
-            compact_revision: 3,
-            hash_revision: 5,
-            current_revision: 9,
-        };
-        let answer = |member_id, hash, compact_revision| Answer {
-            member_id: MemberId(member_id),
-            hash: Ok(PeerHash {
-                hash,
-                compact_revision,
-                current_revision: 9,
-            }),
-        };
-        let silent = Answer {
-            member_id: MemberId(4),
-            hash: Err("compacted".to_owned()),
-        };
-        let answers = [answer(2, 7, 3), answer(3, 8, 4), silent];
-        assert_eq!(
-            comparable(MemberId(1), &own, &answers),
-            [(MemberId(1), 7), (MemberId(2), 7)]
-        );
     }
 }

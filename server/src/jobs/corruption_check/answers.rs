@@ -3,44 +3,45 @@
 use std::sync::Arc;
 
 use ballast_api::MemberId;
-use ballast_api::ballast::v1::Mismatch;
 use ballast_api::ballastpeerpb::DataReport;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb::HashKvResponse;
 use ballast_storage::mvcc::{HashKv, Store};
 use ballast_storage::{ReadError, StorageError};
-use ballast_text::mismatch::{describe, sides};
 use tokio::sync::oneshot;
 use tonic::Status;
 
 use crate::consensus::peer::probe;
-use crate::consensus::raft::refusals;
 use crate::request::{Context, status};
 use crate::runtime::tasks::blocking;
+use crate::verdict::origins;
 
 /// The part of each reply to a probe that the peers compare.
 pub(crate) fn report(context: &Context) -> DataReport {
     let raft = &context.raft;
-    let (point, status) = (raft.revisions().last(), raft.status());
+    let point = raft.revisions().last();
+    let status = raft.status();
     let leader = status
         .leader
         .filter(|id| !raft.refusals().has_refused_leader(*id, status.term));
 
     let (unused, origin) = (raft.is_unused(), raft.origin());
     let compaction = context.store.compaction_hashes().into_iter().next();
+    let beginning = origins::beginning(origin, &raft.revisions());
+    let verdict = raft.verdict().clone();
     DataReport {
         keys: count_keys(&context.store),
         started_with_data: context.raft.started_with_data(),
         compaction: compaction.map(without_header),
-        mismatches: Some(context.mismatches.get()),
+        mismatches: Some(verdict.published()),
         process: context.launch.process.max(1),
         unused,
         leader: MemberId::to_wire(leader),
         term: status.term,
-        outvotes: context.mismatches.outvoted_processes.lock().clone(),
+        outvotes: verdict.outvoted_processes,
         unapplied: (point.filter(|_| leader.is_none()))
             .map_or(0, |point| status.last_index.saturating_sub(point.index)),
-        ..raft.classifier().beginning(origin)
+        ..beginning
     }
 }
 
@@ -89,34 +90,13 @@ pub(crate) async fn hash_in_background(
     }
 }
 
-/// Refuses a snapshot while this member may hold writes that the leader lacks, or the leader serves
-/// no keys itself. A snapshot may come before the first probes, so the leader is asked now.
+/// A snapshot may come before the first probes, so the leader is asked for its report now.
 pub(crate) async fn admit_snapshot(context: &Context, leader: MemberId) -> Result<(), Status> {
-    let peers = context.raft.peers();
-    probe::refresh(peers, leader).await;
-    let report = peers.probed(leader).and_then(|probed| probed.data);
-    let report = report.unwrap_or_default();
+    let raft = &context.raft;
+    probe::refresh(raft.peers(), leader).await;
+    let report = raft.peers().report_of(leader).unwrap_or_default();
 
-    let forbids = |mismatch: &&Mismatch| {
-        let (wrong, other) = sides(mismatch);
-        mismatch.blames(context.cluster.member_id)
-            || [wrong.member_id, other.member_id].contains(&leader.0)
-    };
-    let known = context.mismatches.get().mismatches;
-    let own_revisions = context.raft.revisions().at(report.log_index);
-    let own_revisions = own_revisions.filter(|_| !context.raft.is_unused());
-
-    let why = if let Some(mismatch) = known.iter().find(forbids) {
-        describe(mismatch)
-    } else if own_revisions.is_some_and(|own| !own.contains(&report.revision)) {
-        format!(
-            "at log index {} the leader has revision {}, which this member cannot have there",
-            report.log_index, report.revision
-        )
-    } else if peers.withholds_keys(leader) {
-        "the leader serves no keys".to_owned()
-    } else {
-        return Ok(());
-    };
-    Err(refusals::status(&why))
+    let verdict = raft.verdict().clone();
+    let revisions = (!raft.is_unused()).then(|| raft.revisions());
+    Ok(verdict.admit_snapshot(leader, &report, revisions.as_deref())?)
 }

@@ -6,8 +6,7 @@
 //!
 //! Promises: a start waits only for the revisions, and no alarm is raised.
 //!
-//! Not here: the decisions (`ledger`), their effects (`verdicts.rs`), and the refusal of calls
-//! (`rpc/mux.rs`).
+//! Not here: the decisions (`verdict/ledger`), and their effects (`verdicts.rs`).
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -18,7 +17,7 @@ use ballast_api::MemberId;
 use ballast_api::ballast::v1::mismatch::Kind;
 use ballast_api::ballastpeerpb::{DataReport, HashRequest, Inclusion};
 use ballast_storage::StorageError;
-use ballast_text::mismatch::{OTHER_CLUSTER_ID, sides};
+use ballast_text::mismatch::OTHER_CLUSTER_ID;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
@@ -27,15 +26,15 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::answers::{self, hash_in_background};
-use super::ask_quietly;
-use super::ledger::{Evidence, Hashes, Ledger, Listed, Past, Start};
-use super::verdicts::Verdicts;
+use super::{ask_quietly, verdicts};
 use crate::consensus::peer::identity::CLUSTER_ID_MISMATCH;
 use crate::consensus::peer::probe;
 use crate::consensus::raft::refusals::Role;
-use crate::request::Context;
+use crate::request::{Context, mismatches};
 use crate::runtime::clock;
 use crate::state::cluster::{cluster_id, has_run};
+use crate::verdict::ledger::{Evidence, Hashes, Ledger, Listed, Past, Start};
+use crate::verdict::majority::comparable;
 
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 /// After a reading, the next waits this many times as long as it took. So a mismatch that lasts, or
@@ -61,7 +60,8 @@ const HAND_OVER_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(crate) struct MutualCheck {
     context: Arc<Context>,
-    verdicts: Verdicts,
+    /// The file that keeps the verdicts.
+    path: PathBuf,
     ledger: Mutex<Ledger>,
     /// The number of each peer's last reply that the ledger has taken.
     replies_seen: Mutex<HashMap<MemberId, u64>>,
@@ -81,21 +81,15 @@ impl MutualCheck {
         let start = Start {
             revision: store.view().revision(),
             replaced_at: store.installed()?.map_or(0, |installed| installed.index),
+            last_entry: context.raft.last_entry(),
+            only_warns: !stops_on_mismatch,
         };
-        let verdicts = Verdicts {
-            context: Arc::clone(&context),
-            path,
-            stops_on_mismatch,
-        };
+        let ledger = Ledger::new(context.cluster.member_id, start, mismatches::load(&path)?);
 
         let check = Self {
-            ledger: Mutex::new(Ledger::new(
-                context.cluster.member_id,
-                start,
-                verdicts.load()?,
-            )),
+            ledger: Mutex::new(ledger),
             context,
-            verdicts,
+            path,
             replies_seen: Mutex::default(),
             reported: Notify::new(),
             changed: Notify::new(),
@@ -132,11 +126,7 @@ impl MutualCheck {
             for _ in 0..FIRST_PROBES_MAX {
                 probe::refresh(raft.peers(), id).await;
                 self.record_reports();
-                let reports = raft
-                    .peers()
-                    .probed(id)
-                    .is_some_and(|probed| probed.data.is_some());
-                if !reports || agrees_with(id).is_some() {
+                if raft.peers().report_of(id).is_none() || agrees_with(id).is_some() {
                     return;
                 }
                 sleep(FIRST_PROBES_PAUSE).await;
@@ -177,15 +167,11 @@ impl MutualCheck {
             };
             (id, listed)
         });
-        ledger.set_peers(&listed.collect());
-        ledger.set_own(
-            answers::report(&self.context),
-            voters.contains(&cluster.member_id),
-        );
+        let is_voter = voters.contains(&cluster.member_id);
+        ledger.set_members(answers::report(&self.context), is_voter, &listed.collect());
 
         let result = record(&mut ledger);
-        ledger.decide();
-        if self.verdicts.publish(&ledger) {
+        if verdicts::publish(&self.context, &mut ledger) {
             self.changed.notify_one();
         }
         result
@@ -207,13 +193,8 @@ impl MutualCheck {
 
     /// Gives the ledger each new reply to a probe.
     fn record_reports(&self) {
-        let Context {
-            raft,
-            store,
-            cluster,
-            ..
-        } = &*self.context;
-        let (revisions, compactions) = (raft.revisions(), store.compaction_hashes());
+        let Context { raft, cluster, .. } = &*self.context;
+        let compactions = self.context.store.compaction_hashes();
         self.update(|ledger| {
             let (ids, mut replies_seen) = (cluster.other_ids(), self.replies_seen.lock());
             replies_seen.retain(|id, _| ids.contains(id));
@@ -224,7 +205,9 @@ impl MutualCheck {
                 {
                     let report = probed.data.unwrap_or_default();
                     let evidence = self.refusal_of(id, &report);
-                    ledger.record_report(id, report, evidence.as_ref(), revisions, &compactions);
+                    if ledger.record_report(id, report, evidence, &raft.revisions(), &compactions) {
+                        tracing::info!(peer_id = %id, "compared all records with the peer's by a compaction; they are equal");
+                    }
                 }
             }
         });
@@ -291,11 +274,11 @@ impl MutualCheck {
 
         loop {
             elected().await;
-            self.update(|ledger| ledger.set_recent_leader(true));
+            self.update(|ledger| ledger.surroundings.has_recent_leader = true);
 
             lost().await;
             if timeout(patience, elected()).await.is_err() {
-                self.update(|ledger| ledger.set_recent_leader(false));
+                self.update(|ledger| ledger.surroundings.has_recent_leader = false);
             }
         }
     }
@@ -330,8 +313,9 @@ impl MutualCheck {
                 text: OTHER_CLUSTER_ID.to_owned(),
                 is_of_leader: report.leader != 0,
             };
-            let revisions = raft.revisions();
-            self.update(|ledger| ledger.record_report(id, report, Some(&evidence), revisions, &[]));
+            self.update(|ledger| {
+                ledger.record_report(id, report, Some(evidence), &raft.revisions(), &[])
+            });
         }
     }
 
@@ -340,7 +324,8 @@ impl MutualCheck {
         let raft = &self.context.raft;
         let (peers, status) = (raft.peers(), raft.status());
         if status.leader.is_some() {
-            return self.ledger.lock().set_beside_used_store(false);
+            self.ledger.lock().surroundings.is_beside_used_store = false;
+            return;
         }
 
         // A restored member may find a tie before a probe has shown any other cluster ID.
@@ -355,7 +340,7 @@ impl MutualCheck {
             .into_iter()
             .map(|id| peers.is_address_of_used_store(id));
         let is_beside = futures::future::join_all(asked).await.contains(&true);
-        self.update(|ledger| ledger.set_beside_used_store(is_beside));
+        self.update(|ledger| ledger.surroundings.is_beside_used_store = is_beside);
     }
 
     fn peers_of_other_clusters(&self) -> Vec<MemberId> {
@@ -368,21 +353,18 @@ impl MutualCheck {
 
     /// The others may get their right disks back, while this member refuses all their messages.
     async fn look_for_own_history(&self) {
-        let Context {
-            raft, mismatches, ..
-        } = &*self.context;
+        let raft = &self.context.raft;
         let is_new_leader = |id: &MemberId| {
-            let report = raft.peers().probed(*id).and_then(|probed| probed.data);
-            report.is_some_and(|report| {
+            raft.peers().report_of(*id).is_some_and(|report| {
                 report.leader == id.0 && !raft.refusals().has_refused_leader(*id, report.term)
             })
         };
 
         loop {
-            mismatches.next_refusal().await;
+            self.context.next_mismatch_refusal().await;
             sleep(OWN_HISTORY_INTERVAL).await;
 
-            let Some(outvoted_at) = self.ledger.lock().history_outvoted_at() else {
+            let Some(outvoted_at) = raft.verdict().history_outvoted_at() else {
                 continue;
             };
 
@@ -406,7 +388,7 @@ impl MutualCheck {
         loop {
             tokio::select! {
                 biased;
-                () = self.changed.notified() => self.verdicts.store().await,
+                () = self.changed.notified() => verdicts::store(&self.context, &self.path).await,
                 () = stop.cancelled() => return,
             }
         }
@@ -415,7 +397,7 @@ impl MutualCheck {
     async fn repeat_warnings(&self) {
         loop {
             sleep(WARNING_INTERVAL).await;
-            self.verdicts.warn_of_all();
+            verdicts::warn_of_all(&self.context);
         }
     }
 
@@ -464,27 +446,20 @@ impl MutualCheck {
         let theirs = ask_quietly(context.raft.peers(), ids, request, READING_TIMEOUT);
         let (own, answers) = tokio::try_join!(own, theirs.map(Ok)).ok()?;
 
-        let comparable = answers.into_iter().filter_map(|answer| {
-            let theirs = answer.hash.ok()?;
-            let is_comparable = theirs.compact_revision == own.compact_revision;
-            is_comparable.then_some((answer.member_id, theirs.hash))
-        });
         Some(Hashes {
             log_index,
             revision,
             own: own.hash,
-            peers: comparable.collect(),
+            peers: comparable(&answers, own.compact_revision),
         })
     }
 
     /// A member may lead when its verdict comes. Under a verdict that no majority has given, it
     /// even stands for election.
     async fn hand_over_while_stopped(&self) {
-        let Context {
-            raft, mismatches, ..
-        } = &*self.context;
+        let raft = &self.context.raft;
         for attempt in 0..usize::MAX {
-            mismatches.next_refusal().await;
+            self.context.next_mismatch_refusal().await;
             let successors = self.successors();
             if raft.is_leader() && !successors.is_empty() {
                 let successor = successors[attempt % successors.len()];
@@ -496,18 +471,13 @@ impl MutualCheck {
 
     /// The voters that serve keys, among those whose data is right where this member's is wrong.
     fn successors(&self) -> Vec<MemberId> {
-        let context = &self.context;
-        let peers = context.raft.peers();
-        let serves_keys =
-            |id: &MemberId| peers.active_since(*id).is_some() && !peers.withholds_keys(*id);
-        let voters = context.raft.other_voters();
+        let raft = &self.context.raft;
+        let (peers, voters) = (raft.peers(), raft.other_voters());
+        let serves_keys = |id| peers.active_since(id).is_some() && !peers.withholds_keys(id);
 
-        let known = context.mismatches.get().mismatches.into_iter();
-        known
-            .filter(|mismatch| mismatch.blames(context.cluster.member_id))
-            .map(|mismatch| MemberId(sides(&mismatch).1.member_id))
-            .filter(|id| voters.contains(id) && serves_keys(id))
-            .collect()
+        let mut successors = raft.verdict().right_peers();
+        successors.retain(|id| voters.contains(id) && serves_keys(*id));
+        successors
     }
 }
 

@@ -149,7 +149,7 @@ impl Http {
             return Err(wait.to_string());
         }
         // Such a member may never get a leader, and a probe would give up before it learns why.
-        let is_stopped = self.context.mismatches.refusal().is_some();
+        let is_stopped = self.context.mismatch_refusal().is_some();
         if !serializable && is_stopped && self.context.raft.status().leader.is_none() {
             return Err("not tried, because of a data mismatch".to_owned());
         }

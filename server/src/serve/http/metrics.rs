@@ -212,7 +212,7 @@ pub(super) fn render(context: &Context, startup: &Startup) -> Vec<u8> {
     let has_lost_writes = !context.losses.unaccepted().is_empty();
     WRITES_LOST.set(has_lost_writes.into());
     set_slow(&context.timings());
-    set_mismatches(&context.mismatches.get().mismatches);
+    set_mismatches(&context.raft.verdict().mismatches);
     set_startup_wait(startup);
     count_files();
     metrics::encode()

@@ -203,7 +203,7 @@ impl Mux {
         caller: Caller,
         kind: Option<Kind>,
     ) -> ResponseFuture {
-        let (path, mismatches) = (request.uri().path(), &self.context.mismatches);
+        let path = request.uri().path();
         let is_brief = path.starts_with("/etcdserverpb.KV/");
         if !is_brief
             && SERVICES_WITHOUT_KEYS
@@ -212,7 +212,7 @@ impl Mux {
         {
             return self.serve(request, caller);
         }
-        if let Some(status) = mismatches.refusal() {
+        if let Some(status) = self.context.mismatch_refusal() {
             let refusal = send_elsewhere(path, status);
             return refuse_with(request, refusal);
         }
@@ -227,7 +227,7 @@ impl Mux {
             return handler;
         }
         let (mismatch, loss) = (
-            mismatches.next_refusal(),
+            self.context.next_mismatch_refusal(),
             losses.map(KnownLosses::next_refusal),
         );
         let end = async move {

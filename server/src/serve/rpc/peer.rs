@@ -31,7 +31,6 @@ use super::wire::ResponseFuture;
 use super::{lease, maintenance};
 use crate::consensus::peer::identity::{self, MemberIdentity};
 use crate::consensus::peer::{floor, probe};
-use crate::consensus::raft::class::Class;
 use crate::consensus::raft::refusals::Role;
 use crate::consensus::raft::{DiskFault, snapshot};
 use crate::jobs::corruption_check::answers;
@@ -44,6 +43,7 @@ use crate::telemetry::audit::{Action, Event, StreamedAction};
 use crate::telemetry::metrics::peer::SnapshotTimer;
 use crate::transport::caller::{Caller, REBUILD_PATH};
 use crate::transport::net::grpc_frames::is_grpc;
+use crate::verdict::histories;
 
 /// A peer message may exceed `--max-request-bytes` by this much. A batch adds about 1 MiB to its
 /// largest entry; the rest is for members whose limit is, or was, higher than this one's.
@@ -99,17 +99,22 @@ impl PeerService {
         Ok(from)
     }
 
-    /// Refuses a peer with which this member must exchange no entry, and classifies any other.
+    /// Refuses a peer for its data, or any peer while this member takes no part.
     async fn check_data(
         &self,
         from: MemberId,
         metadata: &MetadataMap,
         role: Role,
-    ) -> Result<Class, Status> {
+    ) -> Result<(), Status> {
         let raft = &self.context.raft;
-        raft.refusals().admit()?;
-        raft.check_origin(from, identity::origin_of(metadata), role)
-            .await
+        raft.verdict().admit_peers()?;
+        let digest = identity::origin_of(metadata);
+        raft.origin_guard().check_caller(from, digest, role).await?;
+
+        if role == Role::Other {
+            raft.verdict().admit_history_of(from)?;
+        }
+        Ok(())
     }
 
     async fn admit_candidate(
@@ -118,8 +123,8 @@ impl PeerService {
     ) -> Result<peerpb::VoteRequest, Status> {
         let from = self.check_sender(&request)?;
         self.context.raft.check_other_candidate().await?;
-        let class = self.check_data(from, request.metadata(), Role::Other);
-        class.await?.require_same_log()?;
+        self.check_data(from, request.metadata(), Role::Other)
+            .await?;
         let request = request.into_inner();
 
         // A candidate with only the bootstrap entry knows of no member that has started before.
@@ -155,7 +160,7 @@ impl PeerService {
         let raft = &self.context.raft;
         let origins = raft.origin().zip(identity::origin_of(metadata));
         let is_apart = origins.is_some_and(|(own, theirs)| own.digest != theirs);
-        raft.status().leader.is_some() || (!is_apart && raft.refusals().may_lead())
+        raft.status().leader.is_some() || (!is_apart && raft.verdict().may_lead())
     }
 
     /// Checks the sender of `FetchSnapshot`, and returns the event for the audit log.
@@ -308,7 +313,7 @@ impl Peer for PeerService {
         let (service, batches) = (self.clone(), request.into_inner());
         let batches = batches.inspect(move |batch| log_if_too_large(from, batch));
         let batches = batches.map(move |batch| {
-            service.context.raft.refusals().admit()?;
+            service.context.raft.verdict().admit_peers()?;
             service.check_message(from).and(batch)
         });
         let refusals = Arc::clone(&self.context.raft).propose_stream(batches);
@@ -320,8 +325,8 @@ impl Peer for PeerService {
         request: Request<peerpb::ReadIndexRequest>,
     ) -> Result<Response<peerpb::ReadIndexReply>, Status> {
         let (from, term) = (self.check_sender(&request)?, request.get_ref().term);
-        let class = self.check_data(from, request.metadata(), Role::Other);
-        class.await?.require_same_log()?;
+        self.check_data(from, request.metadata(), Role::Other)
+            .await?;
         self.check_standing()?;
 
         match self.context.raft.read_index_for(from, term).await {
@@ -371,15 +376,17 @@ impl Peer for PeerService {
         // The sender then has another log, whose indexes say nothing about this member's data.
         let is_apart = self.context.raft.has_always_been_alone().await;
         let disk_fault = self.context.raft.disk_fault();
+        let may_lead = self.context.raft.verdict().may_lead();
         let (history, applied) = (self.context.raft.history(), request.get_ref().applied);
-        let inclusion = applied.map(|entry| history.includes(&entry));
+        let inclusion = applied.map(|entry| histories::includes(history, &entry));
         Ok(Response::new(peerpb::PingReply {
             inclusion: inclusion.unwrap_or_default().into(),
-            logs_conflict: applied.is_some_and(|entry| history.conflict_with(&entry).is_some()),
+            logs_conflict: applied
+                .is_some_and(|entry| histories::conflict_with(history, &entry).is_some()),
             applied: applied.and_then(|_| history.applied_entry()),
             snapshot_format: snapshot::FORMAT,
             // A leader that resigns passes over a member that says this.
-            disk_fault: disk_fault.is_some() || !self.context.raft.refusals().may_lead(),
+            disk_fault: disk_fault.is_some() || !may_lead,
             files_gone: disk_fault == Some(DiskFault::FilesGone),
             auth: true,
             release: floor::RELEASE.to_owned(),
@@ -445,7 +452,7 @@ impl Peer for PeerService {
         if self.context.raft.confirmed_index().await.is_none() {
             return Err(Error::NotLeader.into());
         }
-        if let Some(refusal) = self.context.mismatches.refusal() {
+        if let Some(refusal) = self.context.mismatch_refusal() {
             return Err(refusal);
         }
         snapshot::check_receiver_format(request.get_ref().format)?;

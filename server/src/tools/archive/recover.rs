@@ -12,8 +12,8 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
-use ballast_api::ballast::v1::mismatch::Kind;
 use ballast_api::etcdserverpb::AlarmMember;
+use ballast_api::verdict::Standing;
 use ballast_api::{ClusterId, MemberId};
 use ballast_archive::catalogue::{Catalogue, Depth};
 use ballast_archive::clock;
@@ -68,19 +68,15 @@ impl Side {
     fn of(survivor: &Stopped) -> Option<Self> {
         let own = MemberId(survivor.facts.identity().member_id);
         let known = mismatches::load(&survivor.file(MISMATCHES)).ok()?;
-        let sides = known.iter().filter_map(|found| {
-            let is_blamed = found.blames(own);
+        let sides = known.mismatches.iter().filter_map(|found| {
             let (wrong, other) = mismatch::sides(found);
-            if mismatch::latest(if is_blamed { &wrong } else { &other }).keys == 0 {
-                None
-            } else if found.founded_apart {
-                (!is_blamed).then_some(Self::Minority)
-            } else if !found.by_majority || found.kind() == Kind::Content {
-                None
-            } else if is_blamed {
-                Some(Self::Minority)
-            } else {
-                Some(Self::Majority)
+            let own_side = if found.blames(own) { wrong } else { other };
+            match found.standing_of(own)? {
+                _ if mismatch::latest(&own_side).keys == 0 || !found.is_about_writes() => None,
+                Standing::OfMajority => Some(Self::Majority),
+                Standing::Outvoted => Some(Self::Minority),
+                Standing::Higher if found.founded_apart => Some(Self::Minority),
+                Standing::Higher | Standing::Lower | Standing::Tied => None,
             }
         });
         sides.max()

@@ -21,8 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::ballast::v1::mismatch::Kind;
-use ballast_api::ballast::v1::{Mismatch, Mismatches};
+use ballast_api::ballast::v1::Mismatches;
 use ballast_api::ballastpeerpb as peerpb;
 use ballast_api::ballastpeerpb::peer_client::PeerClient;
 use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -32,7 +31,7 @@ use ballast_storage::mvcc::{IncomingSnapshot, InstallOptions, Store};
 use ballast_storage::runner::Threads;
 use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, StorageError};
-use ballast_text::mismatch::{advice, describe, sides};
+use ballast_text::mismatch::{advice, describe};
 use prost::Message as _;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Status, Streaming};
@@ -49,6 +48,7 @@ use crate::node;
 use crate::request::mismatches;
 use crate::transport::dial::Dial;
 use crate::transport::tls::{Tls, TlsError};
+use crate::verdict::{Verdict, origins};
 
 /// Attempts to get a snapshot that is not behind this member's applied index.
 const ATTEMPTS_MAX: u32 = 30;
@@ -157,26 +157,22 @@ async fn replace(
         }
     }
     let other_ids: Vec<_> = others.iter().map(|member| MemberId(member.id)).collect();
-    let known = mismatches::load(&data_dir.mismatches())?;
-
-    let (own_id, own_applied) = (identity.member_id, store.applied());
-    let (own_origin, higher) = (origin::open(store)?, known_to_be_higher(&known, own_id));
+    let stored = mismatches::load(&data_dir.mismatches())?;
+    let verdict = Verdict::new(identity.member_id, stored.mismatches);
+    let (own_applied, own_origin) = (store.applied(), origin::open(store)?);
 
     for attempt in 0..ATTEMPTS_MAX {
         if attempt > 0 {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         let (leader, mut parts) = request_snapshot(&peers, &others, as_client).await?;
-        check_verdicts(&known, own_id, leader)?;
-        if !higher.contains(&leader) {
-            check_leader(
-                &peers,
-                leader,
-                &other_ids,
-                &higher,
-                config.corruption.timeout,
-            )
-            .await?;
+        if let Some(found) = verdict.forbidding_rebuild(leader) {
+            let why = format!("{}; {}", describe(found), advice(found));
+            return Err(RebuildError::OnlyCopy(why));
+        }
+        if !verdict.higher_peers().contains(&leader) {
+            let timeout = config.corruption.timeout;
+            check_leader(&peers, leader, &other_ids, &verdict, timeout).await?;
         }
 
         let head = read_head(&mut parts).await?;
@@ -197,7 +193,7 @@ async fn replace(
             applied,
             membership: head.membership,
         };
-        if known.iter().any(|mismatch| mismatch.blames(own_id)) {
+        if verdict.blames(identity.member_id) {
             received.allow_lower_revision();
         }
 
@@ -217,38 +213,6 @@ async fn replace(
     Err(RebuildError::LeaderBehind)
 }
 
-/// The members whose writes this one lacks, by a verdict of release 0.4.0.
-fn known_to_be_higher(known: &[Mismatch], own_id: MemberId) -> Vec<MemberId> {
-    let verdicts = known
-        .iter()
-        .filter(|found| found.blames(own_id) && !found.is_outvoted());
-    verdicts
-        .map(|found| MemberId(sides(found).1.member_id))
-        .collect()
-}
-
-/// A rebuild keeps the log, so it needs the leader's history. And it would repeat the revisions of
-/// a member that is ahead.
-fn check_verdicts(
-    known: &[Mismatch],
-    own_id: MemberId,
-    leader: MemberId,
-) -> Result<(), RebuildError> {
-    let forbids = |found: &&Mismatch| {
-        let (wrong, other) = sides(found);
-        let is_beyond_repair = corruption_check::is_apart(found) || wrong.revision > other.revision;
-        found.kind() != Kind::Content
-            && (found.blames(leader) || (found.blames(own_id) && is_beyond_repair))
-    };
-    known.iter().find(forbids).map_or(Ok(()), |found| {
-        Err(RebuildError::OnlyCopy(format!(
-            "{}; {}",
-            describe(found),
-            advice(found)
-        )))
-    })
-}
-
 fn check_origins(
     own: Option<peerpb::Origin>,
     leaders: Option<peerpb::Origin>,
@@ -256,8 +220,8 @@ fn check_origins(
     match own.zip(leaders) {
         Some((own, leaders)) if own != leaders => Err(RebuildError::OnlyCopy(format!(
             "it began with {}, and the leader with {}; start it, and follow the advice in its log",
-            origin::describe(&own),
-            origin::describe(&leaders)
+            origins::describe(&own),
+            origins::describe(&leaders)
         ))),
         _ => Ok(()),
     }
@@ -365,32 +329,24 @@ async fn request_if_leader(
     connection.call(fetch).await.map(Some)
 }
 
-/// Checks that a majority of members have the leader's hash at the leader's revision, or one of the
-/// `higher` members, whose writes this member lacks. The majority may lack them too.
+/// Checks that other members vouch for the leader's hash at the leader's revision.
 async fn check_leader(
     peers: &Peers,
     leader: MemberId,
     others: &[MemberId],
-    higher: &[MemberId],
+    verdict: &Verdict,
     timeout: Duration,
 ) -> Result<(), RebuildError> {
     // Ask the leader first, to learn the revision.
     let revision = corruption_check::ask(peers, &[leader], 0, timeout).await;
     let revision = match revision.first().map(|answer| &answer.hash) {
-        Some(Ok(hash)) => hash.current_revision,
+        Some(Ok(hash)) => hash.header.map_or(0, |header| header.revision),
         Some(Err(why)) => return Err(RebuildError::NoLeader(why.clone())),
         None => return Err(RebuildError::NoLeader(String::new())),
     };
 
-    let mut answers = corruption_check::ask(peers, others, revision, timeout).await;
-    let agreeing = corruption_check::agreeing_with(leader, &answers);
-    // A majority of all members, counting this one as disagreeing.
-    if agreeing > others.len().div_ceil(2) {
-        return Ok(());
-    }
-
-    answers.retain(|answer| answer.member_id == leader || higher.contains(&answer.member_id));
-    if corruption_check::agreeing_with(leader, &answers) > 1 {
+    let answers = corruption_check::ask(peers, others, revision, timeout).await;
+    if verdict.trusts_hash_of(leader, &answers) {
         return Ok(());
     }
     Err(RebuildError::LeaderWrong { leader })

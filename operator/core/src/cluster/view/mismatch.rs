@@ -4,20 +4,11 @@
 
 use ballast_api::MemberId;
 use ballast_api::ballast::v1::Mismatch;
-use ballast_api::ballast::v1::mismatch::{Kind, Side};
-use ballast_text::mismatch::{distinct, latest};
+use ballast_api::verdict::{self, distinct};
+use ballast_text::mismatch::latest;
 
 use super::{Slot, View};
 use crate::crd::{MemberStatus, Standing};
-
-fn id_of(side: Option<&Side>) -> Option<MemberId> {
-    side.map(|side| MemberId(side.member_id))
-}
-
-/// Whether this side is the slot's member.
-fn is_side(slot: &Slot, side: Option<&Side>) -> bool {
-    member_id(slot).is_some_and(|id| id_of(side) == Some(id))
-}
 
 fn member_id(slot: &Slot) -> Option<MemberId> {
     let listed = slot.member.as_ref().map(|member| member.id);
@@ -29,10 +20,7 @@ impl View {
     /// because the other end may be down.
     pub fn mismatches(&self) -> Vec<&Mismatch> {
         // A member may go on reporting a mismatch for a moment after its peer was removed.
-        let is_listed = |side: Option<&Side>| match (&self.group, id_of(side)) {
-            (Some(group), Some(id)) => group.member(id).is_some(),
-            (_, id) => id.is_some(),
-        };
+        let is_listed = |id| (self.group.as_ref()).is_none_or(|group| group.member(id).is_some());
 
         let reports = self.slots.values().filter_map(Slot::report);
         let reported = reports
@@ -40,13 +28,14 @@ impl View {
             .filter(|report| self.is_our_cluster(report.cluster_id))
             .flat_map(|report| &report.mismatches);
         distinct(reported.filter(|mismatch| {
-            is_listed(mismatch.wrong.as_ref()) && is_listed(mismatch.other.as_ref())
+            let (wrong, other) = mismatch.members();
+            is_listed(wrong) && is_listed(other)
         }))
     }
 
     /// The mismatches in which one side may hold writes that the other lacks.
     fn mismatches_of_writes(&self) -> impl Iterator<Item = &Mismatch> {
-        (self.mismatches().into_iter()).filter(|mismatch| mismatch.kind() != Kind::Content)
+        (self.mismatches().into_iter()).filter(|mismatch| mismatch.is_about_writes())
     }
 
     /// Whether some members may lack writes that others have. Those others may hold the only copy,
@@ -58,7 +47,7 @@ impl View {
     /// Whether some members are known to lack writes, whatever a majority says. That is so if a
     /// founder with data comes late, and by a verdict that release 0.4.0 has stored with the data.
     pub fn has_lower_side(&self) -> bool {
-        (self.mismatches_of_writes()).any(|mismatch| !mismatch.undecided && !mismatch.by_majority)
+        (self.mismatches().iter()).any(|mismatch| !mismatch.undecided && !mismatch.is_outvoted())
     }
 
     /// Whether two members hold different data, and nothing says that either is wrong.
@@ -70,15 +59,12 @@ impl View {
     /// The side of a mismatch that the slot's member is on. An undecided mismatch has no sides, and
     /// the members of a majority have no standing.
     pub fn standing(&self, slot: &Slot) -> Option<Standing> {
-        let decided = (self.mismatches().into_iter()).filter(|mismatch| !mismatch.undecided);
-        let standings = decided.filter_map(|mismatch| {
-            let is_wrong = is_side(slot, mismatch.wrong.as_ref());
-            if mismatch.is_outvoted() {
-                is_wrong.then_some(Standing::Outvoted)
-            } else if is_wrong {
-                Some(Standing::Lower)
-            } else {
-                is_side(slot, mismatch.other.as_ref()).then_some(Standing::Higher)
+        let standings = self.mismatches().into_iter().filter_map(|mismatch| {
+            match mismatch.standing_of(member_id(slot)?)? {
+                verdict::Standing::Lower => Some(Standing::Lower),
+                verdict::Standing::Outvoted => Some(Standing::Outvoted),
+                verdict::Standing::Higher => Some(Standing::Higher),
+                verdict::Standing::Tied | verdict::Standing::OfMajority => None,
             }
         });
 
@@ -88,18 +74,12 @@ impl View {
     /// Whether the member may hold the only copy of some writes, and no majority agrees with it.
     /// Its revision says nothing about that.
     pub fn may_hold_only_copy(&self, slot: &Slot) -> bool {
-        let is_of_majority = || {
-            (self.mismatches_of_writes())
-                .any(|mismatch| mismatch.is_outvoted() && is_side(slot, mismatch.other.as_ref()))
-        };
-        let is_reported = self.mismatches_of_writes().any(|mismatch| {
-            let is_wrong = is_side(slot, mismatch.wrong.as_ref());
-            if mismatch.undecided {
-                (is_wrong || is_side(slot, mismatch.other.as_ref())) && !is_of_majority()
-            } else {
-                is_wrong && mismatch.by_majority
-            }
-        });
+        let standings: Vec<_> = (self.mismatches_of_writes())
+            .filter_map(|mismatch| mismatch.standing_of(member_id(slot)?))
+            .collect();
+        let is = |standing| standings.contains(&standing);
+        let is_reported = is(verdict::Standing::Outvoted)
+            || (is(verdict::Standing::Tied) && !is(verdict::Standing::OfMajority));
 
         is_reported || (self.recorded(slot)).is_some_and(|member| member.only_copy == Some(true))
     }
@@ -107,6 +87,11 @@ impl View {
     /// The members for which [`Self::may_hold_only_copy`] holds.
     pub fn only_copies(&self) -> impl Iterator<Item = &Slot> {
         (self.slots.values()).filter(|slot| self.may_hold_only_copy(slot))
+    }
+
+    /// Those of them against which a majority has decided.
+    pub fn outvoted_only_copies(&self) -> Vec<&Slot> {
+        (self.only_copies().filter(|slot| self.is_wrong(slot))).collect()
     }
 
     /// What the status says of a silent member, if no peer can be relied on to say it: without a

@@ -65,10 +65,7 @@ fn of_member<'a>(view: &'a View, name: &str) -> Result<Vec<&'a Slot>, Halt> {
 
 /// The members whose writes would be lost for good if the others' data were kept.
 fn by_default(view: &View) -> Result<Vec<&Slot>, Halt> {
-    let outvoted: Vec<&Slot> = view
-        .only_copies()
-        .filter(|slot| view.is_wrong(slot))
-        .collect();
+    let outvoted = view.outvoted_only_copies();
     if !outvoted.is_empty() {
         return Ok(outvoted);
     }

@@ -23,7 +23,6 @@ use parking_lot::Mutex;
 
 use crate::consensus::raft::guards::diverged::HistoryGuard;
 use crate::consensus::raft::guards::initial_state::InitialState;
-use crate::consensus::raft::guards::refusals::Refusals;
 use crate::consensus::raft::leadership::Leadership;
 use crate::consensus::raft::log::view::LogView;
 use crate::consensus::raft::network::transport::Transport;
@@ -42,7 +41,6 @@ pub(super) struct Elections {
     // The guards that have a say in who stands, and whose vote counts.
     pub(super) history: Arc<HistoryGuard>,
     pub(super) initial: Arc<InitialState>,
-    pub(super) refusals: Arc<Refusals>,
 
     pub(super) loyalty: Arc<loyalty::Loyalty>,
     pub(super) vote_delay: vote::VoteDelay,

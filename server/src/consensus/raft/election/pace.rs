@@ -82,7 +82,8 @@ impl Elections {
     /// Returns the term in which this member may stand, and would win. It may be cancelled.
     async fn campaign(&self) -> Option<u64> {
         self.vote_delay.wait().await;
-        if !self.refusals.may_lead() || self.initial.must_leave_the_lead(&self.roster).await {
+        let may_lead = self.history.verdict.borrow().may_lead();
+        if !may_lead || self.initial.must_leave_the_lead(&self.roster).await {
             return None;
         }
 

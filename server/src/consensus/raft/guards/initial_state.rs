@@ -9,7 +9,7 @@
 //! - An empty founder does not stand for election while it reaches a founder with data.
 //!
 //! Not here: a restored founder with another cluster ID (`peer/founders.rs`), and empty founders
-//! that form a majority before it is there, which stop when it arrives (`jobs/corruption_check`).
+//! that form a majority before it is there, which stop when it arrives (`verdict/ledger/apart.rs`).
 //!
 //! etcd: a restore writes a Raft snapshot (etcdutl/snapshot/v3_snapshot.go).
 

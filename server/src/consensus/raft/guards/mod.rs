@@ -16,13 +16,12 @@
 //! | `other_origin.rs` | members began with different data | they refuse each other |
 //! | `initial_state.rs` | the log lacks restored data | an empty member gets a snapshot |
 //!
-//! `class.rs` decides which peers share this member's log. `refusals.rs` passes the evidence of a
-//! refusal on, so that a majority can decide.
+//! The guards gather evidence about the members' data, and the layer `verdict` compares it.
+//! `refusals.rs` passes each refusal on, so that a majority can decide.
 //!
 //! No guard holds openraft. A guard refuses a message, stops the member, or has it resign.
 
 mod apply;
-pub(crate) mod class;
 pub(super) mod copy;
 pub(super) mod disk;
 pub(super) mod diverged;
@@ -41,12 +40,10 @@ use std::sync::Arc;
 
 use ballast_api::ballastpeerpb::Origin;
 
-use self::class::Classifier;
 use self::diverged::HistoryGuard;
 use self::empty_log::EmptyLogGuard;
 use self::initial_state::InitialState;
 use self::other_origin::OriginGuard;
-use self::refusals::Refusals;
 use self::rolled_back::RollbackGuard;
 use crate::consensus::raft::failure::StopSignal;
 use crate::consensus::raft::log::view::LogView;
@@ -55,7 +52,6 @@ use crate::consensus::raft::options::RaftOptions;
 /// The guards that compare this member's data with its peers'. They exist before Raft starts.
 #[derive(Debug)]
 pub(crate) struct DataGuards {
-    pub(super) refusals: Arc<Refusals>,
     pub(super) history: Arc<HistoryGuard>,
     pub(super) rollback: Arc<RollbackGuard>,
     pub(super) initial: Arc<InitialState>,
@@ -72,7 +68,7 @@ impl DataGuards {
         options: &RaftOptions,
         stop: &StopSignal,
     ) -> Self {
-        let (refusals, history) = (Arc::clone(&history.refusals), Arc::new(history));
+        let history = Arc::new(history);
         let peers = || Arc::clone(&options.peers);
 
         let rollback = RollbackGuard::new(log.clone(), Arc::clone(&history), options, stop.clone());
@@ -82,16 +78,9 @@ impl DataGuards {
             log: log.clone(),
             rollback: Arc::clone(&rollback),
         });
-        let classifier = Classifier::new(origin, Arc::clone(&history), peers());
-        let origin = OriginGuard::new(
-            classifier,
-            Arc::clone(&initial),
-            peers(),
-            Arc::clone(&refusals),
-        );
+        let origin = OriginGuard::new(origin, Arc::clone(&initial), Arc::clone(&history), peers());
 
         Self {
-            refusals,
             history,
             rollback,
             initial,

@@ -4,8 +4,7 @@
 //! sender's origin, and the receiver compares. An unused member takes any leader, and gets that
 //! leader's origin with its data.
 //!
-//! A peer that names no origin is compared by HashKV, while one of the two still holds restored
-//! data and has taken no entry. Once both have run, `class.rs` compares their first revisions.
+//! Not here: the comparisons (`verdict/origins.rs`).
 //!
 //! etcd: has no such guard.
 
@@ -15,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use ballast_api::MemberId;
 use ballast_api::ballast::v1::mismatch::Kind;
-use ballast_api::ballastpeerpb::{DataReport, HashRequest, Origin};
+use ballast_api::ballastpeerpb::{DataReport, HashRequest, Origin, PingRequest};
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb::HashKvResponse;
 use futures::FutureExt;
@@ -23,13 +22,14 @@ use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 use tonic::Status;
 
-use super::class::{Class, Classifier, may_have_begun_at};
+use super::diverged::HistoryGuard;
 use super::initial_state::InitialState;
-use super::refusals::{self, Refusals, Role};
+use super::refusals::{self, Role};
 use crate::consensus::peer::identity::is_removed_member;
 use crate::consensus::peer::{Peers, Purpose, probe};
-use crate::consensus::raft::origin::{EMPTY, describe};
 use crate::runtime::clock;
+use crate::verdict::histories;
+use crate::verdict::origins::{self, Comparison, EMPTY, FirstHash};
 
 /// A peer reads all its records for a hash, so the result is used this many times as long as that
 /// took.
@@ -37,28 +37,15 @@ const REUSE_FACTOR: u32 = 10;
 const REUSE_MIN: Duration = Duration::from_secs(2);
 const HASH_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// How the data with which a peer began compares with this member's origin.
-#[derive(Clone, Debug)]
-enum Comparison {
-    /// It is the same, or other guards see to it.
-    Passed,
-    /// The peer has no data yet, so it may follow this member, but not lead it.
-    Unused,
-    Different(String),
-    /// The peer has compacted the revision at which this member begins.
-    Impossible,
-    Failed(Status),
-}
-
 /// A comparison of hashes, and until when its result may be used.
-type Hashing = Shared<BoxFuture<'static, (Comparison, Instant)>>;
+type Hashing = Shared<BoxFuture<'static, (Result<Comparison, Status>, Instant)>>;
 
 #[derive(Debug)]
 pub(crate) struct OriginGuard {
-    pub(crate) classifier: Classifier,
+    origin: Mutex<Option<Origin>>,
     initial: Arc<InitialState>,
+    history: Arc<HistoryGuard>,
     peers: Arc<Peers>,
-    refusals: Arc<Refusals>,
     hashings: Mutex<HashMap<MemberId, Hashing>>,
     /// The last peer with which a comparison was impossible.
     incomparable: Mutex<Option<MemberId>>,
@@ -66,19 +53,28 @@ pub(crate) struct OriginGuard {
 
 impl OriginGuard {
     pub(super) fn new(
-        classifier: Classifier,
+        origin: Option<Origin>,
         initial: Arc<InitialState>,
+        history: Arc<HistoryGuard>,
         peers: Arc<Peers>,
-        refusals: Arc<Refusals>,
     ) -> Self {
         Self {
-            classifier,
+            origin: Mutex::new(origin),
             initial,
+            history,
             peers,
-            refusals,
             hashings: Mutex::default(),
             incomparable: Mutex::default(),
         }
+    }
+
+    pub(crate) fn get(&self) -> Option<Origin> {
+        *self.origin.lock()
+    }
+
+    /// Takes the origin of a snapshot, and returns the one before.
+    pub(crate) fn replace(&self, origin: Option<Origin>) -> Option<Origin> {
+        std::mem::replace(&mut self.origin.lock(), origin)
     }
 
     /// The data with which this member's store began. None if that is unknown, or not settled yet.
@@ -95,40 +91,68 @@ impl OriginGuard {
         (*self.incomparable.lock()).filter(|_| self.is_newly_restored())
     }
 
-    /// Refuses a caller of another origin, and returns the class of any other. `digest` is what its
-    /// request names.
+    /// Refuses a caller of another origin. `digest` is what its request names.
     pub(crate) async fn check_caller(
         self: &Arc<Self>,
         peer: MemberId,
         digest: Option<u64>,
         role: Role,
-    ) -> Result<Class, Status> {
+    ) -> Result<(), Status> {
         if self.initial.is_unused() {
-            return Ok(Class::SameLog);
+            return Ok(());
         }
 
         if let (Some(own), None) = (self.get(), digest)
             && self.is_newly_restored()
         {
             return match self.compare(self.known_peer(peer), own).await {
-                Comparison::Unused => Err(refusals::status("the caller has no data")),
+                Ok(Comparison::Unused) => Err(refusals::status("the caller has no data")),
                 // The caller would take that error for the news of its own removal, and stop.
-                Comparison::Failed(status) if is_removed_member(&status) => {
+                Err(status) if is_removed_member(&status) => {
                     Err(Status::unavailable("the receiver was removed"))
                 }
-                comparison => self
-                    .conclude(peer, role, comparison)
-                    .map(|()| Class::SameLog),
+                comparison => self.conclude(peer, role, comparison?),
             };
         }
 
-        let class = self.classifier.of_caller(peer, digest).await;
-        class.require_same_origin()?;
-        Ok(class)
+        origins::admit_digest(self.get(), digest)?;
+        if !origins::needs_report(self.get(), digest) {
+            return Ok(());
+        }
+
+        // The last reply may be from before the sender's data was replaced.
+        let fits = |report: DataReport| report.origin.map(|origin| origin.digest) == digest;
+        let probed = self.peers.probed(peer).filter(|probed| probed.replies > 0);
+        if !probed.is_some_and(|probed| probed.data.is_none_or(fits)) {
+            probe::refresh(&self.peers, peer).await;
+        }
+        self.check_report(self.peers.report_of(peer).as_ref())
     }
 
-    pub(crate) fn get(&self) -> Option<Origin> {
-        self.classifier.origin()
+    /// Fails unless a peer shares this member's log. It asks the peer now, so that the result needs
+    /// neither a leader nor a verdict.
+    pub(crate) async fn check_log_of(
+        &self,
+        peer: MemberId,
+        timeout: Duration,
+    ) -> Result<(), Status> {
+        let client = self.peers.client(peer, Purpose::Control);
+        let request = PingRequest {
+            applied: self.history.applied_entry(),
+            call_back: false,
+        };
+        let reply =
+            probe::send(&mut client.ok_or(Error::MemberNotFound)?, request, timeout).await?;
+
+        self.check_report(reply.data.as_ref())?;
+        self.history.verdict.borrow().admit_history_of(peer)?;
+        Ok(histories::admit_reply(&*self.history, peer, &reply)?)
+    }
+
+    fn check_report(&self, report: Option<&DataReport>) -> Result<(), Status> {
+        let Some(theirs) = report else { return Ok(()) };
+        let own = origins::beginning(self.get(), &self.history.revisions.lock());
+        Ok(origins::admit_report(&own, theirs)?)
     }
 
     fn is_newly_restored(&self) -> bool {
@@ -152,20 +176,17 @@ impl OriginGuard {
     /// Call it before asking a peer for its vote.
     pub(crate) async fn check_voter(self: &Arc<Self>, peer: MemberId) -> Result<(), Status> {
         if !self.is_newly_restored() {
-            return self.classifier.of_peer(peer).require_same_log();
+            self.check_report(self.peers.report_of(peer).as_ref())?;
+            return Ok(self.history.verdict.borrow().admit_history_of(peer)?);
         }
         self.check_receiver(peer).await
     }
 
     /// Call it before sending entries to a peer.
     pub(crate) async fn check_follower(self: &Arc<Self>, peer: MemberId) -> Result<(), Status> {
-        let report = self.peers.probed(peer).and_then(|probed| probed.data);
-        let has_run = report.as_ref().is_some_and(|report| report.log_index > 1);
-        if has_run {
-            return self
-                .classifier
-                .of_report(peer, report.as_ref())
-                .require_same_origin();
+        let report = self.peers.report_of(peer);
+        if let Some(report) = report.filter(|report| report.log_index > 1) {
+            return self.check_report(Some(&report));
         }
 
         // A restored peer needs the second entry, and without it gets a snapshot.
@@ -180,73 +201,59 @@ impl OriginGuard {
         let Some(own) = self.get() else {
             return Ok(());
         };
-        self.conclude(peer, Role::Other, self.compare(peer, own).await)
+        self.conclude(peer, Role::Other, self.compare(peer, own).await?)
     }
 
     fn conclude(&self, peer: MemberId, role: Role, comparison: Comparison) -> Result<(), Status> {
         match comparison {
             Comparison::Passed | Comparison::Unused => Ok(()),
             Comparison::Different(evidence) => {
-                Err(self.refusals.record(peer, role, Kind::Origin, evidence))
+                let refusals = &self.history.refusals;
+                Err(refusals.record(peer, role, Kind::Origin, evidence))
             }
             Comparison::Impossible => {
                 *self.incomparable.lock() = Some(peer);
                 Err(refusals::status("its restored data cannot be compared"))
             }
-            Comparison::Failed(status) => Err(status),
         }
     }
 
-    async fn compare(self: &Arc<Self>, peer: MemberId, own: Origin) -> Comparison {
-        let report = match self.ask_for_report(peer).await {
-            Ok(Some(report)) => report,
-            // A founder that has always been alone sends no report.
-            Ok(None) if self.is_newly_restored() => return self.compare_hashes(peer, own).await,
-            Ok(None) => return Comparison::Passed,
-            Err(status) => return Comparison::Failed(status),
-        };
-
-        let has_run = report.log_index > 1;
-        if report.origin.is_some() {
-            return Comparison::Passed;
-        }
-        if has_run && !self.is_newly_restored() {
-            let class = self.classifier.of_report(peer, Some(&report));
-            return (class.require_same_origin())
-                .map_or_else(Comparison::Failed, |()| Comparison::Passed);
-        }
-        if !has_run && !report.started_with_data {
-            return Comparison::Unused;
-        }
-
-        if own == EMPTY || !may_have_begun_at(&report, own.revision) {
-            return Comparison::Different(format!(
-                "one began with {}, and the other has revision {} at log index {}",
-                describe(&own),
-                report.revision,
-                report.log_index
-            ));
-        }
-        self.compare_hashes(peer, own).await
-    }
-
-    async fn ask_for_report(&self, peer: MemberId) -> Result<Option<DataReport>, Status> {
+    async fn compare(self: &Arc<Self>, peer: MemberId, own: Origin) -> Result<Comparison, Status> {
         let client = self.peers.client(peer, Purpose::Control);
         let mut client = client.ok_or(Error::MemberNotFound)?;
-        Ok(probe::ping(&mut client, self.peers.patience()).await?.data)
+        let report = probe::ping(&mut client, self.peers.patience()).await?.data;
+
+        let is_new = self.is_newly_restored();
+        let comparison = match report {
+            // A founder that has always been alone sends no report.
+            None => (!is_new).then_some(Comparison::Passed),
+            // Both have run, so only their first revisions can be compared.
+            Some(report) if report.origin.is_none() && report.log_index > 1 && !is_new => {
+                self.check_report(Some(&report))?;
+                Some(Comparison::Passed)
+            }
+            Some(report) => origins::by_report(own, &report),
+        };
+        match comparison {
+            Some(comparison) => Ok(comparison),
+            None => self.compare_hashes(peer, own).await,
+        }
     }
 
     /// The work has a task of its own, because it may outlast many requests for a vote.
-    async fn compare_hashes(self: &Arc<Self>, peer: MemberId, own: Origin) -> Comparison {
+    async fn compare_hashes(
+        self: &Arc<Self>,
+        peer: MemberId,
+        own: Origin,
+    ) -> Result<Comparison, Status> {
         let start = || {
             let (guard, began) = (Arc::clone(self), clock::now());
             let hashing = async move {
-                let compared = tokio::time::timeout(HASH_TIMEOUT, guard.read_hash(peer, own)).await;
-                let compared = compared.unwrap_or_else(|_| Err(Error::Timeout.into()));
+                let hash = tokio::time::timeout(HASH_TIMEOUT, guard.read_hash(peer, own)).await;
                 let reuse = ((clock::now() - began) * REUSE_FACTOR).max(REUSE_MIN);
-                match compared {
-                    Ok(comparison) => (comparison, clock::now() + reuse),
-                    Err(status) => (Comparison::Failed(status), began),
+                match hash.unwrap_or_else(|_| Err(Error::Timeout.into())) {
+                    Ok(hash) => (Ok(origins::by_hash(own, hash)), clock::now() + reuse),
+                    Err(status) => (Err(status), began),
                 }
             };
             let hashing = hashing.boxed().shared();
@@ -264,32 +271,15 @@ impl OriginGuard {
         hashing.await.0
     }
 
-    async fn read_hash(&self, peer: MemberId, own: Origin) -> Result<Comparison, Status> {
-        let different = Comparison::Different(format!(
-            "one began with {}, and the other did not hold those keys at that revision",
-            describe(&own)
-        ));
-        let theirs = match self.ask_for_hash(peer, own.revision).await {
-            Err(status) if Error::Compacted.is(&status) => return Ok(Comparison::Impossible),
+    async fn read_hash(&self, peer: MemberId, own: Origin) -> Result<FirstHash, Status> {
+        match self.ask_for_hash(peer, own.revision).await {
+            Err(status) if Error::Compacted.is(&status) => Ok(FirstHash::Compacted),
             Err(status) if Error::FutureRev.is(&status) => {
                 let current = self.ask_for_hash(peer, 0).await?;
-                let is_empty = current.hash_revision == EMPTY.revision;
-                return Ok(if is_empty {
-                    Comparison::Unused
-                } else {
-                    different
-                });
+                Ok(FirstHash::Behind(current.hash_revision))
             }
-            answer => answer?,
-        };
-
-        Ok(if theirs.compact_revision != own.compact_revision {
-            Comparison::Impossible
-        } else if theirs.hash == own.hash {
-            Comparison::Passed
-        } else {
-            different
-        })
+            answer => answer.map(FirstHash::Found),
+        }
     }
 
     async fn ask_for_hash(&self, peer: MemberId, revision: i64) -> Result<HashKvResponse, Status> {

@@ -1,7 +1,4 @@
-//! Keeps which peers the guards have refused for their data, and what the verdicts forbid.
-//!
-//! The guards only refuse messages. `jobs/corruption_check` takes their evidence from here, decides
-//! which side is wrong, and puts the consequences back.
+//! Keeps which peers the guards have refused for their data, as evidence for the verdict.
 //!
 //! Promises: a leader that was refused for its history stays refused for its whole term.
 
@@ -15,6 +12,7 @@ use tokio::sync::Notify;
 use tonic::{Code, Status};
 
 use crate::runtime::clock;
+use crate::verdict::Refused;
 
 const REFUSED: &str = "the member keeps its data because of a data mismatch";
 
@@ -37,26 +35,21 @@ pub enum Role {
     Other,
 }
 
-/// What the verdicts on the members' data forbid this one.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Restrictions {
-    pub(crate) must_not_lead: bool,
-    /// Its history is outvoted, so it neither votes nor appends.
-    pub(crate) stays_out: bool,
-    /// The peers whose history this member's majority has outvoted.
-    pub(crate) outvoted_histories: Vec<MemberId>,
-}
-
 #[derive(Debug, Default)]
 pub struct Refusals {
     latest: Mutex<BTreeMap<MemberId, Refusal>>,
-    restrictions: Mutex<Restrictions>,
     added: Notify,
 }
 
 /// The error for a peer whose data differs.
 pub(crate) fn status(why: &str) -> Status {
     Status::failed_precondition(format!("{REFUSED}: {why}"))
+}
+
+impl From<Refused> for Status {
+    fn from(Refused(why): Refused) -> Self {
+        status(&why)
+    }
 }
 
 /// Whether the error is one of [`status`], so that the peer is up.
@@ -106,30 +99,8 @@ impl Refusals {
         self.latest.lock().values().cloned().collect()
     }
 
-    pub(crate) fn restrict(&self, restrictions: Restrictions) {
-        *self.restrictions.lock() = restrictions;
-    }
-
-    pub(crate) fn may_lead(&self) -> bool {
-        !self.restrictions.lock().must_not_lead
-    }
-
-    pub(super) fn is_history_outvoted(&self, peer: MemberId) -> bool {
-        self.restrictions.lock().outvoted_histories.contains(&peer)
-    }
-
-    /// Fails while this member must exchange no vote, entry or request with any peer.
-    pub(crate) fn admit(&self) -> Result<(), Status> {
-        if self.restrictions.lock().stays_out {
-            return Err(status("its history is outvoted"));
-        }
-        Ok(())
-    }
-
-    /// Like [`Self::admit`], for a message of the leader of `term`.
+    /// Fails if the leader of `term` has been refused before.
     pub(super) fn admit_leader(&self, leader: MemberId, term: u64) -> Result<(), Status> {
-        self.admit()?;
-
         match self.latest.lock().get_mut(&leader) {
             Some(refusal) if refusal.role == (Role::Leader { term: Some(term) }) => {
                 refusal.at = clock::now();

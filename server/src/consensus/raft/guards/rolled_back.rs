@@ -36,6 +36,7 @@ use crate::consensus::raft::log::view::LogView;
 use crate::consensus::raft::{RaftOptions, StartError};
 use crate::runtime::fatal::Exit;
 use crate::runtime::tasks::blocking;
+use crate::verdict::histories;
 
 /// The entry that a member lacks. It is the file's second line, after the finding in words.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -174,14 +175,12 @@ impl RollbackGuard {
         let Some(acknowledged) = heartbeat.prev_log_id.as_ref().map(position) else {
             return Ok(());
         };
-        // The entry is looked for first, because a purge may take it in between.
-        let is_kept = self.log.term_of(acknowledged.index) == Some(acknowledged.term)
-            || acknowledged.index <= self.log.purged().index
+        let is_kept = histories::holds(&*self.history, acknowledged)
             || acknowledged.index <= self.snapshot_index.load(Ordering::Acquire);
         // A later leader may have replaced the entry. Its term is stored before that, and read here
         // after the log.
         let leader = heartbeat.vote.leader_id;
-        if is_kept || self.log.vote().is_some_and(|own| own.term > leader.term) {
+        if is_kept || histories::is_deposed(&*self.history, leader.term) {
             return Ok(());
         }
 

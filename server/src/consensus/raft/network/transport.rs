@@ -48,12 +48,13 @@ use crate::consensus::raft::log::view::LogView;
 use crate::consensus::raft::network::coalesce_commits::coalesce_commits;
 use crate::consensus::raft::network::heartbeat::HeartbeatStream;
 use crate::consensus::raft::network::wire::{self, WireError};
-use crate::consensus::raft::revisions::Revisions;
 use crate::consensus::raft::snapshot::{self, OutgoingSnapshots};
 use crate::consensus::raft::state_machine::SnapshotData;
 use crate::consensus::spool;
 use crate::runtime::clock;
 use crate::telemetry::metrics::peer::SnapshotTimer;
+use crate::verdict::revisions::Revisions;
+use crate::verdict::snapshots;
 
 /// The delay between attempts to reach a peer.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -72,7 +73,7 @@ pub(crate) struct Transport {
     pub(crate) peers: Arc<Peers>,
     pub(crate) store: Arc<Store>,
     pub(crate) log: LogView,
-    pub(crate) revisions: Arc<Revisions>,
+    pub(crate) revisions: Arc<Mutex<Revisions>>,
     pub(crate) landmarks: Arc<Landmarks>,
     pub(crate) origin: Arc<OriginGuard>,
     pub(crate) snapshots: OutgoingSnapshots,
@@ -219,16 +220,8 @@ impl Peer {
     async fn check_snapshot_receiver(&self, receiver: &pb::PingReply) -> Result<(), Status> {
         snapshot::check_receiver_format(receiver.snapshot_format)?;
 
-        // The receiver cannot see this itself, because it has not got as far as this member.
-        if let Some(data) = &receiver.data
-            && (data.log_index > 1 || data.started_with_data)
-            && let Some(own) = self.shared.revisions.at(data.log_index)
-            && !own.contains(&data.revision)
-        {
-            return Err(refusals::status(&format!(
-                "at log index {} it has revision {}, which the leader did not have there",
-                data.log_index, data.revision
-            )));
+        if let Some(report) = &receiver.data {
+            snapshots::check_receiver(report, &self.shared.revisions.lock())?;
         }
         self.shared.origin.check_receiver(self.target).await
     }

@@ -81,14 +81,14 @@ impl Installer {
                 .check_caller(from, digest, Role::Other)
                 .await?;
         }
-        if !self.guards.refusals.may_lead() {
+        if !self.guards.history.verdict.borrow().may_lead() {
             return Err(refusals::status("its data is outvoted"));
         }
 
         let (store, origin) = (Arc::clone(store), head.origin);
         let stored = blocking(move || origin::expect_snapshot(&store, applied.index, origin));
         stored.await?.map_err(receive_error)?;
-        let earlier_origin = self.guards.origin.classifier.replace_origin(origin);
+        let earlier_origin = self.guards.origin.replace(origin);
         let earlier_snapshot = self.guards.rollback.expect_snapshot(applied.index);
         let answer = self
             .raft
@@ -99,7 +99,7 @@ impl Installer {
             self.landmarks.replace(head.landmarks).await;
         } else {
             self.guards.rollback.forget_snapshot(earlier_snapshot);
-            self.guards.origin.classifier.replace_origin(earlier_origin);
+            self.guards.origin.replace(earlier_origin);
         }
         Ok(pb::SnapshotReply {
             vote: Some(wire::vote_to_pb(&answer.vote)),

@@ -190,7 +190,7 @@ impl Follower {
         &self,
         request: pb::TransferLeaderRequest,
     ) -> Result<pb::TransferLeaderReply, Status> {
-        if request.to == self.member_id.0 && !self.guards.refusals.may_lead() {
+        if request.to == self.member_id.0 && !self.guards.history.verdict.borrow().may_lead() {
             let refusal = "the member's data is outvoted".to_owned();
             return Ok(pb::TransferLeaderReply { refusal });
         }

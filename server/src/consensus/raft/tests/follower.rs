@@ -324,7 +324,7 @@ async fn no_call_to_a_member_that_never_answers_stays_open() {
 
     // A slow link may need any time for the log, so only the next stream ends this one. With
     // an origin, a probe would come before the stream, and time out.
-    transport.origin.classifier.replace_origin(None);
+    transport.origin.replace(None);
     let mut appending = client.stream_append(stream::empty(), option());
     assert!(timeout(SILENCE, &mut appending).await.is_err());
     let mut next_client = transport.new_client(ONE, &node).await;

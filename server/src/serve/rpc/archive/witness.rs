@@ -30,8 +30,7 @@ pub(super) async fn find(
     let peers = context.raft.peers();
     let (mut others, unreachable) = (peers.ids(), peers.unreachable());
     others.retain(|id| *id != context.cluster.member_id && !unreachable.contains(id));
-    let known = context.mismatches.get().mismatches;
-    others.retain(|id| !known.iter().any(|mismatch| mismatch.blames(*id)));
+    others.retain(|id| !context.raft.verdict().blames(*id));
     // So that one corrupt member is not the witness of every base.
     others.shuffle(&mut rand::rng());
     for id in others {

@@ -79,7 +79,7 @@ pub(super) async fn status_metadata(context: &Context) -> MetadataMap {
     }
     let timings = MetadataValue::from_bytes(&context.timings().encode_to_vec());
     metadata.insert_bin(status::TIMINGS, timings);
-    let known = context.mismatches.get();
+    let known = context.raft.verdict().published();
     if !known.mismatches.is_empty() {
         let known = MetadataValue::from_bytes(&known.encode_to_vec());
         metadata.insert_bin(status::MISMATCHES, known);

@@ -6,11 +6,9 @@
 use ballast_api::MemberId;
 use ballast_api::ballast::v1::Mismatch;
 use ballast_api::ballast::v1::mismatch::Kind;
-use ballast_api::ballastpeerpb::DataReport;
 
-use super::{Ground, Ledger, Past, Peer, blame, is_apart, peer_in, revisions};
-use crate::consensus::raft::class::{other_origin, outvotes_history};
-use crate::consensus::raft::origin::EMPTY;
+use super::{Ledger, Past, Peer, blame, outvote, revisions};
+use crate::verdict::origins::{began_empty, other_origin};
 
 /// Why this member shares no log with a peer.
 #[derive(Clone, Debug)]
@@ -23,21 +21,21 @@ pub(crate) struct Evidence {
 
 /// The signs that a tie between this member and a peer may not be the whole truth.
 #[derive(Debug, Default)]
-pub(super) struct Surroundings {
+pub(crate) struct Surroundings {
     /// This member has a leader, or lost it too recently for an election to have ended.
-    has_recent_leader: bool,
+    pub(crate) has_recent_leader: bool,
     /// A store that has no place for this member runs at a listed address.
-    is_beside_used_store: bool,
+    pub(crate) is_beside_used_store: bool,
 }
 
 impl Ledger {
     /// Begins or ends the finding that the peer is apart. `refused` is what the guards have seen.
-    pub(super) fn compare_beginnings(&mut self, id: MemberId, refused: Option<&Evidence>) {
+    pub(super) fn compare_beginnings(&mut self, id: MemberId, refused: Option<Evidence>) {
         let peer = &self.peers[&id];
         let evidence = if self.own.unused || peer.report.unused {
             None
         } else {
-            let seen = self.other_origin(peer).or_else(|| refused.cloned());
+            let seen = self.other_origin(peer).or(refused);
             seen.or_else(|| self.evidence_of_peer(id, peer))
         };
         let Some(evidence) = evidence else {
@@ -47,7 +45,7 @@ impl Ledger {
             return;
         };
 
-        let mut found = peer.apart.clone().unwrap_or_else(|| {
+        let found = peer.apart.clone().unwrap_or_else(|| {
             let index = self.own.log_index.max(self.start.replaced_at + 1);
             let revisions = [self.own.revision, peer.report.revision];
             Mismatch {
@@ -55,9 +53,7 @@ impl Ledger {
                 ..self.finding(id, evidence.kind, index, revisions)
             }
         });
-        if let Some((wrong, ground)) = self.verdict_of_report(id, &found, &evidence) {
-            found = blame(found, wrong, ground);
-        }
+        let found = self.judge_by_report(id, found, &evidence);
 
         let peer = self.peer(id);
         (peer.apart, peer.revisions) = (Some(found), revisions::Compared::default());
@@ -76,13 +72,13 @@ impl Ledger {
         let concerns_this_member =
             |theirs: &&Mismatch| match (theirs.founded_apart, theirs.blames(id)) {
                 // The peer has stopped for this member's data.
-                (true, true) => peer_in(theirs, id) == Some(self.own_id) && peer.apart.is_some(),
+                (true, true) => theirs.peer_of(id) == Some(self.own_id) && peer.apart.is_some(),
                 // Other founders have stopped for the peer's data.
                 (true, false) => self.is_empty_beside(peer, theirs.kind()),
                 // The peer is outvoted, and this member is of the majority.
                 (false, true) => {
                     let is_refuted = theirs.kind() == Kind::Origin && self.has_origin_of(peer);
-                    is_apart(theirs)
+                    theirs.is_apart()
                         && !is_refuted
                         && (self.own.leader != 0 || peer.apart.is_some())
                 }
@@ -113,27 +109,29 @@ impl Ledger {
         })
     }
 
-    /// The verdict that follows from the peer's latest report, if any does.
-    fn verdict_of_report(
-        &self,
-        id: MemberId,
-        found: &Mismatch,
-        evidence: &Evidence,
-    ) -> Option<(MemberId, Ground)> {
+    /// The finding with the verdict that follows from the peer's latest report, if any does.
+    fn judge_by_report(&self, id: MemberId, found: Mismatch, evidence: &Evidence) -> Mismatch {
+        let began_empty_beside = |wrong| Mismatch {
+            founded_apart: true,
+            ..blame(found.clone(), wrong)
+        };
+
         let peer = &self.peers[&id];
         if self.is_empty_beside(peer, found.kind()) && peer.report.leader == 0 {
-            return Some((self.own_id, Ground::FoundedEmpty));
+            return began_empty_beside(self.own_id);
         }
         let theirs = peer.reported_with(self.own_id);
         if theirs.is_some_and(|theirs| theirs.founded_apart && theirs.blames(id)) {
-            return Some((id, Ground::FoundedEmpty));
+            return began_empty_beside(id);
         }
 
         // A store that began empty has yet to say whether it makes way for this member.
         let may_make_way =
             found.kind() == Kind::Origin && began_empty(&peer.report) && theirs.is_none();
-        let is_outvoted = evidence.is_of_leader && !self.goes_on(found.kind());
-        (is_outvoted && !may_make_way).then_some((self.own_id, Ground::Outvoted))
+        if evidence.is_of_leader && !self.goes_on(found.kind()) && !may_make_way {
+            return outvote(found, self.own_id);
+        }
+        found
     }
 
     /// Outvotes the peer if this member is of a majority. That also overturns a verdict, as when
@@ -145,7 +143,7 @@ impl Ledger {
         let is_final =
             found.blames(self.own_id) && (found.founded_apart || found.kind() == Kind::History);
         if self.goes_on(found.kind()) && !is_final {
-            found = blame(found, id, Ground::Outvoted);
+            found = outvote(found, id);
         }
 
         let peer = self.peer(id);
@@ -167,14 +165,6 @@ impl Ledger {
         self.surroundings.has_recent_leader && is_only_apart && lacks_leader && may_go_on
     }
 
-    pub(crate) fn set_recent_leader(&mut self, has_one: bool) {
-        self.surroundings.has_recent_leader = has_one;
-    }
-
-    pub(crate) fn set_beside_used_store(&mut self, is_beside: bool) {
-        self.surroundings.is_beside_used_store = is_beside;
-    }
-
     /// The advice for a tie keeps one of the two sides, and empties the other listed addresses. It
     /// must not be given while a third store runs there.
     pub(super) fn is_false_choice(&self, peer: &Peer, tie: &Mismatch) -> bool {
@@ -189,18 +179,11 @@ impl Ledger {
         }
     }
 
-    /// The log index that this member had applied when its history was outvoted, if it is.
-    pub(crate) fn history_outvoted_at(&self) -> Option<u64> {
-        let findings = self.peers.values().flat_map(Peer::findings);
-        let verdicts = findings.filter(|found| outvotes_history(found, self.own_id));
-        verdicts.map(|verdict| verdict.log_index).max()
-    }
-
     /// A leader has this member's history, so the one that outvoted it is gone.
     pub(crate) fn end_verdicts_on_history(&mut self) {
         for peer in self.peers.values_mut() {
             peer.apart
-                .take_if(|found| outvotes_history(found, self.own_id));
+                .take_if(|found| found.outvotes_history_of(self.own_id));
         }
     }
 
@@ -235,12 +218,5 @@ impl Ledger {
 
     fn has_leader_of(&self, peer: &Peer) -> bool {
         self.own.leader != 0 && self.own.leader == peer.report.leader
-    }
-}
-
-fn began_empty(report: &DataReport) -> bool {
-    match report.origin {
-        Some(origin) => origin == EMPTY,
-        None => report.first_revision == EMPTY.revision,
     }
 }

@@ -9,18 +9,25 @@
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
-use parking_lot::Mutex;
+use ballast_api::ballastpeerpb::DataReport;
 
 const POINTS_MAX: usize = 4096;
 
 /// A log index, and the revision after that entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Point {
-    pub index: u64,
-    pub revision: i64,
+pub(crate) struct Point {
+    pub(crate) index: u64,
+    pub(crate) revision: i64,
 }
 
 impl Point {
+    pub(super) fn of(report: &DataReport) -> Self {
+        Self {
+            index: report.log_index,
+            revision: report.revision,
+        }
+    }
+
     /// What this point allows the revision at `index` to be.
     fn limits(self, index: u64) -> RangeInclusive<i64> {
         let entries = i64::try_from(index.abs_diff(self.index)).unwrap_or(i64::MAX);
@@ -40,16 +47,16 @@ impl Point {
 
 /// The landmarks from before this member's start, and the points since then, ascending.
 #[derive(Debug, Default)]
-pub struct Revisions(Mutex<VecDeque<Point>>);
+pub(crate) struct Revisions(VecDeque<Point>);
 
 impl Revisions {
     /// Index 0 is left out: a member without entries may have yet to get a restored store.
-    pub fn record(&self, point: Point) {
+    pub(crate) fn record(&mut self, point: Point) {
         if point.index == 0 {
             return;
         }
 
-        let mut points = self.0.lock();
+        let points = &mut self.0;
         points.pop_back_if(|last| last.index == point.index);
         let before_last = points.iter().rev().nth(1);
         if before_last.is_some_and(|before_last| before_last.begins_run_to(point)) {
@@ -64,19 +71,26 @@ impl Revisions {
     }
 
     /// None until an entry has been applied.
-    pub fn last(&self) -> Option<Point> {
-        self.0.lock().back().copied()
+    pub(crate) fn last(&self) -> Option<Point> {
+        self.0.back().copied()
     }
 
     /// The revisions that this store had, or can get, at `index`. None if nothing is known.
-    pub fn at(&self, index: u64) -> Option<RangeInclusive<i64>> {
-        let points = self.0.lock();
+    pub(super) fn at(&self, index: u64) -> Option<RangeInclusive<i64>> {
+        let points = &self.0;
         let next = points.partition_point(|point| point.index < index);
         let nearest = points.iter().skip(next.saturating_sub(1)).take(2);
         let limits = nearest.map(|point| point.limits(index));
         limits
             .reduce(|one, other| *one.start().max(other.start())..=*one.end().min(other.end()))
             .filter(|_| index > 0)
+    }
+
+    /// If this store cannot have a peer's revision at that index, the nearest one that it can have.
+    pub(crate) fn instead_of(&self, theirs: Point) -> Option<i64> {
+        let own = self.at(theirs.index)?;
+        let nearest = theirs.revision.max(*own.start()).min(*own.end());
+        (nearest != theirs.revision).then_some(nearest)
     }
 }
 
@@ -98,14 +112,14 @@ mod tests {
                 truth.push(truth[index - 1] + i64::from(random.random_bool(share_of_writes)));
             }
 
-            let (revisions, applied) = (Revisions::default(), 500..ENTRIES - 500);
+            let (mut revisions, applied) = (Revisions::default(), 500..ENTRIES - 500);
             assert_eq!(revisions.at(1), None);
             for index in applied.clone() {
                 let (index, revision) = (index as u64, truth[index]);
                 revisions.record(Point { index, revision });
             }
 
-            assert!(revisions.0.lock().len() <= POINTS_MAX);
+            assert!(revisions.0.len() <= POINTS_MAX);
             assert_eq!(revisions.at(0), None);
             let exact = applied.end - POINTS_MAX + 2..applied.end;
             for (index, revision) in truth.iter().enumerate().skip(1) {

@@ -7,8 +7,9 @@ use ballast_api::MemberId;
 use ballast_api::ballast::v1::Mismatch;
 use ballast_api::ballast::v1::mismatch::Kind;
 
-use super::{Ground, Ledger, Past, Peer, blame, peer_in};
-use crate::consensus::raft::revisions::{Point, Revisions};
+use super::{Ledger, Past, Peer, blame, outvote};
+use crate::verdict::majority::is_majority;
+use crate::verdict::revisions::{Point, Revisions};
 
 /// The other voters have until a difference has been seen this often to confirm their agreement.
 const SIGHTINGS_WITHOUT_MAJORITY_MAX: u32 = 6;
@@ -39,7 +40,7 @@ impl Compared {
         matches!(self.latest, Outcome::Equal { .. })
     }
 
-    pub(super) fn differ(&self) -> bool {
+    fn differ(&self) -> bool {
         matches!(self.latest, Outcome::Different { sightings: 2.., .. })
     }
 }
@@ -57,10 +58,7 @@ impl Ledger {
         }
 
         // Under writes a peer's latest point may always be ahead, so one waits for this member.
-        let latest = Point {
-            index: peer.report.log_index,
-            revision: peer.report.revision,
-        };
+        let latest = Point::of(&peer.report);
         let reached = peer
             .revisions
             .ahead
@@ -74,20 +72,18 @@ impl Ledger {
 
     /// Returns false if this member cannot tell what its revision was at that point.
     fn compare_point(&mut self, id: MemberId, theirs: Point, revisions: &Revisions) -> bool {
-        let Some(possible) = revisions.at(theirs.index) else {
-            return false;
-        };
-        let nearest = theirs.revision.max(*possible.start()).min(*possible.end());
-        let is_possible = nearest == theirs.revision;
-        if is_possible && possible.start() != possible.end() {
+        let differing = revisions.instead_of(theirs);
+        let is_exact = (revisions.at(theirs.index)).is_some_and(|own| own.start() == own.end());
+        if differing.is_none() && !is_exact {
             return false;
         }
 
+        let nearest = differing.unwrap_or(theirs.revision);
         let found = self.finding(id, Kind::Revision, theirs.index, [nearest, theirs.revision]);
         let since = theirs.index.min(self.own.log_index);
         let peer = self.peer(id);
         peer.revisions.latest = match peer.revisions.latest {
-            _ if is_possible => Outcome::Equal {
+            _ if differing.is_none() => Outcome::Equal {
                 index: theirs.index,
             },
             Outcome::Different { since, sightings } => Outcome::Different {
@@ -116,7 +112,7 @@ impl Ledger {
 
         let verdict = if self.outvotes(peer) {
             let undecided = peer.mismatch.clone().filter(|found| found.undecided);
-            undecided.map(|found| blame(found, id, Ground::Outvoted))
+            undecided.map(|found| outvote(found, id))
         } else {
             self.verdict_of_peer(id, peer)
         };
@@ -136,7 +132,7 @@ impl Ledger {
         if peer.report.outvotes.contains(&self.own.process) {
             let mut theirs = peer.reported_with(self.own_id)?.clone();
             theirs.log_index = theirs.log_index.max(self.start.replaced_at + 1);
-            return Some(blame(theirs, self.own_id, Ground::Outvoted));
+            return Some(outvote(theirs, self.own_id));
         }
         if known.is_some_and(|known| !known.undecided) {
             return None;
@@ -151,9 +147,9 @@ impl Ledger {
             (is_older && is_current && theirs.blames(wrong)).then(|| theirs.clone())
         };
         let accusers = self.count_voters(|_, peer| older_verdict(peer, self.own_id).is_some());
-        if self.is_majority(accusers) {
+        if is_majority(accusers, self.voters()) {
             let theirs = older_verdict(peer, self.own_id)?;
-            return Some(blame(theirs, self.own_id, Ground::Outvoted));
+            return Some(outvote(theirs, self.own_id));
         }
         older_verdict(peer, id).or_else(|| self.verdict_of_own_side(id, peer))
     }
@@ -162,23 +158,21 @@ impl Ledger {
     fn verdict_of_own_side(&self, id: MemberId, peer: &Peer) -> Option<Mismatch> {
         let is_own_side = |right: MemberId| self.peers.get(&right).is_some_and(Peer::agrees);
         let mut verdicts = peer.own_blame(id);
-        let theirs = verdicts.find(|theirs| peer_in(theirs, id).is_some_and(is_own_side))?;
+        let theirs = verdicts.find(|theirs| theirs.peer_of(id).is_some_and(is_own_side))?;
 
-        let ground = if theirs.by_majority {
-            Ground::Outvoted
-        } else {
-            Ground::LowerRevision
-        };
         let found = peer
             .mismatch
             .clone()
             .filter(|found| found.kind() == theirs.kind())?;
-        Some(blame(found, id, ground))
+        Some(Mismatch {
+            by_majority: theirs.by_majority,
+            ..blame(found, id)
+        })
     }
 
     /// Whether a majority has had this member's revision since the peer has had another. An earlier
     /// agreement would count for both.
-    fn outvotes(&self, peer: &Peer) -> bool {
+    pub(super) fn outvotes(&self, peer: &Peer) -> bool {
         let Outcome::Different {
             since,
             sightings: 2..,
@@ -204,12 +198,6 @@ impl Ledger {
             }
         );
         is_recent && self.has_majority(|_, voter| voter.listed.answers && voter.agrees())
-    }
-
-    /// The processes of the peers that this member's majority outvotes by their latest reports.
-    pub(crate) fn outvoted_processes(&self) -> Vec<u64> {
-        let outvoted = self.peers.values().filter(|peer| self.outvotes(peer));
-        outvoted.map(|peer| peer.report.process).collect()
     }
 
     /// Whether the peer has this member's revisions. None until that is known.

@@ -8,31 +8,29 @@
 //!
 //! Promises: only voters count. A member of a majority takes no peer's word that it is wrong. A
 //! verdict stands while members are down, until the two have the same data or one is removed.
-//!
-//! Not here: time, the network and the disk (`mutual.rs`).
 
 mod apart;
 mod content;
 mod revisions;
-#[cfg(test)]
-mod tests;
 
 use std::collections::BTreeMap;
 
 use ballast_api::MemberId;
-use ballast_api::ballast::v1::Mismatch;
 use ballast_api::ballast::v1::mismatch::{Kind, Side};
+use ballast_api::ballast::v1::{Mismatch, Mismatches};
 use ballast_api::ballastpeerpb::DataReport;
+use ballast_storage::LogPosition;
 use ballast_storage::mvcc::HashKv;
-use ballast_text::mismatch::sides;
 
-use crate::consensus::raft::revisions::Revisions;
-pub(super) use apart::Evidence;
-pub(super) use content::Hashes;
+use super::majority::is_majority;
+use super::revisions::Revisions;
+use super::{Restriction, Verdict};
+pub(crate) use apart::Evidence;
+pub(crate) use content::Hashes;
 
 /// What this member has found out about each peer.
 #[derive(Debug)]
-pub(super) struct Ledger {
+pub(crate) struct Ledger {
     own_id: MemberId,
     /// What this member now reports of itself.
     own: DataReport,
@@ -40,7 +38,7 @@ pub(super) struct Ledger {
     start: Start,
     /// A reading has not finished. Where compactions are frequent, none ever may.
     has_yielded: bool,
-    surroundings: apart::Surroundings,
+    pub(crate) surroundings: apart::Surroundings,
     peers: BTreeMap<MemberId, Peer>,
 }
 
@@ -61,15 +59,15 @@ struct Peer {
 
 /// What the list of members and the probes say of a peer.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Listed {
-    pub(super) is_voter: bool,
-    pub(super) answers: bool,
-    pub(super) past: Past,
+pub(crate) struct Listed {
+    pub(crate) is_voter: bool,
+    pub(crate) answers: bool,
+    pub(crate) past: Past,
 }
 
 /// What a peer has done in this cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Past {
+pub(crate) enum Past {
     #[default]
     HasRun,
     /// It has never run here, and the members are still those of the first entry.
@@ -78,30 +76,40 @@ pub(super) enum Past {
     Absent,
 }
 
-/// This member's data at its start.
+/// This member's data and settings at its start.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Start {
+pub(crate) struct Start {
     /// The records up to here come from the disk or from a snapshot, and not from this process.
-    pub(super) revision: i64,
+    pub(crate) revision: i64,
     /// The log index of the snapshot that last replaced them, or 0. No finding from there or before
     /// is about the data that this member has now.
-    pub(super) replaced_at: u64,
+    pub(crate) replaced_at: u64,
+    pub(crate) last_entry: LogPosition,
+    /// True with `--data-mismatch-action=warn`.
+    pub(crate) only_warns: bool,
 }
 
 impl Ledger {
-    /// `stored` are the verdicts from before the start.
-    pub(super) fn new(own_id: MemberId, start: Start, stored: Vec<Mismatch>) -> Self {
+    /// Takes over the `stored` verdicts, except those against data that this member no longer has.
+    pub(crate) fn new(own_id: MemberId, start: Start, stored: Mismatches) -> Self {
+        // A member whose history is outvoted appends nothing. So another end means another log.
+        let LogPosition { term, index } = start.last_entry;
+        let has_other_log = stored.last_index != 0
+            && (stored.last_term, stored.last_index) != (term, index)
+            && (stored.mismatches.iter()).any(|found| found.outvotes_history_of(own_id));
+
         let mut peers = BTreeMap::<_, Peer>::new();
-        for mismatch in stored {
-            let Some(id) = peer_in(&mismatch, own_id) else {
+        for mismatch in stored.mismatches {
+            let Some(id) = mismatch.peer_of(own_id) else {
                 continue;
             };
-            if mismatch.log_index <= start.replaced_at && !mismatch.blames(id) {
+            let is_outdated = has_other_log || mismatch.log_index <= start.replaced_at;
+            if is_outdated && !mismatch.blames(id) {
                 continue;
             }
 
             let peer = peers.entry(id).or_default();
-            if is_apart(&mismatch) {
+            if mismatch.is_apart() {
                 peer.apart = Some(mismatch);
             } else {
                 peer.mismatch = Some(mismatch);
@@ -119,12 +127,15 @@ impl Ledger {
         }
     }
 
-    pub(super) fn set_own(&mut self, report: DataReport, is_voter: bool) {
-        (self.own, self.is_voter) = (report, is_voter);
-    }
+    /// Takes this member's report and the list of the others. A removal ends that peer's mismatch.
+    pub(crate) fn set_members(
+        &mut self,
+        own: DataReport,
+        is_voter: bool,
+        listed: &BTreeMap<MemberId, Listed>,
+    ) {
+        (self.own, self.is_voter) = (own, is_voter);
 
-    /// Takes the current list of the other members. A removal ends the mismatch with that member.
-    pub(super) fn set_peers(&mut self, listed: &BTreeMap<MemberId, Listed>) {
         self.peers.retain(|id, _| listed.contains_key(id));
         for (id, listed) in listed {
             let peer = self.peers.entry(*id).or_default();
@@ -133,17 +144,18 @@ impl Ledger {
         }
     }
 
-    /// Takes a peer's reply to a probe. `compactions` are this member's latest.
-    pub(super) fn record_report(
+    /// Takes a peer's reply to a probe. `compactions` are this member's latest. Returns true if one
+    /// of them has stood in for the reading of all records.
+    pub(crate) fn record_report(
         &mut self,
         id: MemberId,
         report: DataReport,
-        evidence: Option<&Evidence>,
+        evidence: Option<Evidence>,
         revisions: &Revisions,
         compactions: &[HashKv],
-    ) {
+    ) -> bool {
         let Some(peer) = self.peers.get_mut(&id) else {
-            return;
+            return false;
         };
         if report.process != peer.report.process {
             peer.revisions = revisions::Compared::default();
@@ -151,41 +163,64 @@ impl Ledger {
         peer.report = report;
 
         self.compare_beginnings(id, evidence);
-        if self.peers[&id].apart.is_none() && !self.own.unused {
-            self.compare_revisions(id, revisions);
-            self.adopt_content_verdict(id);
-            self.compare_compactions(id, compactions);
+        if self.peers[&id].apart.is_some() || self.own.unused {
+            return false;
         }
+
+        self.compare_revisions(id, revisions);
+        self.adopt_content_verdict(id);
+        self.compare_compactions(id, compactions)
     }
 
-    /// Looks for majorities. One peer's report may decide the mismatch with another.
-    pub(super) fn decide(&mut self) {
+    /// Looks for majorities, and gives the verdict on all evidence so far. One peer's report may
+    /// decide the mismatch with another.
+    pub(crate) fn decide(&mut self, name_of: impl Fn(MemberId) -> String) -> Verdict {
         for id in self.peers.keys().copied().collect::<Vec<_>>() {
             self.decide_apart(id);
             self.decide_revisions(id);
         }
+
+        let mut mismatches: Vec<_> = (self.peers.values())
+            .filter_map(|peer| Some(self.described(self.shown_finding(peer)?, peer, &name_of)))
+            .collect();
+        mismatches.sort_by_key(|mismatch| !self.withholds_keys_for(mismatch));
+
+        let restrictions = mismatches.iter().map(|found| self.restriction_by(found));
+        let outvoted = self.peers.values().filter(|peer| self.outvotes(peer));
+        Verdict {
+            own_id: self.own_id,
+            restriction: restrictions.max().unwrap_or(Restriction::None),
+            outvoted_processes: outvoted.map(|peer| peer.report.process).collect(),
+            mismatches,
+        }
     }
 
-    /// One for each peer that differs, with the latest figures. Those for which this member
-    /// withholds keys come first. The sides have no names.
-    pub(super) fn mismatches(&self) -> Vec<Mismatch> {
-        let is_blamed = self.is_blamed();
-        let of_peer = |peer: &Peer| {
-            let found = peer.findings().min_by_key(|found| found.undecided)?;
-            if found.undecided
-                && (is_blamed || self.expects_majority(peer) || self.is_false_choice(peer, found))
-            {
-                return None;
-            }
-            Some(self.with_latest_figures(found.clone(), peer))
-        };
-
-        let mut known: Vec<_> = self.peers.values().filter_map(of_peer).collect();
-        known.sort_by_key(|mismatch| !self.withholds_keys_for(mismatch));
-        known
+    /// A verdict comes before a tie. A tie is left out if it would mislead, or is about to end.
+    fn shown_finding<'a>(&self, peer: &'a Peer) -> Option<&'a Mismatch> {
+        let found = peer.findings().min_by_key(|found| found.undecided)?;
+        let is_hidden = found.undecided
+            && (self.is_blamed()
+                || self.expects_majority(peer)
+                || self.is_false_choice(peer, found));
+        (!is_hidden).then_some(found)
     }
 
-    pub(super) fn withholds_keys_for(&self, mismatch: &Mismatch) -> bool {
+    fn restriction_by(&self, mismatch: &Mismatch) -> Restriction {
+        // A member that shares no log with the majority cannot serve, whatever the flag says.
+        let binds = !self.start.only_warns || (mismatch.is_apart() && !mismatch.founded_apart);
+
+        if !binds || !self.withholds_keys_for(mismatch) {
+            Restriction::None
+        } else if !mismatch.is_outvoted() {
+            Restriction::NoKeys
+        } else if mismatch.kind() == Kind::History {
+            Restriction::NoPart
+        } else {
+            Restriction::NoLead
+        }
+    }
+
+    fn withholds_keys_for(&self, mismatch: &Mismatch) -> bool {
         if !mismatch.undecided {
             return mismatch.blames(self.own_id);
         }
@@ -197,11 +232,20 @@ impl Ledger {
                 && peer.own_blame(id).next().is_none()
                 && !self.awaits_election(peer)
         };
-        mismatch.kind() != Kind::Content && peer_in(mismatch, self.own_id).is_some_and(casts_doubt)
+        mismatch.is_about_writes() && mismatch.peer_of(self.own_id).is_some_and(casts_doubt)
     }
 
-    fn with_latest_figures(&self, mut mismatch: Mismatch, peer: &Peer) -> Mismatch {
+    /// The finding with its members' names and latest figures.
+    fn described(
+        &self,
+        found: &Mismatch,
+        peer: &Peer,
+        name_of: impl Fn(MemberId) -> String,
+    ) -> Mismatch {
+        let mut mismatch = found.clone();
         for side in mismatch.wrong.iter_mut().chain(&mut mismatch.other) {
+            side.name = name_of(MemberId(side.member_id));
+
             let is_own = side.member_id == self.own_id.0;
             let report = if is_own { &self.own } else { &peer.report };
             if report.revision > 0 {
@@ -219,11 +263,12 @@ impl Ledger {
 
     /// Whether this member and the peers that agree with it are a majority of the voters.
     fn has_majority(&self, agrees: impl Fn(MemberId, &Peer) -> bool) -> bool {
-        self.is_majority(usize::from(self.is_voter) + self.count_voters(agrees))
+        let agreeing = usize::from(self.is_voter) + self.count_voters(agrees);
+        is_majority(agreeing, self.voters())
     }
 
-    fn is_majority(&self, voters: usize) -> bool {
-        2 * voters > usize::from(self.is_voter) + self.count_voters(|_, _| true)
+    fn voters(&self) -> usize {
+        usize::from(self.is_voter) + self.count_voters(|_, _| true)
     }
 
     fn count_voters(&self, counts: impl Fn(MemberId, &Peer) -> bool) -> usize {
@@ -278,7 +323,7 @@ impl Peer {
     /// What the peer reports of its mismatch with a member.
     fn reported_with(&self, member: MemberId) -> Option<&Mismatch> {
         self.reported()
-            .find(|theirs| peer_in(theirs, member).is_some())
+            .find(|theirs| theirs.peer_of(member).is_some())
     }
 
     /// The verdicts by which the peer, whose ID this is, takes its own data for wrong.
@@ -291,38 +336,23 @@ impl Peer {
     }
 }
 
-/// Why a side is wrong.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ground {
-    Outvoted,
-    FoundedEmpty,
-    /// The verdict is one that release 0.4.0 has stored, and that has outlasted the upgrade.
-    LowerRevision,
-}
-
-/// The mismatch with a verdict.
-fn blame(mut mismatch: Mismatch, wrong: MemberId, ground: Ground) -> Mismatch {
-    if sides(&mismatch).0.member_id != wrong.0 {
+/// The mismatch with a verdict that rests on no majority.
+fn blame(mut mismatch: Mismatch, wrong: MemberId) -> Mismatch {
+    if mismatch.members().0 != wrong {
         std::mem::swap(&mut mismatch.wrong, &mut mismatch.other);
     }
     Mismatch {
         undecided: false,
-        by_majority: ground == Ground::Outvoted,
-        founded_apart: ground == Ground::FoundedEmpty,
+        by_majority: false,
+        founded_apart: false,
         ..mismatch
     }
 }
 
-/// Whether the two members share no log.
-pub(crate) fn is_apart(mismatch: &Mismatch) -> bool {
-    mismatch.founded_apart || matches!(mismatch.kind(), Kind::Origin | Kind::History)
-}
-
-/// The member that `member` has this mismatch with. None if it is on neither side.
-pub(super) fn peer_in(mismatch: &Mismatch, member: MemberId) -> Option<MemberId> {
-    let (wrong, other) = sides(mismatch);
-    match (MemberId(wrong.member_id), MemberId(other.member_id)) {
-        (one, peer) | (peer, one) if one == member => Some(peer),
-        _ => None,
+/// The mismatch with a majority's verdict.
+fn outvote(mismatch: Mismatch, wrong: MemberId) -> Mismatch {
+    Mismatch {
+        by_majority: true,
+        ..blame(mismatch, wrong)
     }
 }

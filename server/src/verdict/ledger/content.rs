@@ -7,7 +7,8 @@ use ballast_api::ballast::v1::Mismatch;
 use ballast_api::ballast::v1::mismatch::Kind;
 use ballast_storage::mvcc::HashKv;
 
-use super::{Ground, Ledger, Peer, blame};
+use super::{Ledger, Peer, outvote};
+use crate::verdict::majority::right_hash;
 
 /// How a peer's hashes have compared with this member's.
 #[derive(Debug, Default)]
@@ -38,7 +39,8 @@ pub(crate) struct Hashes {
 }
 
 impl Ledger {
-    pub(super) fn compare_compactions(&mut self, id: MemberId, compactions: &[HashKv]) {
+    /// Returns true if an equal hash has stood in for the reading of all records.
+    pub(super) fn compare_compactions(&mut self, id: MemberId, compactions: &[HashKv]) -> bool {
         let hash_of = |peer: &Peer, compaction: &HashKv| {
             let theirs = peer
                 .report
@@ -54,7 +56,7 @@ impl Ledger {
             Some((compaction, hash_of(peer, compaction).filter(|_| is_new)?))
         });
         let Some((compaction, theirs)) = found else {
-            return;
+            return false;
         };
 
         let with_hash = |(id, peer): (&MemberId, &Peer)| Some((*id, hash_of(peer, compaction)?));
@@ -67,21 +69,21 @@ impl Ledger {
         self.peer(id).content.compaction = hashes.revision;
 
         if theirs != hashes.own {
-            return self.record_other_hash(id, theirs, &hashes);
+            self.record_other_hash(id, theirs, &hashes);
+            return false;
         }
 
         // An equal hash says nothing of later records, so it ends no mismatch. It can stand in for
         // the reading after the start, because the store checks the checksums that it is made of.
         let stands_in = self.has_yielded && hashes.revision >= self.start.revision;
         let state = &mut self.peer(id).content.state;
-        match state {
-            State::Unchecked if stands_in => {
-                *state = State::Equal;
-                tracing::info!(peer_id = %id, "compared all records with the peer's by a compaction; they are equal");
-            }
-            State::Suspect if stands_in => *state = State::Unchecked,
-            _ => {}
-        }
+        let before = *state;
+        *state = match before {
+            State::Unchecked if stands_in => State::Equal,
+            State::Suspect if stands_in => State::Unchecked,
+            other => other,
+        };
+        stands_in && before == State::Unchecked
     }
 
     /// Takes the peer's own finding, because only a member that has just started reads all records.
@@ -139,7 +141,7 @@ impl Ledger {
         }
 
         // A rebuilt member need not wait for a peer that is down, if a majority vouches for it.
-        if self.is_hash_of_majority(hashes.own, hashes) {
+        if self.hash_of_majority(hashes) == Some(hashes.own) {
             let own_id = self.own_id;
             for peer in self.peers.values_mut() {
                 let is_refuted = |known: &mut Mismatch| known.is_outvoted() && known.blames(own_id);
@@ -151,9 +153,11 @@ impl Ledger {
         has_new_suspect
     }
 
-    fn is_hash_of_majority(&self, hash: u32, hashes: &Hashes) -> bool {
-        let others = self.count_voters(|id, _| hashes.peers.contains(&(id, hash)));
-        self.is_majority(others + usize::from(self.is_voter && hashes.own == hash))
+    fn hash_of_majority(&self, hashes: &Hashes) -> Option<u32> {
+        let mut votes = hashes.peers.clone();
+        votes.retain(|(id, _)| self.peers.get(id).is_some_and(|peer| peer.listed.is_voter));
+        votes.extend(self.is_voter.then_some((self.own_id, hashes.own)));
+        right_hash(&votes, self.voters())
     }
 
     fn record_other_hash(&mut self, id: MemberId, theirs: u32, hashes: &Hashes) {
@@ -165,10 +169,11 @@ impl Ledger {
         *state = State::Different;
 
         let mut found = self.finding(id, Kind::Content, hashes.log_index, [hashes.revision; 2]);
-        if self.is_hash_of_majority(hashes.own, hashes) {
-            found = blame(found, id, Ground::Outvoted);
-        } else if self.is_hash_of_majority(theirs, hashes) {
-            found = blame(found, self.own_id, Ground::Outvoted);
+        let right = self.hash_of_majority(hashes);
+        if right == Some(hashes.own) {
+            found = outvote(found, id);
+        } else if right == Some(theirs) {
+            found = outvote(found, self.own_id);
         }
         self.peer(id).record(found);
     }
@@ -191,6 +196,6 @@ impl Peer {
     /// A difference in content that was found after the reading began stays.
     fn end_mismatch(&mut self, read_at: u64) {
         self.mismatch
-            .take_if(|known| known.kind() != Kind::Content || known.log_index <= read_at);
+            .take_if(|known| known.is_about_writes() || known.log_index <= read_at);
     }
 }
