@@ -1,7 +1,7 @@
 //! Refuses the calls for keys that the verdict forbids, and keeps verdicts in the data directory.
 //!
 //! Promises: a verdict survives a restart. Otherwise the wrong side would serve again while the
-//! right one is down. Release 0.4.0 heeds the file too, and earlier ones ignore it.
+//! right one is down.
 //!
 //! Not here: reaching the verdict (`verdict/`), and putting it in force (`jobs/corruption_check`).
 

@@ -47,7 +47,7 @@ pub struct State {
     pub source_answers: bool,
     pub problem: Option<String>,
     /// What the cut-over's rehearsal has shown, or why there was none. The operator's pod always
-    /// has this, unless its release cannot rehearse.
+    /// has this.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rehearsal: Option<String>,
 }

@@ -140,7 +140,8 @@ async fn try_probe(peers: &Peers, id: MemberId) -> Result<(), Status> {
     let reply = ping(&mut client, peers.patience()).await?;
     let took = clock::now() - began;
 
-    // Only releases from 0.7.0 on name themselves in the reply.
+    // The question is needed only beside release 0.6.0, whose reply names no release, like those of
+    // the releases below the floor.
     if reply.release.is_empty() {
         peers.ask_for_release(id).await?;
     } else {

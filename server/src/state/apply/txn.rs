@@ -139,7 +139,7 @@ pub(crate) fn apply(
     request: &pb::TxnRequest,
     reads: &mut Reads<'_>,
 ) -> Result<pb::TxnResponse, Failure> {
-    // Release 7e08721 proposes nested reads. They change nothing, and no caller waits here.
+    // A log of release 7e08721 has nested reads. They change nothing, and no caller waits here.
     if is_read_only(request) {
         return Ok(pb::TxnResponse::default());
     }

@@ -104,7 +104,7 @@ impl View {
             self.forget_replaced_cluster(epoch, id);
         }
         self.in_place.epoch = epoch;
-        // Release 7e08721 gives a new claim no epoch.
+        // A claim that release 7e08721 has made has no epoch.
         let id = id.or_else(|| self.cluster_id());
         let has_our_data = |v: &Volume| id.is_some() && v.marks.cluster_id == id;
         for volume in all {
