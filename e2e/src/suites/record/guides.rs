@@ -3,7 +3,7 @@
 use crate::suites::list::Suite;
 
 /// A page, and the suites that follow it. Each name also stands for the names that begin with it.
-const GUIDES: [(&str, &[&str]); 13] = [
+const GUIDES: [(&str, &[&str]); 14] = [
     ("README.md", &["install_newcomer"]),
     ("docs/disaster-recovery.md", &["operator_scenarios"]),
     ("docs/install.md", &["install_newcomer"]),
@@ -11,6 +11,7 @@ const GUIDES: [(&str, &[&str]); 13] = [
     ("docs/operate/monitoring.md", &["prometheus_operator"]),
     ("docs/operate/outgrowing.md", &["guide_outgrowing"]),
     ("docs/operate/space.md", &["operator_scenarios"]),
+    ("docs/operate/upgrading.md", &["chart"]),
     ("docs/runbooks.md", &["operator_scenarios"]),
     (
         "docs/server/migration.md",
