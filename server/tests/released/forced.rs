@@ -4,7 +4,7 @@ use ballast_api::etcdserverpb as pb;
 use ballast_testkit::wait::eventually;
 
 use crate::fixture::{Fixture, V0_4, V0_5};
-use crate::member::Member;
+use crate::member::{Member, run};
 use crate::opens::PEER_PORTS;
 use crate::peers::{PATIENT, PeerPorts};
 
@@ -66,4 +66,21 @@ async fn a_flag_on_data_without_a_record_acts_only_after_a_start_without_it() {
     let forced = Member::start(&fixture.path("m0"), &[FORCE]).await;
     assert_eq!(count_members(&forced).await, 1);
     fixture.assert_served_by(&forced).await;
+}
+
+#[tokio::test]
+async fn a_rebuild_does_not_arm_a_flag_that_may_be_left_over() {
+    let ports = PeerPorts::hold(PEER_PORTS).await;
+    let fixture = Fixture::unpack(V0_4, "three");
+    let spawn = |name| Member::spawn(&fixture.path(name), &[PATIENT, FORCE]);
+    let mut members = Vec::from(["m0", "m1"].map(spawn));
+    let _forwarders = ports.connect(&mut members).await;
+
+    // The rebuild asks only a leader that has caught up with the member.
+    eventually("a write", || async { members[0].put().await.ok() }).await;
+    run(&["rebuild", "--data-dir"], &fixture.path("m2"));
+
+    members.push(spawn("m2"));
+    let _forwarders = ports.connect(&mut members).await;
+    assert_eq!(count_members(&members[2]).await, 3);
 }

@@ -78,6 +78,15 @@ impl Forcing {
     }
 }
 
+/// Lets the next start ignore a flag that may be left over. A tool must call this before it gives
+/// the database an origin, which would hide that no later release has started on it.
+pub(crate) fn record_if_left_over(data_dir: &Path, locked: &DataDir) -> Result<(), StorageError> {
+    if may_have_acted(data_dir, locked)? {
+        create(&record_path(data_dir))?;
+    }
+    Ok(())
+}
+
 /// Whether the member's last start may have had the flag without recording that.
 fn may_have_acted(data_dir: &Path, locked: &DataDir) -> Result<bool, StorageError> {
     // A forced start would have removed the mark of a rollback.

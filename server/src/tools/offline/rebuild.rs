@@ -40,6 +40,7 @@ use crate::client::{ClientError, Connection, Endpoints};
 use crate::config::Config;
 use crate::config::data_dir::{DataDir, DataDirError};
 use crate::config::nesting;
+use crate::consensus::bootstrap::forcing;
 use crate::consensus::peer::identity::MemberIdentity;
 use crate::consensus::peer::{Peers, Purpose};
 use crate::consensus::raft::{landmarks, origin, snapshot};
@@ -127,6 +128,7 @@ async fn open_and_replace(
     let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
     let tls = Tls::load(config.peer_tls.clone(), &config.data_dir, &[])?;
     let store = node::open_store(config, &data_dir.db, Arc::new(Threads)).await?;
+    forcing::record_if_left_over(&config.data_dir, &data_dir)?;
     let replaced = replace(config, &data_dir, &store, &tls, as_client).await;
     let closing = Arc::clone(&store);
     // A failure to close the old database does not affect the result.
