@@ -3,6 +3,11 @@
 /// Removes all byte order marks, since concatenated files have them in the middle too. Invalid
 /// bytes become U+FFFD.
 pub fn decode(bytes: &[u8]) -> String {
+    // A shell that appends a newline to UTF-16 leaves half a character at the end.
+    let bytes = match bytes {
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => &bytes[..bytes.len() / 2 * 2],
+        _ => bytes,
+    };
     let (text, _encoding, _has_invalid_bytes) = encoding_rs::UTF_8.decode(bytes);
     text.replace('\u{feff}', "")
 }

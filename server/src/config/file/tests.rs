@@ -149,6 +149,12 @@ fn encoding_and_line_endings_do_not_matter() {
     for bytes in [
         windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         windows.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        // A shell has appended a newline.
+        windows
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .chain(*b"\n")
+            .collect(),
         windows.into_bytes(),
         [b"# caf\xe9\n", clean.as_bytes()].concat(),
         b"{\n\t\"name\":\"m\\u00e9\",\n\t\"max-wals\":7\n}".to_vec(),
