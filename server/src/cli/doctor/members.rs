@@ -6,6 +6,8 @@ use ballast_api::MemberId;
 use ballast_api::ballast::v1::PeerTimings;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb::Member;
+use ballast_text::escape_controls;
+use ballast_text::release::{FLOOR, is_below_floor};
 
 use super::survey::{ANSWER_TIMEOUT, Answer, Failure, Survey};
 use super::verdict::{Finding, Kind, Severity, Verdict};
@@ -45,6 +47,7 @@ pub(super) fn judge(survey: &Survey<'_>, verdict: &mut Verdict) {
     let down = judge_links(survey, verdict);
     judge_inbound_links(survey, verdict);
     judge_failures(survey, &down, verdict);
+    judge_floor(survey, verdict);
     judge_settings(survey, verdict);
     note_unasked(survey, &down, verdict);
 }
@@ -374,6 +377,21 @@ fn advice_on_admission(failure: &Failure, text: &str) -> Option<&'static str> {
     } else {
         return None;
     })
+}
+
+fn judge_floor(survey: &Survey<'_>, verdict: &mut Verdict) {
+    for answer in &survey.answers {
+        if let Some(release) = answer.release().filter(|release| is_below_floor(release)) {
+            let message = format!(
+                "{} runs Ballast {}, and this release runs only beside {FLOOR} or later: stop all \
+                 members for the upgrade, as \
+                 docs/operate/upgrading.md#upgrade-from-an-older-release describes",
+                answer.name,
+                escape_controls(release)
+            );
+            verdict.add(Finding::warning(Kind::Settings, message));
+        }
+    }
 }
 
 fn judge_settings(survey: &Survey<'_>, verdict: &mut Verdict) {

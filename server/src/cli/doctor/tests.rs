@@ -71,6 +71,16 @@ fn a_member_that_is_behind_or_older_is_only_a_warning() {
 }
 
 #[test]
+fn members_below_the_floor_get_a_warning_although_their_releases_are_equal() {
+    let older = findings(|all| {
+        for answer in all {
+            report(answer, status::RELEASE, "0.5.0");
+        }
+    });
+    assert!(older.starts_with("warning Settings"), "{older}");
+}
+
+#[test]
 fn what_is_full_is_a_problem_only_if_writes_are_refused() {
     let disk = |index: usize| findings(|all| report(&mut all[index], status::DISK_FULL, "true"));
     assert_eq!([0, 1].map(disk), ["problem DiskFull", "warning DiskFull"]);

@@ -27,6 +27,10 @@ fn refusal(id: MemberId, release: &str) -> String {
     )
 }
 
+pub(super) fn log_refusal(id: MemberId, refusal: &str) {
+    tracing::error!(peer_id = %id, error = refusal, "refused a peer whose release is too old");
+}
+
 impl Peers {
     /// Fails if the peer's release is below the floor.
     pub(crate) fn check_release(&self, id: MemberId) -> Result<(), Status> {
@@ -66,7 +70,7 @@ impl Peers {
         }
 
         if let Some(refusal) = too_old {
-            tracing::error!(peer_id = %id, error = refusal, "refused a peer whose release is too old");
+            log_refusal(id, &refusal);
             self.record_failure(id, &Status::failed_precondition(refusal));
         }
     }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tonic::{Response, Status};
 
 use super::identity::is_removed_member;
-use super::{Client, Peers, Purpose};
+use super::{Client, Peers, Purpose, floor};
 use crate::runtime::clock;
 use crate::runtime::logging::Repeats;
 
@@ -59,7 +59,12 @@ fn warn_of_broken_links(peers: &Peers, warnings: &Repeats<1>) {
     let is_due = |id: MemberId, cause: &str| warnings.pass(&id.to_string(), cause, now).is_some();
 
     for silence in peers.silent() {
-        if is_due(silence.id, &silence.error) {
+        if !is_due(silence.id, &silence.error) {
+            continue;
+        }
+        if let Err(refusal) = peers.check_release(silence.id) {
+            floor::log_refusal(silence.id, refusal.message());
+        } else {
             tracing::warn!(
                 peer_id = %silence.id,
                 urls = silence.urls,
