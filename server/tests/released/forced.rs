@@ -2,6 +2,7 @@
 
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::wait::eventually;
+use tokio::task::spawn_blocking;
 
 use crate::fixture::{Fixture, V0_4, V0_5};
 use crate::member::{Member, run};
@@ -76,9 +77,14 @@ async fn a_rebuild_does_not_arm_a_flag_that_may_be_left_over() {
     let mut members = Vec::from(["m0", "m1"].map(spawn));
     let _forwarders = ports.connect(&mut members).await;
 
-    // The rebuild asks only a leader that has caught up with the member.
-    eventually("a write", || async { members[0].put().await.ok() }).await;
-    run(&["rebuild", "--data-dir"], &fixture.path("m2"));
+    // The rebuild needs two members that have applied the same entries. It must not block this
+    // thread, which forwards its connections.
+    for member in &members {
+        assert_eq!(count_members(member).await, 3);
+    }
+    let dir = fixture.path("m2");
+    let rebuild = spawn_blocking(move || run(&["rebuild", "--data-dir"], &dir));
+    rebuild.await.unwrap();
 
     members.push(spawn("m2"));
     let _forwarders = ports.connect(&mut members).await;
