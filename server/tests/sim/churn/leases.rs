@@ -61,7 +61,8 @@ async fn hold_one(client: &mut Client, id: i64) -> Option<Expiring> {
     };
     writer::send(client, Request::RequestPut(put)).await;
 
-    // A new leader starts each TTL anew, so only a longer life shows whether renewals count.
+    // A new leader starts each lease's TTL anew. So only a lease that outlives its TTL shows
+    // whether the leader counts renewals.
     let mut renewals = client.rng.random_range(0..12);
     while renewals > 0 && client.pause(200..=700).await {
         renewals -= 1;
