@@ -19,7 +19,7 @@ const REMOVED_LINGER_FACTOR: u32 = 2;
 pub async fn probe_peers(raft: Arc<RaftNode>, stop: CancellationToken) {
     tokio::select! {
         () = stop.cancelled() => {}
-        () = probe::run(Arc::clone(raft.peers())) => raft.removed(),
+        () = probe::run(Arc::clone(raft.peers())) => raft.lifetime.set_removed(),
     }
 }
 
@@ -43,7 +43,7 @@ pub async fn follow_members(cluster: Arc<Cluster>, raft: Arc<RaftNode>, stop: Ca
                 }
             };
             let _ = tokio::time::timeout(REMOVED_LINGER_FACTOR * peers.patience(), confirmed).await;
-            return raft.removed();
+            return raft.lifetime.set_removed();
         }
         tokio::select! {
             () = stop.cancelled() => return,

@@ -102,13 +102,16 @@ async fn is_current(context: &Context) -> bool {
         .filter(|id| !peers.withholds_keys(*id))
         .filter_map(|id| Some((id, peers.probed(id)?.recent_index()?)))
         .collect();
-    if !raft.is_quorum(|id| id == raft.member_id() || reported.contains_key(&id)) {
+    if !raft
+        .roster
+        .is_quorum(|id| id == raft.roster.own_id() || reported.contains_key(&id))
+    {
         return false;
     }
 
     // In a busy store, some peer is always a few entries ahead.
     let newest = reported.into_values().max().unwrap_or(0);
-    let (mut applied, began) = (raft.applied(), clock::now());
+    let (mut applied, began) = (raft.log.applied(), clock::now());
     let reached = applied.wait_for(|index| *index >= newest);
     let has_reached = tokio::time::timeout(INTERVAL, reached).await.is_ok();
 

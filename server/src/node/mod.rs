@@ -254,7 +254,7 @@ impl Node {
 
     /// Resolves when the member cannot go on, and says why.
     async fn failed(&self) -> End {
-        self.context.raft.failed().await
+        self.context.raft.lifetime.failed().await
     }
 
     fn load_data_limit(&self) {

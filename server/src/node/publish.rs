@@ -80,7 +80,7 @@ impl Node {
             .is_some_and(|own| !own.peer_ur_ls.iter().any(|url| advertised.contains(url)));
 
         while may_have_moved
-            && !raft.other_voters().is_empty()
+            && !raft.roster.other_voters().is_empty()
             && raft.peers().requests_received() == 0
         {
             tokio::time::sleep(LOOK_INTERVAL).await;
@@ -91,7 +91,7 @@ impl Node {
     /// then this member should count towards the quorum.
     async fn wait_for_promotion(&self) {
         let promoted = async {
-            while self.context.raft.awaits_promotion() {
+            while self.context.raft.roster.awaits_promotion() {
                 tokio::time::sleep(LOOK_INTERVAL).await;
             }
         };

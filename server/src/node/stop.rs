@@ -23,7 +23,7 @@ impl Node {
     pub(super) async fn end_calls_for_restart(&mut self) {
         // The connections are told first, so that a client does not retry on one of them.
         self.serving.stop.cancel();
-        self.context.raft.fail_requests();
+        self.context.raft.lifetime.fail_requests();
         self.drain_clients().await;
     }
 
@@ -47,8 +47,8 @@ impl Node {
 
     pub(super) async fn stop_keeping_lock(mut self) -> Result<DataDir, StorageError> {
         tracing::info!("stopping");
-        self.context.raft.hand_over().await;
-        self.context.raft.fail_requests_if_removed();
+        self.context.raft.transfers.hand_over().await;
+        self.context.raft.lifetime.fail_requests_if_removed();
         self.drain_clients().await;
         logging::silence_openraft();
         self.context.raft.shutdown().await;

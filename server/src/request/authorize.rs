@@ -178,7 +178,7 @@ impl Context {
         caller: &Caller,
         need: Need<'_>,
     ) -> Result<Principal, Status> {
-        if self.raft.has_leader_after_succession().await {
+        if self.raft.leadership.has_leader_after_succession().await {
             self.raft
                 .read_barrier()
                 .await

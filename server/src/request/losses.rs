@@ -211,7 +211,7 @@ impl Context {
 
     pub(crate) fn uptime(&self) -> Uptime {
         let uptime = |started_ms: i64| Uptime {
-            since_ms: started_ms.max(self.raft.returned_ms()),
+            since_ms: started_ms.max(self.raft.leadership.returned_ms()),
             revision: self.store.view().revision(),
         };
         self.losses.running_since_ms().map_or(Uptime::NEVER, uptime)
@@ -236,12 +236,17 @@ impl Context {
     /// not needed for that.
     pub(crate) async fn ask_for_losses(&self) {
         let ask = |id| async move { (id, self.exchange_losses(id).await) };
-        let mut replies: FuturesUnordered<_> =
-            self.raft.other_voters().into_iter().map(ask).collect();
+        let mut replies: FuturesUnordered<_> = self
+            .raft
+            .roster
+            .other_voters()
+            .into_iter()
+            .map(ask)
+            .collect();
 
         let mut news = Losses::default();
         let mut answered = vec![self.cluster.member_id];
-        while !self.raft.is_quorum(|id| answered.contains(&id))
+        while !self.raft.roster.is_quorum(|id| answered.contains(&id))
             && let Some((id, reply)) = replies.next().await
         {
             if let Some(reply) = reply {

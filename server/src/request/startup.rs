@@ -201,7 +201,7 @@ impl Startup {
 
     fn wait_in_raft(&self, context: &Context) -> Wait {
         let raft = &context.raft;
-        if let Some(fault) = raft.disk_fault() {
+        if let Some(fault) = raft.disk.fault() {
             let advice = "check the disk's free space and latency";
             return Wait::new("disk", format!("its disk: {fault}"), advice);
         }
@@ -211,8 +211,8 @@ impl Startup {
 
         let (status, silent) = (raft.status(), raft.peers().silent());
         let answers = |id: MemberId| silent.iter().all(|silence| silence.id != id);
-        let lacks_majority =
-            !silent.is_empty() && (raft.other_voters().is_empty() || !raft.is_quorum(answers));
+        let lacks_majority = !silent.is_empty()
+            && (raft.roster.other_voters().is_empty() || !raft.roster.is_quorum(answers));
         let is_refused_with = |error| silent.iter().any(|silence| silence.error == error);
 
         let mut wait = match status.leader {

@@ -29,7 +29,7 @@ impl Context {
         };
         // A full disk has reports of its own.
         if let Some(DiskFault::LogHangs | DiskFault::DatabaseHangs | DiskFault::ApplyHangs) =
-            self.raft.disk_fault()
+            self.raft.disk.fault()
         {
             timings.slow.push(slowness(Cause::Disk, "", None));
         } else if let took @ Some(_) = syncs.median_above(heartbeat, clock::now()) {

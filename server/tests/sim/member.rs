@@ -239,21 +239,21 @@ impl Machine {
         let raft = &context.raft;
         let outcome = match &request {
             AdminRequest::Transfer(target) => {
-                format!("{}", raft.transfer_leadership(*target).await)
+                format!("{}", raft.transfers.transfer_leadership(*target).await)
             }
             AdminRequest::Change(change) => {
-                let lock = raft.lock_changes().await;
+                let lock = raft.members.lock().await;
                 // After the barrier the member list shows whether an earlier attempt succeeded.
                 if raft.read_barrier().await.is_err() {
                     return;
                 }
-                let Ok(mut group) = raft.group(&lock).await else {
+                let Ok(mut group) = raft.members.group(&lock).await else {
                     return;
                 };
                 if !is_still_needed(context, change) {
                     return;
                 }
-                format!("{:?}", raft.change(&mut group, change).await)
+                format!("{:?}", raft.members.change(&mut group, change).await)
             }
         };
         self.findings

@@ -156,7 +156,7 @@ pub(crate) fn retained_log_with_hung_follower(seed: u64, entries: u64) -> Result
         let Some(context) = &*running else { continue };
 
         let last = context.raft.status().last_index;
-        let purged = context.raft.purged_index();
+        let purged = context.raft.log.purged().index;
         if purged <= *hung_at.get_or_insert(last) {
             most_kept = most_kept.max(last - purged);
         }
@@ -409,7 +409,7 @@ impl World {
     /// How many entries a member lags behind the leader.
     pub(crate) fn lag(&self, leader: usize, number: usize) -> Option<u64> {
         let running = self.machines[leader].running.lock();
-        let (matched, last) = running.as_ref()?.raft.progress_of(id_of(number))?;
+        let (matched, last) = running.as_ref()?.raft.roster.progress_of(id_of(number))?;
         (matched > 0).then(|| last.saturating_sub(matched))
     }
 

@@ -195,7 +195,7 @@ impl Leadership {
     }
 
     /// Waits until a leader is known, and returns its id.
-    pub(super) async fn wait_for_leader(&self) -> Result<MemberId, ProposeError> {
+    pub(crate) async fn wait_for_leader(&self) -> Result<MemberId, ProposeError> {
         let mut changes = self.changes();
         let known = changes.wait_for(|status| status.leader.is_some());
         let known = self.stopping.run_until_cancelled(known).await;

@@ -11,7 +11,7 @@ use crate::consensus::raft::state_machine::Raft;
 use crate::runtime::tasks::blocking;
 
 #[derive(Clone)]
-pub(super) struct Lifetime {
+pub(crate) struct Lifetime {
     pub(super) raft: Raft,
     pub(super) wal: Arc<Wal>,
     /// Asks the owner of the node to stop it.
@@ -34,7 +34,8 @@ impl Lifetime {
         }
     }
 
-    pub(super) async fn failed(&self) -> End {
+    /// Waits until this member must stop, and returns the reason.
+    pub(crate) async fn failed(&self) -> End {
         let mut stop = self.stop.subscribe();
         let held = stop.wait_for(Option::is_some).await;
         match held.as_deref() {
@@ -44,8 +45,21 @@ impl Lifetime {
         }
     }
 
-    pub(super) fn is_removed(&self) -> bool {
-        matches!(*self.stop.subscribe().borrow(), Some(End::Removed))
+    /// Stops this member because it was removed from the cluster.
+    pub(crate) fn set_removed(&self) {
+        self.stop.set_removed();
+    }
+
+    /// A removed member gets no more entries, so the requests that wait for one can only fail.
+    pub(crate) fn fail_requests_if_removed(&self) {
+        if matches!(*self.stop.subscribe().borrow(), Some(End::Removed)) {
+            self.fail_requests();
+        }
+    }
+
+    /// Ends the proposals and reads that wait, and all later ones, with `Stopping`.
+    pub(crate) fn fail_requests(&self) {
+        self.stopping.cancel();
     }
 
     /// Stops Raft and closes the WAL.

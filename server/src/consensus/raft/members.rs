@@ -72,7 +72,7 @@ impl fmt::Debug for Change {
 }
 
 /// Changes the membership while this member is the leader.
-pub(super) struct MemberChanges {
+pub struct MemberChanges {
     pub(super) raft: Raft,
     pub(super) log: LogView,
     pub(super) roster: Roster,
@@ -96,15 +96,12 @@ type WriteResult =
     Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
 
 impl MemberChanges {
-    pub(super) async fn lock(&self) -> ChangeLock<'_> {
+    pub async fn lock(&self) -> ChangeLock<'_> {
         ChangeLock(self.lock.lock().await)
     }
 
     /// Returns the membership, once the latest change is committed and applied here.
-    pub(super) async fn group<'a>(
-        &self,
-        lock: &'a ChangeLock<'_>,
-    ) -> Result<Group<'a>, ProposeError> {
+    pub async fn group<'a>(&self, lock: &'a ChangeLock<'_>) -> Result<Group<'a>, ProposeError> {
         let mut metrics = self.raft.server_metrics();
         let mut applied = self.log.applied();
         let settled = async {
@@ -132,7 +129,7 @@ impl MemberChanges {
     /// must derive the change again.
     ///
     /// The caller must check that the member exists or, for an addition, that it does not.
-    pub(super) async fn change(
+    pub async fn change(
         &self,
         group: &mut Group<'_>,
         change: &Change,
@@ -225,7 +222,7 @@ impl MemberChanges {
 
     /// Adds peer URLs to members for which an older release stored only the id, so that new members
     /// can reach them.
-    pub(super) async fn complete_urls(
+    pub(crate) async fn complete_urls(
         &self,
         group: &mut Group<'_>,
         known: &[(MemberId, Vec<String>)],

@@ -3,9 +3,9 @@
 //! The layers above see commands and log positions. Below are the WAL and the peer connections.
 //! openraft's node id is the number in a `MemberId`.
 //!
-//! `node.rs` is the front, and passes each call on to a room: `election/`, `read/`, `replication/`,
-//! `members.rs` or `guards/`. A room owns its state, and never sees the node. `start.rs` gives each
-//! room those of four shared handles that it needs:
+//! `node.rs` holds the rooms: `election/`, `read/`, `replication/`, `members.rs` and `guards/`. A
+//! room owns its state, and never sees the node. `start.rs` gives each room those of four shared
+//! handles that it needs:
 //!
 //! | handle | answers |
 //! |---|---|

@@ -1,4 +1,6 @@
-//! Offers the Raft layer to the layers above. Each method passes its call on to one room.
+//! Offers the Raft layer to the layers above. A caller asks a room or a handle itself.
+//!
+//! The methods here are those that nearly every caller needs, and those of a room's inner parts.
 //!
 //! Not here: what a method promises, which its room says, and how the rooms are built (`start.rs`).
 
@@ -7,7 +9,6 @@ use std::time::Duration;
 
 use ballast_api::etcdserverpb::InternalRaftRequest;
 use ballast_api::{MemberId, ballastpeerpb as pb};
-use ballast_storage::LogPosition;
 use ballast_storage::mvcc::Store;
 use futures::Stream;
 use parking_lot::MutexGuard;
@@ -26,12 +27,12 @@ use crate::consensus::raft::guards::{DataGuards, founded_again, inbound, stalled
 use crate::consensus::raft::leadership::Leadership;
 use crate::consensus::raft::lifetime::Lifetime;
 use crate::consensus::raft::log::view::LogView;
-use crate::consensus::raft::members::{Change, ChangeLock, Group, MemberChanges};
+use crate::consensus::raft::members::MemberChanges;
 use crate::consensus::raft::read::Reads;
 use crate::consensus::raft::replication::Replication;
 use crate::consensus::raft::roster::Roster;
 use crate::consensus::raft::transfer::Transfers;
-use crate::consensus::raft::{DiskFault, End, ProposeError, RaftStatus};
+use crate::consensus::raft::{ProposeError, RaftStatus};
 use crate::state::apply::Applied;
 use crate::verdict::Verdict;
 use crate::verdict::revisions::Revisions;
@@ -39,17 +40,17 @@ use crate::verdict::revisions::Revisions;
 /// A running member of the Raft cluster.
 pub struct RaftNode {
     pub(super) elections: Arc<Elections>,
-    pub(super) reads: Arc<Reads>,
+    pub(crate) reads: Arc<Reads>,
     pub(super) replication: Replication,
-    pub(super) members: Arc<MemberChanges>,
+    pub members: Arc<MemberChanges>,
     pub(super) guards: Arc<DataGuards>,
-    pub(super) disk: Arc<DiskGuard>,
+    pub(crate) disk: Arc<DiskGuard>,
 
-    pub(super) log: LogView,
-    pub(super) roster: Roster,
-    pub(super) leadership: Arc<Leadership>,
-    pub(super) transfers: Transfers,
-    pub(super) lifetime: Lifetime,
+    pub log: LogView,
+    pub roster: Roster,
+    pub(crate) leadership: Arc<Leadership>,
+    pub transfers: Transfers,
+    pub(crate) lifetime: Lifetime,
 }
 
 impl std::fmt::Debug for RaftNode {
@@ -86,31 +87,12 @@ impl RaftNode {
         self.reads.read_barrier().await
     }
 
-    pub async fn confirmed_index(&self) -> Option<u64> {
-        self.reads.confirmed_index().await
-    }
-}
-
-/// The log.
-impl RaftNode {
-    pub fn applied(&self) -> watch::Receiver<u64> {
-        self.log.applied()
-    }
-
-    pub(crate) fn last_entry(&self) -> LogPosition {
-        self.log.last()
-    }
-
-    pub fn purged_index(&self) -> u64 {
-        self.log.purged().index
-    }
-
     pub fn log_growth_bytes(&self, store: &Store) -> std::io::Result<u64> {
         self.replication.purger.log_growth_bytes(store)
     }
 }
 
-/// The leader.
+/// The leader and the peers.
 impl RaftNode {
     pub fn status(&self) -> RaftStatus {
         self.leadership.status()
@@ -124,87 +106,12 @@ impl RaftNode {
         self.leadership.is_leader()
     }
 
-    pub async fn wait_for_leader(&self) -> Result<MemberId, ProposeError> {
-        self.leadership.wait_for_leader().await
-    }
-
-    pub(crate) async fn has_leader_after_succession(&self) -> bool {
-        self.leadership.has_leader_after_succession().await
-    }
-
-    pub(crate) fn returned_ms(&self) -> i64 {
-        self.leadership.returned_ms()
-    }
-
-    pub async fn transfer_leadership(&self, target: MemberId) -> bool {
-        self.transfers.transfer_leadership(target).await
-    }
-
-    pub async fn hand_over(&self) {
-        self.transfers.hand_over().await;
-    }
-
     pub fn heartbeat_interval(&self) -> Duration {
         self.elections.timeouts.heartbeat
-    }
-}
-
-/// The members.
-impl RaftNode {
-    pub fn member_id(&self) -> MemberId {
-        self.roster.own_id()
     }
 
     pub fn peers(&self) -> &Arc<Peers> {
         self.roster.peers()
-    }
-
-    pub(crate) fn voters(&self) -> Vec<MemberId> {
-        self.roster.voters()
-    }
-
-    pub fn other_voters(&self) -> Vec<MemberId> {
-        self.roster.other_voters()
-    }
-
-    pub(crate) fn is_only_node(&self) -> bool {
-        self.roster.is_only_node()
-    }
-
-    pub(crate) fn is_quorum(&self, counts: impl Fn(MemberId) -> bool) -> bool {
-        self.roster.is_quorum(counts)
-    }
-
-    pub(crate) fn awaits_promotion(&self) -> bool {
-        self.roster.awaits_promotion()
-    }
-
-    pub fn progress_of(&self, id: MemberId) -> Option<(u64, u64)> {
-        self.roster.progress_of(id)
-    }
-
-    pub async fn lock_changes(&self) -> ChangeLock<'_> {
-        self.members.lock().await
-    }
-
-    pub async fn group<'a>(&self, lock: &'a ChangeLock<'_>) -> Result<Group<'a>, ProposeError> {
-        self.members.group(lock).await
-    }
-
-    pub async fn change(
-        &self,
-        group: &mut Group<'_>,
-        change: &Change,
-    ) -> Result<u64, ProposeError> {
-        self.members.change(group, change).await
-    }
-
-    pub async fn complete_urls(
-        &self,
-        group: &mut Group<'_>,
-        known: &[(MemberId, Vec<String>)],
-    ) -> Result<(), ProposeError> {
-        self.members.complete_urls(group, known).await
     }
 }
 
@@ -216,10 +123,6 @@ impl RaftNode {
 
     pub async fn vote(&self, request: pb::VoteRequest) -> Result<pb::VoteReply, Status> {
         self.elections.vote(request).await
-    }
-
-    pub async fn read_index_for(&self, member: MemberId, term: u64) -> Option<u64> {
-        self.reads.read_index_for(member, term).await
     }
 
     pub fn propose_stream(
@@ -268,7 +171,7 @@ impl RaftNode {
     }
 }
 
-/// The guards.
+/// The guards, and the end.
 impl RaftNode {
     pub fn refusals(&self) -> &Refusals {
         &self.guards.history.refusals
@@ -324,10 +227,6 @@ impl RaftNode {
         founded_again::has_always_been_alone(&self.roster).await
     }
 
-    pub fn disk_fault(&self) -> Option<DiskFault> {
-        self.disk.fault()
-    }
-
     pub async fn check_files(&self) {
         self.disk.files.check().await;
     }
@@ -339,35 +238,10 @@ impl RaftNode {
     pub async fn wait_until_reachable(&self) {
         inbound::wait_until_reachable(&self.roster, self.heartbeat_interval()).await;
     }
-}
-
-/// The end.
-impl RaftNode {
-    /// Waits until this member must stop, and returns the reason.
-    pub async fn failed(&self) -> End {
-        self.lifetime.failed().await
-    }
-
-    /// Stops this member because it was removed from the cluster.
-    pub fn removed(&self) {
-        self.lifetime.stop.set_removed();
-    }
-
-    /// A removed member gets no more entries, so the requests that wait for one can only fail.
-    pub fn fail_requests_if_removed(&self) {
-        if self.lifetime.is_removed() {
-            self.fail_requests();
-        }
-    }
-
-    /// Ends the proposals and reads that wait, and all later ones, with `Stopping`.
-    pub fn fail_requests(&self) {
-        self.lifetime.stopping.cancel();
-    }
 
     /// Stops Raft and closes the WAL. Proposals in flight fail with `Stopping`.
     pub async fn shutdown(&self) {
-        self.fail_requests();
+        self.lifetime.fail_requests();
         self.leadership.end();
         self.lifetime.close().await;
     }

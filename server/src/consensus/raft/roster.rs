@@ -16,7 +16,7 @@ use crate::consensus::raft::state_machine::Raft;
 
 /// A handle that reads the membership. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Roster {
+pub struct Roster {
     raft: Raft,
     log: LogView,
     peers: Arc<Peers>,
@@ -51,7 +51,7 @@ impl Roster {
 
     /// Returns the member's matched index and the leader's last index. None for a member that this
     /// one does not replicate to.
-    pub(crate) fn progress_of(&self, id: MemberId) -> Option<(u64, u64)> {
+    pub fn progress_of(&self, id: MemberId) -> Option<(u64, u64)> {
         let last = self.log.last().index;
         if id == self.own_id() {
             return Some((last, last));

@@ -36,7 +36,7 @@ pub(super) struct Healthy {
 
 /// A handle that moves the leadership away from this member. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Transfers {
+pub struct Transfers {
     raft: Raft,
     roster: Roster,
     leadership: Arc<Leadership>,
@@ -60,7 +60,7 @@ impl Transfers {
 
     /// Makes `target` the leader. Returns false if it is not ready within three election timeouts,
     /// or is not elected within the request timeout.
-    pub(super) async fn transfer_leadership(&self, target: MemberId) -> bool {
+    pub async fn transfer_leadership(&self, target: MemberId) -> bool {
         let started = clock::now();
         tracing::info!(
             current_leader_member_id = %self.roster.own_id(),
@@ -126,7 +126,7 @@ impl Transfers {
     }
 
     /// Transfers the leadership before a shutdown, to spare clients an election timeout.
-    pub(super) async fn hand_over(&self) {
+    pub(crate) async fn hand_over(&self) {
         if !self.leadership.is_leader() {
             return;
         }

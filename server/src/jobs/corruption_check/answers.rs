@@ -66,7 +66,7 @@ pub(crate) async fn hash_in_background(
     revision: i64,
 ) -> Result<HashKvResponse, Status> {
     // The member that asks may be a few entries ahead.
-    let mut applied = context.raft.applied();
+    let mut applied = context.raft.log.applied();
     let reached = applied.wait_for(|_| context.store.view().revision() >= revision);
     let has_reached = tokio::time::timeout(context.limits.request_timeout, reached).await;
     has_reached.map(drop).map_err(|_| Error::FutureRev)?;

@@ -81,7 +81,7 @@ impl MutualCheck {
         let start = Start {
             revision: store.view().revision(),
             replaced_at: store.installed()?.map_or(0, |installed| installed.index),
-            last_entry: context.raft.last_entry(),
+            last_entry: context.raft.log.last(),
             only_warns: !stops_on_mismatch,
         };
         let ledger = Ledger::new(context.cluster.member_id, start, mismatches::load(&path)?);
@@ -133,11 +133,13 @@ impl MutualCheck {
             }
         };
 
-        let mut voters = raft.other_voters();
+        let mut voters = raft.roster.other_voters();
         voters.retain(|id| raft.peers().active_since(*id).is_some());
         let mut comparisons: FuturesUnordered<_> = voters.into_iter().map(compare).collect();
-        let is_vouched_for =
-            || raft.is_quorum(|id| id == cluster.member_id || agrees_with(id) == Some(true));
+        let is_vouched_for = || {
+            raft.roster
+                .is_quorum(|id| id == cluster.member_id || agrees_with(id) == Some(true))
+        };
         let compared = async { while !is_vouched_for() && comparisons.next().await.is_some() {} };
         let _ = timeout(2 * raft.peers().patience(), compared).await;
     }
@@ -147,7 +149,7 @@ impl MutualCheck {
         let Context { raft, cluster, .. } = &*self.context;
         let mut ledger = self.ledger.lock();
 
-        let (members, voters) = (cluster.members(), raft.voters());
+        let (members, voters) = (cluster.members(), raft.roster.voters());
         let others = members
             .iter()
             .filter(|member| member.id != cluster.member_id.0);
@@ -463,7 +465,7 @@ impl MutualCheck {
             let successors = self.successors();
             if raft.is_leader() && !successors.is_empty() {
                 let successor = successors[attempt % successors.len()];
-                raft.transfer_leadership(successor).await;
+                raft.transfers.transfer_leadership(successor).await;
             }
             sleep(HAND_OVER_INTERVAL).await;
         }
@@ -472,7 +474,7 @@ impl MutualCheck {
     /// The voters that serve keys, among those whose data is right where this member's is wrong.
     fn successors(&self) -> Vec<MemberId> {
         let raft = &self.context.raft;
-        let (peers, voters) = (raft.peers(), raft.other_voters());
+        let (peers, voters) = (raft.peers(), raft.roster.other_voters());
         let serves_keys = |id| peers.active_since(id).is_some() && !peers.withholds_keys(id);
 
         let mut successors = raft.verdict().right_peers();

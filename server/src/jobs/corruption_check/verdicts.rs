@@ -14,7 +14,7 @@ use crate::verdict::ledger::Ledger;
 
 pub(super) async fn store(context: &Context, path: &Path) {
     let raft = &context.raft;
-    let (mut known, last) = (raft.verdict().published(), raft.last_entry());
+    let (mut known, last) = (raft.verdict().published(), raft.log.last());
     known.mismatches.retain(|mismatch| !mismatch.undecided);
     (known.last_term, known.last_index) = (last.term, last.index);
 

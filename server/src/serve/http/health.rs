@@ -141,7 +141,7 @@ impl Http {
     async fn disk_fault(&self) -> Option<DiskFault> {
         let raft = &self.context.raft;
         let _ = tokio::time::timeout(FILE_CHECK_TIMEOUT, raft.check_files()).await;
-        raft.disk_fault()
+        raft.disk.fault()
     }
 
     async fn read(&self, serializable: bool) -> Result<(), String> {

@@ -329,7 +329,7 @@ impl Peer for PeerService {
             .await?;
         self.check_standing()?;
 
-        match self.context.raft.read_index_for(from, term).await {
+        match self.context.raft.reads.read_index_for(from, term).await {
             Some(index) => Ok(Response::new(peerpb::ReadIndexReply { index })),
             None => Err(Error::NotLeader.into()),
         }
@@ -375,7 +375,7 @@ impl Peer for PeerService {
 
         // The sender then has another log, whose indexes say nothing about this member's data.
         let is_apart = self.context.raft.has_always_been_alone().await;
-        let disk_fault = self.context.raft.disk_fault();
+        let disk_fault = self.context.raft.disk.fault();
         let may_lead = self.context.raft.verdict().may_lead();
         let (history, applied) = (self.context.raft.history(), request.get_ref().applied);
         let inclusion = applied.map(|entry| histories::includes(history, &entry));
@@ -449,7 +449,7 @@ impl Peer for PeerService {
         let event = self.admit_rebuild(&caller, request.metadata()).await?;
 
         // Confirm leadership with a quorum: this member may have been deposed without knowing.
-        if self.context.raft.confirmed_index().await.is_none() {
+        if self.context.raft.reads.confirmed_index().await.is_none() {
             return Err(Error::NotLeader.into());
         }
         if let Some(refusal) = self.context.mismatch_refusal() {

@@ -137,5 +137,5 @@ impl Standing {
 
 /// The log learns first that a member is added, and the member list learns last that one is gone.
 fn is_sole_member(context: &Context) -> bool {
-    context.raft.is_only_node() && context.cluster.members().len() <= 1
+    context.raft.roster.is_only_node() && context.cluster.members().len() <= 1
 }

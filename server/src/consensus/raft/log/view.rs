@@ -11,7 +11,7 @@ use crate::consensus::raft::entry::Entry;
 
 /// A handle that reads the log. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct LogView {
+pub struct LogView {
     log: LogStore,
     applied: watch::Receiver<u64>,
 }
@@ -26,7 +26,7 @@ impl LogView {
     }
 
     /// The entries up to this one are gone from the log.
-    pub(crate) fn purged(&self) -> LogPosition {
+    pub fn purged(&self) -> LogPosition {
         self.log.wal.purged()
     }
 

@@ -21,7 +21,7 @@ use crate::consensus::raft::state_machine::Raft;
 /// A read that waits longer for its barrier is counted as slow (etcd: readIndexRetryTime).
 const SLOW_BARRIER: Duration = Duration::from_millis(500);
 
-pub(super) struct Reads {
+pub(crate) struct Reads {
     pub(super) raft: Raft,
     pub(super) log: LogView,
     pub(super) roster: Roster,

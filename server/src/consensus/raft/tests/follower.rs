@@ -155,7 +155,7 @@ async fn a_snapshot_of_committed_entries_is_acknowledged_only_once_they_are_sync
     follower.append(first_append(1, ONE)).await;
 
     let stalled = follower.disk.lock().await;
-    let mut applied = follower.member.node.applied();
+    let mut applied = follower.member.node.log.applied();
     tokio::select! {
         reply = follower.append(append_after(leader_vote(1, ONE), at(1, 2))) => {
             panic!("an entry was acknowledged before its sync: {reply:?}");

@@ -154,8 +154,8 @@ impl Member {
         }
         let deadline = tokio::time::sleep(Duration::from_secs(30));
         tokio::pin!(deadline);
-        let mut changed = self.node.applied();
-        while self.node.purged_index() < 100 {
+        let mut changed = self.node.log.applied();
+        while self.node.log.purged().index < 100 {
             tokio::select! {
                 () = &mut deadline => panic!("the log was not purged"),
                 _ = changed.changed() => {}
@@ -198,12 +198,12 @@ async fn the_log_is_purged_only_up_to_the_database_and_the_member_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let member = start(dir.path()).await;
     member.put_until_purged().await;
-    let purged = member.node.purged_index();
+    let purged = member.node.log.purged().index;
     assert!(member.store.durable().index >= purged);
     member.stop().await;
     let member = start(dir.path()).await;
     assert_eq!(member.get("k0").await.as_deref(), Some(&b"294"[..]));
-    assert!(member.node.purged_index() >= purged);
+    assert!(member.node.log.purged().index >= purged);
     member.stop().await;
 }
 
@@ -263,20 +263,22 @@ async fn a_cancelled_membership_change_is_visible_to_the_next_one() {
             urls: urls.clone(),
         };
         {
-            let lock = node.lock_changes().await;
-            let mut group = node.group(&lock).await.unwrap();
-            node.change(&mut group, &add).await.unwrap();
-            let cancelled = node.change(&mut group, &Change::Remove { id: MemberId(8) });
+            let lock = node.members.lock().await;
+            let mut group = node.members.group(&lock).await.unwrap();
+            node.members.change(&mut group, &add).await.unwrap();
+            let cancelled = node
+                .members
+                .change(&mut group, &Change::Remove { id: MemberId(8) });
             futures::pin_mut!(cancelled);
             assert!(futures::poll!(cancelled).is_pending());
         }
         loop {
-            let lock = node.lock_changes().await;
-            let mut group = node.group(&lock).await.unwrap();
+            let lock = node.members.lock().await;
+            let mut group = node.members.group(&lock).await.unwrap();
             if !listed() {
                 break;
             }
-            let outdated = node.change(&mut group, &update).await;
+            let outdated = node.members.change(&mut group, &update).await;
             assert_eq!(outdated, Err(ProposeError::NoLeader));
         }
     }
@@ -496,7 +498,9 @@ async fn raft_stays_responsive_while_apply_waits_for_the_database() {
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
             }
-            answered.send(member.node.confirmed_index().await).unwrap();
+            answered
+                .send(member.node.reads.confirmed_index().await)
+                .unwrap();
         }
     });
     // Not a tokio timer, which a blocked worker would never fire.

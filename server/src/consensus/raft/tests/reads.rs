@@ -194,7 +194,7 @@ async fn replies_that_were_sent_before_a_read_do_not_confirm_it() {
         old.push(Held::next(&mut in_network, true).await);
     }
     // The follower may have elected another leader by now.
-    let mut confirming = Box::pin(member.node.confirmed_index());
+    let mut confirming = Box::pin(member.node.reads.confirmed_index());
     assert!(futures::poll!(&mut confirming).is_pending());
     member
         .node
@@ -244,10 +244,10 @@ async fn a_voter_of_the_leaders_term_confirms_its_own_read() {
     follower.is_cut_off.store(true, Ordering::SeqCst);
     let (node, status) = (&member.node, member.node.status());
     let answers = tokio::join!(
-        node.read_index_for(MemberId(8), status.term),
-        unless_unanswered(node.read_index_for(MemberId(8), status.term + 1)),
-        unless_unanswered(node.read_index_for(MemberId(8), 0)),
-        unless_unanswered(node.read_index_for(MemberId(9), status.term)),
+        node.reads.read_index_for(MemberId(8), status.term),
+        unless_unanswered(node.reads.read_index_for(MemberId(8), status.term + 1)),
+        unless_unanswered(node.reads.read_index_for(MemberId(8), 0)),
+        unless_unanswered(node.reads.read_index_for(MemberId(9), status.term)),
     );
     assert_eq!(answers, (Some(status.applied_index), None, None, None));
     member.node.shutdown().await;
@@ -264,7 +264,7 @@ async fn the_lease_is_no_longer_than_the_followers_promise() {
     for promise_ms in [0, 20] {
         follower.promise_ms.store(promise_ms, Ordering::SeqCst);
         for _ in 0..5 {
-            node.confirmed_index().await.unwrap();
+            node.reads.confirmed_index().await.unwrap();
             assert_eq!(node.reads.index_by_lease().await, None, "{promise_ms} ms");
         }
     }

@@ -56,7 +56,7 @@ pub(super) async fn change(
 
     // The wait only lets the client's next call see the change here. The change is made, even if
     // this member lags or stops.
-    let mut applied = context.raft.applied();
+    let mut applied = context.raft.log.applied();
     let caught_up = applied.wait_for(|applied| *applied >= reply.index);
     let _ = tokio::time::timeout(timeout, caught_up).await;
     Ok(reply)
@@ -80,7 +80,7 @@ async fn call_leader(
                 ChangeRequest::Update(_) | ChangeRequest::Promote(_) => {}
             }
         }
-        let leader = context.raft.wait_for_leader().await;
+        let leader = context.raft.leadership.wait_for_leader().await;
         let leader = leader.map_err(status::from_propose)?;
         let answer = if leader == context.cluster.member_id {
             change_as_leader(context, requested.clone()).await
@@ -110,13 +110,13 @@ pub(in crate::serve::rpc) async fn change_as_leader(
 ) -> Result<peerpb::ChangeMembersReply, Status> {
     // The member that forwarded the change may have other flags.
     check_schemes(context, &requested)?;
-    let lock = context.raft.lock_changes().await;
+    let lock = context.raft.members.lock().await;
     // A quorum timeout also becomes `NotLeader`: nothing has been proposed yet.
     context
         .confirm_leads()
         .await
         .map_err(|_| Error::NotLeader)?;
-    let group = context.raft.group(&lock).await;
+    let group = context.raft.members.group(&lock).await;
     let mut group = group.map_err(status::from_propose)?;
     let promotes = matches!(requested, ChangeRequest::Promote(_));
     let change = match validate(context, requested) {
@@ -136,8 +136,12 @@ pub(in crate::serve::rpc) async fn change_as_leader(
         .map(|member| (MemberId(member.id), member.peer_ur_ls))
         .collect();
     let changed = async {
-        context.raft.complete_urls(&mut group, &known).await?;
-        context.raft.change(&mut group, &change).await
+        context
+            .raft
+            .members
+            .complete_urls(&mut group, &known)
+            .await?;
+        context.raft.members.change(&mut group, &change).await
     };
     let index = changed.await.map_err(|error| match error {
         ProposeError::NoLeader => Error::NotLeader.into(),
@@ -349,7 +353,11 @@ fn healthy_voters(context: &Context, members: &[pb::Member]) -> usize {
 
 /// Checks that a member has at least [`READY_SHARE`] of the leader's log.
 fn check_ready(context: &Context, id: MemberId) -> Result<(), Error> {
-    let (matched, last) = context.raft.progress_of(id).ok_or(Error::MemberNotFound)?;
+    let (matched, last) = context
+        .raft
+        .roster
+        .progress_of(id)
+        .ok_or(Error::MemberNotFound)?;
     let share = matched as f64 / (last.max(1)) as f64;
     if share < READY_SHARE {
         tracing::error!(

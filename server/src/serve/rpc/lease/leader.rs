@@ -30,7 +30,7 @@ where
     }
     let retries = async {
         loop {
-            let leader = context.raft.wait_for_leader().await;
+            let leader = context.raft.leadership.wait_for_leader().await;
             let leader = leader.map_err(status::from_propose)?;
             let response = if leader == context.cluster.member_id {
                 local().await

@@ -87,7 +87,7 @@ impl Maintenance for MaintenanceService {
         );
         let refusal = context.refusal_of_keys();
         errors.extend(refusal.map(|refusal| refusal.message().to_owned()));
-        if let Some(fault @ DiskFault::FilesGone) = context.raft.disk_fault() {
+        if let Some(fault @ DiskFault::FilesGone) = context.raft.disk.fault() {
             errors.push(format!("ballast: {fault}"));
         }
         let mut response = Response::new(pb::StatusResponse {
@@ -189,7 +189,7 @@ impl Maintenance for MaintenanceService {
             _ => return Err(Error::BadLeaderTransferee.into()),
         }
         if target != self.context.cluster.member_id {
-            let moved = self.context.raft.transfer_leadership(target);
+            let moved = self.context.raft.transfers.transfer_leadership(target);
             let moved = tokio::time::timeout(self.context.limits.request_timeout, moved).await;
             if !moved.unwrap_or_default() {
                 return Err(Status::unknown(

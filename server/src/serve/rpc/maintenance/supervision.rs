@@ -30,7 +30,7 @@ pub(super) async fn status_metadata(context: &Context) -> MetadataMap {
     set(status::ADMISSION, admitted_clients(context));
     let defragmenting = context.defragmenter.is_running();
     set(status::DEFRAGMENTING, &defragmenting.to_string());
-    let disk_full = context.raft.disk_fault() == Some(DiskFault::LogFull);
+    let disk_full = context.raft.disk.fault() == Some(DiskFault::LogFull);
     set(status::DISK_FULL, &disk_full.to_string());
     let store = &context.store;
     let disk = context.reports.run(|| {

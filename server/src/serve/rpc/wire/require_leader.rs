@@ -21,7 +21,7 @@ pub(in crate::serve::rpc) fn is_requested(metadata: &HeaderMap) -> bool {
 /// Decides on a new call that has found no leader. etcd's client gives a watch up after `NoLeader`,
 /// so that error is kept for a member that really has lost its leader.
 pub(in crate::serve::rpc) async fn admit(context: &Context) -> Result<(), Error> {
-    if context.raft.has_leader_after_succession().await {
+    if context.raft.leadership.has_leader_after_succession().await {
         Ok(())
     } else if context.insight.stopping.is_cancelled() {
         Err(Error::Stopped)
