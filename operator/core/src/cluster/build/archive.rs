@@ -5,7 +5,7 @@ use kube::ResourceExt;
 use serde_json::json;
 
 use super::backup_file::{
-    BackupFile, add_flags, add_volume, bucket_flags, mount_bucket, mount_identity,
+    BackupFile, SCRATCH_MOUNT, add_flags, bucket_flags, mount_bucket, mount_identity,
 };
 use super::helper::{
     AGENT_BINARY, Destination, GRACE_SECS, Helper, agent_container, empty_volume, helper_pod,
@@ -14,8 +14,8 @@ use super::helper::{
 use super::inputs::PodInputs;
 use super::neighbours::{allow_eviction, skip_in_velero};
 use super::pod::{
-    DATA_DIR, DATA_MOUNT, STORE_BINARY, TLS_MOUNT, claim_volume, container_security, mount, port,
-    probe, secret_volume,
+    DATA_DIR, DATA_MOUNT, STORE_BINARY, TLS_MOUNT, add_volume, claim_volume, container, mount,
+    mount_tls, port, probe, variable,
 };
 use super::scratch::size_for_archive;
 use super::{BACKUP_COMPONENT, COMPONENT_LABEL, hash, owned, set_hash};
@@ -30,7 +30,6 @@ use crate::store::Scheme;
 
 /// The container that runs a command of `ballast archive`.
 pub const ARCHIVE_CONTAINER: &str = "archive";
-const SCRATCH_MOUNT: &str = "/scratch";
 /// Mount point of the stopped member's claim that a restore reads.
 const SOURCE_MOUNT: &str = "/source";
 /// Time for the upload of the last changes.
@@ -70,17 +69,16 @@ impl Runner {
         archive: Option<&DesiredArchive>,
     ) -> Pod {
         let container = Container {
-            name: ARCHIVE_CONTAINER.to_owned(),
-            image: Some(self.image.clone()),
-            image_pull_policy: Some(self.pull_policy.clone()),
             command: Some(vec![STORE_BINARY.to_owned()]),
             args: Some(vec!["archive".to_owned(), verb.to_owned()]),
             env: Some(scratch_variable()),
-            resources: self.settings.resources.clone(),
-            security_context: Some(container_security()),
-            termination_message_policy: Some("FallbackToLogsOnError".to_owned()),
             volume_mounts: Some(vec![mount("scratch", SCRATCH_MOUNT, false)]),
-            ..Container::default()
+            ..container(
+                ARCHIVE_CONTAINER,
+                &self.image,
+                &self.pull_policy,
+                &self.settings,
+            )
         };
         let mut pod = Pod {
             spec: Some(PodSpec {
@@ -98,11 +96,7 @@ impl Runner {
 }
 
 fn scratch_variable() -> Vec<EnvVar> {
-    vec![EnvVar {
-        name: "BALLAST_ARCHIVE_SCRATCH_DIR".to_owned(),
-        value: Some(SCRATCH_MOUNT.to_owned()),
-        value_from: None,
-    }]
+    vec![variable("BALLAST_ARCHIVE_SCRATCH_DIR", SCRATCH_MOUNT)]
 }
 
 /// The pod that runs `ballast archive run`. Any change to it replaces it.
@@ -116,13 +110,9 @@ pub fn build_archiver(view: &View, archive: &DesiredArchive) -> Pod {
         let recipients = keys.recipients.iter().map(|r| format!("--recipient={r}"));
         add_flags(&mut pod, [identity].into_iter().chain(recipients));
     }
-    let spec = pod.spec.get_or_insert_default();
-    keep_running(spec);
+    keep_running(pod.spec.get_or_insert_default());
     if view.client_scheme() == Scheme::Https {
-        let certificate = secret_volume("tls", desired.secret(&Holder::Backup));
-        spec.volumes.get_or_insert_default().push(certificate);
-        let mounts = spec.containers[0].volume_mounts.get_or_insert_default();
-        mounts.push(mount("tls", TLS_MOUNT, true));
+        mount_tls(&mut pod, desired.secret(&Holder::Backup));
     }
 
     let of_bucket = std::mem::take(pod.labels_mut());

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::hash;
 use super::helper::empty_volume;
-use super::pod::{claim_volume, mount};
+use super::pod::{add_volume, claim_volume};
 use crate::agent::secrets_mount;
 use crate::cluster::desired::Desired;
 use crate::crd::{BackupArtifact, BackupLocation, BucketTarget, SecretRef, StoreBackupStatus};
@@ -183,11 +183,14 @@ pub fn mount_bucket(pod: &mut Pod, bucket: &BucketTarget) {
         .proxy()
         .and_then(|p| p.credentials_secret_ref.as_ref());
     let secrets = [
-        bucket.credentials().map(|secret| project(secret, keys)),
-        bucket.authority().map(|secret| project(secret, &[CA_KEY])),
-        proxy.map(|secret| project(secret, &PROXY_KEYS)),
+        (bucket.credentials(), keys),
+        (bucket.authority(), &[CA_KEY]),
+        (proxy, &PROXY_KEYS),
     ];
-    let sources: Vec<_> = secrets.into_iter().flatten().collect();
+    let sources: Vec<_> = secrets
+        .into_iter()
+        .filter_map(|(secret, keys)| Some(project(&secret?.name, keys)))
+        .collect();
     if !sources.is_empty() {
         mount_secrets(pod, bucket.kind(), &secrets_mount(bucket), sources);
     }
@@ -196,7 +199,7 @@ pub fn mount_bucket(pod: &mut Pod, bucket: &BucketTarget) {
 /// Mounts an age identity in the pod's first container. Returns the flag `--identity`, whose file
 /// is missing if the Secret or its key is.
 pub fn mount_identity(pod: &mut Pod, secret: &SecretRef) -> String {
-    let sources = vec![project(secret, &[IDENTITY_KEY])];
+    let sources = vec![project(&secret.name, &[IDENTITY_KEY])];
     mount_secrets(pod, IDENTITY_VOLUME, IDENTITY_MOUNT, sources);
     format!("--identity={IDENTITY_MOUNT}/{IDENTITY_KEY}")
 }
@@ -215,7 +218,7 @@ pub fn grant_identities(pod: &mut Pod, secret: &SecretRef, desired: &Desired) {
     let encryption = (desired.backup.as_ref()).and_then(|backup| backup.encryption.as_ref());
     let present = encryption.map(|keys| &keys.identity_secret_ref);
     if let Some(present) = present.filter(|present| *present != secret) {
-        let sources = vec![project(present, &[IDENTITY_KEY])];
+        let sources = vec![project(&present.name, &[IDENTITY_KEY])];
         mount_secrets(pod, "other-age", OTHER_IDENTITY_MOUNT, sources);
         let flag = format!("--other-identity={OTHER_IDENTITY_MOUNT}/{IDENTITY_KEY}");
         add_flags(pod, [flag]);
@@ -227,7 +230,8 @@ pub fn mount_scratch(pod: &mut Pod) {
     add_volume(pod, empty_volume("scratch"), SCRATCH_MOUNT, false);
 }
 
-fn mount_secrets(pod: &mut Pod, name: &str, path: &str, sources: Vec<VolumeProjection>) {
+/// Mounts keys of Secrets in one folder of the pod's first container.
+pub(super) fn mount_secrets(pod: &mut Pod, name: &str, path: &str, sources: Vec<VolumeProjection>) {
     let volume = Volume {
         name: name.to_owned(),
         projected: Some(ProjectedVolumeSource {
@@ -239,22 +243,13 @@ fn mount_secrets(pod: &mut Pod, name: &str, path: &str, sources: Vec<VolumeProje
     add_volume(pod, volume, path, true);
 }
 
-pub(super) fn add_volume(pod: &mut Pod, volume: Volume, path: &str, read_only: bool) {
-    let spec = spec(pod);
-    if let Some(container) = spec.containers.first_mut() {
-        let mounts = container.volume_mounts.get_or_insert_default();
-        mounts.push(mount(&volume.name, path, read_only));
-    }
-    spec.volumes.get_or_insert_default().push(volume);
-}
-
 fn spec(pod: &mut Pod) -> &mut PodSpec {
     pod.spec.get_or_insert_default()
 }
 
-/// Optional, so that the agent can name a missing Secret or key. The pod would otherwise stay in
-/// ContainerCreating, with no reason in its status.
-fn project(secret: &SecretRef, keys: &[&str]) -> VolumeProjection {
+/// Those of `keys` that the Secret has. They are optional, so that the pod's program can name what
+/// is missing. The pod would otherwise stay in ContainerCreating, with no reason in its status.
+pub(super) fn project(secret: &str, keys: &[&str]) -> VolumeProjection {
     let items = keys.iter().map(|&key| KeyToPath {
         key: key.to_owned(),
         path: key.to_owned(),
@@ -262,7 +257,7 @@ fn project(secret: &SecretRef, keys: &[&str]) -> VolumeProjection {
     });
     VolumeProjection {
         secret: Some(SecretProjection {
-            name: secret.name.clone(),
+            name: secret.to_owned(),
             items: Some(items.collect()),
             optional: Some(true),
         }),

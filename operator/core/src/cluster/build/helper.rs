@@ -12,7 +12,7 @@ use super::backup_file::{
     mount_scratch,
 };
 use super::neighbours::{keep_undisturbed, skip_in_velero};
-use super::pod::{DATA_DIR, DATA_MOUNT, STORE_BINARY, claim_volume, container_security, mount};
+use super::pod::{DATA_DIR, DATA_MOUNT, STORE_BINARY, claim_volume, container, mount};
 use super::scratch::DISK;
 use super::{COMPONENT_LABEL, hash, owned, set_hash};
 use crate::agent::TERMINATION_LOG;
@@ -285,18 +285,6 @@ pub fn in_operator_image(
             &settings.agent_pull_policy,
             pod,
         )
-    }
-}
-
-fn container(name: &str, image: &str, pull_policy: &str, pod: &PodSettings) -> Container {
-    Container {
-        name: name.to_owned(),
-        image: Some(image.to_owned()),
-        image_pull_policy: Some(pull_policy.to_owned()),
-        resources: pod.resources.clone(),
-        security_context: Some(container_security()),
-        termination_message_policy: Some("FallbackToLogsOnError".to_owned()),
-        ..Container::default()
     }
 }
 

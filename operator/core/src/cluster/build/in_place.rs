@@ -1,7 +1,6 @@
 //! Builds the pods of a restore in place: one fills the staged claim, others read stopped members.
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelectorRequirement;
 use kube::ResourceExt;
 
 use super::archive::{ArchiveRestore, archive_restore_pod, volume_restore_pod};
@@ -12,12 +11,13 @@ use super::helper::{
     backup_restore_pod, empty_volume, helper_pod, in_store_image,
 };
 use super::pod::{DATA_DIR, DATA_MOUNT, STORE_BINARY, claim_volume, mount};
+use super::spread::ignore_store;
 use super::{BACKUP_COMPONENT, COMPONENT_LABEL, hash, set_hash};
 use crate::cluster::desired::Desired;
 use crate::cluster::desired::pod_settings::PodSettings;
 use crate::cluster::view::{View, Volume};
 use crate::crd::SecretRef;
-use crate::crd::labels::{CLUSTER_UID_LABEL, RESTORED_FROM_ANNOTATION, STAGED_FOR_ANNOTATION};
+use crate::crd::labels::{RESTORED_FROM_ANNOTATION, STAGED_FOR_ANNOTATION};
 
 /// The container that checks a data directory.
 pub const SURVEY_CONTAINER: &str = "survey";
@@ -86,27 +86,11 @@ pub fn build_fill_pod(view: &View, fill: &Fill) -> Pod {
     match &fill.source {
         // The pod must run where a member has run.
         FillSource::Volume { .. } => spec.affinity = settings.spec("Never", GRACE_SECS).affinity,
-        _ => ignore_own_members(spec, desired),
+        // The claim's first pod decides where the volume lies, so it keeps the member's rules. But
+        // the old members still run, and may occupy every node that those rules allow.
+        _ => ignore_store(spec, &desired.uid),
     }
     as_job(pod, desired, desired.fill_pod(), &fill.restore)
-}
-
-/// The claim's first pod decides where the volume lies, so it keeps the member's rules. But the old
-/// members still run, and may occupy every node that their rule against each other allows.
-fn ignore_own_members(spec: &mut PodSpec, desired: &Desired) {
-    let rules = spec
-        .affinity
-        .iter_mut()
-        .flat_map(|it| &mut it.pod_anti_affinity);
-    let terms = rules.flat_map(|it| &mut it.required_during_scheduling_ignored_during_execution);
-    for selector in terms.flatten().flat_map(|term| &mut term.label_selector) {
-        let expressions = selector.match_expressions.get_or_insert_default();
-        expressions.push(LabelSelectorRequirement {
-            key: CLUSTER_UID_LABEL.to_owned(),
-            operator: "NotIn".to_owned(),
-            values: Some(vec![desired.uid.clone()]),
-        });
-    }
 }
 
 /// The pod that reads the claim of a stopped member, and cannot change it.

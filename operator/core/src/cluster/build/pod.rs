@@ -19,6 +19,7 @@ use super::{marks, owned, serving_selector};
 use crate::cluster::desired::names::{
     CLIENT_PORT, Holder, METRICS_PORT, Ordinal, PEER_PORT, SECOND_CLIENT_PORT, member_port_name,
 };
+use crate::cluster::desired::pod_settings::PodSettings;
 use crate::cluster::view::{self, View};
 use crate::crd::labels::{
     CHECKED_INPUTS_ANNOTATION, CLUSTER_STATE_ANNOTATION, INPUTS_ANNOTATION, SECRET_ANNOTATION,
@@ -64,17 +65,7 @@ pub fn build_pod(view: &View, volume: &view::Volume, inputs: &PodInputs, start: 
         timeout_seconds: Some(PROBE_TIMEOUT_SECS * desired.timeout_factor() as i32),
         ..probe("/readyz", 3, 3)
     });
-    let mut volumes = vec![claim_volume("data", &volume.name)];
-    if view.transport.has_tls() {
-        volumes.push(secret_volume(
-            "tls",
-            desired.secret(&Holder::Member(ordinal)),
-        ));
-        container
-            .volume_mounts
-            .get_or_insert_default()
-            .push(mount("tls", TLS_MOUNT, true));
-    }
+
     let mut settings = inputs.pod.clone();
     settings
         .image_pull_secrets
@@ -86,11 +77,14 @@ pub fn build_pod(view: &View, volume: &view::Volume, inputs: &PodInputs, start: 
             hostname: Some(desired.member_name(ordinal)),
             subdomain: Some(desired.peer_service()),
             containers: vec![container],
-            volumes: Some(volumes),
+            volumes: Some(vec![claim_volume("data", &volume.name)]),
             ..settings.spec("Always", 30)
         }),
         status: None,
     };
+    if view.transport.has_tls() {
+        mount_tls(&mut pod, desired.secret(&Holder::Member(ordinal)));
+    }
     if start == Start::Existing {
         pod.labels_mut().extend(serving_selector(&desired.name));
     }
@@ -142,9 +136,6 @@ pub fn with_distinct_ports(member: &Pod) -> Pod {
 
 fn store_container(ordinal: Ordinal, inputs: &PodInputs, args: Vec<String>) -> Container {
     Container {
-        name: STORE_CONTAINER.to_owned(),
-        image: Some(inputs.image.clone()),
-        image_pull_policy: Some(inputs.pull_policy.clone()),
         command: Some(vec![STORE_BINARY.to_owned()]),
         args: Some(args),
         env: Some(environment()),
@@ -160,11 +151,31 @@ fn store_container(ordinal: Ordinal, inputs: &PodInputs, args: Vec<String>) -> C
         // that may take a day. /livez waits for neither a sync nor a peer.
         startup_probe: Some(probe("/readyz/serializable_read", 1, 86_400)),
         liveness_probe: Some(probe("/livez", 10, 6)),
-        resources: inputs.pod.resources.clone(),
-        security_context: Some(container_security()),
-        // If the store refuses to start, the end of its log explains why in the status.
-        termination_message_policy: Some("FallbackToLogsOnError".to_owned()),
         volume_mounts: Some(vec![mount("data", DATA_MOUNT, false)]),
+        ..container(
+            STORE_CONTAINER,
+            &inputs.image,
+            &inputs.pull_policy,
+            &inputs.pod,
+        )
+    }
+}
+
+/// A container without a command.
+pub(super) fn container(
+    name: &str,
+    image: &str,
+    pull_policy: &str,
+    pod: &PodSettings,
+) -> Container {
+    Container {
+        name: name.to_owned(),
+        image: Some(image.to_owned()),
+        image_pull_policy: Some(pull_policy.to_owned()),
+        resources: pod.resources.clone(),
+        security_context: Some(container_security()),
+        // If the program fails, the end of its log explains why in the status.
+        termination_message_policy: Some("FallbackToLogsOnError".to_owned()),
         ..Container::default()
     }
 }
@@ -186,11 +197,7 @@ fn environment() -> Vec<EnvVar> {
             }),
         },
         // The exit status tells the operator why the member has ended.
-        EnvVar {
-            name: "ETCD_DETAILED_EXIT_STATUS".to_owned(),
-            value: Some("true".to_owned()),
-            value_from: None,
-        },
+        variable("ETCD_DETAILED_EXIT_STATUS", "true"),
     ]
 }
 
@@ -206,6 +213,29 @@ pub(super) fn member_command_line(view: &View, ordinal: Ordinal, inputs: &PodInp
     let flags = member_args(view, ordinal, inputs);
     words.extend(flags.iter().map(|flag| quoted(flag)));
     words.join(" ")
+}
+
+pub(super) fn variable(name: &str, value: &str) -> EnvVar {
+    EnvVar {
+        name: name.to_owned(),
+        value: Some(value.to_owned()),
+        value_from: None,
+    }
+}
+
+/// Adds a volume to the pod, and mounts it in the first container.
+pub(super) fn add_volume(pod: &mut Pod, volume: Volume, path: &str, read_only: bool) {
+    let spec = pod.spec.get_or_insert_default();
+    if let Some(container) = spec.containers.first_mut() {
+        let mounts = container.volume_mounts.get_or_insert_default();
+        mounts.push(mount(&volume.name, path, read_only));
+    }
+    spec.volumes.get_or_insert_default().push(volume);
+}
+
+/// Gives the pod's first container the certificate in this Secret.
+pub(super) fn mount_tls(pod: &mut Pod, secret: String) {
+    add_volume(pod, secret_volume("tls", secret), TLS_MOUNT, true);
 }
 
 /// A volume with the files of a Secret, which the kubelet keeps up to date.

@@ -1,11 +1,11 @@
 //! Gives a pod the scratch space that the spec asks for: on the node's disk, or on a claim.
 
 use k8s_openapi::api::core::v1::{
-    EmptyDirVolumeSource, EphemeralVolumeSource, PersistentVolumeClaimSpec,
-    PersistentVolumeClaimTemplate, Pod, VolumeResourceRequirements,
+    EmptyDirVolumeSource, EphemeralVolumeSource, PersistentVolumeClaimTemplate, Pod,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
+use super::volume::claim_spec;
 use crate::cluster::desired::DesiredArchive;
 use crate::quantity;
 
@@ -50,19 +50,10 @@ pub fn size_scratch(pod: &mut Pod, size: Option<&Quantity>, class: Option<&Strin
 
 /// A claim that lives as long as its pod.
 fn claim(size: &Quantity, class: &str) -> EphemeralVolumeSource {
-    let spec = PersistentVolumeClaimSpec {
-        access_modes: Some(vec!["ReadWriteOnce".to_owned()]),
-        storage_class_name: Some(class.to_owned()),
-        resources: Some(VolumeResourceRequirements {
-            requests: Some([("storage".to_owned(), size.clone())].into()),
-            limits: None,
-        }),
-        ..PersistentVolumeClaimSpec::default()
-    };
     EphemeralVolumeSource {
         volume_claim_template: Some(PersistentVolumeClaimTemplate {
             metadata: None,
-            spec,
+            spec: claim_spec(size, Some(class.to_owned())),
         }),
     }
 }

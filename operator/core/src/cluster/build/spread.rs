@@ -1,14 +1,14 @@
 //! Keeps a store's members apart: by preference, or as `spec.spread` requires.
 
 use k8s_openapi::api::core::v1::{
-    PodAffinityTerm, PodAntiAffinity, TopologySpreadConstraint, WeightedPodAffinityTerm,
+    PodAffinityTerm, PodAntiAffinity, PodSpec, TopologySpreadConstraint, WeightedPodAffinityTerm,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 
 use super::helper::Helper;
 use super::{BACKUP_COMPONENT, COMPONENT_LABEL, store_selector};
 use crate::cluster::desired::pod_settings::PodSettings;
-use crate::crd::labels::MEMBER_LABEL;
+use crate::crd::labels::{CLUSTER_UID_LABEL, MEMBER_LABEL};
 use crate::crd::{Spread, ZONE_LABEL};
 
 pub(super) const NODE_LABEL: &str = "kubernetes.io/hostname";
@@ -74,6 +74,15 @@ pub(super) fn ignore_member(settings: &mut PodSettings, member: &str) {
     let of_constraints = constraints.flat_map(|constraint| &mut constraint.label_selector);
     for selector in rules.flat_map(required_selectors).chain(of_constraints) {
         exempt(selector, MEMBER_LABEL, &[member]);
+    }
+}
+
+/// Makes the required rules against other pods ignore the pods of the StoreCluster with this UID.
+pub(super) fn ignore_store(spec: &mut PodSpec, uid: &str) {
+    let affinity = spec.affinity.iter_mut();
+    let rules = affinity.flat_map(|affinity| &mut affinity.pod_anti_affinity);
+    for selector in rules.flat_map(required_selectors) {
+        exempt(selector, CLUSTER_UID_LABEL, &[uid]);
     }
 }
 

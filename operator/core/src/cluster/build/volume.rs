@@ -34,9 +34,10 @@ pub fn build_data_volume(
     } else {
         Quantity(bytes.to_string())
     };
+    let class = desired.storage.storage_class_name.clone();
     PersistentVolumeClaim {
         metadata,
-        spec: Some(claim(&size, desired.storage.storage_class_name.clone())),
+        spec: Some(claim_spec(&size, class)),
         status: None,
     }
 }
@@ -54,7 +55,7 @@ pub fn build_backup_volume(
     labels.insert(COMPONENT_LABEL.to_owned(), "backup".to_owned());
     Some(PersistentVolumeClaim {
         metadata,
-        spec: Some(claim(
+        spec: Some(claim_spec(
             target.size.as_ref()?,
             target.storage_class_name.clone(),
         )),
@@ -62,7 +63,7 @@ pub fn build_backup_volume(
     })
 }
 
-fn claim(size: &Quantity, class: Option<String>) -> PersistentVolumeClaimSpec {
+pub(super) fn claim_spec(size: &Quantity, class: Option<String>) -> PersistentVolumeClaimSpec {
     PersistentVolumeClaimSpec {
         access_modes: Some(vec!["ReadWriteOnce".to_owned()]),
         storage_class_name: class,
