@@ -19,7 +19,7 @@ mod survey;
 mod verify;
 
 use std::fs::{self, File};
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -286,10 +286,7 @@ fn ask<T: serde::de::DeserializeOwned>(mut command: Command, name: &str) -> Resu
 /// The end of a command's stderr, where it reports why it failed.
 fn tail(stderr: &str) -> String {
     let stderr = stderr.trim();
-    let mut start = stderr.len().saturating_sub(STDERR_BYTES_MAX);
-    while !stderr.is_char_boundary(start) {
-        start += 1;
-    }
+    let start = stderr.ceil_char_boundary(stderr.len().saturating_sub(STDERR_BYTES_MAX));
     stderr[start..].trim().to_owned()
 }
 
@@ -303,20 +300,7 @@ fn verified_hash(path: &Path) -> Result<(String, u64), AgentError> {
             length,
         });
     }
-    let mut content = Sha256::new();
-    let mut rest = length - TRAILER_BYTES;
-    let mut buffer = vec![0_u8; 1 << 20];
-    while rest > 0 {
-        let want = usize::try_from(rest)
-            .unwrap_or(usize::MAX)
-            .min(buffer.len());
-        file.read_exact(&mut buffer[..want])
-            .map_err(io_error("read", path))?;
-        content.update(&buffer[..want]);
-        rest -= want as u64;
-    }
-    file.seek(SeekFrom::End(-(TRAILER_BYTES as i64)))
-        .map_err(io_error("seek in", path))?;
+    let (content, _) = hash_all(file.by_ref().take(length - TRAILER_BYTES), path)?;
     let mut trailer = [0_u8; TRAILER_BYTES as usize];
     file.read_exact(&mut trailer)
         .map_err(io_error("read", path))?;
@@ -336,12 +320,18 @@ fn verified_hash(path: &Path) -> Result<(String, u64), AgentError> {
 
 /// The hash and the length of any file.
 fn file_hash(path: &Path) -> Result<(String, u64), AgentError> {
-    let mut file = File::open(path).map_err(io_error("open", path))?;
+    let file = File::open(path).map_err(io_error("open", path))?;
+    let (hash, length) = hash_all(file, path)?;
+    Ok((hex::encode(hash.finalize()), length))
+}
+
+/// Hashes and counts all that is read from the file at `path`.
+fn hash_all(mut file: impl Read, path: &Path) -> Result<(Sha256, u64), AgentError> {
     let (mut hash, mut length, mut buffer) = (Sha256::new(), 0, vec![0_u8; 1 << 20]);
     loop {
         let read = file.read(&mut buffer).map_err(io_error("read", path))?;
         if read == 0 {
-            return Ok((hex::encode(hash.finalize()), length));
+            return Ok((hash, length));
         }
         hash.update(&buffer[..read]);
         length += read as u64;
