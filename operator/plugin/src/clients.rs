@@ -16,15 +16,6 @@ use kube::ResourceExt;
 
 use super::session::{Session, Store};
 
-/// What becomes of the clients that read their certificates only when they start.
-pub(super) enum Clients {
-    GoOn,
-    /// A sentence that says which of them must be restarted, and why.
-    Restart(String),
-    /// A sentence that says on what that depends.
-    Depends(String),
-}
-
 /// Where restored data comes from.
 enum Origin {
     /// This very StoreCluster, whose clients have followed its CA.
@@ -33,53 +24,52 @@ enum Origin {
     Other(Option<Timestamp>),
 }
 
-impl Clients {
-    /// `source` is None if the store goes on with one of its own volumes.
-    pub(super) async fn after_restore(
-        session: &Session<'_>,
-        store: &Store,
-        source: Option<&RestoreSpec>,
-    ) -> Self {
-        // Such clients last only as long as their connections, and a restore ends those.
-        let condition = conditions::get(&store.status.conditions, CLIENT_RESTART_NEEDED);
-        if condition.is_some_and(|condition| condition.reason == Reason::AuthorityLost.name()) {
-            return Self::Restart(
-                "The store has lost its CA, and has a new one: RESTART every client that has not \
-                 loaded it yet, such as kube-apiserver."
-                    .to_owned(),
-            );
-        }
-        let Origin::Other(data_time) = origin(session, store, source).await else {
-            return Self::GoOn;
-        };
+/// Says which clients must be restarted, or on what that depends. None if all of them go on.
+/// `source` is None if the store goes on with one of its own volumes.
+pub(super) async fn advice_after_restore(
+    session: &Session<'_>,
+    store: &Store,
+    source: Option<&RestoreSpec>,
+) -> Option<String> {
+    // Such clients last only as long as their connections, and a restore ends those.
+    let condition = conditions::get(&store.status.conditions, CLIENT_RESTART_NEEDED);
+    if condition.is_some_and(|condition| condition.reason == Reason::AuthorityLost.name()) {
+        return Some(
+            "The store has lost its CA, and has a new one: RESTART every client that has not \
+             loaded it yet, such as kube-apiserver."
+                .to_owned(),
+        );
+    }
+    let Origin::Other(data_time) = origin(session, store, source).await else {
+        return None;
+    };
 
-        let name = format!("{}-ca", store.name);
-        let since = match session.objects.get::<Secret>(&name).await {
-            Ok(None) => return Self::GoOn,
-            Ok(Some(secret)) => authority_since(&secret),
-            Err(_) => None,
-        };
-        let Some(since) = since else {
-            return Self::Depends(format!(
-                "The Secret {name} cannot be read. If the store has not kept the CA of the store \
-                 that wrote the data, restart that store's clients, such as kube-apiserver."
-            ));
-        };
+    let name = format!("{}-ca", store.name);
+    let since = match session.objects.get::<Secret>(&name).await {
+        Ok(None) => return None,
+        Ok(Some(secret)) => authority_since(&secret),
+        Err(_) => None,
+    };
+    let Some(since) = since else {
+        return Some(format!(
+            "The Secret {name} cannot be read. If the store has not kept the CA of the store \
+             that wrote the data, restart that store's clients, such as kube-apiserver."
+        ));
+    };
 
-        let created = store.object.creation_timestamp().map(|time| time.0);
-        match data_time {
-            Some(time) if since < time => Self::GoOn,
-            // The CA was inherited, but the data may be that of a still earlier store.
-            None if Some(since) < created => Self::Depends(format!(
-                "The store has kept its CA of {since}: kube-apiserver goes on, unless it has run \
-                 since before that time."
-            )),
-            _ => Self::Restart(format!(
-                "The store has a new CA since {since}: RESTART every client that has run since \
-                 before, such as kube-apiserver, with the store's present Secret. Until then such \
-                 a client is shut out."
-            )),
-        }
+    let created = store.object.creation_timestamp().map(|time| time.0);
+    match data_time {
+        Some(time) if since < time => None,
+        // The CA was inherited, but the data may be that of a still earlier store.
+        None if Some(since) < created => Some(format!(
+            "The store has kept its CA of {since}: kube-apiserver goes on, unless it has run \
+             since before that time."
+        )),
+        _ => Some(format!(
+            "The store has a new CA since {since}: RESTART every client that has run since \
+             before, such as kube-apiserver, with the store's present Secret. Until then such \
+             a client is shut out."
+        )),
     }
 }
 

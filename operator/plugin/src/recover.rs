@@ -215,19 +215,7 @@ pub(super) fn plan_of_side(
     ];
     lines.extend(sides::archived_writes(store));
 
-    let flag = keep.as_ref().map(|member| format!(" --keep {member}"));
-    let survivor = SurvivorSource {
-        ignore_archive: None,
-        keep,
-    };
-    Plan {
-        source: DataSource {
-            survivor: Some(survivor),
-            ..DataSource::default()
-        },
-        request: format!("recover{}", flag.unwrap_or_default()),
-        lines,
-    }
+    recovery(keep, false, lines)
 }
 
 fn plan(store: &Store, ignore_archive: bool) -> Plan {
@@ -262,21 +250,26 @@ fn plan(store: &Store, ignore_archive: bool) -> Plan {
         ));
     }
 
+    recovery(None, ignore_archive, lines)
+}
+
+/// The plan that these flags of `recover` ask for.
+fn recovery(keep: Option<String>, ignore_archive: bool, lines: Vec<String>) -> Plan {
+    let mut request = "recover".to_owned();
+    request.extend(keep.as_ref().map(|member| format!(" --keep {member}")));
+    request.extend(ignore_archive.then_some(" --ignore-archive"));
+
     let survivor = SurvivorSource {
         ignore_archive: ignore_archive.then_some(true),
-        keep: None,
+        keep,
     };
-    let flag = if ignore_archive {
-        " --ignore-archive"
-    } else {
-        ""
+    let source = DataSource {
+        survivor: Some(survivor),
+        ..DataSource::default()
     };
     Plan {
-        source: DataSource {
-            survivor: Some(survivor),
-            ..DataSource::default()
-        },
-        request: format!("recover{flag}"),
+        source,
+        request,
         lines,
     }
 }

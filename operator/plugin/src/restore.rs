@@ -21,7 +21,7 @@ use serde_json::{Map, Value, json};
 
 use super::archive::{ensure_not_in_former, of_all_namesakes};
 use super::bucket::{BucketArgs, KINDS, Place, is_url};
-use super::clients::Clients;
+use super::clients::advice_after_restore;
 use super::output::{Output, note};
 use super::session::{Progress, Session, Store, list};
 use super::store_restore::ControlArgs;
@@ -127,9 +127,7 @@ pub(super) async fn restore(session: &Session<'_>, args: &RestoreArgs) -> Result
     );
     let bootstrap = store.object.spec.bootstrap.as_ref();
     let source = bootstrap.and_then(|bootstrap| bootstrap.restore.as_ref());
-    if let Clients::Restart(advice) | Clients::Depends(advice) =
-        Clients::after_restore(session, &store, source).await
-    {
+    if let Some(advice) = advice_after_restore(session, &store, source).await {
         text += &format!("\n{advice}");
     }
     Ok(Output::new(text, json!(store.object)))

@@ -178,15 +178,10 @@ fn sizes(
     report: Option<&MemberReport>,
     recorded: Option<&StoreSizes>,
 ) -> Option<(StoreSizes, &'static str)> {
-    let Some(report) = report else {
-        return Some((recorded?.clone(), "*"));
-    };
-    let sizes = StoreSizes {
-        db_size: report.db_size,
-        db_size_in_use: report.db_size_in_use,
-        quota: report.quota,
-    };
-    Some((sizes, ""))
+    match report {
+        Some(report) => Some((report.sizes(), "")),
+        None => Some((recorded?.clone(), "*")),
+    }
 }
 
 fn store_rows(namespace: &str, store: &Store, live: &Live) -> Vec<Row> {

@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde_json::json;
 
-use super::clients::Clients;
+use super::clients::advice_after_restore;
 use super::confirm::confirm;
 use super::output::{Output, Row, note, relative, summary};
 use super::room;
@@ -325,12 +325,8 @@ impl Restores {
         lines.push(CONSEQUENCES.to_owned());
 
         let source = plan.source.as_bootstrap();
-        lines.push(
-            match Clients::after_restore(session, &self.store, source.as_ref()).await {
-                Clients::GoOn => "  - kube-apiserver goes on.".to_owned(),
-                Clients::Restart(advice) | Clients::Depends(advice) => advice,
-            },
-        );
+        let advice = advice_after_restore(session, &self.store, source.as_ref()).await;
+        lines.push(advice.unwrap_or_else(|| "  - kube-apiserver goes on.".to_owned()));
         lines.join("\n")
     }
 
@@ -506,8 +502,8 @@ async fn follow(session: &Session<'_>, name: &str) -> Result<Output> {
                     session.store(store).await?,
                     restore.spec.source.as_bootstrap(),
                 );
-                let clients = Clients::after_restore(session, &store, source.as_ref()).await;
-                Ok(Progress::Done(result(&restore, clients)))
+                let advice = advice_after_restore(session, &store, source.as_ref()).await;
+                Ok(Progress::Done(result(&restore, advice)))
             }
             _ if restore.is_finished() => {
                 bail!("StoreRestore {name}: {state}\nThe data of {store} was not replaced.")
@@ -542,7 +538,7 @@ fn way_back(restore: &StoreRestore) -> Option<String> {
     ))
 }
 
-fn result(restore: &StoreRestore, clients: Clients) -> String {
+fn result(restore: &StoreRestore, advice_on_clients: Option<String>) -> String {
     let status = restore.status.clone().unwrap_or_default();
     let data = status.restored.unwrap_or_default();
     let as_of = data.time.as_ref().map(|time| format!(" as of {}", time.0));
@@ -574,10 +570,7 @@ fn result(restore: &StoreRestore, clients: Clients) -> String {
         ("To go back:", way_back(restore)),
     ]);
 
-    let certificates = match clients {
-        Clients::GoOn => String::new(),
-        Clients::Restart(advice) | Clients::Depends(advice) => format!("\n{advice}"),
-    };
+    let certificates = advice_on_clients.map_or_default(|advice| format!("\n{advice}"));
     format!(
         "{} has the restored data, and goes on from revision {}\n{}\n\
          Now restart the controllers that use it, other than Kubernetes' own.{certificates}",

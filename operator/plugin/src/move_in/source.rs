@@ -58,7 +58,7 @@ impl Workload {
             pods: Vec::new(),
             service: None,
         };
-        let found = workload.read(session, object).await?;
+        let found = workload.read(session).await?;
         let replicas = found["spec"]["replicas"]
             .as_u64()
             .filter(|count| *count > 0);
@@ -155,7 +155,7 @@ impl Workload {
         // back.
         let has_new_pods = async || {
             let (object, replicas) = (&self.object, self.replicas);
-            let found = self.read(session, object).await?;
+            let found = self.read(session).await?;
             Ok(if is_rolled_out(&found) {
                 Progress::Done(format!("{object} has its {replicas} pods again"))
             } else {
@@ -173,9 +173,9 @@ impl Workload {
         Ok(())
     }
 
-    async fn read(&self, session: &Session<'_>, object: &str) -> Result<Value> {
+    async fn read(&self, session: &Session<'_>) -> Result<Value> {
         let json = self
-            .kubectl(session, &["get", "-ojson", "--", object])
+            .kubectl(session, &["get", "-ojson", "--", &self.object])
             .await?;
         Ok(serde_json::from_str(&json)?)
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail};
 use ballast_text::kube_value::PROTOBUF_MAGIC as MAGIC;
+use prost::encoding::encode_varint;
 use serde_json::Value;
 
 use crate::objects::wire::{self, Wire};
@@ -181,13 +182,8 @@ impl<'a> From<Wire<'a>> for Part<'a> {
 
 /// Appends a text or a message.
 fn push(message: &mut Vec<u8>, field: Field, content: &[u8]) {
-    for mut number in [(field.number << 3) | 2, content.len() as u64] {
-        while number >= 0x80 {
-            message.push(number as u8 | 0x80);
-            number >>= 7;
-        }
-        message.push(number as u8);
-    }
+    encode_varint((field.number << 3) | 2, message);
+    encode_varint(content.len() as u64, message);
     message.extend_from_slice(content);
 }
 
