@@ -4,7 +4,7 @@
 
 use super::questions::is_unsuitable;
 use super::{ReasonExt, Step, StopCause, grow};
-use crate::cluster::view::{Presence, Slot, View, Volume};
+use crate::cluster::view::{Slot, View, Volume};
 use crate::cluster::wait::Reason;
 use crate::crd::WhenScaled;
 use crate::store::Group;
@@ -12,10 +12,7 @@ use crate::store::Group;
 /// Deletes the pod of a removed member.
 pub(super) fn pod(view: &View, slot: &Slot) -> Option<Step> {
     view.group.as_ref()?;
-    let pod = slot
-        .pod
-        .as_ref()
-        .filter(|pod| pod.presence != Presence::Foreign)?;
+    let pod = slot.own_pod()?;
 
     // A successor's pod has the same name, so only the claim tells the two apart.
     let mounts_former_claim = slot.former.iter().any(|volume| volume.name == pod.claim);

@@ -4,7 +4,7 @@ use ballast_api::MemberId;
 
 use crate::cluster::desired::names::ordinal_of;
 use crate::cluster::plan::{Step, is_outdated};
-use crate::cluster::view::{Defragmentation, Presence, Slot, View, has_run_older_release};
+use crate::cluster::view::{Defragmentation, Slot, View, has_run_older_release};
 use crate::crd::{MemberStatus, StoreClusterStatus, StoreSizes, role};
 use crate::store::{AlarmType, Group, MemberReport};
 
@@ -21,8 +21,7 @@ pub(super) fn record(status: &mut StoreClusterStatus, view: &View, done: Option<
         Some(group) => record_group(status, view, group),
         None => keep_vanished_members(status, view),
     }
-    let pods = view.slots.values().filter_map(|slot| slot.pod.as_ref());
-    status.replicas = Some(pods.filter(|pod| pod.presence != Presence::Foreign).count() as i32);
+    status.replicas = Some(view.slots.values().filter_map(Slot::own_pod).count() as i32);
     status.ready_replicas = status.members.iter().filter(|member| member.ready).count() as i32;
     status.leader = view.leader().map(|slot| view.name(slot));
 
@@ -75,11 +74,7 @@ fn keep_vanished_members(status: &mut StoreClusterStatus, view: &View) {
 
 fn member(view: &View, slot: &Slot, done: Option<&Step>) -> MemberStatus {
     let name = view.name(slot);
-    let id = slot
-        .member
-        .as_ref()
-        .map(|member| member.id)
-        .or(slot.marked_id());
+    let id = slot.member_id();
     let hex = id.map(|id| id.to_string());
     let mut earlier = view.last_status.members.iter();
     let earlier = earlier.find(|old| old.name == name && (old.id == hex || hex.is_none()));

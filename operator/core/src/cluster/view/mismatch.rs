@@ -2,18 +2,12 @@
 //!
 //! What the operator does about a mismatch is in the planner.
 
-use ballast_api::MemberId;
 use ballast_api::ballast::v1::Mismatch;
 use ballast_api::verdict::{self, distinct};
 use ballast_text::mismatch::latest;
 
 use super::{Slot, View};
 use crate::crd::{MemberStatus, Standing};
-
-fn member_id(slot: &Slot) -> Option<MemberId> {
-    let listed = slot.member.as_ref().map(|member| member.id);
-    listed.or(slot.marked_id())
-}
 
 impl View {
     /// The mismatches between the store's members, with each pair once. One end's report is enough,
@@ -60,7 +54,7 @@ impl View {
     /// the members of a majority have no standing.
     pub fn standing(&self, slot: &Slot) -> Option<Standing> {
         let standings = self.mismatches().into_iter().filter_map(|mismatch| {
-            match mismatch.standing_of(member_id(slot)?)? {
+            match mismatch.standing_of(slot.member_id()?)? {
                 verdict::Standing::Lower => Some(Standing::Lower),
                 verdict::Standing::Outvoted => Some(Standing::Outvoted),
                 verdict::Standing::Higher => Some(Standing::Higher),
@@ -75,7 +69,7 @@ impl View {
     /// Its revision says nothing about that.
     pub fn may_hold_only_copy(&self, slot: &Slot) -> bool {
         let standings: Vec<_> = (self.mismatches_of_writes())
-            .filter_map(|mismatch| mismatch.standing_of(member_id(slot)?))
+            .filter_map(|mismatch| mismatch.standing_of(slot.member_id()?))
             .collect();
         let is = |standing| standings.contains(&standing);
         let is_reported = is(verdict::Standing::Outvoted)
@@ -98,7 +92,7 @@ impl View {
     /// quorum, or for an outvoted member. An operator may have recorded that under release 0.4.0,
     /// whose majority stored nothing about it.
     fn recorded(&self, slot: &Slot) -> Option<&MemberStatus> {
-        let id = member_id(slot).filter(|_| slot.report().is_none())?;
+        let id = slot.member_id().filter(|_| slot.report().is_none())?;
         let still_counts = |member: &&MemberStatus| {
             self.group.is_none()
                 || (member.mismatch == Some(Standing::Outvoted) && member.only_copy == Some(true))

@@ -48,6 +48,11 @@ impl Slot {
         }
     }
 
+    /// The pod, if it belongs to this store. A terminating pod counts, because it may still run.
+    pub fn own_pod(&self) -> Option<&MemberPod> {
+        (self.pod.as_ref()).filter(|pod| pod.presence != Presence::Foreign)
+    }
+
     /// The pod, if it belongs to this store and is not terminating.
     pub fn usable_pod(&self) -> Option<&MemberPod> {
         self.pod.as_ref().filter(|pod| pod.presence.is_usable())
@@ -157,6 +162,12 @@ impl Slot {
             && self.pod_is_ready()
             && !self.refuses_clients()
             && is_selected
+    }
+
+    /// The member's ID, from the member list or else from the claim.
+    pub fn member_id(&self) -> Option<MemberId> {
+        let listed = self.member.as_ref().map(|member| member.id);
+        listed.or(self.marked_id())
     }
 
     /// The member ID that is recorded on the claim.

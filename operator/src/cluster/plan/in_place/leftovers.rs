@@ -40,10 +40,8 @@ fn retire(volume: &Volume, retention: Option<Retention>) -> Step {
 
 /// Whether the slot's pod belongs to this store, and mounts a claim of an earlier epoch.
 fn has_old_pod(view: &View, slot: &Slot) -> bool {
-    slot.pod.as_ref().is_some_and(|pod| {
-        pod.presence != Presence::Foreign
-            && view.old_volumes().any(|volume| volume.name == pod.claim)
-    })
+    slot.own_pod()
+        .is_some_and(|pod| view.old_volumes().any(|volume| volume.name == pod.claim))
 }
 
 /// Deletes the helper pods and the staged claims that the active restore does not need. Without an

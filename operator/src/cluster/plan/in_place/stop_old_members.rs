@@ -8,7 +8,7 @@ use kube::ResourceExt;
 use super::{Halt, Restore};
 use crate::cluster::ownership::is_ours;
 use crate::cluster::plan::Step;
-use crate::cluster::view::{Presence, Slot, View};
+use crate::cluster::view::{Slot, View};
 use crate::cluster::{lost_node, quorum};
 
 /// A pod that is still there this long after the end of its grace period is named as unreachable.
@@ -44,7 +44,7 @@ pub(super) fn check_stopped(restore: &Restore<'_>) -> Result<(), Halt> {
     let unconfirmed: Vec<&Slot> = view
         .slots
         .values()
-        .filter(|slot| has_own_pod(slot) && !restore.is_declared_stopped(slot))
+        .filter(|slot| slot.own_pod().is_some() && !restore.is_declared_stopped(slot))
         .collect();
     if unconfirmed.is_empty() {
         return Ok(());
@@ -90,12 +90,6 @@ pub(super) fn choices(slots: &[&Slot], remedy: &str) -> String {
         of_nodes.as_deref().unwrap_or(remedy),
         claims.join(" and ")
     )
-}
-
-/// Whether the slot has a pod of this store. A terminating pod counts, because it may still run.
-pub(super) fn has_own_pod(slot: &Slot) -> bool {
-    let pod = slot.pod.as_ref();
-    pod.is_some_and(|pod| pod.presence != Presence::Foreign)
 }
 
 /// Whether the member's pod should have stopped by now, or has no node that could confirm its stop.

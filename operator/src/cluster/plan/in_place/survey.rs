@@ -4,7 +4,7 @@
 //! database's revision would mislead, since the log may be ahead of it. After a mismatch the
 //! member's side counts first, because a newer log says nothing of the data below it.
 
-use super::stop_old_members::{choices, has_own_pod, is_overdue};
+use super::stop_old_members::{choices, is_overdue};
 use super::{Halt, InPlaceStep, Restore, fill};
 use crate::cluster::plan::Step;
 use crate::cluster::view::{JobState, Slot, Survey, View};
@@ -137,7 +137,7 @@ fn read(restore: &Restore<'_>, slot: &Slot, closed_secs: i64) -> Result<Reading,
 
 fn job_state(restore: &Restore<'_>, slot: &Slot) -> Result<JobState, Halt> {
     // A member that may still run may also still write to its volume.
-    if has_own_pod(slot) {
+    if slot.own_pod().is_some() {
         let is_late = restore.is_declared_stopped(slot) || is_overdue(restore.view, slot);
         return Ok(JobState::Pending(
             is_late.then(|| "its pod has not stopped".into()),
