@@ -7,7 +7,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::core::v1::{Event, Pod};
+use k8s_openapi::api::core::v1::{Event, PersistentVolume, Pod};
 use kube::api::{
     ApiResource, DeleteParams, DynamicObject, EvictParams, ListParams, LogParams, ObjectMeta,
     Patch, PatchParams, PostParams, Preconditions,
@@ -162,7 +162,7 @@ pub struct Objects<'a> {
 }
 
 impl Objects<'_> {
-    fn api<K: Kind>(&self) -> Api<K> {
+    pub fn api<K: Kind>(&self) -> Api<K> {
         Api::namespaced(self.client.clone(), self.namespace)
     }
 
@@ -202,13 +202,11 @@ impl Objects<'_> {
         Ok(list.into_iter().filter_map(|guard| guard.0.ok()).collect())
     }
 
-    /// Lists all objects of a kind, or none if that is refused. A user of the plugin may be allowed
-    /// less than the operator.
-    pub async fn list_if_allowed<K: Kind>(&self) -> Result<Vec<K>, RequestError> {
-        match self.list("").await {
-            Err(error) if error.is_refusal() => Ok(Vec::new()),
-            listed => listed,
-        }
+    /// Reads a PersistentVolume. None if that fails, as it does without cluster-wide permissions.
+    pub async fn volume(&self, name: &str) -> Option<PersistentVolume> {
+        let volumes = Api::all(self.client.clone());
+        let read = request::<PersistentVolume, _>("read", name, volumes.get(name));
+        read.await.ok()
     }
 
     /// Lists the events about the object with this UID.

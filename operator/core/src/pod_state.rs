@@ -4,7 +4,9 @@
 //! and those may never exit.
 
 use ballast_api::supervision::ExitReason;
-use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ContainerStatus, Pod};
+use k8s_openapi::api::core::v1::{
+    Container, ContainerStateTerminated, ContainerStatus, Pod, PodCondition,
+};
 
 /// The words with which every message about a pod without a node begins.
 pub const UNSCHEDULABLE: &str = "the pod cannot be scheduled";
@@ -27,27 +29,30 @@ pub enum Outcome<'a> {
     InProgress,
 }
 
-/// How long after its creation a pod may be without a result.
-#[derive(Clone, Copy)]
-pub struct Deadline {
-    pub now: i64,
-    pub secs: i64,
-}
-
-/// Reads a helper pod's outcome. An exit counts even after the deadline: the reader may be late.
-pub fn outcome<'a>(pod: &'a Pod, container: &str, deadline: Option<Deadline>) -> Outcome<'a> {
-    let created = pod.metadata.creation_timestamp.as_ref();
-    let missed =
-        deadline.filter(|it| created.is_some_and(|at| it.now > at.0.as_second() + it.secs));
-    let no_result = |fallback: &str| Outcome::NoResult(problem(pod).unwrap_or(fallback.to_owned()));
-    match (exit(pod, container), missed) {
-        (Some(exit), _) if exit.exit_code == 0 => Outcome::Succeeded(exit),
-        (Some(exit), _) => Outcome::Failed(exit),
-        (None, _) if has_terminated(pod) => no_result("the pod failed without a message"),
-        (None, Some(Deadline { secs, .. })) => no_result(&format!("no result within {secs}s")),
-        (None, None) => (unschedulable(pod).map(Outcome::Unschedulable))
+/// Reads a helper pod's outcome.
+pub fn outcome<'a>(pod: &'a Pod, container: &str) -> Outcome<'a> {
+    match exit(pod, container) {
+        Some(exit) if exit.exit_code == 0 => Outcome::Succeeded(exit),
+        Some(exit) => Outcome::Failed(exit),
+        None if has_terminated(pod) => {
+            Outcome::NoResult(problem(pod).unwrap_or("the pod failed without a message".to_owned()))
+        }
+        None => (unschedulable(pod).map(Outcome::Unschedulable))
             .or_else(|| failure(pod).map(Outcome::Blocked))
             .unwrap_or(Outcome::InProgress),
+    }
+}
+
+/// The outcome of a pod that has `secs` from its creation. An exit counts even after that time: the
+/// reader may be late.
+pub fn outcome_within<'a>(pod: &'a Pod, container: &str, secs: i64, now: i64) -> Outcome<'a> {
+    let created = pod.metadata.creation_timestamp.as_ref();
+    let is_late = created.is_some_and(|time| now > time.0.as_second() + secs);
+    match outcome(pod, container) {
+        Outcome::Blocked(_) | Outcome::Unschedulable(_) | Outcome::InProgress if is_late => {
+            Outcome::NoResult(problem(pod).unwrap_or_else(|| format!("no result within {secs}s")))
+        }
+        in_time => in_time,
     }
 }
 
@@ -78,32 +83,25 @@ pub fn has_terminated(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
+/// When the grace period of a terminating pod ends.
+pub fn deadline(pod: &Pod) -> Option<i64> {
+    Some(pod.metadata.deletion_timestamp.as_ref()?.0.as_second())
+}
+
 /// Whether the pod's Ready condition is True.
 pub fn is_ready(pod: &Pod) -> bool {
-    let mut conditions = pod
-        .status
-        .iter()
-        .flat_map(|s| s.conditions.iter().flatten());
-    conditions.any(|c| c.type_ == "Ready" && c.status == "True")
+    conditions(pod).any(|c| c.type_ == "Ready" && c.status == "True")
 }
 
 /// Whether Kubernetes has ended the pod, as by an eviction, a preemption or a node's shutdown.
 pub fn is_disrupted(pod: &Pod) -> bool {
-    let mut conditions = pod
-        .status
-        .iter()
-        .flat_map(|s| s.conditions.iter().flatten());
-    conditions.any(|c| c.type_ == "DisruptionTarget" && c.status == "True")
+    conditions(pod).any(|c| c.type_ == "DisruptionTarget" && c.status == "True")
 }
 
 /// When the pod last became ready or not ready.
 pub fn ready_transition(pod: &Pod) -> Option<i64> {
-    let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
-    let time = conditions
-        .find(|c| c.type_ == "Ready")?
-        .last_transition_time
-        .as_ref()?;
-    Some(time.0.as_second())
+    let ready = conditions(pod).find(|c| c.type_ == "Ready")?;
+    Some(ready.last_transition_time.as_ref()?.0.as_second())
 }
 
 /// When the container started, if it has passed its startup probe. None on a node that has stopped
@@ -121,9 +119,8 @@ pub fn started_at(pod: &Pod, name: &str) -> Option<i64> {
 /// then marks the pod as not ready, and leaves the status of its containers as it was.
 pub fn has_stale_status(pod: &Pod) -> bool {
     let containers = (pod.status.as_ref()).and_then(|status| status.container_statuses.as_ref());
-    let mut conditions = (pod.status.iter()).flat_map(|status| status.conditions.iter().flatten());
-    let is_gated =
-        conditions.any(|condition| condition.reason.as_deref() == Some("ReadinessGatesNotReady"));
+    let is_gated = conditions(pod)
+        .any(|condition| condition.reason.as_deref() == Some("ReadinessGatesNotReady"));
     containers.is_some_and(|all| all.iter().all(|container| container.ready))
         && !is_ready(pod)
         && !is_gated
@@ -131,8 +128,7 @@ pub fn has_stale_status(pod: &Pod) -> bool {
 
 /// When the scheduler gave the pod its node.
 pub fn scheduled_at(pod: &Pod) -> Option<i64> {
-    let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
-    let scheduled = conditions.find(|condition| condition.type_ == "PodScheduled")?;
+    let scheduled = conditions(pod).find(|condition| condition.type_ == "PodScheduled")?;
     let time = scheduled.last_transition_time.as_ref()?;
     (scheduled.status == "True").then(|| time.0.as_second())
 }
@@ -156,9 +152,9 @@ pub fn unstarted_since(pod: &Pod) -> Option<i64> {
     times.map(|time| time.0.as_second()).max()
 }
 
-/// The kubelet's word for what a container waits for, such as `ContainerCreating`.
-pub fn waiting_reason(pod: &Pod) -> Option<&str> {
-    statuses(pod).find_map(|status| status.state.as_ref()?.waiting.as_ref()?.reason.as_deref())
+/// The kubelet's words for what containers wait for, such as `ContainerCreating`.
+pub fn waiting_reasons(pod: &Pod) -> impl Iterator<Item = &str> {
+    statuses(pod).filter_map(|status| status.state.as_ref()?.waiting.as_ref()?.reason.as_deref())
 }
 
 /// The claim behind the pod's volume of that name.
@@ -219,8 +215,7 @@ pub fn termination_message(exit: &ContainerStateTerminated) -> String {
 
 /// Why the pod cannot be scheduled.
 pub fn unschedulable(pod: &Pod) -> Option<String> {
-    let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
-    let refused = conditions.find(|c| c.type_ == "PodScheduled" && c.status == "False")?;
+    let refused = conditions(pod).find(|c| c.type_ == "PodScheduled" && c.status == "False")?;
     let why = refused.message.as_deref().unwrap_or("no reason given");
     Some(format!("{UNSCHEDULABLE}: {why}"))
 }
@@ -319,6 +314,10 @@ fn last_exit(status: &ContainerStatus) -> Option<&ContainerStateTerminated> {
     states.find_map(|state| state.terminated.as_ref())
 }
 
+fn conditions(pod: &Pod) -> impl Iterator<Item = &PodCondition> {
+    (pod.status.iter()).flat_map(|status| status.conditions.iter().flatten())
+}
+
 fn statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     pod.status
         .iter()
@@ -350,7 +349,7 @@ mod tests {
     }
 
     fn at(pod: &Pod, now: i64) -> Outcome<'_> {
-        outcome(pod, "work", Some(Deadline { now, secs: 60 }))
+        outcome_within(pod, "work", 60, now)
     }
 
     #[test]

@@ -69,7 +69,7 @@ pub(super) async fn fleet(session: &Session<'_>, args: &FleetArgs) -> Result<Out
         (all, "in any namespace".to_owned())
     } else {
         let scope = format!("in namespace {}", session.objects.namespace);
-        (session.api(), scope)
+        (session.objects.api(), scope)
     };
     let params = ListParams {
         label_selector: args.selector.clone(),

@@ -79,7 +79,7 @@ fn or_error(read: Result<impl Serialize, RequestError>) -> Value {
 
 /// The log of the pod's own container, and of its previous run.
 async fn read_logs(session: &Session<'_>, pod: &Pod) -> Value {
-    let (api, name) = (session.api::<Pod>(), pod.name_any());
+    let (api, name) = (session.objects.api::<Pod>(), pod.name_any());
     let container = match pod_state::container(pod, ARCHIVE_CONTAINER) {
         Some(archiver) => Some(&archiver.name),
         None => pod.labels().get(COMPONENT_LABEL),

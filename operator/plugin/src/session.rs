@@ -14,9 +14,9 @@ use ballast_operator_core::objects::{Kind, Objects, RequestError, is_terminating
 use ballast_operator_core::{advice, clock};
 use http::header::CONTENT_TYPE;
 use k8s_openapi::api::core::v1::Event;
+use kube::ResourceExt;
 use kube::api::{ListParams, Patch, PatchParams, ValidationDirective};
 use kube::config::Kubeconfig;
-use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
 use super::output::note;
@@ -102,10 +102,6 @@ impl Store {
 }
 
 impl Session<'_> {
-    pub(super) fn api<K: Kind>(&self) -> Api<K> {
-        Api::namespaced(self.objects.client.clone(), self.objects.namespace)
-    }
-
     /// The object, or an error that says where it was looked for.
     pub(super) async fn existing<K: Kind>(&self, name: &str) -> Result<K> {
         self.objects.get(name).await?.with_context(|| {
@@ -165,7 +161,7 @@ impl Session<'_> {
             field_validation: Some(ValidationDirective::Strict),
             ..PatchParams::default()
         };
-        let (api, change) = (self.api::<K>(), Patch::Merge(change));
+        let (api, change) = (self.objects.api::<K>(), Patch::Merge(change));
         request::<K, _>("patch", name, api.patch(name, &params, &change)).await
     }
 
@@ -217,7 +213,8 @@ impl Session<'_> {
 
     /// The events that match a field selector.
     pub(super) async fn events(&self, fields: &str) -> Result<Vec<Event>, RequestError> {
-        let (api, params) = (self.api::<Event>(), ListParams::default().fields(fields));
+        let api = self.objects.api::<Event>();
+        let params = ListParams::default().fields(fields);
         let mut events = request::<Event, _>("list", fields, api.list(&params))
             .await?
             .items;

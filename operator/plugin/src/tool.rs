@@ -226,7 +226,7 @@ async fn output<T: DeserializeOwned>(session: &Session<'_>, name: &str) -> Resul
     let mut pull_fails_since = None;
     let exit = loop {
         let pod: Pod = session.existing(name).await?;
-        let pending = match pod_state::outcome(&pod, ARCHIVE_CONTAINER, None) {
+        let pending = match pod_state::outcome(&pod, ARCHIVE_CONTAINER) {
             Outcome::Succeeded(exit) | Outcome::Failed(exit) => break exit.clone(),
             Outcome::Blocked(why) if fails_to_pull(&pod) => {
                 let since = pull_fails_since.get_or_insert_with(clock::monotonic);
@@ -247,7 +247,7 @@ async fn output<T: DeserializeOwned>(session: &Session<'_>, name: &str) -> Resul
         container: Some(ARCHIVE_CONTAINER.to_owned()),
         ..LogParams::default()
     };
-    let api = session.api::<Pod>();
+    let api = session.objects.api::<Pod>();
     let log = request::<Pod, _>("read the log of", name, api.logs(name, &params)).await?;
     json_in(&log).with_context(|| {
         let message = pod_state::termination_message(&exit);
@@ -260,22 +260,8 @@ async fn output<T: DeserializeOwned>(session: &Session<'_>, name: &str) -> Resul
 
 /// Whether the kubelet has failed to pull an image of the pod, and is going to try again.
 fn fails_to_pull(pod: &Pod) -> bool {
-    let Some(status) = &pod.status else {
-        return false;
-    };
-    let lists = [&status.init_container_statuses, &status.container_statuses];
-
-    lists.into_iter().flatten().flatten().any(|container| {
-        let waiting = container
-            .state
-            .as_ref()
-            .and_then(|state| state.waiting.as_ref());
-        let reason = waiting.and_then(|waiting| waiting.reason.as_deref());
-        matches!(
-            reason,
-            Some("ErrImagePull" | "ImagePullBackOff" | "RegistryUnavailable")
-        )
-    })
+    let failures = ["ErrImagePull", "ImagePullBackOff", "RegistryUnavailable"];
+    pod_state::waiting_reasons(pod).any(|reason| failures.contains(&reason))
 }
 
 /// A log mixes the result with the lines of stderr.

@@ -22,7 +22,7 @@ use crate::cluster::build::backup_file::BackupFile;
 use crate::cluster::desired::{Desired, Destination};
 use crate::crd::StoreBackupStatus;
 use crate::objects::{is_owned_by, is_terminating};
-use crate::pod_state::{self, Deadline};
+use crate::pod_state;
 
 /// Interval for a running store's newest backup in a bucket.
 pub(crate) const NEWEST_INTERVAL_SECS: i64 = 900;
@@ -166,11 +166,7 @@ pub(super) fn access<'a>(view: &'a View, file: &BackupFile) -> Option<&'a Desire
 }
 
 fn finding(pod: &Pod, status: &StoreBackupStatus, now: i64) -> Option<Finding> {
-    let deadline = Deadline {
-        now,
-        secs: TIMEOUT_SECS,
-    };
-    let result = pod_state::outcome(pod, FIND_CONTAINER, Some(deadline)).result()?;
+    let result = pod_state::outcome_within(pod, FIND_CONTAINER, TIMEOUT_SECS, now).result()?;
     Some(match result {
         Ok(report) if let Ok(length) = report.parse::<i64>() => match status.size_bytes {
             Some(written) if written != length => {

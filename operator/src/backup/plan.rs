@@ -288,7 +288,7 @@ fn attempt(
 
 /// The pod's result, once its backup container has exited or can never start.
 fn result(pod: &Pod) -> Option<Result<BackupReport, String>> {
-    let result = pod_state::outcome(pod, BACKUP_CONTAINER, None).result()?;
+    let result = pod_state::outcome(pod, BACKUP_CONTAINER).result()?;
     Some(result.and_then(|report| {
         serde_json::from_str(&report)
             .map_err(|error| format!("cannot parse the backup pod's report: {error}"))

@@ -162,7 +162,7 @@ fn run(view: &View, status: &StoreBackupStatus, age: i64) -> BackupStep {
 
 /// The pod's outcome, once its container has exited or can never start.
 fn outcome(view: &View, pod: &Pod) -> Option<BackupProof> {
-    let why = match pod_state::outcome(pod, VERIFY_CONTAINER, None).result()? {
+    let why = match pod_state::outcome(pod, VERIFY_CONTAINER).result()? {
         Ok(report) => match serde_json::from_str(&report) {
             Ok(proof) => return Some(proof),
             Err(error) => format!("cannot parse the report of the proof's pod: {error}"),

@@ -156,8 +156,7 @@ fn takes_turns(pod: &Pod) -> bool {
 /// A claim out of which the start of `pod` could lock `other`.
 fn contested_claim<'a>(pod: &'a Pod, other: &Pod, now: i64) -> Option<&'a str> {
     // A pod on a lost node stays for ever after its grace period.
-    let deadline = other.metadata.deletion_timestamp.as_ref();
-    let is_gone = deadline.is_some_and(|deadline| now > deadline.0.as_second());
+    let is_gone = pod_state::deadline(other).is_some_and(|deadline| now > deadline);
     if is_gone || pod.metadata.name == other.metadata.name {
         return None;
     }

@@ -12,7 +12,11 @@ pub async fn create_helper(objects: &Objects<'_>, pod: &Pod) -> Result<(), Reque
 
 /// The pod with the resources that its namespace demands.
 pub async fn fit_helper(objects: &Objects<'_>, pod: &Pod) -> Result<Pod, RequestError> {
-    let ranges: Vec<LimitRange> = objects.list_if_allowed().await?;
+    let ranges: Vec<LimitRange> = match objects.list("").await {
+        // A user of the plugin may be allowed less than the operator.
+        Err(error) if error.is_refusal() => Vec::new(),
+        listed => listed?,
+    };
     let mut pod = pod.clone();
     limits::fit(&mut pod, &ranges);
     Ok(pod)

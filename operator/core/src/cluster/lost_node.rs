@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Taint};
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod, Taint};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 
@@ -64,9 +64,7 @@ fn is_silent(node: &Node) -> bool {
 async fn volume_can_move(objects: &Objects<'_>, pod: &Pod, node: &str) -> Option<bool> {
     let claim = objects.get::<PersistentVolumeClaim>(pod_state::claim(pod, "data")?);
     let name = claim.await.ok()??.spec?.volume_name?;
-    let volumes = Api::<PersistentVolume>::all(objects.client.clone());
-    let volume = request::<PersistentVolume, _>("read", &name, volumes.get(&name)).await;
-    let spec = volume.ok()?.spec?;
+    let spec = objects.volume(&name).await?.spec?;
     if spec.local.is_some() || spec.host_path.is_some() {
         return Some(false);
     }

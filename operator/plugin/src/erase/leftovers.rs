@@ -8,10 +8,10 @@ use ballast_operator_core::cluster::build::volume::requested_bytes;
 use ballast_operator_core::cluster::desired::names::{ordinal_of, parse_volume_name};
 use ballast_operator_core::crd::StoreBackup;
 use ballast_operator_core::crd::labels::{CLUSTER_LABEL, CLUSTER_UID_LABEL};
-use ballast_operator_core::objects::{Kind, MANAGER, has_label, request};
+use ballast_operator_core::objects::{Kind, MANAGER, has_label};
 use ballast_operator_core::quantity::human;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Secret};
-use kube::{Api, ResourceExt};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
+use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::json;
 
@@ -260,10 +260,8 @@ fn is_secret_name(store: &str, name: &str) -> bool {
 /// A remark if the claim's data outlives it. None also if the user may not read volumes.
 async fn retained_volume(session: &Session<'_>, claim: &PersistentVolumeClaim) -> Option<String> {
     let name = claim.spec.as_ref()?.volume_name.as_ref()?;
-    let api = Api::<PersistentVolume>::all(session.objects.client.clone());
-    let read = request::<PersistentVolume, _>("read", name, api.get(name)).await;
-
-    let policy = read.ok()?.spec?.persistent_volume_reclaim_policy?;
+    let volume = session.objects.volume(name).await?;
+    let policy = volume.spec?.persistent_volume_reclaim_policy?;
     (policy == "Retain").then(|| {
         format!(
             "The PersistentVolume {name} has the reclaim policy Retain, so the data of {} stays on \

@@ -169,7 +169,7 @@ impl Applier<'_> {
         // for this deletion. The mirror has exited and is not restarted, so nothing is gained by
         // waiting for the kubelet to tear the pod down. Any other mirror needs its grace period to
         // lift the write block.
-        if pod_state::outcome(pod, Helper::Mirror.name(), None).has_succeeded() {
+        if pod_state::outcome(pod, Helper::Mirror.name()).has_succeeded() {
             return Ok(self.objects.force_delete(pod).await?);
         }
         self.delete(Some(pod)).await

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use super::Live;
 use crate::cluster::build::secret::credentials;
 use crate::cluster::desired::names::Holder;
-use crate::cluster::ownership::is_ours;
 use crate::cluster::view::{AccountsRead, View};
 use crate::store::accounts::ROOT;
 use crate::store::{StoreClient, Target};
@@ -30,8 +29,8 @@ pub(super) async fn observe(store: &dyn StoreClient, view: &View, live: &mut Liv
 fn as_root(view: &View, live: &Live, member: &Target) -> Option<Target> {
     member.credentials.as_ref()?;
     let desired = &view.desired;
-    let secret = live.secrets.found.get(&desired.secret(&Holder::Client));
-    let root = credentials(secret.filter(|secret| is_ours(desired, *secret))?);
+    let secret = live.secrets.own(desired, &desired.secret(&Holder::Client));
+    let root = credentials(secret?);
     tls::verify(&root, Some(ROOT), &[], view.now).ok()?;
 
     Some(Target {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::{Node, NodeSelectorTerm, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Node, NodeSelectorTerm, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
@@ -206,10 +206,7 @@ pub(crate) async fn any_node_of(
     mut fits: impl FnMut(&Node) -> bool,
 ) -> Option<bool> {
     let name = claim.spec.as_ref()?.volume_name.as_deref()?;
-    let volumes = Api::<PersistentVolume>::all(objects.client.clone());
-    let volume = request::<PersistentVolume, _>("read", name, volumes.get(name))
-        .await
-        .ok()?;
+    let volume = objects.volume(name).await?;
 
     // The terms are alternatives: a node that matches any one of them can reach the volume.
     let nodes = Api::<Node>::all(objects.client.clone());

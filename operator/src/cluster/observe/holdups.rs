@@ -106,8 +106,7 @@ fn of_pod(view: &View, pod: &Pod) -> Option<Holdup> {
         is_for_backups: is_for_backups(view, pod),
     };
 
-    if let Some(grace_period_end) = &pod.metadata.deletion_timestamp {
-        let since = grace_period_end.0.as_second();
+    if let Some(since) = pod_state::deadline(pod) {
         // The kubelet confirms the stop by deleting the pod again, without a grace period.
         let has_stopped = pod.metadata.deletion_grace_period_seconds == Some(0);
         return Some(if has_stopped && !pod.finalizers().is_empty() {
@@ -120,7 +119,7 @@ fn of_pod(view: &View, pod: &Pod) -> Option<Holdup> {
     }
 
     let since = pod_state::unstarted_since(pod)?;
-    let state = || pod_state::waiting_reason(pod).unwrap_or("Pending");
+    let state = || pod_state::waiting_reasons(pod).next().unwrap_or("Pending");
     let account = (pod_state::problem(pod).or_else(|| silent_scheduler(pod)))
         .map_or_else(|| Account::State(state().to_owned()), Account::Complaint);
     Some(holdup(Awaited::PodStart, since, account))

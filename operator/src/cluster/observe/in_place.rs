@@ -87,12 +87,7 @@ fn summarise(desired: &Desired, pod: &Pod) -> Job {
     // The planner deletes a pod by force after its deadline, so a pod that no restore has created
     // gets none.
     let restore_uid = annotation(STAGED_FOR_ANNOTATION);
-    let deadline = pod
-        .metadata
-        .deletion_timestamp
-        .as_ref()
-        .filter(|_| restore_uid.is_some())
-        .map(|time| time.0.as_second());
+    let deadline = pod_state::deadline(pod).filter(|_| restore_uid.is_some());
 
     Job {
         name: pod.name_any(),
@@ -109,7 +104,7 @@ fn state(desired: &Desired, pod: &Pod) -> JobState {
     let is_fill = pod.name_any() == desired.fill_pod();
 
     // The check is the last container of both kinds of job.
-    if let Outcome::Succeeded(exit) = pod_state::outcome(pod, SURVEY_CONTAINER, None) {
+    if let Outcome::Succeeded(exit) = pod_state::outcome(pod, SURVEY_CONTAINER) {
         let report = exit.message.as_deref().unwrap_or_default();
         return match serde_json::from_str(report) {
             Ok(inspection) if is_fill => match filled(pod, &inspection) {
@@ -152,7 +147,7 @@ fn fill_failure(pod: &Pod) -> Option<JobState> {
 
     [AGENT_CONTAINER, Helper::Restore.name(), SURVEY_CONTAINER]
         .into_iter()
-        .find_map(|container| match pod_state::outcome(pod, container, None) {
+        .find_map(|container| match pod_state::outcome(pod, container) {
             Outcome::Failed(exit) => {
                 let why = pod_state::naming_key_secret(pod, &pod_state::crash_message(exit));
                 Some(JobState::Failed(why))

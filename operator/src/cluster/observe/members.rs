@@ -11,7 +11,6 @@ use super::{Live, read_missing};
 use crate::cluster::build::secret::credentials;
 use crate::cluster::desired::PREFIX_QUOTA;
 use crate::cluster::desired::names::{CLIENT_PORT, Holder, METRICS_PORT, Ordinal};
-use crate::cluster::ownership::is_ours;
 use crate::cluster::plan::usage_source;
 use crate::cluster::view::{Response, View};
 use crate::objects::{Objects, RequestError};
@@ -52,14 +51,11 @@ async fn operator_credentials(
     live: &mut Live,
 ) -> Result<Credentials, RequestError> {
     let name = view.desired.secret(&Holder::Operator);
-    let secrets = &mut live.secrets.found;
     if view.pods().any(|pod| pod.transport.has_tls()) {
-        read_missing(objects, secrets, [name.clone()].into()).await?;
+        read_missing(objects, &mut live.secrets.found, [name.clone()].into()).await?;
     }
 
-    let secret = secrets
-        .get(&name)
-        .filter(|secret| is_ours(&view.desired, *secret));
+    let secret = live.secrets.own(&view.desired, &name);
     Ok(secret.map_or_default(credentials))
 }
 

@@ -30,7 +30,7 @@ pub(super) async fn observe(
 
     // A running pod is asked for its state. One that has succeeded has left its last state in its
     // termination message.
-    if let Outcome::Succeeded(exit) = pod_state::outcome(pod, Helper::Mirror.name(), None) {
+    if let Outcome::Succeeded(exit) = pod_state::outcome(pod, Helper::Mirror.name()) {
         let last_state = serde_json::from_str(&pod_state::termination_message(exit));
         view.mirror.response = last_state.ok().map(Ok);
     } else if let Some(address) = running_address(pod, METRICS_PORT) {

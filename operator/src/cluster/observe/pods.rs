@@ -75,11 +75,7 @@ fn summarise(desired: &Desired, checked_inputs: &String, pod: &Pod) -> MemberPod
         created,
         since: pod_state::ready_transition(pod).unwrap_or(created),
         started_at: pod_state::started_at(pod, STORE_CONTAINER),
-        deadline: pod
-            .metadata
-            .deletion_timestamp
-            .as_ref()
-            .map(|time| time.0.as_second()),
+        deadline: pod_state::deadline(pod),
         node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
         lost_node: None,
         oom_killed_at: pod_state::oom_killed_at(pod, STORE_CONTAINER),
@@ -177,7 +173,7 @@ pub(super) async fn observe_check(
     let has_right_kind = replaced.is_some() == slot.is_some_and(|slot| is_relocating(view, slot));
 
     // The check must run again if it tried an earlier spec, or if its pod ended without a result.
-    let passed = pod_state::outcome(pod, container, None).has_succeeded();
+    let passed = pod_state::outcome(pod, container).has_succeeded();
     let presence = presence(desired, Some(pod), |pod| {
         let tries_this_spec = pod.annotations().get(HASH_ANNOTATION) == Some(&check_hash(view));
         tries_this_spec && has_right_kind && (passed || !pod_state::has_terminated(pod))

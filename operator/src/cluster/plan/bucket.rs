@@ -20,7 +20,7 @@ use crate::cluster::ownership::presence;
 use crate::cluster::view::{Presence, View};
 use crate::crd::labels::HASH_ANNOTATION;
 use crate::crd::{ArchiveSearch, BucketCheck};
-use crate::pod_state::{self, Deadline};
+use crate::pod_state;
 
 /// After this time a pod without a result counts as a failed test.
 const TIMEOUT_SECS: i64 = 180;
@@ -120,11 +120,7 @@ fn new_result(view: &View) -> Option<BucketCheck> {
 
 /// The pod's message or its failure. None while it runs.
 fn outcome(view: &View, pod: &Pod) -> Option<Result<String, String>> {
-    let deadline = Deadline {
-        now: view.now,
-        secs: TIMEOUT_SECS,
-    };
-    pod_state::outcome(pod, Helper::Bucket.name(), Some(deadline)).result()
+    pod_state::outcome_within(pod, Helper::Bucket.name(), TIMEOUT_SECS, view.now).result()
 }
 
 /// Whether the store has started recently, and has neither been restored nor moved in.

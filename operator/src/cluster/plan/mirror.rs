@@ -54,7 +54,7 @@ pub(super) fn plan(view: &View) -> Option<Step> {
     }
 
     // Success means that the cut-over is complete, but only for the claim that the pod has mounted.
-    if pod_state::outcome(pod, Helper::Mirror.name(), None).has_succeeded() {
+    if pod_state::outcome(pod, Helper::Mirror.name()).has_succeeded() {
         let has_filled_claim = claim_to_fill(view)
             .is_some_and(|volume| pod_state::claim(pod, "data") == Some(&volume.name));
         return Some(if has_filled_claim {

@@ -123,7 +123,7 @@ pub(super) fn is_done(view: &View) -> bool {
 /// Records the restore pod's success, has the pod replaced, or says what it is doing. `start` is
 /// what the planner would do now if there were no pod.
 fn track_pod(view: &View, claim: &str, pod: &Pod, start: &Step) -> Step {
-    let outcome = pod_state::outcome(pod, Helper::Restore.name(), None);
+    let outcome = pod_state::outcome(pod, Helper::Restore.name());
     if outcome.has_succeeded() {
         return Step::RecordRestore;
     }

@@ -81,9 +81,7 @@ pub(super) async fn cleanup(
     };
     let (name, remover) = find_remover(objects, backup, file).await?;
     let removal = match &remover {
-        Some(pod) if pod_state::outcome(pod, REMOVE_CONTAINER, None).has_succeeded() => {
-            Removal::Done
-        }
+        Some(pod) if pod_state::outcome(pod, REMOVE_CONTAINER).has_succeeded() => Removal::Done,
         _ if claim_gone => give_up(file, "the claim was deleted"),
         _ if let Some(why) = reason_to_keep(objects, backup, file, ctx).await? => {
             Removal::Kept(format!("{} was kept: {why}", describe(file)))
@@ -214,7 +212,7 @@ fn has_had_its_time(remover: &Pod) -> bool {
 }
 
 fn failure(remover: &Pod) -> String {
-    match pod_state::outcome(remover, REMOVE_CONTAINER, None) {
+    match pod_state::outcome(remover, REMOVE_CONTAINER) {
         Outcome::Succeeded(exit) | Outcome::Failed(exit) => pod_state::termination_message(exit),
         Outcome::NoResult(why) | Outcome::Blocked(why) | Outcome::Unschedulable(why) => why,
         Outcome::InProgress => "the removal pod timed out".to_owned(),

@@ -261,7 +261,7 @@ impl Secrets {
     }
 
     /// The Secret of this name, if it was found and belongs to the store.
-    fn own(&self, desired: &Desired, name: &str) -> Option<&Secret> {
+    pub(super) fn own(&self, desired: &Desired, name: &str) -> Option<&Secret> {
         self.found
             .get(name)
             .filter(|secret| is_ours(desired, *secret))
