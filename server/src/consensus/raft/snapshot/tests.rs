@@ -100,7 +100,7 @@ async fn a_resent_snapshot_does_not_disturb_the_one_being_installed() {
     let to = store(&follower_dir);
     let whole = sent(&leader).await;
     let options = InstallOptions {
-        applied: leader.log.applied(),
+        applied: leader.applied(),
         membership: Bytes::new(),
     };
     let first = take(&to, &follower_dir, whole.clone()).await.unwrap();
