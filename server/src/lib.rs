@@ -17,7 +17,7 @@ mod client;
 mod command;
 pub mod config;
 pub mod consensus;
-pub mod jobs;
+mod jobs;
 pub mod node;
 pub mod request;
 mod runtime;

@@ -2,15 +2,12 @@
 
 use std::sync::Arc;
 
-use tokio_util::sync::CancellationToken;
-
 use crate::request::Context;
 
-/// Runs until `stop`. A stream checks its watchers when it finds a new epoch, but an idle one would
-/// not look.
-pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
+/// A stream checks its watchers when it finds a new epoch, but an idle one would not look.
+pub(crate) async fn run(context: Arc<Context>) {
     let mut changes = context.auth.changes();
-    while let Some(Ok(())) = stop.run_until_cancelled(changes.changed()).await {
+    while changes.changed().await.is_ok() {
         context.hub.wake_streams();
     }
 }

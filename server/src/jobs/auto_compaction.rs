@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ballast_api::etcdserverpb as pb;
-use tokio_util::sync::CancellationToken;
 
 use crate::config::AutoCompaction;
 use crate::request::Context;
@@ -27,8 +26,7 @@ const STEPS: u32 = 10;
 /// A longer period is still compacted this often.
 const PERIODIC_INTERVAL_MAX: Duration = Duration::from_hours(1);
 
-/// Compacts by `rule` until `stop` is cancelled.
-pub(crate) async fn run(context: Arc<Context>, rule: AutoCompaction, stop: CancellationToken) {
+pub(crate) async fn run(context: Arc<Context>, rule: AutoCompaction) {
     let Some(mut schedule) = Schedule::new(rule, clock::now()) else {
         return;
     };
@@ -36,10 +34,7 @@ pub(crate) async fn run(context: Arc<Context>, rule: AutoCompaction, stop: Cance
 
     loop {
         schedule.sample(context.store.view().revision());
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(schedule.step()) => {}
-        }
+        tokio::time::sleep(schedule.step()).await;
         // A follower keeps sampling revisions, because it may become the leader. The revisions of a
         // leader with the wrong data mean nothing to the other side, and a store that has lost
         // writes stays as it is until a person has chosen.

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::{MemberId, ballastpeerpb as peerpb, etcdserverpb as pb, membershippb};
-use tokio_util::sync::CancellationToken;
 
 use crate::consensus::peer::Purpose;
 use crate::request::Context;
@@ -40,12 +39,8 @@ fn decide(
     (cluster.major == lowest.major && cluster < lowest).then_some(lowest)
 }
 
-/// Runs while this member leads, until `stop`. If `check_downgrades` is 0, downgrades never finish.
-pub(crate) async fn run(
-    context: Arc<Context>,
-    check_downgrades: Duration,
-    stop: CancellationToken,
-) {
+/// Runs while this member leads. If `check_downgrades` is 0, downgrades never finish.
+pub(crate) async fn run(context: Arc<Context>, check_downgrades: Duration) {
     let mut since_check = Duration::ZERO;
     let mut changes = context.raft.changes();
     let mut led = false;
@@ -66,7 +61,6 @@ pub(crate) async fn run(
             }
         };
         tokio::select! {
-            () = stop.cancelled() => return,
             () = tokio::time::sleep(pause) => since_check += pause,
             () = elected => {}
         }

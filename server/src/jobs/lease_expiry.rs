@@ -10,12 +10,10 @@ use std::time::Duration;
 
 use ballast_api::etcdserverpb as pb;
 use tokio::sync::Semaphore;
-use tokio_util::sync::CancellationToken;
 
 use crate::consensus::raft::RaftNode;
-use crate::request::{Context, RequestIds};
+use crate::request::Context;
 use crate::runtime::threads::may_block;
-use crate::state::lease::Lessor;
 use crate::state::lease::lessor::REVOKES_PER_SECOND_MAX;
 
 const LOOP_INTERVAL: Duration = Duration::from_millis(500);
@@ -23,9 +21,9 @@ const REVOKES_IN_FLIGHT_MAX: usize = 16;
 /// Checkpoints per log entry, as in etcd.
 const CHECKPOINTS_PER_ENTRY_MAX: usize = 1000;
 
-/// Promotes and demotes the lessor as leadership changes, until `stop`. A leader that serves no
-/// keys takes no keepalives, so it lets no lease expire either.
-pub async fn follow_leadership(context: Arc<Context>, extend: Duration, stop: CancellationToken) {
+/// Promotes and demotes the lessor as leadership changes. A leader that serves no keys takes no
+/// keepalives, so it lets no lease expire either.
+pub(crate) async fn follow_leadership(context: Arc<Context>, extend: Duration) {
     let Context { lessor, raft, .. } = &*context;
     let (mut changes, mut verdicts) = (raft.changes(), raft.verdicts().subscribe());
     let mut losses = context.losses.stop_changes();
@@ -51,7 +49,6 @@ pub async fn follow_leadership(context: Arc<Context>, extend: Duration, stop: Ca
             led_term = term;
         }
         tokio::select! {
-            () = stop.cancelled() => return,
             changed = changes.changed() => if changed.is_err() { return },
             _ = verdicts.changed() => {}
             _ = losses.changed() => {}
@@ -66,19 +63,14 @@ async fn next_round(raft: &RaftNode) {
     tokio::time::sleep(LOOP_INTERVAL).await;
 }
 
-/// Proposes revocations while this node leads, until `stop`.
-pub async fn revoke_expired(
-    lessor: Arc<Lessor>,
-    raft: Arc<RaftNode>,
-    ids: Arc<RequestIds>,
-    stop: CancellationToken,
-) {
+/// Proposes revocations while this node leads.
+pub(crate) async fn revoke_expired(context: Arc<Context>) {
+    let Context {
+        lessor, raft, ids, ..
+    } = &*context;
     let in_flight = Arc::new(Semaphore::new(REVOKES_IN_FLIGHT_MAX));
     loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = next_round(&raft) => {}
-        }
+        next_round(raft).await;
         if !raft.is_leader() {
             continue;
         }
@@ -93,7 +85,7 @@ pub async fn revoke_expired(
             if !lessor.begin_revoke(id, term) {
                 continue;
             }
-            let raft = Arc::clone(&raft);
+            let raft = Arc::clone(raft);
             let request = pb::InternalRaftRequest {
                 header: Some(ids.header()),
                 lease_revoke: Some(pb::LeaseRevokeRequest { id: id.0 }),
@@ -115,19 +107,14 @@ pub async fn revoke_expired(
     }
 }
 
-/// Proposes checkpoints of the remaining TTLs while this member leads, until `stop`.
-pub(crate) async fn checkpoint_remaining(
-    lessor: Arc<Lessor>,
-    raft: Arc<RaftNode>,
-    ids: Arc<RequestIds>,
-    stop: CancellationToken,
-) {
+/// Proposes checkpoints of the remaining TTLs while this member leads.
+pub(crate) async fn checkpoint_remaining(context: Arc<Context>) {
+    let Context {
+        lessor, raft, ids, ..
+    } = &*context;
     loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = next_round(&raft) => {}
-        }
-        while raft.is_leader() && !stop.is_cancelled() {
+        next_round(raft).await;
+        while raft.is_leader() {
             let term = raft.status().term;
             let checkpoints = lessor.due_checkpoints(CHECKPOINTS_PER_ENTRY_MAX);
             if checkpoints.is_empty() {

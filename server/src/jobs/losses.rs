@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use ballast_api::ballast::v1::Losses;
 use ballast_text::loss::{advice, describe};
-use tokio_util::sync::CancellationToken;
 
 use crate::request::Context;
 use crate::runtime::clock;
@@ -15,12 +14,7 @@ const INTERVAL: Duration = Duration::from_secs(3);
 const STOPPED_INTERVAL: Duration = Duration::from_millis(500);
 const REPEAT_AFTER: Duration = Duration::from_mins(1);
 
-/// Runs until `stop`.
-pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
-    stop.run_until_cancelled(share_and_warn(&context)).await;
-}
-
-async fn share_and_warn(context: &Context) -> ! {
+pub(crate) async fn run(context: Arc<Context>) {
     let mut warned_of = Vec::new();
     let mut warned_at = clock::now();
     loop {

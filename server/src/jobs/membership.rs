@@ -7,25 +7,23 @@ use ballast_api::MemberId;
 use tokio_util::sync::CancellationToken;
 
 use crate::consensus::peer::probe;
-use crate::consensus::raft::RaftNode;
-use crate::state::cluster::Cluster;
+use crate::request::Context;
 
 const REMOVED_PROBE_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a removed member waits for another to confirm its removal, in multiples of a probe's
 /// time: the other may have to sync the entry first.
 const REMOVED_LINGER_FACTOR: u32 = 2;
 
-/// Probes the peers until `stop`, or until one reports that this member was removed.
-pub async fn probe_peers(raft: Arc<RaftNode>, stop: CancellationToken) {
-    tokio::select! {
-        () = stop.cancelled() => {}
-        () = probe::run(Arc::clone(raft.peers())) => raft.lifetime.set_removed(),
-    }
+/// Probes the peers until one reports that this member was removed.
+pub(crate) async fn probe_peers(context: Arc<Context>) {
+    probe::run(Arc::clone(context.raft.peers())).await;
+    context.raft.lifetime.set_removed();
 }
 
 /// Updates the peer connections when the member list changes, until `stop` or this member's
 /// removal.
-pub async fn follow_members(cluster: Arc<Cluster>, raft: Arc<RaftNode>, stop: CancellationToken) {
+pub(crate) async fn follow_members(context: Arc<Context>, stop: CancellationToken) {
+    let Context { cluster, raft, .. } = &*context;
     let peers = Arc::clone(raft.peers());
     let mut changes = cluster.changes();
     loop {

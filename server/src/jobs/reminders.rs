@@ -6,8 +6,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio_util::sync::CancellationToken;
-
 use crate::request::Context;
 use crate::runtime::clock;
 use crate::telemetry::metrics::{AUTH_IGNORED, CERTIFICATE_EXPIRY};
@@ -16,13 +14,9 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(30);
 const REPEAT_AFTER: Duration = Duration::from_hours(1);
 
-/// Runs until `stop`.
-pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
+pub(crate) async fn run(context: Arc<Context>) {
     AUTH_IGNORED.set(context.auth_settings.ignored.into());
-    stop.run_until_cancelled(remind(&context)).await;
-}
 
-async fn remind(context: &Context) {
     let mut warned_at = HashMap::new();
     let mut refreshed_at = clock::now();
     loop {

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_storage::mvcc::Span;
-use tokio_util::sync::CancellationToken;
 
 use crate::config::memory::Bounds;
 use crate::config::memory_plan::MemoryPlan;
@@ -23,13 +22,12 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const TICKS_PER_TRIM: u64 = 10;
 const TICKS_PER_BOUNDS: u64 = 5;
 
-/// Runs until `stop`.
-pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
+pub(crate) async fn run(context: Arc<Context>) {
     let mut bounds = Bounds::read();
     let first_limit = bounds.limit;
     warn_of_bounds(&context.limits.memory, bounds, first_limit);
 
-    for tick in 1_u64.. {
+    for tick in 1..u64::MAX {
         let (revision, compact_revision, key_revision) = {
             let view = context.store.view();
             let key = view.live_keys(Span::new(API_SERVER_KEY, b"")).next();
@@ -40,9 +38,7 @@ pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
         compactions.observe(revision, compact_revision, key_revision, clock::now());
 
         // The member's start takes the first sample, once the log has been replayed.
-        if !context.samples.is_empty()
-            && stop.run_until_cancelled(is_current(&context)).await == Some(true)
-        {
+        if !context.samples.is_empty() && is_current(&context).await {
             take_sample(&context);
         }
 
@@ -57,10 +53,7 @@ pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
         if tick.is_multiple_of(TICKS_PER_TRIM) {
             ballast_allocator::trim();
         }
-        let slept = stop.run_until_cancelled(tokio::time::sleep(INTERVAL));
-        if slept.await.is_none() {
-            return;
-        }
+        tokio::time::sleep(INTERVAL).await;
     }
 }
 

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_text::slow::{Finding, label};
-use tokio_util::sync::CancellationToken;
 
 use crate::request::Context;
 use crate::runtime::clock;
@@ -14,11 +13,10 @@ use crate::runtime::clock;
 const INTERVAL: Duration = Duration::from_secs(2);
 const REPEAT_AFTER: Duration = Duration::from_mins(1);
 
-/// Runs until `stop`.
-pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
+pub(crate) async fn run(context: Arc<Context>) {
     let mut warned_at = HashMap::new();
-    let pause = || stop.run_until_cancelled(tokio::time::sleep(INTERVAL));
-    while pause().await.is_some() {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
         if let Some(audit) = &context.auth_settings.audit {
             audit.warn_if_stalled();
         }

@@ -282,68 +282,31 @@ impl Node {
         let revision = context.store.view().revision();
         context.losses.open(self.data_dir.losses(), revision);
 
-        self.serving.tasks.spawn(probe_peers(
-            Arc::clone(&context.raft),
-            self.serving.stop.clone(),
-        ));
-        self.serving.tasks.spawn(follow_members(
-            Arc::clone(&context.cluster),
-            Arc::clone(&context.raft),
-            self.serving.stop.clone(),
-        ));
-        self.serving.tasks.spawn(lease_expiry::follow_leadership(
-            Arc::clone(context),
-            config.election,
-            self.serving.stop.clone(),
-        ));
-        self.serving.tasks.spawn(lease_expiry::revoke_expired(
-            Arc::clone(&context.lessor),
-            Arc::clone(&context.raft),
-            Arc::clone(&context.ids),
-            self.serving.stop.clone(),
-        ));
+        let (context, serving) = (|| Arc::clone(context), &self.serving);
+        serving.run(probe_peers(context()));
+        serving
+            .tasks
+            .spawn(follow_members(context(), serving.stop.clone()));
+        serving.run(lease_expiry::follow_leadership(context(), config.election));
+        serving.run(lease_expiry::revoke_expired(context()));
         if config.lease_checkpoint_interval().is_some() {
-            self.serving.tasks.spawn(lease_expiry::checkpoint_remaining(
-                Arc::clone(&context.lessor),
-                Arc::clone(&context.raft),
-                Arc::clone(&context.ids),
-                self.serving.stop.clone(),
-            ));
+            serving.run(lease_expiry::checkpoint_remaining(context()));
         }
-        self.serving.tasks.spawn(jobs::auth::run(
-            Arc::clone(context),
-            self.serving.stop.clone(),
-        ));
-        self.serving.tasks.spawn(jobs::reminders::run(
-            Arc::clone(context),
-            self.serving.stop.clone(),
-        ));
-        self.serving.tasks.spawn(jobs::sampling::run(
-            Arc::clone(context),
-            self.serving.stop.clone(),
-        ));
-        self.serving.tasks.spawn(jobs::losses::run(
-            Arc::clone(context),
-            self.serving.stop.clone(),
-        ));
-        self.serving.tasks.spawn(jobs::slowness::run(
-            Arc::clone(context),
-            self.serving.stop.clone(),
-        ));
-        self.serving.tasks.spawn(cluster_version::run(
-            Arc::clone(context),
+
+        serving.run(jobs::auth::run(context()));
+        serving.run(jobs::reminders::run(context()));
+        serving.run(jobs::sampling::run(context()));
+        serving.run(jobs::losses::run(context()));
+        serving.run(jobs::slowness::run(context()));
+        serving.run(cluster_version::run(
+            context(),
             config.downgrade_check_interval,
-            self.serving.stop.clone(),
         ));
-        self.serving.tasks.spawn(auto_compaction::run(
-            Arc::clone(context),
-            config.auto_compaction,
-            self.serving.stop.clone(),
-        ));
-        self.serving.tasks.spawn(defrag::run_automatically(
-            Arc::clone(&context.defragmenter),
+        serving.run(auto_compaction::run(context(), config.auto_compaction));
+        serving.tasks.spawn(defrag::run_automatically(
+            Arc::clone(&self.context.defragmenter),
             config.auto_defrag,
-            self.serving.stop.clone(),
+            serving.stop.clone(),
         ));
     }
 

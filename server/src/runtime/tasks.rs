@@ -16,6 +16,12 @@ pub(crate) struct Group {
 }
 
 impl Group {
+    /// Runs a task that is dropped, wherever it waits, when the group is cancelled.
+    pub(crate) fn run(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks
+            .spawn(self.stop.clone().run_until_cancelled_owned(task));
+    }
+
     /// Cancels all tasks. Returns false if some are still running after `timeout`.
     pub(crate) async fn end(self, timeout: Duration) -> bool {
         self.stop.cancel();
