@@ -43,7 +43,7 @@ use crate::telemetry::audit::{Action, Event, StreamedAction};
 use crate::telemetry::metrics::peer::SnapshotTimer;
 use crate::transport::caller::{Caller, REBUILD_PATH};
 use crate::transport::net::grpc_frames::is_grpc;
-use crate::verdict::histories;
+use crate::verdict::{histories, origins};
 
 /// A peer message may exceed `--max-request-bytes` by this much. A batch adds about 1 MiB to its
 /// largest entry; the rest is for members whose limit is, or was, higher than this one's.
@@ -158,8 +158,7 @@ impl PeerService {
     /// founders of the new cluster, who have their old IDs again.
     fn may_tell_removal(&self, metadata: &MetadataMap) -> bool {
         let raft = &self.context.raft;
-        let origins = raft.origin().zip(identity::origin_of(metadata));
-        let is_apart = origins.is_some_and(|(own, theirs)| own.digest != theirs);
+        let is_apart = origins::admit_digest(raft.origin(), identity::origin_of(metadata)).is_err();
         raft.status().leader.is_some() || (!is_apart && raft.verdict().may_lead())
     }
 
