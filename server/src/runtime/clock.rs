@@ -10,7 +10,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use rustix::time::{ClockId, Timespec, clock_gettime};
+use rustix::time::{ClockId, clock_gettime};
 
 /// Readings of two clocks are comparable only if they were taken within this time.
 const READ_GAP_MAX: Duration = Duration::from_millis(1);
@@ -29,7 +29,7 @@ pub(crate) fn slept() -> Option<Duration> {
 }
 
 fn read_slept() -> Option<Duration> {
-    let read = |clock| duration(clock_gettime(clock));
+    let read = |clock| Duration::try_from(clock_gettime(clock)).unwrap_or_default();
     let before = read(ClockId::Monotonic);
     let with_sleep = read(ClockId::Boottime);
     let after = read(ClockId::Monotonic);
@@ -48,10 +48,4 @@ pub(crate) fn wall() -> SystemTime {
 pub(crate) fn wall_ms() -> i64 {
     let since = wall().duration_since(SystemTime::UNIX_EPOCH);
     since.map_or(0, |since| since.as_millis() as i64)
-}
-
-/// Converts a time since boot, which is never negative.
-fn duration(time: Timespec) -> Duration {
-    let nanos = u32::try_from(time.tv_nsec).unwrap_or_default();
-    Duration::new(u64::try_from(time.tv_sec).unwrap_or_default(), nanos)
 }

@@ -16,10 +16,8 @@ use std::fmt;
 use std::io::IsTerminal as _;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
-use std::time::{Duration, Instant};
 
 use ballast_text::escape_controls;
-use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
@@ -34,7 +32,7 @@ use crate::runtime::{clock, program};
 pub(crate) use file::Rotation;
 pub(crate) use output::{Outputs, Target};
 pub(crate) use queue::flush;
-pub(crate) use repeats::Repeats;
+pub(crate) use repeats::{Limit, Repeats};
 
 /// `--log-format`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -126,52 +124,6 @@ fn filter(level: LevelFilter, silenced: bool) -> Targets {
     Targets::new()
         .with_default(level)
         .with_target("openraft", openraft)
-}
-
-/// A rate limit for one kind of log line, which counts the lines that it suppresses.
-#[derive(Debug)]
-pub(crate) struct Limit<const PER_SECOND_MAX: u32>(Mutex<Window>);
-
-#[derive(Debug)]
-struct Window {
-    began: Option<Instant>,
-    passed: u32,
-    suppressed: u64,
-}
-
-impl<const PER_SECOND_MAX: u32> Limit<PER_SECOND_MAX> {
-    pub(crate) const fn new() -> Self {
-        Self(Mutex::new(Window {
-            began: None,
-            passed: 0,
-            suppressed: 0,
-        }))
-    }
-
-    /// Returns None to suppress the line, or else the number of lines suppressed since the last one
-    /// that passed.
-    pub(crate) fn pass(&self, now: Instant) -> Option<u64> {
-        let mut window = self.0.lock();
-        let is_new = window
-            .began
-            .is_none_or(|began| now.saturating_duration_since(began) >= Duration::from_secs(1));
-        if is_new {
-            window.began = Some(now);
-            window.passed = 0;
-        }
-        if window.passed >= PER_SECOND_MAX {
-            window.suppressed += 1;
-            return None;
-        }
-        window.passed += 1;
-        Some(std::mem::take(&mut window.suppressed))
-    }
-}
-
-impl<const PER_SECOND_MAX: u32> Default for Limit<PER_SECOND_MAX> {
-    fn default() -> Self {
-        Self::new()
-    }
 }
 
 fn json(value: impl Into<Value>) -> String {
@@ -370,17 +322,6 @@ impl Visit for Fields {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn lines_over_the_limit_are_suppressed_and_counted() {
-        let limit = Limit::<3>::new();
-        let now = clock::now();
-        let passed: Vec<_> = (0..10).filter_map(|_| limit.pass(now)).collect();
-        assert_eq!(passed, [0, 0, 0]);
-        let later = now + Duration::from_secs(1);
-        assert_eq!(limit.pass(later), Some(7));
-        assert_eq!(limit.pass(later), Some(0));
-    }
 
     #[test]
     fn names_of_levels_are_etcds() {
