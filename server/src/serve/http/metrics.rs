@@ -13,7 +13,7 @@ use prometheus::{Gauge, GaugeVec};
 
 use crate::request::Context;
 use crate::request::startup::Startup;
-use crate::telemetry::metrics::{self, FD_LIMIT, FD_USED, add, gauges_of, peer};
+use crate::telemetry::metrics::{self, FD_LIMIT, FD_USED, gauges_of, peer, registered};
 
 const MISMATCH_LABELS: [&str; 8] = [
     "kind",
@@ -68,9 +68,7 @@ struct State {
 }
 
 fn gauge(name: &str, help: &str) -> Gauge {
-    let gauge = Gauge::new(name, help).expect("names are constants");
-    add(gauge.clone());
-    gauge
+    registered(Gauge::new(name, help))
 }
 
 fn mismatch_gauges() -> GaugeVec {

@@ -106,11 +106,9 @@ impl Http {
             "/version" => json(StatusCode::OK, self.version()),
             "/members" => self.members(),
             "/metrics" => {
-                let mut reply = text(StatusCode::OK, String::new());
                 let render = || metrics::render(&self.context, &self.startup);
                 let metrics = self.context.reports.run(render).await;
-                *reply.body_mut() = Body::new(Full::new(Bytes::from(metrics)));
-                reply
+                reply(StatusCode::OK, "text/plain; charset=utf-8", metrics)
             }
             "/debug/requests" => text(StatusCode::OK, grpc::summary()),
             "/debug/vars" => json(

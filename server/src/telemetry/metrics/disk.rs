@@ -8,9 +8,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use ballast_storage::observer::StoreObserver;
 use ballast_storage::wal::WalObserver;
 use parking_lot::Mutex;
-use prometheus::{Histogram, HistogramOpts, IntCounter, IntGauge, exponential_buckets};
+use prometheus::{Histogram, IntCounter, IntGauge};
 
 use super::recent::Recent;
+use super::{doubling, registered};
 use crate::runtime::clock;
 use crate::runtime::logging::Limit;
 
@@ -25,11 +26,7 @@ pub(crate) static RECENT_SYNCS: Mutex<Recent> = Mutex::new(Recent::new());
 macro_rules! histograms {
     ($($name:ident = $metric:literal, $help:literal, $first:literal, $count:literal;)*) => {
         $(pub(crate) static $name: LazyLock<Histogram> = LazyLock::new(|| {
-            let buckets = exponential_buckets($first, 2.0, $count).expect("the numbers are constants");
-            let options = HistogramOpts::new($metric, $help).buckets(buckets);
-            let histogram = Histogram::with_opts(options).expect("names are constants");
-            super::add(histogram.clone());
-            histogram
+            registered(Histogram::with_opts(doubling($metric, $help, $first, $count)))
         });)*
         fn touch_histograms() { $(LazyLock::force(&$name);)* }
     };

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Frame, SizeHint};
-use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts};
+use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
@@ -192,29 +192,23 @@ const LABELS: [&str; 3] = ["grpc_type", "grpc_service", "grpc_method"];
 
 impl Families {
     fn new() -> Self {
-        let family = |name: &str, help: &str, labels: &[&str]| {
-            let family =
-                IntCounterVec::new(Opts::new(name, help), labels).expect("names are constants");
-            super::add(family.clone());
-            family
-        };
         Self {
-            started: family(
+            started: super::counters_of(
                 "grpc_server_started_total",
                 "Total number of RPCs started on the server.",
                 &LABELS,
             ),
-            handled: family(
+            handled: super::counters_of(
                 "grpc_server_handled_total",
                 "Total number of RPCs completed on the server, regardless of success or failure.",
                 &["grpc_type", "grpc_service", "grpc_method", "grpc_code"],
             ),
-            received: family(
+            received: super::counters_of(
                 "grpc_server_msg_received_total",
                 "Total number of RPC stream messages received on the server.",
                 &LABELS,
             ),
-            sent: family(
+            sent: super::counters_of(
                 "grpc_server_msg_sent_total",
                 "Total number of gRPC stream messages sent by the server.",
                 &LABELS,
@@ -301,8 +295,7 @@ pub(super) fn start(extensive: bool) {
         "Histogram of response latency (seconds) of gRPC that had been application-level handled by the server.",
     )
     .buckets(HANDLING_BUCKETS.to_vec());
-    let family = HistogramVec::new(options, &LABELS).expect("names are constants");
-    super::add(family.clone());
+    let family = super::registered(HistogramVec::new(options, &LABELS));
     for method in METHODS.iter().flatten() {
         let labels = [method.kind.name(), method.service, method.name];
         // When tests start several members in one process, the first histogram stays.

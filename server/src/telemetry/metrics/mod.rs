@@ -49,29 +49,35 @@ static REGISTRY: LazyLock<Registry> = LazyLock::new(|| {
     registry
 });
 
-/// Registers a metric. Panics if its name is taken.
-pub(crate) fn add(metric: impl Collector + 'static) {
+/// Registers a metric that has just been made. Panics if its name is taken.
+pub(crate) fn registered<M: Collector + Clone + 'static>(made: prometheus::Result<M>) -> M {
+    let metric = made.expect("names are constants");
     REGISTRY
-        .register(Box::new(metric))
+        .register(Box::new(metric.clone()))
         .expect("each name is used once");
+    metric
 }
 
 fn counter(name: &str, help: &str) -> IntCounter {
-    let counter = IntCounter::new(name, help).expect("names are constants");
-    add(counter.clone());
-    counter
+    registered(IntCounter::new(name, help))
+}
+
+fn counters_of(name: &str, help: &str, labels: &[&str]) -> IntCounterVec {
+    registered(IntCounterVec::new(Opts::new(name, help), labels))
 }
 
 fn gauge(name: &str, help: &str) -> IntGauge {
-    let gauge = IntGauge::new(name, help).expect("names are constants");
-    add(gauge.clone());
-    gauge
+    registered(IntGauge::new(name, help))
 }
 
 pub(crate) fn gauges_of(name: &str, help: &str, labels: &[&str]) -> GaugeVec {
-    let gauges = GaugeVec::new(Opts::new(name, help), labels).expect("names are constants");
-    add(gauges.clone());
-    gauges
+    registered(GaugeVec::new(Opts::new(name, help), labels))
+}
+
+/// The options of a histogram with `count` buckets, whose bounds double from `first` on.
+fn doubling(name: &str, help: &str, first: f64, count: usize) -> HistogramOpts {
+    let buckets = exponential_buckets(first, 2.0, count).expect("the numbers are constants");
+    HistogramOpts::new(name, help).buckets(buckets)
 }
 
 macro_rules! counters {
@@ -123,14 +129,12 @@ gauges! {
 }
 
 pub(crate) static LEASE_TTLS: LazyLock<Histogram> = LazyLock::new(|| {
-    let buckets = exponential_buckets(1.0, 2.0, 24).expect("the numbers are constants");
-    let options = HistogramOpts::new(
+    registered(Histogram::with_opts(doubling(
         "etcd_debugging_lease_ttl_total",
         "Bucketed histogram of lease TTLs.",
-    );
-    let histogram = Histogram::with_opts(options.buckets(buckets)).expect("names are constants");
-    add(histogram.clone());
-    histogram
+        1.0,
+        24,
+    )))
 });
 pub(crate) static CERTIFICATE_EXPIRY: LazyLock<GaugeVec> = LazyLock::new(|| {
     gauges_of(
@@ -140,13 +144,11 @@ pub(crate) static CERTIFICATE_EXPIRY: LazyLock<GaugeVec> = LazyLock::new(|| {
     )
 });
 static DEFRAGS: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    let options = Opts::new(
+    counters_of(
         "ballast_defragmentations_total",
         "Defragmentations by cause (asked, rule, quota, engine) and outcome.",
-    );
-    let counters = IntCounterVec::new(options, &["cause", "outcome"]).expect("names are constants");
-    add(counters.clone());
-    counters
+        &["cause", "outcome"],
+    )
 });
 static CLUSTER_VERSIONS: LazyLock<GaugeVec> = LazyLock::new(|| {
     gauges_of(
@@ -163,14 +165,11 @@ static HEALTH_CHECK: LazyLock<GaugeVec> = LazyLock::new(|| {
     )
 });
 static HEALTH_CHECKS: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    let options = Opts::new(
+    counters_of(
         "etcd_server_healthchecks_total",
         "The total number of each kind of healthcheck.",
-    );
-    let counters =
-        IntCounterVec::new(options, &["type", "name", "status"]).expect("names are constants");
-    add(counters.clone());
-    counters
+        &["type", "name", "status"],
+    )
 });
 static CLIENTS: LazyLock<Clients> = LazyLock::new(Clients::new);
 
@@ -188,13 +187,11 @@ const NEWEST_CLIENT: &str = "3.7";
 
 impl Clients {
     fn new() -> Self {
-        let options = Opts::new(
+        let family = counters_of(
             "etcd_server_client_requests_total",
             "The total number of client requests per client version.",
+            &["type", "client_api_version"],
         );
-        let family = IntCounterVec::new(options, &["type", "client_api_version"])
-            .expect("names are constants");
-        add(family.clone());
         Self {
             newest: Self::both(&family, NEWEST_CLIENT),
             unknown: Self::both(&family, "unknown"),

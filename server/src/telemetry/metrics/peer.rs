@@ -6,11 +6,9 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use ballast_api::MemberId;
-use prometheus::{
-    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
-    exponential_buckets,
-};
+use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts};
 
+use super::{counters_of, doubling, registered};
 use crate::runtime::clock;
 
 static PROMOTIONS_FAILED: LazyLock<IntCounterVec> = LazyLock::new(|| {
@@ -21,24 +19,13 @@ static PROMOTIONS_FAILED: LazyLock<IntCounterVec> = LazyLock::new(|| {
     )
 });
 
-fn counters_of(name: &str, help: &str, labels: &[&str]) -> IntCounterVec {
-    let counters = IntCounterVec::new(Opts::new(name, help), labels).expect("names are constants");
-    super::add(counters.clone());
-    counters
-}
-
 fn gauges_of(name: &str, help: &str, labels: &[&str]) -> IntGaugeVec {
-    let gauges = IntGaugeVec::new(Opts::new(name, help), labels).expect("names are constants");
-    super::add(gauges.clone());
-    gauges
+    registered(IntGaugeVec::new(Opts::new(name, help), labels))
 }
 
 fn histograms_of(name: &str, help: &str, label: &str, first: f64, count: usize) -> HistogramVec {
-    let buckets = exponential_buckets(first, 2.0, count).expect("the numbers are constants");
-    let options = HistogramOpts::new(name, help).buckets(buckets);
-    let histograms = HistogramVec::new(options, &[label]).expect("names are constants");
-    super::add(histograms.clone());
-    histograms
+    let options = doubling(name, help, first, count);
+    registered(HistogramVec::new(options, &[label]))
 }
 
 static KNOWN: LazyLock<IntGaugeVec> = LazyLock::new(|| {

@@ -5,8 +5,9 @@
 use std::sync::{LazyLock, OnceLock};
 use std::time::Duration;
 
-use prometheus::{Histogram, HistogramOpts, HistogramVec, exponential_buckets};
+use prometheus::{Histogram, HistogramOpts, HistogramVec};
 
+use super::{doubling, registered};
 use crate::command::Op;
 
 const OPS: usize = Op::Unknown as usize + 1;
@@ -25,10 +26,8 @@ impl ByOp {
         names: &[&str],
         labels: fn(&HistogramVec, Op, bool) -> Histogram,
     ) -> Self {
-        let family = HistogramVec::new(options, names).expect("names are constants");
-        super::add(family.clone());
         Self {
-            family,
+            family: registered(HistogramVec::new(options, names)),
             slots: Default::default(),
             labels,
         }
@@ -45,14 +44,9 @@ const fn text(success: bool) -> &'static str {
     if success { "true" } else { "false" }
 }
 
-fn options(name: &str, help: &str, first: f64, count: usize) -> HistogramOpts {
-    let buckets = exponential_buckets(first, 2.0, count).expect("the numbers are constants");
-    HistogramOpts::new(name, help).buckets(buckets)
-}
-
 static REQUESTS: LazyLock<ByOp> = LazyLock::new(|| {
     ByOp::new(
-        options(
+        doubling(
             "etcd_server_request_duration_seconds",
             "Response latency distribution in seconds for each type.",
             0.001,
@@ -64,7 +58,7 @@ static REQUESTS: LazyLock<ByOp> = LazyLock::new(|| {
 });
 static APPLIES: LazyLock<ByOp> = LazyLock::new(|| {
     ByOp::new(
-        options(
+        doubling(
             "etcd_server_apply_duration_seconds",
             "The latency distributions of v2 apply called by backend.",
             0.0001,
@@ -76,7 +70,7 @@ static APPLIES: LazyLock<ByOp> = LazyLock::new(|| {
 });
 static RANGES: LazyLock<ByOp> = LazyLock::new(|| {
     ByOp::new(
-        options(
+        doubling(
             "etcd_server_range_duration_seconds",
             "The latency distributions of txn.Range",
             0.0001,
