@@ -73,11 +73,8 @@ fn bytes_in(file: &Path, field: &str) -> Option<u64> {
 fn limit_below(root: &Path) -> u64 {
     let machine = bytes_in(&root.join("proc/meminfo"), "MemTotal:");
     let group = cgroup_limit(root, "memory.max", Some("memory.limit_in_bytes"));
-    match (machine, group) {
-        (Some(machine), Some(group)) => machine.min(group),
-        (Some(limit), None) | (None, Some(limit)) => limit,
-        (None, None) => LIMIT_UNKNOWN,
-    }
+    let smallest = machine.into_iter().chain(group).min();
+    smallest.unwrap_or(LIMIT_UNKNOWN)
 }
 
 fn high_below(root: &Path) -> Option<u64> {
@@ -105,8 +102,9 @@ fn cgroup_limit(root: &Path, v2_file: &str, v1_file: Option<&str>) -> Option<u64
         } else {
             continue;
         };
-        for folder in ancestors(&base, path) {
-            let limit = std::fs::read_to_string(folder.join(file))
+        let parts = path.split('/').filter(|part| !matches!(*part, "" | ".."));
+        for folder in parts.collect::<PathBuf>().ancestors() {
+            let limit = std::fs::read_to_string(base.join(folder).join(file))
                 .ok()
                 .and_then(|text| text.trim().parse::<u64>().ok())
                 .filter(|limit| *limit < NO_LIMIT);
@@ -114,20 +112,6 @@ fn cgroup_limit(root: &Path, v2_file: &str, v1_file: Option<&str>) -> Option<u64
         }
     }
     smallest
-}
-
-/// `base/a/b`, `base/a`, `base`.
-fn ancestors(base: &Path, path: &str) -> Vec<PathBuf> {
-    let mut folders = vec![base.to_owned()];
-    for part in path
-        .split('/')
-        .filter(|part| !part.is_empty() && *part != "..")
-    {
-        let next = folders[folders.len() - 1].join(part);
-        folders.push(next);
-    }
-    folders.reverse();
-    folders
 }
 
 #[cfg(test)]
