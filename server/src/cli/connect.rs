@@ -373,7 +373,7 @@ impl ClientArgs {
         let (cacert, cert, key) = (self.cacert.clone(), self.cert.clone(), self.key.clone());
         let options = TlsOptions {
             skip_server_verification: self.insecure_skip_tls_verify,
-            ..TlsOptions::for_tool(cacert, cert, key).map_err(ClientError::BadArgs)?
+            ..TlsOptions::for_tool(cacert, cert, key)
         };
         Ok(Some(Tls::load(options, Path::new(""), &[])?))
     }

@@ -94,7 +94,7 @@ fn service(values: &Values) -> Result<DiscoveryService, String> {
             values.path(flags::DISCOVERY_CACERT),
             values.path(flags::DISCOVERY_CERT),
             values.path(flags::DISCOVERY_KEY),
-        )?
+        )
     };
     let secure = tls.trusted_ca_file.is_some()
         || tls.client_cert_file.is_some()

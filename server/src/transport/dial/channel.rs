@@ -381,7 +381,7 @@ mod tests {
         let options = TlsOptions {
             cert_file: Some(authority.file("peer.crt")),
             key_file: Some(authority.file("peer.key")),
-            ..TlsOptions::for_tool(Some(authority.file("ca.crt")), None, None).unwrap()
+            ..TlsOptions::for_tool(Some(authority.file("ca.crt")), None, None)
         };
         let tls = Tls::load(options, &authority.file("data"), &[]).unwrap();
 

@@ -58,14 +58,12 @@ impl Url {
         if matches!(scheme, Scheme::Unix | Scheme::Unixs) {
             return Ok(url);
         }
-        if let Some((host, _)) = address.split_once('/') {
-            split_host_port(host).ok_or_else(|| {
-                format!("URL address does not have the form \"host:port\": {text}")
-            })?;
+        let host_port = address.split('/').next().unwrap_or(address);
+        split_host_port(host_port)
+            .ok_or_else(|| format!("URL address does not have the form \"host:port\": {text}"))?;
+        if address.contains('/') {
             return Err(format!("URL must not contain a path: {text}"));
         }
-        split_host_port(address)
-            .ok_or_else(|| format!("URL address does not have the form \"host:port\": {text}"))?;
         Ok(url)
     }
 

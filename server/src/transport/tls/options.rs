@@ -88,12 +88,8 @@ impl TlsOptions {
     }
 
     /// The options of a command-line tool. Without `cacert` it trusts the system's CAs.
-    pub fn for_tool(
-        cacert: Option<PathBuf>,
-        cert: Option<PathBuf>,
-        key: Option<PathBuf>,
-    ) -> Result<Self, String> {
-        Ok(Self {
+    pub fn for_tool(cacert: Option<PathBuf>, cert: Option<PathBuf>, key: Option<PathBuf>) -> Self {
+        Self {
             side: Side::Tool,
             cert_file: None,
             key_file: None,
@@ -110,7 +106,8 @@ impl TlsOptions {
             skip_server_verification: false,
             auto: false,
             auto_validity_years: 0,
-            versions: suites::versions("", "", "", &mut Vec::new())?,
-        })
+            versions: suites::versions("", "", "", &mut Vec::new())
+                .expect("the defaults are valid"),
+        }
     }
 }

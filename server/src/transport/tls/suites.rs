@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
 use rustls::version::{TLS12, TLS13};
-use rustls::{CipherSuite, SupportedProtocolVersion};
+use rustls::{CipherSuite, SupportedCipherSuite, SupportedProtocolVersion};
 
 use super::key_exchange;
 
@@ -20,42 +20,11 @@ pub struct Versions {
     pub provider: Arc<CryptoProvider>,
 }
 
-/// Go's names for the TLS 1.2 suites. The last two are legacy aliases.
-const TLS12_SUITES: [(&str, CipherSuite); 8] = [
-    (
-        "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
-        CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
-    ),
-    (
-        "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
-        CipherSuite::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
-    ),
-    (
-        "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
-        CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
-    ),
-    (
-        "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
-        CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
-    ),
-    (
-        "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
-        CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
-    ),
-    (
-        "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256",
-        CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
-    ),
-    (
-        "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305",
-        CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
-    ),
-    (
-        "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305",
-        CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
-    ),
+/// Go also takes the names of these suites of TLS 1.2 without their ending `_SHA256`.
+const LEGACY_NAMES: [&str; 2] = [
+    "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305",
+    "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305",
 ];
-
 const TLS13_SUITES: [&str; 3] = [
     "TLS_AES_128_GCM_SHA256",
     "TLS_AES_256_GCM_SHA384",
@@ -138,8 +107,8 @@ fn chosen(suites: &str, warnings: &mut Vec<String>) -> Result<Option<Vec<CipherS
     }
     let mut chosen = Vec::new();
     for name in suites.split(',') {
-        if let Some((_, suite)) = TLS12_SUITES.iter().find(|(known, _)| *known == name) {
-            chosen.push(*suite);
+        if let Some(suite) = tls12_suite(name) {
+            chosen.push(suite);
         } else if UNSUPPORTED_SUITES.contains(&name) {
             warnings.push(format!(
                 "--cipher-suites: {name} is not supported and is ignored"
@@ -149,6 +118,21 @@ fn chosen(suites: &str, warnings: &mut Vec<String>) -> Result<Option<Vec<CipherS
         }
     }
     Ok(Some(chosen))
+}
+
+/// Go and rustls have the same names for the suites of TLS 1.2.
+fn tls12_suite(name: &str) -> Option<CipherSuite> {
+    let ending = if LEGACY_NAMES.contains(&name) {
+        "_SHA256"
+    } else {
+        ""
+    };
+    let name = format!("{name}{ending}");
+    let all = key_exchange::provider().cipher_suites;
+    let of_tls12 = all.iter().filter(|suite| suite.tls13().is_none());
+    of_tls12
+        .map(SupportedCipherSuite::suite)
+        .find(|suite| suite.as_str() == Some(&name))
 }
 
 #[cfg(test)]

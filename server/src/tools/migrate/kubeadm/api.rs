@@ -76,7 +76,7 @@ impl Api {
         let url = Url::parse(server).or_else(|_| Url::parse(&format!("{server}:443")));
         Ok(Self {
             url: url.map_err(anyhow::Error::msg)?,
-            tls: Tls::load(options.map_err(anyhow::Error::msg)?, Path::new(""), &[])?,
+            tls: Tls::load(options, Path::new(""), &[])?,
             _files: files,
         })
     }

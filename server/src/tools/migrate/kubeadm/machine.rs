@@ -523,8 +523,7 @@ impl ClientFiles {
         url_lists: impl IntoIterator<Item = &'a str>,
     ) -> Result<Endpoints> {
         let tls =
-            TlsOptions::for_tool(Some(self.authority), Some(self.certificate), Some(self.key))
-                .map_err(anyhow::Error::msg)?;
+            TlsOptions::for_tool(Some(self.authority), Some(self.certificate), Some(self.key));
 
         let urls = url_lists
             .into_iter()

@@ -129,7 +129,7 @@ fn member(presented: &[&Issued], trusted: &[&Issued], version: &str) -> (Arc<Tls
         client_cert_auth: true,
         skip_client_san_verification: false,
         versions: suites::versions("", version, "", &mut Vec::new()).unwrap(),
-        ..TlsOptions::for_tool(Some(folder.file("ca.crt")), None, None).unwrap()
+        ..TlsOptions::for_tool(Some(folder.file("ca.crt")), None, None)
     };
     let tls = Tls::load(options, &folder.file("data"), &[]);
     (tls.unwrap(), folder)
