@@ -30,6 +30,15 @@ pub enum Goal {
 }
 
 impl Goal {
+    /// `latest` has none until a timeline is chosen.
+    pub fn of(point: Point) -> Option<Self> {
+        match point {
+            Point::Latest => None,
+            Point::Time(time) => Some(Self::Time(time)),
+            Point::Revision(revision) => Some(Self::Revision(revision)),
+        }
+    }
+
     pub(crate) fn is_within(self, Stretch { start, end }: Stretch) -> bool {
         match self {
             Self::Time(time) => (start.time..=clock::round_up(end.time)).contains(&time),
@@ -83,11 +92,7 @@ impl Catalogue {
             let missing = || self.question(&format!("has no timeline {name}"), &self.in_order());
             self.timeline(name).ok_or_else(missing)
         });
-        let goal = match wish.point {
-            Point::Latest => None,
-            Point::Time(time) => Some(Goal::Time(time)),
-            Point::Revision(revision) => Some(Goal::Revision(revision)),
-        };
+        let goal = Goal::of(wish.point);
         let mut timeline = match (named.transpose()?, goal) {
             (Some(named), _) => named,
             (None, None) => self.latest()?,

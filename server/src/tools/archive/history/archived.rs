@@ -216,7 +216,7 @@ impl Pass<'_> {
             return Ok(());
         }
 
-        if let Some(goal) = goal_of(point) {
+        if let Some(goal) = Goal::of(point) {
             bail!(catalogue.unreachable(goal, None, &self.archived.archive.keys, None));
         }
 
@@ -244,7 +244,7 @@ impl Pass<'_> {
         covering.retain(|start| !start.piece.ends_before(point, end));
 
         // Unless the user has named a timeline, the rules of a restore choose one.
-        if let Some(goal) = goal_of(point)
+        if let Some(goal) = Goal::of(point)
             && self.archived.timeline.is_none()
         {
             let timelines: Vec<_> = covering.iter().map(|start| start.piece.timeline).collect();
@@ -354,15 +354,6 @@ impl Furthest {
         let revision = self.tip.position.revision;
         let differs = tip.position.revision == revision && tip.chain != self.tip.chain;
         differs.then(|| fork(timeline, revision, [self.writer, writer]))
-    }
-}
-
-/// The goal that a restore to `point` would have. `latest` has none until a timeline is chosen.
-fn goal_of(point: Point) -> Option<Goal> {
-    match point {
-        Point::Time(time) => Some(Goal::Time(time)),
-        Point::Revision(revision) => Some(Goal::Revision(revision)),
-        Point::Latest => None,
     }
 }
 
