@@ -252,7 +252,7 @@ impl DataDir {
     }
 }
 
-fn io(op: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> DataDirError {
+pub(crate) fn io(op: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> DataDirError {
     let path = path.to_owned();
     move |source| DataDirError::Io { op, path, source }
 }

@@ -1,5 +1,6 @@
 //! The arguments that the archive's commands share: the bucket, the keys, the point and retention.
 
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -93,11 +94,9 @@ impl ReadArgs {
         let unusable = || format!("cannot use the key file {}", path.display());
         let file = std::fs::File::open(path).with_context(unusable)?;
         let mut bytes = Vec::new();
-        std::io::copy(
-            &mut std::io::Read::take(file, KEY_FILE_BYTES_MAX),
-            &mut bytes,
-        )
-        .with_context(unusable)?;
+        file.take(KEY_FILE_BYTES_MAX)
+            .read_to_end(&mut bytes)
+            .with_context(unusable)?;
         Keys::parse(&bytes, recipients).with_context(unusable)
     }
 

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
-use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -29,7 +28,6 @@ use crate::runtime::progress::Progress;
 use crate::serve::rpc::archive::feed;
 use crate::tools::offline::{database, snapshot_file};
 
-const CHUNK_BYTES: usize = 1 << 20;
 /// Only the owner may read a store.
 const FILE_MODE: u32 = 0o600;
 
@@ -198,14 +196,7 @@ impl StoreCopy {
     pub(super) fn write_snapshot(self, path: &Path) -> Result<File> {
         self.settle()?;
         let mut file = create_private(path)?;
-        let stream = self.store.snapshot(&|| true)?;
-        let mut stream = stream.expect("the snapshot is never cancelled");
-        let progress = Progress::bytes("writing the snapshot", Some(stream.size()));
-        while let Some(chunk) = stream.next_chunk(CHUNK_BYTES)? {
-            let written = file.write_all(&chunk);
-            written.with_context(|| format!("write {}", path.display()))?;
-            progress.advance(chunk.len() as u64);
-        }
+        snapshot_file::write(&self.store, &mut file, path, "writing the snapshot")?;
         Ok(file)
     }
 

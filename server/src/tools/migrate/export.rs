@@ -12,7 +12,6 @@
 //! etcd: Restore in etcdutl/snapshot/v3_snapshot.go.
 
 use std::fs::{self, File};
-use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
@@ -34,7 +33,6 @@ use crate::tools::offline::target::Target;
 
 /// The position of the exported state in the new cluster's log.
 pub(super) const START: LogPosition = LogPosition { term: 1, index: 1 };
-const CHUNK_BYTES: usize = 1 << 20;
 
 /// Returns a report for the user. `wal_dir` is the member's, if that is outside `source`.
 pub(crate) fn export(source: &Path, wal_dir: Option<&Path>, target: &Target) -> Result<String> {
@@ -91,17 +89,8 @@ fn snapshot_of(
     let member = Stopped::open(dir, wal_dir, LogEnd::Complete)?;
     let store = member.replay(&scratch.join("db"))?;
     let path = scratch.join("snapshot.db");
-    let failed = || format!("write {}", path.display());
-    let mut file = File::create(&path).with_context(failed)?;
-    let mut stream = store
-        .snapshot(&|| true)?
-        .expect("the snapshot is never cancelled");
-    let progress = Progress::bytes("reading", Some(stream.size()));
-    while let Some(chunk) = stream.next_chunk(CHUNK_BYTES)? {
-        file.write_all(&chunk).with_context(failed)?;
-        progress.advance(chunk.len() as u64);
-    }
-    drop(stream);
+    let mut file = File::create(&path).with_context(|| format!("write {}", path.display()))?;
+    snapshot_file::write(&store, &mut file, &path, "reading")?;
     store.close()?;
     Ok((BoltFile::open(&path)?, member.facts.last()))
 }

@@ -104,23 +104,13 @@ pub(crate) fn lock(dir: &Path, member: &Path) -> Result<Option<File>, DataDirErr
     let file = match File::open(&path) {
         Ok(file) => file,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        Err(source) => {
-            return Err(DataDirError::Io {
-                op: "open",
-                path,
-                source,
-            });
-        }
+        Err(error) => return Err(data_dir::io("open", &path)(error)),
     };
     match flock(&file, FlockOperation::NonBlockingLockShared) {
         Ok(()) => Ok(Some(file)),
         Err(rustix::io::Errno::WOULDBLOCK) => Err(DataDirError::InUse {
             path: dir.to_owned(),
         }),
-        Err(error) => Err(DataDirError::Io {
-            op: "lock",
-            path,
-            source: error.into(),
-        }),
+        Err(error) => Err(data_dir::io("lock", &path)(error.into())),
     }
 }

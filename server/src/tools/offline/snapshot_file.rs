@@ -1,9 +1,9 @@
-//! Opens a snapshot file, and says why if it is packed, truncated or damaged.
+//! Writes or opens a snapshot file, and says why if it is packed, truncated or damaged.
 //!
 //! Not here: the file format (`ballast_storage::bolt`).
 
 use std::fs::File;
-use std::io::Read as _;
+use std::io::{Read as _, Write as _};
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -12,6 +12,7 @@ use std::thread;
 use anyhow::{Context as _, bail};
 use ballast_storage::bolt::etcd::{self, MetaEntry};
 use ballast_storage::bolt::{self, BoltFile, Trailer};
+use ballast_storage::mvcc::Store;
 use ballast_storage::{Revision, StorageError};
 
 use crate::runtime::progress::Progress;
@@ -29,6 +30,7 @@ const MARKS: [(&str, usize, &[u8]); 8] = [
     ("tar", 257, b"ustar"),
 ];
 const HEAD_BYTES: u64 = 512;
+const CHUNK_BYTES: usize = 1 << 20;
 const HASHING: &str = "checking the hash";
 
 /// Why a file is refused. The texts about its hash are etcdutl's.
@@ -72,6 +74,19 @@ pub(crate) fn open_complete(path: &Path) -> anyhow::Result<BoltFile> {
     file.bucket(etcd::KEY.as_bytes())?
         .with_context(not_a_snapshot)?;
     Ok(file)
+}
+
+/// Writes a snapshot of `store` to `file`, which is at `path`. `step` names that work for the user.
+pub(crate) fn write(store: &Store, file: &mut File, path: &Path, step: &str) -> anyhow::Result<()> {
+    let stream = store.snapshot(&|| true)?;
+    let mut stream = stream.expect("the snapshot is never cancelled");
+    let progress = Progress::bytes(step, Some(stream.size()));
+    while let Some(chunk) = stream.next_chunk(CHUNK_BYTES)? {
+        let written = file.write_all(&chunk);
+        written.with_context(|| format!("write {}", path.display()))?;
+        progress.advance(chunk.len() as u64);
+    }
+    Ok(())
 }
 
 /// The revision at which a store starts from this file: that of its last record or compaction.
